@@ -57,7 +57,7 @@ from backwave_django.core.schedules.schedule import (
 
 
 class Store(Protocol):
-    """The guarantees that every store must give."""
+    """The database operations on jobs and schedules, with what each one guarantees."""
 
     def enqueue(self, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         """Insert ``jobs`` in the caller's transaction, in a constant number of round trips.
@@ -185,11 +185,11 @@ class Store(Protocol):
     def report_inside(
         self, outcome: Outcome, *, max_wait: timedelta | None, now: datetime
     ) -> Reported:
-        """Apply an atomic job's success in the open transaction that holds its writes.
+        """Record an atomic job's success in the open transaction that holds the job's writes.
 
-        This works like a report of one outcome, but waits for locked rows. After ``max_wait``, it
-        raises ``StoreUnavailable``. The caller must roll the transaction back if this raises, or if
-        the verdict is not ``applied``.
+        This works like ``report`` for one outcome, but waits for locked rows. After ``max_wait``,
+        it raises ``StoreUnavailable``. The caller must roll the transaction back if this raises, or
+        if the result is not ``applied``.
         """
 
     def is_recorded(self, *, job_id: UUID, run: int) -> bool:
@@ -212,14 +212,15 @@ class Store(Protocol):
         max_wait: timedelta | None,
         now: datetime,
     ) -> bool:
-        """Save a checkpoint in the open transaction that holds the job's own writes.
+        """Save a checkpoint in the job's open transaction, and return whether it was saved.
 
         ``checkpoint.saves`` is the number of earlier saves that the caller knows of. If the stored
         number differs, or the lease no longer exists, this returns false. The caller must then roll
         the transaction back.
 
-        If ``setbacks`` are given, they replace the job's, and the job loses its deadline. The store
-        waits for a locked lease, and raises ``StoreUnavailable`` after ``max_wait``.
+        If ``setbacks`` are given, they replace the job's counts of used, lost and crashed attempts,
+        and the job loses its deadline. The store waits for a locked lease, and raises
+        ``StoreUnavailable`` after ``max_wait``.
         """
 
     def save_late(
@@ -232,11 +233,11 @@ class Store(Protocol):
         """
 
     def await_jobs(self, job_id: UUID, gathered: Sequence[UUID]) -> None:
-        """Make ``gathered`` jobs the parents of a running job, in the transaction that is open.
+        """Make the running job ``job_id`` wait for the ``gathered`` jobs, in the open transaction.
 
-        Each gathered job gets an ``on_any`` edge of the kind ``gather`` to the running job, unless
-        it has an edge to it. The edges from unfinished gathered jobs become unsettled. The running
-        job's other ``gather`` edges are settled.
+        Each gathered job gets an ``on_any`` dependency of the kind ``gather``, unless it already is
+        a parent. Dependencies on unfinished gathered jobs count as open again. The job's ``gather``
+        dependencies on any other jobs count as met.
 
         Raises ``InvalidOption`` if a gathered job is the running job, or waits for it. If two calls
         would form a cycle together, the second one raises.
@@ -264,31 +265,31 @@ class Store(Protocol):
     def turn(
         self, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
     ) -> tuple[ReportAnswer, ClaimAnswer]:
-        """Report, then claim, in as few round trips as the store can.
+        """Record ``outcomes`` and then claim jobs, in as few round trips as possible.
 
         The result is that of ``report`` followed by ``claim``. If the claim fails after the report
         was applied, this raises ``TurnFailed``, which carries the report's answer.
         """
 
     def register(self, pump: PumpInfo, *, now: datetime) -> datetime:
-        """Create or overwrite the pump's row in the registry. Return the database's clock.
+        """Create or overwrite the pump's row in the table of pumps. Return the database's time.
 
         If an operator has asked the pump to drain, that request stays.
         """
 
     def retire(self, *, pump_id: UUID, problem: str, now: datetime) -> None:
-        """Record that the pump stopped, or halted if there is a ``problem``. Its leases stay.
+        """Record that a pump has stopped, by an error if there is a ``problem``. Leases stay.
 
-        With the problem ``DIED``, the pump counts as stopped if it had been told to shut down.
+        With the problem ``DIED``, the stop counts as normal if the pump had been told to shut down.
         """
 
     def heartbeat(self, beat: Beat, *, now: datetime) -> BeatAnswer:
         """Renew the listed leases to ``now + lease_duration``, and store the pump's status.
 
-        A lease that is gone, or owned by another pump, is ``lost``; one whose row is held by
-        another transaction is ``busy``. Updates the registry row, and stores the progress and the
-        last log lines of attempts whose leases it renewed. A peer has the same list of queues, is
-        healthy, and was seen within the last ``lease_duration``.
+        The answer for a lease is ``lost`` if it is gone or owned by another pump, and ``busy`` if
+        another transaction has locked it. The store updates the pump's row, and stores the progress
+        and last log lines of the renewed attempts. The answer's ``peers`` counts the other healthy
+        pumps with the same list of queues that were seen within the last ``lease_duration``.
 
         If ``beat.renews`` is false, the store writes only the progress and log lines of the listed
         leases that the pump owns, and waits for no lock. It answers ``busy`` for every lease, and
@@ -296,11 +297,11 @@ class Store(Protocol):
         """
 
     def recover(self, *, pump_id: UUID, held: Sequence[UUID], now: datetime) -> SweepAnswer:
-        """Release the pump's leases that ``held`` omits, due now and without using an attempt.
+        """Release the pump's leases that are not in ``held``, because it never learned of them.
 
-        A requested cancellation wins (``cancelled``, cause ``operator``). Leases acquired after
-        ``now`` stay. This call may reach the store late, after the pump has claimed more jobs, and
-        ``held`` cannot list those.
+        Their jobs become due now without using an attempt, unless a cancellation was requested
+        (``cancelled``, cause ``operator``). Leases acquired after ``now`` stay, because this call
+        may reach the store late, after the pump has claimed more jobs.
         """
 
     def dispose(self, *, pumps: Sequence[UUID], now: datetime) -> SweepAnswer:
@@ -321,16 +322,18 @@ class Store(Protocol):
         """
 
     def settle(self, *, limit: int, now: datetime) -> SweepAnswer:
-        """Settle the dependents of ended jobs, and end scheduled jobs past their deadline.
+        """Schedule or cancel jobs whose parents have ended, and end jobs past their deadline.
 
-        - One call takes at most ``limit`` entries and ``limit`` jobs, earliest deadlines first.
-        - An entry of the settle queue names a parent, and stays until that parent has ended.
-        - Each edge from an ended parent is settled, and lowers ``pending_parents``, exactly once.
+        - One call takes at most ``limit`` queued parents and ``limit`` jobs, earliest deadlines
+          first.
+        - A parent's entry in ``SettleQueue`` stays until that parent has ended.
+        - Each dependency on an ended parent lowers its child's ``pending_parents`` exactly once.
         - A deleted parent counts as not succeeded. The store finds it without an entry.
-        - One transaction settles at most 1,000 edges, in this and every other method. The remaining
-          edges, and those whose child is locked, wait in the settle queue.
-        - A job past its deadline becomes ``expired`` if it never ran, otherwise ``dead_lettered``.
-          Its cause is ``expired``, its outcome row has no run, and its dependents are settled.
+        - One transaction resolves at most 1,000 dependencies, in this and every other method. The
+          rest, and those whose child is locked, wait in ``SettleQueue``.
+        - A scheduled job past its deadline becomes ``expired`` if it never ran, otherwise
+          ``dead_lettered``. Its cause is ``expired``, its outcome has no run, and its children
+          follow.
         """
 
     def purge(self, *, limit: int, now: datetime) -> SweepAnswer:
@@ -456,7 +459,7 @@ class Store(Protocol):
         """End the hold on a limit key. Return whether the key was held. Audited only then."""
 
     def set_window(self, queue: str, window: str | None, *, actor: Actor, now: datetime) -> None:
-        """Serve ``queue`` at the local times of ``window`` only. Audited.
+        """Open ``queue`` only at the local times of ``window``. Audited.
 
         ``None`` removes the operators' window: the declared window applies again. Running jobs
         continue. Raises ``InvalidOption`` for an invalid window.
@@ -466,7 +469,7 @@ class Store(Protocol):
         """Ask a pump to shut down gracefully. Return false if it is not running. Audited."""
 
     def load_due_schedules(self, query: DueQuery, *, now: datetime) -> SchedulesAnswer:
-        """Return the active schedules that are due by ``query.until``, or else by ``now``.
+        """Return the active schedules due by ``query.until``, or by ``now`` if that is unset.
 
         They are sorted by due time, then by name in the store's collation. A schedule with a
         problem is left out unless the pump knows its job type. The cost does not grow with the
@@ -476,8 +479,8 @@ class Store(Protocol):
     def load_schedules(self, *, after: str, limit: int) -> SchedulesAnswer:
         """Return the next ``limit`` active schedules after the name ``after``, due or not.
 
-        They are sorted by name in the store's collation. Schedules from ``put_schedule`` are left
-        out.
+        They are sorted by name in the store's collation. Schedules that code saved at run time
+        (``put_schedule``) are left out.
         """
 
     def put_schedule(self, spec: ScheduleSpec, *, owner: str, now: datetime) -> ScheduleAnswer:
@@ -489,17 +492,17 @@ class Store(Protocol):
         """
 
     def drop_schedule(self, name: str, *, owner: str) -> ScheduleAnswer:
-        """Delete a saved schedule, but not its jobs. ``refused`` if it has another owner."""
+        """Delete a schedule saved at run time, but not its jobs. Refused for another ``owner``."""
 
     def acknowledge_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
-        """Stop reporting a schedule's skipped run; ``refused`` if it has none. Audited."""
+        """Clear the alert about a schedule's skipped run. ``refused`` without one. Audited."""
 
     def enqueue_runs(self, decisions: Sequence[Decision], *, now: datetime) -> RunsAnswer:
-        """Apply each decision, unless its schedule has changed since the pump read it.
+        """Enqueue or skip schedules' due runs, unless a schedule changed since it was read.
 
-        The store compares the cursor, the next scheduled time and the rule. It answers ``stale`` if
-        they differ, or if the schedule is paused, retired, deleted or locked. A run's job is due
-        now and records its scheduled time. No scheduled time gets a second job. With
+        The store compares the last handled time, the next scheduled time and the rule. It answers
+        ``stale`` if they differ, or if the schedule is paused, retired, deleted or locked. A run's
+        job is due now and records its scheduled time. No scheduled time gets a second job. With
         ``no_overlap``, the store skips a run while a job of the schedule is unfinished. The
         schedule counts its skipped runs, and keeps the time and reason of the last one.
         ``missed_at`` is set if a decision skips runs and enqueues none. The next job clears it.
@@ -538,9 +541,9 @@ class Store(Protocol):
     def trigger_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
         """Enqueue one job of the schedule, due now and without a scheduled time. Audited.
 
-        The cursor does not move, and the schedule may be paused. The answer is ``refused`` if the
-        schedule is retired. With ``no_overlap``, it is ``conflict`` while a job of the schedule is
-        unfinished.
+        The next regular run stays as planned, and the schedule may be paused. The answer is
+        ``refused`` if code no longer declares the schedule. With ``no_overlap``, it is ``conflict``
+        while a job of the schedule is unfinished.
         """
 
     def pause_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
@@ -601,7 +604,7 @@ class ClaimAnswer(Struct, frozen=True, kw_only=True):
 
 
 class ReportAnswer(Struct, frozen=True, kw_only=True):
-    """The store's answer to a report: one row for each outcome, in the same order."""
+    """The store's answer to a pump's outcomes: whether each was recorded, in the same order."""
 
     rows: tuple[Reported, ...]
     clock: datetime
@@ -616,7 +619,7 @@ class SweepAnswer(Struct, frozen=True, kw_only=True):
 
 
 class TurnFailed(StoreError):
-    """A pump reported outcomes but could not claim jobs. ``fault`` says why."""
+    """The error when a pump's outcomes were recorded, but its claim failed with ``fault``."""
 
     def __init__(self, answer: ReportAnswer, fault: StoreError) -> None:
         super().__init__(str(fault))

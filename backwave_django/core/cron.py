@@ -93,7 +93,7 @@ class _Field(Struct, frozen=True):
         return ",".join(map(str, around[:: int(found[3])]))
 
     def wrong(self, text: str) -> str | None:
-        """Return the syntax error in the field's text, or ``None``."""
+        """Return a message about the syntax error in this field's ``text``, or ``None``."""
         for item in text.split(","):
             if re.fullmatch(self.special, item):
                 continue
@@ -161,7 +161,7 @@ class Cron(Struct, frozen=True, dict=True):
         return self._fixed_ticks(instant) if self._fixed else self._running_ticks(instant)
 
     def loses_run(self, tick: datetime, following: datetime) -> bool:
-        """Return whether clocks skip runs of a fixed hour between ``tick`` and ``following``."""
+        """Return whether a clock change skips a fixed-hour run between two scheduled times."""
         begin, end = (at.astimezone(self._zone).replace(tzinfo=UTC) for at in (tick, following))
         if end - begin <= following - tick or self.expression.split()[1] == "*":
             return False
@@ -169,7 +169,7 @@ class Cron(Struct, frozen=True, dict=True):
         return len(list(islice(on_the_wall, 2))) > 1
 
     def last_by(self, until: datetime, *, since: datetime) -> datetime | None:
-        """Return the last scheduled time after ``since`` and by ``until``, however long ago."""
+        """Return the last scheduled time after ``since`` and up to ``until``, or ``None``."""
         span = _NEAR
         while True:
             start = max(since, until - span)
@@ -210,7 +210,7 @@ class Cron(Struct, frozen=True, dict=True):
     def _ticks_until_change(
         self, since: datetime, wall: datetime
     ) -> Generator[datetime, None, datetime | None]:
-        """Yield the scheduled times after ``wall`` until clocks change. Return when they do."""
+        """Yield the scheduled times after local time ``wall``, and return the next clock change."""
         offset = _offset(since, self._zone)
         for shown in CronSim(self.expression, wall):
             tick = shown.replace(tzinfo=UTC) - offset
@@ -299,7 +299,7 @@ def _fields(expression: str) -> list[str]:
 
 
 def _name_refused_field(problem: str, texts: list[str]) -> str:
-    """Return our message for the field that ``cronsim`` refused, or else its own message."""
+    """Reword ``cronsim``'s error ``problem`` to name the invalid field, if there is one."""
     for kind, text in zip(_FIELDS, texts, strict=True):
         if problem == f"Bad {kind.name}":
             return kind.refuse(text)
@@ -315,7 +315,7 @@ def _wall(instant: datetime, zone: tzinfo) -> datetime:
 
 
 def first_shown(wall: datetime, zone: tzinfo) -> datetime:
-    """Return when local clocks first show the time ``wall``, or when they jump over it."""
+    """Return the UTC time at which ``zone`` first reaches local time ``wall``, or skips it."""
     first = wall.replace(tzinfo=zone, fold=0).astimezone(UTC)
     if _wall(first, zone) == wall:
         return first

@@ -81,7 +81,7 @@ def as_timeout(value: object, *, option: str) -> timedelta:
 
 
 def unit_of(word: str) -> timedelta | None:
-    """Return the length of a unit of time. ``M`` has none, because it may mean months."""
+    """Return the length of a unit like ``min``, or ``None`` if unknown or ``M`` (maybe months)."""
     return None if word == "M" else _SPELLINGS.get(word.lower())
 
 
@@ -119,7 +119,7 @@ def _convert(value: object) -> timedelta | None:
 
 
 def _parse(text: str) -> timedelta | None:
-    """Return the sum of parts such as ``1h 30m``. Only a number on its own needs no unit."""
+    """Return the duration in a text such as ``1h 30m`` or ``90``, or ``None`` if it is invalid."""
     total, start = ZERO, 0
     while found := _PART.match(text, start):
         unit = unit_of(found[2] or ("s" if found[0] == text else ""))

@@ -176,7 +176,7 @@ FLAGS: Final[Habits] = {
 
 
 def advice_for(name: str, habits: Habits) -> str | None:
-    """Return what to use instead of ``name``, or ``None`` if the table does not have it."""
+    """Return what replaces ``name`` from another task queue, or ``None`` if ``habits`` lacks it."""
     return next((advice for names, advice in habits.items() if name in names.split()), None)
 
 
@@ -198,9 +198,10 @@ def with_flag_advice(message: str) -> str:
 
 
 def explaining(habits: Habits, *, private: Collection[str] = ()) -> Callable[[C], C]:
-    """Return a class decorator that adds the advice of ``habits`` to an ``AttributeError``.
+    """Return a class decorator whose ``AttributeError`` says what replaces other queues' names.
 
-    Each name in ``private`` is an old name, and gives the attribute with an underscore in front.
+    ``habits`` maps those names to the advice. Each name in ``private`` is an old name that still
+    works, and reads the attribute with an underscore in front.
     """
 
     def find(self: object, name: str) -> Any:

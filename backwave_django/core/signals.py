@@ -111,7 +111,7 @@ class Cancelled(BaseException):
 
 
 class Suspended(BaseException):
-    """Raised at a wait to end the attempt as a snooze. ``except Exception`` does not catch it."""
+    """Raised in a job that must wait, to snooze it. ``except Exception`` does not catch it."""
 
     def __init__(self, delay: timedelta, reason: str) -> None:
         self.delay = delay

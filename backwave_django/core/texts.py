@@ -79,6 +79,6 @@ def names_in(value: object) -> list[str]:
 
 
 def without_passwords(text: str) -> str:
-    """Return a driver's message without the passwords of the URLs and options that it quotes."""
+    """Return a database error's text without the passwords in the URLs and options it quotes."""
     text = re.sub(r"(://[^\s:/@]*:)\S*@", r"\1***@", text)
     return re.sub(r"(?i)(password\s*=\s*)('[^']*'|[^\s&\"]+)", r"\1***", text)

@@ -17,7 +17,7 @@ from backwave_django.core.lifecycle.outcomes import Outcome, Reported, Verdict
 def after_function(
     ended: e.AttemptReported, *, job: LeasedJob, counts: bool, now: datetime
 ) -> Outcome | e.AttemptReported:
-    """Return the outcome to apply in the transaction, or the event to report after a rollback.
+    """Return an atomic job's success to commit, or the event to report after a rollback.
 
     ``counts`` is false if the pump has given up on the attempt, as after a timeout or a lost lease.
     """
@@ -29,22 +29,22 @@ def after_function(
 
 
 def after_fence(outcome: Outcome, row: Reported) -> e.AttemptReleased | None:
-    """Return ``None`` if the outcome was applied, or else the event to report after rollback.
+    """Return ``None`` if an atomic job's success was recorded, otherwise a release event.
 
-    If the lease is gone, the store refuses the release, and the pump reports that.
+    The pump reports that event after the rollback. If the lease is gone, the store refuses it.
     """
     return None if row.verdict is Verdict.APPLIED else after_fault(outcome)
 
 
 def after_fault(outcome: Outcome) -> e.AttemptReleased:
-    """Return the event to report when a transient error kept the outcome from being applied."""
+    """Return the event that releases an atomic job whose success could not be recorded."""
     return e.AttemptReleased(lease_id=outcome.lease_id, started_at=outcome.started_at, ran=True)
 
 
 def after_unanswered_commit(
     lease_id: UUID, *, started_at: datetime, recorded: bool
 ) -> e.AttemptCommitted | e.AttemptReleased:
-    """Return the event for a commit without an answer. ``recorded`` says if it took effect."""
+    """Return how an atomic job ended whose commit got no answer: done if ``recorded``."""
     if recorded:
         return e.AttemptCommitted(lease_id=lease_id)
     return e.AttemptReleased(lease_id=lease_id, started_at=started_at, ran=True)

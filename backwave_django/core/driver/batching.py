@@ -21,7 +21,7 @@ RESERVE: Final = 3
 
 
 class Batching:
-    """The jobs of one pump that wait for a shared thread, and the delay of the next report.
+    """Tracks a pump's short jobs that queue for a few threads, to record their outcomes together.
 
     ``threads`` maps each job type to the number of its threads that keep one CPU core busy.
     """
@@ -36,14 +36,14 @@ class Batching:
         self._reserve = 0
 
     def note_started(self, jobs: tuple[LeasedJob, ...]) -> None:
-        """Remember which started jobs are ``at_most_once``, because those forbid any delay."""
+        """Remember the started ``at_most_once`` jobs, whose outcomes must be recorded promptly."""
         self._at_most_once.update([job.lease_id for job in jobs if job.at_most_once])
 
     def hold_back(self, jobs: list[LeasedJob], *, now: datetime) -> dict[UUID, int]:
-        """Choose the jobs that may wait for a thread. Map their leases to their thread limits.
+        """Choose the short jobs that may queue for a thread. Return thread limits by lease ID.
 
         The process may die while a job waits. So ``at_most_once`` jobs, and jobs that were lost
-        before, are never held back. Nor are jobs with a deadline or a limit key.
+        before, are never chosen. Nor are jobs with a deadline or a limit key.
         """
         known = self.threads
         held = {
@@ -62,17 +62,17 @@ class Batching:
         return held
 
     def _reserve_for(self, threads: int) -> int:
-        """Return how many jobs may still be waiting at a report, up to a third of the pool."""
+        """Return how many jobs should still be queued for ``threads`` when the pump claims more."""
         return max(threads, min(RESERVE * threads, self._pool_size // 3))
 
     def awaited(self) -> int:
-        """Return how many more attempts should end before a report."""
+        """Return how many more short jobs should end before the pump records their outcomes."""
         return len(self._held_back) - self._reserve if self.until else 0
 
     def update(self, running: Mapping[UUID, object], *, now: datetime) -> None:
-        """Forget the attempts that have ended, and end the report's delay if it is over.
+        """Forget the jobs that have ended, and stop delaying outcomes once the delay is over.
 
-        While the pump has an ``at_most_once`` job, it delays no report. If the process died during
+        While the pump has an ``at_most_once`` job, it delays no outcome. If the process died during
         the delay, that job would be dead-lettered although it had finished.
         """
         if self._at_most_once:

@@ -23,7 +23,7 @@ class QueueQuota(NamedTuple):
 
 
 class Dispatcher:
-    """Splits a pump's free slots between its queues. Empty queues use up their credit too."""
+    """Splits a pump's free slots between its queues by weight, even if a queue is empty."""
 
     def __init__(self, *, queues: tuple[str, ...], weights: Mapping[str, int] | None) -> None:
         self._queues = queues
@@ -31,7 +31,7 @@ class Dispatcher:
         self._credit = dict.fromkeys(queues, 0)
 
     def shares(self, free: int) -> tuple[QueueQuota, ...]:
-        """Return the quotas for claims that together ask for ``free`` jobs."""
+        """Split ``free`` slots into claims, each with its order of queues and number of jobs."""
         if self._weights is None or len(self._queues) == 1:
             return (QueueQuota(self._queues, free),)
         slots = dict.fromkeys(self._queues, 0)
@@ -57,7 +57,7 @@ MAX_HINTED_LANES = 64
 
 
 class Claiming:
-    """Builds a pump's claims, and applies its stop rule. ``open`` is false once claims end."""
+    """Builds a pump's claim requests, and decides when it stops claiming (``open`` is false)."""
 
     def __init__(self, config: DriverConfig) -> None:
         self._config = config
@@ -70,18 +70,18 @@ class Claiming:
         self.open = True
 
     def note_hints(self, hints: Sequence[DueHinted]) -> None:
-        """Remember the hinted queues and priorities, where the next claim looks first."""
+        """Remember the queues and priorities of wake-up notifications, to look there first."""
         for hint in hints[: MAX_HINTED_LANES - len(self._hinted)]:
             self._hinted[(hint.queue, hint.priority)] = None
 
     def take_back(self, config: DriverConfig, *, reopen: bool) -> None:
-        """Switch to ``config``, and do not count the job that was claimed under the old one."""
+        """Switch to ``config``, and stop counting one job that was released before it started."""
         self._config = config
         self._begun -= 1
         self.open = reopen and not self._is_finished
 
     def finish(self, *, when_idle: bool) -> None:
-        """Stop claiming now, or once the pump is idle, unless the stop rule does so earlier."""
+        """Stop claiming now, or once the pump is idle. Options like ``max_jobs`` still apply."""
         self._ends_when_idle = True
         if not when_idle:
             self._is_finished, self.open = True, False
@@ -116,7 +116,7 @@ class Claiming:
     def move_cursors(self, asked: ClaimRequest, answer: ClaimAnswer) -> None:
         """Remember the limit key and the share at which a claim stopped, for the next claim.
 
-        Queues with weights get one claim each. An empty claim returns its cursors unchanged, and
+        Queues with weights get one claim each. An empty claim returns both values unchanged, and
         must not overwrite those that another claim has moved.
         """
         if answer.key_cursor != asked.key_cursor:
@@ -125,7 +125,7 @@ class Claiming:
             self._share_cursor = answer.share_cursor
 
     def note_answer(self, answer: ClaimAnswer, *, idle: bool, now: datetime) -> None:
-        """Count claimed jobs, and apply the stop rule. ``idle``: the pump holds no jobs."""
+        """Count the claimed jobs, and stop claiming if the pump is done. ``idle``: it has none."""
         self._begun += len(answer.jobs)
         stop = self._config.stop
         nothing_due = answer.next_due is None or answer.next_due > now

@@ -22,28 +22,28 @@ from backwave_django.core.signals import CancelReason as CancelReason  # noqa: P
 
 
 class Claim(Struct, frozen=True, kw_only=True):
-    """Lease due jobs. Answered by ``Claimed``."""
+    """A command for the pump to lease due jobs. The ``Claimed`` event answers it."""
 
     request: ClaimRequest
 
 
 class Report(Struct, frozen=True, kw_only=True):
-    """Apply each outcome whose lease still exists. Answered by ``ReportReturned``.
+    """A command to record the outcomes whose leases still exist. ``ReportReturned`` answers it.
 
-    When a ``Claim`` follows in the same tuple the pump may merge the two.
+    If a ``Claim`` follows directly, the pump may send both in one round trip.
     """
 
     outcomes: tuple[Outcome, ...]
 
 
 class Release(Struct, frozen=True, kw_only=True):
-    """Release leases of running jobs without using an attempt. Answered by ``ReportReturned``."""
+    """A command to release running jobs without using an attempt. ``ReportReturned`` answers it."""
 
     outcomes: tuple[Outcome, ...]
 
 
 class Heartbeat(Struct, frozen=True, kw_only=True):
-    """Renew these leases. Answered by ``HeartbeatReturned``. The pump adds status and progress.
+    """A command to renew leases and store the pump's status. ``HeartbeatReturned`` answers it.
 
     If ``renews`` is false, the heartbeat only stores progress and asks for cancellations.
     """
@@ -53,62 +53,62 @@ class Heartbeat(Struct, frozen=True, kw_only=True):
 
 
 class Recover(Struct, frozen=True, kw_only=True):
-    """Release the pump's leases that are missing from ``held``. Answered by ``Swept``."""
+    """A command to release the pump's leases that are not in ``held``. ``Swept`` answers it."""
 
     held: tuple[UUID, ...]
 
 
 class Dispose(Struct, frozen=True, kw_only=True):
-    """End the leases of dead pumps. Answered by ``Swept``."""
+    """A command to end the leases of dead pumps early. The ``Swept`` event answers it."""
 
     pumps: tuple[UUID, ...]
 
 
 class ExpireLeases(Struct, frozen=True, kw_only=True):
-    """Sweep expired leases. Answered by ``Swept``."""
+    """A command to end expired leases and reschedule their jobs. ``Swept`` answers it."""
 
     limit: int
 
 
 class Settle(Struct, frozen=True, kw_only=True):
-    """Settle dependents, and end jobs whose deadline has passed. Answered by ``Swept``."""
+    """A command to update jobs whose parents ended or deadlines passed. ``Swept`` answers it."""
 
     limit: int
 
 
 class Purge(Struct, frozen=True, kw_only=True):
-    """Delete rows past their retention. Answered by ``Swept``."""
+    """A command to delete rows past their retention. The ``Swept`` event answers it."""
 
     limit: int
 
 
 class LoadSchedules(Struct, frozen=True, kw_only=True):
-    """Read schedules after the name ``after`` to find edits. Answered by ``SchedulesLoaded``."""
+    """A command to read a page of schedules, to find edited ones. ``SchedulesLoaded`` answers."""
 
     limit: int
     after: str = ""
 
 
 class LoadDueSchedules(Struct, frozen=True, kw_only=True):
-    """Read schedules whose runs are due. Answered by ``SchedulesLoaded``."""
+    """A command to read the schedules whose runs are due. ``SchedulesLoaded`` answers it."""
 
     query: DueQuery
 
 
 class EnqueueRuns(Struct, frozen=True, kw_only=True):
-    """Enqueue or skip the due runs of schedules, as decided. Answered by ``RunsEnqueued``."""
+    """A command to enqueue or skip the due runs of schedules. ``RunsEnqueued`` answers it."""
 
     decisions: tuple[Decision, ...]
 
 
 class Execute(Struct, frozen=True, kw_only=True):
-    """Give each job to a free worker. Each is answered by one event that ends the attempt.
+    """A command to give each job to a worker, which sends one event when the attempt ends.
 
     - ``own_process``: these leases get a process each, and ``AttemptBegan`` reports its start. A
-      pump that cannot start processes runs them like the others.
-    - ``held_back``: each of these may wait until fewer than its number of threads run such jobs.
-    - ``timed``: these held-back leases have a timeout. ``AttemptBegan`` must report their start
-      before the next ``Ticked``.
+      pump that cannot start processes runs them on threads.
+    - ``held_back``: short jobs that may queue for a thread, with the most threads for such jobs.
+    - ``timed``: the ``held_back`` leases that have a timeout. ``AttemptBegan`` must report their
+      start before the next ``Ticked``.
     """
 
     jobs: tuple[LeasedJob, ...]

@@ -14,7 +14,7 @@ from backwave_django.core.limits.keys import Declared
 
 @dataclass(frozen=True, kw_only=True)
 class DriverConfig(GroupSettings):
-    """The configuration of one driver: its group's settings, and values from its process.
+    """The settings by which one pump decides: its worker group's, and its job types' options.
 
     - ``declared``: the limits and windows from code and settings.
     - ``retries``, ``timeouts``: those of the job types, by wire name.

@@ -67,7 +67,7 @@ class Driver:
 
     @property
     def over(self) -> bool:
-        """Whether ``Exit`` or ``Halt`` was issued."""
+        """Whether the pump has been told to stop, normally (``Exit``) or by an error (``Halt``)."""
         return self._over
 
     @property
@@ -82,7 +82,7 @@ class Driver:
 
     @property
     def resting(self) -> bool:
-        """Whether the pump leaves new jobs to other pumps at first; see ``pacing.Resting``."""
+        """Whether this idle pump delays its polls, to leave new jobs to other pumps first."""
         return bool(self._pacing.resting)
 
     @property
@@ -97,16 +97,16 @@ class Driver:
 
     @property
     def awaited_ends(self) -> int:
-        """How many more attempts should end before the next report, unless ``wake_at`` comes."""
+        """How many more short jobs should end before the pump wakes to record their outcomes."""
         return 0 if self.draining else self._slots.batching.awaited()
 
     @property
     def wake_at(self) -> datetime | None:
-        """When to send ``Ticked`` if nothing else happens before; ``None`` for never."""
+        """When the pump must send a ``Ticked`` event if no other comes, or ``None`` for never."""
         return None if self._over else min(self._deadlines(), default=None)
 
     def step(self, event: e.Event, *, now: datetime) -> tuple[c.Command, ...]:
-        """Process one event and return the commands to run, in order."""
+        """Process one event, and return the commands that the pump must run, in order."""
         assert not self._over, "step() after Exit or Halt"
         if now < self._now:
             self._shift(now - self._now)

@@ -22,11 +22,11 @@ from backwave_django.core.schedules.schedule import RunsAnswer, SchedulesAnswer
 
 
 class Ticked(Struct, frozen=True, kw_only=True):
-    """Time has passed; ``Driver.wake_at`` was reached, or nearly."""
+    """An event that only tells a pump's decision logic that its next deadline is due, or near."""
 
 
 class InboxEmpty(Struct, frozen=True, kw_only=True):
-    """No other event is waiting for the driver, and no store command is unanswered."""
+    """An event that says a pump has no other event waiting, and no unanswered database call."""
 
 
 class DueHinted(Struct, frozen=True, kw_only=True):
@@ -48,13 +48,13 @@ class CancelHinted(Struct, frozen=True, kw_only=True):
 
 
 class Claimed(Struct, frozen=True, kw_only=True):
-    """The store answered a claim."""
+    """An event with the database's answer to a pump's claim: the leased jobs, if any."""
 
     answer: ClaimAnswer
 
 
 class AttemptSucceeded(Struct, frozen=True):
-    """The job function returned. In every end event, ``output`` and ``tags`` are JSON texts."""
+    """An event that says a job function returned. ``output`` and ``tags`` are JSON texts."""
 
     lease_id: UUID
     started_at: datetime
@@ -76,10 +76,10 @@ class FunctionEnded(Struct, frozen=True, kw_only=True):
 
 
 class AttemptFailed(FunctionEnded, frozen=True, kw_only=True):
-    """The job function raised.
+    """An event that says a job function raised an exception.
 
     ``retry_after`` replaces the wait of the retry policy. With ``gave_up``, the job is not retried.
-    ``holds`` are as in ``Outcome``.
+    ``holds`` lists limit keys under which no job may start, each with a duration.
     """
 
     failure: Failure
@@ -99,7 +99,7 @@ class AttemptCancelled(FunctionEnded, frozen=True, kw_only=True):
 
 
 class AttemptSnoozed(FunctionEnded, frozen=True, kw_only=True):
-    """The job function asked to be run again after ``delay``. ``waits`` names its waits."""
+    """The job asked to run again after ``delay``. ``waits`` says what it waits for, if anything."""
 
     delay: timedelta
     waits: str = ""
@@ -123,10 +123,7 @@ class AttemptUndecodable(Struct, frozen=True, kw_only=True):
 
 
 class AttemptReleased(Struct, frozen=True, kw_only=True):
-    """An attempt was given back unused: its function did not start, or continues later.
-
-    ``ran`` means that a job function may have begun.
-    """
+    """A job was released without using an attempt. With ``ran``, its function may have begun."""
 
     lease_id: UUID
     started_at: datetime
@@ -187,7 +184,7 @@ class AttemptsEnded(Struct, frozen=True):
 
 
 class ReportReturned(Struct, frozen=True, kw_only=True):
-    """The store answered a report or a release."""
+    """An event with the database's answer on whether it recorded each of a pump's outcomes."""
 
     answer: ReportAnswer
 
@@ -199,25 +196,25 @@ class HeartbeatReturned(Struct, frozen=True, kw_only=True):
 
 
 class Swept(Struct, frozen=True, kw_only=True):
-    """The store answered a ``Sweep``. Each round trip carries one sweep at most."""
+    """An event with the database's answer to one maintenance command, such as a purge."""
 
     answer: SweepAnswer
 
 
 class SchedulesLoaded(Struct, frozen=True, kw_only=True):
-    """The store answered ``LoadSchedules`` or ``LoadDueSchedules``."""
+    """An event with a page of schedules that the pump has read from the database."""
 
     answer: SchedulesAnswer
 
 
 class RunsEnqueued(Struct, frozen=True, kw_only=True):
-    """The store answered ``EnqueueRuns``."""
+    """An event with the database's answer on which scheduled runs it enqueued or skipped."""
 
     answer: RunsAnswer
 
 
 class StoreFaulted(Struct, frozen=True, kw_only=True):
-    """The store did not answer ``commands``. ``fatal`` means that a retry will not help."""
+    """An event that says database ``commands`` failed. With ``fatal``, a retry will not help."""
 
     commands: tuple[Command, ...]
     problem: str
@@ -289,11 +286,11 @@ Event: TypeAlias = (
 
 
 def merge_events(events: Iterable[Event]) -> list[Event]:
-    """Merge events for the driver, in this order: progress, ends, other events, hints.
+    """Merge a pump's events, in this order: progress, attempts' ends, others, notifications.
 
     Progress comes first, because it decides whether a failure uses the last attempt. All ends
-    become one event, so that the driver decides about them together. All hints become one event
-    too, so that they cause one claim. Other events lose their duplicates.
+    become one event, so that the pump decides about them together. All wake-up notifications become
+    one event too, so that they cause one claim. Other events lose their duplicates.
     """
     progress: list[Event] = []
     ends: list[AttemptEnded] = []

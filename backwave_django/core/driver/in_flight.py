@@ -9,7 +9,7 @@ _C = TypeVar("_C", bound="StoreCommand")
 
 
 class InFlight:
-    """The unanswered store commands. ``reserved`` counts the slots that their claims may fill."""
+    """A pump's unanswered database commands. ``reserved`` counts the slots that claims may fill."""
 
     def __init__(self) -> None:
         self._commands: list[StoreCommand] = []
@@ -19,17 +19,17 @@ class InFlight:
         return bool(self._commands)
 
     def issue(self, commands: Sequence[StoreCommand]) -> tuple[StoreCommand, ...]:
-        """Remember ``commands`` until each is answered; return them."""
+        """Record that ``commands`` await an answer from the database, and return them."""
         self._commands += commands
         self.reserved += sum(one.request.limit for one in commands if isinstance(one, Claim))
         return tuple(commands)
 
     def holds(self, kind: type[StoreCommand]) -> bool:
-        """Return whether a command of this kind is in flight."""
+        """Return whether a command of this kind still awaits the database's answer."""
         return any(isinstance(command, kind) for command in self._commands)
 
     def pop_answered(self, *kinds: type[_C]) -> _C:
-        """Remove and return the oldest command of these kinds."""
+        """Remove and return the oldest pending command of these kinds, as its answer arrived."""
         for command in self._commands:
             if isinstance(command, kinds):
                 self._remove(command)
@@ -37,7 +37,7 @@ class InFlight:
         raise AssertionError(f"an answer to {kinds}, none of which is in flight")
 
     def pop_faulted(self, command: Command) -> None:
-        """Remove a command that will get no answer."""
+        """Remove a pending database command that failed or was skipped."""
         assert command in self._commands, "a fault of a command that is not in flight"
         self._remove(command)
 

@@ -17,10 +17,10 @@ class Resting:
     """Keeps idle pumps of the same queues from all polling for each new job.
 
     A pump with such peers *rests* after several polls that found nothing, until it finds a job.
-    While it rests, it delays polls for hints and due times until its *turn*, a fixed moment in a
-    repeating round. The peers' turns are spread over the round, so one comes soon if the last
-    winner is full or dead. A round lasts at most ``interval``, so turns cost no more than the usual
-    polls.
+    While it rests, it delays polls for wake-up notifications and due times until its *turn*, a
+    fixed moment in a repeating round. The peers' turns are spread over the round, so one comes soon
+    if the last winner is full or dead. A round lasts at most ``interval``, so turns cost no more
+    than the usual polls.
     """
 
     def __init__(self, *, interval: timedelta, place: float) -> None:
@@ -35,19 +35,19 @@ class Resting:
         return self.peers > 0 and self._losses >= VAIN_POLLS
 
     def note_poll(self, *, was_prompted: bool) -> None:
-        """Count a poll for a hint or a due time as empty, until ``note_win`` resets the count."""
+        """Count a poll as empty if a notification or due time prompted it, until jobs are found."""
         self._losses += was_prompted
 
     def note_win(self) -> None:
-        """Record that a claim has found jobs."""
+        """Reset the count of empty polls, because a claim has found jobs."""
         self._losses = 0
 
     def leaves(self, jobs: int) -> bool:
-        """Return whether to leave a hint to other pumps. More ``jobs`` wake more pumps."""
+        """Return whether to leave a notification of ``jobs`` new jobs to other idle pumps."""
         return bool(self) and self._place * self.peers >= jobs - 1
 
     def turn(self, at: datetime) -> datetime:
-        """Return when to poll for a job that is due ``at``: later, if this pump is resting."""
+        """Return when to poll for a job due ``at``: later if other pumps keep being faster."""
         if not self:
             return at
         one_round = min(TURN_GAP * (self.peers + 1), self._interval)
@@ -56,15 +56,15 @@ class Resting:
 
 
 class Pacing:
-    """The time of a pump's next poll, and its delay while it is idle.
+    """Decides when a pump next polls for jobs.
 
     If ``ceiling`` is above ``interval``, an idle pump sleeps until the next job is due, but at
     least ``interval`` and at most ``ceiling``. If it knows no due time, each empty poll doubles the
-    delay, up to ``ceiling``. Finding jobs resets the delay. A hint brings the next poll forward,
-    but does not reset the delay.
+    delay, up to ``ceiling``. Finding jobs resets the delay. A wake-up notification brings the next
+    poll forward, but does not reset the delay.
 
-    A hint causes an empty poll if a limit holds back its job. After two such polls in a row, the
-    pump delays further hints, so that they do not crowd out other work.
+    A notification causes an empty poll if a limit blocks its job. After two such polls in a row,
+    the pump delays further notifications, so that they do not crowd out other work.
     """
 
     def __init__(
@@ -85,12 +85,12 @@ class Pacing:
         self.echo_at: datetime | None = None
 
     def ask(self, *, now: datetime) -> None:
-        """Poll immediately. If a claim is in flight, poll again after its answer."""
+        """Make the next poll due now. If a claim is under way, poll again after its answer."""
         self.poll_at = min(self.poll_at, now)
         self._asked = True
 
     def note_poll(self, *, now: datetime, leaving: bool = False) -> None:
-        """Record that claims were sent. ``leaving`` is true if a report frees slots with them."""
+        """Record that a poll was sent. ``leaving``: outcomes that free slots are sent with it."""
         self._for_hint = self._has_hint and not self._asked and not leaving
         self._empty_claims += self._for_hint
         self.resting.note_poll(was_prompted=self._for_hint or self._for_due_time)
@@ -99,13 +99,13 @@ class Pacing:
         self._for_due_time = False
 
     def note_hint(self, *, now: datetime) -> None:
-        """Poll soon, and again after ``HINT_WINDOW``, during which senders suppress hints."""
+        """Poll soon for a wake-up notification, and again for any that its sender suppresses."""
         self._heed(now=now)
         if self.echo_at is None:
             self.echo_at = now + HINT_WINDOW + self._jitter
 
     def leave_hint(self, *, now: datetime) -> None:
-        """Leave a hinted job to other pumps, but poll a little later in case none takes it."""
+        """Leave a notified job to other pumps, but poll a little later in case none takes it."""
         self._has_left = True
         self.poll_at = min(self.poll_at, self.resting.turn(now + HINT_WINDOW))
 
@@ -114,7 +114,7 @@ class Pacing:
         self._has_hint = True
 
     def echo(self, *, now: datetime, free: bool) -> None:
-        """Schedule a hint's second poll when it is due, if the pool has a ``free`` slot."""
+        """Start the follow-up poll after a notification if it is due and a slot is ``free``."""
         if self.echo_at is not None and self.echo_at <= now:
             self.echo_at = None
             if free:
@@ -123,8 +123,8 @@ class Pacing:
     def note_claim(self, answer: ClaimAnswer, *, limit: int, now: datetime) -> None:
         """Set the time of the next poll from the answer to a claim for ``limit`` jobs.
 
-        If the answer is neither short nor full, the store returned early so that its jobs can
-        start. The next poll then waits for ``FUNCTIONS_FIRST``.
+        A claim may return fewer jobs than it could, so that these start sooner. The next poll then
+        waits for ``FUNCTIONS_FIRST``.
         """
         found, next_due = bool(answer.jobs), answer.next_due
         self._found = self._found or found
@@ -157,7 +157,7 @@ class Pacing:
             self.leave_hint(now=now)
 
     def _throttle_hints(self, *, now: datetime) -> None:
-        """Delay further hints if their polls find nothing, in proportion to the polls' cost."""
+        """Delay polls for notifications if they keep finding nothing, longer for slow polls."""
         if not self._for_hint:
             return
         if self._found:
@@ -176,11 +176,11 @@ class Pacing:
 
 
 class BusyRetry:
-    """The time at which the pump reports busy outcomes again: soon at first, then less often.
+    """Decides when a pump tries again to record outcomes whose rows were locked.
 
-    An outcome is busy if another transaction has locked its row. Mostly that is a claim which came
-    too late for the job, and commits in a moment. If the same outcomes are busy again, the delay
-    doubles, up to the poll interval. A newly busy outcome resets the delay.
+    Mostly the lock belongs to a claim that came too late for the job, and commits in a moment. If
+    the same rows are locked again, the delay doubles, up to the poll interval. A newly locked row
+    resets the delay.
     """
 
     def __init__(self, *, ceiling: timedelta) -> None:

@@ -30,14 +30,14 @@ _PRIVATE: Final = frozenset(
 
 
 class _Segment(NamedTuple):
-    """A copy of a driver, and its steps since then: time, event, and commands or error name."""
+    """A snapshot of a pump's decision logic, and each later event with its time and result."""
 
     driver: Driver
     steps: list[tuple[datetime, e.Event, tuple[Command, ...] | str]]
 
 
 class Recorder:
-    """Passes events to a driver, and keeps the last two segments of its steps."""
+    """Wraps a pump's decision logic (``Driver``), and keeps its recent steps for bug reports."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
@@ -45,7 +45,7 @@ class Recorder:
         self._begin_segment()
 
     def step(self, event: e.Event, *, now: datetime) -> tuple[Command, ...]:
-        """Return what ``Driver.step`` returns, or raise what it raises."""
+        """Pass ``event`` to the pump's ``Driver``, record the step, and return its commands."""
         if len(self._segments[-1].steps) >= MAX_STEPS or self._chars >= MAX_CHARS:
             self._begin_segment()
         steps = self._segments[-1].steps
@@ -59,7 +59,7 @@ class Recorder:
         return commands
 
     def recording(self) -> dict[str, Any]:
-        """Return an earlier state of the driver, and all its steps since then, as JSON values."""
+        """Return a snapshot of the pump's ``Driver`` and all its later steps, as JSON values."""
         steps = [
             {"now": describe(now), "event": describe(event), "decision": describe(decision)}
             for segment in self._segments
@@ -81,7 +81,7 @@ def _chars_in(event: e.Event) -> int:
 
 
 def describe(value: Any) -> Any:
-    """Convert an event, a command or a driver to JSON values, without customer data."""
+    """Convert a pump's event, command or ``Driver`` to JSON values, without customer data."""
     if value is None or type(value) in {bool, int, float, str}:
         return value
     kind = type(value)
@@ -107,7 +107,7 @@ def without_rows(problem: str) -> str:
 
 
 def _public(name: str, part: object) -> object:
-    """Return a field's value without customer data. ``"{}"`` stands in, as tags must be JSON."""
+    """Return the field value ``part``, or ``"{}"`` (valid as tags) if it may be customer data."""
     if name.lstrip("_") in {"problem", "reason"} and type(part) is str:
         return without_rows(part)
     # The driver tells jobs without a limit from others.

@@ -43,7 +43,7 @@ class HeldLeases:
 
     A lease moves from ``running`` to ``buffered`` when its attempt ends, and on to ``busy`` if the
     store finds its row locked. After a timeout or a release, the job function may still be running.
-    Only then is a lease in ``running``, as a void attempt, while its outcome waits.
+    Only then does a lease stay in ``running`` while its outcome waits to be recorded.
     """
 
     def __init__(self, *, pool_size: int) -> None:
@@ -62,11 +62,11 @@ class HeldLeases:
         return attempt
 
     def free(self, *, leaving: int = 0, reserved: int = 0) -> int:
-        """Return how many slots are free once ``leaving`` buffered outcomes have been reported.
+        """Return the free slots, counting ``leaving`` outcomes as recorded, less ``reserved``.
 
-        A buffered outcome keeps its slot, so the pump claims nothing more while the store is down.
-        An outcome is busy if another transaction has locked its row. The first ``pool_size`` busy
-        outcomes take no slot, so a locked row does not stop the pump.
+        An unrecorded outcome keeps its slot, so the pump claims nothing more while the database is
+        down. Up to ``pool_size`` outcomes whose rows another transaction has locked take no slot,
+        so a locked row does not stop the pump.
         """
         waiting = len(self.buffered) - leaving + max(0, len(self.busy) - self._pool_size)
         return max(0, self._pool_size - len(self.running) - waiting - reserved)
@@ -77,7 +77,7 @@ class HeldLeases:
         return (*live, *self.buffered, *self.busy)
 
     def held(self) -> tuple[UUID, ...]:
-        """Return every lease that this pump knows, even if its result will be discarded."""
+        """Return every lease that this pump knows, even of jobs whose result will be discarded."""
         return tuple(dict.fromkeys((*self.running, *self.buffered, *self.busy)))
 
     def live(self) -> Iterator[RunningAttempt]:
@@ -85,7 +85,7 @@ class HeldLeases:
         return (attempt for attempt in self.running.values() if not attempt.void)
 
     def batch(self, size: int) -> tuple[Outcome, ...]:
-        """Return the oldest ``size`` outcomes, except those whose rows were locked."""
+        """Return the oldest ``size`` unrecorded outcomes, except those whose rows were locked."""
         return tuple(islice(self.buffered.values(), size))
 
     def outcomes(self) -> tuple[Outcome, ...]:
@@ -98,7 +98,7 @@ class HeldLeases:
 
 
 class Slots:
-    """The driver's actions on running attempts, and the times at which it checks them again.
+    """Starts, times out and stops a pump's attempts, by returning commands for the pump.
 
     ``look_at`` is at or before the next timeout or slot replacement. An early value costs only one
     check. ``news_at`` is when to store progress and ask for cancellations next.
@@ -141,7 +141,7 @@ class Slots:
     def _watch_timeouts(
         self, jobs: list[LeasedJob], *, held_back: Mapping[UUID, int], now: datetime
     ) -> tuple[UUID, ...]:
-        """Start the jobs' timeouts. Return the leases that wait for a thread, and start later."""
+        """Start the jobs' timeouts, except for ``held_back`` jobs. Return those jobs' leases."""
         waiting = []
         for job in jobs:
             if (timeout := self._config.timeout_of(job)) is None:
@@ -177,7 +177,7 @@ class Slots:
         self._held.buffered[event.lease_id] = outcome
 
     def signal(self, lease_id: UUID, reason: c.CancelReason) -> tuple[c.Command, ...]:
-        """Ask a job function to stop. A drain does not override an operator's request."""
+        """Return the command, if needed, that asks a job to stop. A cancel outranks a shutdown."""
         attempt = self._held.running.get(lease_id)
         if attempt is None or attempt.void or attempt.signalled is reason:
             return ()
@@ -187,12 +187,12 @@ class Slots:
         return (c.SignalCancel(lease_id=lease_id, reason=reason),)
 
     def signal_all(self, reason: c.CancelReason) -> tuple[c.Command, ...]:
-        """Ask every running job function to stop, unless its result is discarded anyway."""
+        """Return commands that ask all jobs to stop, except those whose result is discarded."""
         leases = [attempt.job.lease_id for attempt in self._held.live()]
         return tuple(command for lease in leases for command in self.signal(lease, reason))
 
     def lose(self, lease_id: UUID) -> tuple[c.Command, ...]:
-        """Drop the outcome of a lost lease, and signal its job function."""
+        """Drop any outcome of a lost lease, and return the commands that stop its job."""
         self._held.buffered.pop(lease_id, None)
         self._held.busy.pop(lease_id, None)
         signal = self.signal(lease_id, c.CancelReason.LEASE_LOST)
@@ -223,7 +223,7 @@ class Slots:
             )
 
     def overdue(self, *, now: datetime) -> tuple[c.Command, ...]:
-        """Time out overdue attempts, and free the slots of functions that ignore a timeout."""
+        """Return commands that time out overdue jobs, and free the slots of jobs that run on."""
         if self.look_at is None or now < self.look_at:
             return ()
         self.look_at = None
@@ -245,7 +245,7 @@ class Slots:
         return tuple(commands)
 
     def news(self, *, now: datetime) -> tuple[c.Heartbeat, ...]:
-        """Return a heartbeat for progress and cancellations, if due. Short jobs never cause one."""
+        """Return a heartbeat that stores progress and reads cancellations, if one is due."""
         every = self._config.news_interval
         if every is None or self.news_at is None or now < self.news_at:
             return ()

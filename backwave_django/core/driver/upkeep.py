@@ -34,8 +34,8 @@ SETTLE = Settle(limit=SWEEP_BATCH)
 class ScheduleWatcher:
     """Decides when one pump reads schedules, and which.
 
-    The pump reads the due schedules, page by page. In each round of upkeep, it also *reviews* one
-    page of the schedules, because somebody may have edited their rows.
+    The pump reads the due schedules, page by page. At each ``MAINTENANCE_INTERVAL``, it also reads
+    one page of all schedules, because somebody may have edited their rows.
 
     ``known`` maps each wire name whose runs this pump enqueues to its newest payload version. With
     ``None``, the pump leaves all schedules to other pumps.
@@ -52,7 +52,7 @@ class ScheduleWatcher:
         self.is_paging = False
 
     def due(self, *, upkeep: bool, now: datetime) -> tuple[LoadDueSchedules, ...]:
-        """Return the command to read due schedules if a run is due, or if ``upkeep`` is true."""
+        """Return the command to read due schedules, if a run or the regular ``upkeep`` is due."""
         ticks = self.look_at is not None and self.look_at <= now
         if self._known is None or not (upkeep or ticks):
             return ()
@@ -61,7 +61,7 @@ class ScheduleWatcher:
         return () if self.is_paging else (self.load,)
 
     def decide(self, answer: SchedulesAnswer, *, now: datetime) -> tuple[Decision, ...]:
-        """Return the decisions about the schedules that were read, and note their next times."""
+        """Return what to enqueue or skip for the loaded schedules, and plan the next read."""
         decisions = []
         times = [self.look_at, answer.next_at]
         for schedule in answer.schedules:
@@ -79,7 +79,7 @@ class ScheduleWatcher:
     def follow_due(
         self, asked: DueQuery, answer: SchedulesAnswer, *, now: datetime
     ) -> Iterator[StoreCommand]:
-        """Yield the next reads after a page of due schedules: the next page, and the review."""
+        """Yield the reads after a page of due schedules: the next page, and a check for edits."""
         self.is_paging = answer.full
         if answer.full:
             last = answer.schedules[-1]
@@ -90,7 +90,7 @@ class ScheduleWatcher:
             yield self._review
 
     def follow_review(self, answer: SchedulesAnswer, *, has_found: bool) -> Iterator[StoreCommand]:
-        """Move the search for edited schedules on. Yield its next read if it found edits."""
+        """Advance the paged check for edited schedules. Yield its next read if ``has_found``."""
         self._review = replace(self._review, after=answer.schedules[-1].name if answer.full else "")
         if answer.full and has_found:
             yield self._review
@@ -101,9 +101,9 @@ MAX_BACKOFF = timedelta(seconds=10)
 
 
 class StoreContact:
-    """A pump's contact with the store: when to send a heartbeat, and to retry after a fault.
+    """Decides when a pump sends heartbeats, and when it retries after a database error.
 
-    After a fault, the pump first sends a heartbeat, then ``Recover``, then all other commands. So
+    After an error, the pump first sends a heartbeat, then ``Recover``, then all other commands. So
     pumps renew the leases that expired during an outage before any pump sweeps them.
     """
 
@@ -132,7 +132,7 @@ class StoreContact:
         self.recover = False
 
     def note_fault(self, *, now: datetime) -> None:
-        """Record a fault: back off, then renew leases before anything else."""
+        """Record a database error, so that the pump pauses and then renews its leases first."""
         self.retry_at = now + self._backoff
         self._backoff = min(self._backoff * 2, self._max_backoff)
         self._unbroken_since = None
@@ -141,7 +141,7 @@ class StoreContact:
         self.recover = True
 
     def note_answer(self, *, now: datetime) -> None:
-        """Record that the store answered."""
+        """Record that a database call succeeded, which ends the pauses between retries."""
         self.retry_at = None
         self._backoff = self._first_backoff
         before = self._answered_at
@@ -157,23 +157,23 @@ class StoreContact:
         self._again = True
 
     def note_heartbeat_sent(self, *, now: datetime) -> None:
-        """Record that a heartbeat was sent. A later cancellation hint causes another."""
+        """Record that a heartbeat was sent. A later cancellation notice causes another one."""
         self._sent_at = now
         self._again = False
 
     def note_heartbeat(self, *, clock: datetime, now: datetime) -> None:
-        """Record that a heartbeat was answered, with the database's time ``clock``."""
+        """Plan the next heartbeat after an answer, which gave the database's time as ``clock``."""
         self._beaten = True
         # Repeat only once. Otherwise a lasting clock difference would repeat it forever.
         self._repeated = not self._repeated and clock - self._sent_at > self._longest_trip
         self.beat_at = now if self._again or self._repeated else now + self._interval
 
     def waiting(self, *, now: datetime) -> bool:
-        """Return whether the pump must still wait before it retries after a fault."""
+        """Return whether the pump must still wait before it retries after a database error."""
         return self.retry_at is not None and now < self.retry_at
 
     def may_expire(self, *, now: datetime) -> bool:
-        """Return whether every healthy pump has had time to renew its leases."""
+        """Return whether to sweep leases: all pumps have had time to renew since any outage."""
         return (
             self._beaten
             and self._unbroken_since is not None
@@ -206,7 +206,7 @@ class OwedSweeps:
         return [each for each, owed in ((EXPIRE, self._expires), (SETTLE, self._settles)) if owed]
 
     def take(self) -> list[StoreCommand]:
-        """Return the sweeps to send after an empty claim.
+        """Return the sweeps that a pump must run after an empty claim, before it stops as idle.
 
         If the last sweep found rows but made no job due, this returns none until the next poll.
         Those rows may be locked, and the pump would otherwise sweep them in a busy loop.
@@ -215,13 +215,13 @@ class OwedSweeps:
         return [] if waits else self._commands()
 
     def note_work(self) -> None:
-        """Record that jobs have run. Their ends may leave dependents for a sweep to settle."""
+        """Record that jobs have run, so a sweep must update their children before an idle stop."""
         # Twice, because the store may answer one sweep from what it saw a moment ago.
         self._settles = 2 * self._applies
         self._has_swept = False
 
     def note_lost_jobs(self) -> None:
-        """Record that leases have expired."""
+        """Record that leases have expired, so a sweep must recover them before an idle stop."""
         self._expires = self._applies
 
     def note_sweep(self, command: StoreCommand, answer: SweepAnswer, *, idle: bool) -> bool:
@@ -239,7 +239,7 @@ class OwedSweeps:
 
 
 class Upkeep:
-    """The queue of due maintenance commands. Each round trip carries one of them.
+    """A pump's queue of due sweeps, purges and schedule checks. Each round trip carries one.
 
     A command that leaves work undone goes to the end of the queue, so no other command starves.
     """
@@ -254,7 +254,7 @@ class Upkeep:
         self._schedules = ScheduleWatcher(known=config.job_versions)
 
     def tick(self, *, now: datetime) -> None:
-        """Queue the commands that have become due."""
+        """Queue the sweeps, purges and schedule checks that have become due."""
         for look in self._schedules.due(upkeep=now >= self.due_at, now=now):
             self.again(look)
         if now >= self.due_at:
@@ -266,28 +266,28 @@ class Upkeep:
             self.again(Purge(limit=PURGE_BATCH))
 
     def again(self, command: StoreCommand) -> None:
-        """Queue a command, unless it is already queued."""
+        """Queue a maintenance command, unless it is already queued."""
         if command not in self._due:
             self._due.append(command)
 
     def repeat(self, command: StoreCommand) -> None:
-        """Queue a command that left work undone, once the pump has handled its waiting events."""
+        """Set aside a maintenance command that left work undone, until ``resume`` queues it."""
         self._repeated.append(command)
 
     def resume(self) -> None:
-        """Queue the commands given to ``repeat``, now that the pump has handled other events."""
+        """Queue the unfinished maintenance commands again, now that other events had their turn."""
         while self._repeated:
             self.again(self._repeated.popleft())
 
     def first(self, command: Dispose | EnqueueRuns) -> None:
-        """Put a command at the front of the queue, unless it is already queued."""
+        """Put a maintenance command at the front of the queue, unless it is already queued."""
         if command not in self._due:
             self._due.appendleft(command)
 
     def note_schedules(
         self, asked: LoadSchedules | LoadDueSchedules, answer: SchedulesAnswer, *, now: datetime
     ) -> None:
-        """Queue the decisions about loaded schedules first, and further reads last."""
+        """Queue the enqueueing of the loaded schedules' due runs first, and more reads last."""
         watcher = self._schedules
         if decisions := watcher.decide(answer, now=now):
             self.first(EnqueueRuns(decisions=decisions))
@@ -301,7 +301,7 @@ class Upkeep:
             self.repeat(read)
 
     def note_fault(self, command: StoreCommand) -> None:
-        """Queue an unanswered command again. For ``EnqueueRuns``, read the schedules again."""
+        """Queue a failed maintenance command again. For ``EnqueueRuns``, reread the schedules."""
         if not isinstance(command, EnqueueRuns):
             self.again(command)
         elif not self._schedules.is_paging:
@@ -322,7 +322,7 @@ class Upkeep:
 
     @property
     def look_at(self) -> datetime:
-        """When the next command comes due."""
+        """When the next sweep, purge or schedule check is due."""
         look_at = min(self.due_at, self._purge_at) if self._purges else self.due_at
         return min(look_at, self._schedules.look_at or look_at)
 

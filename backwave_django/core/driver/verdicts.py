@@ -18,7 +18,7 @@ _Ended: TypeAlias = e.AttemptFailed | e.AttemptCancelled | e.AttemptSnoozed | e.
 def judge(
     event: e.AttemptReported, *, job: LeasedJob, signalled: CancelReason | None, now: datetime
 ) -> Outcome:
-    """Return the outcome to report for an attempt that ended while its lease was held."""
+    """Return the outcome to record for an attempt. ``signalled`` is why it was asked to stop."""
     match event:
         case e.AttemptSucceeded():
             # The hot path: positional, and nothing is computed that success does not need.
@@ -126,7 +126,7 @@ def judge_release(job: LeasedJob, *, started_at: datetime, ran: bool, now: datet
 
 
 def judge_unroutable(event: e.AttemptUnroutable, *, job: LeasedJob, now: datetime) -> Outcome:
-    """Return the outcome for a job that this pump cannot run. Each such delay is longer."""
+    """Return the outcome that postpones a job which this pump cannot run, longer each time."""
     unroutable_for = now - (job.unroutable_since or now)
     rest = min(max(unroutable_for, MIN_UNROUTABLE_DELAY), MAX_UNROUTABLE_DELAY)
     then = NextState(JobState.SCHEDULED, now + rest)
@@ -137,7 +137,7 @@ def judge_unroutable(event: e.AttemptUnroutable, *, job: LeasedJob, now: datetim
 def _end_now(
     job: LeasedJob, then: NextState, started_at: datetime, *, kind: OutcomeKind, now: datetime
 ) -> Outcome:
-    """Build the outcome of an attempt whose job function has reported no end time."""
+    """Build an outcome that finishes ``now``, and moves the job to the state ``then``."""
     return Outcome(
         lease_id=job.lease_id,
         job_id=job.job_id,

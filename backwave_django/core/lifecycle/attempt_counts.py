@@ -37,7 +37,7 @@ STEPS: Final = (
 
 
 class CountKey(NamedTuple):
-    """The key of a row of counts. ``wait_step`` and ``run_step`` are indexes into ``STEPS``."""
+    """The key of a row of attempt counts. The ``_step`` fields index time ranges in ``STEPS``."""
 
     period: datetime
     wire_name: str

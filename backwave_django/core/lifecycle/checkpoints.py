@@ -93,7 +93,7 @@ RESERVED: Final = (WAITING, LOOP_PREFIX, INPUT_PREFIX, EVENT_PREFIX, *MARK_PREFI
 
 
 class Wait(Struct, frozen=True):
-    """A wait that ended an attempt. A wait for gathered jobs has no end time.
+    """A sleep, event or gather for which a job has paused. A gather has no end time.
 
     If the job gathers and has other waits too, ``part`` is the gathered job whose end wakes it.
     """
@@ -104,7 +104,7 @@ class Wait(Struct, frozen=True):
     part: UUID | None = None
 
     def encode(self) -> str:
-        """Return the wait as it is stored under ``WAITING``."""
+        """Return the wait as the JSON text that the job's ``WAITING`` checkpoint stores."""
         return json.dumps([self.kind, self.name, self.until and self.until.isoformat()])
 
     @classmethod
@@ -137,7 +137,7 @@ def decode_waits(values: Mapping[str, str]) -> tuple[Wait, ...]:
 
 
 def is_only_gathering(waits: Sequence[Wait]) -> bool:
-    """Return whether a job waits for one gather and nothing else, which makes it ``awaiting``."""
+    """Return whether a job waits for one ``ctx.gather()`` only, which makes it ``awaiting``."""
     return [wait.kind for wait in waits] == [WaitKind.GATHER]
 
 
@@ -147,7 +147,7 @@ def keys_of_step(name: str) -> list[str]:
 
 
 def forgotten_from(name: str, saved: Sequence[SavedValue]) -> tuple[int, list[str]]:
-    """Return the checkpoints to delete for a requeue from a step: a first ID, and more names.
+    """Return which checkpoints a requeue from step ``name`` deletes: from an ID on, and by name.
 
     If the step is a wait that timed out, the ID is that of the timeout. Calls, sleeps and gathers
     that began during the wait stay, because they do not depend on that timeout.
@@ -168,7 +168,7 @@ def describe_start(*, from_beginning: bool, from_step: str | None) -> dict[str, 
 
 
 def why_not_from_step(name: str, saved: Sequence[SavedValue]) -> str | None:
-    """Return why a job cannot be requeued from a step, given its checkpoints, oldest first."""
+    """Return why a job with these checkpoints cannot restart at step ``name``, or ``None``."""
     step = next((row for row in saved if row.run and row.name in keys_of_step(name)), None)
     if step is None:
         return f"the job has saved no step {name!r}"
@@ -194,7 +194,7 @@ def encode_end(until: datetime) -> str:
 
 
 def choose_wait(waits: Sequence[Wait], name: str | None) -> Wait | str:
-    """Return the wait that an operator wants to end, or why there is none."""
+    """Return the sleep or event wait that an operator wants to end, or an error message."""
     timed = {wait.name: wait for wait in waits if wait.kind is not WaitKind.GATHER}
     if not timed:
         return "the job is not sleeping or waiting for an event"
@@ -252,11 +252,11 @@ class Setbacks(NamedTuple):
 
 
 class SetbackCount(Struct, frozen=True):
-    """Tracks whether a running attempt has made progress, which resets the job's setbacks.
+    """Tracks whether a running attempt has made progress, which resets the job's failure counts.
 
-    ``before`` has the setbacks of earlier attempts. Progress resets them. An attempt has made
-    progress if a saved value has changed since it began. So a job function that ignores its saved
-    position, and saves the same one in each attempt, still runs out of attempts.
+    ``before`` counts the used, lost and crashed attempts so far. An attempt has made progress if a
+    saved value has changed since it began. So a job function that ignores its saved position, and
+    saves the same one in each attempt, still runs out of attempts.
     """
 
     before: Setbacks
@@ -272,7 +272,7 @@ class SetbackCount(Struct, frozen=True):
         return replace(self, changed=self.changed | names if differs else self.changed - names)
 
     def correction(self, written: SetbackCount) -> Setbacks | None:
-        """Return the setbacks to store now, or ``None`` if ``written`` has stored the same."""
+        """Return the job's attempt counts to store, or ``None`` if unchanged since ``written``."""
         if bool(self.changed) == bool(written.changed):
             return None
         return self.before.after_progress() if self.changed else self.before

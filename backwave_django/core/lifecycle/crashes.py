@@ -47,7 +47,7 @@ class Loss(NamedTuple):
 
 
 def after_loss(loss: Loss, *, now: datetime) -> NextState:
-    """Return the job's next state after its lease ended without a report.
+    """Return a job's next state after its lease ended without an outcome, as its pump died.
 
     The job keeps its place in the queue the first few times.
     """
@@ -86,7 +86,7 @@ class SuspectTracker:
         self._on_loop = on_loop
 
     def suspect_type(self, wire_name: str, *, now: datetime) -> None:
-        """Note that a job of this type crashed, or ignored its timeout."""
+        """Give this type's jobs their own processes for an hour, after a crash or a stuck job."""
         self._types[wire_name] = now + SUSPECTED_FOR
 
     def is_suspect(self, job: LeasedJob, *, now: datetime) -> bool:

@@ -29,12 +29,12 @@ def is_over(parent: JobState | None) -> bool:
 
 
 def is_dead(mode: EdgeMode, parent: JobState | None) -> bool:
-    """Return whether the edge requires a success, but its parent has ended without one."""
+    """Return whether a dependency needs its parent to succeed, but that has ended otherwise."""
     return mode is EdgeMode.ON_SUCCESS and is_over(parent) and parent is not JobState.SUCCEEDED
 
 
 def initial_state_of(edges: Iterable[tuple[EdgeMode, JobState | None]]) -> InitialState:
-    """Return the initial state of a job with these incoming edges."""
+    """Return a new job's state, given each parent's dependency mode and current state."""
     known = tuple(edges)
     pending = sum(not is_over(parent) for _, parent in known)
     if any(is_dead(mode, parent) for mode, parent in known):
@@ -46,11 +46,11 @@ def initial_state_of(edges: Iterable[tuple[EdgeMode, JobState | None]]) -> Initi
 def resolve_edges(
     job: NewJob, *, holders: Mapping[UUID, UUID], batch: Mapping[UUID, NewJob]
 ) -> tuple[dict[UUID, EdgeMode], set[UUID]]:
-    """Return the parents of a new job with their modes, and the set of inherited parents.
+    """Return the parents of a new job with their modes, and which of them are inherited.
 
     ``holders`` maps each duplicate of ``batch`` to the job that has its unique key. A child of a
     duplicate waits for that job, and inherits the duplicate's parents. An inherited parent must
-    succeed if each edge on the way to it asks for success.
+    succeed if each dependency on the way to it asks for success.
     """
     own = _first_mentions(job)
     edges: dict[UUID, EdgeMode] = {}
@@ -81,7 +81,7 @@ def due_after_release(due_at: datetime, *, now: datetime) -> datetime:
 
 
 def circle_error(job_id: UUID) -> InvalidOption:
-    """Return the error for a job that gathers itself, or a job that waits for it."""
+    """Return the error for a ``ctx.gather()`` that would make a job wait for itself."""
     hint = "must not have this job's unique key, or wait for this job: neither would ever end"
     return InvalidOption("calls", f"of job {job_id}", hint)
 

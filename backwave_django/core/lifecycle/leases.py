@@ -36,7 +36,7 @@ class PumpInfo(Struct, frozen=True, kw_only=True):
     """The facts about a pump that it registers when it starts.
 
     ``boot_id`` and ``pid_namespace`` identify the system in which ``pid`` is valid, so that a
-    starting node can tell which pumps of its own host are dead. ``wire_names`` pairs every wire
+    starting process can tell which pumps of its own host are dead. ``wire_names`` pairs every wire
     name the pump can run (aliases too) with the newest payload version it understands. ``settings``
     has the group's settings that differ from the defaults, as texts.
     """
@@ -129,8 +129,8 @@ class BeatAnswer(Struct, frozen=True, kw_only=True):
     """The store's answer to a heartbeat, with one renewal for each listed lease, in order.
 
     ``unlisted`` are leases that this pump owns in the database but did not list. ``registered`` is
-    false when the pump's registry row is gone and must be written again. ``stored`` is false when
-    the progress and the log lines have to be sent again.
+    false when the pump's row is gone and must be written again. ``stored`` is false when the
+    progress and the log lines have to be sent again.
     """
 
     renewals: tuple[Renewal, ...]

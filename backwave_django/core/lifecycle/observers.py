@@ -47,7 +47,7 @@ class OutcomeEvent:
 
 
 class Ended(Struct, frozen=True):
-    """The facts about an ended job from which its observers are made. ``tags`` is JSON text."""
+    """The facts about an ended job from which its observers' jobs are made. ``tags`` is JSON."""
 
     job_id: UUID
     wire_name: str
@@ -69,12 +69,12 @@ class Observers(Protocol):
 
     @property
     def states(self) -> frozenset[JobState]:
-        """The terminal states that have an observer."""
+        """The final job states for which at least one observer is declared."""
 
     def jobs(self, ended: Ended) -> tuple[NewJob, ...]:
         """Return a new job, without unique key or parents, for each observer of ``ended``.
 
-        There is none for the end of an observer's own job.
+        If ``ended`` is itself an observer's job, the result is empty.
         """
 
 
@@ -84,7 +84,7 @@ class NoObservers:
     states: frozenset[JobState] = frozenset()
 
     def jobs(self, ended: Ended) -> tuple[NewJob, ...]:
-        """Return nothing."""
+        """Return no observer jobs for the ``ended`` job."""
         assert ended.state in TERMINAL, f"{ended.state} is no end"
         return ()
 

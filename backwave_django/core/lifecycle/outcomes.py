@@ -162,9 +162,10 @@ def after_request(
 def unroutable_since(
     kind: OutcomeKind, known: datetime | None, *, now: datetime
 ) -> datetime | None:
-    """Return the job's ``unroutable_since`` after an outcome. ``known`` is its value before.
+    """Return since when no pump could run a job, after an outcome of ``kind``, or ``None``.
 
-    The first unroutable outcome sets the value, and it is cleared once the job function has run.
+    ``known`` is the earlier value. The first ``unroutable`` outcome sets the time, and it is
+    cleared once the job function has run.
     """
     if kind is OutcomeKind.UNROUTABLE:
         return known or now
@@ -174,7 +175,7 @@ def unroutable_since(
 def should_quarantine(
     why: Unroutable, *, since: datetime, grace: timedelta, is_known: bool, now: datetime
 ) -> bool:
-    """Return whether to quarantine a job that has been unroutable from ``since`` on.
+    """Return whether to quarantine a job that no pump has been able to run ``since`` then.
 
     The grace period must be over. Then a job whose arguments do not fit is always quarantined. Any
     other job is quarantined unless a running pump of its queue knows its type (``is_known``).
@@ -183,7 +184,7 @@ def should_quarantine(
 
 
 class Verdict(StrEnum):
-    """The store's result for one reported outcome."""
+    """Whether an outcome was recorded, refused as its lease is gone, or met a locked row."""
 
     APPLIED = "applied"
     STALE = "stale"
@@ -191,7 +192,7 @@ class Verdict(StrEnum):
 
 
 class Reported(Struct, frozen=True):
-    """The answer for one reported outcome. ``state`` is the state applied, if any was."""
+    """The store's answer for one outcome. ``state`` is the job's new state, if it was recorded."""
 
     lease_id: UUID
     verdict: Verdict

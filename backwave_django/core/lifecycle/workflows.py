@@ -104,8 +104,8 @@ def to_retry(
 ) -> tuple[UUID, ...]:
     """Return the jobs of a workflow that a retry requeues, parents before their children.
 
-    ``outside`` holds the states of parents that are not members. A member that a parent cancelled
-    is requeued if all the failed parents that it needs are requeued. Otherwise it stays cancelled.
+    ``outside`` holds the states of parents outside the workflow. A job that was cancelled by a
+    failed parent is requeued only if all the failed parents that it needs are requeued.
     """
     into: dict[UUID, list[Edge]] = {}
     for edge in edges:
@@ -137,9 +137,10 @@ def _is_retried(member: Standing, *, below: bool, scope: RetryScope) -> bool:
 def requeued_parent(
     edges: Sequence[Edge], states: Mapping[UUID, JobState | None], *, requeued: Container[UUID]
 ) -> UUID | None:
-    """Return the requeued parent with which a cancelled child is requeued too, or ``None``.
+    """Return the requeued parent that brings a cancelled child back with it, or ``None``.
 
-    ``edges`` lead to that child. The result is ``None`` while another required parent has failed.
+    ``edges`` are the child's dependencies. It stays cancelled if another required parent has
+    failed.
     """
     if any(is_dead(edge.mode, states.get(edge.parent)) for edge in edges):
         return None
@@ -179,7 +180,7 @@ def key_is_held(job_id: UUID, holder: UUID | str) -> str:
 
 
 def shared_key(keys: Iterable[tuple[UUID, str | None]]) -> tuple[UUID, UUID] | None:
-    """Return the first job whose unique key repeats, and the earlier job with that key."""
+    """Return the first job that repeats a unique key, and the earlier job with it, or ``None``."""
     seen: dict[str, UUID] = {}
     for job_id, key in keys:
         if key is not None and seen.setdefault(key, job_id) != job_id:

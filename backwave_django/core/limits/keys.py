@@ -62,14 +62,14 @@ class CapChange(TypedDict, total=False):
 
 
 class Origin(Struct, frozen=True):
-    """The source of a number or a rate: its key or pattern, and whether an operator set it."""
+    """The key or pattern from which a concurrency or rate limit comes, and who set it."""
 
     key: str
     by_operator: bool
 
 
 class EffectiveLimit(NamedTuple):
-    """The limit that applies to a key, with the sources of its number and rate, if it has any."""
+    """The concurrency and rate limits that apply to a key, and where each one was set."""
 
     cap: Cap
     number_from: Origin | None
@@ -83,11 +83,10 @@ class Limits(Struct, frozen=True, dict=True):
 
     @cached_property
     def _patterns(self) -> list[str]:
-        """The keys that are patterns, longest first."""
         return sorted(filter(is_pattern, self.caps.keys() - {OLD_PUMPS_PATTERN}), key=len)[::-1]
 
     def concerning(self, key: str) -> Iterator[str]:
-        """Yield the stored key and the patterns that match ``key``, in order of precedence."""
+        """Yield ``key`` if it has a limit, and then the matching patterns, longest first."""
         if key in self.caps:
             yield key
         if queue_of(key) is None:
@@ -107,7 +106,10 @@ class Declared(Struct, frozen=True):
     by_job_type: Mapping[str, Cap] = {}
 
     def limits_of(self, job_types: Mapping[str, str]) -> Limits:
-        """Return the declared limits, plus each job type's limit for its key in ``job_types``."""
+        """Return the declared limits, plus the limit of each job type under its key.
+
+        ``job_types`` maps limit keys to wire names.
+        """
         own = {key: self.by_job_type[name] for key, name in job_types.items()}
         return Limits({**own, **self.limits.caps}) if own else self.limits
 
@@ -126,7 +128,7 @@ def resolve_limit(key: str, *, chosen: Limits, declared: Limits) -> EffectiveLim
 
 
 def queue_key(queue: str) -> str:
-    """Return the key of a queue's limit."""
+    """Return the key under which a queue's own limit is stored: ``queue:NAME``."""
     return f"{_QUEUE}{queue}"
 
 
@@ -155,7 +157,10 @@ def keys_of(queue: str, limit_key: str | None) -> tuple[str, ...]:
 
 
 class Family(NamedTuple):
-    """The stored joined keys that begin with ``keys``. They sort between ``low`` and ``high``."""
+    """The jobs with several limit keys that share their first ``keys``, as one index range.
+
+    Their stored ``limit_key`` values sort between ``low`` and ``high``.
+    """
 
     low: str
     high: str
@@ -163,7 +168,7 @@ class Family(NamedTuple):
 
 
 def join_keys(keys: Sequence[str], *, common: int = 1) -> str | None:
-    """Join a job's limit keys into one text. The first ``common`` keys decide its ``Family``."""
+    """Join a job's limit keys into one text, which sorts by the first ``common`` of them."""
     keys = tuple(dict.fromkeys(keys))
     if len(keys) < 2 and not any(map(is_joined, keys)):  # noqa: PLR2004 - One key stays as it is.
         return keys[0] if keys else None
@@ -171,18 +176,18 @@ def join_keys(keys: Sequence[str], *, common: int = 1) -> str | None:
 
 
 def is_joined(stored: str) -> bool:
-    """Return whether a stored limit key has the form of several keys."""
+    """Return whether a job's stored ``limit_key`` holds several keys, joined into one text."""
     return stored.startswith(_MARK)
 
 
 @lru_cache(maxsize=4_096)
 def split_keys(stored: str) -> tuple[str, ...]:
-    """Return the keys that ``join_keys`` was given."""
+    """Return the separate limit keys in a stored text, which may join several of them."""
     return tuple(map(unquote, stored.split("|")[2:-1])) if is_joined(stored) else (stored,)
 
 
 def family_of(stored: str) -> Family | None:
-    """Return the ``Family`` of several joined limit keys, or ``None`` for a single key."""
+    """Return the index range of joined keys that start like ``stored``, or ``None`` for one key."""
     keys = split_keys(stored)
     families = (_family(keys[:count]) for count in range(1, len(keys) + 1))
     return next((each for each in families if stored.startswith(each.low)), None)

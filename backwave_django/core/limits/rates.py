@@ -74,7 +74,7 @@ class Rate(Struct, frozen=True):
 
     @property
     def interval(self) -> timedelta:
-        """The time in which the bucket gains one token.
+        """The time in which this rate limit allows one more start.
 
         This is rounded up to a whole microsecond. So a batch of starts costs the same as single
         starts, and rounding never allows an extra one.
@@ -83,22 +83,22 @@ class Rate(Struct, frozen=True):
         return -(-period // (self.number * _TICK)) * _TICK
 
     def tokens(self, full_at: datetime | None, *, now: datetime) -> int:
-        """Return how many jobs may start at ``now``, if the bucket is full at ``full_at``."""
+        """Return how many jobs may start ``now``. The rate's allowance is full at ``full_at``."""
         return max(0, self.number - -(-self._missing(full_at, now) // self.interval))
 
     def next_token(self, full_at: datetime | None, *, now: datetime) -> datetime:
-        """Return when the next job may start, which is ``now`` if the bucket has a token."""
+        """Return the earliest next start, if the rate's allowance is full at ``full_at``."""
         wait = self._missing(full_at, now) - (self.number - 1) * self.interval
         return now + max(wait, ZERO)
 
     def taken(self, full_at: datetime | None, count: int, *, now: datetime) -> datetime:
-        """Return when the bucket is full again after ``count`` more starts at ``now``."""
+        """Return when the rate's allowance is full again if ``count`` jobs start ``now``."""
         return now + self._missing(full_at, now) + count * self.interval
 
     def _missing(self, full_at: datetime | None, now: datetime) -> timedelta:
-        """Return how long the bucket takes to become full.
+        """Return how long it takes until the rate's allowance of starts is full again.
 
-        The result is at most the time for an empty bucket, plus ``MAX_RATE_SKEW``. Otherwise jobs
+        The result is at most the time for a complete refill, plus ``MAX_RATE_SKEW``. Otherwise jobs
         would wait too long after a clock was set back, or after the rate was raised.
         """
         if full_at is None or full_at <= now:

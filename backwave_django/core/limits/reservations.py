@@ -24,7 +24,7 @@ _LONG: Final = timedelta(seconds=1)
 
 
 class Waiter(NamedTuple):
-    """The due jobs of one stored limit key that wait for a place. The most urgent sort first.
+    """The due jobs of one stored limit key that a limit blocks. The most urgent sort first.
 
     ``priority`` is as stored, low first.
     """
@@ -44,7 +44,7 @@ class Reservation(NamedTuple):
 
 
 class Room(Struct):
-    """The capacity of one key in a claim: ``free`` jobs may still start, and ``taken`` have.
+    """The capacity of one limit key in a claim: ``free`` jobs may still start, ``taken`` have.
 
     ``is_contested`` means that a job with several keys is running under it.
     """
@@ -58,25 +58,25 @@ class Room(Struct):
     taken: int = 0
 
     def measure(self, running: int, *, now: datetime) -> None:
-        """Set ``free`` from the number of running jobs, the rate's tokens and any hold."""
+        """Compute how many more jobs may start, given those ``running``, the rate and any hold."""
         number, rate = self.cap
         places = MAX_CAP if number is None else max(0, number - running)
         tokens = MAX_CAP if rate is None else rate.tokens(self.full_at, now=now)
         self.free = 0 if self.held_until else min(places, tokens)
 
     def free_for(self, limit_key: str | None, priority: int) -> int:
-        """Return how many jobs may start, without a place that is reserved for other jobs."""
+        """Return how many jobs with ``limit_key`` may start, less a start reserved for others."""
         other = self.reservation and self.reservation.waiter
         if other and other.limit_key != limit_key and other.priority <= priority:
             return max(0, self.free - 1)
         return self.free
 
     def is_reserved_for(self, limit_key: str | None) -> bool:
-        """Return whether the next place belongs to the jobs with this stored limit key."""
+        """Return whether this key's next start is reserved for the jobs with ``limit_key``."""
         return self.reservation is not None and self.reservation.waiter.limit_key == limit_key
 
     def opens_at(self, *, now: datetime) -> datetime:
-        """Return when the rate and the hold let the next job start."""
+        """Return when this key's rate limit and any hold on it let the next job start."""
         rate, full_at = self.cap.rate, self.full_at
         if self.taken and isinstance(rate, Rate):
             full_at = rate.taken(full_at, self.taken, now=now)
@@ -95,7 +95,7 @@ def may_reserve(limit_key: str | None, rooms: Mapping[str, Room]) -> bool:
 def plan_reservations(
     waiters: Iterable[Waiter], rooms: Mapping[str, Room], *, lasts: timedelta, now: datetime
 ) -> dict[str, Reservation | None]:
-    """Return the reservations to store for jobs that could not start. ``None`` ends one."""
+    """Return, by limit key, the next starts to reserve for blocked jobs. ``None`` ends one."""
     changes: dict[str, Reservation | None] = {}
     for waiter in sorted(waiters):
         wanted, start_at = _wanted(waiter, rooms, now=now)
@@ -115,7 +115,7 @@ def plan_reservations(
 def _wanted(
     waiter: Waiter, rooms: Mapping[str, Room], *, now: datetime
 ) -> tuple[set[str], datetime]:
-    """Return the keys that a waiter should reserve, and when rates and holds let it start."""
+    """Return the limit keys that blocked jobs should reserve, and when the jobs could start."""
     keys = own_keys(waiter.limit_key)
     every = [rooms[key] for key in keys_of(waiter.queue, waiter.limit_key) if key in rooms]
     start_at = max(room.opens_at(now=now) for room in every)

@@ -27,7 +27,7 @@ class Interval(Struct, frozen=True):
         return self.anchor + max(self._number(instant) + 1, 1) * self.every
 
     def last_by(self, until: datetime, *, since: datetime) -> datetime | None:
-        """Return the last scheduled time after ``since`` and by ``until``."""
+        """Return the last scheduled time after ``since`` and up to ``until``, or ``None``."""
         tick = self.anchor + self._number(until) * self.every
         return tick if tick > max(since, self.anchor) else None
 

@@ -67,7 +67,7 @@ class ScheduleSpec(Struct, frozen=True, kw_only=True):
     no_overlap: bool = False
 
     def split_tags(self) -> tuple[str, str]:
-        """Return the tags for the schedule's jobs, and separately the value of ``FOLLOWS``."""
+        """Return the tags for the schedule's jobs, and which options follow the job type's."""
         if FOLLOWS not in self.tags:
             return self.tags, ""
         tags = json.loads(self.tags)
@@ -125,7 +125,7 @@ class ScheduleRow(Struct, frozen=True, kw_only=True):
         return self.enabled and self.retired_at is None
 
     def job(self, job_id: UUID, *, tick: datetime | None, now: datetime) -> NewJob:
-        """Return the job of a scheduled time, or of a manual trigger."""
+        """Return the new job for the scheduled time ``tick``, or for a manual run if ``None``."""
         spec = self.spec
         return NewJob(
             id=job_id,
@@ -149,8 +149,8 @@ class Decision(Struct, frozen=True, kw_only=True):
     """A change to one schedule. The store applies it only if the row still matches ``seen``.
 
     ``tick`` is the scheduled time to enqueue a job for, if any. ``skipped`` counts the runs that
-    get no job, and ``skipped_at`` is the last of them. ``cursor`` and ``next_at`` replace those of
-    the row.
+    get no job, and ``skipped_at`` is the last of them. ``cursor`` (the last handled time) and
+    ``next_at`` replace those of the row.
     """
 
     seen: ScheduleRow
@@ -247,7 +247,7 @@ def _note_problem(schedule: ScheduleRow, problem: str) -> Decision | None:
 
 
 def describe_clock_problem(cursor: datetime, *, now: datetime) -> str:
-    """Return a message if the clock is more than ``LATE`` behind ``cursor``, otherwise ``""``."""
+    """Return a message if ``now`` is well before a schedule's last handled time, or ``""``."""
     if cursor - now <= LATE:
         return ""
     return (
@@ -282,7 +282,7 @@ class SchedulesAnswer(Struct, frozen=True, kw_only=True):
     """A page of active schedules. ``full`` means that another page may follow.
 
     On the last page of due schedules, ``next_at`` is when the next run is due. On the first page,
-    ``has_unsaved`` says whether any active schedule was not saved by code at run time.
+    ``has_unsaved`` says whether any active schedule comes from a declaration or an operator.
     """
 
     schedules: tuple[ScheduleRow, ...]
@@ -293,7 +293,7 @@ class SchedulesAnswer(Struct, frozen=True, kw_only=True):
 
 
 class RunResult(StrEnum):
-    """The store's result for one decision about a schedule."""
+    """Whether the store enqueued a schedule's run, skipped it, or found the schedule changed."""
 
     MINTED = "minted"
     #: The run was skipped, because an earlier job of the schedule is not over.
@@ -305,7 +305,7 @@ class RunResult(StrEnum):
 
 
 class RunRow(Struct, frozen=True):
-    """The answer for one decision. ``job_id`` is the job that was enqueued, if any."""
+    """The store's answer for one schedule's due run. ``job_id`` is the enqueued job, if any."""
 
     name: str
     result: RunResult
@@ -333,7 +333,7 @@ class DeclareResult(StrEnum):
 
 
 class DeclareRow(Struct, frozen=True):
-    """The answer for one schedule; ``detail`` names what differs, or why it is refused."""
+    """The result of syncing one declared schedule. ``detail`` says what differs, or why not."""
 
     name: str
     result: DeclareResult

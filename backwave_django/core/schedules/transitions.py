@@ -23,7 +23,7 @@ from backwave_django.core.schedules.schedule import (
 def apply_decision(
     row: ScheduleRow | None, decision: Decision, *, overlaps: bool, taken: bool
 ) -> tuple[ScheduleRow | None, RunResult]:
-    """Apply a decision to a locked row. Return the new row, or ``None`` to leave it alone.
+    """Return a schedule's row after a pump's ``decision`` (``None``: unchanged), and the result.
 
     ``overlaps`` is true if a job of the schedule is unfinished. ``taken`` is true if the scheduled
     time already has a job.
@@ -52,7 +52,7 @@ def apply_decision(
 def apply_declaration(
     row: ScheduleRow | None, spec: ScheduleSpec, *, owner: str, now: datetime
 ) -> tuple[ScheduleRow | None, DeclareRow]:
-    """Apply a declaration to a row. Return the new row, or ``None`` to leave it alone."""
+    """Return a schedule's row as code declares it (``None``: unchanged), and what happened."""
     if row is None:
         made = ScheduleRow(spec=spec, owner=owner, created_at=now)
         return restart(made, now=now), DeclareRow(spec.name, DeclareResult.CREATED)
@@ -71,7 +71,7 @@ def apply_declaration(
 def apply_save(
     row: ScheduleRow | None, spec: ScheduleSpec, *, owner: str, now: datetime
 ) -> tuple[ScheduleRow | None, ScheduleAnswer]:
-    """Apply a spec that code saves at run time. Return the new row, if any, and the answer."""
+    """Return a schedule's row as saved at run time (``None``: unchanged), and the answer."""
     answer = check_owner(row, spec.name, owner=owner)
     if answer.result is ActionResult.REFUSED:
         return None, answer
@@ -160,7 +160,7 @@ def differences(row: ScheduleRow, spec: ScheduleSpec) -> list[str]:
 def apply_edit(
     row: ScheduleRow | None, spec: ScheduleSpec, *, now: datetime
 ) -> tuple[ScheduleRow | None, ActionResult, str]:
-    """Create or change a schedule for an operator. Return the new row, or ``None``."""
+    """Return the row after an operator's edit (``None`` if refused), the result and the reason."""
     if row is None:
         made = ScheduleRow(spec=spec, created_at=now)
         return restart(made, now=now), ActionResult.DONE, ""
@@ -170,14 +170,14 @@ def apply_edit(
 
 
 def acknowledge(row: ScheduleRow) -> tuple[ScheduleRow | None, ActionResult, str]:
-    """Clear a schedule's ``missed_at``, so that its skipped run is no longer reported."""
+    """Return the row without its missed-run alert (``None`` if it has none), result and reason."""
     if row.missed_at is None:
         return None, ActionResult.REFUSED, "the schedule has no skipped run to acknowledge"
     return replace(row, missed_at=None), ActionResult.DONE, ""
 
 
 def pause(row: ScheduleRow) -> tuple[ScheduleRow | None, ActionResult, str]:
-    """Return the paused row, or ``None`` if refused, with the action's result and detail."""
+    """Return the paused schedule's row (``None`` if refused), the result and the reason."""
     if row.retired_at is not None:
         return None, ActionResult.REFUSED, "the schedule is retired"
     if not row.enabled:
@@ -186,7 +186,7 @@ def pause(row: ScheduleRow) -> tuple[ScheduleRow | None, ActionResult, str]:
 
 
 def resume(row: ScheduleRow, *, now: datetime) -> tuple[ScheduleRow | None, ActionResult, str]:
-    """Return the row resumed from ``now``, or ``None`` if refused, with result and detail."""
+    """Return the schedule's row resumed from ``now`` (``None`` if refused), result and reason."""
     if row.retired_at is not None:
         return None, ActionResult.REFUSED, "the schedule is retired"
     if row.enabled:
@@ -208,7 +208,7 @@ def triggerable(row: ScheduleRow, *, overlaps: bool) -> tuple[ActionResult, str]
 
 
 def deletable(row: ScheduleRow) -> tuple[ActionResult, str]:
-    """Return whether a schedule may be deleted. Pumps would recreate one that code declares."""
+    """Return whether a schedule may be deleted, and if not, why: code still declares it."""
     if row.owner is not None and row.retired_at is None and not row.shape:
         return ActionResult.REFUSED, "the schedule is declared in code: remove it there"
     return ActionResult.DONE, ""
@@ -224,7 +224,7 @@ def restart(row: ScheduleRow, *, now: datetime) -> ScheduleRow:
 
 
 def view(row: ScheduleRow | None) -> Mapping[str, object]:
-    """Return the audited values of a schedule that an operator creates, changes or deletes."""
+    """Return a schedule's values as the operator log records them, or none without a ``row``."""
     if row is None:
         return {}
     spec = row.spec
@@ -242,7 +242,7 @@ def view(row: ScheduleRow | None) -> Mapping[str, object]:
 
 
 def _change(row: ScheduleRow, spec: ScheduleSpec, *, now: datetime) -> ScheduleRow:
-    """Give a row another spec. A new rule starts from now, so a run that is due is skipped."""
+    """Return the schedule's row with ``spec``. A new rule starts now, and skips a due run."""
     moved = replace(row, spec=spec)
     if row.spec.rule == spec.rule:
         return moved
@@ -260,7 +260,6 @@ def _shape(spec: ScheduleSpec) -> str:
 
 
 def _compared(row: ScheduleRow) -> object:
-    """Return the values that must not change between a pump's decision and its write."""
     return row.cursor, row.next_at, row.spec.rule
 
 

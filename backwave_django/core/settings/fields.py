@@ -36,8 +36,8 @@ class Derived(Struct, frozen=True):
 class Setting(Struct, frozen=True, kw_only=True):
     """The declaration of one setting. ``check`` is the ID of its system check.
 
-    ``rule`` compares the setting with others: it gets the section, and returns a description of the
-    valid values, or an empty text if the value is valid.
+    ``rule`` compares the setting with others. It gets the group of settings, and returns a
+    description of the valid values, or an empty text if the value is valid.
     """
 
     attribute: str = ""
@@ -49,7 +49,7 @@ class Setting(Struct, frozen=True, kw_only=True):
 
     @property
     def key(self) -> str:
-        """The name in the settings."""
+        """The setting's name in ``settings.BACKWAVE``, in capitals."""
         return self.attribute.upper()
 
     def default_in(self, section: Section) -> object:
@@ -58,7 +58,7 @@ class Setting(Struct, frozen=True, kw_only=True):
 
     @property
     def is_derived(self) -> bool:
-        """Whether ``None`` means that the value follows from other settings."""
+        """Whether the default is computed from other settings. ``None`` selects that default."""
         return isinstance(self.default, Derived)
 
 
@@ -116,18 +116,18 @@ class Section:
 
     @classmethod
     def standing_for(cls, value: object) -> Self | None:
-        """Return the section that a value other than a dict means, or ``None`` if invalid."""
+        """Return ``value``, which is not a dict, as this group of settings, or ``None``."""
         return value if isinstance(value, cls) else None
 
 
 class Nested(Generic[S]):
-    """Reads a section within a section. The settings give it as a dict, code as an instance."""
+    """A validator for a setting that is itself a group of settings, such as ``RETRY``."""
 
     def __init__(self, section: type[S]) -> None:
         self.section = section
 
     def __call__(self, value: object, name: str) -> S:
-        """Return ``value`` as a section. Raises ``InvalidOption``."""
+        """Return ``value`` as this group of settings. Raises ``InvalidOption`` if it is not one."""
         found = self.section.standing_for(value)
         if found is None:
             raise refusal(name, value, f"a {self.section.__name__}")
@@ -135,9 +135,9 @@ class Nested(Generic[S]):
 
 
 class NestedByName(Generic[S]):
-    """Reads a dict of sections by name.
+    """A validator for a setting that maps names to groups of settings, such as ``GROUPS``.
 
-    If one of these sections omits a setting, it inherits the value of the enclosing section.
+    If one of these groups omits a setting, it inherits the value from the enclosing level.
     """
 
     def __init__(self, section: type[S], *, named: Reader[str], example: str) -> None:
@@ -154,7 +154,7 @@ class NestedByName(Generic[S]):
 
 
 def settings_of(section: type[Section]) -> tuple[Setting, ...]:
-    """Return the settings of a section, in the order of their declaration."""
+    """Return the declarations of a settings class's fields, in their order."""
     return _settings_of(section)  # type: ignore[arg-type]  # mypy takes a class for its instance
 
 

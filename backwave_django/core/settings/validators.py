@@ -35,7 +35,7 @@ class DottedPath(str):
 
 
 def whole(*, minimum: int = 1, maximum: int | None = None) -> Reader[int]:
-    """Return a reader of whole numbers from ``minimum`` to ``maximum``."""
+    """Return a validator for a setting that is a whole number from ``minimum`` to ``maximum``."""
     bounds = f", {minimum:,} or more" if maximum is None else f" from {minimum:,} to {maximum:,}"
 
     def read(value: object, name: str) -> int:
@@ -48,7 +48,7 @@ def whole(*, minimum: int = 1, maximum: int | None = None) -> Reader[int]:
 
 
 def number(*, minimum: float, maximum: float | None = None) -> Reader[float]:
-    """Return a reader of finite numbers from ``minimum`` to ``maximum``."""
+    """Return a validator for a setting that is a finite number from ``minimum`` to ``maximum``."""
     bounds = f", {minimum:g} or more" if maximum is None else f" from {minimum:g} to {maximum:g}"
 
     def read(value: object, name: str) -> float:
@@ -72,7 +72,7 @@ def _as_number(value: object) -> object:
 
 
 def duration(*, minimum: timedelta = ZERO) -> Reader[timedelta]:
-    """Return a reader of durations, which accepts the same values as ``as_duration``."""
+    """Return a validator for a setting that is a timedelta, seconds or a text like ``5 min``."""
     return lambda value, name: as_duration(value, option=name, minimum=minimum)
 
 
@@ -86,7 +86,7 @@ def flag(value: object, name: str) -> bool:
 
 
 def one_of(*words: str) -> Reader[str]:
-    """Return a reader that accepts one of ``words``, in any letter case."""
+    """Return a validator for a setting that is one of ``words``, in any letter case."""
 
     def read(value: object, name: str) -> str:
         if isinstance(value, str) and (word := same_word(value, words)) is not None:
@@ -97,7 +97,7 @@ def one_of(*words: str) -> Reader[str]:
 
 
 def text(*, maximum: int) -> Reader[str]:
-    """Return a reader that strips a text, and accepts 1 to ``maximum`` characters."""
+    """Return a validator that strips a text setting, and accepts 1 to ``maximum`` characters."""
 
     def read(value: object, name: str) -> str:
         if isinstance(value, str) and 1 <= len(trim(value)) <= maximum:
@@ -122,7 +122,7 @@ def dotted_paths(value: object, name: str) -> tuple[DottedPath, ...]:
 
 
 def optional(read: Reader[T]) -> Reader[T | None]:
-    """Return a reader that accepts ``None``, and the values that ``read`` accepts."""
+    """Return a validator that accepts ``None``, and whatever the validator ``read`` accepts."""
 
     def read_optional(value: object, name: str) -> T | None:
         if value is None:
@@ -138,7 +138,7 @@ def optional(read: Reader[T]) -> Reader[T | None]:
 
 
 def by_name(read: Reader[T], *, named: Reader[str], example: str) -> Reader[Mapping[str, T]]:
-    """Return a reader of dicts, which reads values with ``read`` and keys with ``named``."""
+    """Return a validator for a dict, which checks values with ``read`` and keys with ``named``."""
 
     def read_all(value: object, name: str) -> Mapping[str, T]:
         if not isinstance(value, Mapping):
