@@ -3,7 +3,7 @@
 - Session: one connection, together with what the store remembers between calls. Its executor runs
   the SQL statements.
 - Fence: the rule that a pump can write an outcome or a checkpoint only while its lease row exists.
-- Lane: the scheduled jobs with one queue, priority, limit key and share: one range of an index.
+- Lane, subqueue: the scheduled jobs with one queue, priority, limit key and share: one index range.
 - Survey: a claim's search for the lanes that have jobs.
 - Floor: the last job that a pump claimed in a lane. The pump's next claim starts there.
 - Cursor: where the next call continues. For a claim, that is after a limit key or a share. For a

@@ -33,7 +33,7 @@ def transaction() -> AbstractContextManager[None]:
 
 
 def read(names: Sequence[str]) -> dict[str, bytes]:
-    """Return the values that exist under these names."""
+    """Return the stored results and markers of Celery's tasks by name, omitting missing ones."""
     found: dict[str, bytes] = {}
     with connections[get_config().database].cursor() as cursor:
         for first in range(0, len(names), _NAMES_PER_QUERY):
@@ -50,7 +50,7 @@ def names_between(first: str, last: str) -> list[str]:
 
 
 def write(name: str, value: bytes, *, is_final: bool, keep_for: timedelta | None) -> bool:
-    """Store a value. Return false, and change nothing, if the name has a final value."""
+    """Store a Celery result or marker. Return false, unchanged, if ``name`` has a final value."""
     expires_at = None if keep_for is None else timezone.now() + keep_for
     row = {"name": name, "value": value, "is_final": is_final, "expires_at": expires_at}
     executor = DjangoExecutor(get_config().database)
@@ -58,7 +58,7 @@ def write(name: str, value: bytes, *, is_final: bool, keep_for: timedelta | None
 
 
 def _in_hex(value: bytes) -> str | None:
-    """Return bytes as hex on MySQL, where Django and the driver may both add a binary prefix."""
+    """Return ``value`` as hex on MySQL, where bytes may get two prefixes; elsewhere ``None``."""
     return value.hex() if load_database(get_config().database).is_stepwise else None
 
 
@@ -73,7 +73,7 @@ def delete(name: str) -> None:
 
 
 class Part(Struct, frozen=True, kw_only=True):
-    """How one member of a chord ended. Parts without a ``position`` come last."""
+    """How one task of a Celery chord ended. Results without a ``position`` are sorted last."""
 
     task: str
     position: int | None
@@ -82,7 +82,7 @@ class Part(Struct, frozen=True, kw_only=True):
 
 
 def size_chord(name: str, size: int) -> None:
-    """Set how many members a chord has. A chord that has ended begins again."""
+    """Set how many tasks a Celery chord waits for. A chord that has ended begins again."""
     with transaction():
         chord = _lock_chord(name)
         if chord.expires_at is not None:
@@ -93,7 +93,7 @@ def size_chord(name: str, size: int) -> None:
 
 
 def grow_chord(name: str) -> None:
-    """Let a chord wait for one more member."""
+    """Make the Celery chord ``name`` wait for one more task."""
     with transaction():
         chord = _lock_chord(name)
         chord.added += 1
@@ -101,7 +101,7 @@ def grow_chord(name: str) -> None:
 
 
 def add_part(name: str, part: Part) -> list[bytes] | None:
-    """Record the end of a chord's member, once. Return all members' values if it was the last.
+    """Record the end of a chord's task, once. Return all tasks' results if it was the last.
 
     Call this in a transaction. A member that failed and then succeeds completes the chord again,
     unless others have failed too.
@@ -151,7 +151,7 @@ def _parts(name: str) -> QuerySet[CeleryPart]:
 
 
 def purge(*, now: datetime) -> None:
-    """Delete the values and chords that have expired, in short statements."""
+    """Delete the expired results, markers and chords of Celery's tasks, in small batches."""
     using = get_config().database
     for model in (CeleryValue, CeleryChord):
         expired = model.objects.using(using).filter(expires_at__lte=now)

@@ -107,7 +107,7 @@ def read_waits(session: Session, job_ids: Collection[UUID]) -> dict[UUID, tuple[
 def read_checkpoints(
     session: Session, *, job_id: UUID, names: Sequence[str] | None = None
 ) -> list[SavedValue]:
-    """Return saved values of a job; see ``Store.read_checkpoints``."""
+    """Return a job's checkpoints with these ``names``, or all of them without their values."""
     if names is None:
         return sorted(session.executor.fetch(READ_ALL, {"job": job_id}))
     return sorted(session.executor.fetch(READ_NAMED, {"job": job_id, "names": list(names)}))
@@ -122,7 +122,7 @@ def save_checkpoint(
     max_wait: timedelta | None,
     now: datetime,
 ) -> bool:
-    """Save a value in the transaction that is open; see ``Store.save_checkpoint``."""
+    """Save a checkpoint in the open transaction. If this returns false, roll that back."""
     values = checkpoint._asdict() | {"lease": lease_id, "now": now}
     job_id = session.database.save(session, values, max_wait=max_wait)
     if job_id is not None and setbacks is not None:
@@ -136,7 +136,7 @@ def save_checkpoint(
 def save_at_once(
     session: Session, values: Mapping[str, Any], *, max_wait: timedelta | None
 ) -> UUID | None:
-    """Save a checkpoint in one statement. Return its job's ID if it was saved."""
+    """Save a checkpoint in one statement. Return its job's ID, or ``None`` if it was refused."""
     milliseconds = None if max_wait is None else f"{int(max_wait.total_seconds() * 1000)}ms"
     saved = session.executor.fetch(SAVE, {**values, "patience": milliseconds})
     return saved[0].job_id if saved else None

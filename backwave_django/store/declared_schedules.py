@@ -53,7 +53,7 @@ def _aliases() -> dict[str, tuple[str, ...]]:
 
 
 def _sync_release(*, owner: str, release: int, now: datetime) -> tuple[DeclareRow, ...]:
-    """Sync schedules and store their ``release``, in one transaction on Django's connection."""
+    """Write declared schedules and their ``release`` atomically, unless a higher one has synced."""
     store = default_store()
     own = Schedule.objects.using(store.executor.using).filter(owner=owner)
     with store.executor.transaction():

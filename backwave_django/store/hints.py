@@ -34,7 +34,7 @@ _PRIORITIES: Final = range(MIN_PRIORITY, MAX_PRIORITY + 1)
 
 
 class Hint(NamedTuple):
-    """A notification that jobs may be due in ``queue`` (``None``: in any) at ``priority``.
+    """A wake-up notification: jobs may be due in ``queue`` (``None``: any) at ``priority``.
 
     A higher priority is more urgent. ``cancel`` means instead that a running job may have to stop.
     """
@@ -51,7 +51,7 @@ ANY: Final = Hint(None, jobs=MAX_CAP)
 
 
 def encode(hint: Hint) -> str:
-    """Return the payload of a NOTIFY."""
+    """Return a wake-up notification as the payload of a PostgreSQL ``NOTIFY``."""
     if hint.cancel:
         return '{"cancel": true}'
     payload = json.dumps({"q": hint.queue, "p": hint.priority, "n": hint.jobs})
@@ -64,13 +64,13 @@ def probe(token: str) -> str:
 
 
 def is_probe(payload: str) -> bool:
-    """Return whether ``probe`` made this payload, here or in another process."""
+    """Return whether a ``NOTIFY`` payload only tests delivery, and announces no job."""
     return payload.startswith(_PROBE)
 
 
 @lru_cache(maxsize=256)
 def decode(payload: str) -> Hint:
-    """Parse the payload of a NOTIFY. An invalid payload gives a hint for all queues.
+    """Parse a ``NOTIFY`` payload as a wake-up notification. An invalid one wakes all queues.
 
     Any database role may send a NOTIFY, so this accepts every text.
     """
@@ -89,9 +89,9 @@ def decode(payload: str) -> Hint:
 
 
 class Hub:
-    """Passes hints to the listeners of this process, and decides which go to other processes.
+    """Passes wake-up notifications to this process's pumps, and throttles those to others.
 
-    Safe to use from any thread. ``clock`` counts seconds from anywhere.
+    Safe to use from any thread. ``clock`` returns monotonic seconds.
     """
 
     def __init__(self, *, clock: Callable[[], float] = time.perf_counter) -> None:
@@ -101,9 +101,9 @@ class Hub:
         self._sent: dict[tuple[str, str | None], float] = {}
 
     def subscribe(self, listener: Callable[[Hint], object]) -> Callable[[], None]:
-        """Call ``listener`` with every hint. Return a function that unsubscribes it.
+        """Call ``listener`` with each wake-up notification. Return a function that stops this.
 
-        It is called on the thread that committed, and must only put the hint into an inbox.
+        ``listener`` runs on the thread that committed, so it must only queue the notification.
         """
         with self._lock:
             self._listeners = (*self._listeners, listener)
@@ -123,14 +123,14 @@ class Hub:
                 logger.exception("a listener for notifications failed on %r", hint)
 
     def may_send(self, using: str, hint: Hint) -> bool:
-        """Return whether to send ``hint``: not if one for its queue went out a moment ago."""
+        """Return whether to notify other processes: not twice in a moment for the same queue."""
         sent_at = self._sent.get((using, hint.queue))
         return (
             hint.cancel or sent_at is None or self._clock() - sent_at >= HINT_WINDOW.total_seconds()
         )
 
     def sent(self, using: str, hint: Hint) -> None:
-        """Record that a hint was sent, so that the next ones are suppressed for a moment."""
+        """Record that a queue's wake-up notification was sent, to suppress more for a moment."""
         self._sent[using, hint.queue] = self._clock()
 
 
@@ -162,7 +162,7 @@ def announce_cancel(session: Session) -> None:
 
 
 class _Announcement:
-    """A commit callback that sends hints. More hints may be added until the commit."""
+    """A commit callback that sends wake-up notifications. More may be added until the commit."""
 
     def __init__(self, session: Session, hints: list[Hint]) -> None:
         self._session = session
@@ -178,7 +178,7 @@ class _Announcement:
 
 
 def _send_on_commit(session: Session, hints: list[Hint]) -> None:
-    """Send ``hints`` at the commit, each once, however many jobs the transaction enqueues."""
+    """Send each distinct wake-up notification once at the commit, however many jobs it covers."""
     waiting = session.executor.last_commit_callback()
     if isinstance(waiting, _Announcement):
         waiting.hints.update(hints)

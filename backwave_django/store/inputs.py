@@ -12,7 +12,7 @@ from backwave_django.store.tenant_jobs import foreign_jobs
 
 
 def store_input(job_id: UUID, parts: Sequence[str], *, label: str = "", now: datetime) -> None:
-    """Store encoded values until their job is deleted. Each call needs its own ``label``."""
+    """Keep oversized arguments of a job until it is deleted. Each call needs its own ``label``."""
     if foreign_jobs(pk=job_id):
         raise JobGone(job_id)
     rows = (

@@ -154,7 +154,6 @@ def insert_one_by_one(
 
 
 def _given(rows: Iterable[NewRow]) -> tuple[str, ...]:
-    """Return the columns that some row has a value for."""
     given = {name for row in rows for name, value in row.items() if value is not None}
     return tuple(filter(given.__contains__, _COLUMNS))
 
@@ -211,7 +210,7 @@ def insert_at_once(
 
 
 def _insert_many(session: Session, rows: Sequence[NewRow], *, keyed: bool) -> dict[UUID, datetime]:
-    """Insert rows by columns. Only columns whose values differ are sent as arrays."""
+    """Insert jobs in one statement, and return their creation times by ID."""
     columns = {name: [row[name] for row in rows] for name in _given(rows)}
     varying = tuple(n for n, found in columns.items() if found.count(found[0]) < len(rows))
     parameters: dict[str, Any] = {
@@ -233,7 +232,7 @@ def _keyed(text: str) -> Statement[_New]:
 
 @cache
 def _plain(text: str) -> Statement[_Moment]:
-    """Return an INSERT that returns only one creation time, because all its rows share it."""
+    """Return the INSERT ``text``, changed to return the one creation time that its rows share."""
     return Statement(
         f"WITH new AS ({text}\nRETURNING created_at)"  # noqa: S608 - names of columns
         " SELECT created_at FROM new LIMIT 1",

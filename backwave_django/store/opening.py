@@ -98,7 +98,7 @@ class DjangoExecutor(Executor):
             callback()
 
     def last_commit_callback(self) -> Callable[[], object] | None:
-        """Return the last ``on_commit`` callback, if it belongs to the current savepoint."""
+        """Return the last ``on_commit`` callback of the current savepoint, or ``None``."""
         wrapper = connections[self.using]
         if not wrapper.run_on_commit:
             return None
@@ -114,7 +114,7 @@ class DjangoExecutor(Executor):
 
 @contextmanager
 def _watched_cursor(wrapper: BaseDatabaseWrapper) -> Iterator[Any]:
-    """Mark the caller's transaction as broken after an error that may have rolled it back."""
+    """Yield a cursor. After an error that may have ended the transaction, mark that as broken."""
     from backwave_django.store.sql.faults import is_outage  # noqa: PLC0415
 
     try:
@@ -149,7 +149,7 @@ PumpStore: TypeAlias = "DatabaseStore"
 
 
 def load_database(using: str) -> Database:
-    """Return the database behind an alias. Raises ``ConfigurationError`` if it is unsupported."""
+    """Return Backwave's backend for an alias. Raises ``ConfigurationError`` if it cannot work."""
     from backwave_django.store.backends import database_of  # noqa: PLC0415
 
     return database_of(using)

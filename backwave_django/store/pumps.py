@@ -81,7 +81,7 @@ class RunningPump(NamedTuple):
 
 
 def register(session: Session, pump: PumpInfo, *, now: datetime) -> datetime:
-    """Create or overwrite the pump's row in the registry; see ``Store.register``."""
+    """Create or overwrite the pump's row in the table of pumps. Return the database's time."""
     row = asdict(pump) | {
         "queues": json.dumps(list(pump.queues)),
         "wire_names": json.dumps(dict(pump.wire_names)),
@@ -95,7 +95,7 @@ def register(session: Session, pump: PumpInfo, *, now: datetime) -> datetime:
 
 
 def retire(session: Session, *, pump_id: UUID, problem: str, now: datetime) -> None:
-    """Note that a pump stopped or halted; see ``Store.retire``."""
+    """Record that a pump has stopped, by an error if there is a ``problem``."""
     health = PumpHealth.HALTED if problem else PumpHealth.STOPPED
     row = {"id": pump_id, "health": health.value, "problem": make_storable(problem), "now": now}
     session.executor.execute(_RETIRE, {**row, "has_died": problem == DIED, "finishing": FINISHING})

@@ -12,11 +12,11 @@ from backwave_django.store.upkeep import deadlines, expired, heartbeat, purge
 
 
 class DatabaseStore(Session):
-    """The contract (``core.contract.Store``) on one database session. Used by one thread at a time.
+    """All operations of ``core.contract.Store`` on one connection, for one thread at a time.
 
-    The contract states each method's guarantees. Each method is a function whose first argument is
-    the session, that is, this store. Every exception of a database comes out as
-    ``StoreUnavailable`` or ``StoreBroken``.
+    ``Store`` states each method's guarantees. Each method is a plain function whose first argument,
+    ``session``, is this store. Every exception of a database comes out as ``StoreUnavailable`` or
+    ``StoreBroken``.
     """
 
     enqueue = translate_errors(enqueue.enqueue)

@@ -20,12 +20,12 @@ DATABASES: Final = {database.name: database for database in (PostgreSQL(), SQLit
 
 
 def behind(connection: BaseDatabaseWrapper) -> Database | None:
-    """Return the ``Database`` for a Django connection, or ``None`` if it is unsupported."""
+    """Return Backwave's backend for a Django connection's vendor, or ``None`` if unsupported."""
     return DATABASES.get(connection.vendor)
 
 
 def database_of(using: str) -> Database:
-    """Return the database behind an alias. Raises ``ConfigurationError`` if it is unsupported."""
+    """Return Backwave's backend for an alias. Raises ``ConfigurationError`` if it cannot work."""
     connection = connections[using]
     database = behind(connection)
     if database is None:

@@ -38,9 +38,9 @@ COMMON_WORDS: Final = {
 
 
 class Database(Operations):
-    """The base class for one kind of database, with each operation in plain SQL.
+    """The base class of Backwave's database backends, with each operation in plain SQL.
 
-    ``DATABASES`` has one instance for each kind of database. All its sessions share that instance.
+    ``DATABASES`` has one instance for each kind of database, which all its connections share.
     """
 
     insert = staticmethod(insert.insert_one_by_one)
@@ -54,11 +54,11 @@ class Database(Operations):
     timeouts: ClassVar[Mapping[str, int]] = {}
 
     def has_begun(self, raw: Any) -> bool:
-        """Return whether a driver's connection is in a transaction."""
+        """Return whether the raw DB-API connection ``raw`` is in a transaction."""
         return bool(getattr(raw, "in_transaction", False))
 
     def end_session(self, raw: Any) -> None:
-        """Close a driver's connection before Django does, where the server is slow to notice."""
+        """Close the raw connection early, on databases whose server is slow to notice a close."""
 
     def job_transaction(
         self, connection: BaseDatabaseWrapper, *, durable: bool
@@ -82,7 +82,7 @@ class Database(Operations):
         return None
 
     def problem(self, connection: BaseDatabaseWrapper) -> ConfigurationError | None:  # noqa: ARG002 - MySQL needs it.
-        """Return the error for settings under which the store would give wrong results."""
+        """Return an error if the connection's settings would give wrong results, or ``None``."""
         return None
 
     @abstractmethod
@@ -93,7 +93,7 @@ class Database(Operations):
 
     @abstractmethod
     def values(self, zone: tzinfo | None) -> Values:
-        """Return the converter of values for Django's connection, whose times are in ``zone``."""
+        """Return the object that converts values for SQL, with stored times in ``zone``."""
 
     @abstractmethod
     def open_pump(

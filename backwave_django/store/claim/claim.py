@@ -40,10 +40,10 @@ def claim(session: Session, request: ClaimRequest, *, now: datetime) -> ClaimAns
 def complete(
     session: Session, request: ClaimRequest, jobs: list[LeasedJob], *, now: datetime
 ) -> ClaimAnswer:
-    """Finish a claim that has already leased ``jobs``: search all lanes if it needs more.
+    """Return the answer to a claim that has leased ``jobs``, after a search for more if needed.
 
-    A full batch is returned immediately, and so are jobs that a hint announced. These run while the
-    next claim does the survey.
+    A full batch is returned immediately, and so are jobs that a wake-up notification announced.
+    These run while the next claim searches the queues.
     """
     if jobs and (len(jobs) >= request.size or request.hinted):
         return _answer_early(session, request, jobs, now=now)
@@ -66,7 +66,7 @@ def _answer_early(
     now: datetime,
     cursors: Cursors | None = None,
 ) -> ClaimAnswer:
-    """Return the answer for a claim that stops early. Without ``cursors``, they do not move."""
+    """Return a claim's answer with ``jobs``, which tells the pump to claim again immediately."""
     key, share = cursors or (request.key_cursor, request.share_cursor)
     return ClaimAnswer(
         jobs=tuple(jobs),
@@ -81,7 +81,7 @@ def _answer_early(
 def _full_pass(
     session: Session, request: ClaimRequest, jobs: list[LeasedJob], *, now: datetime
 ) -> ClaimAnswer:
-    """List the lanes that have jobs, lease the due jobs, and work out when to claim again."""
+    """Search all requested queues, lease due jobs, and work out when to claim again."""
     seen = _survey_lanes(session, request, now=now)
     due = seen.due(now=now)
     size, known = request.size, set(session.memory(Crowds).known)
@@ -126,7 +126,7 @@ def _full_pass(
 def _review_crowds(
     session: Session, request: ClaimRequest, seen: Survey, *, now: datetime
 ) -> datetime | None:
-    """Remember the crowds whose shared limit is full. Return when the first may have room."""
+    """Remember large sets of limit keys that one full limit blocks. Return when one may open."""
     crowds = session.memory(Crowds)
     suspects = crowds.suspects(request.queues, seen.lanes if seen.reached.key else ())
     if not suspects:
@@ -144,7 +144,7 @@ def _review_crowds(
 
 
 def _cursors(seen: Survey, served: Cursors, *, full: bool) -> Cursors:
-    """Return where the next claim begins: after the last lane served, or else surveyed."""
+    """Return the limit key and share after which the next claim continues its search."""
     if full:
         return served
     return Cursors(seen.reached.key or served.key, seen.reached.share or served.share)
@@ -153,7 +153,7 @@ def _cursors(seen: Survey, served: Cursors, *, full: bool) -> Cursors:
 def _next_due(
     session: Session, request: ClaimRequest, seen: Survey, *, now: datetime
 ) -> datetime | None:
-    """Return when to claim again. Jobs stopped only by a rate are due at its next token."""
+    """Return when to claim again: when a job is due, or its rate limit lets it start."""
     due = seen.due(now=now)
     held_back = due and seen.is_held_back(now=now)
     tokens = next_tokens(session, request, due, now=now) if held_back else {}
@@ -177,7 +177,7 @@ def _take(
     *,
     now: datetime,
 ) -> tuple[list[LeasedJob], Cursors]:
-    """Lease from lanes in order. Return the jobs, and the key and the share served last.
+    """Lease jobs from ``lanes`` (subqueues). Return them, and the last limit key and share.
 
     Adjacent lanes without limits are claimed together, and so are adjacent lanes with limits. If
     any lane of a queue and priority has a share, all its lanes take turns.

@@ -21,10 +21,10 @@ _MAX_CURSORS: Final = 1_000
 
 
 class Crowds(Struct):
-    """The crowds that one pump knows: large families of limit keys behind one full limit.
+    """The large sets of limit keys that one full limit blocks, which a pump's claims only sample.
 
-    Each crowd is a queue and a family. Its next sample begins after the key in ``cursors``, and its
-    last sample ended at the key in ``ends``.
+    Each set is named by a queue and a ``Family``. Its next sample begins after the key in
+    ``cursors``, and its last sample ended at the key in ``ends``.
     """
 
     known: set[tuple[str, Family]] = field(default_factory=set)
@@ -32,18 +32,18 @@ class Crowds(Struct):
     ends: dict[tuple[str, Family], str] = field(default_factory=dict)
 
     def of(self, queue: str) -> dict[Family, str]:
-        """Map each large family of limit keys in ``queue`` to the start of its next sample."""
+        """Map each large set of blocked limit keys in ``queue`` to the start of its next sample."""
         families = sorted(family for name, family in self.known if name == queue)
         return {family: self.cursors.get((queue, family), family.low) for family in families}
 
     def suspects(self, queues: Sequence[str], lanes: Iterable[Lane]) -> set[tuple[str, Family]]:
-        """Return the known crowds of ``queues``, and each family with over ``SAMPLE`` lanes."""
+        """Return the sets of related limit keys that are known, or now found, to be large."""
         found = [(lane.queue, family_of(lane.key)) for lane in lanes if lane.key and not lane.share]
         large = {(q, f) for q, f in set(found) if f and found.count((q, f)) > SAMPLE}
         room = max(0, _MAX_CROWDS - len(self.known))
         return {each for each in self.known if each[0] in queues} | {*sorted(large)[:room]}
 
     def move_on(self) -> None:
-        """Let the next samples begin where the last ones ended."""
+        """Let the next sample of each large set of limit keys begin where the last one ended."""
         self.cursors = (self.cursors if len(self.cursors) < _MAX_CURSORS else {}) | self.ends
         self.ends = {}

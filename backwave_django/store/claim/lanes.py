@@ -38,13 +38,13 @@ class Cursors(NamedTuple):
 
 
 class Survey(NamedTuple):
-    """The result of a survey: the lanes that have scheduled jobs, in claim order.
+    """The subqueues (``Lane``) in which a claim found scheduled jobs, in claim order.
 
     One claim examines only some limit keys and shares. ``reached`` says where it stopped, so the
     next claim can continue there. Each part is empty if all were examined.
 
     ``limited`` has the queues with a concurrency limit, a rate or a window. ``opens_at`` is the
-    next opening of a closed queue that has scheduled jobs. ``cost`` is how long the survey took.
+    next opening of a closed queue that has scheduled jobs. ``cost`` is how long the search took.
     """
 
     lanes: list[Lane]
@@ -56,11 +56,11 @@ class Survey(NamedTuple):
 
     @property
     def whole(self) -> bool:
-        """Whether all limit keys and all shares were surveyed."""
+        """Whether the search for jobs covered all limit keys and all shares."""
         return not any(self.reached)
 
     def is_plain(self, lane: Lane) -> bool:
-        """Return whether ``lane`` has no limit key and no share, and its queue has no limit."""
+        """Return whether the subqueue ``lane`` has no limit key, share or limit of its queue."""
         return lane.key is None and lane.queue not in self.limited
 
     def is_unlimited(self, lane: Lane) -> bool:
@@ -68,7 +68,7 @@ class Survey(NamedTuple):
         return own_key(lane.key) is None and lane.queue not in self.limited
 
     def due(self, *, now: datetime) -> list[Lane]:
-        """Return the lanes in which a job is due."""
+        """Return the subqueues (``Lane``) in which a job is due."""
         return [lane for lane in self.lanes if lane.first_due is not None and lane.first_due <= now]
 
     def is_held_back(self, *, now: datetime) -> bool:
@@ -76,9 +76,9 @@ class Survey(NamedTuple):
         return not any(map(self.is_unlimited, self.due(now=now)))
 
     def next_due(self, tokens: Mapping[Lane, datetime], *, now: datetime) -> datetime | None:
-        """Return ``now`` if a surveyed job may start, otherwise the time at which one may.
+        """Return when the first of the found jobs may start, at the earliest ``now``, or ``None``.
 
-        ``tokens`` gives, for lanes with due jobs, the time at which rates let the next one start.
+        ``tokens`` gives, for subqueues with due jobs, the time at which rate limits allow a start.
         """
         instants = [tokens.get(lane, lane.first_due) for lane in self.lanes]
         first = min((at for at in (*instants, self.opens_at) if at is not None), default=None)
@@ -86,7 +86,7 @@ class Survey(NamedTuple):
 
 
 class LaneMemory(Struct):
-    """The cache of one pump's last survey. Nothing in it is needed for correctness."""
+    """A pump's cache of which queues and priorities have jobs. It only makes claims faster."""
 
     floors: dict[tuple[str, int], tuple[datetime, UUID]] = field(default_factory=dict)
     #: The queues of the last survey. Empty if it found limits or keys, which need a survey each
@@ -100,9 +100,9 @@ class LaneMemory(Struct):
     def known(
         self, queues: Sequence[str], hinted: Iterable[tuple[str, int]] = (), *, now: datetime
     ) -> list[Lane]:
-        """Return the remembered lanes of ``queues`` in claim order, or none if a survey is due.
+        """Return the cached subqueues of ``queues`` in claim order, or none if the cache is old.
 
-        ``hinted`` are lanes that a hint named; their priorities are as callers write them.
+        ``hinted`` has the queues and priorities (high first) from wake-up notifications.
         """
         if not self.queues.issuperset(queues):
             return []
@@ -117,7 +117,7 @@ class LaneMemory(Struct):
         return sorted(lanes, key=lambda lane: (queues.index(lane.queue), lane.priority))
 
     def learn(self, queues: Sequence[str], seen: Survey, *, now: datetime) -> None:
-        """Remember the lanes that a survey has found, and forget the last claimed rows."""
+        """Cache the subqueues that the search ``seen`` found, and forget the last claimed jobs."""
         plain = not seen.limited and all(map(seen.is_plain, seen.lanes))
         self.queues = frozenset(queues if plain else ())
         self.floors = {(lane.queue, lane.priority): _LOWEST for lane in seen.lanes}
@@ -130,7 +130,7 @@ class LaneMemory(Struct):
 
 
 def known_lanes(session: Session, request: ClaimRequest, *, now: datetime) -> list[Lane]:
-    """Return the lanes remembered from the last survey, or none if a new survey is needed."""
+    """Return the subqueues that had jobs at the last search, or none if a new one is needed."""
     if session.exact or request.limit < 1:
         return []
     return session.memory(LaneMemory).known(request.queues, request.hinted, now=now)

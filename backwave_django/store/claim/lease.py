@@ -40,7 +40,7 @@ KEYED_CANDIDATES: Final = _candidates_in(
 def candidates(
     session: Session, request: ClaimRequest, lane: Lane, limit: int, *, now: datetime
 ) -> list[UUID]:
-    """Lock at most ``limit`` due jobs of one lane, and return their ids."""
+    """Lock at most ``limit`` due jobs of the subqueue ``lane``, and return their IDs."""
     parameters = {
         "queue": lane.queue,
         "priority": lane.priority,

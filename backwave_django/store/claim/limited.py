@@ -53,7 +53,7 @@ class _Chosen(NamedTuple):
 
 
 class _Use(NamedTuple):
-    """One use of a key: its number of leases, or the time in its bucket, hold or reservation."""
+    """A row about a limit key: its running jobs, or when its refill, hold or reservation ends."""
 
     kind: str
     key: str
@@ -62,7 +62,7 @@ class _Use(NamedTuple):
 
 
 class _UseOrChosen(NamedTuple):
-    """A ``_Use``, or an operator's limit, whose number is then in ``running``."""
+    """A row about a limit key's use, or an operator's limit, whose number is in ``running``."""
 
     kind: str
     key: str
@@ -128,7 +128,7 @@ _NO_WAITS_FOR: Final = timedelta(seconds=10)
 
 
 class Looks(Struct):
-    """The results of a session's recent checks of limits."""
+    """What a connection's recent claims learned about limits, to avoid checking them again."""
 
     #: The lanes in which the current claim has found no room, and their measured keys.
     stopped: set[Lane] = field(default_factory=set)
@@ -142,7 +142,7 @@ class Looks(Struct):
 def take_within_limits(
     session: Session, request: ClaimRequest, lanes: Sequence[Lane], limit: int, *, now: datetime
 ) -> list[LeasedJob]:
-    """Lease at most ``limit`` due jobs of ``lanes``, in their order, within all limits."""
+    """Lease up to ``limit`` due jobs from ``lanes`` (subqueues) in order, within all limits."""
     rooms = look(session, request, lanes, now=now)
     looks = session.memory(Looks)
     if not any(most_of(rooms, lane, limit) for lane in lanes):
@@ -171,7 +171,7 @@ def take_within_limits(
 def _lease_with(
     locks: Locks, request: ClaimRequest, lanes: Sequence[Lane], limit: int
 ) -> list[LeasedJob]:
-    """Lock the keys of ``lanes`` that have room, and lease their jobs. Needs a transaction."""
+    """Lock the limit keys that are not full, and lease their due jobs. Needs a transaction."""
     session, rooms, now = locks.session, locks.rooms, locks.now
     left = [lane for lane in lanes if most_of(rooms, lane, limit)]
     picked: list[UUID] = []
@@ -193,7 +193,10 @@ def _lease_with(
 
 
 def look(session: Session, request: ClaimRequest, lanes: Sequence[Lane], *, now: datetime) -> Rooms:
-    """Return the free capacity of the lanes' keys, unlocked. Reserve places if all are full."""
+    """Return how many jobs each limit key of ``lanes`` allows, without locks.
+
+    If no job can start, this also reserves the next starts for jobs that would otherwise starve.
+    """
     rooms = _measure_all(session, request.declared, lanes, now=now)
     is_stopped = not any(most_of(rooms, lane, 1) for lane in lanes)
     if is_stopped and reserve(session, request, rooms, lanes, now=now):
@@ -211,7 +214,7 @@ class Locks(Struct):
     busy: set[str] = field(default_factory=set)
 
     def take(self, lanes: Iterable[Lane]) -> None:
-        """Try to lock the limited keys of ``lanes``, and count their free places again."""
+        """Try to lock the limit keys of ``lanes``, and recount how many jobs each allows."""
         rooms = self.rooms
         keys = {key for lane in lanes for key in _keys(lane) if key in rooms}
         keys = {key for key in keys - self.locked.keys() - self.busy if rooms[key].cap != UNLIMITED}
@@ -222,11 +225,11 @@ class Locks(Struct):
             measure(self.session, {key: rooms[key] for key in won}, now=self.now)
 
     def most_of(self, lane: Lane, wanted: int) -> int:
-        """Return how many jobs of ``lane`` this claim may lease, at most ``wanted``."""
+        """Return how many jobs of the subqueue ``lane`` this claim may lease, up to ``wanted``."""
         return most_of(self.rooms, lane, wanted) if self.busy.isdisjoint(_keys(lane)) else 0
 
     def settle(self, request: ClaimRequest, lanes: Iterable[Lane], started: set[Lane]) -> None:
-        """Store the tokens that ``started`` lanes took, and reserve places for stopped lanes."""
+        """Charge the rate limits for ``started`` jobs, and reserve starts for blocked ones."""
         session, now = self.session, self.now
         spent = [
             {"key": key, "full_at": room.cap.rate.taken(room.full_at, room.taken, now=now)}
@@ -245,7 +248,7 @@ class Locks(Struct):
 def next_tokens(
     session: Session, request: ClaimRequest, lanes: Sequence[Lane], *, now: datetime
 ) -> dict[Lane, datetime]:
-    """Return, for each lane, when its rates and holds let a job start. That may be ``now``."""
+    """Return, for each subqueue, when its rate limits and holds let a job start, or ``now``."""
     looks = session.memory(Looks)
     is_measured = looks.stopped.issuperset(lanes)
     rooms = looks.rooms if is_measured else _measure_all(session, request.declared, lanes, now=now)
@@ -260,9 +263,9 @@ def next_tokens(
 def return_tokens(
     session: Session, declared: Declared, job: LeasedJob, *, claimed_at: datetime, now: datetime
 ) -> bool:
-    """Refund the rate tokens of a job that will not start. Return false if a key is locked.
+    """Refund the rate limits for a claimed job that will not start. False if a key is locked.
 
-    The buckets may have filled since ``claimed_at``, so that time is not given back.
+    The limits have refilled since ``claimed_at`` anyway, so that part is not refunded.
     """
     rooms = rooms_of(session, declared, [Lane(job.queue, job.priority, job.limit_key, None)])
     rates = {key: room.cap.rate for key, room in rooms.items() if isinstance(room.cap.rate, Rate)}
@@ -284,7 +287,7 @@ def _keys(lane: Lane) -> tuple[str, ...]:
 def _measure_all(
     session: Session, declared: Declared, lanes: Sequence[Lane], *, now: datetime
 ) -> Rooms:
-    """Return the limits and free places of the lanes' keys, mostly in one statement."""
+    """Return each limit key of ``lanes`` with its limit, and how many more jobs it allows."""
     keys = sorted({key for lane in lanes for key in _keys(lane)})
     limited = session.memory(Looks).queues
     expected = [key for key in keys if key in limited or queue_of(key) is None]
@@ -301,7 +304,7 @@ def _measure_all(
 def rooms_of(
     session: Session, declared: Declared, lanes: Sequence[Lane], rows: list[_Chosen] | None = None
 ) -> Rooms:
-    """Return a ``Room`` for each limit key and limited queue of ``lanes``, not yet measured."""
+    """Return the limit of each limit key and limited queue of ``lanes``, without its usage."""
     keys = sorted({key for lane in lanes for key in _keys(lane)})
     if rows is None:
         rows = session.executor.fetch(_CHOSEN, {"all_keys": keys})
@@ -338,7 +341,7 @@ def _parameters(keys: Iterable[str], *, rated: list[str]) -> dict[str, object]:
 def measure(
     session: Session, rooms: Rooms, *, now: datetime, rows: list[_Use] | None = None
 ) -> None:
-    """Update each ``Room`` from its key's running jobs, bucket, hold and reservation."""
+    """Read the usage of each limit key in ``rooms``, and set how many more jobs it allows."""
     if not rooms:
         return
     if rows is None:
@@ -361,7 +364,7 @@ def measure(
 
 
 def most_of(rooms: Mapping[str, Room], lane: Lane, wanted: int) -> int:
-    """Return how many jobs of ``lane`` fit under its limits, at most ``wanted``."""
+    """Return how many jobs of the subqueue ``lane`` fit under its limits, at most ``wanted``."""
     free = (rooms[key].free_for(lane.key, lane.priority) for key in _keys(lane) if key in rooms)
     return min((wanted, *free))
 

@@ -13,7 +13,7 @@ from backwave_django.store.sql.session import Session
 def claim_known(
     session: Session, request: ClaimRequest, *, now: datetime
 ) -> list[LeasedJob] | None:
-    """Lease due jobs from the last survey's lanes, unless their queue is paused or limited."""
+    """Lease due jobs where the last search found some. Return ``None`` if a new one is needed."""
     lanes = known_lanes(session, request, now=now)
     if not lanes:
         return None

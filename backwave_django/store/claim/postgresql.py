@@ -88,7 +88,7 @@ LEASE: Final = Statement(_PICKED + _LEASE, ClaimedRow)
 def claim_known(
     session: Session, request: ClaimRequest, *, now: datetime
 ) -> list[LeasedJob] | None:
-    """Lease due jobs from the last survey's lanes. Return ``None`` if that survey is too old."""
+    """Lease due jobs where the last search found some. Return ``None`` if a new one is needed."""
     lanes = known_lanes(session, request, now=now)
     return claim(session, request, lanes, request.size, now=now) if lanes else None
 
@@ -96,7 +96,7 @@ def claim_known(
 def claim(
     session: Session, request: ClaimRequest, lanes: Sequence[Lane], limit: int, *, now: datetime
 ) -> list[LeasedJob]:
-    """Lease up to ``limit`` due jobs of ``lanes``, skipping paused and limited queues."""
+    """Lease up to ``limit`` due jobs from ``lanes`` (subqueues), except paused or limited ones."""
     query = claim_query(session, request, lanes, limit, now=now)
     return _read_leased_jobs(session, session.executor.fetch(*query))
 
@@ -104,7 +104,7 @@ def claim(
 def claim_query(
     session: Session, request: ClaimRequest, lanes: Sequence[Lane], limit: int, *, now: datetime
 ) -> Query:
-    """Return the statement for ``lanes``, with its parameters."""
+    """Return the SQL and parameters that lease up to ``limit`` due jobs from ``lanes``."""
     memory = session.memory(LaneMemory)
     floors = [memory.floor(lane) for lane in lanes]
     return CLAIM, {
@@ -129,9 +129,9 @@ def lease(
 def turn(
     session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
 ) -> tuple[list[Applied], list[LeasedJob]] | None:
-    """Apply outcomes and claim from known lanes, in one round trip and at one commit.
+    """Record outcomes and lease new jobs in one round trip, and return the results of both.
 
-    Nothing is done, and the answer is ``None``, when no lane is known.
+    This does nothing and returns ``None`` if the queues must first be searched for jobs.
     """
     lanes = known_lanes(session, request, now=now)
     if not lanes:
@@ -145,7 +145,7 @@ def turn(
 
 
 def _read_leased_jobs(session: Session, rows: Sequence[ClaimedRow]) -> list[LeasedJob]:
-    """Return the claimed jobs, and remember each lane's last job, where the next claim starts."""
+    """Return the claimed jobs, and remember the last ones, where the next claim starts reading."""
     last = {(job.queue, job.priority): (job.due_at, job.job_id) for job, _clock in rows}
     session.memory(LaneMemory).floors.update(last)
     if rows:
@@ -154,7 +154,7 @@ def _read_leased_jobs(session: Session, rows: Sequence[ClaimedRow]) -> list[Leas
 
 
 def _lease_parameters(request: ClaimRequest, *, now: datetime) -> dict[str, Any]:
-    """Return the values of ``_LEASE``. Empty ones are NULL, which the server need not parse."""
+    """Return the parameters for leasing jobs. Empty ones are NULL, which needs no parsing."""
     own = request.retries.own
     return {
         "now": now,

@@ -18,7 +18,7 @@ class Neighbour(NamedTuple):
 
 
 class StoredCall(NamedTuple):
-    """The columns from which a job's limit key follows."""
+    """A stored job's type, arguments and tags, from which its limit key is computed."""
 
     id: UUID
     wire_name: str

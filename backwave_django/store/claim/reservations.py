@@ -21,7 +21,7 @@ from backwave_django.store.sql.statements import Statement
 
 
 class _Row(NamedTuple):
-    """A stored reservation. ``first_due`` is ``None`` if none of its jobs is due any more."""
+    """A start under a limit key, reserved for some jobs. With none due, ``first_due`` is empty."""
 
     key: str
     priority: int
@@ -73,13 +73,13 @@ _USE: Final = Statement(
 def read_reservations(
     session: Session, keys: Collection[str], *, now: datetime
 ) -> dict[str, Reservation]:
-    """Return the reservations of ``keys`` for which a job is still due."""
+    """Return, by limit key, the next starts that are reserved for jobs which are still due."""
     rows = session.executor.fetch(OF_KEYS, {"keys": list(keys), "now": now}) if keys else []
     return {row.key: Reservation(Waiter(*row[1:6]), row.until) for row in rows if row.first_due}
 
 
 def reserving_lanes(session: Session, queues: Sequence[str], *, now: datetime) -> list[Lane]:
-    """Return the lanes of ``queues`` that have reserved a place."""
+    """Return the subqueues of ``queues`` whose jobs have reserved a start under a limit."""
     rows = session.executor.fetch(OF_QUEUES, {"queues": list(queues), "now": now})
     return sorted(
         {Lane(r.queue, r.priority, r.limit_key, r.first_due, r.share) for r in rows if r.first_due}
@@ -89,7 +89,7 @@ def reserving_lanes(session: Session, queues: Sequence[str], *, now: datetime) -
 def use_reservations(
     session: Session, locked: Mapping[str, Room], started: Collection[Lane], *, now: datetime
 ) -> None:
-    """End the reservations of the lanes that have started a job, and record when they did."""
+    """End the reservations under limits of the jobs that have ``started``, and record when."""
     owners = {lane.key for lane in started}
     used = {
         key: room.reservation.waiter.limit_key
@@ -111,7 +111,7 @@ def reserve(
     *,
     now: datetime,
 ) -> bool:
-    """Update the reservations of lanes that a limit has stopped. Return whether any changed."""
+    """Reserve next starts under limits for ``stopped`` jobs. Return whether anything changed."""
     lanes = [(lane.key, lane) for lane in stopped if lane.key and may_reserve(lane.key, rooms)]
     if not lanes:
         return False

@@ -12,9 +12,9 @@ from msgspec import Struct
 
 
 class Rotation(Struct):
-    """A series of empty claims over all limit keys and shares. Correctness does not need it.
+    """Tracks whether a series of empty claims has covered all limit keys and shares.
 
-    Limit keys and shares have a cursor each. The round is over when both are back at their start.
+    The series is complete when both cursors are back at their start. Correctness does not need it.
     """
 
     queues: frozenset[str] = frozenset()
@@ -24,7 +24,7 @@ class Rotation(Struct):
     under_way: frozenset[int] = frozenset()
 
     def reset(self) -> None:
-        """Start again, because a job was found or everything was surveyed."""
+        """Forget the series of empty claims, because a job was found or one claim saw all."""
         self.began = self.next_due = None
 
     def is_over(
@@ -35,10 +35,10 @@ class Rotation(Struct):
         reached: Sequence[str],
         next_due: datetime | None,
     ) -> bool:
-        """Record an empty claim from ``cursors`` to ``reached``. Return whether the round is over.
+        """Record an empty claim. Return whether such claims have now covered all keys and shares.
 
-        ``reached`` is empty for a cursor whose keys or shares were all surveyed. ``next_due`` comes
-        from this claim. Once the round is over, the rotation's ``next_due`` covers the whole round.
+        The claim searched from ``cursors`` to ``reached``, which is empty where it saw everything.
+        After a true result, ``self.next_due`` is the earliest ``next_due`` of all these claims.
         """
         began = self.began
         first = began is None or self.queues != frozenset(queues)

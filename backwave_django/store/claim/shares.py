@@ -33,8 +33,8 @@ _MAX_REMEMBERED: Final = 10_000
 class _LastServed(Struct):
     """The share that each pump served last, in each queue and priority and under each limit key.
 
-    One cursor for all is not enough. If unlimited shares keep moving it, the same limited share
-    would come next each time, and take every place that its limit frees.
+    One value for all is not enough. If unlimited shares keep changing it, the same limited share
+    would come next each time, and take every start that its limit allows.
     """
 
     shares: dict[tuple[object, ...], str] = field(default_factory=dict)
@@ -53,7 +53,7 @@ class _LastServed(Struct):
         return order
 
     def note(self, pump_id: UUID, served: Iterable[Lane]) -> None:
-        """Remember the lanes that have started a job, in this order."""
+        """Remember the shares that have just started a job, so that others go first next time."""
         if len(self.shares) > _MAX_REMEMBERED:
             self.shares.clear()
         for lane in served:
@@ -107,9 +107,9 @@ def take_turns(
 
 
 def _in_order(share: str, lanes: list[Lane], *, now: datetime) -> list[Lane]:
-    """Sort the lanes of one share, so that the limit key with the longest due job goes first.
+    """Sort the subqueues of one share, so that the limit key whose job is oldest goes first.
 
-    Lanes without a share keep their order: first the one without a limit key, then key by key.
+    Without a share, the order stays: first the jobs without a limit key, then key by key.
     """
     if not share:
         return lanes
@@ -117,7 +117,7 @@ def _in_order(share: str, lanes: list[Lane], *, now: datetime) -> list[Lane]:
 
 
 class _Turns(Struct, kw_only=True):
-    """One claim's rotation over the shares. It locks ``at_once`` jobs of a lane at a time."""
+    """Picks the jobs of one claim from each share in turn, locking ``at_once`` jobs at a time."""
 
     request: ClaimRequest
     locks: Locks
@@ -125,7 +125,7 @@ class _Turns(Struct, kw_only=True):
     _jobs: dict[Lane, Iterator[UUID]] = field(default_factory=dict)
 
     def take(self, lines: dict[str, list[Lane]], limit: int) -> list[tuple[UUID, Lane]]:
-        """Return at most ``limit`` jobs with their lanes, one of each share in turn."""
+        """Lock up to ``limit`` jobs, one of each share in turn. Return their IDs and subqueues."""
         picked: list[tuple[UUID, Lane]] = []
         waiting = deque(lines.items())
         while waiting and len(picked) < limit:
@@ -137,7 +137,7 @@ class _Turns(Struct, kw_only=True):
         return picked
 
     def _next(self, line: list[Lane]) -> UUID | None:
-        """Return the next job of a share, passing over limit keys that are full."""
+        """Return the ID of a share's next job that its limits allow, or ``None``."""
         while line:
             lane = line[0]
             self.locks.take([lane] if self.locks.most_of(lane, 1) else [])
@@ -150,7 +150,7 @@ class _Turns(Struct, kw_only=True):
         return None
 
     def _jobs_of(self, lane: Lane) -> Iterator[UUID]:
-        """Yield the IDs of a lane's due jobs, locking ``at_once`` more whenever they run out."""
+        """Yield the IDs of the due jobs in ``lane``, locking ``at_once`` of them at a time."""
         known: set[UUID] = set()
         while True:
             wanted = len(known) + self.at_once

@@ -24,11 +24,11 @@ logger = SafeLogger("backwave.store")
 
 
 class _Served(NamedTuple):
-    """A queue that is not paused, with one of its lanes without a limit key, if it has any.
+    """A row for a queue that is not paused, with one priority of its jobs without a limit key.
 
     ``limited`` means that an operator has set a limit or a window. ``hours`` is that window.
-    ``last_share`` tells the survey what else to look for. It is ``None`` if no scheduled job has a
-    limit key, and empty if none has a share. Otherwise it is the greatest share.
+    ``last_share`` is ``None`` if no scheduled job has a limit key, and empty if none has a share.
+    Otherwise it is the greatest share.
     """
 
     name: str
@@ -42,7 +42,7 @@ class _Served(NamedTuple):
 
 
 class _Keyed(NamedTuple):
-    """A lane of one limit key in one share."""
+    """A row with the first due time of the jobs with one share, limit key and priority."""
 
     share: str
     limit_key: str
@@ -159,7 +159,7 @@ FROM lane JOIN {{job}} f ON f.id = lane.id
 
 
 def _keyed(bounds: str, further: str, *, simply: str) -> Statement[_Keyed]:
-    """Return a query for lanes with limit keys. ``simply`` replaces ``bounds`` on MySQL."""
+    """Return a query for the limit keys with jobs within ``bounds`` (on MySQL: ``simply``)."""
     by = ("limit_key", "priority")
     scan = SkipScan(
         "SELECT j.share, j.limit_key, j.priority, j.due_at AS first_due"  # noqa: S608 - constants
@@ -213,7 +213,7 @@ def survey(
     cursors: Cursors,
     now: datetime,
 ) -> Survey:
-    """Return the lanes with scheduled jobs in ``queues``, except in paused or closed queues.
+    """Find the subqueues with scheduled jobs in ``queues``, except in paused or closed queues.
 
     This takes one statement, plus about two for each queue with limit keys, and two for each queue
     with shares.
@@ -270,14 +270,14 @@ def survey(
 def _reserving_besides(
     session: Session, lanes: Sequence[Lane], queues: Sequence[str], *, now: datetime
 ) -> list[Lane]:
-    """Return the lanes with a reservation that ``lanes`` omits, so that no place stays idle."""
+    """Return further subqueues whose jobs have reserved a start, so that it is not wasted."""
     listed = {lane._replace(first_due=None) for lane in lanes}
     reserving = reserving_lanes(session, queues, now=now)
     return [lane for lane in reserving if lane._replace(first_due=None) not in listed]
 
 
 def _keys(session: Session, queue: str, *, cursor: str) -> list[Lane]:
-    """Return lanes with a limit key and no share, after ``cursor``. Skip those in ``Crowds``."""
+    """Return a queue's subqueues with a limit key after ``cursor``, except large blocked sets."""
     crowds = session.memory(Crowds).of(queue)
     if not crowds:
         after, up_to = _rotation(session, queue, (KEYS_AFTER, _KEYS_UP_TO), cursor=cursor)
@@ -292,7 +292,7 @@ def _keys(session: Session, queue: str, *, cursor: str) -> list[Lane]:
 
 
 def _samples(session: Session, queue: str) -> list[Lane]:
-    """Return the next ``SAMPLE`` lanes of each large family of limit keys in a queue."""
+    """Return a few subqueues from each large set of limit keys that one full limit blocks."""
     crowds, lanes = session.memory(Crowds), []
     for family, cursor in crowds.of(queue).items():
         sample = _ranges(session, queue, [(cursor, family.high), (family.low, cursor)], most=SAMPLE)
@@ -304,7 +304,7 @@ def _samples(session: Session, queue: str) -> list[Lane]:
 def _ranges(
     session: Session, queue: str, ranges: Sequence[tuple[str, str]], *, most: int
 ) -> list[Lane]:
-    """Return up to ``most`` lanes without a share in ranges of keys. An end of "" is open."""
+    """Return up to ``most`` subqueues whose limit keys are in ``ranges``. An empty end is open."""
     rows: list[_Keyed] = []
     for after, up_to in ranges:
         if len(rows) < most:
@@ -314,7 +314,7 @@ def _ranges(
 
 
 def _shares(session: Session, queue: str, *, cursor: str) -> list[list[Lane]]:
-    """Return the lanes with shares after the cursor, and those up to it.
+    """Return two lists of a queue's subqueues: with shares after ``cursor``, and up to it.
 
     A share may have more limit keys than one claim examines. So the cursor may name a key too,
     after a NUL character.
@@ -328,10 +328,10 @@ def _shares(session: Session, queue: str, *, cursor: str) -> list[list[Lane]]:
 
 
 def _last_complete(names: Sequence[str]) -> list[str]:
-    """Return the last key or share whose lanes were all examined, if the survey was cut short.
+    """Return a list with the last of ``names`` that a claim fully examines, or none if all fit.
 
-    If one key or share has more lanes than a claim examines, it is returned anyway, so that the
-    cursor moves on.
+    ``names`` are limit keys or shares. If the first alone is too large for one claim, it is
+    returned anyway, so that the next claim moves on.
     """
     if len(names) <= MAX_KEYS_PER_CLAIM:
         return []
@@ -340,7 +340,7 @@ def _last_complete(names: Sequence[str]) -> list[str]:
 
 
 def _first(reached: Sequence[str], *, after: str) -> str:
-    """Return the earliest point at which a queue's survey stopped, where the next must begin."""
+    """Return the earliest limit key or share at which a queue's search stopped, to resume there."""
     return min(reached, key=lambda name: in_round(name, after=after), default="")
 
 
@@ -373,7 +373,7 @@ def _rotation(
     cursor: str,
     key: str = "",
 ) -> list[list[Lane]]:
-    """Return each statement's lanes, up to one more than ``MAX_KEYS_PER_CLAIM`` in total."""
+    """Run ``statements`` in order, and return each one's subqueues until a claim has enough."""
     found: list[list[Lane]] = []
     left = MAX_KEYS_PER_CLAIM + 1
     for statement in statements:

@@ -18,7 +18,7 @@ from backwave_django.store.sql.session import Session
 def turn(
     session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
 ) -> tuple[ReportAnswer, ClaimAnswer]:
-    """Report, then claim; see ``Store.turn``."""
+    """Record ``outcomes``, then claim jobs, and return both answers; see ``Store.turn``."""
     done = _report_and_claim(session, outcomes, request, now=now)
     reported, jobs = done or (report(session, outcomes, now=now), None)
     try:
@@ -33,7 +33,7 @@ def turn(
 def _report_and_claim(
     session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
 ) -> tuple[ReportAnswer, list[LeasedJob]] | None:
-    """Report and claim in one transaction. Return ``None`` if they must run separately."""
+    """Record outcomes and claim in one transaction, or return ``None`` if that is impossible."""
     once = len({outcome.lease_id for outcome in outcomes}) == len(outcomes)
     # Unroutable and snoozed jobs, and holds, need statements of their own.
     plain = all(

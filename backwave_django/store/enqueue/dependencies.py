@@ -193,7 +193,7 @@ def _begin(
     *,
     clock: datetime,
 ) -> dict[UUID, JobState]:
-    """Set each new job's initial state from its parents. Return the states of all these jobs."""
+    """Set each new job's initial state from its parents. Return the states of both, by ID."""
     # Looked at after the edges are written: a parent that ends from here on is found again by
     # way of the settle queue, because its report cannot see these edges.
     outside = {parent for found in edges.values() for parent in found} - edges.keys()

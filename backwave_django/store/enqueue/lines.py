@@ -93,7 +93,7 @@ class _Plan(Struct):
     before: dict[UUID, UUID] = field(default_factory=dict)
 
     def add(self, job: NewJob) -> Enqueued:
-        """Plan one job, and return its answer."""
+        """Plan to put ``job`` in its line, or to overwrite a debounced job. Return the result."""
         assert not job.parents, "a job in line has no parents"
         key = job.unique_key
         assert key is None or job.if_duplicate is IfDuplicate.WAIT, "a batch has one policy"
@@ -117,7 +117,7 @@ class _Plan(Struct):
 
 
 def enqueue_in_line(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
-    """Insert jobs whose policy is ``wait``; see ``Store.enqueue``."""
+    """Insert jobs that wait in line behind others with their unique key; see ``Store.enqueue``."""
     try:
         return session.retry_atomic(
             lambda _last_try: _enqueue(session, jobs), again_on=HoldersChanged, tries=_TRIES
@@ -237,7 +237,7 @@ def cancel_in_line(session: Session, jobs: Sequence[UUID], *, cause: Cause, now:
 
 
 def _lock_places(session: Session, jobs: Sequence[UUID]) -> dict[UUID, _Place]:
-    """Lock the job before each of ``jobs`` in its line. Return the places of ``jobs``."""
+    """Lock the job ahead of each of ``jobs`` in its line. Return these links by job ID."""
     locked = set(jobs)
     while True:
         places = {row.id: row for row in session.executor.fetch(PLACES, {"jobs": list(jobs)})}
@@ -249,7 +249,7 @@ def _lock_places(session: Session, jobs: Sequence[UUID]) -> dict[UUID, _Place]:
 
 
 def _remaining_ahead(places: Mapping[UUID, _Place], *, cancelled: set[UUID]) -> dict[UUID, UUID]:
-    """For each series of cancelled jobs in a line, map its last job to the job before it."""
+    """Map the last of each series of cancelled jobs in a line to the job ahead of that series."""
     ahead = {}
     for job in places.keys() - {place.before for place in places.values()}:
         before = job

@@ -37,7 +37,7 @@ logger = SafeLogger("backwave.store")
 
 
 class _Live(NamedTuple):
-    """An unfinished job with a unique key. ``is_awaited``: it has dependents, or is in a line."""
+    """An unfinished job with a unique key. ``is_awaited`` means it has children or is in a line."""
 
     unique_live: str
     id: UUID
@@ -237,7 +237,7 @@ def _resolve(
 
 
 def _live(session: Session, jobs: Sequence[NewJob], keys: Keys) -> dict[str, tuple[UUID, bool]]:
-    """Return each key's unfinished holder, and whether it never started and has no dependents."""
+    """Return, by unique key, the unfinished job that has it, and whether it may be replaced."""
     found: dict[str, tuple[UUID, bool]] = {}
     for holder in session.executor.fetch(_LIVE, {"keys": _names(jobs)}):
         keys.states[holder.id], keys.types[holder.id] = holder.state, holder.wire_name
@@ -289,7 +289,7 @@ def _check_came_later(
     *,
     last_try: bool,
 ) -> None:
-    """Raise if a job to replace appeared after the locks were taken. The last try keeps it."""
+    """Raise if a job to replace appeared after the locking. On the last try, leave it alone."""
     late = {k: job_id for k, job_id in _replaceable(jobs, live).items() if job_id not in locked}
     if late and not last_try:
         raise HoldersChanged(late)

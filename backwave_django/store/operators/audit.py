@@ -38,7 +38,7 @@ class Audit(Struct):
         after: Mapping[str, object],
         result: ActionResult = ActionResult.DONE,
     ) -> None:
-        """Add an entry, unless there is no actor. ``target`` is a kind and a name."""
+        """Add an operator log entry, unless there is no actor. ``target`` is a kind and a name."""
         if self.actor is None:
             return
         self.rows.append(
@@ -61,7 +61,7 @@ class Audit(Struct):
 
 @contextmanager
 def audited(session: Session, actor: Actor | None, now: datetime) -> Iterator[Audit]:
-    """Open a transaction, and write the entries that the block has noted before it commits."""
+    """Open a transaction, and yield a collector of operator log entries that commit with it."""
     with session.executor.transaction():
         audit = Audit(actor, now)
         yield audit

@@ -76,7 +76,7 @@ def lock_jobs(session: Session, ids: Iterable[UUID]) -> dict[UUID, Locked]:
 
 
 def answer_refused(state: JobState, what: str) -> tuple[ActionResult, str]:
-    """Return the refusal for an action that does not apply to a state."""
+    """Return ``refused``, with a message that a job in ``state`` cannot be ``what`` ("moved")."""
     return ActionResult.REFUSED, f"a job that is {state} cannot be {what}"
 
 
@@ -94,7 +94,7 @@ def answer_for(
 def answers_to(
     job_ids: Sequence[UUID], answers: Mapping[UUID, ActionAnswer]
 ) -> tuple[ActionAnswer, ...]:
-    """Return the answers in the order of the request."""
+    """Return an operator action's ``answers`` as a tuple, in the order of ``job_ids``."""
     return tuple(answers[job_id] for job_id in job_ids)
 
 

@@ -68,7 +68,7 @@ def set_limit(
 
 
 def lift_hold(session: Session, key: str, *, actor: Actor, now: datetime) -> bool:
-    """End the hold of a limit key; see ``Store.lift_hold``."""
+    """End the hold on a limit key, and return whether there was one; see ``Store.lift_hold``."""
     with audited(session, actor, now) as audit:
         found = session.executor.fetch(_HELD, {"key": key})
         if not found or found[0].until <= now:

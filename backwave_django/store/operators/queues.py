@@ -90,7 +90,7 @@ def _lock_queue(session: Session, queue: str) -> _Pause:
 
 
 def request_drain(session: Session, pump_id: UUID, *, actor: Actor, now: datetime) -> bool:
-    """Ask a pump to drain; see ``Store.request_drain``."""
+    """Ask a pump to shut down gracefully. Return false if it is not running."""
     with audited(session, actor, now) as audit:
         running = [
             pump

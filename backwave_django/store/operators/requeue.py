@@ -126,7 +126,7 @@ class Requeuer(Struct):
     _locked_keys: set[str] = field(default_factory=set)
 
     def requeue(self, job_id: UUID, *, keeps_due: bool) -> tuple[ActionResult, str]:
-        """Requeue one job, or return why that is not possible."""
+        """Requeue one job if it is allowed. Return the result, and a message for the operator."""
         job = self.jobs[job_id]
         if self.states[job_id] not in REQUEUEABLE:
             return answer_refused(self.states[job_id], "requeued")
@@ -155,7 +155,7 @@ class Requeuer(Struct):
         return rows[0].id if rows else None
 
     def reschedule(self, job: Locked, *, keeps_due: bool) -> UUID | str | None:
-        """Requeue a job in any state. If its unique key is taken, return the holder instead."""
+        """Requeue a job in any state and return ``None``, or return who holds its unique key."""
         if holder := self.holder(job):
             return holder
         edges = self.edges.get(job.id, [])
@@ -182,7 +182,7 @@ class Requeuer(Struct):
         return None
 
     def write(self) -> None:
-        """Send the remaining writes."""
+        """Write the requeued jobs and their dependencies that were collected for one batch."""
         self.session.executor.execute_many(_REQUEUE, self._jobs_left)
         self.session.executor.execute_many(_REOPEN, self._edges_left)
         if self._requeued:
@@ -200,7 +200,7 @@ def requeue(
     actor: Actor,
     now: datetime,
 ) -> tuple[ActionAnswer, ...]:
-    """Requeue terminal jobs; see ``Store.requeue``."""
+    """Requeue ended jobs that did not succeed; see ``Store.requeue``."""
     with audited(session, actor, now) as audit:
         ids, edges, jobs = _lock_with_dependents(session, job_ids)
         requeuer = Requeuer(session, now, jobs, edges, {job.id: job.state for job in jobs.values()})
@@ -259,7 +259,7 @@ def _parents_first(ids: Sequence[UUID], edges: Mapping[UUID, list[Edge]]) -> tup
 def _lock_with_dependents(
     session: Session, job_ids: Sequence[UUID]
 ) -> tuple[list[UUID], dict[UUID, list[Edge]], dict[UUID, Locked]]:
-    """Return the jobs with their dependents, the edges into them, and the locked rows."""
+    """Lock jobs and their cancelled dependents. Return their IDs, dependencies and rows."""
     ids = _with_dependents(session, job_ids)
     while True:
         edges = edges_into(session, ids)
@@ -279,7 +279,7 @@ def _requeue_each(
     audit: Audit,
     more: Mapping[str, object],
 ) -> dict[UUID, ActionAnswer]:
-    """Requeue jobs in ``order``. Return each ``named`` job's answer, with its dependents'."""
+    """Requeue jobs in ``order``. Return each ``named`` job's answer, which lists its dependents."""
     answers: dict[UUID, ActionAnswer] = {}
     dependents: dict[UUID, list[ActionAnswer]] = {job_id: [] for job_id in named}
     # Maps each requeued job to the named job that caused its requeue.
@@ -301,16 +301,16 @@ def _requeue_each(
 
 
 def in_key_order(job_ids: Sequence[UUID], jobs: Mapping[UUID, Locked]) -> list[UUID]:
-    """Sort jobs by unique key, because all code must take keys in that order."""
+    """Sort jobs by unique key, because taking keys in any other order could deadlock."""
     return sorted(job_ids, key=lambda each: (each in jobs and jobs[each].unique_key) or "")
 
 
 def edges_into(
     session: Session, job_ids: Sequence[UUID], *, declared: bool = False
 ) -> dict[UUID, list[Edge]]:
-    """Return the edges from each job's parents, oldest first. Omit jobs without parents.
+    """Return each job's dependencies on its parents, oldest first. Omit jobs without parents.
 
-    The edges of ``ctx.gather()`` are left out. With ``declared``, so are those of lines.
+    Those from ``ctx.gather()`` are left out. With ``declared``, so are those from waiting in line.
     """
     found: dict[UUID, list[Edge]] = {}
     statement = _DECLARED_EDGES if declared else _EDGES

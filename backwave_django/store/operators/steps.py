@@ -58,7 +58,7 @@ _FORGET_FROM: Final = delete_where(
 def save_late(
     session: Session, job_id: UUID, values: Sequence[Checkpoint], *, run: int, now: datetime
 ) -> bool:
-    """Save values of a run whose lease has ended; see ``Store.save_late``."""
+    """Save checkpoints after a lease has ended, and return whether that was still allowed."""
     with session.executor.transaction():
         if session.database.take_write_lock is not None:
             session.executor.execute(session.database.take_write_lock, {})
@@ -121,7 +121,7 @@ def _deliver(
 def end_wait(
     session: Session, job_id: UUID, name: str | None, *, actor: Actor, now: datetime
 ) -> ActionAnswer:
-    """End a job's sleep, or time its wait for an event out; see ``Store.end_wait``."""
+    """End a job's sleep now, or make its wait for an event time out; see ``Store.end_wait``."""
     with audited(session, actor, now) as audit:
         job, after = lock_jobs(session, [job_id]).get(job_id), {}
         if job is None:

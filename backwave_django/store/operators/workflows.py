@@ -179,7 +179,7 @@ class _Action(Struct):
     def run(
         self, name: str, act: Callable[[_Action], WorkflowAnswer], **more: object
     ) -> WorkflowAnswer:
-        """Run the action, unless the workflow is gone, and audit it whatever the result."""
+        """Call ``act`` unless the workflow is gone, and write the result to the operator log."""
         with audited(self.session, self.actor, self.now) as audit:
             before = self.members()
             known = self.session.executor.fetch(_WORKFLOW, {"id": self.workflow_id})
@@ -206,7 +206,7 @@ class _Action(Struct):
     def answer(
         self, result: ActionResult, detail: str = "", *, jobs: Sequence[UUID] = (), **more: Any
     ) -> WorkflowAnswer:
-        """Return an answer about this workflow."""
+        """Return the action's result for this workflow, with the ``jobs`` that it changed."""
         return WorkflowAnswer(
             workflow_id=self.workflow_id, result=result, detail=detail, jobs=tuple(jobs), **more
         )

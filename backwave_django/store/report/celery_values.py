@@ -39,7 +39,7 @@ _WAIT_AGAIN: Final = Statement("SET innodb_lock_wait_timeout = CAST(@backwave_wa
 
 
 class Success(NamedTuple):
-    """The result of a task that has succeeded, and the lease of its attempt."""
+    """The encoded result of a Celery task that has succeeded, and the lease of its attempt."""
 
     name: str
     value: bytes
@@ -48,7 +48,7 @@ class Success(NamedTuple):
 
 
 def write_successes(session: Session, successes: Sequence[Success]) -> list[Success]:
-    """Store the results of Celery's tasks. Return the results whose rows were locked.
+    """Store the results of Celery's tasks. Return any not stored because their rows were locked.
 
     A name keeps the first final value that it gets.
     """

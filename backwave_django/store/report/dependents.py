@@ -29,7 +29,7 @@ from backwave_django.store.sql.steps import delete_found, in_parts, in_turn, loc
 
 
 class _Edge(NamedTuple):
-    """An unsettled edge from an ended parent. ``child`` is ``None`` if that job was deleted."""
+    """An open dependency on a parent that has ended. ``child`` is ``None`` if it was deleted."""
 
     id: int
     parent: UUID
@@ -49,7 +49,7 @@ class _Child(NamedTuple):
 
 
 class Queued(NamedTuple):
-    """A row of the settle queue."""
+    """A row of ``SettleQueue``: a parent whose children a sweep must update once it has ended."""
 
     id: int
     parent_id: UUID
@@ -189,12 +189,12 @@ DELETE FROM {settle} WHERE id IN (SELECT s.id FROM {settle} s WHERE s.id {any:ro
 
 
 def leave_queue(session: Session, rows: Sequence[int]) -> None:
-    """Delete rows of the settle queue. Call this in the transaction that settles their jobs."""
+    """Delete ``SettleQueue`` rows, in the transaction that updates their parents' children."""
     session.executor.execute(_LEAVE, {"rows": list(rows)})
 
 
 def queue_parents(session: Session, parents: Sequence[UUID]) -> None:
-    """Add ``parents`` to the settle queue, so that a sweep settles their dependents."""
+    """Queue ``parents``, so that a sweep schedules or cancels their children once they end."""
     if parents:
         session.executor.execute(_QUEUE, {"parents": list(parents)})
 
@@ -207,7 +207,7 @@ def _lock_children(session: Session, edges: Sequence[_Edge]) -> dict[UUID, _Chil
 
 
 def _mark_settled(session: Session, edges: Sequence[_Edge]) -> list[_Edge]:
-    """Mark edges as settled. Return the edges that were still open, and whose child exists."""
+    """Mark dependencies as resolved. Return those that were still open and whose child exists."""
     if not edges:
         return []
     rows = session.executor.fetch(_MARK, {"edges": [edge.id for edge in edges]})
@@ -218,7 +218,7 @@ def _mark_settled(session: Session, edges: Sequence[_Edge]) -> list[_Edge]:
 def _move_children(
     session: Session, edges: Sequence[_Edge], locked: Mapping[UUID, _Child], *, now: datetime
 ) -> list[UUID]:
-    """Lower ``pending_parents``, and schedule or cancel children. Return the cancelled IDs."""
+    """Schedule or cancel children whose parents have ended. Return the IDs of those cancelled."""
     settled = Counter(edge.child_id for edge in edges)
     doomed = {edge.child_id for edge in edges if is_dead(edge.mode, edge.parent_state)}
     session.executor.execute_many(_COUNT, _group_by_value("settled", settled))
@@ -256,7 +256,7 @@ def cancel_rows(session: Session, jobs: Sequence[UUID], *, cause: Cause, now: da
 def append_cancelled(
     session: Session, jobs: Sequence[UUID], *, cause: Cause, now: datetime
 ) -> None:
-    """Record that jobs were cancelled without a lease, and enqueue their observers."""
+    """Write an outcome for each cancelled job that was not running, and enqueue its observers."""
     if jobs:
         observe_ends(session, jobs, among=(JobState.CANCELLED,), now=now)
         parameters = {"jobs": list(jobs), "cause": cause.value, "now": now}

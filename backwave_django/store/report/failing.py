@@ -61,7 +61,7 @@ VALUES (%(wire_name)s, %(fingerprint)s, %(error_class)s, %(now)s, %(now)s, '', '
 
 
 def remember_failures(session: Session, outcomes: Sequence[Outcome], *, now: datetime) -> None:
-    """Record the kinds of failures in ``outcomes``. Successes cost no statement."""
+    """Record when each kind of failure in ``outcomes`` was seen. Successes cost no query."""
     failed = {
         outcome.job_id: (make_storable(fingerprint), outcome.failure)
         for outcome in outcomes

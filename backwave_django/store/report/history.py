@@ -40,7 +40,7 @@ def line(
     log: str | None = None,
     next_due: datetime | None = None,
 ) -> dict[str, object]:
-    """Return the parameters of one outcome row, for the statements ``APPEND`` and ``END``."""
+    """Return the SQL parameters that insert one outcome row, or mark its job as ended."""
     return {
         "job": job,
         "attempt": spent + 1,

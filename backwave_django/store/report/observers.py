@@ -49,7 +49,7 @@ def is_watched(session: Session, outcomes: Iterable[Outcome]) -> bool:
 def observe_applied(
     session: Session, outcomes: Sequence[Outcome], answers: Sequence[Applied], *, now: datetime
 ) -> None:
-    """Enqueue the observers of the jobs that a report has ended, in the same transaction."""
+    """Enqueue the observers of the jobs that these outcomes ended, in the same transaction."""
     states = session.settings.observers.states
     by_job = {
         answer.job_id: outcome

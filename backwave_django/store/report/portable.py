@@ -82,7 +82,7 @@ _QUEUE: Final = Statement(_ADD + " RETURNING id", stepwise=in_turn(_ADD, "SELECT
 def apply(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Applied], datetime]:
-    """Apply outcomes whose leases meet ``fence``. Return each result in order, and the clock."""
+    """Record outcomes whose leases meet ``fence``. Return the results and the database's time."""
     executor = session.executor
     with executor.transaction():
         found = executor.fetch(HELD, {"leases": [outcome.lease_id for outcome in outcomes]})
@@ -118,7 +118,7 @@ def apply(
 
 
 def _change(outcome: Outcome, held: Held, *, fence: Fence, now: datetime) -> dict[str, object]:
-    """Return the values to write to the job, and to its history."""
+    """Return the column values that an outcome writes to its job and to its own row."""
     state, cause = after_request(
         outcome.state, outcome.cause, cancel_requested=held.cancel_requested
     )
@@ -152,7 +152,6 @@ def _change(outcome: Outcome, held: Held, *, fence: Fence, now: datetime) -> dic
 
 
 def _merge_tags(tags: str, more: str | None) -> str:
-    """Merge a JSON object into stored tags; new values win."""
     return tags if more is None else json.dumps({**object_in(json.loads(tags)), **json.loads(more)})
 
 

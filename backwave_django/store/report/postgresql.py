@@ -18,10 +18,10 @@ from backwave_django.store.sql.statements import Statement
 
 
 class ReportRow(NamedTuple):
-    """The result for one outcome, in the order of the batch.
+    """The database's result for one recorded outcome, in the order of the batch.
 
-    ``final`` is the job's new state, or ``None`` if the outcome was not applied. Then ``busy`` says
-    whether the lease and the job still exist. ``queued`` is the job's new row in the settle queue.
+    ``final`` is the job's new state, or ``None`` if the outcome was not recorded. Then ``busy``
+    says whether the lease and the job still exist. ``queued`` is the job's new ``SettleQueue`` row.
     """
 
     final: JobState | None
@@ -133,13 +133,13 @@ CROSS JOIN LATERAL (SELECT j.id FROM {job} j WHERE j.id = l.job_id FOR UPDATE) j
 def apply(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Applied], datetime]:
-    """Apply outcomes whose leases meet ``fence``. Return each result in order, and the clock."""
+    """Record outcomes whose leases meet ``fence``. Return the results and the database's time."""
     rows = session.fetch_alone(*report_query(outcomes, fence=fence, now=now))
     return read_applied(outcomes, rows), session.clock_of(rows[-1].clock)
 
 
 def report_query(outcomes: Sequence[Outcome], *, fence: Fence, now: datetime) -> Query:
-    """Return the report's statement and parameters: one array for each field of an outcome."""
+    """Return the SQL that records ``outcomes``, and its parameters: an array for each field."""
     failures = zip(*[outcome.failure or _NO_FAILURE for outcome in outcomes], strict=True)
     classes, messages, tracebacks, fingerprints = map(_column, failures)
     return REPORT, {
@@ -170,7 +170,7 @@ def _column(values: Sequence[object]) -> list[object] | None:
 
 
 def read_applied(outcomes: Sequence[Outcome], answers: Sequence[ReportRow]) -> list[Applied]:
-    """Return the statement's result for each outcome."""
+    """Return whether each outcome was recorded, from the rows that the SQL has returned."""
     return [
         Applied(outcome.job_id, _to_reported(outcome.lease_id, answer), answer.queued)
         for outcome, answer in zip(outcomes, answers, strict=True)
@@ -186,8 +186,8 @@ def _to_reported(lease_id: UUID, answer: ReportRow) -> Reported:
 def lock_lease(session: Session, lease_id: UUID, *, max_wait: timedelta | None) -> None:
     """Lock a lease and its job, waiting up to ``max_wait``.
 
-    That limit on lock waits and on idling stays for the rest of the transaction. This is for
-    callers that cannot retry when a report finds these rows busy.
+    The limit on lock waits and on idling stays for the rest of the transaction. This is for callers
+    that cannot retry recording an outcome if these rows are locked.
     """
     milliseconds = None if max_wait is None else f"{int(max_wait.total_seconds() * 1000)}ms"
     session.executor.fetch(_LOCK, {"lease": lease_id, "patience": milliseconds})

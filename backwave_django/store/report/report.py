@@ -39,7 +39,7 @@ INSERT INTO {hold} ({name:key}, job_id, until) VALUES (%(key)s, %(job)s, %(until
 
 
 def report(session: Session, outcomes: Sequence[Outcome], *, now: datetime) -> ReportAnswer:
-    """Apply each outcome whose lease still exists; see ``Store.report``."""
+    """Record each outcome whose lease still exists; see ``Store.report``."""
     rows, clock = apply(session, outcomes, fence=ANY_LEASE, now=now)
     return ReportAnswer(rows=tuple(rows), clock=clock)
 
@@ -47,7 +47,7 @@ def report(session: Session, outcomes: Sequence[Outcome], *, now: datetime) -> R
 def apply(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Reported], datetime]:
-    """Apply outcomes in one transaction, or in several if the database refuses a value."""
+    """Record outcomes, isolating any that the database refuses. Return results and its time."""
     outcomes = resolve_unroutable(session, outcomes, now=now)
     remember_failures(session, outcomes, now=now)
     first = {outcome.lease_id: outcome for outcome in reversed(outcomes)}
@@ -89,7 +89,10 @@ def _apply_or_split(
 def apply_and_settle(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Reported], datetime]:
-    """Apply outcomes, and settle their dependents. One refused value fails the whole batch."""
+    """Record outcomes and update the jobs' children. Return the results and the database's time.
+
+    If the database refuses one value, the whole batch fails.
+    """
     answers, clock = _apply_and_observe(session, outcomes, fence=fence, now=now)
     settle_applied(session, answers, now=now)
     return [answer.reported for answer in answers], clock
@@ -98,7 +101,7 @@ def apply_and_settle(
 def _apply_and_observe(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Applied], datetime]:
-    """Apply outcomes, and write their holds, observers and waits in the same transaction."""
+    """Record outcomes with their holds, observers and waits. Return the results and the time."""
     snoozed = [one.job_id for one in outcomes if one.kind is OutcomeKind.SNOOZED]
     if not (snoozed or any(one.holds for one in outcomes) or is_watched(session, outcomes)):
         return session.database.apply(session, outcomes, fence=fence, now=now)
@@ -113,9 +116,9 @@ def _apply_and_observe(
 
 
 def settle_applied(session: Session, answers: Sequence[Applied], *, now: datetime) -> None:
-    """Settle the dependents of the jobs that ``answers`` ended, in a new transaction.
+    """Schedule or cancel the children of the jobs that ``answers`` ended, in a new transaction.
 
-    If this fails, the sweep does it, because the parents are in the settle queue.
+    If this fails, the next sweep does it, because the parents are in ``SettleQueue``.
     """
     ended = {answer.job_id: answer.queued for answer in answers if answer.queued is not None}
     if not ended:
@@ -148,7 +151,7 @@ def _apply_refused(
 def report_inside(
     session: Session, outcome: Outcome, *, max_wait: timedelta | None, now: datetime
 ) -> Reported:
-    """Apply a success in the open transaction; see ``Store.report_inside``.
+    """Record an atomic job's success in its open transaction; see ``Store.report_inside``.
 
     If the database refuses a value, this raises. Unlike ``report``, it does not record a failure
     instead, because the job function's writes would be committed with that failure.
@@ -165,7 +168,7 @@ def is_recorded(session: Session, *, job_id: UUID, run: int) -> bool:
 
 
 def _write_holds(session: Session, outcomes: Sequence[Outcome], answers: Sequence[Applied]) -> None:
-    """Store the holds of applied outcomes, in the order of their keys, which avoids deadlocks."""
+    """Store the holds that recorded outcomes request, in key order, which avoids deadlocks."""
     holds = sorted(
         (key, outcome.finished_at + delay, outcome.job_id)
         for outcome, answer in zip(outcomes, answers, strict=True)

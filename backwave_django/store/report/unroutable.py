@@ -18,7 +18,7 @@ from backwave_django.store.sql.steps import in_turn, lock_found
 
 
 class _UnroutableJob(NamedTuple):
-    """A job that no worker could begin, as it was before this attempt."""
+    """A claimed job whose type, version or arguments its pump could not run."""
 
     id: UUID
     queue: str
@@ -52,7 +52,7 @@ UPDATE {job} SET due_at = unroutable_since WHERE id IN (
 
 
 def retry_unroutable(session: Session, queues: Sequence[str], *, now: datetime) -> None:
-    """Make the unroutable jobs of ``queues`` due, because a pump with new code may run them.
+    """Make the jobs of ``queues`` that no pump could run due again, for a pump with new code.
 
     Their due time becomes ``unroutable_since``. With ``now``, the first claim would miss them if
     the pump corrects its clock backwards.
@@ -69,7 +69,7 @@ class LeftToOthers(Struct):
     _until: dict[tuple[UUID, str], datetime] = field(default_factory=dict)
 
     def leave(self, job: _UnroutableJob, *, until: datetime) -> None:
-        """Record that the pump that released ``job`` must not claim its type."""
+        """Keep the pump that could not run ``job`` from claiming its type before ``until``."""
         self._until[job.pump_id, f"{job.wire_name} {job.payload_version}"] = until
 
     def by(self, pump_id: UUID, *, now: datetime) -> list[str]:
@@ -83,7 +83,7 @@ class LeftToOthers(Struct):
 def resolve_unroutable(
     session: Session, outcomes: Sequence[Outcome], *, now: datetime
 ) -> Sequence[Outcome]:
-    """Return the outcomes, with the final state and due time of each unroutable job.
+    """Return the outcomes, with the next state and due time of jobs that the pump cannot run.
 
     If another running pump can run the job, the job keeps its due time. The reporting pump then
     skips its type for a while. A job for which ``should_quarantine`` is true is quarantined.
@@ -125,6 +125,6 @@ def _resolve_one(
 
 
 def notify_other_pumps(session: Session, outcomes: Sequence[Outcome], *, now: datetime) -> None:
-    """Wake the pumps if an unroutable job is still due, because one of them can run it."""
+    """Wake the pumps if a job that this pump cannot run is still due, as another can run it."""
     if any(one.unroutable and one.due_at is not None and one.due_at <= now for one in outcomes):
         announce_any(session)

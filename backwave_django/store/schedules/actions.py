@@ -164,7 +164,7 @@ def _switch(
 
 
 def _rewrite(session: Session, changes: Sequence[tuple[ScheduleRow, ScheduleRow]]) -> None:
-    """Write the new row of each (old, new) pair, and log due runs that a new rule skips."""
+    """Save each changed schedule, given as (old, new), and log due runs that a new rule skips."""
     update_schedules(session, [moved for _row, moved in changes])
     for row, moved in changes:
         if moved.skipped > row.skipped:

@@ -120,7 +120,7 @@ def read_unsaved_schedules(session: Session, *, after: str, limit: int) -> list[
 def read_due_schedules(
     session: Session, query: DueQuery, *, after: tuple[datetime, str], until: datetime
 ) -> list[ScheduleRow]:
-    """Return the active schedules due by ``until`` that sort after ``after``: (time, name)."""
+    """Return a page of active schedules due by ``until``, after the due time and name ``after``."""
     given = {"since": after[0], "after": after[1], "until": until}
     return read_schedules(session, _DUE, known=list(query.known), limit=query.limit, **given)
 
@@ -153,7 +153,7 @@ def lock_free_schedules(session: Session, names: Iterable[str]) -> dict[str, Sch
 
 
 def insert_schedule(session: Session, row: ScheduleRow) -> bool:
-    """Insert a schedule; false when another transaction has just taken its name."""
+    """Insert a schedule, and return true, or false if another transaction just took its name."""
     return session.executor.execute(_INSERT, _parameters(row)) > 0
 
 

@@ -93,7 +93,7 @@ def load_schedules(session: Session, *, after: str, limit: int) -> SchedulesAnsw
 
 
 def enqueue_runs(session: Session, decisions: Sequence[Decision], *, now: datetime) -> RunsAnswer:
-    """Apply decisions about schedules; see ``Store.enqueue_runs``."""
+    """Enqueue or skip the due runs of schedules, as decided; see ``Store.enqueue_runs``."""
     with session.executor.transaction():
         rows = lock_free_schedules(session, [decision.name for decision in decisions])
         overlapping = overlapping_schedules(

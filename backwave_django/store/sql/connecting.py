@@ -23,7 +23,7 @@ logger = SafeLogger("backwave.store")
 def connect_as_django(
     using: str, options: Mapping[str, Any], *, on_open: Callable[[Any], object] | None = None
 ) -> Any:
-    """Return the driver's connection in autocommit mode, outside of Django's pool.
+    """Open a raw autocommit connection with Django's own setup, outside of Django's pool.
 
     ``options`` override the project's ``OPTIONS``. ``on_open`` gets the connection before Django
     sends anything. Raises database errors and ``ImproperlyConfigured``.

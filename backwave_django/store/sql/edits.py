@@ -49,7 +49,7 @@ _FOLLOW_LEASE: Final = Statement(
 def repair_and_retry(
     method: Callable[Concatenate[Session, P], R],
 ) -> Callable[Concatenate[Session, P], R]:
-    """Decorate a store function: after a unique violation, repair edited jobs and retry once."""
+    """Decorate a function: on a unique violation, repair hand-edited jobs and call it again."""
 
     @wraps(method)
     def call(session: Session, /, *args: P.args, **kwargs: P.kwargs) -> R:

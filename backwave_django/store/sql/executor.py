@@ -75,7 +75,7 @@ class Executor(ABC):
     def try_many(
         self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
     ) -> bool:
-        """Like ``execute_many``, but may return false instead of waiting for another writer."""
+        """Run a statement for each of ``parameters``. On SQLite, return false if it is locked."""
         self.execute_many(statement, parameters)
         return True
 
@@ -156,7 +156,7 @@ class OwnConnection(Executor):
             self._run_callbacks()
 
     def last_commit_callback(self) -> Callable[[], object] | None:
-        """Return the last callback that waits for the transaction."""
+        """Return the last ``on_commit`` callback of the open transaction, or ``None``."""
         return self._after[-1] if self._after else None
 
     def _on_begin(self) -> None:

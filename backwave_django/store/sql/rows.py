@@ -10,7 +10,7 @@ from backwave_django.core.lifecycle.outcomes import Reported
 
 
 class Fence(Struct, frozen=True, kw_only=True):
-    """The conditions under which outcomes are applied. Their leases must exist in any case.
+    """The conditions that a lease must meet, besides existing, for its outcome to be recorded.
 
     With ``lapsed_by``, an outcome applies only if its lease has expired by then. ``keeps_clock``
     leaves the job's ``unroutable_since`` unchanged.
@@ -24,9 +24,9 @@ ANY_LEASE: Final = Fence()
 
 
 class Applied(NamedTuple):
-    """The result of applying one outcome.
+    """The result of recording one outcome.
 
-    If the job has ended and others wait for it, ``queued`` is its new row in the settle queue.
+    If the job has ended and others wait for it, ``queued`` is its new row in ``SettleQueue``.
     """
 
     job_id: UUID
@@ -35,9 +35,9 @@ class Applied(NamedTuple):
 
 
 class Lane(NamedTuple):
-    """The scheduled jobs with one queue, priority, limit key and share: one range of an index.
+    """A subqueue: the scheduled jobs with one queue, priority, limit key and share.
 
-    ``priority`` is as stored, low first. ``first_due`` is the earliest due time that a survey saw.
+    It is one range of an index. ``priority`` is low first. ``first_due`` is its earliest due time.
     """
 
     queue: str

@@ -74,12 +74,12 @@ class Operations(Dialect, ABC):
         *,
         now: datetime,
     ) -> list[LeasedJob]:
-        """Lease up to ``limit`` due jobs from ``lanes``, in order. These lanes have no limits."""
+        """Lease up to ``limit`` due jobs from ``lanes`` (subqueues without limits), in order."""
 
     def claim_known(
         self, session: Session, request: ClaimRequest, *, now: datetime
     ) -> list[LeasedJob] | None:
-        """Lease due jobs from the lanes that the last survey found. By default, lease none."""
+        """Lease due jobs where the last search found some, or return ``None`` for a new search."""
 
     @abstractmethod
     def lease(
@@ -91,27 +91,27 @@ class Operations(Dialect, ABC):
     def apply(
         self, session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
     ) -> tuple[list[Applied], datetime]:
-        """Apply the outcomes whose leases meet ``fence``. Return their results, and the clock."""
+        """Record outcomes whose leases meet ``fence``. Return the results and the server's time."""
 
     @abstractmethod
     def lock_lease(self, session: Session, lease_id: UUID, *, max_wait: timedelta | None) -> None:
-        """Lock a lease and its job before a report, waiting up to ``max_wait``."""
+        """Lock a lease and its job to record an outcome, waiting up to ``max_wait``."""
 
     @abstractmethod
     def save(
         self, session: Session, values: Mapping[str, Any], *, max_wait: timedelta | None
     ) -> UUID | None:
-        """Save a checkpoint if its lease exists. Return the job's ID if it was saved."""
+        """Save a checkpoint if its lease exists. Return the job's ID, or ``None`` if refused."""
 
     def turn(
         self, session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
     ) -> tuple[list[Applied], list[LeasedJob]] | None:
-        """Report and claim in one transaction, or do nothing and return ``None`` if impossible."""
+        """Record outcomes and lease jobs in one transaction, or return ``None`` if impossible."""
 
 
 @dataclass(slots=True)
 class Session:
-    """One executor, with the settings and factories that the store's methods need.
+    """One database connection, with the settings and caches that the store's functions need.
 
     With ``exact``, claims and sweeps never rely on an earlier result, so they miss no due job. With
     ``hints``, the store sends wake-up notifications. Tests replace the database's clock with
@@ -131,7 +131,7 @@ class Session:
 
     @property
     def database(self) -> Operations:
-        """The operations of this database."""
+        """The backend with the operations for this kind of database."""
         return cast("Operations", self.executor.database)
 
     def memory(self, kind: type[T]) -> T:
@@ -176,10 +176,10 @@ class Session:
             return self.executor.fetch(statement, parameters)
 
     def update_each(self, statement: Statement[Any], rows: Sequence[Mapping[str, object]]) -> None:
-        """Run an UPDATE with ``WHERE id {each:job}`` for each of ``rows``.
+        """Run an UPDATE once for each of ``rows``, whose ``job`` value is the ID to update.
 
-        SQLite sets up the job table's constraints for each statement, which takes longer than a
-        row does. So rows that differ only in ``job`` share one statement there.
+        The statement must end with ``WHERE id {each:job}``. On SQLite, preparing it takes longer
+        than a row does, so rows that differ only in ``job`` share one statement.
         """
         if self.database.has_one_writer:
             names = [name for name in statement.on(self.database).names if name != "job"]
@@ -215,6 +215,6 @@ class Session:
         return value
 
     def present(self) -> datetime | None:
-        """Return the database's clock, or ``None`` where statements can read it as ``{now}``."""
+        """Return the database's time, or ``None`` if statements can read it themselves."""
         own = self.fixed_clock is None and self.database.has_now
         return None if own else self.clock()

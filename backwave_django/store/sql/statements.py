@@ -138,7 +138,7 @@ class Word:
 
 
 class Delete(Word):
-    """``{delete:table ids}``: a DELETE of the rows whose IDs are in the list ``ids``."""
+    """The SQL placeholder ``{delete:table ids}``, which deletes the rows with the listed IDs."""
 
     def __format__(self, argument: str) -> str:
         word, ids = argument.split()
@@ -245,5 +245,5 @@ def read(text: str, database: Dialect) -> Reading:
 
 
 def table(word: str) -> str:
-    """Return the name of a table, in double quotes."""
+    """Return the quoted name of the table that a short name such as ``job`` stands for."""
     return str(_TABLES[word])

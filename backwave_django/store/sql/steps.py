@@ -17,10 +17,10 @@ from backwave_django.store.sql.statements import Id, Statement, Steps
 
 
 def in_turn(*texts: str, rows: type[Any] = tuple) -> Steps:
-    """Return steps that run ``texts`` in order, in one transaction.
+    """Return a function that runs the SQL ``texts`` in order, in one transaction.
 
     Each SELECT passes its first column to the later texts, as the list ``found``. If a SELECT finds
-    nothing, the steps stop. Their result is the rows of the last SELECT that ran.
+    nothing, the function stops. It returns the rows of the last SELECT that ran.
     """
     last = max(place for place, text in enumerate(texts) if _reads(text))
     steps = [Statement(text, rows if place == last else tuple) for place, text in enumerate(texts)]
@@ -89,7 +89,7 @@ def lock_found(
 
 
 def delete_found(table: str) -> str:
-    """Return a DELETE of the rows that the previous SELECT of ``in_turn`` has found."""
+    """Return the SQL that deletes the rows whose IDs an earlier SELECT put in ``found``."""
     return f"{{delete:{table} found}}"
 
 
@@ -106,9 +106,9 @@ def delete_where(table: str, condition: str, *, still: str = "") -> Statement[An
 
 
 def for_each(name: str, text: str, rows: type[Any], *, fields: tuple[str, ...] = ()) -> Steps:
-    """Repeat a SELECT for each ``%(value)s`` of the list ``name``, in one statement.
+    """Return a function that runs a SELECT for each item of the list ``name``, as one UNION.
 
-    With ``fields``, the list has tuples, and these are the names of their parts.
+    The item is ``%(value)s``. With ``fields``, items are tuples, and these name their parts.
     """
     names = fields or ("value",)
 
@@ -131,7 +131,7 @@ def for_each(name: str, text: str, rows: type[Any], *, fields: tuple[str, ...] =
 
 
 def unless_taken(insert: str) -> Steps:
-    """Return steps that run an INSERT, and give one row, or none if a unique value is taken."""
+    """Return a function that runs ``insert``, and returns one row, or none for a duplicate."""
     statement = Statement(insert)
 
     def run(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:

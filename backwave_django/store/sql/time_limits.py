@@ -29,7 +29,7 @@ class StatementTimeout(Exception):
 
 @contextmanager
 def by_timeout(connection: BaseDatabaseWrapper, *, seconds: float) -> Iterator[None]:
-    """Let PostgreSQL give up a statement after ``seconds``. Raises ``StatementTimeout``."""
+    """Limit PostgreSQL's statements in the block to ``seconds``. Raises ``StatementTimeout``."""
     is_nested = not connection.get_autocommit()
     try:
         with transaction.atomic(using=connection.alias):
@@ -57,7 +57,7 @@ def _swap_timeout(connection: BaseDatabaseWrapper, value: str) -> str:
 
 @contextmanager
 def by_variable(connection: Any, *, seconds: float) -> Iterator[None]:
-    """Let MySQL or MariaDB give up a read after ``seconds``. Raises ``StatementTimeout``."""
+    """Limit MySQL's reads in the block to ``seconds``. Raises ``StatementTimeout``."""
     name, value = "max_execution_time", float(int(seconds * 1000))
     if connection.mysql_is_mariadb:
         name, value = "max_statement_time", seconds
@@ -79,7 +79,7 @@ def by_variable(connection: Any, *, seconds: float) -> Iterator[None]:
 
 @contextmanager
 def by_steps(connection: BaseDatabaseWrapper, *, seconds: float) -> Iterator[None]:
-    """Give up SQLite's statements after about ``seconds`` of work. Raises ``StatementTimeout``."""
+    """Limit SQLite's work in the block to about ``seconds``. Raises ``StatementTimeout``."""
     connection.ensure_connection()
     calls, most = count(1), int(_CALLS_PER_SECOND * seconds)
     connection.connection.set_progress_handler(lambda: next(calls) > most, _STEPS_PER_CALL)

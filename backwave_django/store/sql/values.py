@@ -45,7 +45,7 @@ class Values:
         return list(map(make, found))
 
     def instant(self, value: Any) -> datetime:
-        """Return a stored instant, in UTC."""
+        """Return a datetime that was read from the database as an aware one, assuming UTC."""
         found: datetime = value
         # Without USE_TZ Django reads instants without a zone; its connection's zone is UTC then
         # only if the project says so, which a system check asks for.
@@ -146,7 +146,6 @@ def _make_of(rows: type[R]) -> Callable[[Sequence[Any]], R]:
 
 
 def _kinds(rows: type[Any]) -> dict[str, Any]:
-    """Return the types of a named tuple's fields, in their order."""
     hints = get_type_hints(rows)
     return {name: hints[name] for name in rows._fields}
 

@@ -79,7 +79,7 @@ ORDER BY j.deadline, j.id LIMIT %(limit)s {skip_locked:j}
 
 
 def settle(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
-    """Drain the settle queue and end passed deadlines; see ``Store.settle``."""
+    """Update the children of ended parents, and end jobs past deadlines; see ``Store.settle``."""
     seen = find_due_sweep(session, Sweep.SETTLE, now=now)
     gone = _deleted_parents(session, limit=limit) if seen.linked else []
     if not (seen.left_over or seen.late or gone):
@@ -98,7 +98,7 @@ def settle(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
 
 
 def _deleted_parents(session: Session, *, limit: int) -> list[UUID]:
-    """Check the next ``limit`` unsettled edges, and return their parents that were deleted."""
+    """Check the next ``limit`` open dependencies, and return their parents that were deleted."""
     walk = session.memory(_Walk)
     found = session.executor.fetch(PARENTS, {"after": walk.after, "limit": limit})
     walk.after = found[-1].id if len(found) == limit else _FIRST

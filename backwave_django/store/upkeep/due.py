@@ -28,10 +28,10 @@ class PendingSweeps(NamedTuple):
 
     - ``lapsed``: a lease has expired.
     - ``orphaned``, ``jobless``: a leased job has no lease, or a lease has no job.
-    - ``left_over``: the settle queue has a parent that has ended.
+    - ``left_over``: a parent has ended, and its children are still to be updated.
     - ``linked``: a job waits for another.
     - ``late``: a scheduled job is past its deadline.
-    - ``scheduled``: an active schedule exists that code has not saved.
+    - ``scheduled``: an active schedule exists that was not saved at run time.
     - ``first_run``: the earliest next time of the active schedules.
     """
 
@@ -78,7 +78,7 @@ class DueSweeps(Struct):
     unused: set[Sweep] = field(default_factory=set)
 
     def use(self, sweep: Sweep, *, now: datetime) -> PendingSweeps | None:
-        """Return the last result, if it is still valid for ``sweep`` at ``now``."""
+        """Return the cached check for work, or ``None`` if it is old or ``sweep`` has used it."""
         if self.at is None or sweep not in self.unused or abs(now - self.at) >= _FRESH:
             return None
         self.unused.remove(sweep)

@@ -25,7 +25,7 @@ from backwave_django.store.upkeep.due import Sweep, find_due_sweep
 
 
 class _Lease(NamedTuple):
-    """A lease to end. It is read without a lock, because the report checks that it still exists."""
+    """A lease to end. It is read without a lock, because ending it checks that it still exists."""
 
     id: UUID
     job_id: UUID
@@ -53,7 +53,7 @@ ORDER BY l.expires_at, l.job_id LIMIT %(limit)s
 
 
 class _Lost(NamedTuple):
-    """A job whose lease ends without a report from its pump."""
+    """A job whose lease ends without an outcome from its pump."""
 
     id: UUID
     due_at: datetime
@@ -170,7 +170,7 @@ def expire_leases(session: Session, *, limit: int, now: datetime) -> SweepAnswer
 def _end(
     session: Session, ends: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[set[UUID], datetime]:
-    """Apply the outcomes; return the leases that were ended by them, and the clock."""
+    """Record the outcomes. Return the IDs of the leases that ended, and the database's time."""
     rows, clock = apply(session, ends, fence=fence, now=now)
     ended = {row.lease_id for row in rows if row.verdict is Verdict.APPLIED}
     if ended and any(end.due_at is not None and end.due_at <= now for end in ends):
@@ -181,7 +181,7 @@ def _end(
 def _end_lapsed(
     session: Session, leases: Sequence[_Lease], *, fence: Fence, now: datetime
 ) -> tuple[int, datetime]:
-    """End leases as expired, and count their attempts. Return how many ended, and the clock."""
+    """End leases as expired, and count their attempts. Return how many, and the server's time."""
     about = {"jobs": [lease.job_id for lease in leases]}
     found = session.executor.fetch(_LOST, about) if leases else []
     jobs = {job.id: job for job in found}  # a lease whose job is gone has nothing to end
@@ -221,7 +221,7 @@ def _build_loss(lease: _Lease, job: _Lost, *, now: datetime) -> Outcome:
 
 
 def _put_back(session: Session, *, limit: int, now: datetime) -> int:
-    """Re-schedule leased jobs that have no lease, without using an attempt."""
+    """Reschedule leased jobs that have no lease, without using an attempt. Return how many."""
     with session.executor.transaction():
         spent = dict(session.executor.fetch(ORPHANS, {"limit": limit}))
         if not spent:

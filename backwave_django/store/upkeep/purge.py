@@ -125,7 +125,7 @@ _LOCK: Final = Statement(
 
 
 class _Need(NamedTuple):
-    """The job ``id`` needs the job or workflow ``needed``, if it runs or is requeued."""
+    """A reason to keep a job or workflow (``needed``): the job ``id`` may still run and need it."""
 
     needed: UUID
     id: UUID
@@ -247,7 +247,7 @@ _FAILURES: Final = delete_where(
 
 
 class _Old(NamedTuple):
-    """A ``kind`` of rows, named as its retention setting, that has rows before ``horizon``."""
+    """A kind of row, named as its retention setting, with rows before the cutoff ``horizon``."""
 
     kind: str
     queue: str
@@ -257,7 +257,7 @@ class _Old(NamedTuple):
 def past_retention(
     executor: Executor, retention: Retention, *, now: datetime
 ) -> tuple[list[_Old], datetime]:
-    """Return the kinds of rows, by queue, that have some to purge, and the database's clock."""
+    """Return the kinds of rows and the queues with rows to purge, and the database's time."""
     rows = executor.fetch(OLDEST, {})
     old = []
     for kind, queue, oldest, _clock in rows:
@@ -310,7 +310,7 @@ def _forget_failures(session: Session, *, now: datetime) -> None:
 
 
 def _purge_jobs(session: Session, old: list[_Old], *, limit: int, now: datetime) -> tuple[int, int]:
-    """Delete old jobs. Return how many, and how many stay another day as other jobs need them."""
+    """Delete old jobs. Return how many went, and how many stay a day because others need them."""
     found: list[_Past] = []
     for state, queue, horizon in old:
         parameters = {"state": state, "queue": queue, "horizon": horizon, "limit": limit}

@@ -68,7 +68,7 @@ VALUES: Final = MySQLValues()
 
 
 def has_begun(raw: Any) -> bool:
-    """Return whether a connection is in a transaction, by a probe: the driver does not tell."""
+    """Return whether a raw connection is in a transaction, which takes a test statement."""
     try:
         # The server refuses this inside a transaction. Otherwise the COMMIT takes it back.
         raw.query("SET TRANSACTION READ WRITE")
@@ -80,7 +80,7 @@ def has_begun(raw: Any) -> bool:
 
 @contextmanager
 def one_at_a_time(connection: Any, row: int) -> Iterator[None]:
-    """Hold a named lock in the block, so that one session at a time waits to insert ``row``.
+    """Hold a named lock in the block, so that one connection at a time waits to insert ``row``.
 
     If a row is rolled back or purged, all inserts that wait for it get a lock on its gap, and two
     of them deadlock. A session waits ``_GATE_SECONDS`` at most for the named lock, and then
@@ -99,7 +99,7 @@ def one_at_a_time(connection: Any, row: int) -> Iterator[None]:
 
 
 def isolation_problem(connection: Any) -> ConfigurationError | None:
-    """Return the error for a session that is not at READ COMMITTED, whatever has changed it."""
+    """Return an error if the connection is not really at READ COMMITTED, otherwise ``None``."""
     is_old = connection.mysql_is_mariadb and connection.mysql_version < (11, 1)
     with connection.cursor() as cursor:
         cursor.execute("SELECT @@tx_isolation" if is_old else "SELECT @@transaction_isolation")
@@ -119,7 +119,7 @@ def whole_seconds(seconds: float) -> int:
 
 
 class MySQLPump(OwnConnection):
-    """A pump's own connection, opened as Django opens its own."""
+    """A pump's own connection to MySQL or MariaDB, opened with Django's settings."""
 
     def __init__(self, using: str, database: Dialect, *, lease_duration: timedelta) -> None:
         super().__init__(using, database)
@@ -328,7 +328,7 @@ def _unbroken(connection: Any) -> Iterator[None]:
 
 
 def _has_lost(connection: Any, savepoint: str, *, guess: bool) -> bool:
-    """Return whether a savepoint is gone, or ``guess`` if the session is gone too."""
+    """Return whether ``savepoint`` no longer exists, or ``guess`` if the connection is lost."""
     if connection.connection is None:
         return guess
     try:

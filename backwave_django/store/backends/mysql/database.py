@@ -35,7 +35,7 @@ _SERVER: Final = "CONCAT(@@hostname, ':', @@port)"
 
 
 class MySQL(Database):
-    """MySQL and MariaDB skip rows that are locked, and have neither notifications nor RETURNING.
+    """The backend for MySQL and MariaDB, which skip locked rows but lack NOTIFY and RETURNING.
 
     They lock each row that a locking statement reads. So each such statement names its index.
     """
@@ -103,7 +103,7 @@ class MySQL(Database):
         return "utf8mb4_nopad_bin" if connection.mysql_is_mariadb else "utf8mb4_0900_bin"
 
     def problem(self, connection: BaseDatabaseWrapper) -> ConfigurationError | None:
-        """Return the error for settings under which the store would give wrong results."""
+        """Return an error if the connection's settings would give wrong results, or ``None``."""
         where, options = f'DATABASES["{connection.alias}"]', connection.settings_dict["OPTIONS"]
         if str(options.get("isolation_level", "read committed")).lower() != "read committed":
             return ConfigurationError(
@@ -123,7 +123,7 @@ class MySQL(Database):
         return None
 
     def values(self, zone: tzinfo | None) -> Values:  # noqa: ARG002 - it is UTC
-        """Return the converter of values for Django's connection."""
+        """Return the object that converts UUIDs, times and lists to and from MySQL's forms."""
         return VALUES
 
     def open_pump(self, using: str, *, lease_duration: timedelta, **_unused: object) -> Executor:

@@ -96,7 +96,7 @@ def hold_keys(executor: Executor, keys: Collection[str], *, started: bool) -> se
 
     A holder that has already run is locked only if ``started`` is true. If a holder changes
     meanwhile, this locks the new one too. On other databases, the enqueue rolls back and tries
-    again. Here, a rollback would give the key up to all transactions that wait for it.
+    again. On MySQL, a rollback would give the key up to all transactions that wait for it.
     """
 
     def holders() -> dict[str, UUID | None]:
@@ -176,7 +176,7 @@ def lock_lease(session: Session, lease_id: UUID, *, max_wait: timedelta | None) 
 
 
 def save(session: Session, values: Mapping[str, Any], *, max_wait: timedelta | None) -> UUID | None:
-    """Save a checkpoint under the lock of its job. Return the job's ID if it was saved."""
+    """Save a checkpoint while its job is locked. Return the job's ID, or ``None`` if refused."""
     executor = session.executor
     _limit_waits(executor, max_wait)
     with nullcontext() if executor.in_transaction else executor.transaction():

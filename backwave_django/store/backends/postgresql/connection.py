@@ -119,11 +119,11 @@ def with_timeout(gen: PQGen[Any], seconds: float) -> PQGen[Any]:
 
 
 class PostgresPump(OwnConnection):
-    """A pump's own connection, opened as Django opens its own.
+    """A pump's own connection to PostgreSQL, opened with Django's settings.
 
-    It uses prepared statements, binary values and the ``PLANNER`` settings. With ``pooler``, it
-    leads to a transaction pooler: it then prepares nothing, and repeats its settings in each
-    transaction.
+    It uses prepared statements, binary values and the ``PLANNER`` settings. ``pooler`` means that a
+    transaction pooler is in between. The pump then prepares nothing, and repeats its settings in
+    each transaction.
     """
 
     # A claim must count the leases that exist now, whatever level the database is set to.
@@ -154,7 +154,7 @@ class PostgresPump(OwnConnection):
         return self._open().execute(text.encode())
 
     def relax(self) -> None:
-        """Undo the planner's settings until the transaction ends."""
+        """Restore the query planner's default settings until the transaction ends."""
         # RESET knows no LOCAL, and this is one statement where SET would be one for each.
         self._open().execute(_RELAX, [list(PLANNER)])
 

@@ -25,7 +25,7 @@ _DJANGOS_VALUES: Final = DjangosValues()
 
 
 class PostgreSQL(Database):
-    """PostgreSQL runs each hot operation in one statement, and skips rows that are locked."""
+    """The backend for PostgreSQL, which runs each frequent operation in one statement."""
 
     name = "postgresql"
     words = COMMON_WORDS | {
@@ -86,11 +86,11 @@ class PostgreSQL(Database):
     }
 
     def has_begun(self, raw: Any) -> bool:
-        """Return whether a driver's connection is in a transaction."""
+        """Return whether the raw psycopg connection ``raw`` is in a transaction."""
         return raw.info.transaction_status in _BEGUN
 
     def end_session(self, raw: Any) -> None:
-        """Close a driver's connection, and wait briefly until the server has ended the session."""
+        """Close a raw connection, and wait briefly until the server has closed its side."""
         if not raw.closed:
             with socket.socket(fileno=socket.dup(raw.fileno())) as other_end:
                 # Closed here, because Django would give it back to its pool as it is.
@@ -101,7 +101,7 @@ class PostgreSQL(Database):
                         continue
 
     def values(self, zone: tzinfo | None) -> Values:  # noqa: ARG002 - instants know their own
-        """Return the converter of values for Django's connection."""
+        """Return the object that converts values read from Django's PostgreSQL connection."""
         return _DJANGOS_VALUES
 
     def open_pump(
@@ -120,5 +120,5 @@ class PostgreSQL(Database):
         )
 
     def lock_gathers(self, executor: Executor) -> None:
-        """Take the advisory lock for ``ctx.gather()``, until the transaction ends."""
+        """Lock out other ``ctx.gather()`` calls until the commit, so that two form no cycle."""
         executor.fetch(_LOCK_GATHERS, {})

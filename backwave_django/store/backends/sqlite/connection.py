@@ -23,7 +23,7 @@ sqlite_values = cache(TextValues)
 
 
 class SqlitePump(OwnConnection):
-    """A pump's own connection, opened as Django opens its own."""
+    """A pump's own connection to SQLite, opened with Django's settings."""
 
     #: The write lock is taken immediately, because a transaction that began by reading cannot wait
     #: for it later.
@@ -74,9 +74,9 @@ class SqlitePump(OwnConnection):
     def try_many(
         self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
     ) -> bool:
-        """Like ``execute_many``, but return false if the write lock is not free within 100 ms.
+        """Run a statement for each of ``parameters``. Return false if locked out for 100 ms.
 
-        A job may hold that lock for a long time, and its pump has other things to do.
+        A job may hold the write lock for a long time, and its pump has other things to do.
         """
         self.command(f"PRAGMA busy_timeout = {_TRY_MILLISECONDS}")
         try:

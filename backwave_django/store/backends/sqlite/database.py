@@ -11,7 +11,7 @@ from backwave_django.store.sql.values import Values
 
 
 class _IndexedBy(Word):
-    """The placeholder ``{index:name}``, which on SQLite forces only indexes of the job table.
+    """The SQL placeholder ``{index:name}``, which on SQLite forces only the job table's indexes.
 
     Without it, SQLite may read all ended jobs. After ``ANALYZE``, it may even build a temporary
     index of the whole table for each claim. The indexes of constraints have other names here.
@@ -22,7 +22,7 @@ class _IndexedBy(Word):
 
 
 class SQLite(Database):
-    """SQLite has one writer at a time. It has no network, so more statements cost it little."""
+    """The backend for SQLite, which has one writer at a time, and cheap statements."""
 
     name = "sqlite"
     words = COMMON_WORDS | {
@@ -61,7 +61,7 @@ class SQLite(Database):
     time_limit = staticmethod(time_limits.by_steps)
 
     def values(self, zone: tzinfo | None) -> Values:
-        """Return the converter of values for Django's connection, whose times are in ``zone``."""
+        """Return the object that converts values for SQLite, with stored times in ``zone``."""
         return sqlite_values(zone)
 
     def open_pump(self, using: str, *, lease_duration: timedelta, **_unused: object) -> Executor:
