@@ -26,7 +26,7 @@ class _UserKey(models.ForeignKey):
     forward_related_accessor_class = _NoneIfDeleted
 
     def deconstruct(self) -> tuple[str, str, Sequence[Any], dict[str, Any]]:
-        """Return a plain foreign key, because migrations import none of our code."""
+        """Describe this field to migrations as a plain ``ForeignKey``, to keep our code out."""
         name, _path, args, kwargs = super().deconstruct()
         return name, "django.db.models.ForeignKey", args, kwargs
 

@@ -4,7 +4,7 @@ from django.db import models
 
 
 class CeleryValue(models.Model):
-    """One named value: a task's result in Celery's encoding, or a marker such as a revocation.
+    """A Celery task's encoded result, or a marker such as a revocation, stored under a name.
 
     Nothing replaces a value that ``is_final``. Without ``expires_at``, it is kept for ever.
     """

@@ -59,7 +59,7 @@ class Dependency(PartlyIndexed):
 class SettleQueue(models.Model):
     """An ended parent whose children the next sweep must update.
 
-    Its edges were too many, were locked, or were added while it ended.
+    A parent gets a row if its dependencies were too many, were locked, or were added as it ended.
     """
 
     id = models.BigAutoField(primary_key=True)

@@ -9,10 +9,10 @@ from backwave_django.models.shapes import PartlyIndexed
 class Lease(PartlyIndexed):
     """A pump's right to run one attempt of a job, until ``expires_at``.
 
-    Exactly one of the store's report, recover, expire and dispose deletes it. ``retry`` holds the
-    attempt's retry policy, so that any process can end an expired attempt. ``job`` has no foreign
-    key constraint, because its trigger would cost more than the statements. If a job is deleted in
-    SQL, the next sweep deletes its lease.
+    The row is deleted exactly once, when an outcome is recorded. ``retry`` holds the attempt's
+    retry policy, so that any process can end an expired attempt. ``job`` has no foreign key
+    constraint, because its trigger would cost more than the statements. If a job is deleted in SQL,
+    the next sweep deletes its lease.
     """
 
     id = models.UUIDField(primary_key=True, editable=False)

@@ -6,8 +6,8 @@ from django.db import models
 class Notice(models.Model):
     """A problem, when a check last saw it, and when it was reported. ``cause`` is a hash.
 
-    The row with an empty cause elects the process that checks next. Its ``seen_at`` is the time of
-    the last check, and only it has ``next_check_at``.
+    The row with an empty cause elects the process that checks for alerts next. Its ``seen_at`` is
+    the time of the last check, and no other row has ``next_check_at``.
     """
 
     cause = models.CharField(primary_key=True, max_length=64)

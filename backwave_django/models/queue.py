@@ -104,7 +104,7 @@ class Hold(models.Model):
 
 
 class Reservation(models.Model):
-    """The next free place under ``key``, kept for the jobs with ``limit_key`` until ``until``.
+    """The next start under the limit ``key``, kept for jobs with ``limit_key`` until ``until``.
 
     ``used_at`` is when the jobs whose stored limit key is ``key`` last used a reservation.
     """

@@ -23,12 +23,12 @@ class _ShapedField(models.JSONField):
     def from_db_value(
         self, value: str | None, expression: Expression, connection: BaseDatabaseWrapper
     ) -> Any:
-        """Return the value, or an empty one if it is of another kind."""
+        """Return the stored JSON, or an empty dict or list if it has the wrong type."""
         found = super().from_db_value(value, expression, connection)
         return type(self).shape(found) if isinstance(expression, Col) else found
 
     def deconstruct(self) -> tuple[str, str, Sequence[Any], dict[str, Any]]:
-        """Return a plain JSON field, because migrations import none of our code."""
+        """Describe this field to migrations as a plain ``JSONField``, to keep our code out."""
         name, _path, args, kwargs = super().deconstruct()
         return name, "django.db.models.JSONField", args, kwargs
 
@@ -53,7 +53,7 @@ class PartlyIndexed(models.Model):
 
     @classmethod
     def check(cls, **kwargs: Any) -> list[CheckMessage]:
-        """Return Django's messages, without those about conditions that the database ignores."""
+        """Run Django's model checks, but drop the warnings about unsupported partial indexes."""
         ignored = {"models.W036", "models.W037"}
         return [message for message in super().check(**kwargs) if message.id not in ignored]
 
@@ -65,10 +65,10 @@ class PartialUnique(models.UniqueConstraint):
     """
 
     def create_sql(self, model: Any, schema_editor: Any) -> Any:
-        """Return the statement, or one that does nothing where the database has no conditions."""
+        """Return the constraint's SQL, or a no-op where the database has no partial indexes."""
         return super().create_sql(model, schema_editor) or "DO 0"
 
     def deconstruct(self) -> tuple[str, Sequence[Any], dict[str, Any]]:
-        """Return a plain constraint, because migrations import none of our code."""
+        """Describe this to migrations as a plain ``UniqueConstraint``, to keep our code out."""
         _path, args, kwargs = super().deconstruct()
         return "django.db.models.UniqueConstraint", args, kwargs
