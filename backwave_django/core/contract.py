@@ -87,7 +87,7 @@ class Store(Protocol):
 
         Lines (the policy ``wait``):
 
-        - The new job takes the key from its unfinished holder, and waits for that job by an edge of
+        - The new job takes the key from its unfinished holder, and waits for it by a dependency of
           the kind ``line``. So the jobs of a line run in the order of their commits.
         - ``replace`` cancels no job in a line.
         - A debounced job instead overwrites a holder of its own type that never ran, and the store
@@ -179,7 +179,7 @@ class Store(Protocol):
 
         - The job is due now if one of its events has arrived.
         - If its only wait is a gather, it is due now, but ``awaiting`` while parents are pending.
-        - If it has a gather and other waits, it becomes due when the edge of ``Wait.part`` settles.
+        - If it has a gather and other waits, it becomes due when the job ``Wait.part`` has ended.
         """
 
     def report_inside(
@@ -419,10 +419,10 @@ class Store(Protocol):
     ) -> WorkflowAnswer:
         """Requeue the failed jobs of a workflow, all together or none; see ``RetryScope``. Audited.
 
-        Requeued jobs wait for each other again. Edges from ended jobs that are not requeued stay
-        settled. The jobs that ``to_start_over`` returns lose their checkpoints, except for events.
-        The answer is ``refused`` if there is nothing to retry, and ``conflict`` if an unfinished
-        job holds the unique key of a job to retry.
+        Requeued jobs wait for each other again, but not for ended jobs that are not requeued. The
+        jobs that ``to_start_over`` returns lose their checkpoints, except for events. The answer is
+        ``refused`` if there is nothing to retry, and ``conflict`` if an unfinished job holds the
+        unique key of a job to retry.
         """
 
     def restart_workflow(

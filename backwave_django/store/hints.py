@@ -115,7 +115,7 @@ class Hub:
         return unsubscribe
 
     def publish(self, hint: Hint) -> None:
-        """Pass ``hint`` to the listeners. A listener's error is logged and affects no other."""
+        """Pass a wake-up notification to this process's listeners. Their errors are only logged."""
         for listener in self._listeners:
             try:
                 listener(hint)

@@ -146,7 +146,7 @@ class ReplaceSlot(Struct, frozen=True, kw_only=True):
 
 
 class Halt(Struct, frozen=True, kw_only=True):
-    """Stop this pump because of an error. No command follows."""
+    """A command to stop the pump immediately because of an error. No command follows."""
 
     reason: str
 

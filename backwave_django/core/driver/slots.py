@@ -23,9 +23,9 @@ from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind
 class RunningAttempt(Struct):
     """A job function that occupies a slot.
 
-    ``void`` means that its result will be discarded, because its lease is lost or the driver has
-    already decided its outcome, as after a timeout. A void attempt keeps its slot until it ends or
-    is replaced.
+    ``void`` means that its result will be discarded, because its lease is lost or the pump has
+    already decided its outcome, as after a timeout. Such an attempt keeps its slot until it ends,
+    or until a new worker takes the slot.
     """
 
     job: LeasedJob

@@ -247,7 +247,7 @@ class Setbacks(NamedTuple):
     crashed: int = 0
 
     def after_progress(self) -> Setbacks:
-        """Return the counts after progress: all reset, except that one earlier loss is kept."""
+        """Return the attempt counts once a job saves progress: zero, but one earlier loss stays."""
         return Setbacks(lost=min(self.lost, 1))
 
 

@@ -106,10 +106,7 @@ class Declared(Struct, frozen=True):
     by_job_type: Mapping[str, Cap] = {}
 
     def limits_of(self, job_types: Mapping[str, str]) -> Limits:
-        """Return the declared limits, plus the limit of each job type under its key.
-
-        ``job_types`` maps limit keys to wire names.
-        """
+        """Return the declared limits, plus those of ``job_types`` (wire names by limit key)."""
         own = {key: self.by_job_type[name] for key, name in job_types.items()}
         return Limits({**own, **self.limits.caps}) if own else self.limits
 

@@ -260,6 +260,7 @@ def _shape(spec: ScheduleSpec) -> str:
 
 
 def _compared(row: ScheduleRow) -> object:
+    """Return the schedule's values that must not change between a pump's read and its write."""
     return row.cursor, row.next_at, row.spec.rule
 
 

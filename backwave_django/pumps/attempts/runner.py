@@ -135,6 +135,7 @@ class AttemptRunner:
         return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at, config=config)
 
     def _take_back(self, assignment: Assignment) -> e.AttemptReleased:
+        """Return the event that releases a job which was claimed without its limit key."""
         return e.AttemptReleased(
             lease_id=assignment.job.lease_id, started_at=self._clock.now(), config=assignment.config
         )

@@ -194,6 +194,7 @@ class _DefaultExecutor(ThreadPoolExecutor):
 
 
 def _raise(error: BaseException) -> None:
+    """Raise ``error``, so that the event loop logs it."""
     raise error
 
 

@@ -159,7 +159,7 @@ class PooledSessions:
     def lend(
         self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
     ) -> ServerSession:
-        """Take a connection out of the pool. Raises what ``connect`` raises."""
+        """Return a connection from Django's own pool. Raises what ``connect`` raises."""
         return PostgresSession(connect(parameters), wrapper, parameters)
 
     def take_back(self, wrapper: BaseDatabaseWrapper, session: ServerSession) -> None:

@@ -179,8 +179,8 @@ def _take(
 ) -> tuple[list[LeasedJob], Cursors]:
     """Lease jobs from ``lanes`` (subqueues). Return them, and the last limit key and share.
 
-    Adjacent lanes without limits are claimed together, and so are adjacent lanes with limits. If
-    any lane of a queue and priority has a share, all its lanes take turns.
+    Adjacent subqueues without limits are claimed together, and so are adjacent ones with limits. If
+    any subqueue of a queue and priority has a share, all of them take turns.
     """
     jobs: list[LeasedJob] = []
     key, share = request.key_cursor, request.share_cursor

@@ -64,7 +64,7 @@ class Survey(NamedTuple):
         return lane.key is None and lane.queue not in self.limited
 
     def is_unlimited(self, lane: Lane) -> bool:
-        """Return whether no concurrency limit or rate can apply to the jobs of ``lane``."""
+        """Return whether no concurrency limit or rate can apply to the subqueue ``lane``."""
         return own_key(lane.key) is None and lane.queue not in self.limited
 
     def due(self, *, now: datetime) -> list[Lane]:
@@ -125,7 +125,7 @@ class LaneMemory(Struct):
         self.trusted_until = now + max(TRUST_FOR, PASS_SHARE * seen.cost)
 
     def floor(self, lane: Lane) -> tuple[datetime, UUID]:
-        """Return the due time and ID of the last job claimed in ``lane``, or a lower bound."""
+        """Return the due time and ID of the last job claimed in a subqueue, or a lower bound."""
         return self.floors.get((lane.queue, lane.priority), _LOWEST)
 
 

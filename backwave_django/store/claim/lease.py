@@ -25,7 +25,7 @@ _WANTED_OR_NULL: Final = "(CONCAT(j.wire_name, ' ', j.payload_version) {any:othe
 
 
 def _candidates_in(index: str, lane: str) -> Statement[Id]:
-    """Return the query for one index. ``lane`` must repeat that partial index's condition."""
+    """Return the query that locks due jobs by ``index``, whose SQL condition is ``lane``."""
     text = partial(_CANDIDATES.format, index=index, lane=lane)
     return Statement(text(wanted=_WANTED), Id, stepwise=text(wanted=_WANTED_OR_NULL))
 

@@ -370,7 +370,7 @@ def most_of(rooms: Mapping[str, Room], lane: Lane, wanted: int) -> int:
 
 
 def fill(rooms: Mapping[str, Room], lane: Lane, count: int) -> None:
-    """Record in ``rooms`` that ``count`` jobs start under each limit key of ``lane``."""
+    """Subtract ``count`` starting jobs from the free capacity (``rooms``) of their limit keys."""
     for key in _keys(lane):
         if key in rooms:
             rooms[key].free -= count

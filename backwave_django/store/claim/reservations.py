@@ -21,7 +21,7 @@ from backwave_django.store.sql.statements import Statement
 
 
 class _Row(NamedTuple):
-    """A start under a limit key, reserved for some jobs. With none due, ``first_due`` is empty."""
+    """A reserved start under a limit key. ``first_due`` is ``None`` if no job is due for it."""
 
     key: str
     priority: int

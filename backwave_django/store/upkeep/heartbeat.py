@@ -24,7 +24,7 @@ class _Owned(NamedTuple):
 
 
 class _News(NamedTuple):
-    """The pump's registry values. ``drain_requested`` is ``None`` if the pump has no row."""
+    """What a heartbeat reads about its pump. ``drain_requested`` is ``None`` without a row."""
 
     drain_requested: bool | None
     peers: int
