@@ -1,13 +1,12 @@
 """The version of a build, which rises with each commit so that ``pip install -U`` takes new code.
 
-The commit with the title "Release 1.2.3" has the version ``1.2.3``. A later commit adds its time in
-UTC and its hash: ``1.2.3.post20270105093000+g341cac7``. Tags play no part, because forks and
-mirrors lack them.
+The first commit with the title "Release 1.2.3" has the version ``1.2.3``. A later commit adds its
+time in UTC and its hash: ``1.2.3.post20270105093000+g341cac7``. Tags play no part, because forks
+and mirrors lack them.
 A source distribution carries its version, so the build backend does not ask this file again.
 """
 
 import hashlib
-import os
 import subprocess
 import time
 from pathlib import Path
@@ -20,12 +19,11 @@ ROOT = Path(__file__).resolve().parent
 
 def version() -> str:
     """Return the version of this tree."""
-    if os.environ.get("BACKWAVE_NUMBERED_RELEASE"):
-        return RELEASE
     commits = _history() or ([] if ARCHIVED.startswith("$") else [ARCHIVED])
     if not commits:
         return f"{RELEASE}+copy.{_digest()}"
-    if commits[0].split()[2:] == [f"Release-{RELEASE}"]:
+    is_release = [commit.split()[2:] == [f"Release-{RELEASE}"] for commit in commits]
+    if is_release[0] and not any(is_release[1:]):
         return RELEASE
     # A rebase gives several commits the same second, and a wrong clock an earlier one. So each
     # commit counts as at least one second later than the one before it.

@@ -7,7 +7,6 @@ version, the command only builds and checks.
 """
 
 import argparse
-import os
 import re
 import runpy
 import shlex
@@ -64,17 +63,18 @@ def release(text: str) -> None:
     versioning = re.sub(
         r'^RELEASE = ".*"$', f'RELEASE = "{version}"', VERSIONING.read_text(), count=1, flags=re.M
     )
-    # The package is built before the commit whose title would give it this version.
-    os.environ["BACKWAVE_NUMBERED_RELEASE"] = "yes"
+    before = _git("rev-parse", "HEAD")
     try:
         CHANGELOG.write_text(changelog)
         VERSIONING.write_text(versioning)
+        # The commit comes first, because its title gives the build this version.
+        _git("commit", "--quiet", "--all", "--message", f"Release {version}")
         files = build()
         _run(sys.executable, "-m", "tests.released.record", str(version))
         _git("add", "--", str(RELEASED))
-        _git("commit", "--quiet", "--message", f"Release {version}", "--", *_changed())
+        _git("commit", "--quiet", "--amend", "--no-edit")
     except BaseException:
-        _git("restore", "--quiet", "--staged", "--worktree", "--", *_changed())
+        _git("reset", "--quiet", "--hard", before)
         _git("clean", "--quiet", "--force", "--", str(RELEASED))
         raise
     _git("tag", "--annotate", "--message", f"Release {version}", tag)
@@ -139,10 +139,6 @@ def _next_version(text: str) -> Version:
 
 def _version() -> Version:
     return Version(runpy.run_path(str(VERSIONING))["version"]())
-
-
-def _changed() -> tuple[str, ...]:
-    return str(CHANGELOG), str(VERSIONING), str(RELEASED)
 
 
 def _git(*arguments: str) -> str:

@@ -194,6 +194,8 @@ def test_release_has_its_plain_number_without_a_tag(project, tmp_path_factory):
     project.git("archive", "--output", str(folder / "later.zip"), "HEAD")
     shutil.unpack_archive(folder / "later.zip", folder / "later")
     assert version_of(folder / "later") == version_of(project.root) > Version("7.1.0")
+    project.git("commit", "--quiet", "--allow-empty", "--message", "Release 7.1.0.")
+    assert version_of(project.root) > version_of(folder / "later")
 
 
 def test_copies_that_know_no_commit_differ_by_their_code(project):
