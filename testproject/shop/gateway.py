@@ -3,13 +3,22 @@
 It is a pretence, and it is deterministic: what happens depends on the reference and the attempt.
 """
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from decimal import Decimal
 from hashlib import sha256
+from pathlib import Path
+
+from django.conf import settings
 
 
 class GatewayUnavailable(Exception):
     """The gateway did not answer. Trying again later helps."""
+
+
+class GatewayDown(Exception):
+    """The gateway has an outage, and refuses all charges."""
 
 
 class CardDeclined(Exception):
@@ -33,9 +42,11 @@ class PaymentGateway:
     def charge(self, *, reference: str, amount: Decimal, attempt: int) -> Charge:
         """Charge ``amount`` under ``reference``.
 
-        Raises ``GatewayUnavailable`` on the first attempts of some references, and
-        ``CardDeclined`` on every attempt of a few.
+        Raises ``GatewayUnavailable`` on the first attempts of some references,
+        ``CardDeclined`` on every attempt of a few, and ``GatewayDown`` during an ``outage``.
         """
+        if _outage_file().exists():
+            raise GatewayDown(f"HTTP 503 from pay.example.com for {reference}")
         lot = int.from_bytes(sha256(reference.encode()).digest()[:8])
         if lot % self.declined_once_in == 0:
             raise CardDeclined(f"card declined for {reference}")
@@ -43,3 +54,17 @@ class PaymentGateway:
         if lot % self.unavailable_once_in == 1 and attempt <= bad_attempts:
             raise GatewayUnavailable(f"no answer for {reference}, attempt {attempt}")
         return Charge(transaction=f"TX-{lot:020d}", amount=amount)
+
+
+@contextmanager
+def outage() -> Iterator[None]:
+    """Take the gateway down for all of the shop's processes, while the block runs."""
+    _outage_file().touch()
+    try:
+        yield
+    finally:
+        _outage_file().unlink()
+
+
+def _outage_file() -> Path:
+    return Path(settings.VAR_DIR, "gateway-is-down")

@@ -10,7 +10,7 @@ from django.utils import timezone
 
 import backwave_django as backwave
 from testproject.shop.gateway import CardDeclined, PaymentGateway
-from testproject.shop.models import Order, OrderLine, Payment
+from testproject.shop.models import Customer, Order, OrderLine, Payment
 
 SOON = backwave.Retry(
     max_attempts=5, initial=timedelta(seconds=1), multiplier=2, maximum=timedelta(seconds=5)
@@ -91,6 +91,16 @@ def export_orders(ctx: backwave.JobContext = backwave.context()) -> str:
     for order in ctx.track(Order.objects.order_by("-placed_at")[:500], message="orders"):
         rows.writerow([order.number, order.placed_at.date(), order.total])
     return file.getvalue()
+
+
+@backwave.job(
+    "shop.write_report", limit=backwave.Limit("customer:*", 2, by=lambda customer_id: customer_id)
+)
+def write_report(customer_id: int, day: int, ctx: backwave.JobContext = backwave.context()) -> str:
+    """Pretend to write a customer's report of one day, which takes 3 s."""
+    for _page in ctx.track(range(3), message="pages"):
+        ctx.wait(1)
+    return f"day {day} of {Customer.objects.get(pk=customer_id)}"
 
 
 def order_of(order_id: int) -> Order:

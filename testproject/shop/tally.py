@@ -14,6 +14,9 @@ from backwave_django.core.lifecycle.states import TERMINAL, JobState
 from backwave_django.models import Job, Outcome
 from testproject.shop.models import Invoice, Order
 
+#: The job types that each order sets off. The jobs of the demo's scenes can wait for days.
+COUNTED = ("shop.charge", "shop.send_receipt", "shop.write_invoice")
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tally:
@@ -25,7 +28,9 @@ class Tally:
     @classmethod
     def take(cls) -> Self:
         """Count now, in one query."""
-        rows = Job.objects.order_by().values_list("wire_name", "state")
+        rows = (
+            Job.objects.filter(wire_name__in=COUNTED).order_by().values_list("wire_name", "state")
+        )
         counted = list(rows.annotate(jobs=Count("pk"), runs=Sum("run")))
         return cls(
             counts={(wire_name, state): jobs for wire_name, state, jobs, _ in counted},
@@ -93,7 +98,7 @@ def dead_letters() -> list[str]:
     """Why jobs were dead-lettered, with some examples."""
     lines = [
         f"  {job}: {failure.message}"
-        for job in Job.objects.filter(state=JobState.DEAD_LETTERED)[:3]
+        for job in Job.objects.filter(state=JobState.DEAD_LETTERED, cause="gave_up")[:3]
         if (failure := JobHandle(job.pk).history().attempts[-1].failure)
     ]
     why = [

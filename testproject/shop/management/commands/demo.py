@@ -20,6 +20,18 @@ from testproject.shop.children import MANAGE, ask_to_stop, interrupt_on_signals,
 
 USER, PASSWORD = "admin", "demo"  # for a server that listens on the loopback address only
 CHILD_SECONDS = 60
+TOUR = """
+The gateway is back, and a pump is running. Try these in the admin:
+
+1. Some charges have failed for good during the outage. Find the cause, and press "Requeue jobs".
+   {address}failuregroup/
+2. A large order waits for approval. Open its job, press "Send event", and type true.
+   {address}job/?type=shop.approve_and_ship
+3. A schedule exports the orders each minute. Pause it, or run it now.
+   {address}schedule/
+4. One customer has asked for 1,000 reports, and gets 2 at a time. Raise their limit.
+   {address}limit/
+"""
 
 
 class Command(BaseCommand):
@@ -46,7 +58,9 @@ class Command(BaseCommand):
             help="go on with the SQLite file of the last demo instead of starting afresh",
         )
         parser.add_argument(
-            "--serve", action="store_true", help="serve the admin while jobs run, until Ctrl-C"
+            "--serve",
+            action="store_true",
+            help="serve the admin with an outage, an approval, a schedule and a limit",
         )
         parser.add_argument(
             "--port", type=int, default=8000, help="the admin's port (default: 8000)"
@@ -89,16 +103,21 @@ class Command(BaseCommand):
         self._say("")
 
     def _serve(self, environ: dict[str, str], options: dict[str, Any]) -> None:
-        port = options["port"]
-        where = f"The admin is at {_address(port)}: log in as {USER}, password {PASSWORD}."
-        with _admin(environ, port):
+        address = _address(options["port"])
+        where = f"The admin is at {address}: log in as {USER}, password {PASSWORD}."
+        with _admin(environ, options["port"]):
             self._say(where)
             self._work(environ, options)
-            self._say(f"{where}\nA pump runs the jobs that you requeue there. Ctrl-C ends both.")
-            try:
-                _manage(environ, "runpumps")
-            except KeyboardInterrupt:
-                self._say("Stopped.")
+            with (
+                Path(environ["SHOP_VAR_DIR"], "pumps.log").open("ab") as log,
+                _running(environ, "runpumps", stdout=log, stderr=log) as pumps,
+            ):
+                self._say("The payment gateway now goes down for about 15 s, while orders arrive.")
+                _manage(environ, "set_scenes")
+                self._say(f"{TOUR.format(address=address)}\n{where}\nCtrl-C ends the demo.")
+                with suppress(KeyboardInterrupt):
+                    _wait_for(pumps, "runpumps")
+            self._say("Stopped.")
 
     def _say(self, line: str) -> None:
         self.stdout.write(line)
@@ -144,20 +163,34 @@ def _environ(url: str, place: Path) -> dict[str, str]:
 
 
 def _manage(environ: dict[str, str], *arguments: str) -> None:
-    """Run one of the shop's commands; ``CommandError`` with its exit code when it fails."""
-    child = start_command(*arguments, env=environ, start_new_session=True)
+    """Run one of the shop's commands to its end."""
+    with _running(environ, *arguments) as child:
+        _wait_for(child, arguments[0])
+
+
+@contextmanager
+def _running(
+    environ: dict[str, str], *arguments: str, **options: Any
+) -> Iterator[subprocess.Popen[bytes]]:
+    """Start one of the shop's commands, and stop it at the end of the block."""
+    # The child has a session of its own, because pumps end immediately at a second signal.
+    child = start_command(*arguments, env=environ, start_new_session=True, **options)
     try:
-        # In steps, because Ctrl-C does not interrupt a wait on Windows.
-        while (code := child.poll()) is None:
-            with suppress(subprocess.TimeoutExpired):
-                child.wait(timeout=0.5)
-    except KeyboardInterrupt:
-        # The child has a session of its own, because pumps end immediately at a second signal.
-        ask_to_stop(child)
-        child.wait(timeout=CHILD_SECONDS)
-        raise
+        yield child
+    finally:
+        if child.poll() is None:
+            ask_to_stop(child)
+            child.wait(timeout=CHILD_SECONDS)
+
+
+def _wait_for(child: subprocess.Popen[bytes], name: str) -> None:
+    """Wait for a command's end. If it has failed, raise ``CommandError`` with its exit code."""
+    # In steps, because Ctrl-C does not interrupt a wait on Windows.
+    while (code := child.poll()) is None:
+        with suppress(subprocess.TimeoutExpired):
+            child.wait(timeout=0.5)
     if code:
-        raise CommandError(f"{arguments[0]} ended with exit code {code}", returncode=abs(code))
+        raise CommandError(f"{name} ended with exit code {code}", returncode=abs(code))
 
 
 def _serve_line(environ: dict[str, str], port: int) -> str:

@@ -1,0 +1,22 @@
+"""``set_scenes``: give the demo's admin an outage, an approval, a schedule and a limit."""
+
+from typing import Any
+
+from django.core.management.base import BaseCommand
+
+from testproject.shop import scenes
+from testproject.shop.children import interrupt_on_signals
+
+
+class Command(BaseCommand):
+    """Set each scene of ``scenes``."""
+
+    help = "Stage an outage, an approval, a schedule and a limit. A pump must be running."
+
+    def handle(self, *_args: Any, **_options: Any) -> None:
+        """Set the scenes. The outage is first, because its orders bring the customers."""
+        interrupt_on_signals()  # Otherwise, a SIGTERM would leave the gateway down.
+        scenes.suffer_outage()
+        scenes.await_approval()
+        scenes.schedule_export()
+        scenes.reach_limit()

@@ -1,0 +1,53 @@
+"""The scenes of ``demo --serve``. Each leaves something to look at, or to act on, in the admin."""
+
+from dataclasses import replace
+from datetime import timedelta
+
+import backwave_django as backwave
+from testproject.shop.gateway import outage
+from testproject.shop.generate_orders import CSV_PATH
+from testproject.shop.jobs import charge, export_orders, write_report
+from testproject.shop.models import Customer, Order
+from testproject.shop.order_file import read_orders
+from testproject.shop.orders import take_in
+
+ORDERS_IN_OUTAGE = 25
+REPORTS_OF_LARGE_CUSTOMER = 1000
+WAIT_SECONDS = 120
+
+
+def await_approval() -> None:
+    """Take in an order that is large enough to need an approval."""
+    for lines in read_orders(CSV_PATH.with_name("large_order.csv")):
+        take_in(lines)
+
+
+def schedule_export() -> None:
+    """Export the orders each minute."""
+    backwave.save_schedule("export", "* * * * *", job=export_orders.s(), no_overlap=True)
+
+
+def reach_limit() -> None:
+    """Enqueue more reports for one customer than their limit allows, then one for five others."""
+    large, *others = Customer.objects.order_by("pk")[:6]
+    calls = [(large.pk, day) for day in range(REPORTS_OF_LARGE_CUSTOMER)]
+    write_report.enqueue_many([*calls, *((customer.pk, 0) for customer in others)])
+
+
+def suffer_outage() -> None:
+    """Take in orders while the gateway is down, until their charges have used all attempts.
+
+    A pump must be running. The gateway is back when this returns, so a requeue succeeds.
+    """
+    with outage():
+        orders = [
+            take_in([replace(line, order=f"L-{number:05}") for line in lines])
+            for number, lines in enumerate(read_orders(CSV_PATH)[:ORDERS_IN_OUTAGE], start=1)
+        ]
+        for order in filter(None, orders):
+            for job in _charges_of(order):
+                job.wait(timedelta(seconds=WAIT_SECONDS))
+
+
+def _charges_of(order: Order) -> list[backwave.JobHandle[object]]:
+    return backwave.find_jobs(type=charge.wire_name, about=f"shop.order:{order.pk}")
