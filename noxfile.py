@@ -184,10 +184,9 @@ def types(session: nox.Session) -> None:
 
 @nox.session(tags=["ci"])
 def package(session: nox.Session) -> None:
-    """Build the docs and the package, and check that no migration is missing."""
+    """Build the package, and check that no migration is missing."""
     with step_of(session) as step:
         step.install(oldest_python())
-        step.run("sphinx-build", "-qW", "--keep-going", "docs", str(step.home / "html"))
         step.run("python", "testproject/manage.py", "makemigrations", "--check", "--dry-run")
         step.run("python", ".ci/release.py")
 

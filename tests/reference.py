@@ -9,6 +9,8 @@ import re
 from argparse import SUPPRESS, Action, ArgumentParser
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import fields
+from importlib import import_module
 from pathlib import Path
 
 import django
@@ -22,16 +24,25 @@ PAGES = [
     ),
     ROOT / "docs/how-to/integrate/take-messages.md",
 ]
+API = ROOT / "docs" / "reference" / "api"
+WRITTEN_AS = {
+    **{name: name for name in ("bool", "float", "int", "str")},
+    **dict.fromkeys(("Mapping", "MailSettings", "JobRetention", "Retention", "Retry"), "dict"),
+    "DottedPath": "str",
+    "QueueOrder": "list or dict",
+    "timedelta": "duration",
+    "tuple": "list",
+}
 TABLE = re.compile(r"(<!-- table: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
 
 
 def renewed(text: str) -> str:
     """Return the page with its tables as the code has them."""
-    from tests.reference_api import api  # noqa: PLC0415 - after Django's setup
+    from tests.reference_api import contents  # noqa: PLC0415 - after Django's setup
 
     tables = {
         **settings(),
-        "api": api(),
+        "api": contents(),
         "commands": "\n\n".join(commands()),
         "checks": checks(),
         "permissions": permissions(),
@@ -58,8 +69,18 @@ def table(section: type, *, around: type | None = None) -> str:
     from backwave_django.conf.reference import defaults_of  # noqa: PLC0415 - after Django's setup
 
     found = defaults_of(section, around)
-    rows = (f"| `{each.key}` | {value} | {each.meaning} |" for each, value in found)
-    return "\n".join(("| Setting | Default | Meaning |", "| --- | --- | --- |", *rows))
+    types = {field.name: field.type for field in fields(section)}
+    rows = (
+        f"| `{each.key}` | {_typed(types[each.attribute])} | {value} | {each.meaning} |"
+        for each, value in found
+    )
+    return "\n".join(("| Setting | Type | Default | Meaning |", "| --- | --- | --- | --- |", *rows))
+
+
+def _typed(annotation: object) -> str:
+    """Return the type that users write in the settings, for a field with this annotation."""
+    first = re.split(r"\[| \|", str(annotation))[0]
+    return WRITTEN_AS[re.findall(r"\w+", first)[-1]]
 
 
 def setting_checks() -> str:
@@ -157,25 +178,23 @@ def permissions() -> str:
 
 
 def checks() -> str:
-    """Return a list of the system checks with their messages and hints."""
-    from backwave_django.checks import declarations  # noqa: PLC0415 - after Django's setup
-    from backwave_django.checks.settings import _warn_of_unserved  # noqa: PLC0415 - as above
+    """Return a list of the system checks with their messages."""
+    from backwave_django.checks.settings import _warn_of_unserved  # noqa: PLC0415 - after setup
 
     found = {}
     for path in (ROOT / "backwave_django").rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Call):
-                values = {keyword.arg: keyword.value for keyword in node.keywords}
-                number = _text(values.get("id"))
+                number = _text({each.arg: each.value for each in node.keywords}.get("id"))
                 if number.startswith("backwave.") and "…" not in number and node.args:
-                    found[number] = [_text(node.args[0]), _text(values.get("hint"))]
+                    found[number] = _text(node.args[0])
     # These texts are not literals in the call.
-    found["backwave.I001"][0] = "A setting has a [deprecated form](versions.md#deprecated-forms)."
-    found["backwave.E035"][1] = declarations.ONE_PUMP
-    paste = 'In BACKWAVE["GROUPS"]["…"], set "QUEUES": ….'
+    found["backwave.I001"] = "A setting has a [deprecated form](versions.md#deprecated-forms)."
+    found["backwave.E062"] = "The connection [does not suit jobs](../how-to/operate/use-mysql.md)."
+    found["backwave.W077"] = "A job type's declaration may not do what you mean."
     for number, user in (("backwave.W001", "…"), ("backwave.W044", "Celery")):
-        found[number] = [_warn_of_unserved(["…"], [user]).replace("'…'", "…"), paste]
-    return "\n".join(f"- `{key}`: {' '.join(found[key])}".rstrip() for key in sorted(found))
+        found[number] = _warn_of_unserved(["…"], [user]).replace("'…'", "…")
+    return "\n".join(f"- `{key}`: {found[key]}" for key in sorted(found))
 
 
 def _text(node: ast.expr | None) -> str:
@@ -196,3 +215,5 @@ if __name__ == "__main__":
     django.setup()
     for page in PAGES:
         page.write_text(renewed(page.read_text()))
+    for name, text in import_module("tests.reference_api").pages().items():
+        (API / f"{name}.md").write_text(text)

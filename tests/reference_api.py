@@ -1,117 +1,143 @@
-"""The Python API as Markdown, from signatures and docstrings."""
+"""The Python API as Markdown pages, from signatures and docstrings.
 
+``docs/objects.py`` reads the headings and signatures of these pages, to list their objects.
+"""
+
+import ast
 import inspect
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from enum import Enum
+from functools import cache
 from importlib import import_module
-from textwrap import indent
-from typing import Any
+from textwrap import dedent, indent
+from typing import Any, get_overloads
 
+from backwave_django.jobs.declare.job_type import Declaration, JobType
 from tests.released.project.keeper.surface import INTERNAL, MODULES, RECEIVED, defined_in
 
-#: The names of ``backwave_django`` by subject. The others are exceptions or results.
-SUBJECTS = {
-    "Declare jobs": "job context service Retry Limit job_options",
-    "Enqueue jobs": "JobType BoundOptions enqueue aenqueue job_of Signature",
-    "Follow a job": "JobHandle JobRecord JobHistory PastAttempt JobState Cause Reason",
-    "Inside a job function": "JobContext current Snooze RetryAfter GiveUp Cancelled",
-    "Operate from code": "find_jobs QueueHandle status Alert",
-    "Schedules": "schedule add_schedule save_schedule delete_schedule",
-    "Workflows and reactions": "workflow Workflow WorkflowHandle WorkflowStatus RetryScope "
-    "chain parallel Graph on_outcome OutcomeEvent",
+#: The title of each page, and its names. A name that begins with a dot is a whole module.
+PAGES = {
+    "declare": ("Declarations", "job context service Retry Limit job_options"),
+    "enqueue": ("Job types", "JobType BoundOptions enqueue aenqueue job_of Signature"),
+    "handles": ("Handles", "JobHandle JobRecord JobHistory PastAttempt JobState Cause Reason"),
+    "context": ("The job's context", "JobContext current Snooze RetryAfter GiveUp Cancelled"),
+    "schedules": ("Schedules", "schedule add_schedule save_schedule delete_schedule"),
+    "workflows": (
+        "Workflows and observers",
+        (
+            "workflow Workflow WorkflowHandle WorkflowStatus RetryScope chain parallel Graph "
+            "on_outcome OutcomeEvent"
+        ),
+    ),
+    "operations": (
+        "Operations",
+        "find_jobs QueueHandle status Alert ActionAnswer ActionResult Actor WorkflowAnswer",
+    ),
+    "exceptions": ("Exceptions", ""),
+    "testing": ("Testing", ".testing .testing.plugin"),
+    "django": ("Parts for Django", ".apps .tasks .mail .tenants .views .web .pumps.joblog .admin"),
+    "models": ("Models", ".models"),
+    "celery": ("The Celery bridge's API", ".celery"),
 }
 #: Attributes of instances that only Backwave reads.
 HIDDEN = {"encoded_tags", "module"}
-#: The docstring of a method that only repeats another one for async code.
-ASYNC_TWIN = re.compile(r"`\w+` for async [\w ]+\.$")
+INTRODUCTION = "These names are in `backwave_django`. [Python API](../api.md) sets up the examples."
+WIDTH = 88
 
 
-def api() -> str:
-    """Return a section for each subject, and one for each other public module."""
-    return "\n\n".join(filter(None, _sections()))
-
-
-def _sections() -> Iterator[str]:
+def pages() -> dict[str, str]:
+    """Return the text of each page by its name."""
     package = import_module("backwave_django")
-    subjects = {title: names.split() for title, names in SUBJECTS.items()}
-    rest = [n for n in package.__all__ if not any(n in names for names in subjects.values())]
-    errors = [name for name in rest if _is_exception(getattr(package, name))]
-    subjects["Actions and their results"] = [name for name in rest if name not in errors]
-    for title, names in subjects.items():
-        yield f"## {title}"
-        for name in names:
-            yield from _entry(name, getattr(package, name))
-    yield "## Exceptions"
-    yield "Their base classes are in brackets."
-    yield "\n".join(
-        _item(name, kind).replace("`:", f"` ({_bases(kind)}):", 1)
-        for name in errors
-        for kind in [getattr(package, name)]
-    )
-    for suffix, listed in MODULES.items():
-        if suffix:
-            yield from _module(f"backwave_django{suffix}", listed)
+    placed = {name for _, names in PAGES.values() for name in names.split()}
+    errors = [name for name in package.__all__ if name not in placed]
+    assert all(issubclass(getattr(package, name), BaseException) for name in errors), errors
+    assert placed >= set(MODULES) - {""}
+    found = {}
+    for page, (title, names) in PAGES.items():
+        parts = ["<!-- python -m tests.reference writes this page. -->", f"# {title}"]
+        parts.append(INTRODUCTION)
+        for name in names.split() or errors:
+            parts += _module(name) if name[0] == "." else _entry(name, getattr(package, name))
+        found[page] = "\n\n".join(filter(None, parts)) + "\n"
+    return found
 
 
-def _module(path: str, listed: tuple[str, ...]) -> Iterator[str]:
-    module = import_module(path)
-    yield f"## `{path}`"
-    for name in listed or vars(module).get("__all__") or defined_in(module):
+def contents() -> str:
+    """Return a list of the pages."""
+    lines = []
+    for page, (title, names) in PAGES.items():
+        listed = _names(name.lstrip(".") for name in names.split())
+        lines.append(f"- [{title}](api/{page}.md): {listed}".rstrip(": "))
+    return "\n".join(lines)
+
+
+def _module(suffix: str) -> Iterator[str]:
+    module = import_module(f"backwave_django{suffix}")
+    for name in MODULES[suffix] or vars(module).get("__all__") or defined_in(module):
         value = getattr(module, name)
-        if value is getattr(import_module("backwave_django"), name, None):
-            yield f"`{name}` is [the same as above](#{name})."
-        elif hasattr(value, "_meta"):
-            fields = _names(field.name for field in value._meta.concrete_fields)
-            yield f"**`{name}`**: {_summary(value)} Fields: {fields}."
-            yield from re.findall(r"(?s)```pycon.*", _doc(value))
-        elif name.endswith("Admin"):
-            yield f"**`{name}`**: {_summary(value)}"
-        else:
-            yield from _entry(name, value)
+        if value is not getattr(import_module("backwave_django"), name, None):
+            yield from _entry(f"{suffix[1:]}.{name}", value)
 
 
-def _entry(name: str, value: Any) -> Iterator[str]:
-    yield f"### `{name}`"
+def _entry(path: str, value: Any) -> Iterator[str]:
+    name = path.rpartition(".")[2]
+    yield f"## `{path}`"
     if not inspect.isclass(value):
-        yield f"```python\n{_call(name, inspect.unwrap(value))}\n```"
+        forms = get_overloads(value) or [inspect.unwrap(value)]
+        yield _code("\n".join(_def(name, each) for each in forms))
         yield _doc(value)
-    elif issubclass(value, Enum):
-        yield _doc(value)
+        return
+    is_plain = issubclass(value, Enum | BaseException)
+    # The members of the others are Django's.
+    is_ours = not (hasattr(value, "_meta") or path.startswith(("admin.", "tasks.BackwaveTask")))
+    ours = [base for base in value.__mro__ if base.__module__.startswith("backwave_django")]
+    bases = f"({', '.join(base.__name__ for base in value.__bases__)})" if is_plain else ""
+    head = f"class {name}{bases}"
+    if is_ours and name not in RECEIVED and any("__init__" in vars(base) for base in ours):
+        init = inspect.getattr_static(value, "__init__")
+        if not issubclass(value, Enum):
+            head += ":\n" + indent(_def("__init__", init, owner=value), "    ")
+    yield _code(head)
+    yield _doc(value)
+    if issubclass(value, Enum):
         yield f"Members: {_names(value.__members__)}."
-    elif ".admin" in value.__module__ or name == "BackwaveTask":  # Their members are Django's.
-        yield _doc(value)
-    else:
-        yield from _class(name, value)
+    elif hasattr(value, "_meta"):
+        yield f"Fields: {_names(field.name for field in value._meta.concrete_fields)}."
+    elif is_ours:
+        yield from _members(name, value, ours)
 
 
-def _class(name: str, kind: type) -> Iterator[str]:
-    ours = [base for base in kind.__mro__ if base.__module__.startswith("backwave_django")]
-    if name not in RECEIVED and any("__init__" in vars(base) for base in ours):
-        yield f"```python\n{_call(name, inspect.getattr_static(kind, '__init__'))}\n```"
-    yield _doc(kind)
+def _members(name: str, kind: type, ours: list[type]) -> Iterator[str]:
+    """Yield a list of the attributes of a class, and then a section for each method."""
     members = {
         member: inspect.getattr_static(kind, member, None)
         for base in ours
         for member in (*getattr(base, "__dataclass_fields__", ()), *vars(base), *_set_by(base))
         if not member.startswith("_") and not INTERNAL.search(f".{member}")
     }
-    plain, twins, lines = [], [], []
+    attributes, methods = [], []
     for member, value in members.items():
         function = getattr(value, "__func__", value)
-        if inspect.isfunction(function) and ASYNC_TWIN.match(_doc(function)):
-            twins.append(member)
-        elif inspect.isfunction(function):
-            lines.append(_item(_call(member, function), function))
-        elif isinstance(value, property) and value.__doc__:
-            lines.append(_item(member, value))
+        if inspect.isfunction(function):
+            methods += [f"### `{name}.{member}`", _code(_def(member, function)), _doc(function)]
+        elif isinstance(value, property):
+            attributes.append(
+                _attribute(member, _annotations(value.fget).get("return", ""), _doc(value))
+            )
         else:
-            plain.append(member)
-    if twins:
-        lines.append(f"- The same for async code: {_names(twins)}.")
-    if plain:
-        yield f"Attributes: {_names(plain)}."
-    yield "\n".join(lines)
+            constant = type(value).__name__ if isinstance(value, str | bool) else ""
+            attributes.append(_attribute(member, _declared(kind).get(member, constant), ""))
+    if attributes:
+        yield "Attributes:"
+        yield "\n".join(attributes)
+    yield from methods
+
+
+def _attribute(name: str, annotation: str, doc: str) -> str:
+    head = f"- `{name}`" + (f" (`{annotation}`)" if annotation else "")
+    return f"{head}: {indent(doc, '  ').lstrip()}" if doc else head
 
 
 def _set_by(kind: type) -> list[str]:
@@ -120,24 +146,82 @@ def _set_by(kind: type) -> list[str]:
     return [name for name in re.findall(r"self\.(\w+): Final\b", source) if name not in HIDDEN]
 
 
-def _item(title: str, value: Any) -> str:
-    return f"- `{title}`: {indent(_doc(value), '  ').lstrip()}".rstrip(": ")
-
-
-def _call(name: str, function: Any) -> str:
-    """Return how to call ``function``, without annotations, which differ between Pythons."""
+def _def(name: str, function: Any, *, owner: type | None = None) -> str:
+    """Return the head of a function, with one parameter in each line if it is long."""
+    types = _annotations(function) or (_declared(owner) if owner else {})
     parameters = [
-        each.replace(annotation=each.empty, default=_plain(each.default))
+        each.replace(
+            annotation=_Source(types[each.name]) if each.name in types else each.empty,
+            default=each.default.value if isinstance(each.default, Enum) else each.default,
+        )
         for each in inspect.signature(function).parameters.values()
-        if each.name not in {"self", "cls"}
     ]
-    text = re.sub(r"<[^>]*>", "...", f"{name}{inspect.Signature(parameters)}")
-    text = text.replace("=Ellipsis", "=...").replace("datetime.timedelta", "timedelta")
-    return ("async " if inspect.iscoroutinefunction(function) else "") + text
+    text = re.sub(r"<[^>]*>|\bEllipsis\b", "...", str(inspect.Signature(parameters)))
+    text = text.replace("datetime.timedelta", "timedelta")
+    start = f"{'async ' if inspect.iscoroutinefunction(function) else ''}def {name}"
+    end = f" -> {types['return']}" if "return" in types and not owner else ""
+    if len(start + text + end) > WIDTH and parameters:
+        text = "(\n" + "".join(f"    {each},\n" for each in _split(text[1:-1])) + ")"
+    return start + text + end
 
 
-def _plain(default: Any) -> Any:
-    return default.value if isinstance(default, Enum) else default
+def _split(parameters: str) -> Iterator[str]:
+    """Yield each parameter of a signature. Commas in brackets do not separate parameters."""
+    pending = []
+    for piece in parameters.split(", "):
+        pending.append(piece)
+        text = ", ".join(pending)
+        if sum(map(text.count, "([{")) == sum(map(text.count, ")]}")):
+            yield text
+            pending = []
+
+
+class _Source(str):
+    """An annotation that prints as the code has it."""
+
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return str(self)
+
+
+def _annotations(function: Any) -> dict[str, str]:
+    """Return a function's annotations from its source, which is the same on each Python."""
+    with suppress(OSError, TypeError):  # A dataclass's ``__init__`` has no source.
+        node = _tree(inspect.unwrap(function))
+        if isinstance(node, ast.Assign):  # a lambda
+            return {}
+        found = {each.arg: each.annotation for each in ast.walk(node.args) if hasattr(each, "arg")}
+        found["return"] = node.returns
+        return {name: _type(each) for name, each in found.items() if each}
+    return {}
+
+
+def _declared(kind: type) -> dict[str, str]:
+    """Return the annotation of each attribute of a class and its bases."""
+    found = {}
+    # A job type copies its attributes from its declaration.
+    for base in (*([Declaration] if kind is JobType else []), *reversed(kind.__mro__)):
+        if base.__module__.startswith("backwave_django"):
+            found |= _annotations(vars(base).get("__init__"))
+            for node in ast.walk(_tree(base)):
+                if isinstance(node, ast.AnnAssign) and _type(node.annotation) != "Final":
+                    found[ast.unparse(node.target).removeprefix("self.")] = _type(node.annotation)
+    return found
+
+
+@cache
+def _tree(value: Any) -> Any:
+    return ast.parse(dedent(inspect.getsource(value))).body[0]
+
+
+def _type(node: ast.expr) -> str:
+    text = node.value if isinstance(node, ast.Constant) and node.value else ast.unparse(node)
+    return re.sub(r"^(?:Final|ClassVar)\[(.*)\]$", r"\1", str(text))
+
+
+def _code(text: str) -> str:
+    return f"```python\n{text}\n```"
 
 
 def _doc(value: Any) -> str:
@@ -149,17 +233,5 @@ def _doc(value: Any) -> str:
     return re.sub(r"(?s)\n\n(>>> .*)", r"\n\n```pycon\n\1\n```", text)
 
 
-def _summary(value: Any) -> str:
-    return " ".join(_doc(value).partition("\n\n")[0].split())
-
-
 def _names(names: Any) -> str:
     return ", ".join(f"`{name}`" for name in names)
-
-
-def _bases(kind: type) -> str:
-    return _names(base.__name__ for base in kind.__bases__)
-
-
-def _is_exception(value: Any) -> bool:
-    return inspect.isclass(value) and issubclass(value, BaseException)
