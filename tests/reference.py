@@ -18,11 +18,8 @@ from django.apps import apps
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGES = [
-    *(
-        ROOT / "docs" / "reference" / f"{name}.md"
-        for name in ("api", "settings", "commands", "checks", "permissions")
-    ),
-    ROOT / "docs/how-to/integrate/take-messages.md",
+    ROOT / "docs" / "reference" / f"{name}.md"
+    for name in ("api", "settings", "commands", "checks", "permissions")
 ]
 API = ROOT / "docs" / "reference" / "api"
 WRITTEN_AS = {
@@ -47,9 +44,6 @@ def renewed(text: str) -> str:
         "checks": checks(),
         "permissions": permissions(),
         "setting_checks": setting_checks(),
-        "consumer": example("management/commands/consume.py"),
-        "broker_settings": example("settings.py", start="BROKER_URL"),
-        "publisher": example("jobs.py"),
     }
     return TABLE.sub(lambda found: f"{found[1]}\n{tables[found[2]]}\n\n{found[3]}", text)
 
@@ -88,20 +82,9 @@ def setting_checks() -> str:
     from backwave_django import conf  # noqa: PLC0415 - after Django's setup
     from backwave_django.core.settings.fields import settings_of  # noqa: PLC0415 - as above
 
-    found = {conf._TOP.check: {"`BACKWAVE` itself, or an unknown key in it"}}
-    for each in (*settings_of(conf.Config), *settings_of(conf.GroupSettings)):
-        if each.check:
-            found.setdefault(each.check, set()).add(f"`{each.key}`")
-    return "\n".join(
-        f"- `backwave.{key}`: {', '.join(sorted(found[key]))}" for key in sorted(found)
-    )
-
-
-def example(path: str, *, start: str = "") -> str:
-    """Return the code of a file of the broker example, from the first line with ``start``."""
-    code = (ROOT / "testproject" / "broker" / path).read_text()
-    first = code.index(f"\n{start}") + 1 if start else 0
-    return f"```python\n{code[first:]}```"
+    settings = (*settings_of(conf.Config), *settings_of(conf.GroupSettings))
+    found = {conf._TOP.check, *(each.check for each in settings if each.check)}
+    return ", ".join(f"`{key}`" for key in sorted(found))
 
 
 def commands() -> Iterator[str]:

@@ -21,15 +21,15 @@ def test_pictures_show_the_imports_of_today(tmp_path):
 
 
 def test_page_says_what_each_package_does():
-    rows = re.findall(r"^\| (`.*?) \|", (PAGES / "architecture.md").read_text(), flags=re.MULTILINE)
+    table = (ROOT / "CONTRIBUTING.md").read_text().partition("| Package |")[2].partition("\n\n")[0]
+    rows = re.findall(r"^\| (`.*?) \|", table, flags=re.MULTILINE)
     described = {name for row in rows for name in re.findall(r"`(\w+)`", row)}
     picture = (PAGES / "packages.svg").read_text()
     assert described == set(re.findall(r"<text.*?>(\w+)</text>", picture))
 
 
-@pytest.mark.parametrize("page", ["CONTRIBUTING.md", "docs/explanation/architecture.md"])
-def test_files_that_contributors_are_sent_to_exist(page):
-    named = re.findall(r"`([\w./]+(?:/|\.py))`", (ROOT / page).read_text())
+def test_files_that_contributors_are_sent_to_exist():
+    named = re.findall(r"`([\w./]+(?:/|\.py))`", (ROOT / "CONTRIBUTING.md").read_text())
     missing = {
         path
         for path in named

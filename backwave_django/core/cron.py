@@ -8,7 +8,9 @@ This module decides what they mean when clocks change:
 - Any other rule names fixed times of day. A repeated time counts only the first time. A skipped
   time counts at the first instant after the gap.
 
-Scheduled times are strictly increasing in UTC, whatever the zone does.
+Scheduled times are strictly increasing in UTC, whatever the zone does. If ``cronsim`` applied the
+zone, it would miss changes of half an hour and could step backwards. ``croniter`` runs a daily job
+twice in autumn.
 """
 
 import re

@@ -224,7 +224,7 @@ def _check(job_type: JobType[..., Any]) -> None:
 
 
 def _has_caused(observer: JobType[..., Any], tags: dict[str, object]) -> bool:
-    """Return whether ``observer`` enqueued the job with these ``tags``, even indirectly."""
+    """Return whether ``observer`` caused the job with these ``tags``. Observing it would loop."""
     causes = f" {tags.get(CAUSED_BY, '')} "
     return any(f" {name} " in causes for name in (observer.wire_name, *observer.aliases))
 

@@ -20,7 +20,8 @@ class Job(PartlyIndexed):
     claim order. ``unique_live`` repeats ``unique_key`` in the newest unfinished job with that key.
     A unique index, or a lock on MySQL, keeps this column unique.
 
-    ``payload`` and ``output`` are JSON texts of the payload codec. ``fingerprint`` and
+    ``payload`` and ``output`` are JSON texts of the payload codec. They are not ``jsonb``, which
+    would turn ``-0.0`` into ``0`` and change the order of keys. ``fingerprint`` and
     ``failed_at`` say how and when the last attempt failed; NULL: it did not. ``lost`` and
     ``crashed`` count deaths of its process in a row.
 
@@ -126,7 +127,8 @@ class Job(PartlyIndexed):
                 condition=Q(schedule__isnull=False),
             ),
         ]
-        # MySQL has other forms of these: see ``migrations._mysql``.
+        # MySQL has other forms of these: see ``migrations._mysql``. Tags and error messages have no
+        # index, because pumps write thousands of jobs each second, and people search for a few.
         indexes = [
             models.Index(
                 name="backwave_job_claim",
@@ -160,6 +162,7 @@ class Job(PartlyIndexed):
                 fields=["state", "terminal_at", "id"],
                 condition=Q(state__in=TERMINAL_STATES),
             ),
+            # Without this, a purge of one queue would read the ended jobs of all other queues.
             models.Index(
                 name="backwave_job_retention",
                 fields=["state", "queue", "terminal_at", "id"],

@@ -27,7 +27,8 @@ _PREFORK_SHUTDOWN: Final = timedelta(days=7)
 class NodePlan(Struct, frozen=True, kw_only=True):
     """The worker groups that a process runs, and the conditions under which it ends.
 
-    Above ``max_memory`` bytes, it finishes its jobs and ends, so that its parent replaces it.
+    Above ``max_memory`` bytes, it finishes its jobs and ends, so that its parent replaces it. The
+    new process starts only then, because two would need twice the memory when it is already short.
     """
 
     groups: tuple[GroupSettings, ...]

@@ -1,10 +1,16 @@
 import os
+import re
+import socket
 import subprocess
 import sys
+from itertools import takewhile
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 from django.db import connection
+
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.long
 
@@ -67,3 +73,45 @@ def test_demo_refuses_to_keep_a_private_server(tmp_path):
     done = demo(tmp_path, "--postgres", "--keep")
     assert done.returncode == 1
     assert "--keep goes with SQLite" in done.stderr
+
+
+@pytest.mark.vendor("sqlite")
+@pytest.mark.timeout(400)
+def test_served_demo_has_its_four_scenes_and_each_can_be_acted_on(tmp_path):
+    place = tmp_path / "demo"
+    environ = {"SHOP_VAR_DIR": str(place), "DATABASE_URL": f"sqlite:///{place}/db.sqlite3"}
+
+    def shell(code):
+        script = f"import backwave_django as backwave; {code}"
+        command = [sys.executable, MANAGE, "shell", "-v0", "-c", script]
+        return subprocess.check_output(command, env=os.environ | environ, text=True).strip()
+
+    def count(conditions):
+        return int(shell(f"print(len(backwave.find_jobs({conditions})))"))
+
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = str(probe.getsockname()[1])
+    command = [sys.executable, MANAGE, "demo", "--serve", "--orders", "5", "--port", port]
+    with subprocess.Popen(
+        command, env=os.environ | {"SHOP_VAR_DIR": str(tmp_path)}, stdout=subprocess.PIPE, text=True
+    ) as served:
+        try:
+            tour = "".join(takewhile(lambda line: "Ctrl-C" not in line, served.stdout))
+            for address in set(re.findall(r"http://\S+[\w/]", tour)):
+                with urlopen(address, timeout=60) as page:  # noqa: S310 - the demo's own server
+                    assert "login" in page.url
+            assert count("error='GatewayDown', state='dead_lettered'") == 25
+            shell("[job.requeue(actor='a') for job in backwave.find_jobs(error='GatewayDown')]")
+            (approval,) = shell(
+                "print(*(job.id for job in backwave.find_jobs(type='shop.approve_and_ship')))"
+            ).split()
+            shell(f"backwave.JobHandle('{approval}').send('approval', True)")
+            assert shell(f"print(backwave.JobHandle('{approval}').wait(90).output)") == "2"
+            # The first 5 orders, the 25 of the outage, and the large one.
+            until(lambda: count("type='shop.charge', state='succeeded'") == 31, seconds=90)
+            until(lambda: count("type='shop.export_orders', state='succeeded'"), seconds=90)
+            waiting = "backwave.find_jobs(limit_key='customer:1', state='scheduled')[0]"
+            until(lambda: shell(f"print({waiting}.explain()[0].code)") == "limit", seconds=90)
+        finally:
+            served.terminate()
+        assert served.wait(SECONDS) == 0

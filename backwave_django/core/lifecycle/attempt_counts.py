@@ -2,7 +2,8 @@
 
 Each attempt is counted twice: in its period of 5 minutes, and in a total for all time. Periods are
 purged, but metrics need totals that never fall. Waiting and running times are counted in fixed
-ranges (``STEPS``), so that the counts of different pumps can be added.
+ranges (``STEPS``), so that the counts of different pumps can be added. A pump counts in
+memory between heartbeats. So a kill loses its latest counts, and a lost answer adds them twice.
 """
 
 from bisect import bisect_left

@@ -8,11 +8,14 @@ that starts this way has the pattern's limits for itself, so 100 tenants under a
 Operators choose limits, which the database keeps. Code and settings declare limits, which each pump
 has in memory. The number and the rate are looked up separately. Each comes from the first of these
 that gives one: the operators' limit for the key, their longest pattern, the declared limit for the
-key, the longest declared pattern.
+key, the longest declared pattern. Declared limits have no rows, because enqueues would have to
+write those rows, and web requests could then deadlock.
 
 Several limit keys of one job are stored *joined*: ``backwave.keys|FAMILY|stripe|customer:7|``.
 ``FAMILY`` is a number made from the first keys, which many jobs have in common. Digits sort alike
-in all collations, so a family is one range of an index, and a claim can step over it.
+in all collations, so a family is one range of an index, and a claim can step over it. With one
+column for all keys, schedules, workflows, leases and indexes need nothing more for several keys.
+The price is that the keys must be short, and that counting one reads all running jobs with several.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

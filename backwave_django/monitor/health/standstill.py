@@ -33,6 +33,7 @@ from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
 
 #: How long work may stand still, unless a timeout, earlier run times or ``MAX_WAIT`` allow more.
+#: A hung job looks like a slow one, and a false alarm teaches people to ignore the health check.
 PATIENCE: Final = timedelta(hours=1)
 #: A job may take this many times as long as the longest successes of its type.
 _MARGIN: Final = 2

@@ -6,7 +6,7 @@ the job, which a later claim takes within the limit. This works however the job 
 worker also stores the keys of the jobs behind that one, so most are never claimed in vain.
 
 Workers do this, and not the claim, because the limit's ``by`` function is the author's code and may
-be slow.
+be slow. A migration would miss the jobs that are requeued or enqueued later.
 """
 
 import threading

@@ -3,7 +3,8 @@
 A claim first counts, without locks, which keys have room. It then tries to lock each key that it
 needs, without waiting, and counts again. That count needs its own statement, because the locking
 statement would see the state from before the lock. The locks are separate from the rows of limits.
-So a key needs no row, and a claim never waits for an operator who changes a limit.
+So a key needs no row, and a claim never waits for an operator who changes a limit. A claim
+locks no more keys than it can take jobs, because PostgreSQL has room for only a few thousand locks.
 
 If other claims hold the keys of all its jobs, a claim on PostgreSQL waits briefly for one of them.
 """

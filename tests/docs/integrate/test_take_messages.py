@@ -9,18 +9,24 @@ from django.db import DatabaseError, connection
 from kombu import Connection
 
 from backwave_django.models import Job
-from tests.docs.pages import Guide, manage
+from tests.docs.pages import ROOT, Guide, manage
 
 GUIDE = Guide("integrate/take-messages.md")
 
 
+def example(name):
+    assert f"(../../../testproject/broker/{name})" in GUIDE.text
+    return (ROOT / "testproject/broker" / name).read_text()
+
+
 def test_message_becomes_one_job_and_its_outcome_a_message(project, settings, monkeypatch, harness):
     monkeypatch.setenv("BROKER_URL", "memory://")
-    given = project.run(GUIDE.block("BROKER_URL = "), env=environ.Env())
+    of_broker = "".join(example("settings.py").partition("\nBROKER_URL")[1:])
+    given = project.run(of_broker, env=environ.Env())
     settings.BROKER_URL, settings.BROKER_OPTIONS = given.BROKER_URL, given.BROKER_OPTIONS
-    jobs = project.run(GUIDE.block("def ship"))
+    jobs = project.run(example("jobs.py"))
     monkeypatch.setitem(sys.modules, "testproject.broker.jobs", jobs)
-    consume = project.run(GUIDE.block("class Command"))
+    consume = project.run(example("management/commands/consume.py"))
     monkeypatch.setattr(
         "django.core.management.get_commands", lambda: {"consume": consume.Command()}
     )
@@ -43,10 +49,10 @@ def test_message_becomes_one_job_and_its_outcome_a_message(project, settings, mo
 def test_consumer_outlives_its_database_connection(project, monkeypatch, transactional_db):
     if connection.vendor == "sqlite":
         pytest.skip("only a server drops connections")
-    monkeypatch.setitem(
-        sys.modules, "testproject.broker.jobs", project.run(GUIDE.block("def ship"))
+    monkeypatch.setitem(sys.modules, "testproject.broker.jobs", project.run(example("jobs.py")))
+    consumer = project.run(example("management/commands/consume.py")).OrderConsumer(
+        Connection("memory://")
     )
-    consumer = project.run(GUIDE.block("class Command")).OrderConsumer(Connection("memory://"))
     drop = {
         "postgresql": "SELECT pg_terminate_backend(pg_backend_pid())",
         "mysql": "KILL CONNECTION_ID()",

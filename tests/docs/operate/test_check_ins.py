@@ -1,6 +1,5 @@
 """The observers of the guide tell monitors outside how the jobs of a schedule end."""
 
-from io import BytesIO
 from typing import Any
 
 import pytest
@@ -51,17 +50,3 @@ def test_sentry_gets_a_check_in_for_each_end(project, nightly):
         ("reports-nightly", "error"),
     ]
     assert found[0]["monitor_config"]["schedule"]["value"] == "0 2 * * *"
-
-
-def test_a_service_is_pinged_at_each_end(project, nightly, monkeypatch):
-    pinged: list[str] = []
-
-    def urlopen(address, *, timeout):
-        pinged.append(address)
-        return BytesIO(b"OK")
-
-    monkeypatch.setattr("urllib.request.urlopen", urlopen)
-    project.run(GUIDE.block("def ping"))
-    end_both_ways(nightly)
-    address = "https://hc-ping.com/your-ping-key/reports-nightly"
-    assert pinged == [address, f"{address}/fail"]

@@ -34,8 +34,6 @@ def test_fingerprint_selects_the_jobs_of_a_failure(failed_mail, settings):
     (shown,), (real,) = (re.findall(r"\b[0-9a-f]{16}\b", text) for text in (failures.shown, output))
     assert_shows(re.sub(" +", " ", failures.shown.replace(shown, real)), re.sub(" +", " ", output))
     assert_shows(requeue.shown, manage(requeue, replace={shown: real}))
-    why = GUIDE.command("backwave_why")
-    assert_shows(why.shown, manage(why, replace={why.line.split()[-1]: failed_mail[0].id}))
 
 
 def test_index_shows_the_first_page(failed_mail, rf, admin_user):

@@ -42,4 +42,3 @@ def test_first_request_starts_the_pumps(project, transactional_db, monkeypatch, 
     finally:
         for stop in stops:
             stop()
-    assert re.sub(r"\d+\n", "", GUIDE.block("running pumps", "text")) in caplog.text

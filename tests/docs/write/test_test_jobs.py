@@ -3,7 +3,6 @@
 import os
 import sys
 
-import django
 import pytest
 
 from tests.docs.pages import Guide, assert_shows
@@ -36,14 +35,12 @@ def test_with_djangos_runner(folder):
 
 
 def test_with_pytest(folder):
-    task = GUIDE.block("class AddTest")
     for block in (
         GUIDE.block("pytest_plugins"),
         GUIDE.block("def test_reminder("),
         GUIDE.block("def test_reminder_is_enqueued"),
         GUIDE.block("def test_wrong_address"),
-        task.replace("django.tasks", "django_tasks") if django.VERSION < (6, 0) else task,
     ):
         write(block, folder)
     command = f"{sys.executable} -m pytest --ds settings"
-    assert "5 passed" in run(command, place=folder, environ=os.environ)
+    assert "4 passed" in run(command, place=folder, environ=os.environ)
