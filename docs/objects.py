@@ -9,8 +9,6 @@ from typing import Any
 from docutils import nodes
 
 PACKAGE = "backwave_django"
-#: What stands before a setting's name, by the heading above its table.
-SECTIONS = {"Project": "", "Groups": "GROUPS.", "RETRY": "RETRY.", "RETENTION": "RETENTION."}
 
 
 def note_objects(app: Any, page: nodes.document) -> None:
@@ -42,10 +40,12 @@ def _python_objects(page: nodes.document) -> Iterator[tuple[str, str, nodes.Elem
 def _settings(page: nodes.document) -> Iterator[tuple[str, nodes.Element]]:
     """Yield the name and the node of each setting, such as ``GROUPS.POOL_SIZE``."""
     for section in _sections(page.next_node(nodes.section)):
+        heading = section[0].astext()
+        prefix = "" if heading == "Project" else f"{heading.upper()}."
         for body in section.findall(nodes.tbody):
             for row in body.children:
                 key = row.next_node(nodes.literal)
-                yield SECTIONS[section[0].astext()] + key.astext(), key.parent
+                yield prefix + key.astext(), key.parent
 
 
 def _sections(parent: Any) -> list[Any]:

@@ -51,10 +51,12 @@ def renewed(text: str) -> str:
 def settings() -> dict[str, str]:
     """Return a table for each section of the settings."""
     from backwave_django.conf import Config, GroupSettings  # noqa: PLC0415 - after Django's setup
+    from backwave_django.conf.config import MailSettings  # noqa: PLC0415 - as above
     from backwave_django.core.lifecycle.retention import Retention  # noqa: PLC0415 - as above
     from backwave_django.core.lifecycle.retries import Retry  # noqa: PLC0415 - as above
 
-    tables = {section.__name__: table(section) for section in (Config, Retry, Retention)}
+    sections = (Config, MailSettings, Retry, Retention)
+    tables = {section.__name__: table(section) for section in sections}
     return {**tables, "GroupSettings": table(GroupSettings, around=Config)}
 
 

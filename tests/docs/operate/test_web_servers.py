@@ -1,4 +1,3 @@
-import re
 from contextlib import closing
 from typing import Any
 
@@ -42,3 +41,4 @@ def test_first_request_starts_the_pumps(project, transactional_db, monkeypatch, 
     finally:
         for stop in stops:
             stop()
+    assert "running pumps of default in this web process" in caplog.text
