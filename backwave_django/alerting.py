@@ -46,7 +46,10 @@ WEB_AFTER: Final = timedelta(minutes=3)
 
 
 def check(*, late: timedelta = timedelta(0)) -> None:
-    """Send alerts for new problems, if a check is due. A failed delivery is repeated next time."""
+    """Send alerts for new problems, if the next check has been due for at least ``late``.
+
+    If the delivery fails, the following check sends the alerts again.
+    """
     now = ports.get_ports().now()
     with notices.turn_to_check(late=late, now=now) as is_elected:
         if is_elected:

@@ -92,7 +92,7 @@ def _set_up_logging(app: Any) -> None:
 
 
 def _redirect_output(app: Any, stack: ExitStack) -> None:
-    """Redirect stdout and stderr to Celery's logger until ``stack`` closes, if it logs them."""
+    """Send stdout and stderr to Celery's logger, if that is enabled, until ``stack`` closes."""
     logger = logging.getLogger("celery.redirected")
     level = mlevel(app.conf.worker_redirect_stdouts_level)
     if app.conf.worker_redirect_stdouts and _owns_logging(app) and logger.isEnabledFor(level):

@@ -64,7 +64,7 @@ _MAX_POLL_SECONDS: Final = 0.5
 
 
 class _NoOutput:
-    """A dummy output type, which gives ``JobHandle[Any]`` its own overload in ``Output``."""
+    """A type for type checkers only. It makes ``JobHandle[Any].output`` have the type ``Any``."""
 
 
 class Output:

@@ -44,7 +44,7 @@ def read(names: Sequence[str]) -> dict[str, bytes]:
 
 
 def names_between(first: str, last: str) -> list[str]:
-    """Return the names of the stored values from ``first`` to ``last``, inclusive."""
+    """Return each stored name that sorts between ``first`` and ``last``, both included."""
     values = CeleryValue.objects.using(get_config().database)
     return list(values.filter(name__range=(first, last)).values_list("name", flat=True))
 

@@ -31,7 +31,7 @@ class Dispatcher:
         self._credit = dict.fromkeys(queues, 0)
 
     def shares(self, free: int) -> tuple[QueueQuota, ...]:
-        """Split ``free`` slots into claims, each with its order of queues and number of jobs."""
+        """Divide ``free`` slots among the queues by weight. Other queues may fill unused slots."""
         if self._weights is None or len(self._queues) == 1:
             return (QueueQuota(self._queues, free),)
         slots = dict.fromkeys(self._queues, 0)

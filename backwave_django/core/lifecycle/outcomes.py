@@ -16,7 +16,7 @@ from backwave_django.core.lifecycle.states import Cause, JobState
 
 
 class OutcomeKind(StrEnum):
-    """The way in which an attempt ended, or a job ended without one."""
+    """How an attempt ended. Some kinds describe a job that ended while it was waiting."""
 
     SUCCEEDED = "succeeded"
     FAILED = "failed"

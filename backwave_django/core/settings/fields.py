@@ -27,7 +27,7 @@ _DECLARED: Final = "setting"
 
 
 class Derived(Struct, frozen=True):
-    """A default that ``value`` computes from the other settings. ``words`` describes it."""
+    """A default that depends on other settings: the function ``value``, and its description."""
 
     value: Callable[[Any], object]
     words: str

@@ -304,7 +304,7 @@ async def aenqueue(wire_name: str, /, *args: Any, **kwargs: Any) -> JobHandle:
 
 
 class CannotRun(Struct, frozen=True):
-    """Why this process cannot run a job. ``reason`` is ``None`` if no other process can either."""
+    """Why this process cannot run a job. ``reason`` is set if other code might run the job."""
 
     reason: Unroutable | None
     error: UndecodablePayload | UnknownJobType | WrongArguments

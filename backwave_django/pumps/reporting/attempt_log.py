@@ -97,7 +97,7 @@ class AttemptObserver:
         """React to an attempt's end, outside the job's context. Not called after a lost lease."""
 
     def discarded(self, job: LeasedJob) -> None:
-        """React to a job function that ended too late, after a lost lease or a timeout."""
+        """Record that a result was dropped, because it came after a lost lease or a timeout."""
 
 
 class AttemptLogger(AttemptObserver):

@@ -44,6 +44,6 @@ class Crowds(Struct):
         return {each for each in self.known if each[0] in queues} | {*sorted(large)[:room]}
 
     def move_on(self) -> None:
-        """Let the next sample of each large set of limit keys begin where the last one ended."""
+        """Advance the cursors, so that the next claim examines the limit keys that come next."""
         self.cursors = (self.cursors if len(self.cursors) < _MAX_CURSORS else {}) | self.ends
         self.ends = {}

@@ -248,7 +248,7 @@ def _live(session: Session, jobs: Sequence[NewJob], keys: Keys) -> dict[str, tup
 def _terminal(
     session: Session, jobs: Sequence[NewJob], keys: Keys
 ) -> dict[tuple[str, IfDuplicate], UUID]:
-    """Return the newest ended job that makes a new job a duplicate, by key and policy."""
+    """Map each unique key and ``if_duplicate`` to the ID of the newest ended job that blocks it."""
     found: dict[tuple[str, IfDuplicate], UUID] = {}
     strict = _names(job for job in jobs if job.if_duplicate is IfDuplicate.REJECT)
     mild = _names(job for job in jobs if job.if_duplicate is IfDuplicate.ALLOW_AFTER_FAILURE)

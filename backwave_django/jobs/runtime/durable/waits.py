@@ -116,7 +116,7 @@ class Waits:
         self.now: Final = self._store.now
 
     def begin_snooze(self, name: str, until: object) -> Begun:
-        """Start the wait of ``ctx.snooze``, or find the one that an earlier attempt started."""
+        """Save and return the wait for a ``ctx.snooze`` call. A replay gets the saved wait."""
         saved = self._begin(WaitKind.SNOOZE, name)
         if saved is not None:
             return Begun(_read_timed(WaitKind.SNOOZE, name, saved))
