@@ -279,6 +279,10 @@ def _write_other(value: Any, depth: int, room: int) -> str:
         return _WRITERS.get(type(value.value), _write_other)(value.value, depth, room)
     if _is_text(type(value)):
         return _write_str(str.__str__(value), depth, room)
+    # Other subclasses of dates are refused, because they would lose their methods or nanoseconds.
+    if type(value).__module__ == "freezegun.api" and isinstance(value, date):
+        write_date: _Writer = tags.write_datetime if hasattr(value, "hour") else tags.write_date
+        return write_date(value, depth, room)
     raise refusal_of(type(value))
 
 

@@ -1,0 +1,28 @@
+"""Jobs in tests that freeze the time with freezegun, whose dates have classes of their own."""
+
+from datetime import UTC, date, datetime, timedelta
+
+import pytest
+from django.utils import timezone
+from freezegun import freeze_time
+
+import backwave_django as backwave
+from backwave_django.testing import Harness
+
+pytestmark = pytest.mark.django_db
+
+
+@backwave.job("frozen.stamp")
+def stamp(given, ctx=backwave.context()):
+    today = ctx.remember("today", timezone.localdate)
+    ctx.snooze("night", timezone.now() + timedelta(hours=8))
+    return given, today, timezone.now()
+
+
+def test_frozen_dates_are_arguments_answers_and_outputs():
+    with freeze_time("2027-01-05 12:00"), Harness(schedules=False) as harness:
+        job = stamp.options(due_at=timezone.now()).enqueue([timezone.now(), date(2027, 1, 1)])
+        harness.advance(hours=9)
+    noon = datetime(2027, 1, 5, 12, tzinfo=UTC)
+    assert job.refresh().output == ([noon, date(2027, 1, 1)], date(2027, 1, 5), noon)
+    assert type(job.output[1]) is date
