@@ -108,14 +108,15 @@ class EmailBackend(BaseEmailBackend):
     def _enqueue(self, fields: dict[str, Any]) -> None:
         text = encode(fields, where="the mail", limit=2 * MAX_MAIL_BYTES)
         enqueue = send_mail.options(queue=self.queue).enqueue
-        more = {} if suits_old_pumps(fields, text) else {"packed": True}
         if len(text) <= _PART_CHARS:
+            more = {} if suits_old_pumps(fields, text) else {"packed": True}
             enqueue(self.using, hidden(fields), **more)
             return
         starts = range(0, len(text), _PART_CHARS)
         parts = [encode(hidden(text[at : at + _PART_CHARS]), where="the mail") for at in starts]
+        summary = str([fields[name] for name in ("to", "cc", "bcc", "subject")])[:_PART_CHARS]
         # The number is encrypted too, so that a pump without the key leaves the job to another.
-        handle = enqueue(self.using, hidden(len(parts)), **more)
+        handle = enqueue(self.using, hidden(len(parts)), packed=hidden(summary))
         inputs.store_input(handle.id, parts, now=ports.get_ports().now())
 
 
@@ -151,12 +152,13 @@ def sender(using: str | None) -> BaseEmailBackend:
 
 
 @job(MAIL_TYPE)
-def send_mail(using: str | None, message: dict[str, Any] | int, *, packed: bool = False) -> None:  # noqa: ARG001 - The docstring says why.
+def send_mail(using: str | None, message: dict[str, Any] | int, *, packed: object = None) -> None:  # noqa: ARG001 - The docstring says why.
     """Send one mail.
 
     ``message`` has its fields, or the number of the parts in which they are stored. ``packed``
     marks a mail that an earlier release would misread. Its pumps do not know this argument, so
-    they leave the job to others.
+    they leave the job to others. For a mail in parts, ``packed`` has the recipients and the
+    subject, so that a search finds the job.
     """
     ctx = current()
     assert ctx is not None, "a job function has a context"

@@ -165,6 +165,16 @@ def test_backend_that_sends_nothing_has_failed(harness, settings):
     assert "did not send" in Outcome.objects.get().message
 
 
+@pytest.mark.parametrize("size", [1, 200_000])
+def test_mail_of_any_size_is_found_by_its_recipients_and_subject(smtp, harness, size):
+    addressed = {"to": ["Zoë <ada@example.com>"], "cc": ["bob@example.com"], "bcc": ["c@d.org"]}
+    mail.EmailMessage("Invoice INV-7", "x " * size, **addressed).send()
+    harness.run_until_idle()
+    texts = ("ada@example.com", "bob@example.com", "c@d.org", "Zoë", "INV-7", "eve@example.com")
+    assert [len(backwave.find_jobs(search=text)) for text in texts] == [1, 1, 1, 1, 1, 0]
+    assert len(smtp.accepted) == 1
+
+
 def test_large_encrypted_mail_outlasts_a_requeue_from_the_beginning(smtp, harness, settings):
     settings.BACKWAVE = {**settings.BACKWAVE, "SECRET_KEYS": [Fernet.generate_key()]}
     smtp.replies = ["554 spam"]
