@@ -3,6 +3,7 @@ from unittest.mock import Mock, call
 
 import pytest
 
+from backwave_django.core.cron import read_zone
 from backwave_django.testing import Harness
 from tests.docs.pages import Guide, assert_shows, manage
 
@@ -40,6 +41,8 @@ def test_customer_chooses_the_time_of_the_report(project, rf, admin_user):
         return views.choose_time(request).status_code
 
     with Harness(now=datetime(2025, 3, 1, tzinfo=UTC)) as harness:
+        assert {choose("09:30", zone) for zone in ("localtime", "Factory")} == {400}
+        assert list(map(read_zone, views.ZONES)) == views.ZONES
         assert [choose("09:30", "Mars"), choose("09:30")] == [400, 200]
         assert [harness.advance(minutes=29), harness.advance(minutes=1)] == [0, 1]
         assert (choose(""), harness.advance(days=2)) == (200, 0)
