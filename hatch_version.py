@@ -3,6 +3,8 @@
 The first commit with the title "Release 1.2.3" has the version ``1.2.3``. A later commit adds its
 time in UTC and its hash: ``1.2.3.post20270105093000+g341cac7``. Tags play no part, because forks
 and mirrors lack them.
+Changes that are not committed play no part either. In archives and shallow clones, two commits
+from the same second have versions in no certain order.
 A source distribution carries its version, so the build backend does not ask this file again.
 """
 
