@@ -213,6 +213,9 @@ class Vigil:
         waits = driver.draining or driver._contact.retry_at is not None
         if waits or slots + busy >= node.group.pool_size:
             return
+        # Peers usually take the jobs of a pump that has stopped polling, which would hide that.
+        is_soon = driver._pacing.poll_at <= node.now() + timedelta(seconds=self._long(node))
+        self._require("idle-pump-polls", is_soon, f"{node} polls at {driver._pacing.poll_at}")
         since = world.database_clock() - timedelta(seconds=2 * self._long(node))
         for job in tables.by_state[JobState.SCHEDULED].values():
             job_type = (node.pump_id, job.new.wire_name, job.new.payload_version)

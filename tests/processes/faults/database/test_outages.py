@@ -192,6 +192,7 @@ def test_a_process_is_replaced_however_long_the_outage_lasts(field, own_server):
     assert field.stop(parent) == [0]
 
 
+@pytest.mark.vendor("postgresql", "mysql")
 def test_the_health_view_answers_while_the_database_is_silent(field, wire):
     script = (
         "from django.test import RequestFactory; from backwave_django import views;"
