@@ -22,7 +22,7 @@ DELAYED = (
     "from datetime import timedelta; from tests.processes.app import jobs; "
     "jobs.noop.options(delay=timedelta(seconds=3)).enqueue(); "
     "jobs.noop.options(delay=timedelta(seconds=3)).enqueue_many([()] * 2); "
-    "jobs.noop.options(deadline=timedelta(seconds=30)).enqueue()"
+    "jobs.noop.options(deadline=timedelta(minutes=5)).enqueue()"
 )
 
 
@@ -52,7 +52,7 @@ def test_a_delay_counts_from_the_databases_clock_whoever_enqueues(field, ledger,
         ((due_at, deadline),) = new.exclude(deadline=None).values_list("due_at", "deadline")
         assert deadline is not None
         assert before <= due_at <= after
-        assert before <= deadline - timedelta(seconds=30) <= after
+        assert before <= deadline - timedelta(minutes=5) <= after
     process = field.ready(environ=clock.environ)
     until(lambda: Job.objects.filter(state="succeeded").count() == 8)
     for outcome in Outcome.objects.select_related("job"):

@@ -189,7 +189,8 @@ def test_many_leases_that_lapse_at_once_hold_up_nobody(field, ledger, closed, co
     for _ in range(count // 100):
         strand("elsewhere", limit=100)
     assert Lease.objects.count() == count
-    process = field.ready()
+    # A sweep first reads all leases, and its timeout is a fraction of the lease.
+    process = field.ready(LEASE_DURATION=LEASE + count // 2000)
     fresh = field_jobs.noop.enqueue()
     until(lambda: ledger.of("start"), seconds=15)
     stranded = Lease.objects.filter(queue="elsewhere")
