@@ -73,7 +73,8 @@ def test_mutation_of_code_is_caught(
 def _clear() -> None:
     with connection.cursor() as cursor:
         for table in reversed(connection.introspection.table_names(cursor)):
-            if table.startswith("backwave_"):
+            # A migration has made the rows of MySQL's table of locks, and later tests need them.
+            if table.startswith("backwave_") and table != "backwave_lock":
                 cursor.execute(f"DELETE FROM {table}")  # noqa: S608 - a name of ours
 
 
