@@ -94,7 +94,8 @@ def export_orders(ctx: backwave.JobContext = backwave.context()) -> str:
 
 
 @backwave.job(
-    "shop.write_report", limit=backwave.Limit("customer:*", 2, by=lambda customer_id: customer_id)
+    "shop.write_report",
+    limit=backwave.Limit("customer-reports:*", 2, by=lambda customer_id: customer_id),
 )
 def write_report(customer_id: int, day: int, ctx: backwave.JobContext = backwave.context()) -> str:
     """Pretend to write a customer's report of one day, which takes 3 s."""

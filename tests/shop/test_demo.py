@@ -110,7 +110,7 @@ def test_served_demo_has_its_four_scenes_and_each_can_be_acted_on(tmp_path):
             # The first 5 orders, the 25 of the outage, and the large one.
             until(lambda: count("type='shop.charge', state='succeeded'") == 31, seconds=90)
             until(lambda: count("type='shop.export_orders', state='succeeded'"), seconds=90)
-            waiting = "backwave.find_jobs(limit_key='customer:1', state='scheduled')[0]"
+            waiting = "backwave.find_jobs(limit_key='customer-reports:1', state='scheduled')[0]"
             until(lambda: shell(f"print({waiting}.explain()[0].code)") == "limit", seconds=90)
         finally:
             served.terminate()
