@@ -78,6 +78,7 @@ def test_limits_of_queues_get_their_keys_and_used_up_rates_their_buckets() -> No
     assert Queue.objects.count() == 3
 
 
+@pytest.mark.long
 @pytest.mark.vendor("postgresql", "sqlite")  # No release had these tables on MySQL.
 def test_jobs_that_have_failed_for_good_are_failures() -> None:
     for fingerprint, kind, error in (

@@ -137,6 +137,7 @@ def test_failed_build_leaves_the_tree_as_it_was(project):
     assert project.git("tag") == ""
 
 
+@pytest.mark.long
 def test_wheel_that_lacks_a_file_is_refused(project):
     text = (project.root / "pyproject.toml").read_text()
     project.commit(
@@ -170,6 +171,7 @@ def test_version_rises_with_each_commit_whatever_its_clock_says(project):
     assert versions[1].post == 2090_01_02_03_04_05
 
 
+@pytest.mark.long
 def test_commit_has_one_version_in_archives_shallow_clones_and_wheels(project, tmp_path_factory):
     change(project, 1, "2090-01-02T03:04:05Z")
     version, folder = version_of(project.root), tmp_path_factory.mktemp("elsewhere")

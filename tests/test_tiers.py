@@ -45,7 +45,6 @@ def collected(path):
     return json.loads(path.read_text())
 
 
-@pytest.mark.each_database
 @pytest.mark.vendor(*VENDORS)
 def test_each_test_is_in_exactly_one_tier(tmp_path):
     tests = collected(tmp_path / "tiers.json")
@@ -66,6 +65,7 @@ def test_ci_and_the_long_tier_have_a_step_for_each_database():
     assert steps("--tags", "long") == {f"long({name})" for name in databases}
 
 
+@pytest.mark.long
 def test_a_failed_run_names_a_command_that_fails_again():
     def run(*arguments):
         done = subprocess.run(

@@ -8,6 +8,7 @@ A test with a database     SQLite    PostgreSQL  MariaDB, MySQL
 =========================  ========  ==========  ===============
 without a mark             everyday  ci          long
 ``each_database``          everyday  everyday    ci
+``any_database``           everyday  long        long
 ``ci``                     long      ci          long
 ``ci``, ``each_database``  ci        ci          ci
 ``long``                   long      long        long
@@ -15,7 +16,8 @@ without a mark             everyday  ci          long
 
 A test without a database runs once, beside those on SQLite. A test with the mark ``vendor`` runs
 only on the databases that the mark names. If PostgreSQL is not among them, they take its place
-in CI.
+in CI. ``any_database`` is for packages that leave their SQL to the store, and yields to any other
+mark.
 """
 
 import sys
@@ -84,6 +86,9 @@ def tier_of(item: pytest.Item, vendor: str) -> Tier | None:
         vendor == "sqlite" or (vendor == "postgresql" and is_on_each)
     ):
         return Tier.EVERYDAY
+    is_repeated = not (vendors or is_on_each or item.get_closest_marker("ci"))
+    if is_repeated and item.get_closest_marker("any_database"):
+        return Tier.LONG
     is_first = vendor == "postgresql" or (bool(vendors) and "postgresql" not in vendors)
     return Tier.CI if is_first or is_on_each else Tier.LONG
 

@@ -1,0 +1,5 @@
+"""Tests of the admin's pages."""
+
+import pytest
+
+pytestmark = pytest.mark.any_database

@@ -144,7 +144,7 @@ def test_page_takes_as_many_queries_for_one_failure_as_for_many(person):
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.ci
+@pytest.mark.long
 def test_user_with_a_phone_requeues_what_failed(live_server, admin_client, need_program, tmp_path):
     fail("mail.send_" + "a_very_long_name_" * 10)
     with browser(need_program("chromium"), tmp_path) as page:

@@ -71,6 +71,7 @@ def failed(**values):
     return job
 
 
+@pytest.mark.long
 def test_pages_keep_to_a_strict_policy_fit_a_phone_and_keep_nobody_out(page, live_server):
     flow = WorkflowFactory.create()
     failure = failed(wire_name="mail.campaign", workflow=flow.pk)
@@ -99,6 +100,7 @@ def test_pages_keep_to_a_strict_policy_fit_a_phone_and_keep_nobody_out(page, liv
     assert page.complaints == []
 
 
+@pytest.mark.long
 def test_dead_letters_are_requeued_by_keyboard_and_the_page_follows(page, live_server):
     failed(wire_name="mail.campaign")
     PumpFactory.create(seen_at=timezone.now() + timedelta(minutes=5))
@@ -135,6 +137,7 @@ def test_refresh_moves_the_progress_and_keeps_the_focus(page, live_server):
     assert page.complaints == []
 
 
+@pytest.mark.long
 def test_list_is_dense_and_live_but_moves_no_row_under_a_selection(page, live_server):
     JobFactory.create_batch(20, queue="webhooks")
     page.show(1366)
@@ -210,6 +213,7 @@ def test_questions_are_answered_and_jobs_requeued_without_scripts(page, live_ser
     assert "Cancelled 12 jobs." in page.run("document.body.innerText")
 
 
+@pytest.mark.long
 def test_one_of_two_racing_operators_wins(page, live_server, need_program, tmp_path, person):
     with browser(need_program("chromium"), tmp_path / "other") as other:
         other.log_in(person("view_queue", "pause_queue").cookies, live_server.url)

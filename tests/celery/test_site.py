@@ -212,6 +212,7 @@ def results_package(tmp_path_factory):
     return f"import sys; sys.path.append({str(place)!r})"
 
 
+@pytest.mark.long
 @pytest.mark.vendor("sqlite")
 def test_a_new_database_is_migrated_and_the_program_celery_works_on_it(site):
     site.configure('CELERY_BEAT_SCHEDULER = "celery.beat:Scheduler"')

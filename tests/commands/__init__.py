@@ -1,0 +1,5 @@
+"""Tests of the management commands."""
+
+import pytest
+
+pytestmark = pytest.mark.any_database

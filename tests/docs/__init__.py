@@ -1,1 +1,5 @@
 """Tests of what the documentation tells readers to do."""
+
+import pytest
+
+pytestmark = pytest.mark.any_database

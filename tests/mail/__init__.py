@@ -1,0 +1,5 @@
+"""Tests of mail through jobs."""
+
+import pytest
+
+pytestmark = pytest.mark.any_database

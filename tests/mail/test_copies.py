@@ -75,6 +75,7 @@ def test_smtp_server_gets_the_same_bytes(smtp, harness, message):
     compare(message, harness, take)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("provider", ["mailgun", "mandrill"], indirect=True)
 @examples(60)
 @given(message=messages())

@@ -92,6 +92,7 @@ def test_all_who_are_asked_agree(seed, rf, admin_client):
         assert sum("backwave_" in query["sql"] for query in queries) <= 30
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("model", ["queue", "pump"])
 def test_people_who_may_see_neither_jobs_nor_schedules_read_no_job_types(
     model, client, django_user_model

@@ -59,6 +59,7 @@ def test_a_job_of_a_lost_process_is_inherited_when_its_lease_lapses(field, ledge
     assert kinds(handle.id) == ["lapsed", "succeeded"]
 
 
+@pytest.mark.long
 def test_async_jobs_of_a_killed_process_wait_together_again(field, ledger):
     jobs.await_file.enqueue_many([(str(field.gate),)] * 150)
     first = field.runpumps(POOL_SIZE=150)
@@ -72,6 +73,7 @@ def test_async_jobs_of_a_killed_process_wait_together_again(field, ledger):
     assert Counter(Job.objects.values_list("state", "spent")) == {("succeeded", 0): 150}
 
 
+@pytest.mark.long
 def test_what_had_not_begun_has_spent_nothing(field, ledger):
     jobs.until.enqueue_many([(str(field.gate),)] * 6)
     first = field.runpumps(POOL_SIZE=2)
@@ -125,6 +127,7 @@ def test_hints_come_back_after_their_connection_was_cut(field, ledger):
     assert process.log.count("lost the connection for wake-up notifications") == 1
 
 
+@pytest.mark.long
 def test_two_claimers_never_take_the_same_job(field, ledger, number_of_jobs):
     jobs.noop.enqueue_many([()] * number_of_jobs)
     process = field.runpumps("--processes", "4", "--drain", POOL_SIZE=8)

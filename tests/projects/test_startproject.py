@@ -82,6 +82,7 @@ def test_jobs_outlast_dumpdata_flush_and_loaddata(project):
     assert project.shell(GROUPS) == "ended waiting"
 
 
+@pytest.mark.long
 def test_tables_are_removed_and_created_again(project):
     project.manage("migrate", "backwave", "zero")
     assert "backwave" not in project.manage("inspectdb")

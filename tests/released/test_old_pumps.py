@@ -91,6 +91,7 @@ def test_old_pump_works_during_and_after_the_migrations(field, tmp_path, release
     assert Outcome.objects.filter(kind="succeeded").count() == Outcome.objects.count() == total
 
 
+@pytest.mark.long
 def test_pump_of_ab0cb6a_leaves_jobs_with_several_keys(field, tmp_path):
     call_command("migrate", verbosity=0)
     connection.close()
@@ -111,6 +112,7 @@ def test_pump_of_ab0cb6a_leaves_jobs_with_several_keys(field, tmp_path):
     field.until(lambda: succeeded() == 20)
 
 
+@pytest.mark.long
 def test_old_pump_runs_a_saved_schedule_and_old_migrate_leaves_it_alone(field, tmp_path):
     def start(code, *arguments):
         path = os.pathsep.join(map(str, (code, HERE / "project")))

@@ -1,1 +1,5 @@
 """Tests of what authors test with."""
+
+import pytest
+
+pytestmark = pytest.mark.any_database

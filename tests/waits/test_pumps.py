@@ -23,6 +23,7 @@ CUT = {
 }
 
 
+@pytest.mark.long
 def test_generated_programs_survive_a_kill(child_environ):
     command = [sys.executable, "-m", "tests.waits", "--pumps", "--programs=12", "--kills=1"]
     done = subprocess.run(command, env=child_environ, capture_output=True, text=True, check=False)

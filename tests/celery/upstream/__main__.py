@@ -19,11 +19,6 @@ from tests.taking_messages.brokers import Redis
 
 ROOT = Path(__file__).resolve().parents[3]
 FILES = ("t/integration/test_tasks.py", "t/integration/test_canvas.py")
-SHORT = (
-    "test_basic_task or test_fail or test_task_retried or test_simple_chain or test_complex_chain"
-    " or test_nested_group or test_group_chain or test_chain_to_a_chord_with_large_header"
-    " or test_add_to_chord or test_error_propagates_from_chord2 or test_parent_ids"
-)
 
 
 def download(place: Path) -> Path:
@@ -43,7 +38,6 @@ def download(place: Path) -> Path:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.celery.upstream", description=__doc__)
-    parser.add_argument("--short", action="store_true", help="run the part that CI runs")
     parser.add_argument("--sqlite", action="store_true", help="keep the jobs in SQLite")
     options, rest = parser.parse_known_args()
     if not Redis.program:
@@ -70,8 +64,7 @@ def main() -> int:
         }
         plugins = ["-p", "pytest_timeout", "-p", "tests.celery.upstream.plugin"]
         plugins += ["-p", "celery.contrib.pytest", "-o", "python_classes=test_*", "--timeout=300"]
-        chosen = ["-k", SHORT] if options.short else []
-        command = [sys.executable, "-m", "pytest", "-q", "-ra", *plugins, *FILES, *chosen, *rest]
+        command = [sys.executable, "-m", "pytest", "-q", "-ra", *plugins, *FILES, *rest]
         return subprocess.run(command, cwd=source, env=environ, check=False).returncode
 
 

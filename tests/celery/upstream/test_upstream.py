@@ -8,14 +8,11 @@ import pytest
 
 from tests.projects.projects import ROOT
 
-pytestmark = [pytest.mark.ci, pytest.mark.vendor("postgresql"), pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.long, pytest.mark.vendor("postgresql"), pytest.mark.timeout(1800)]
 
 
-@pytest.mark.parametrize(
-    "flags", [["--short"], pytest.param([], marks=pytest.mark.long)], ids=["short", "all"]
-)
-def test_integration_tests_of_celery_pass(need_program, flags):
+def test_integration_tests_of_celery_pass(need_program):
     need_program("redis-server")
     environ = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
-    command = [sys.executable, "-m", "tests.celery.upstream", *flags]
+    command = [sys.executable, "-m", "tests.celery.upstream"]
     assert subprocess.run(command, cwd=ROOT, env=environ, check=False).returncode == 0

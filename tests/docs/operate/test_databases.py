@@ -37,7 +37,7 @@ def test_mysql_needs_no_options(site, transactional_db):
     assert "No migrations to apply" in site(MYSQL.command("migrate").line, **given)
 
 
-@pytest.mark.ci
+@pytest.mark.long
 @pytest.mark.vendor("postgresql")
 def test_pumps_run_through_pgbouncer_and_listen_past_it(site, pooler, database_url):  # noqa: F811
     recipe = PGBOUNCER.block("DIRECT_DATABASE")

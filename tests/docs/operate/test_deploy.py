@@ -68,7 +68,7 @@ def test_preflight_names_the_jobs_that_a_new_argument_strands(db, monkeypatch):
     assert_shows(preflight.shown, manage(preflight, exits=1))
 
 
-@pytest.mark.ci
+@pytest.mark.long
 @pytest.mark.vendor("sqlite")
 def test_router_keeps_the_tables_of_jobs_apart(site, tmp_path):
     settings = (

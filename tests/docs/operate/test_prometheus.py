@@ -98,6 +98,7 @@ def test_rules_see_the_first_failure_of_a_job_type(need_program, tmp_path):
     subprocess.run([need_program("promtool"), "test", "rules", file], check=True)
 
 
+@pytest.mark.long
 def test_each_panel_has_an_answer_and_failures_raise_an_alert(
     transactional_db, need_program, tmp_path
 ):

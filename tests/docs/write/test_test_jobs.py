@@ -27,6 +27,7 @@ def folder(tmp_path):
     return tmp_path
 
 
+@pytest.mark.long
 def test_with_djangos_runner(folder):
     command = GUIDE.command("test notes")
     line = command.line.replace("python manage.py", f"{sys.executable} -m django")
@@ -34,6 +35,7 @@ def test_with_djangos_runner(folder):
     assert_shows(command.shown, output)
 
 
+@pytest.mark.long
 def test_with_pytest(folder):
     for block in (
         GUIDE.block("pytest_plugins"),

@@ -53,6 +53,7 @@ def test_too_large_a_value_is_refused_under_a_limit_on_memory_and_time():
     assert int(done.stdout) < 5 * MEGABYTE
 
 
+@pytest.mark.long
 def test_the_page_of_a_deep_payload_writes_only_what_it_shows():
     value = [0] * 200_000
     for _ in range(195):

@@ -29,6 +29,7 @@ def advisory_locks() -> int:
         return int(cursor.fetchone()[0])
 
 
+@pytest.mark.long
 @kinds
 def test_what_a_body_sets_in_its_session_does_not_reach_the_next(field, connections, environ):
     before = jobs.tell_session.enqueue()
@@ -44,6 +45,7 @@ def test_what_a_body_sets_in_its_session_does_not_reach_the_next(field, connecti
     assert process.wait() == 0
 
 
+@pytest.mark.long
 def test_a_pool_smaller_than_the_workers_only_makes_them_wait(field):
     jobs.hold.enqueue_many([(0.05,)] * 40)
     process = field.runpumps("--drain", POOL_SIZE=8, environ=POOLED)
@@ -51,6 +53,7 @@ def test_a_pool_smaller_than_the_workers_only_makes_them_wait(field):
     assert Job.objects.filter(state="succeeded").count() == 40
 
 
+@pytest.mark.long
 @kinds
 def test_sessions_that_bodies_close_themselves_are_not_missing_later(field, connections, environ):
     jobs.break_session.enqueue_many([()] * 6)
@@ -60,6 +63,7 @@ def test_sessions_that_bodies_close_themselves_are_not_missing_later(field, conn
     assert Job.objects.filter(state="succeeded").count() == 12
 
 
+@pytest.mark.long
 def test_no_session_outlives_its_attempt(field):
     jobs.hold.enqueue_many([(0,)] * 100)
     process = field.runpumps(POOL_SIZE=8)

@@ -145,6 +145,7 @@ def test_a_pool_answers_ping_while_it_replaces_its_only_process(mill, conf):  # 
     assert all(each.ready() for each in results)
 
 
+@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux is forked")
 def test_a_pool_goes_on_without_its_template(mill):
     pump = mill.start(MILL_POOL="prefork", processes=1)
@@ -282,6 +283,7 @@ def test_with_acks_late_a_canvas_ends_and_only_a_killed_step_repeats(mill):
     assert Job.objects.filter(wire_name__startswith="celery:").count() == 4
 
 
+@pytest.mark.long
 def test_without_acks_late_a_killed_step_fails_its_canvas_until_it_is_requeued(mill):
     members = [early.s(name="c", dies="during")]
     result = (early.s(0, name="a") | chord(members, total.s())).delay()

@@ -34,6 +34,7 @@ def test_an_outage_costs_no_outcome_and_one_line_each_way(field, ledger, postgre
     assert process.log.count("lost the connection for wake-up notifications") <= 1
 
 
+@pytest.mark.long
 def test_a_process_that_is_started_before_its_database_says_so(field, postgres_server):
     url = postgres_server.create_database("late")
     postgres_server.stop()

@@ -45,6 +45,7 @@ def cause(event):
     return [error["type"], *(frame["function"] for frame in error["stacktrace"]["frames"])]
 
 
+@pytest.mark.long
 def test_sentry_gets_each_failure_once_with_its_job(field, ledger, sentry, tmp_path):
     address, events = sentry
     snippet = GUIDE.block("sentry_sdk.init")

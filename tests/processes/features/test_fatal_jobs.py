@@ -2,6 +2,8 @@
 
 from collections import Counter
 
+import pytest
+
 from backwave_django.models import Job
 from backwave_django.pumps.own_process.client import MAX_ASYNC_SUSPECTS
 from tests.processes.app import jobs
@@ -13,6 +15,7 @@ def ends() -> Counter[tuple[object, ...]]:
     return Counter(Job.objects.values_list("wire_name", "state", "cause", "spent"))
 
 
+@pytest.mark.long
 def test_three_killers_beside_twelve_neighbours(field, ledger):
     neighbours = jobs.until.enqueue_many([(str(field.gate),)] * 12)
     # Neither process has room for all neighbours, so each killer is beside some of them.
@@ -41,6 +44,7 @@ def test_three_killers_beside_twelve_neighbours(field, ledger):
     assert parent.wait() == 0
 
 
+@pytest.mark.long
 def test_async_killer_is_found_with_few_processes_and_costs_its_neighbours_nothing(field, ledger):
     count = MAX_ASYNC_SUSPECTS + 3
     jobs.await_file.enqueue_many([(str(field.gate),)] * count)
@@ -68,6 +72,7 @@ def test_async_killer_is_found_with_few_processes_and_costs_its_neighbours_nothi
     assert process.wait() == 0
 
 
+@pytest.mark.long
 def test_no_exit_code_of_a_job_ends_the_other_processes(field, ledger):
     parent = field.runpumps("--processes", "2")
     # Each means something where a process ends by itself: drained, halted, left jobs behind.

@@ -46,6 +46,7 @@ def test_own_processes_share_nothing_that_an_import_has_opened(field, on_import)
     assert (f"imported: {on_import}" in process.log) is (on_import != "query")
 
 
+@pytest.mark.long
 @pytest.mark.vendor("postgresql")
 def test_pool_that_an_import_has_opened_does_not_cross_a_fork(field):
     handle = enqueue("ask", 1)
@@ -80,6 +81,7 @@ def test_job_is_left_alone_if_its_own_process_cannot_start(field, tmp_path):
     assert (handle.refresh().state, Job.objects.get().spent) == ("scheduled", 0)
 
 
+@pytest.mark.long
 def test_web_process_isolates_jobs_and_lets_them_use_threads_while_it_ends(field):
     port = free_port()
     options = ("--max-requests=1000", f"--bind=127.0.0.1:{port}", "tests.processes.app.web:wsgi")

@@ -50,6 +50,7 @@ def test_deaf_attempts_end_when_they_are_cancelled_and_with_their_pump(field, le
     await_death(pids[second.id])
 
 
+@pytest.mark.long
 def test_attempt_in_its_own_process_sees_that_its_lease_is_renewed(field):
     handle = jobs.careful.enqueue()
     field.runpumps(HEARTBEAT_INTERVAL=0.3)
@@ -79,6 +80,7 @@ def test_collector_that_hangs_does_not_turn_a_success_into_a_timeout(field):
     assert Outcome.objects.get().kind == "succeeded"
 
 
+@pytest.mark.long
 def test_job_gets_its_own_process_after_another_has_changed_the_directory(field):
     jobs.wander.enqueue(), jobs.apart_and_idle.enqueue()
     command = [sys.executable, "testproject/manage.py", "runpumps", "--group", "field", "--drain"]

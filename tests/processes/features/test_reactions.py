@@ -1,10 +1,13 @@
 """What happens because of a process that died."""
 
+import pytest
+
 from backwave_django.models import Job
 from tests.processes.app import jobs, reactions
 from tests.support.waiting import until
 
 
+@pytest.mark.long
 def test_a_job_lost_by_a_crash_frees_who_waits_and_is_told_once(field, ledger):
     lost = reactions.kill_for_good.enqueue()
     child = jobs.noop.options(after=lost, after_mode="on_any").enqueue()

@@ -42,6 +42,7 @@ def test_a_job_that_outlives_the_grace_is_free_at_once(field, ledger):
     assert f"they will run again: field.stubborn {handle.id}" in process.log
 
 
+@pytest.mark.long
 def test_every_attempt_is_a_line_without_any_configuration(field):
     good, bad = jobs.noop.enqueue(), jobs.fail.enqueue()
     process = field.runpumps("--drain")
@@ -50,6 +51,7 @@ def test_every_attempt_is_a_line_without_any_configuration(field):
     assert f"job {bad.id} (field.fail) failed on attempt 1, no further attempt" in process.log
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("signum", "code"), [(signal.SIGTERM, 143), (signal.SIGINT, 130)], ids=["TERM", "INT"]
 )
@@ -79,6 +81,7 @@ def test_threads_that_bodies_leave_behind_do_not_keep_the_process(field, ledger)
     assert process.wait() == 0
 
 
+@pytest.mark.long
 def test_jobs_that_fail_are_a_clean_end(field, ledger):
     jobs.fail.enqueue()
     assert field.runpumps("--once").wait() == 0
@@ -97,6 +100,7 @@ WRONG = {
 }
 
 
+@pytest.mark.long
 def test_what_cannot_work_is_refused_with_a_sentence(field):
     started = {
         name: field.runpumps(*options, environ=environ)
@@ -119,6 +123,7 @@ def test_a_dry_run_says_what_would_run_and_ends(field):
     assert "group other: 1 pump of 1 slots, queues other, critical, mail" in process.log
 
 
+@pytest.mark.long
 def test_a_process_behind_a_rolling_deploy_hands_back_what_it_does_not_know(field, ledger):
     job_id = new_id()
     enqueue_unknown("field.next_release", job_id=job_id)
@@ -142,6 +147,7 @@ def begin_to_convert(field):
     return handle
 
 
+@pytest.mark.long
 def test_signal_to_the_main_process_alone_lets_programs_of_jobs_finish(field):
     parent = field.runpumps("--processes", "2", SHUTDOWN_TIMEOUT=300)
     handle = begin_to_convert(field)
@@ -170,6 +176,7 @@ def namespace(field, need_program):
     return prefix
 
 
+@pytest.mark.long
 def test_process_1_warns_and_a_shared_namespace_leaves_no_zombies(field, namespace):
     alone = field.runpumps("--drain", prefix=namespace)
     assert (alone.wait(), "shareProcessNamespace" in alone.log) == (0, True)

@@ -39,6 +39,7 @@ def test_a_dead_child_is_replaced_and_its_jobs_are_recovered_at_once(field, ledg
     assert parent.wait() == 0
 
 
+@pytest.mark.long
 def test_children_drain_when_their_parent_is_gone(field, ledger):
     parent = field.runpumps("--processes", "2")
     field.until(lambda: len(pids()) == 2)
@@ -53,6 +54,7 @@ def test_children_drain_when_their_parent_is_gone(field, ledger):
     assert not pids()
 
 
+@pytest.mark.long
 def test_a_signal_to_every_process_of_a_service_is_one_request(field, ledger):
     jobs.until.enqueue_many([(str(field.gate),)] * 4)
     parent = field.runpumps("--processes", "2", SHUTDOWN_TIMEOUT=60)
@@ -67,6 +69,7 @@ def test_a_signal_to_every_process_of_a_service_is_one_request(field, ledger):
     assert len(ledger.of("start")) == len(ledger.of("finish")) == 4
 
 
+@pytest.mark.long
 def test_a_second_signal_to_the_parent_ends_its_children(field, ledger):
     jobs.stubborn.enqueue()
     parent = field.runpumps("--processes", "2", SHUTDOWN_TIMEOUT=300)
@@ -246,6 +249,7 @@ def test_frozen_child_does_not_hold_up_the_shutdown(field, ledger):
     assert (Job.objects.get().state, Lease.objects.count()) == ("scheduled", 0)
 
 
+@pytest.mark.long
 def test_large_process_finishes_its_jobs_and_is_replaced(field, ledger):
     long = jobs.until.enqueue(str(field.gate))
     parent = field.runpumps("--max-memory", " 0.3 GiB", SHUTDOWN_TIMEOUT=0, **QUICK)
@@ -261,6 +265,7 @@ def test_large_process_finishes_its_jobs_and_is_replaced(field, ledger):
     assert "finishing its jobs to be replaced" in parent.log
 
 
+@pytest.mark.long
 def test_size_that_cannot_work_is_refused(field):
     wrong = {"500": "use a unit", "1MB": "a new process already has"}
     started = {size: field.runpumps("--max-memory", size) for size in wrong}
@@ -269,6 +274,7 @@ def test_size_that_cannot_work_is_refused(field):
         assert wrong[size] in process.log
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("more", [["--group", "other"], ["--processes", "2"]])
 def test_command_ends_when_one_pump_has_made_its_attempts(field, more):
     jobs.noop.enqueue()
@@ -276,6 +282,7 @@ def test_command_ends_when_one_pump_has_made_its_attempts(field, more):
     assert Job.objects.get().state == "succeeded"
 
 
+@pytest.mark.long
 def test_process_ends_when_an_operator_shuts_one_of_its_pumps_down(field):
     process = field.runpumps("--group", "other", **QUICK)
     field.until(lambda: Pump.objects.count() == 2)

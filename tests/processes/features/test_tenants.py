@@ -24,6 +24,7 @@ def told(environ, story, **more):
     return json.loads(done.stdout.splitlines()[-1]), done.stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("recipe", ["ours", "by hand"])
 def test_each_kind_of_job_and_its_child_run_in_their_own_tenant_or_not_at_all(
     child_environ, recipe
@@ -46,6 +47,7 @@ def test_each_kind_of_job_and_its_child_run_in_their_own_tenant_or_not_at_all(
         assert seen["who"] == {name: ["Tenant", f"{name}.test"] for name in living}
 
 
+@pytest.mark.long
 def test_call_keeps_its_tenant_on_the_way_to_the_enqueue_or_is_refused(child_environ):
     seen, log = told(child_environ, "crossing")
     assert seen == {"groups": ["commit", "view"], "content_type": 9001, "language": "fr"}, log
@@ -63,11 +65,13 @@ def test_each_tenant_has_its_own_saved_schedules_and_a_shared_hold_is_logged(chi
     assert re.findall(r"(\S+) holds a limit key that does not name", log) == ["tenants.shared"]
 
 
+@pytest.mark.long
 def test_unique_key_of_another_tenant_is_refused_and_costs_no_job(child_environ):
     seen, log = told(child_environ, "colliding")
     assert seen == {"acme": ["first"], "globex": ["own"], "public": []}, log
 
 
+@pytest.mark.long
 def test_callback_and_call_keep_the_tenant_in_which_they_were_made(child_environ):
     seen, log = told(child_environ, "committing")
     assert seen == {
@@ -100,6 +104,7 @@ def test_check_refuses_tables_of_jobs_in_each_tenant(child_environ):
         manage(child_environ, "check", IS_TENANT_APP="1")
 
 
+@pytest.mark.long
 def test_superuser_of_a_tenant_reaches_no_route_and_no_panel(child_environ):
     seen, _log = told(child_environ, "browsing")
     assert seen.pop("routes") > 50
@@ -127,5 +132,6 @@ def test_observer_reaches_only_the_jobs_of_the_observed_tenant(child_environ):
     assert tried(child_environ, "observing") == ["acme"]
 
 
+@pytest.mark.long
 def test_success_in_one_tenant_leaves_out_no_job_of_another(child_environ):
     assert tried(child_environ, "recovering") == [["globex"], ["globex"]]

@@ -134,6 +134,7 @@ rates = st.none() | st.sampled_from(("50/second", "400/second")).map(Rate.parse)
 caps = st.builds(Cap, numbers, rates)
 
 
+@pytest.mark.long
 @settings(max_examples=25, deadline=None, suppress_health_check=list(HealthCheck))
 @given(
     limits=st.dictionaries(st.sampled_from(("queue:default", "key:*", "key:1")), caps),

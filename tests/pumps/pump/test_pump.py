@@ -206,7 +206,7 @@ def test_a_job_without_a_timeout_has_that_of_the_settings():
     assert "0.2" in (outcome.message or "")
 
 
-@pytest.mark.ci
+@pytest.mark.long
 def test_a_time_out_is_final_and_its_slot_is_usable_again():
     handles = [hang.enqueue() for _ in range(4)]
     with RunningNode(POOL_SIZE=4):

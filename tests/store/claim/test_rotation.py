@@ -84,6 +84,7 @@ def test_round_that_found_nothing_ends_with_the_first_due_time_of_all_keys(
     assert seen(claims(store, 2 * ROUND)) == [looking, looking, over] * 2
 
 
+@pytest.mark.long
 def test_round_under_rates_ends_with_the_first_token(store: PumpStore) -> None:
     store.set_limit("tenant:*", rate=Rate.parse("1/minute"), actor=ACTOR, now=T0)
     fill()

@@ -36,6 +36,7 @@ def test_jobs_are_hinted_at_again_soon_after_a_cut_and_polled_for_meanwhile(fiel
     assert process.log.count("lost the connection for wake-up notifications") <= 4
 
 
+@pytest.mark.long
 @pytest.mark.vendor("postgresql", "sqlite")
 def test_whatever_is_enqueued_wakes_a_pump(field, ledger, closed):
     longest = "q" * MAX_QUEUE_CHARS

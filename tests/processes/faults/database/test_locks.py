@@ -55,6 +55,7 @@ def test_a_transaction_that_holds_rows_holds_up_those_rows_only(field, ledger, c
     assert process.log.count("database call failed") == 0
 
 
+@pytest.mark.long
 @pytest.mark.vendor("sqlite")
 def test_a_body_that_holds_the_only_lock_past_the_lease_runs_once(field, ledger, closed):
     processes = [field.ready(), field.ready()]

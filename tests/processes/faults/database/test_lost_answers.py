@@ -92,6 +92,7 @@ def test_a_row_that_is_refused_as_data_ends_alone_and_says_why(field, ledger, cl
     assert "database call failed" not in process.log
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "rounds", [1, pytest.param(20, marks=pytest.mark.long)], ids=["small", "large"]
 )
@@ -109,6 +110,7 @@ def test_sessions_that_are_cut_again_and_again_cost_no_outcome(field, ledger, cl
     assert not Lease.objects.exists()
 
 
+@pytest.mark.long
 def test_a_wire_that_hangs_is_given_up_in_time(field, ledger, closed, wire):
     handle = field_jobs.until.enqueue(str(field.gate))
     process = field.ready(environ={"DATABASE_URL": wire.url}, LEASE_DURATION=6)

@@ -1,11 +1,14 @@
 """Tables that change while pumps work with them."""
 
+import pytest
+
 from backwave_django.models import Outcome
 from tests.processes.app.jobs import noop
 from tests.processes.faults.servers import run
 from tests.support.waiting import until
 
 
+@pytest.mark.long
 def test_columns_that_are_altered_under_a_pump_cost_no_job_an_attempt(
     field, ledger, closed, own_server
 ):

@@ -34,6 +34,7 @@ def _pumps_failing(process: Process) -> int:
     return log.count("database call failed") - log.count("database recovered")
 
 
+@pytest.mark.long
 def test_a_restart_under_a_busy_pump_loses_nothing(field, ledger, closed, own_server):
     jobs.work.enqueue_many([(0.02,)] * 150)
     process = field.ready(POOL_SIZE=8)
@@ -77,6 +78,7 @@ def test_no_lease_of_a_healthy_pump_is_taken_after_an_outage_longer_than_it(
     assert not Outcome.objects.exclude(kind="succeeded").exists()
 
 
+@pytest.mark.long
 def test_outcomes_wait_for_the_database_in_silence(field, ledger, closed, own_server):
     field_jobs.until.enqueue_many([(str(field.gate),)] * 4)
     later = field_jobs.noop.options(priority=-1).enqueue_many([()] * 3)
@@ -97,6 +99,7 @@ def test_outcomes_wait_for_the_database_in_silence(field, ledger, closed, own_se
     assert {entry.attempt for entry in ledger.entries()} == {1}
 
 
+@pytest.mark.long
 def test_sessions_that_are_read_only_are_given_up(field, ledger, closed, own_server):
     handle = field_jobs.until.enqueue(str(field.gate))
     process = field.ready()
@@ -121,6 +124,7 @@ def test_sessions_that_are_read_only_are_given_up(field, ledger, closed, own_ser
     ]
 
 
+@pytest.mark.long
 def test_djangos_pool_gives_up_sessions_that_are_read_only(field, ledger, closed, own_server):
     pool = {"OPTIONS": {"pool": {"min_size": 1, "max_size": 1, "timeout": 20}}}
     first = jobs.write_when.enqueue("first", str(field.gate))
@@ -136,6 +140,7 @@ def test_djangos_pool_gives_up_sessions_that_are_read_only(field, ledger, closed
     assert field.stop(process) == [0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "purges", [False, pytest.param(True, marks=pytest.mark.long)], ids=["small", "large"]
 )
@@ -163,6 +168,7 @@ def test_every_duty_goes_on_after_the_tables_were_locked(field, ledger, closed, 
     assert field.stop(process) == [0]
 
 
+@pytest.mark.long
 def test_a_shutdown_under_a_hanging_server_is_in_time_and_names_the_jobs(field, ledger, own_server):
     running = field_jobs.stubborn.enqueue()
     ended = field_jobs.until.enqueue(str(field.gate))
@@ -181,6 +187,7 @@ def test_a_shutdown_under_a_hanging_server_is_in_time_and_names_the_jobs(field, 
     assert str(ended.id) in unrecorded
 
 
+@pytest.mark.long
 def test_a_process_is_replaced_however_long_the_outage_lasts(field, own_server):
     parent = field.ready("--processes", "2", "--max-memory", "9GB", pumps=2)
     pid = Pump.objects.first().pid
@@ -192,6 +199,7 @@ def test_a_process_is_replaced_however_long_the_outage_lasts(field, own_server):
     assert field.stop(parent) == [0]
 
 
+@pytest.mark.long
 @pytest.mark.vendor("postgresql", "mysql")
 def test_the_health_view_answers_while_the_database_is_silent(field, wire):
     script = (

@@ -34,6 +34,7 @@ def pooler(database_url, need_program):
     shutil.rmtree(directory)
 
 
+@pytest.mark.long
 def test_all_works_through_a_pooler_with_hints_past_it(field, ledger, closed, pooler, database_url):
     every_second()
     process = field.ready(
@@ -71,6 +72,7 @@ def test_without_a_way_past_the_pooler_a_warning_says_what_is_off(field, ledger,
     assert "Pumps cannot listen for new jobs" in process.log
 
 
+@pytest.mark.long
 def test_a_pooler_that_the_settings_do_not_name_is_noticed(field, ledger, pooler):
     # Not waited for until it is ready: it may halt before, and say the same.
     process = field.pump(environ={"DATABASE_URL": pooler.url})

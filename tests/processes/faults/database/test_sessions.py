@@ -62,6 +62,7 @@ def test_sessions_stay_within_the_documented_number(field, closed, way):
     until(lambda: not sessions(), what="all sessions are closed")
 
 
+@pytest.mark.long
 def test_a_parent_holds_no_session_and_its_children_what_one_process_holds(field, ledger):
     process = field.ready("--processes", "2", pumps=4, PUMPS=2, environ=NAMED)
     expected = {"backwave:field": 4, "backwave:hints": 2}
@@ -81,6 +82,7 @@ def url(own_server):
     return own_server.url.replace("postgres://postgres@", "postgres://few@")
 
 
+@pytest.mark.long
 def test_a_server_that_refuses_more_sessions_only_makes_bodies_wait(field, ledger, closed, url):
     process = field.ready(environ={"DATABASE_URL": url}, POOL_SIZE=8)
     until(lambda: "backwave:hints" in kinds_of_sessions())

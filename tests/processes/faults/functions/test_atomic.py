@@ -84,6 +84,7 @@ def test_sqlite_lets_no_other_pump_start_beside_atomic_bodies(field, options):
     assert "'field.write_atomically' is atomic, and 2 pumps would share" in process.log
 
 
+@pytest.mark.long
 @pytest.mark.vendor("sqlite")
 def test_sqlite_lets_no_other_process_start_beside_atomic_bodies(field):
     first = field.ready(environ=ATOMIC)

@@ -40,6 +40,7 @@ def test_what_a_body_does_to_its_connection_ends_with_it(field, ledger, closed, 
     assert not Outcome.objects.filter(job__wire_name="ground.query", kind="failed").exists()
 
 
+@pytest.mark.long
 def test_bodies_that_fork_recurse_devour_and_block_signals_end_alone(field, ledger, closed):
     bystanders = field_jobs.until.enqueue_many([(str(field.gate),)] * 2)
     process = field.ready(POOL_SIZE=4)

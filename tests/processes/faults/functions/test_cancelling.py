@@ -2,6 +2,8 @@
 
 from datetime import timedelta
 
+import pytest
+
 from backwave_django import operations
 from backwave_django.core.actions import ActionResult
 from backwave_django.jobs.ids import new_id
@@ -33,6 +35,7 @@ def starts(ledger, handle):
     return [entry.attempt for entry in ledger.of("start") if entry.job_id == handle.id]
 
 
+@pytest.mark.long
 def test_what_does_not_run_when_it_is_cancelled_never_starts_again(field, ledger, closed):
     process = field.ready()
     retried = jobs.fail_first.enqueue()
@@ -52,6 +55,7 @@ def test_what_does_not_run_when_it_is_cancelled_never_starts_again(field, ledger
         assert starts(ledger, handle) == begun
 
 
+@pytest.mark.long
 def test_a_body_that_looks_is_stopped_and_one_that_does_not_ends_as_it_likes(field, ledger, closed):
     process = field.ready()
     heeds = jobs.heed.enqueue()
@@ -72,6 +76,7 @@ def test_a_body_that_looks_is_stopped_and_one_that_does_not_ends_as_it_likes(fie
     assert [starts(ledger, handle) for handle in running] == [[1]] * 3
 
 
+@pytest.mark.long
 def test_what_has_ended_stays_as_it_is_and_nobody_is_made_up(field, ledger, closed):
     finished, failed = field_jobs.noop.enqueue(), field_jobs.fail.enqueue()
     process = field.ready()

@@ -61,6 +61,7 @@ def turns(ledger, handles):
     return sorted(spans)
 
 
+@pytest.mark.long
 def test_a_killed_jobs_limit_is_free_after_its_lease_and_anothers_is_never_passed(
     field, ledger, closed
 ):

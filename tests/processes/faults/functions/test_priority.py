@@ -16,6 +16,7 @@ def begun(ledger, handles):
     return [entry for entry in ledger.of("start") if entry.job_id in ids]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("order", [BY_QUEUE, BY_PRIORITY], ids=["queues", "priorities"])
 def test_strict_order_lets_nothing_less_urgent_by(field, ledger, closed, order):
     high, low, served = order
@@ -31,6 +32,7 @@ def test_strict_order_lets_nothing_less_urgent_by(field, ledger, closed, order):
     assert field.stop(process) == [0]
 
 
+@pytest.mark.long
 def test_a_pump_for_the_less_urgent_queue_runs_it_at_once(field, ledger, closed):
     gate = str(field.gate)
     urgent = [field_jobs.until.options(queue="high").enqueue(gate) for _ in range(12)]

@@ -84,6 +84,7 @@ def test_import_that_a_deploy_stops_and_that_is_killed_writes_each_row_once_and_
     assert Job.objects.get(pk=handle.id).spent == 0
 
 
+@pytest.mark.long
 @pytest.mark.vendor("postgresql", "mysql")
 def test_process_that_was_frozen_in_a_chunk_writes_nothing_when_it_wakes_up(field):
     handle = field_jobs.import_rows.enqueue(ROWS, SIZE, str(field.gate), saves=True)
@@ -98,6 +99,7 @@ def test_process_that_was_frozen_in_a_chunk_writes_nothing_when_it_wakes_up(fiel
     assert (kinds(handle), counted()) == (["lapsed", "succeeded"], (ROWS, ROWS))
 
 
+@pytest.mark.long
 def test_same_import_without_checkpoints_writes_rows_twice(field):
     field_jobs.import_rows.enqueue(ROWS, SIZE, str(field.gate), saves=False)
     kill_while_it_writes(field, times=1)

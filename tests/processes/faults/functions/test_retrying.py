@@ -79,6 +79,7 @@ def test_a_restart_neither_shortens_a_wait_nor_begins_it_again(field, ledger, cl
     ]
 
 
+@pytest.mark.long
 def test_a_thousand_failures_come_back_spread_out_and_hold_up_no_other_queue(field, ledger, closed):
     jobs.fail_together.enqueue_many([(str(field.gate),)] * WAVE)
     # The wave comes first in its order, and has all of its slots but one.

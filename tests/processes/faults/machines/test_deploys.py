@@ -1,5 +1,6 @@
 """Pumps of two releases side by side."""
 
+import pytest
 from django.db.models import Count, F
 
 from backwave_django.jobs.ids import new_id
@@ -10,6 +11,7 @@ from tests.support.waiting import until
 UNKNOWN = "unroutable"
 
 
+@pytest.mark.long
 def test_pumps_leave_new_job_types_to_those_that_know_them(field, ledger, closed):
     old = field.ready(pumps=3, PUMPS=3)
     new = field.ready(environ={"FIELD_RELEASE": "2"})

@@ -64,6 +64,7 @@ def test_drain_runs_a_job_whose_parent_has_ended(field):
     assert child.refresh().state == "succeeded"
 
 
+@pytest.mark.long
 def test_drain_runs_all_of_many_jobs_that_wait_for_one(field):
     parent = jobs.noop.enqueue()
     jobs.noop.options(after=parent).enqueue_many([()] * 1_100)
@@ -71,6 +72,7 @@ def test_drain_runs_all_of_many_jobs_that_wait_for_one(field):
     assert Job.objects.filter(state="succeeded").count() == 1_101
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("processes", ["1", "2"])
 def test_drain_warns_once_of_the_jobs_that_a_rate_holds_back(field, processes):
     call_command("backwave_limit", "--queue", "default", "--rate", "1/hour")

@@ -2,6 +2,8 @@
 
 import signal
 
+import pytest
+
 from backwave_django.models import Outcome
 from tests.processes.app import jobs as field_jobs
 from tests.processes.faults import jobs
@@ -18,6 +20,7 @@ multiprocessing.set_start_method("spawn")
 """
 
 
+@pytest.mark.long
 def test_pumps_need_neither_alarms_nor_forks(field, ledger, closed, tmp_path):
     (tmp_path / "sitecustomize.py").write_text(WITHOUT)
     path = f"{tmp_path}:{field.environ['PYTHONPATH']}"

@@ -34,6 +34,7 @@ def from_elsewhere():
     Pump.objects.update(boot_id="another boot of another host")
 
 
+@pytest.mark.long
 def test_a_job_of_another_hosts_dead_process_waits_for_its_lease_and_no_longer(
     field, ledger, closed
 ):
@@ -57,6 +58,7 @@ def test_a_job_of_another_hosts_dead_process_waits_for_its_lease_and_no_longer(
     assert [entry.run for entry in ledger.of("finish")] == [2]
 
 
+@pytest.mark.long
 def test_jobs_are_recovered_although_the_rows_of_their_pump_are_gone(field, ledger, closed):
     handles = field_jobs.until.enqueue_many([(str(field.gate),)] * 2)
     first = field.ready()
@@ -75,6 +77,7 @@ def test_jobs_are_recovered_although_the_rows_of_their_pump_are_gone(field, ledg
     assert [Job.objects.get(pk=handle.id).spent for handle in handles] == [0, 0]
 
 
+@pytest.mark.long
 def test_a_job_of_the_future_belongs_to_nobody_and_runs_once(field, ledger, closed):
     later = field_jobs.noop.options(delay=timedelta(seconds=LEASE + 1)).enqueue()
     first, *others = (field.ready() for _ in range(3))
@@ -88,6 +91,7 @@ def test_a_job_of_the_future_belongs_to_nobody_and_runs_once(field, ledger, clos
     assert [entry.attempt for entry in ledger.of("start") if entry.job_id == later.id] == [1]
 
 
+@pytest.mark.long
 def test_the_only_attempt_survives_a_deploy_and_the_death_of_its_process(field, ledger, closed):
     handle = jobs.only_once.enqueue(str(field.gate))
     first = field.ready(SHUTDOWN_TIMEOUT=0.5)
@@ -121,6 +125,7 @@ def begun_again(ledger, handle):
     return first.pid, again.pid
 
 
+@pytest.mark.long
 def test_a_killed_job_does_not_wait_for_its_back_off(field, ledger, closed):
     handle = jobs.patient.enqueue(str(field.gate))
     first = field.ready(**ENDLESS)
@@ -132,6 +137,7 @@ def test_a_killed_job_does_not_wait_for_its_back_off(field, ledger, closed):
     assert field.stop(second) == [0]
 
 
+@pytest.mark.long
 def test_a_lapsed_job_of_another_host_does_not_wait_any_longer(field, ledger, closed):
     handle = jobs.patient.enqueue(str(field.gate))
     first = field.ready()
@@ -146,6 +152,7 @@ def test_a_lapsed_job_of_another_host_does_not_wait_any_longer(field, ledger, cl
     assert field.stop(second) == [0]
 
 
+@pytest.mark.long
 def test_a_parent_frees_the_jobs_of_a_dead_child_although_nobody_starts(field, ledger, closed):
     handles = jobs.first_waits.enqueue_many([(str(field.gate),)] * 2)
     parent = field.ready("--processes", "2", pumps=2, POOL_SIZE=1, **ENDLESS)
@@ -165,6 +172,7 @@ def test_a_parent_frees_the_jobs_of_a_dead_child_although_nobody_starts(field, l
     assert len(ledger.of("finish")) == 2
 
 
+@pytest.mark.long
 def test_a_wrong_guess_about_who_is_dead_is_harmless(field, ledger, closed):
     handle = jobs.first_waits.enqueue(str(field.gate))
     process = field.ready(**ENDLESS)
