@@ -95,10 +95,10 @@ def _entry(path: str, value: Any) -> Iterator[str]:
     ours = [base for base in value.__mro__ if base.__module__.startswith("backwave_django")]
     bases = f"({', '.join(base.__name__ for base in value.__bases__)})" if is_plain else ""
     head = f"class {name}{bases}"
-    if is_ours and name not in RECEIVED and any("__init__" in vars(base) for base in ours):
+    has_init = not issubclass(value, Enum) and any("__init__" in vars(base) for base in ours)
+    if is_ours and has_init and name not in RECEIVED:
         init = inspect.getattr_static(value, "__init__")
-        if not issubclass(value, Enum):
-            head += ":\n" + indent(_def("__init__", init, owner=value), "    ")
+        head += ":\n" + indent(_def("__init__", init, owner=value), "    ")
     yield _code(head)
     yield _doc(value)
     if issubclass(value, Enum):
@@ -117,7 +117,7 @@ def _members(name: str, kind: type, ours: list[type]) -> Iterator[str]:
         for member in (*getattr(base, "__dataclass_fields__", ()), *vars(base), *_set_by(base))
         if not member.startswith("_") and not INTERNAL.search(f".{member}")
     }
-    attributes, methods = [], []
+    attributes, methods, declared = [], [], _declared(kind)
     for member, value in members.items():
         function = getattr(value, "__func__", value)
         if inspect.isfunction(function):
@@ -128,7 +128,7 @@ def _members(name: str, kind: type, ours: list[type]) -> Iterator[str]:
             )
         else:
             constant = type(value).__name__ if isinstance(value, str | bool) else ""
-            attributes.append(_attribute(member, _declared(kind).get(member, constant), ""))
+            attributes.append(_attribute(member, declared.get(member, constant), ""))
     if attributes:
         yield "Attributes:"
         yield "\n".join(attributes)

@@ -1,13 +1,12 @@
 """The scenes of ``demo --serve``. Each leaves something to look at, or to act on, in the admin."""
 
 from dataclasses import replace
-from datetime import timedelta
 
 import backwave_django as backwave
 from testproject.shop.gateway import outage
 from testproject.shop.generate_orders import CSV_PATH
 from testproject.shop.jobs import charge, export_orders, write_report
-from testproject.shop.models import Customer, Order
+from testproject.shop.models import Customer
 from testproject.shop.order_file import read_orders
 from testproject.shop.orders import take_in
 
@@ -45,9 +44,5 @@ def suffer_outage() -> None:
             for number, lines in enumerate(read_orders(CSV_PATH)[:ORDERS_IN_OUTAGE], start=1)
         ]
         for order in filter(None, orders):
-            for job in _charges_of(order):
-                job.wait(timedelta(seconds=WAIT_SECONDS))
-
-
-def _charges_of(order: Order) -> list[backwave.JobHandle[object]]:
-    return backwave.find_jobs(type=charge.wire_name, about=f"shop.order:{order.pk}")
+            for job in backwave.find_jobs(type=charge.wire_name, about=f"shop.order:{order.pk}"):
+                job.wait(WAIT_SECONDS)

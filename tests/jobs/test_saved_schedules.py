@@ -198,7 +198,6 @@ def test_concurrent_saves_of_one_name_all_succeed():
     assert (Schedule.objects.count(), Job.objects.count()) == (4, 24)
 
 
-@pytest.mark.long
 @pytest.mark.each_database
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(

@@ -93,9 +93,7 @@ def test_a_row_that_is_refused_as_data_ends_alone_and_says_why(field, ledger, cl
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "rounds", [1, pytest.param(20, marks=pytest.mark.long)], ids=["small", "large"]
-)
+@pytest.mark.parametrize("rounds", [1, 20], ids=["small", "large"])
 def test_sessions_that_are_cut_again_and_again_cost_no_outcome(field, ledger, closed, rounds):
     process = field.ready(POOL_SIZE=8)
     for number in range(1, rounds + 1):

@@ -141,9 +141,7 @@ def test_djangos_pool_gives_up_sessions_that_are_read_only(field, ledger, closed
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "purges", [False, pytest.param(True, marks=pytest.mark.long)], ids=["small", "large"]
-)
+@pytest.mark.parametrize("purges", [False, True], ids=["small", "large"])
 def test_every_duty_goes_on_after_the_tables_were_locked(field, ledger, closed, own_server, purges):
     own_server.set(idle_in_transaction_session_timeout="1s", statement_timeout="300ms")
     connection.cursor().execute("SET statement_timeout = 0")  # The test's own queries may wait.
