@@ -279,11 +279,11 @@ def oldest(session: nox.Session) -> None:
     ],
 )
 def versions(session: nox.Session, version: str, django: str) -> None:
-    """Run the tiers everyday and ci with one Python and one Django."""
+    """Run the tiers everyday and ci with one Python and one Django, or those named after --."""
     machine.install_from_debian(PROGRAMS)
     with step_of(session) as step:
         step.install(machine.find_python(version), f"Django=={django}.*")
-        step.test("--tier", "everyday", "--tier", "ci")
+        step.test(*session.posargs or ("--tier", "everyday", "--tier", "ci"))
 
 
 @nox.session(tags=["matrix"])
