@@ -224,8 +224,8 @@ def test_schedules_due_together_run_once_while_other_work_goes_on(count, monkeyp
         others = Job.objects.filter(pk__in=[old.pk, lost.pk, ordinary.id])
         until(lambda: list(others.values_list("state", flat=True)) == ["succeeded"] * 2)
         assert Schedule.objects.filter(next_at=now).exists() or count < 10_000
-        for part in range(1, 11):
-            until(lambda part=part: len(SENT) - 2 >= count * part // 10)
+        for part in range(1, 101):
+            until(lambda part=part: len(SENT) - 2 >= count * part // 100)
     runs = minted.values("schedule").annotate(jobs=Count("pk")).values_list("jobs", flat=True)
     assert list(runs) == [1] * count
     assert [customer for customer, _ in SENT].count(7) == count
