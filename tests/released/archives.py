@@ -1,7 +1,7 @@
 """The code of the last releases, so that their pumps can run beside those of this tree.
 
 The archives are in the repository, because shallow clones and copies have no tags and no history.
-Keep the last release, and the last one with older tables: only that one has a migration ahead.
+Keep the last release, the last one with older tables, and each one that a test names.
 """
 
 import json

@@ -118,7 +118,7 @@ def test_old_pump_runs_a_saved_schedule_and_old_migrate_leaves_it_alone(field, t
         path = os.pathsep.join(map(str, (code, HERE / "project")))
         return field.start(sys.executable, "-P", *arguments, environ={"PYTHONPATH": path})
 
-    old = unpack(last_release(), directory=tmp_path)
+    old = unpack("ab0cb6a", directory=tmp_path)
     call_command("migrate", verbosity=0)
     connection.close()
     assert start(ROOT, "-c", SAVE).wait() == 0

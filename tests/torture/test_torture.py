@@ -36,7 +36,12 @@ def torture(*arguments: str) -> subprocess.CompletedProcess[str]:
 @pytest.mark.timeout(float(SECONDS) + 150)
 @pytest.mark.django_db
 @pytest.mark.parametrize(
-    "other", [pytest.param("none", marks=pytest.mark.each_database), last_release()]
+    "other",
+    [
+        pytest.param("none", marks=pytest.mark.each_database),
+        last_release(),
+        pytest.param("ab0cb6a", marks=pytest.mark.long, id="before-1.0"),
+    ],
 )
 def test_no_invariant_breaks_under_torture(seed, other):
     done = torture("--seconds", SECONDS, "--seed", str(seed), "--other-release", other)
