@@ -351,6 +351,6 @@ def applications(session: nox.Session) -> None:
     """Move three published applications from Celery's broker, and use them."""
     machine.install_from_debian(PROGRAMS)
     with step_of(session) as step:
-        python = machine.find_python("3.12")
+        python = machine.find_python("3.13")
         step.install(python)
         step.run("python", "-m", "tests.celery.applications", f"--python={python}")

@@ -86,7 +86,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog=f"python -m {__package__}", description=__doc__)
     parser.add_argument("name", nargs="?", choices=NAMES, help="without it, all of them")
     parser.add_argument("--keep", type=Path, help="reuse the packages and tables in this folder")
-    parser.add_argument("--python", default=">=3.12", help="the applications' interpreter")
+    parser.add_argument("--python", default=">=3.13", help="the applications' interpreter")
     options = parser.parse_args()
     if not Redis.program:
         parser.error("the applications need the program redis-server for their caches")
