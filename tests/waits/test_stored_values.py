@@ -174,6 +174,14 @@ def test_exception_comes_back_as_it_was(error, read):
     assert lost == ["fp"] * isinstance(error, HTTPError)
 
 
+def test_copy_of_an_http_error_has_an_empty_body_and_needs_no_closing(recwarn):
+    with HTTPError("https://example.org", 429, "Slow down", HEADERS, BytesIO(b"body")) as error:
+        copy, _lost = decode_exception(encode_exception(error))
+    assert copy.read() == b""
+    del copy
+    assert not [each for each in recwarn if "HTTPError" in str(each.message)]
+
+
 def test_replay_names_what_the_copy_of_an_exception_lacks(start, caplog):
     def call():
         error = ConnectionError()

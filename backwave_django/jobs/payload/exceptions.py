@@ -184,6 +184,13 @@ def _as_text(value: object) -> str:
     return type(value).__name__
 
 
+class _EmptyBody(BytesIO):
+    """The body of a rebuilt ``HTTPError``."""
+
+    def close(self) -> None:
+        """Stay open, so that the job can still call ``read()``."""
+
+
 def _build(found: Any, lost: list[str]) -> Exception:
     kind, args = _find_class(Exception, found["module"], found["class"]), found["args"]
     for place, module, name, value in found.get("enums", ()):
@@ -196,7 +203,8 @@ def _build(found: Any, lost: list[str]) -> Exception:
     except Exception:  # Its constructor takes other values than it passes on.
         error = kind.__new__(kind, *args)
     if isinstance(error, HTTPError):  # Without a file, it raises KeyError for unknown attributes.
-        HTTPError.__init__(error, "", 0, "", HTTPMessage(), BytesIO())
+        HTTPError.__init__(error, "", 0, "", HTTPMessage(), _EmptyBody())
+        error.close()  # Python 3.14 warns about one that is never closed.
     _fill(error, args, found, lost)
     return error
 
