@@ -144,7 +144,8 @@ def test_a_failure_has_its_own_exception_and_needs_no_second_job(harness):
 
 def test_a_retry_inside_a_transaction_is_the_same_job_again(harness):
     result = work.stubborn.apply_async(headers={"shift": "late"})
-    assert (harness.advance(seconds=59), result.state) == (1, "RETRY")
+    # Celery counts the 60 s on the real clock, so a pause of this process shortens them.
+    assert (harness.advance(seconds=45), result.state) == (1, "RETRY")
     with pytest.raises(Jam):
         result.get()
     assert [(number, {"shift": "late"}) for number in range(3)] == NOTES
