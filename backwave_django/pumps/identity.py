@@ -5,12 +5,15 @@ import socket
 from contextlib import suppress
 from importlib import metadata
 from pathlib import Path
+from uuid import UUID
 
 from msgspec import Struct
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _PID_NAMESPACE = Path("/proc/self/ns/pid")
 _PAGE_FIELD = 1
+#: The IDs of the pumps that this process runs now. One process may run several nodes.
+OWN_PUMPS: set[UUID] = set()
 
 
 class Identity(Struct, frozen=True, kw_only=True):
@@ -51,8 +54,8 @@ def this_process() -> Identity:
 def is_gone(pid: int) -> bool:
     """Return whether process ``pid`` never existed here, has ended, or is a zombie.
 
-    A pid that was given to another process counts as running. Our own pid counts as gone: callers
-    check at startup, so a pump that is registered with this pid belonged to an earlier process.
+    A pid that was given to another process counts as running. Our own pid counts as gone: a pump
+    that has this pid and is not in ``OWN_PUMPS`` has ended, or belonged to an earlier process.
     """
     if pid == os.getpid():
         return True

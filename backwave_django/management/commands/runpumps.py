@@ -11,6 +11,7 @@ import sys
 import threading
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from datetime import timedelta
 from functools import partial
 from io import StringIO
 from pathlib import Path
@@ -34,7 +35,9 @@ from backwave_django.core.texts import same_word, trim
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime.durable import steps  # noqa: F401 - A deploy may replace the files.
 from backwave_django.logs import SafeLogger
+from backwave_django.models import Pump
 from backwave_django.monitor import queries  # noqa: F401 - A deploy may replace the files.
+from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.pumps.attempts.setup import import_urls
 from backwave_django.pumps.clock import SystemClock
@@ -454,8 +457,16 @@ def _check_memory(plan: NodePlan, *, reloads: bool) -> None:
 
 
 def _check_other_pumps(plan: NodePlan, config: Config, *, processes: int) -> None:
-    """Refuse to start if these pumps and others would block each other. Closes the connection."""
+    """Warn of old pumps, and refuse to start if pumps would block others. Closes the connection."""
     with _outage_as_command_error(config):
+        pumps = Pump.objects.using(config.database).filter(stopped_at=None)
+        running = pumps.filter(seen_at__gt=database_clock() - timedelta(minutes=5))
+        if old := running.filter(version__startswith="0.").values_list("node", flat=True)[:1]:
+            logger.warning(
+                "process %s has a version before 1.0, so it may ignore holds, and not count jobs "
+                "with several limits: replace all such pumps before you use those features",
+                old[0],
+            )
         refuse_other_pumps(plan, processes=processes, using=config.database)
     connections[config.database].close()
 

@@ -1,7 +1,7 @@
 """Finds the dead pumps of this host and recovers their jobs, or renews frozen pumps' leases.
 
-If a process is known to be dead, its leases need not expire first. A wrong guess does no harm: the
-lease is the fence, so the outcome of a job that is still running is refused.
+If a process is known to be dead, its leases need not expire first. A wrong guess would repeat a
+job that is still running, although the fence of its lease would refuse the first outcome.
 """
 
 from collections.abc import Callable, Collection
@@ -19,7 +19,7 @@ from backwave_django.core.lifecycle.leases import DIED
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.database import database_clock
-from backwave_django.pumps.identity import is_gone, this_process
+from backwave_django.pumps.identity import OWN_PUMPS, is_gone, this_process
 from backwave_django.store.opening import default_store
 from backwave_django.store.upkeep.due import find_due_sweeps
 from backwave_django.store.upkeep.hosts import (
@@ -35,19 +35,20 @@ logger = SafeLogger("backwave.pump")
 
 def dead_pumps(*, using: str, gone: Callable[[int], bool] = is_gone) -> tuple[UUID, ...]:
     """Return the IDs of this host's pumps that recorded no stop, although ``gone(pid)`` is true."""
-    return tuple(pump.id for pump in _pumps_here(using) if gone(pump.pid))
+    return tuple(pump.id for pump in _other_pumps_here(using) if gone(pump.pid))
 
 
 def dead_processes(*, using: str) -> set[int]:
     """Return the pids of this host's dead pumps, or none if the database does not answer."""
     with suppress(DatabaseError):
-        return {pump.pid for pump in _pumps_here(using) if is_gone(pump.pid)}
+        return {pump.pid for pump in _other_pumps_here(using) if is_gone(pump.pid)}
     return set()
 
 
-def _pumps_here(using: str) -> tuple[HostPump, ...]:
+def _other_pumps_here(using: str) -> tuple[HostPump, ...]:
     here = this_process()
-    return pumps_of_host(using=using, boot_id=here.boot_id, pid_namespace=here.pid_namespace)
+    pumps = pumps_of_host(using=using, boot_id=here.boot_id, pid_namespace=here.pid_namespace)
+    return tuple(pump for pump in pumps if pump.id not in OWN_PUMPS)
 
 
 def has_lost_jobs(*, using: str, dead: Collection[UUID]) -> bool:

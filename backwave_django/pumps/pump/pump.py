@@ -37,6 +37,7 @@ from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.runner import AttemptRunner
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.event_loop.loops import EventLoops
+from backwave_django.pumps.identity import OWN_PUMPS
 from backwave_django.pumps.pump.health import HealthTracker
 from backwave_django.pumps.pump.inbox import Inbox
 from backwave_django.pumps.pump.recordings import save_recording
@@ -158,6 +159,7 @@ class Pump:
         self._thread.join(seconds)
 
     def _run(self) -> None:
+        OWN_PUMPS.add(self.info.id)
         try:
             client = StoreClient(
                 store=self._open_store(),
@@ -185,6 +187,7 @@ class Pump:
             self.ending = self.ending or PumpExit(problem=f"{type(error).__name__}: {error}")
         finally:
             self.vitals.over = True
+            OWN_PUMPS.discard(self.info.id)
             try:
                 connections.close_all()
             finally:

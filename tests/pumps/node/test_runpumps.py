@@ -1,3 +1,5 @@
+import threading
+from contextlib import suppress
 from datetime import timedelta
 
 import pytest
@@ -6,10 +8,14 @@ from django.db import connection, transaction
 from django.utils import timezone
 
 import backwave_django as backwave
-from backwave_django.models import Job, Lease, Limit
+from backwave_django.models import Job, Lease, Limit, Pump
 from tests.conformance.subjects import held_row
 from tests.pumps.running import RunningNode
-from tests.support.waiting import until
+from tests.support import factories as f
+from tests.support.waiting import PATIENCE_SECONDS, until
+
+MAY_END = threading.Event()
+CHARGES = []
 
 
 @backwave.job("command.note")
@@ -24,6 +30,13 @@ def count_leases() -> int:
 
 @backwave.job("command.alone", limit=backwave.Limit("command.alone", 1))
 def alone() -> None: ...
+
+
+@backwave.job("command.charge")
+def charge() -> None:
+    CHARGES.append("charged")
+    if len(CHARGES) == 1:
+        MAY_END.wait(PATIENCE_SECONDS)
 
 
 @pytest.mark.django_db
@@ -43,6 +56,32 @@ def test_in_a_transaction_test_it_drains_and_returns(capsys):
     call_command("runpumps", "--drain")
     assert handle.refresh().output == "ran"
     assert "group default" in capsys.readouterr().out
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.vendor("postgresql", "mysql")
+def test_second_run_in_one_process_leaves_the_jobs_of_the_first_alone():
+    MAY_END.clear()
+    CHARGES.clear()
+    handle = charge.enqueue()
+    with RunningNode():
+        until(lambda: CHARGES)
+        call_command("runpumps", "--drain")
+        stopped_at = Pump.objects.get(group="test").stopped_at
+        MAY_END.set()
+    assert (stopped_at, CHARGES, handle.refresh().state) == (None, ["charged"], "succeeded")
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize(
+    ("version", "silent_hours", "warns"),
+    [("0.1.0.post20261220+gab0cb6a", 0, True), ("0.1.0", 1, False), ("1.0.0", 0, False)],
+)
+def test_running_pump_from_before_1_0_is_warned_of(caplog, version, silent_hours, warns):
+    f.PumpFactory(version=version, seen_at=timezone.now() - timedelta(hours=silent_hours))
+    with suppress(CommandError):  # SQLite refuses a second pump: types of other tests are atomic.
+        call_command("runpumps", "--dry-run")
+    assert ("has a version before 1.0" in caplog.text) is warns
 
 
 @pytest.mark.django_db(transaction=True)
