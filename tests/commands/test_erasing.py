@@ -2,10 +2,13 @@
 
 import logging
 from datetime import timedelta
+from io import StringIO
 from uuid import UUID
 
 import pytest
+from cryptography.fernet import Fernet
 from django.apps import apps
+from django.core.management import call_command
 from django.core.management.base import CommandError
 from django.utils import timezone
 
@@ -66,6 +69,19 @@ def test_nothing_about_a_customer_is_left_in_any_table():
     assert str(failed.id) not in everything_stored()
     with pytest.raises(CommandError, match="No job matches"):
         run(*chosen, "--number=0")
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize(
+    ("keys", "condition", "warns"),
+    [(1, f"--search={ANN}", True), (0, f"--search={ANN}", False), (1, "--queue=default", False)],
+)
+def test_search_warns_that_it_misses_encrypted_data(settings, keys, condition, warns):
+    settings.BACKWAVE = {"SECRET_KEYS": [Fernet.generate_key().decode()] * keys}
+    errors = StringIO()
+    with pytest.raises(CommandError, match="Found 0 jobs"):
+        call_command("backwave_delete", condition, "--reason=request 881", stderr=errors)
+    assert ("cannot read encrypted" in errors.getvalue()) is warns
 
 
 def test_waiting_jobs_are_chosen_by_conditions_only():

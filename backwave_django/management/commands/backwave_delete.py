@@ -5,6 +5,7 @@ from typing import Any
 
 from django.core.management.base import CommandError
 
+from backwave_django.conf import get_config
 from backwave_django.management.base import DatabaseCommand
 from backwave_django.management.selection import act, add_job_arguments
 
@@ -37,4 +38,6 @@ class Command(DatabaseCommand):
         """Delete the selected jobs, and print the results."""
         if options["job"] and options["include_waiting"]:
             raise CommandError("--include-waiting needs conditions: cancel single jobs by ID first")
+        if options["search"] and get_config().secret_keys:
+            self.stderr.write("--search cannot read encrypted mail or arguments: such jobs stay.")
         act(self, "delete", options)
