@@ -1,5 +1,6 @@
 """Jobs in tests that freeze the time with freezegun, whose dates have classes of their own."""
 
+from contextlib import nullcontext
 from datetime import UTC, date, datetime, timedelta
 
 import pytest
@@ -7,6 +8,8 @@ from django.utils import timezone
 from freezegun import freeze_time
 
 import backwave_django as backwave
+from backwave_django.core.lifecycle.checkpoints import SavedValue
+from backwave_django.store.sql.values import TextValues, row_maker
 from backwave_django.testing import Harness
 
 pytestmark = pytest.mark.django_db
@@ -26,3 +29,14 @@ def test_frozen_dates_are_arguments_answers_and_outputs():
     noon = datetime(2027, 1, 5, 12, tzinfo=UTC)
     assert job.refresh().output == ([noon, date(2027, 1, 1)], date(2027, 1, 5), noon)
     assert type(job.output[1]) is date
+
+
+@pytest.mark.parametrize("frozen", ["converters", "first row"])
+def test_frozen_test_leaves_no_reader_of_rows_that_drops_time_zones(frozen):
+    """The store keeps both for the whole process, so later tests use them too."""
+    with freeze_time("2027-01-05") if frozen == "converters" else nullcontext():
+        converters = TextValues().converters
+    with freeze_time("2027-01-05") if frozen == "first row" else nullcontext():
+        read = row_maker(SavedValue, SavedValue._fields, converters)
+    row = read((1, "accept", "1", 1, 1, 1, 0, "2027-01-05 12:00:00"))
+    assert row.saved_at == datetime(2027, 1, 5, 12, tzinfo=UTC)

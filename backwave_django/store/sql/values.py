@@ -160,4 +160,6 @@ def _converter(kind: Any, converters: Mapping[type, Converter]) -> Converter | N
         # member.
         first = next(iter(kind))
         return lambda value: members.get(value, first)
-    return converters.get(kind)
+    # Subclasses count, because freezegun replaces ``datetime`` in modules with a class of its own.
+    bases = (base for base in converters if isinstance(kind, type) and issubclass(kind, base))
+    return converters.get(kind) or next((converters[base] for base in bases), None)
