@@ -81,6 +81,7 @@ def project(tmp_path: Path, need_program: Callable[[str], str]) -> Project:
 
 
 @pytest.mark.long
+@pytest.mark.timeout(600)
 def test_release_is_dated_built_committed_and_tagged(project):
     answer = project.release("7.1.0")
     assert answer.returncode == 0, answer.stdout + answer.stderr
