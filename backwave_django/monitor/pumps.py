@@ -102,6 +102,13 @@ def pump_views(*, clock: datetime, gone: bool = True) -> Sequence[PumpView]:
     return views if gone else [each for each in views if each.claims]
 
 
+def process_before_1_0(*, clock: datetime) -> str | None:
+    """Return the name of one running process whose pumps have a version before 1.0, or ``None``."""
+    pumps = Pump.objects.using(get_config().database).filter(version__startswith="0.")
+    running = pumps.filter(stopped_at=None, seen_at__gt=clock - timedelta(minutes=5))
+    return next(iter(running.values_list("node", flat=True)[:1]), None)
+
+
 def rival_servers(views: Iterable[PumpView]) -> list[str]:
     """Return the database servers that running pumps have written to during the same period."""
     spans = [

@@ -11,7 +11,6 @@ import sys
 import threading
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from datetime import timedelta
 from functools import partial
 from io import StringIO
 from pathlib import Path
@@ -35,10 +34,10 @@ from backwave_django.core.texts import same_word, trim
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime.durable import steps  # noqa: F401 - A deploy may replace the files.
 from backwave_django.logs import SafeLogger
-from backwave_django.models import Pump
 from backwave_django.monitor import queries  # noqa: F401 - A deploy may replace the files.
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.health.migrations import find_unapplied
+from backwave_django.monitor.pumps import process_before_1_0
 from backwave_django.pumps.attempts.setup import import_urls
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.identity import memory_bytes
@@ -459,13 +458,11 @@ def _check_memory(plan: NodePlan, *, reloads: bool) -> None:
 def _check_other_pumps(plan: NodePlan, config: Config, *, processes: int) -> None:
     """Warn of old pumps, and refuse to start if pumps would block others. Closes the connection."""
     with _outage_as_command_error(config):
-        pumps = Pump.objects.using(config.database).filter(stopped_at=None)
-        running = pumps.filter(seen_at__gt=database_clock() - timedelta(minutes=5))
-        if old := running.filter(version__startswith="0.").values_list("node", flat=True)[:1]:
+        if old := process_before_1_0(clock=database_clock()):
             logger.warning(
                 "process %s has a version before 1.0, so it may ignore holds, and not count jobs "
                 "with several limits: replace all such pumps before you use those features",
-                old[0],
+                old,
             )
         refuse_other_pumps(plan, processes=processes, using=config.database)
     connections[config.database].close()
