@@ -287,6 +287,15 @@ def versions(session: nox.Session, version: str, django: str) -> None:
 
 
 @nox.session(tags=["matrix"])
+@nox.parametrize("version", ["2.20.0", "2.*"])
+def sentry(session: nox.Session, version: str) -> None:
+    """Test the Sentry integration with version 2 of the SDK. The lock file has version 3."""
+    with step_of(session) as step:
+        step.install(newest_python(), f"sentry-sdk=={version}")
+        step.test("--database", "sqlite", "--tier", "all", "tests/sentry")
+
+
+@nox.session(tags=["matrix"])
 def lower_bounds(session: nox.Session) -> None:
     """Run the everyday tier with the oldest version of each dependency."""
     with step_of(session) as step:

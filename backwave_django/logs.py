@@ -11,6 +11,10 @@ from backwave_django.core.texts import printable
 
 #: The ``JobContext`` of the running job function, for code that must not import that class.
 running_context: Final[ContextVar[Any]] = ContextVar("backwave_current_context", default=None)
+#: The attribute of a log record about a failed attempt. It is true if the job is not retried.
+IS_FINAL_FAILURE: Final = "_backwave_is_final_failure"
+#: The name of the handler that ``runpumps`` adds if the project has none for Backwave's log.
+FALLBACK_HANDLER: Final = "backwave.stderr"
 
 
 class SafeLogger(logging.LoggerAdapter[logging.Logger]):

@@ -11,6 +11,7 @@ import concurrent.futures.thread  # noqa: F401 - See _stop_at_exit().
 import os
 import threading
 from collections.abc import Awaitable, Callable, MutableMapping
+from contextvars import copy_context
 from inspect import currentframe, iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -18,6 +19,7 @@ from asgiref.sync import sync_to_async
 from django.db import Error as DatabaseError
 from django.db import connections
 
+from backwave_django import telemetry
 from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.jobs.declare.registry import registry
@@ -126,6 +128,8 @@ class _Pumps:
         self._node: Node | None = None
         self._thread: threading.Thread | None = None
         self._stopping = threading.Event()
+        # Sentry copies its scope to new threads, and that of a request must not reach the jobs.
+        self._startup = copy_context()
 
     def start(self) -> None:
         """Start the pumps, unless this process has done so."""
@@ -135,7 +139,7 @@ class _Pumps:
             self._process = os.getpid()
             self._node, self._stopping = None, threading.Event()
             self._thread = threading.Thread(target=self._run, name="backwave-web", daemon=True)
-            self._thread.start()
+            self._startup.copy().run(_start_unsampled, self._thread)
             _stop_at_exit(self.stop)
             _warn_of_only_worker()
 
@@ -200,6 +204,11 @@ class _Pumps:
         finally:
             connections.close_all()
         return ""
+
+
+def _start_unsampled(thread: threading.Thread) -> None:
+    with telemetry.unsampled():
+        thread.start()
 
 
 def _stop_at_exit(stop: Callable[[], None]) -> None:

@@ -24,7 +24,8 @@ PAGES = [
 API = ROOT / "docs" / "reference" / "api"
 WRITTEN_AS = {
     **{name: name for name in ("bool", "float", "int", "str")},
-    **dict.fromkeys(("Mapping", "MailSettings", "JobRetention", "Retention", "Retry"), "dict"),
+    **dict.fromkeys(("Mapping", "JobRetention", "Retention", "Retry"), "dict"),
+    **dict.fromkeys(("MailSettings", "SentrySettings"), "dict"),
     "DottedPath": "str",
     "QueueOrder": "list or dict",
     "timedelta": "duration",
@@ -51,11 +52,11 @@ def renewed(text: str) -> str:
 def settings() -> dict[str, str]:
     """Return a table for each section of the settings."""
     from backwave_django.conf import Config, GroupSettings  # noqa: PLC0415 - after Django's setup
-    from backwave_django.conf.config import MailSettings  # noqa: PLC0415 - as above
+    from backwave_django.conf.config import MailSettings, SentrySettings  # noqa: PLC0415 - as above
     from backwave_django.core.lifecycle.retention import Retention  # noqa: PLC0415 - as above
     from backwave_django.core.lifecycle.retries import Retry  # noqa: PLC0415 - as above
 
-    sections = (Config, MailSettings, Retry, Retention)
+    sections = (Config, MailSettings, SentrySettings, Retry, Retention)
     tables = {section.__name__: table(section) for section in sections}
     return {**tables, "GroupSettings": table(GroupSettings, around=Config)}
 

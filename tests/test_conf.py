@@ -181,6 +181,8 @@ def test_unknown_group_is_answered_with_the_groups_there_are():
         ({"MAX_WAIT": "soon"}, "E075", '["MAX_WAIT"]'),
         ({"MAX_WAIT": {"mail": 0}}, "E075", '["MAX_WAIT"]["mail"]'),
         ({"ALERTS": True}, "E053", 'Set "admins" or the dotted path'),
+        ({"SENTRY": {"ENABLED": "maybe"}}, "E080", '["SENTRY"]["ENABLED"]'),
+        ({"SENTRY": False}, "E080", '["SENTRY"]'),
         ({"MAIL": {"QUEUE": 1}}, "E054", '["QUEUE"] is 1. Set a text'),
         ({"HINTS": 1}, "E027", "Set True or False."),
         ({"SCHEDULE_OWNER": ""}, "E029", "a text of 1 to 100 characters"),

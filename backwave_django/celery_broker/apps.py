@@ -16,7 +16,7 @@ SCHEME: Final = "backwave"
 OPTIONS: Final = ("priorities", "outside_transaction", "pool", "llen")
 NO_REDIS: Final = (
     "backwave:// has no Redis client: this code needs Redis itself. If it only counts waiting "
-    'tasks with channel.client.llen, set "llen": True in CELERY_BROKER_TRANSPORT_OPTIONS'
+    'tasks with channel.client.llen, set "llen": True in the broker transport options'
 )
 
 
@@ -35,6 +35,14 @@ def our_apps() -> list[Any]:
 def main_app() -> Any:
     """Return the first Celery app whose broker is Backwave, or else Celery's current app."""
     return next(iter(our_apps()), None) or _state.get_current_app()
+
+
+def setting_name(app: Any, name: str) -> str:
+    """Return what a Celery setting is called in the Django settings that ``app`` reads."""
+    if app.namespace:
+        return f"{app.namespace.rstrip('_')}_{name}".upper()
+    # Without a namespace, Django's upper-case settings have the names of Celery 3.
+    return name.upper().replace("BEAT_", "CELERYBEAT_")
 
 
 def queue_name(app: Any, name: str) -> str:

@@ -12,7 +12,7 @@ from celery import schedules as rules
 from celery.app import backends
 from celery.backends.base import DisabledBackend
 
-from backwave_django.celery_broker.apps import our_apps
+from backwave_django.celery_broker.apps import our_apps, setting_name
 from backwave_django.celery_broker.job_type import routed_queue
 from backwave_django.celery_broker.steps import end_mark
 from backwave_django.core.errors import InvalidOption, UsageError
@@ -26,7 +26,7 @@ from backwave_django.store import celery_results as tables
 
 _DEFAULT_SCHEDULER: Final = "celery.beat:PersistentScheduler"
 #: The same scheduler under another name. A project that names any keeps its ``celery beat``.
-KEEP_BEAT: Final = 'set CELERY_BEAT_SCHEDULER, for example to "celery.beat.PersistentScheduler"'
+_NAMED_SCHEDULER: Final = "celery.beat.PersistentScheduler"
 _WEEK: Final = 7
 _CLEANUP: Final = "celery.backend_cleanup"
 
@@ -55,6 +55,25 @@ def _zone(rule: Any, app: Any) -> Any:
     return rule.nowfun().tzinfo or app.timezone
 
 
+class _Publisher(beat.Scheduler):
+    """Publishes an entry through ``apply_entry``, which monitoring libraries wrap."""
+
+    _error: Exception | None = None
+
+    def publish(self, entry: Any) -> None:
+        """Publish the entry's task. Raises the error that ``apply_entry`` only logs."""
+        self.apply_entry(entry)
+        if self._error is not None:
+            raise self._error
+
+    def apply_async(self, *args: Any, **kwargs: Any) -> Any:
+        try:
+            return super().apply_async(*args, **kwargs)
+        except Exception as error:
+            self._error = error
+            return None
+
+
 def publish_entry(name: str) -> None:
     """Publish the task of an entry in Celery's beat_schedule."""
     ctx = current()
@@ -81,7 +100,7 @@ def publish_entry(name: str) -> None:
     if is_by_hand or weekday in getattr(entry.schedule, "day_of_week", [weekday]):
         with tables.transaction():
             if tables.mark(end_mark(ctx.job_id)):
-                beat.Scheduler(app, lazy=True).apply_async(entry, advance=False)
+                _Publisher(app, lazy=True).publish(entry)
 
 
 def declare_schedules(app: Any, publisher: JobType[..., Any]) -> Iterator[tuple[str, str]]:
@@ -132,4 +151,7 @@ def _field(values: set[int], every: range) -> str:
 def refuse_second_beat(sender: Any, **_: object) -> None:
     """Raise ``SystemExit`` in a starting ``celery beat`` if pumps already run its entries."""
     if sender.app in our_apps() and entries_of(sender.app):
-        raise SystemExit(f"Pumps run beat_schedule. Stop celery beat, or {KEEP_BEAT}.")
+        raise SystemExit(
+            "Pumps run beat_schedule. Stop celery beat, or set "
+            f'{setting_name(sender.app, "beat_scheduler")}, for example to "{_NAMED_SCHEDULER}".'
+        )

@@ -15,7 +15,14 @@ from django.conf import settings
 from django.core.checks import CheckMessage, Error, Info, Warning  # noqa: A004 - Django's name
 
 from backwave_django.celery_broker import beat
-from backwave_django.celery_broker.apps import OPTIONS, BrokerOptions, is_ours, our_apps
+from backwave_django.celery_broker.apps import (
+    OPTIONS,
+    BrokerOptions,
+    is_ours,
+    main_app,
+    our_apps,
+    setting_name,
+)
 from backwave_django.celery_broker.connections import jobs_connection
 from backwave_django.celery_broker.job_type import CeleryJob
 from backwave_django.celery_broker.messages import PREFIX
@@ -60,23 +67,35 @@ def _of_names(app: Any) -> Iterator[CheckMessage]:
             )
 
 
-def _of_project() -> Iterator[CheckMessage]:
-    is_named = is_ours(getattr(settings, "CELERY_BROKER_URL", None))
-    has_apps = bool(our_apps())
-    if is_named and not has_apps and not celery.current_app.conf.broker_url:
-        yield Error(
+def _of_unread_url(app: Any) -> CheckMessage:
+    """Return the message for a ``CELERY_BROKER_URL`` of ours that ``app`` does not use."""
+    name = setting_name(app, "broker_url")
+    hint = None
+    # Without an app of the project, Celery makes one of this name.
+    if name != "CELERY_BROKER_URL" and app.main != "default":
+        hint = (
+            f'Your Celery app does not use the namespace CELERY. Set {name} = "backwave://" '
+            "instead, or broker_url if the app has a configuration module of its own."
+        )
+    if not app.conf.broker_url:
+        return Error(
             "CELERY_BROKER_URL is backwave://, but no Celery app has read it.",
-            hint="Import your Celery app in the __init__.py of your project.",
+            hint=hint or "Import your Celery app in the __init__.py of your project.",
             id="backwave.E070",
         )
-    elif is_named and not has_apps:
-        # Only the scheme, because the URL may hold a password.
-        scheme = str(celery.current_app.conf.broker_write_url).partition(":")[0]
-        yield Warning(
-            f"CELERY_BROKER_URL is backwave://, but Celery sends its tasks to {scheme}://.",
-            hint="Remove the old URL from the environment, BROKER_URL and Celery(broker=...).",
-            id="backwave.W045",
-        )
+    # Only the scheme, because the URL may hold a password.
+    scheme = str(app.conf.broker_write_url).partition(":")[0]
+    return Warning(
+        f"CELERY_BROKER_URL is backwave://, but Celery sends its tasks to {scheme}://.",
+        hint=hint or "Remove the old URL from the environment, BROKER_URL and Celery(broker=...).",
+        id="backwave.W045",
+    )
+
+
+def _of_project() -> Iterator[CheckMessage]:
+    has_apps = bool(our_apps())
+    if is_ours(getattr(settings, "CELERY_BROKER_URL", None)) and not has_apps:
+        yield _of_unread_url(celery.current_app)
     names = [name for name, _version in registry.known()]
     for key in get_config().job_options:
         if has_apps and key.startswith(PREFIX) and not matches(key, names):
@@ -95,7 +114,8 @@ def _of_project() -> Iterator[CheckMessage]:
     for name, problem in registry.source.refused:
         yield Error(
             f"Pumps cannot run Celery's task or schedule {name!r}: {problem}.",
-            hint="Correct it. For any schedule, set CELERY_BEAT_SCHEDULER and run celery beat.",
+            hint="Correct it. For any schedule, set "
+            f"{setting_name(main_app(), 'beat_scheduler')} and run celery beat.",
             id="backwave.E071",
         )
 
@@ -123,6 +143,7 @@ def _errors(app: Any) -> Iterator[CheckMessage]:
 
 
 def _warnings(app: Any, jobs: list[CeleryJob]) -> Iterator[CheckMessage]:
+    options = setting_name(app, "broker_transport_options")
     if ignored := ", ".join([*_ignored(app), *_ignored_of_beat(app), *_ignored_of_tasks(jobs)]):
         yield Warning(
             f"Pumps ignore these parts of your Celery setup: {ignored}.",
@@ -133,8 +154,7 @@ def _warnings(app: Any, jobs: list[CeleryJob]) -> Iterator[CheckMessage]:
         yield Warning(
             "Celery's tasks run on threads: they share each Task object, and a shutdown waits for "
             "them only until SHUTDOWN_TIMEOUT.",
-            hint='Set "pool" in CELERY_BROKER_TRANSPORT_OPTIONS: "prefork" as in a Celery worker, '
-            'or "threads".',
+            hint=f'Set "pool" in {options}: "prefork" as in a Celery worker, or "threads".',
             id="backwave.W046",
         )
     accepted = [*app.conf.accept_content, *(app.conf.result_accept_content or ())]
@@ -148,7 +168,7 @@ def _warnings(app: Any, jobs: list[CeleryJob]) -> Iterator[CheckMessage]:
     if has_priorities and "priorities" not in app.conf.broker_transport_options:
         yield Warning(
             "Celery's tasks have priorities, whose order depended on the former broker.",
-            hint='Set "priorities" in CELERY_BROKER_TRANSPORT_OPTIONS: "low_first" as on Redis, '
+            hint=f'Set "priorities" in {options}: "low_first" as on Redis, '
             'or "high_first" as on RabbitMQ.',
             id="backwave.W043",
         )
@@ -200,6 +220,7 @@ def _of_beat(app: Any) -> Iterator[CheckMessage]:
     if has_own or apps.is_installed("django_celery_beat"):
         yield Info(
             "Pumps do not run the schedules of your own scheduler or of django-celery-beat.",
-            hint="Keep celery beat running, and name its scheduler in CELERY_BEAT_SCHEDULER.",
+            hint="Keep celery beat running, and name its scheduler in "
+            f"{setting_name(app, 'beat_scheduler')}.",
             id="backwave.I040",
         )

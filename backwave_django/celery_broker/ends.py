@@ -102,9 +102,11 @@ def _revoke(request: Any, event: OutcomeEvent) -> None:
 
 
 def _signal_of(event: OutcomeEvent) -> int:
+    """Return the signal that has terminated a task: as in Celery, an enum member if it has one."""
     name = termination(event.job_id)
     asked = tables.read([name]).get(name)
-    return signal.SIGTERM if asked is None else int(asked.split()[0])
+    number = signal.SIGTERM if asked is None else int(asked.split()[0])
+    return next((each for each in signal.Signals if each == number), number)
 
 
 def _unknown(request: Any, _event: OutcomeEvent) -> None:

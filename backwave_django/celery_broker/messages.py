@@ -35,6 +35,11 @@ HOSTNAME: Final = f"celery@{socket.gethostname()}"
 ANY_REVOCATION: Final = "revocations"
 #: The headers that each retry changes, and that the next attempt of the same job can do without.
 _OF_ONE_TRY: Final = {"retries", "eta", "origin", "parent_id", "argsrepr", "kwargsrepr"}
+#: The other headers of Celery's protocol. All further ones come from the project or its libraries.
+_OF_PROTOCOL: Final = {
+    *("lang", "task", "id", "root_id", "group", "group_index", "shadow", "expires", "timelimit"),
+    *("ignore_result", "replaced_task_nesting", "stamped_headers", "stamps", "compression"),
+}
 
 
 class _Shown(str):
@@ -78,6 +83,11 @@ def revocation(task_id: object, *, is_past: bool = False) -> str:
 def termination(job_id: object) -> str:
     """Return the key under which ``revoke(terminate=True)`` stores the signal for this job."""
     return f"signal:{job_id}"
+
+
+def retry_headers(job_id: object) -> str:
+    """Return the key under which a retry stores its custom headers for the job's next attempt."""
+    return f"headers:{job_id}"
 
 
 def stamp_revocations(stamps: dict[str, Any]) -> list[str]:
@@ -199,11 +209,21 @@ class Message(Struct, frozen=True, kw_only=True):
         """Return the keys under which a revocation by one of this message's stamps is stored."""
         return stamp_revocations(self.headers.get("stamps") or {})
 
+    def custom_headers(self) -> dict[str, Any]:
+        """Return the headers that are not part of Celery's protocol."""
+        names = self.headers.keys() - _OF_PROTOCOL - _OF_ONE_TRY
+        return {name: self.headers[name] for name in names}
+
+    def with_custom_headers(self, custom: dict[str, Any]) -> Message:
+        """Return this message with ``custom`` instead of its own custom headers."""
+        names = self.headers.keys() - self.custom_headers().keys()
+        return replace(self, headers={name: self.headers[name] for name in names} | custom)
+
     def is_repeated_by(self, retry: Message) -> bool:
-        """Return whether a retry differs from this message only in its number and time."""
+        """Return whether a retry differs only in its number, its time and its custom headers."""
         return self._lasting() == retry._lasting()
 
     def _lasting(self) -> tuple[object, ...]:
         headers = {key: each for key, each in self.headers.items() if each not in (None, [], {})}
-        kept = {key: headers[key] for key in headers.keys() - _OF_ONE_TRY}
+        kept = {key: headers[key] for key in headers.keys() & _OF_PROTOCOL}
         return kept, self.body, self.delivery_info, self.properties.get("priority")

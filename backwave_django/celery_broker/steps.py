@@ -77,6 +77,8 @@ class Step:
         self.has_next_steps: Final = has_next_steps(request)
         self.has_begun = False
         self.has_returned = False
+        #: Whether the task has passed new ``headers`` to ``retry``.
+        self.changes_headers = False
         self.held: list[tuple[NewJob, Message]] = []
         #: The calls that publish the task's replacement.
         self.replacements: list[Callable[[], object]] = []

@@ -6,6 +6,7 @@ import os
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial, wraps
 from typing import Any, Final
@@ -14,12 +15,20 @@ from celery import signals, states
 from celery._state import pop_current_task, push_current_task
 from celery.app import trace
 from celery.worker.request import Request
+from django.db import Error as DatabaseError
 from django.utils import timezone
+from kombu.utils import json as kombu_json
 
 from backwave_django.celery_broker.apps import main_app
 from backwave_django.celery_broker.connections import in_harness, reconnecting
 from backwave_django.celery_broker.limits import until_terminated, within_soft_limit
-from backwave_django.celery_broker.messages import ANY_REVOCATION, HOSTNAME, Message, revocation
+from backwave_django.celery_broker.messages import (
+    ANY_REVOCATION,
+    HOSTNAME,
+    Message,
+    retry_headers,
+    revocation,
+)
 from backwave_django.celery_broker.results import adopt
 from backwave_django.celery_broker.steps import Step, current_step, end_mark, step_of
 from backwave_django.celery_broker.worker import Worker
@@ -48,6 +57,10 @@ class Tracer:
     def run(self, message: Message, ctx: JobContext) -> str | None:
         """Run a message's task. Return ``None``, or a note such as "retried as job <id>"."""
         task = self._task
+        key = retry_headers(ctx.job_id)
+        stored = reconnecting(partial(tables.read, [key])) if ctx.attempt > 1 else {}
+        if stored:
+            message = message.with_custom_headers(kombu_json.loads(stored[key]))
         request = message.request(task, ctx.job_id, **_headers_of_retry(message, ctx))
         request.delivery_info["redelivered"] |= ctx.lease_token > ctx.attempt - ctx.leased.crashed
         marks = self._marks(message, request.id, ctx)
@@ -59,7 +72,12 @@ class Tracer:
         step = Step(ctx, request)
         token = current_step.set(step)
         try:
-            return _conclude(step, message, step.after_hooks(partial(self._run_tracer, request)))
+            info = step.after_hooks(partial(self._run_tracer, request))
+            _retry_here(step, message, info)
+            if stored:
+                with suppress(DatabaseError):  # They also expire.
+                    tables.delete(key)
+            return _conclude(step, info)
         finally:
             current_step.reset(token)
 
@@ -107,6 +125,9 @@ class Tracer:
                 task.run = _guarded(task, task.run)
                 if self._trace is None:
                     task.on_replace = partial(_replace_later, task, task.on_replace)
+                    task.signature_from_request = partial(
+                        _note_headers, task.signature_from_request
+                    )
                     if trace.task_has_custom(task, "__call__"):  # The tracer then calls that.
                         type(task).__call__ = _guarded(task, type(task).__call__)
                 self._trace = trace.build_tracer(task.name, task, hostname=HOSTNAME, app=task.app)
@@ -185,13 +206,18 @@ def _replace_later(task: Any, on_replace: Callable[[Any], Any], signature: Any) 
         del signature.delay
 
 
-def _conclude(step: Step, message: Message, info: Any) -> str | None:
+def _note_headers(make_signature: Callable[..., Any], *args: Any, **options: Any) -> Any:
+    """Call ``signature_from_request`` for a retry, and note whether it is given new headers."""
+    step = current_step.get()
+    if step is not None:
+        given, received = options.get("headers") or {}, step.request.request_dict
+        step.changes_headers |= any(received.get(name) != given[name] for name in given)
+    return make_signature(*args, **options)
+
+
+def _conclude(step: Step, info: Any) -> str | None:
     """End a Celery attempt: send its delayed messages, then raise its error or return a note."""
     ctx, state = step.ctx, states.SUCCESS if info is None else info.state
-    # After a redelivery, the job's attempts no longer count the task's retries.
-    may_repeat = ctx.attempt < ctx.max_attempts and not step.request.delivery_info["redelivered"]
-    if state == states.RETRY and len(step.held) == 1 and may_repeat:
-        _retry_here(message, step.held[0][1], info.retval, app=step.request.app)
     if state == states.REJECTED and info.retval.requeue:
         raise Snooze(0) from info.retval
     has_failed = state in {states.FAILURE, states.REJECTED}
@@ -207,12 +233,28 @@ def _conclude(step: Step, message: Message, info: Any) -> str | None:
     return note
 
 
-def _retry_here(message: Message, retry: Message, reason: Any, *, app: Any) -> None:
-    """Raise ``RetryAfter`` to retry in the same job. Return if the retry needs a new job."""
-    if message.is_repeated_by(retry):
-        eta, cause = retry.instant("eta", app), reason.exc
-        delay = timedelta(0) if eta is None else max(eta - timezone.now(), timedelta(0))
-        text = "" if cause is None else f"{type(cause).__name__}: {cause}"
-        again = RetryAfter(delay, text)
-        again._is_logged = True  # noqa: SLF001 - not for the authors of jobs
-        raise again from (cause if isinstance(cause, BaseException) else None)
+def _retry_here(step: Step, message: Message, info: Any) -> None:
+    """Raise ``RetryAfter`` if the task retries, and another attempt of this job can do that.
+
+    Instrumentation gives each message new headers, such as a trace context or a timestamp. These
+    are stored for the next attempt. Pumps of earlier releases would not read them, so headers that
+    the task itself passes to ``retry`` need a new job.
+    """
+    ctx = step.ctx
+    # After a redelivery, the job's attempts no longer count the task's retries.
+    may_repeat = ctx.attempt < ctx.max_attempts and not step.request.delivery_info["redelivered"]
+    if info is None or info.state != states.RETRY or len(step.held) != 1 or not may_repeat:
+        return
+    retry = step.held[0][1]
+    if step.changes_headers or not message.is_repeated_by(retry):
+        return
+    eta, cause = retry.instant("eta", step.request.app), info.retval.exc
+    delay = timedelta(0) if eta is None else max(eta - timezone.now(), timedelta(0))
+    if (headers := retry.custom_headers()) != message.custom_headers():
+        key, value = retry_headers(ctx.job_id), kombu_json.dumps(headers).encode()
+        keep_for = delay + tables.REMEMBERED_FOR
+        reconnecting(partial(tables.write, key, value, is_final=False, keep_for=keep_for))
+    text = "" if cause is None else f"{type(cause).__name__}: {cause}"
+    again = RetryAfter(delay, text)
+    again._is_logged = True  # noqa: SLF001 - not for the authors of jobs
+    raise again from (cause if isinstance(cause, BaseException) else None)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import faulthandler
 import logging
 import os
+import signal
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout, suppress
@@ -25,9 +27,12 @@ from backwave_django.celery_broker.apps import BrokerOptions
 from backwave_django.celery_broker.messages import HOSTNAME
 from backwave_django.core.errors import InvalidOption
 from backwave_django.jobs.declare.registry import Notice, Prefork
+from backwave_django.logs import FALLBACK_HANDLER
 
 #: The sender of the signals of a pool's process.
 _PROCESS: Final = HOSTNAME if VERSION >= (5, 7) else None
+#: The file descriptor, because ``sys.stderr`` may lead to a logger.
+_STDERR: Final = 2
 
 
 class Worker:
@@ -77,18 +82,45 @@ def _owns_logging(app: Any) -> bool:
 
 
 def _set_up_logging(app: Any) -> None:
-    """Give Celery's loggers a handler unless ``LOGGING`` does, and let the project add its own."""
-    root, base = logging.getLogger(), logging.getLogger("celery")
+    """Give Celery's loggers a handler unless ``LOGGING`` does, and let the project add its own.
+
+    As in Celery, a receiver finds a handler on the logger that it is given.
+    """
+    root, base, of_tasks = map(logging.getLogger, (None, "celery", "celery.task"))
     level, conf = base.getEffectiveLevel(), app.conf
-    if all(isinstance(each, logging.NullHandler) for each in (*root.handlers, *base.handlers)):
-        handler = logging.StreamHandler(sys.__stderr__)
-        handler.setLevel(level)
-        handler.setFormatter(TaskFormatter(conf.worker_log_format, use_color=False))
-        base.addHandler(handler)
+    log_format, task_format = conf.worker_log_format, conf.worker_task_log_format
+    if signals.after_setup_logger.receivers and not _has_handler(root):
+        _add_handler(root, log_format)
+        ours = logging.getLogger("backwave")  # Its lines now reach the root logger's handler.
+        ours.handlers = [each for each in ours.handlers if each.name != FALLBACK_HANDLER]
+    if not (_has_handler(root) or _has_handler(base)):
+        _add_handler(base, log_format).setLevel(level)
+    if signals.after_setup_task_logger.receivers and not _has_handler(of_tasks):
+        _add_handler(of_tasks, task_format)
+        of_tasks.propagate = False
     about = {"sender": None, "loglevel": level, "logfile": None, "colorize": False}
-    of_tasks, task_format = logging.getLogger("celery.task"), conf.worker_task_log_format
-    signals.after_setup_logger.send(logger=root, format=conf.worker_log_format, **about)
+    signals.after_setup_logger.send(logger=root, format=log_format, **about)
     signals.after_setup_task_logger.send(logger=of_tasks, format=task_format, **about)
+
+
+def _has_handler(logger: logging.Logger) -> bool:
+    return not all(isinstance(each, logging.NullHandler) for each in logger.handlers)
+
+
+def _add_handler(logger: logging.Logger, log_format: str) -> logging.Handler:
+    """Give a logger a handler for standard error, in place of any ``NullHandler``."""
+    handler = logging.StreamHandler(sys.__stderr__)
+    handler.setFormatter(TaskFormatter(log_format, use_color=False))
+    logger.handlers = [handler]
+    return handler
+
+
+def _print_stacks_on_sigusr1(stack: ExitStack) -> None:
+    """Print the stacks of all threads on SIGUSR1 until ``stack`` closes, as Celery does."""
+    number = getattr(signal, "SIGUSR1", None)
+    if number and current_thread() is main_thread() and signal.getsignal(number) is signal.SIG_DFL:
+        signal.signal(number, lambda *_: faulthandler.dump_traceback(_STDERR))
+        stack.callback(signal.signal, number, signal.SIG_DFL)
 
 
 def _redirect_output(app: Any, stack: ExitStack) -> None:
@@ -128,6 +160,7 @@ def _surroundings(app: Any, *, is_main: bool, runs_tasks: bool) -> Iterator[None
     with ExitStack() as stack:
         if is_main:
             stack.enter_context(broadcasts.listening(app))
+            _print_stacks_on_sigusr1(stack)
         # With one slot, a task that waits for another may wait forever. Celery refuses.
         # The refusal is for all threads, so not where a program runs pumps on the side.
         is_alone = not is_main or (runs_tasks and current_thread() is main_thread())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TypeAlias
 
@@ -57,6 +58,23 @@ def check_settings() -> Messages:
             "USE_TZ is False, but Backwave needs time zones.",
             hint="Set USE_TZ = True.",
             id="backwave.E030",
+        )
+
+
+@plain_check
+def check_green_threads() -> Messages:
+    """Report monkey patches that replace threads with greenlets, which nothing can interrupt."""
+    gevent, eventlet = (sys.modules.get(name) for name in ("gevent.monkey", "eventlet.patcher"))
+    is_patched = {
+        "gevent": gevent is not None and gevent.is_module_patched("threading"),
+        "eventlet": eventlet is not None and eventlet.is_monkey_patched("thread"),
+    }
+    for library in filter(is_patched.get, is_patched):
+        yield checks.Warning(
+            f"The monkey patches of {library} are not supported in pumps: a timeout or time "
+            "limit may do nothing, or freeze the process.",
+            hint="Apply the patches only in your web server, not in manage.py or the settings.",
+            id="backwave.W080",
         )
 
 

@@ -99,6 +99,27 @@ class MailSettings(Section):
 
 
 @dataclass(frozen=True, kw_only=True)
+class SentrySettings(Section):
+    """The settings of the Sentry integration, for a project that calls ``sentry_sdk.init``."""
+
+    enabled: bool = setting(
+        flag,
+        True,  # noqa: FBT003 - the default
+        meaning="Whether Backwave sends events, spans and check-ins to Sentry.",
+    )
+    report_retries: bool = setting(
+        flag,
+        False,  # noqa: FBT003 - the default
+        meaning="Whether a failed attempt is also reported if the job will be retried.",
+    )
+    monitor_schedules: bool = setting(
+        flag,
+        False,  # noqa: FBT003 - the default
+        meaning="Whether the jobs of declared schedules send cron check-ins.",
+    )
+
+
+@dataclass(frozen=True, kw_only=True)
 class Config(StoreSettings, JobDefaults):
     """The values of ``settings.BACKWAVE``, with defaults filled in."""
 
@@ -202,6 +223,13 @@ class Config(StoreSettings, JobDefaults):
         check="E054",
         meaning="The `BACKEND` and `QUEUE` for "
         "[mail through jobs](../how-to/integrate/send-mail.md).",
+    )
+    sentry: SentrySettings = setting(
+        Nested(SentrySettings),
+        SentrySettings(),
+        check="E080",
+        meaning="`ENABLED`, `REPORT_RETRIES` and `MONITOR_SCHEDULES` for the "
+        "[Sentry integration](../how-to/operate/monitor.md#errors-in-sentry).",
     )
     schedule_owner: str = setting(
         text(maximum=MAX_OWNER_CHARS),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import decimal
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import ExitStack, nullcontext, suppress
@@ -12,9 +13,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
+from django.conf import settings
 from django.db import DatabaseError, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import TransactionManagementError
+from django.urls import set_script_prefix
 from django.utils import timezone, translation
 
 from backwave_django.conf import get_config
@@ -208,7 +211,9 @@ class InlineAttempts:
             return list(self._hooks.run())
 
     def _run_attempt(self, assignment: Assignment) -> e.AttemptEnded:
-        # A pump does not inherit the language or time zone of the test or its last request.
+        # A pump does not inherit the language, time zone or rounding of the test or its requests.
+        decimal.setcontext(decimal.Context())
+        set_script_prefix(settings.FORCE_SCRIPT_NAME or "/")
         translation.deactivate()
         timezone.deactivate()
         if self._attempts.runs_on_loop(assignment.job):

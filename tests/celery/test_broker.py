@@ -168,6 +168,33 @@ def test_a_retry_that_changes_the_message_is_a_new_job(harness):
     assert Job.objects.count() == 2
 
 
+def test_headers_that_a_library_adds_reach_the_next_attempt_of_the_same_job(harness):
+    def stamp(headers, **_):
+        headers["sent"] = headers["retries"] + 1
+
+    signals.before_task_publish.connect(stamp)
+    try:
+        with pytest.raises(Jam):
+            work.stubborn.delay().get()
+    finally:
+        signals.before_task_publish.disconnect(stamp)
+    assert [(number, {"sent": number + 1}) for number in range(3)] == NOTES
+    assert Job.objects.get().spent == 3
+    assert not CeleryValue.objects.filter(name__startswith="headers:").exists()
+
+
+def test_a_beat_entry_that_cannot_be_published_fails_its_job(harness, monkeypatch):
+    def refuse(*_args, **_options):
+        raise Jam
+
+    monkeypatch.setattr(work.note, "apply_async", refuse)
+    registry.load()
+    sync_schedules(default_store(), now=harness.now)
+    operations.trigger_schedule("friday the 13th", actor=ACTOR, now=harness.now)
+    harness.run_until_idle()
+    assert Outcome.objects.get().error_class == "celery.beat.SchedulingError"
+
+
 def test_a_replacement_outlasts_the_tasks_rollback(harness):
     assert (work.delegate.s() | add.s(10)).delay().get() == 13
 

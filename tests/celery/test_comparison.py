@@ -28,6 +28,15 @@ def test_a_pump_answers_as_a_worker_on_redis(tmp_path, cases):
     assert {"end:killed:own_process", "end:success:default", "call:00"} <= ours.keys()
 
 
+@pytest.mark.long
+@pytest.mark.vendor("sqlite")
+@pytest.mark.timeout(900)
+def test_a_pump_answers_as_a_worker_with_sentry_opentelemetry_and_structlog(tmp_path):
+    ours = sides.answers("backwave://", tmp_path, is_instrumented=True)
+    assert unexplained(sides.recorded(is_instrumented=True), ours) == []
+    assert "sentry Jam" in ours["end:exception:default"]
+
+
 def test_each_accepted_difference_is_in_the_guide():
     guide = " ".join(GUIDE.read_text().split())
     assert [each.guide for each in DIFFERENCES if each.guide not in guide] == []

@@ -1,40 +1,18 @@
-"""Jobs that fail, for those who watch from outside."""
+"""Jobs with a process of their own, for tests of their telemetry."""
 
 import os
-from datetime import timedelta
 
-import sentry_sdk
 from opentelemetry import _logs, metrics, trace
 
 import backwave_django as backwave
 
-TWICE = backwave.Retry(max_attempts=2, initial=timedelta(0))
 ONCE = backwave.Retry(max_attempts=1)
-
-
-@backwave.job("watched.charge", retry=TWICE)
-def charge(order: int) -> None:
-    """Fail for one reason, with another message for each order."""
-    sentry_sdk.set_tag(f"order-{order}", "seen")
-    raise ConnectionError(f"no answer about order {order}")
-
-
-@backwave.job("watched.apart", retry=ONCE, own_process=True)
-def apart() -> None:
-    """Fail in a process that ends right afterwards."""
-    raise ValueError("no such order")
 
 
 @backwave.job("watched.fatal", retry=ONCE, own_process=True)
 def fatal() -> None:
     """End the process, and say nothing."""
     os._exit(7)
-
-
-@backwave.job("watched.late", retry=ONCE, timeout=timedelta(seconds=0.1))
-def late(ctx: backwave.JobContext = backwave.context()) -> None:
-    """Exceed the timeout, and end without an exception."""
-    ctx.wait(timedelta(minutes=1))
 
 
 @backwave.job("watched.sender", retry=ONCE, own_process=True)

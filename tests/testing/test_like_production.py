@@ -9,10 +9,12 @@ import pytest
 from asgiref.sync import async_to_sync, sync_to_async
 from django.contrib.auth.models import Group
 from django.db import connection, transaction
+from django.urls import get_script_prefix
 from django.utils import timezone, translation
 
 import backwave_django as backwave
 from backwave_django.testing import Harness
+from tests.pumps.attempting import body_of
 
 pytestmark = pytest.mark.django_db
 
@@ -175,3 +177,14 @@ def test_a_duration_and_keywords_add_up():
         start = harness.now
         harness.advance(timedelta(days=1), hours=2)
         assert harness.now - start == timedelta(hours=26)
+
+
+def test_jobs_build_urls_with_the_forced_script_name(settings):
+    async def aprefix():
+        return get_script_prefix()
+
+    settings.FORCE_SCRIPT_NAME = "/shop"
+    with body_of(aprefix) as one, body_of(get_script_prefix) as other, Harness() as harness:
+        handles = [one.enqueue(), other.enqueue()]
+        harness.run_until_idle()
+    assert [each.refresh().output for each in handles] == ["/shop/"] * 2

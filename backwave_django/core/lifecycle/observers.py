@@ -62,6 +62,8 @@ class Ended(Struct, frozen=True):
     tags: str = "{}"
     about: str | None = None
     trace: str | None = None
+    schedule: str | None = None
+    scheduled_for: datetime | None = None
 
 
 class Observers(Protocol):

@@ -22,6 +22,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import Error as DatabaseError
 from msgspec.structs import replace
 
+from backwave_django import telemetry
 from backwave_django.alerting import checking
 from backwave_django.compat.deprecation import warn
 from backwave_django.conf import Config, GroupSettings, get_config
@@ -33,7 +34,7 @@ from backwave_django.core.settings.validators import whole
 from backwave_django.core.texts import same_word, trim
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime.durable import steps  # noqa: F401 - A deploy may replace the files.
-from backwave_django.logs import SafeLogger
+from backwave_django.logs import FALLBACK_HANDLER, SafeLogger
 from backwave_django.monitor import queries  # noqa: F401 - A deploy may replace the files.
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.health.migrations import find_unapplied
@@ -53,7 +54,6 @@ from backwave_django.pumps.own_process.client import (
 from backwave_django.pumps.plans import NodePlan, as_prefork, plan_node
 from backwave_django.pumps.pump.dead_pumps import dead_processes, recover_jobs, renew_leases
 from backwave_django.pumps.pump.main_thread import MainThread
-from backwave_django.pumps.reporting import sentry
 from backwave_django.pumps.sessions.connections import limit_waits
 from backwave_django.pumps.sessions.memory_databases import memory_databases_in_files
 from backwave_django.pumps.supervisor.children import CHILD_OPTION, ParentProcess
@@ -182,7 +182,8 @@ class Command(BaseCommand):
     def execute(self, *args: Any, **options: Any) -> Any:
         """Run the command. A child process skips its parent's warnings, except on reload."""
         self._is_warned = options.get("child_of") is not None and not options["reload"]
-        return super().execute(*args, **options)
+        with telemetry.unsampled():
+            return super().execute(*args, **options)
 
     def check(self, *args: Any, **kwargs: Any) -> None:
         """Run the system checks. Connect first, so that a database outage gives a short error."""
@@ -296,9 +297,10 @@ class Command(BaseCommand):
 
         def run(descriptor: int) -> int:
             of_fork = replace(plan, finds_dead_pumps=False)  # Its supervisor does.
-            code = self._run_as_child(of_fork, config, {**options, "child_of": descriptor})
-            sentry.flush()
-            return code
+            try:
+                return self._run_as_child(of_fork, config, {**options, "child_of": descriptor})
+            finally:
+                telemetry.flush()
 
         return Template(run)
 
@@ -313,7 +315,11 @@ class Command(BaseCommand):
         node = self._node(plan, config, manager=parent, main_thread=main_thread)
         if options["reload"]:
             watch_files(parent.report_change)
-        parent.follow(drain=node.drain, end_when_idle=node.end_when_idle)
+        parent.follow(
+            drain=node.drain,
+            end_when_idle=node.end_when_idle,
+            dies_with_parent=plan.prefork is not None,
+        )
         code = node.run(ends_process=self._is_whole_process())
         parent.announce(code, is_done=node.is_done and plan.prefork is None)
         return code
@@ -362,7 +368,7 @@ class Command(BaseCommand):
             self.stdout.flush()
             self.stderr.flush()
             logging.shutdown()
-            sentry.flush()
+            telemetry.flush()
             sys.stdout.flush()
             sys.stderr.flush()
             # A job's thread that never ends, or a pool with a stuck task, would keep the
@@ -397,6 +403,7 @@ def _log_to_stderr() -> None:
     if log.hasHandlers():
         return
     handler = logging.StreamHandler()
+    handler.name = FALLBACK_HANDLER
     handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s", "%H:%M:%S"))
     log.addHandler(handler)
     if log.level == logging.NOTSET:

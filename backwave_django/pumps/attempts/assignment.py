@@ -1,8 +1,11 @@
 """A claimed job that a worker runs, and the state that its pump shares with it."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from datetime import datetime
 from threading import Thread
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from msgspec import Struct, field
@@ -13,6 +16,9 @@ from backwave_django.core.lifecycle.checkpoints import Setbacks
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.runtime.cancellation import Signals
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor
+
+if TYPE_CHECKING:
+    from backwave_django.pumps.reporting.sentry import SentryAttempt
 
 
 class Assignment(Struct, eq=False):
@@ -45,6 +51,10 @@ class Assignment(Struct, eq=False):
     tell: Callable[[e.ProgressSaved], object] = lambda _event: None
     #: The pump's config at the time of the claim.
     config: DriverConfig | None = None
+    #: Reports the attempt, if the project uses Sentry.
+    sentry: SentryAttempt | None = None
+    #: In a job's own process, the span in which the pump reports the attempt to Sentry.
+    sentry_span: str | None = None
 
     @property
     def has_unknown_type(self) -> bool:
@@ -66,6 +76,14 @@ class Assignment(Struct, eq=False):
         """Set the job's counts of used, lost and crashed attempts, and send them to the pump."""
         self.job = self.job._replace(**setbacks._asdict())
         self.tell(e.ProgressSaved(lease_id=self.job.lease_id, setbacks=setbacks))
+
+    def report_exception(self, error: BaseException, *, is_final: bool) -> None:
+        """Send the exception that fails the attempt to Sentry, if its result still counts.
+
+        Call this before logging the exception, because Sentry keeps only the first event about it.
+        """
+        if self.sentry is not None and self.counts:
+            self.sentry.raised(self.job, error, is_final=is_final)
 
     @property
     def counts(self) -> bool:

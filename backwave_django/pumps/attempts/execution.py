@@ -164,6 +164,7 @@ class Execution(Struct, kw_only=True, eq=False):
     def _fail(self, error: BaseException, *, tags: str | None) -> e.AttemptFailed:
         with hidden(error, self.assignment.job):  # Django's tasks log it, as may ``decide``.
             decision = decide(error, job=self.assignment.job, job_type=self.job_type)
+            self.assignment.report_exception(error, is_final=decision.final)
             if decision.final and (self.assignment.counts or isinstance(error, JobTimedOut)):
                 self._notify_failure(error)
         return make_failure_event(
@@ -184,6 +185,7 @@ class Execution(Struct, kw_only=True, eq=False):
             self.job_type.listener.failed(self.context, describe(error), at=self.clock.now())
 
     def _refuse_output(self, error: BaseException) -> e.AttemptOutputRefused:
+        self.assignment.report_exception(error, is_final=True)
         if self.assignment.counts:
             self._notify_failure(error)
         lines = self.log.text()

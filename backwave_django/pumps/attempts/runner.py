@@ -5,15 +5,17 @@ Every error in a job function becomes an outcome. No exception of a job function
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack, ExitStack
-from contextvars import Context
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, ExitStack, contextmanager, nullcontext
+from contextvars import Context, copy_context
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 
 from asgiref.sync import sync_to_async
 
+from backwave_django import telemetry
 from backwave_django.core.driver import events as e
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import OutcomeKind, Unroutable
@@ -44,6 +46,7 @@ from backwave_django.pumps.reporting.attempt_log import (
     AttemptEnd,
     AttemptLogger,
     AttemptObserver,
+    failure_fields,
     kind_of,
 )
 from backwave_django.pumps.reporting.progress import ProgressBoard
@@ -100,6 +103,12 @@ class AttemptRunner:
             is_refiled = self._scopes.run(lambda _services: refile(assignment, self._clock))
             if is_refiled:
                 return self._take_back(assignment)
+        if "sentry_sdk" not in sys.modules:
+            return self._run_and_notify(assignment)
+        with self._watched_by_sentry(assignment):
+            return self._run_and_notify(assignment)
+
+    def _run_and_notify(self, assignment: Assignment) -> e.AttemptEnded:
         event = (
             None
             if assignment.began is None
@@ -113,6 +122,18 @@ class AttemptRunner:
         self._notify_end(observers, assignment, event)
         return event
 
+    @contextmanager
+    def _watched_by_sentry(self, assignment: Assignment) -> Iterator[None]:
+        """Give the block its own Sentry scope, and the assignment its reporter, if Sentry is on."""
+        if not telemetry.has_sentry():
+            yield
+            return
+        from backwave_django.pumps.reporting.sentry import watching  # noqa: PLC0415
+
+        job, now = assignment.job, self._clock.now()
+        with watching(job, now=now, pump_span=assignment.sentry_span) as assignment.sentry:
+            yield
+
     def _load_job_type(self, assignment: Assignment) -> e.AttemptEnded | None:
         """Import the job's type. Return ``None`` to run the job, or an event that ends the attempt.
 
@@ -125,8 +146,9 @@ class AttemptRunner:
         try:
             config = self._scopes.run(lambda _services: config_with(job.wire_name, known))
         except BaseException as error:  # the module is the author's code
-            failure = self._fail(job, error, started_at=started_at)
-            self._notify_end(self._observers, assignment, failure)
+            with self._watched_by_sentry(assignment):
+                failure = self._fail(assignment, error, started_at=started_at)
+                self._notify_end(self._observers, assignment, failure)
             return failure
         if config is None:
             return None
@@ -149,6 +171,7 @@ class AttemptRunner:
 
     async def arun(self, assignment: Assignment) -> e.AttemptEnded:
         """Run the attempt on the event loop, notify the observers, and return how it ended."""
+        self._scopes.warm_task()
         job = assignment.job
         if job.wire_name in registry.limited and missing_limits(job.wire_name, job.limit_key):
             assert self._new_sync_calls is not None, "see runs_on_loop()"
@@ -156,6 +179,12 @@ class AttemptRunner:
             call = partial(sync_to_async(refile), assignment, self._clock)
             if await self._scopes.arun(lambda _services: call(), sync_calls):
                 return self._take_back(assignment)
+        if "sentry_sdk" not in sys.modules:
+            return await self._arun_and_notify(assignment)
+        with self._watched_by_sentry(assignment):
+            return await self._arun_and_notify(assignment)
+
+    async def _arun_and_notify(self, assignment: Assignment) -> e.AttemptEnded:
         event = await self._arun(assignment)
         # Observers are notified of the end outside the attempt's context.
         Context().run(self._notify_end, self._observers, assignment, event)
@@ -174,7 +203,9 @@ class AttemptRunner:
     def timed_out(self, assignment: Assignment) -> None:
         """Notify the observers that an attempt timed out, even if its function still runs."""
         last = is_last(assignment.job)
-        self._notify(self._observers, assignment, OutcomeKind.TIMED_OUT, last=last)
+        # Behind a blocked event loop, an attempt can time out before it has begun.
+        with nullcontext() if assignment.sentry else self._watched_by_sentry(assignment):
+            self._notify(self._observers, assignment, OutcomeKind.TIMED_OUT, last=last)
 
     def _notify(
         self,
@@ -187,6 +218,8 @@ class AttemptRunner:
     ) -> None:
         now = event.finished_at if isinstance(event, e.AttemptSucceeded) else self._clock.now()
         end = AttemptEnd(assignment.job, kind, assignment.began_at or now, now, event, last)
+        if assignment.sentry is not None:
+            assignment.sentry.ended(end)
         for observer in observers:
             try:
                 observer.ended(end)
@@ -200,7 +233,7 @@ class AttemptRunner:
         event, signals = None, assignment.signals
         assignment.began_at = self._clock.now()
         if self._own_process and not (signals.stopping or signals.cancel_reason):
-            context = Context()
+            context = copy_context()
             for observer in self._observers[1:]:  # the process of the attempt will log it
                 context.run(observer.began, assignment.job)
             event = context.run(self._own_process, assignment)
@@ -217,11 +250,9 @@ class AttemptRunner:
             return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at)
         run = self._run_carrying if CARRIED in job.tags else self._run_in_scope
         try:
-            return self._scopes.run(
-                lambda services: run(assignment, services, started_at=started_at)
-            )
+            return self._scopes.run(partial(run, assignment, started_at=started_at))
         except BaseException as error:
-            return self._fail_broken_scope(job, error, started_at=started_at)
+            return self._fail_broken_scope(assignment, error, started_at=started_at)
         finally:
             self._progress.forget(job.lease_id)
 
@@ -238,21 +269,23 @@ class AttemptRunner:
                 lambda services: run(assignment, services, started_at=started_at), sync_calls
             )
         except BaseException as error:
-            return self._fail_broken_scope(job, error, started_at=started_at)
+            return self._fail_broken_scope(assignment, error, started_at=started_at)
         finally:
             self._progress.forget(job.lease_id)
 
     def _fail_broken_scope(
-        self, job: LeasedJob, error: BaseException, *, started_at: datetime
+        self, assignment: Assignment, error: BaseException, *, started_at: datetime
     ) -> e.AttemptFailed:
         """Log an ``error`` from an attempt's setup or cleanup, and return the failure event."""
         try:
-            text = "job %s: could not set up or clean up its attempt"
-            logger.error(text, job.job_id, exc_info=error, extra=self.activity.fields(job))
-            return self._fail(job, error, started_at=started_at)
+            failure = self._fail(assignment, error, started_at=started_at)
+            job, text = assignment.job, "job %s: could not set up or clean up its attempt"
+            fields = failure_fields(job, pump=self.activity.pump, is_final=True)
+            logger.error(text, job.job_id, exc_info=error, extra=fields)
         except BaseException:  # inspecting the exception raises another one
             stand_in = RuntimeError("the job function raised an exception that cannot be shown")
-            return self._fail(job, stand_in, started_at=started_at)
+            return self._fail(assignment, stand_in, started_at=started_at)
+        return failure
 
     def _run_carrying(
         self, assignment: Assignment, services: Services, *, started_at: datetime
@@ -262,7 +295,7 @@ class AttemptRunner:
             try:
                 stack.enter_context(applied(assignment.job.tags))
             except Exception as error:
-                return self._refuse(assignment.job, error, started_at=started_at)
+                return self._refuse(assignment, error, started_at=started_at)
             stack.callback(services.close)
             return self._run_in_scope(assignment, services, started_at=started_at)
 
@@ -273,16 +306,18 @@ class AttemptRunner:
             try:
                 await stack.enter_async_context(aapplied(assignment.job.tags))
             except Exception as error:
-                return self._refuse(assignment.job, error, started_at=started_at)
+                return self._refuse(assignment, error, started_at=started_at)
             stack.push_async_callback(services.aclose)
             return await self._arun_in_scope(assignment, services, started_at=started_at)
 
-    def _refuse(self, job: LeasedJob, error: Exception, *, started_at: datetime) -> e.AttemptEnded:
+    def _refuse(
+        self, assignment: Assignment, error: Exception, *, started_at: datetime
+    ) -> e.AttemptEnded:
         """Return the event for a job whose ``CARRY`` values, such as its tenant, cannot be set."""
         if not isinstance(error, NoEntry):
-            return self._fail(job, error, started_at=started_at)
+            return self._fail(assignment, error, started_at=started_at)
         return e.AttemptUnroutable(  # Another pump may have the entry.
-            lease_id=job.lease_id,
+            lease_id=assignment.job.lease_id,
             started_at=started_at,
             reason=Unroutable.ARGUMENTS,
             failure=describe(error),
@@ -337,7 +372,7 @@ class AttemptRunner:
         try:
             routed = route(job.wire_name, job.payload, job.payload_version)
         except BaseException as error:  # an upcast is the author's code
-            return self._fail(job, error, started_at=started_at, log=log)
+            return self._fail(assignment, error, started_at=started_at, log=log)
         if isinstance(routed, CannotRun):
             return _make_unroutable_event(job, routed, started_at=started_at)
         job_type, call = routed
@@ -388,14 +423,16 @@ class AttemptRunner:
 
     def _fail(
         self,
-        job: LeasedJob,
+        assignment: Assignment,
         error: BaseException,
         *,
         started_at: datetime,
         log: JobLog | None = None,
     ) -> e.AttemptFailed:
         """Return the event for an attempt that failed before its job function was called."""
+        job = assignment.job
         decision = decide(error, job=job, job_type=None)
+        assignment.report_exception(error, is_final=decision.final)
         now = max(self._clock.now(), started_at)
         return make_failure_event(
             error,

@@ -1,17 +1,17 @@
 """The scope of one attempt: its own resources, which are closed when it ends.
 
-Python's and Django's context variables (language, time zone, URL configuration) start as in a new
-thread. Database connections are opened at first use. Services live in the attempt's own container
-and are closed in reverse order. All attempts share any other state of a thread or process
-(``threading.local``, the environment, the working directory).
+Python's and Django's context variables (language, time zone, URL configuration) start as
+``environment`` says. Database connections are opened at first use. Services live in the attempt's
+own container and are closed in reverse order. All attempts share any other state of a thread or
+process (``threading.local``, environment variables, the working directory).
 """
 
 from __future__ import annotations
 
 import decimal
 import os
-import sys
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import copy_context
 from typing import TYPE_CHECKING, TypeVar
 
@@ -19,12 +19,14 @@ from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.core.cache import caches, close_caches
 from django.core.cache.backends.base import BaseCache
+from django.core.cache.backends.redis import RedisCache
+from django.utils.module_loading import import_string
 
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.attempts.environment import Environment
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 from backwave_django.pumps.event_loop.task_groups import cancel_leftover_tasks
 from backwave_django.pumps.forks import end_if_forked
-from backwave_django.pumps.reporting import sentry
 from backwave_django.pumps.sessions.connections import AttemptConnections
 
 if TYPE_CHECKING:
@@ -76,13 +78,19 @@ class Scopes:
     """
 
     def __init__(
-        self, *, new_container: Callable[[], svcs.Container], connections: AttemptConnections | None
+        self,
+        *,
+        new_container: Callable[[], svcs.Container],
+        connections: AttemptConnections | None,
+        environment: Environment | None = None,
     ) -> None:
+        self._environment = environment or Environment()
         self._new_container = new_container
         self._connections = connections
         self._pid = os.getpid()
         # Most cache backends have nothing to close, and checking takes as long as a short job.
         self._closes_caches = True
+        self._shared_caches: dict[str, BaseCache] | None = None
 
     def warm(self) -> None:
         """Prepare the calling thread's connections and cache clients for the attempts it runs.
@@ -90,6 +98,7 @@ class Scopes:
         Each attempt starts from a copy of the thread's context variables, which hold the cache
         clients. Without this, each attempt would build its own.
         """
+        self._environment.enter()
         if self._connections is not None:
             self._connections.serve()
         for alias in settings.CACHES:
@@ -99,15 +108,20 @@ class Scopes:
                 logger.warning("could not open cache %r", alias, exc_info=True)
         self._closes_caches = _are_caches_open()
 
+    def warm_task(self) -> None:
+        """Prepare the context of an async attempt, which starts empty."""
+        self._environment.enter()
+        if self._shared_caches is None:
+            self._shared_caches = _open_thread_safe_caches()
+        for alias, client in self._shared_caches.items():
+            caches[alias] = client
+
     def run(self, call: Callable[[Services], T]) -> T:
         """Return the result of ``call``, run with its own context variables and services.
 
         The services and database connections are closed when ``call`` returns or raises.
         """
-        if "sentry_sdk" not in sys.modules:
-            return copy_context().run(self._inside, call)
-        with sentry.apart():
-            return copy_context().run(self._inside, call)
+        return copy_context().run(self._inside, call)
 
     async def arun(
         self, call: Callable[[Services], Awaitable[T]], sync_calls: SyncCallExecutor
@@ -120,8 +134,7 @@ class Scopes:
         await sync_calls.serve_task()
         services = Services(self._new_container)
         try:
-            with sentry.apart():
-                return await call(services)
+            return await call(services)
         finally:
             end_if_forked(self._pid)
             try:
@@ -133,8 +146,8 @@ class Scopes:
                 await sync_calls.end()
 
     def _inside(self, call: Callable[[Services], T]) -> T:
-        # A main thread may have a decimal context already, and all copies would share it.
-        decimal.setcontext(decimal.Context())
+        # The decimal context is mutable, and all copies of the thread's variables would share it.
+        decimal.setcontext(decimal.getcontext().copy())
         services = Services(self._new_container)
         try:
             return call(services)
@@ -146,6 +159,22 @@ class Scopes:
                 self._connections.end_attempt()
             if self._closes_caches:
                 _close_caches()
+
+
+def _open_thread_safe_caches() -> dict[str, BaseCache]:
+    """Return the cache clients that async attempts can share, by alias.
+
+    Each of Django's Redis clients has its own connection pool, so a client per attempt would mean a
+    connection per attempt. A pool with ``max_connections`` is left out, because it may raise when
+    several threads use it.
+    """
+    clients = {}
+    for alias, options in settings.CACHES.items():
+        with suppress(Exception):  # A job that uses this cache gets the same error.
+            is_redis = issubclass(import_string(options["BACKEND"]), RedisCache)
+            if is_redis and "max_connections" not in options.get("OPTIONS", {}):
+                clients[alias] = caches[alias]
+    return clients
 
 
 def _close_caches() -> None:

@@ -15,6 +15,7 @@ from backwave_django.jobs.runtime import services
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner
+from backwave_django.pumps.attempts.environment import Environment
 from backwave_django.pumps.attempts.execution import Middleware
 from backwave_django.pumps.attempts.runner import AttemptRunner
 from backwave_django.pumps.attempts.scope import Scopes
@@ -35,6 +36,7 @@ def make_attempts(
     clock: SystemClock,
     progress: ProgressBoard,
     connections: AttemptConnections,
+    environment: Environment,
     middleware: Sequence[Middleware],
     activity: AttemptLogger | None = None,
     observers: Sequence[AttemptObserver] = (),
@@ -44,7 +46,9 @@ def make_attempts(
     """Return the runner for the attempts of a group in this process."""
     return AttemptRunner(
         clock=clock,
-        scopes=Scopes(new_container=services.new_container, connections=connections),
+        scopes=Scopes(
+            new_container=services.new_container, connections=connections, environment=environment
+        ),
         progress=progress,
         transactions=AtomicRunner(
             progress=progress,

@@ -1,6 +1,7 @@
 """A node: one process and its pumps, from their registration to the exit code."""
 
 import os
+from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import replace
 from datetime import datetime
@@ -19,6 +20,7 @@ from backwave_django.core.driver.events import DeadPumpsFound, LostJobsFound
 from backwave_django.jobs.declare.registry import Notice, registry
 from backwave_django.jobs.runtime import services
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.attempts.environment import Environment
 from backwave_django.pumps.attempts.setup import import_urls, load_middleware, make_attempts
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor, SyncCallThreads
@@ -38,7 +40,7 @@ from backwave_django.pumps.pump.main_thread import MainThread, MainThreadWorker
 from backwave_django.pumps.pump.pump import Pump
 from backwave_django.pumps.pump.store_client import PumpStore
 from backwave_django.pumps.pump.workers import Workers
-from backwave_django.pumps.reporting.attempt_log import AttemptLogger
+from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger, AttemptObserver
 from backwave_django.pumps.reporting.counts import AttemptCounter
 from backwave_django.pumps.reporting.progress import ProgressBoard
 from backwave_django.pumps.reporting.tracing import Tracing
@@ -84,6 +86,7 @@ class Node:
         self._ended_pumps: SimpleQueue[Pump] = SimpleQueue()
         self._sessions = Sessions()
         self._loops = EventLoops()
+        self._environment = Environment()
         self._middleware = load_middleware(config.middleware)
         first = (plan.groups[0], 1)
         self._makers = [
@@ -117,6 +120,7 @@ class Node:
         with default_sigterm_in_forks(), running as announce_shutdown, ExitStack() as stack:
             signals = StopSignals(first=self.drain, again=again, ends_process=ends_process)
             stack.enter_context(signals)
+            self._environment.capture()
             self._start_threads(stack)
             self._manager.alive()  # The first job may freeze this process.
             for pump in self.pumps:
@@ -218,17 +222,22 @@ class Node:
         """End this process if an operator has shut a pump down, or if it has grown too large."""
         if self._shutdown.asked:
             return
-        limit = self._plan.max_memory
         if any(pump.driver is not None and pump.driver.draining for pump in self.pumps):
             logger.info("an operator has shut down a pump, shutting down this process")
             self.drain()
-        elif limit is not None and not self._is_retiring:
-            # Before its first job, a replacement would be just as large.
-            size = memory_bytes() if any(pump.has_worked for pump in self.pumps) else 0
-            if size > limit:
-                text = "this process has grown to %d MB, finishing its jobs to be replaced"
-                logger.warning(text, size // 2**20)
-                self.retire()
+        elif any(pump.has_worked for pump in self.pumps):  # A replacement would be just as large.
+            self._check_memory()
+
+    def _check_memory(self) -> None:
+        """Retire this process if it is above its memory limit. Safe from any thread."""
+        limit = self._plan.max_memory
+        if limit is None or self._is_retiring or self._shutdown.asked:
+            return
+        size = memory_bytes()
+        if size > limit:
+            self.retire()
+            text = "this process has grown to %d MB, finishing its jobs to be replaced"
+            logger.warning(text, size // 2**20)
 
     def _restart_due(self) -> list[Pump]:
         now = self._clock.mark()
@@ -287,6 +296,9 @@ class Node:
         if not all(getattr(each, "async_capable", False) for each in self._middleware):
             config = replace(config, on_loop=frozenset())  # async jobs run on threads then
         threads = SyncCallThreads(name=name, maximum=min(group.async_threads, group.pool_size))
+        observers = [tally, Tracing(group=group.name)]
+        if self._plan.max_memory is not None:
+            observers.append(_AfterEachAttempt(self._check_memory))
         return Pump(
             name=name,
             config=config,
@@ -299,12 +311,13 @@ class Node:
                 clock=clock,
                 progress=progress,
                 connections=attempt_connections,
+                environment=self._environment,
                 new_sync_calls=lambda: SyncCallExecutor(
                     threads, AsyncAttemptConnections(attempt_connections)
                 ),
                 middleware=self._middleware,
                 activity=AttemptLogger(info),
-                observers=[tally, Tracing(group=group.name)],
+                observers=observers,
                 own_process=None
                 if processes is None
                 else partial(processes.run, clock=clock, progress=progress),
@@ -345,6 +358,16 @@ class Node:
         if dead:
             logger.warning("dead pumps on this host: %d, recovering their jobs", len(dead))
             self.pumps[0].inbox.put(DeadPumpsFound(pumps=dead))
+
+
+class _AfterEachAttempt(AttemptObserver):
+    """Calls a function after each attempt, before the pump can claim another job for its slot."""
+
+    def __init__(self, call: Callable[[], object]) -> None:
+        self._call = call
+
+    def ended(self, end: AttemptEnd) -> None:  # noqa: ARG002 - as for any observer
+        self._call()
 
 
 def _sync_schedules_at_start(store: PumpStore, now: datetime) -> None:

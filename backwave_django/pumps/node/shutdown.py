@@ -92,7 +92,8 @@ class StopSignals:
     """A context manager that calls ``first`` on SIGINT or SIGTERM, and ``again`` on later ones.
 
     Both receive the signal's number. They can interrupt the main thread at any point, so they may
-    only put something into a queue. Outside the main thread, no signal is caught.
+    only put something into a queue. Outside the main thread, no signal is caught. With
+    ``on_hangup``, SIGHUP counts too, unless it is ignored or handled already.
 
     On exit, the previous handlers are restored. With ``ends_process``, the signals are ignored
     instead: the interpreter takes a while to exit, and a signal would change the chosen exit code.
@@ -104,7 +105,11 @@ class StopSignals:
         first: Callable[[int], object],
         again: Callable[[int], object] | None = None,
         ends_process: bool = False,
+        on_hangup: bool = False,
     ) -> None:
+        self._signals: tuple[int, ...] = SIGNALS
+        if on_hangup and signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:
+            self._signals += (signal.SIGHUP,)
         self._first = first
         self._again = again or end_now
         self._ends_process = ends_process
@@ -113,7 +118,7 @@ class StopSignals:
 
     def __enter__(self) -> Self:
         if threading.current_thread() is threading.main_thread():
-            for signum in SIGNALS:
+            for signum in self._signals:
                 self._before[signum] = signal.signal(signum, self._on_signal)
         return self
 

@@ -13,6 +13,7 @@ import socket
 import sys
 import threading
 from contextlib import suppress
+from contextvars import Context
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, Final, NoReturn
@@ -25,8 +26,11 @@ from backwave_django import telemetry
 from backwave_django.conf import get_config
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.pumps.attempts.environment import Environment
+from backwave_django.pumps.attempts.execution import Handler
 from backwave_django.pumps.attempts.setup import import_urls, load_middleware, make_attempts
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.forks import default_sigterm_in_forks
@@ -34,9 +38,9 @@ from backwave_django.pumps.joblog import keep_log_lines
 from backwave_django.pumps.limitations import IS_LINUX
 from backwave_django.pumps.own_process.client import database_addresses
 from backwave_django.pumps.own_process.protocol import Channel, event_fields, read_job
-from backwave_django.pumps.reporting import sentry
 from backwave_django.pumps.reporting.progress import ProgressBoard
 from backwave_django.pumps.sessions.connections import AttemptConnections
+from backwave_django.telemetry import opentelemetry
 
 _LISTEN_SECONDS: Final = 0.2
 _PR_SET_PDEATHSIG: Final = 1
@@ -72,11 +76,13 @@ def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
         channel.send(ready=os.getpid(), databases=database_addresses())
         if found := _first_messages(channel):
             with default_sigterm_in_forks(), registry.running(is_main=False):
-                _run(channel, *found)
+                environment = Environment()
+                environment.capture()
+                # As on a worker thread, the job starts without this thread's context variables.
+                Context().run(_run, channel, environment, *found)
         logging.shutdown()
         sys.stdout.flush()
         sys.stderr.flush()
-        sentry.flush()
         telemetry.flush()
     except BaseException:
         SafeLogger("backwave.job").exception("a job's process failed unexpectedly")
@@ -94,7 +100,12 @@ def _first_messages(channel: Channel) -> list[dict[str, Any]]:
     return found
 
 
-def _run(channel: Channel, request: dict[str, Any], *later_messages: dict[str, Any]) -> None:
+def _run(
+    channel: Channel,
+    environment: Environment,
+    request: dict[str, Any],
+    *later_messages: dict[str, Any],
+) -> None:
     config = get_config()
     clock, progress = SystemClock(), ProgressBoard()
     clock.adopt(
@@ -104,6 +115,7 @@ def _run(channel: Channel, request: dict[str, Any], *later_messages: dict[str, A
         read_job(request["job"]),
         pump_id=UUID(request["pump_id"]),
         tell=lambda saved: channel.send(setbacks=saved.setbacks),
+        sentry_span=request.get("sentry_span"),
     )
     attempts = make_attempts(
         config.group(request["group"]),
@@ -111,12 +123,13 @@ def _run(channel: Channel, request: dict[str, Any], *later_messages: dict[str, A
         clock=clock,
         progress=progress,
         connections=AttemptConnections(None),
-        middleware=load_middleware(config.middleware),
+        environment=environment,
+        middleware=(_lifting_memory_limit, *load_middleware(config.middleware)),
     )
     with _PumpRelay(channel, assignment, progress) as listening:
         listening.apply(*later_messages)
         attempts.warm()
-        telemetry.follow(request.get("span"))
+        opentelemetry.follow(request.get("span"))
         _limit_memory(assignment.job.wire_name)
         event = attempts.run(assignment)
     if note := progress.last(assignment.job.lease_id):
@@ -179,6 +192,21 @@ def _limit_memory(wire_name: str) -> None:
     resource.setrlimit(
         resource.RLIMIT_DATA, (limit if maximum < 0 else min(limit, maximum), maximum)
     )
+
+
+def _lifting_memory_limit(handler: Handler) -> Handler:
+    """Return a handler that lifts the limit after a failure, because reporting it needs memory."""
+    limits = resource.getrlimit(resource.RLIMIT_DATA)
+
+    def handle(context: JobContext) -> object:
+        try:
+            return handler(context)
+        except BaseException:
+            if IS_LINUX:
+                resource.setrlimit(resource.RLIMIT_DATA, limits)
+            raise
+
+    return handle
 
 
 def _die_with_parent() -> None:

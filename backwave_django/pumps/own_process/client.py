@@ -7,6 +7,7 @@ ignores them. See ``forkserver`` and ``child`` for the other side.
 
 from __future__ import annotations
 
+import logging
 import os
 import selectors
 import signal
@@ -26,10 +27,10 @@ from django.core import mail
 from django.db import connections
 from django.utils.autoreload import get_child_arguments
 
-from backwave_django import telemetry
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.lifecycle.checkpoints import Setbacks
+from backwave_django.core.lifecycle.crashes import after_crash
 from backwave_django.core.lifecycle.outcomes import Failure, Unroutable
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
@@ -37,9 +38,11 @@ from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.limitations import CAN_ISOLATE
 from backwave_django.pumps.own_process.protocol import Channel, read_event
-from backwave_django.pumps.reporting.attempt_log import fields_of
+from backwave_django.pumps.reporting.attempt_log import failure_fields, fields_of
 from backwave_django.pumps.reporting.progress import ProgressBoard
 from backwave_django.pumps.reporting.tracebacks import crash, cut
+from backwave_django.pumps.retries import is_last
+from backwave_django.telemetry import opentelemetry
 
 logger = SafeLogger("backwave.job")
 
@@ -164,8 +167,9 @@ class OwnProcesses:
             assignment.began()
             if not Channel(job_socket).send(
                 job=assignment.job._asdict(),
+                sentry_span=assignment.sentry and assignment.sentry.trace_context(),
                 group=config.name,
-                span=telemetry.current() if telemetry.get_tracer() else None,
+                span=opentelemetry.current() if opentelemetry.get_tracer() else None,
                 pump_id=assignment.pump_id,
                 now=clock.now(),
                 mark=clock.mark(),
@@ -324,6 +328,8 @@ class _Child:
         now = clock.now()
         started_at = min(self._assignment.began_at or now, now)
         fields = fields_of(job, pump=None)
+        if self._assignment.signals.timed_out:
+            fields = failure_fields(job, pump=None, is_final=is_last(job))
         if self._aborted_at is not None:
             logger.warning(
                 "job %s (%s) did not stop, and its process was ended\n%s",
@@ -337,7 +343,10 @@ class _Child:
             return e.AttemptLost(lease_id=job.lease_id, started_at=started_at)
         how = _describe_exit(self._code)
         text = "job %s (%s) killed its process: %s"
-        logger.error(text, job.job_id, job.wire_name, how, extra=fields)
+        is_final = after_crash(job, now=now).due_at is None
+        fields = failure_fields(job, pump=None, is_final=is_final)
+        level = logging.ERROR if is_final else logging.WARNING
+        logger.log(level, text, job.job_id, job.wire_name, how, extra=fields)
         return e.AttemptCrashed(
             lease_id=job.lease_id, started_at=started_at, failure=crash(how, where)
         )

@@ -49,9 +49,10 @@ from backwave_django.pumps.pump.store_client import (
     merge_turns,
 )
 from backwave_django.pumps.pump.workers import Workers
-from backwave_django.pumps.reporting.attempt_log import fields_of
+from backwave_django.pumps.reporting.attempt_log import failure_fields, fields_of
 from backwave_django.pumps.reporting.counts import AttemptCounter
 from backwave_django.pumps.reporting.progress import ProgressBoard
+from backwave_django.pumps.retries import is_last
 
 logger = SafeLogger("backwave.pump")
 
@@ -142,6 +143,8 @@ class Pump:
 
     def finish(self, *, when_idle: bool) -> None:
         """Ask the pump to stop claiming, now or ``when_idle``, and to end after its last job."""
+        if not when_idle:
+            self._workers.is_finishing = True
         self.inbox.put(e.FinishRequested(when_idle=when_idle))
 
     @property
@@ -421,10 +424,13 @@ class _Loop:
                 self._warn(workers.job_of(lease_id), "lost its lease; its result will be discarded")
                 workers.abandon(lease_id)
             case c.ReplaceSlot(lease_id=lease_id):
-                self._warn(workers.job_of(lease_id), "did not stop; a new worker takes its slot")
+                text = "did not stop; a new worker takes its slot"
+                self._warn(workers.job_of(lease_id), text, has_timed_out=True)
                 workers.replace(lease_id)
 
-    def _warn(self, job: LeasedJob | None, what: str) -> None:
+    def _warn(self, job: LeasedJob | None, what: str, *, has_timed_out: bool = False) -> None:
         if job is not None:
             extra = fields_of(job, pump=self._pump.info)
+            if has_timed_out:
+                extra = failure_fields(job, pump=self._pump.info, is_final=is_last(job))
             job_logger.warning("job %s (%s) %s", job.job_id, job.wire_name, what, extra=extra)

@@ -20,6 +20,7 @@ from backwave_django.core.driver.events import (
     AttemptEnded,
     AttemptLost,
     Event,
+    FinishRequested,
     JobTypesMeasured,
     Ticked,
 )
@@ -78,6 +79,8 @@ class Workers:
         self._started = 0
         #: Whether any job was handed out.
         self.has_worked = False
+        #: Whether the pump was asked to stop claiming, and ``observations`` has not told it yet.
+        self.is_finishing = False
         self._running: dict[UUID, Assignment] = {}
         self._replaced: dict[UUID, Assignment] = {}
         self._ended: deque[LeasedJob] = deque(maxlen=_REMEMBERED * size)
@@ -128,6 +131,10 @@ class Workers:
         if self._fault is not None:
             raise RuntimeError(f"a worker failed with {self._fault!r}") from self._fault
         found: list[Event] = []
+        if self.is_finishing:
+            # From the inbox, the ends of attempts come first, and would lead to one more claim.
+            self.is_finishing = False
+            found.append(FinishRequested(when_idle=False))
         if self._timed:
             timed = [each for each in map(self._running.get, self._timed) if each is not None]
             self._timed = []

@@ -27,7 +27,7 @@ from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.signals import RetryAfter
 from backwave_django.jobs.runtime.cancellation import Signals
-from backwave_django.logs import SafeLogger
+from backwave_django.logs import IS_FINAL_FAILURE, SafeLogger
 from backwave_django.pumps.reporting.tracebacks import is_printable
 from backwave_django.pumps.reporting.variables import hidden
 from backwave_django.telemetry import trace_id
@@ -136,7 +136,9 @@ class AttemptLogger(AttemptObserver):
         lines = self._ends if level == logging.INFO else self._problems
         if not words or not lines.has_room():
             return
-        why = ""
+        why, fields = "", self.fields(job)
+        if end.kind in {OutcomeKind.TIMED_OUT, OutcomeKind.UNDECODABLE}:
+            fields = failure_fields(job, pump=self.pump, is_final=level == logging.ERROR)
         if isinstance(event, e.AttemptUnroutable | e.AttemptUndecodable):
             why = f": {event.failure.message}"
         # Error trackers group lines by this text, so the words are not an argument.
@@ -152,7 +154,7 @@ class AttemptLogger(AttemptObserver):
             end.waited,
             end.ran,
             why,
-            extra=self.fields(job),
+            extra=fields,
         )
 
     def failed(
@@ -186,7 +188,7 @@ class AttemptLogger(AttemptObserver):
                 end.waited,
                 end.ran,
                 exc_info=error if printable else None,
-                extra=self.fields(job),
+                extra=failure_fields(job, pump=self.pump, is_final=not follows),
             )
 
     def forget(self, error: BaseException, *, on_loop: bool) -> None:
@@ -255,6 +257,11 @@ def fields_of(job: LeasedJob, *, pump: PumpInfo | None) -> dict[str, object]:
     place = (None, None) if pump is None else (pump.group, str(pump.id))
     values = (str(job.job_id), job.wire_name, job.queue, job.attempt, *place, trace_id(job))
     return dict(zip(FIELDS, values, strict=True))
+
+
+def failure_fields(job: LeasedJob, *, pump: PumpInfo | None, is_final: bool) -> dict[str, object]:
+    """Return the fields of a line about a failed attempt, which Sentry must not report twice."""
+    return fields_of(job, pump=pump) | {IS_FINAL_FAILURE: is_final}
 
 
 def _follows(job: LeasedJob, decision: RetryDecision | None) -> str:

@@ -1,30 +1,171 @@
-"""Keeps the Sentry reports of attempts apart, in processes that have set up Sentry's SDK.
+"""Reports one attempt to Sentry: its span, its failure and its check-in.
 
-The project decides what is sent, as ``docs/how-to/operate/monitor.md`` shows.
+An exception is captured where it is caught, before anything logs it. A timeout or a crash has no
+exception, so it is captured when the attempt ends.
+
+Import this module only if ``telemetry.has_sentry()`` is true.
 """
 
-import sys
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import Any
+from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from contextvars import copy_context
+from datetime import datetime
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
-def apart() -> AbstractContextManager[object]:
-    """Return a context manager with its own Sentry user, tags and breadcrumbs, for one job."""
-    # A project that sets the SDK up has imported it. Version 1 has no such scopes.
-    open_scope = getattr(sys.modules.get("sentry_sdk"), "isolation_scope", None)
-    return nullcontext() if open_scope is None else _without_breadcrumbs(open_scope)
+import sentry_sdk
+
+from backwave_django import telemetry
+from backwave_django.core.driver import events as e
+from backwave_django.core.driver.verdicts import judge
+from backwave_django.core.errors import JobTimedOut
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import FAILING, Failure, OutcomeKind
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptObserver
+from backwave_django.pumps.reporting.variables import hidden
+from backwave_django.sentry import arguments, events
+from backwave_django.sentry.check_ins import check_in
+from backwave_django.telemetry import sentry as spans
+from backwave_django.telemetry.sentry import logging_errors
+
+if TYPE_CHECKING:
+    from sentry_sdk.types import Event, Hint
+
+_TIMED_OUT: Final = Failure("backwave_django.JobTimedOut", "the attempt exceeded its timeout")
 
 
 @contextmanager
-def _without_breadcrumbs(open_scope: Callable[[], AbstractContextManager[Any]]) -> Iterator[None]:
-    with open_scope() as scope:
-        scope.clear_breadcrumbs()  # those that the thread has left between jobs
-        yield
+def watching(
+    job: LeasedJob, *, now: datetime, pump_span: str | None
+) -> Iterator[SentryAttempt | None]:
+    """Give the block its own Sentry user, tags and breadcrumbs, and yield the attempt's reporter.
+
+    The reporter is ``None`` if the integration is turned off. In a job's own process, ``pump_span``
+    is the ``trace_context()`` of the pump's reporter.
+    """
+    attempt = None
+    with ExitStack() as stack:
+        with logging_errors():
+            scope = stack.enter_context(sentry_sdk.isolation_scope())
+            scope.clear_breadcrumbs()  # those that the process has left before this job
+            if telemetry.reports_to_sentry():
+                attempt = SentryAttempt(pump_span)
+                stack.callback(attempt.discarded, job)
+                attempt.begin(job, now=now)
+        yield attempt
 
 
-def flush() -> None:
-    """Wait until reports are sent, for 2 s at most. ``os._exit()`` would lose them."""
-    sentry = sys.modules.get("sentry_sdk")
-    if sentry is not None:
-        sentry.flush(timeout=2.0)
+class SentryAttempt(AttemptObserver):
+    """Reports one attempt. Create it inside the attempt's isolation scope. No method raises.
+
+    If the attempt has its own process, that process reports the exception and the spans of the job
+    function. The pump reports the rest, because it outlives a crash.
+    """
+
+    def __init__(self, pump_span: str | None) -> None:
+        self._pump_span = pump_span
+        #: The attempt's scopes, for the pump's thread, which reports a timeout.
+        self._context = copy_context()
+        #: The open span, in a list so that only one of two threads can take it.
+        self._spans: list[spans.Span] = []
+        self._captured: BaseException | None = None
+
+    def begin(self, job: LeasedJob, *, now: datetime) -> None:
+        """Describe the job in the current scope, and start its span and its check-in."""
+        events.drop_duplicate_log_events()
+        events.tag_scope(job)
+        scope = sentry_sdk.get_isolation_scope()
+        scope.add_event_processor(self._unless_duplicate)
+        scope.add_event_processor(partial(arguments.process_event, job))
+        if spans.is_celery_task(job.wire_name):
+            spans.continue_trace(None)
+            if sentry_sdk.get_client().get_integration("celery") is not None:
+                spans.stop_sampling()  # It starts the task's trace. The queries around it are ours.
+            return
+        start = partial(spans.start_root_span, job.wire_name)
+        if self._pump_span is not None:
+            self._spans.append(start(op="function", stored=self._pump_span, attributes={}))
+            return
+        attributes = _attributes(job, now=now)
+        self._spans.append(start(op="queue.process", stored=job.trace, attributes=attributes))
+        check_in(job, "in_progress")
+
+    def trace_context(self) -> str:
+        """Return the context of the attempt's span, for the job's own process to continue."""
+        stored = None
+        with logging_errors():
+            stored = spans.current_context(None)
+        return stored or ""
+
+    @logging_errors()
+    def raised(self, job: LeasedJob, error: BaseException, *, is_final: bool) -> None:
+        """Send the exception that has failed the attempt, if it is to be reported."""
+        if events.is_reported(job.wire_name, is_final=is_final):
+            self._captured = error
+            with hidden(error, job):
+                events.capture_exception(error, is_final=is_final)
+
+    @logging_errors()
+    def ended(self, end: AttemptEnd) -> None:
+        """Report a failure without an exception, close the check-in, and end the span."""
+        context = self._context.copy()
+        try:
+            if self._pump_span is None:
+                context.run(_report_end, end)
+        finally:
+            context.run(self._end_span, end.kind.value, has_failed=end.kind in FAILING)
+
+    @logging_errors()
+    def discarded(self, job: LeasedJob) -> None:  # noqa: ARG002 - as for any observer
+        """End the span if it is still open, because the attempt's result did not count."""
+        self._captured = None
+        self._end_span("discarded", has_failed=True)
+
+    def _end_span(self, outcome: str, *, has_failed: bool) -> None:
+        try:
+            span = self._spans.pop()
+        except IndexError:
+            return
+        span.set({"backwave.outcome": outcome})
+        span.end(has_failed=has_failed)
+
+    def _unless_duplicate(self, event: Event, hint: Hint) -> Event | None:
+        """Drop a log event about a failure that we report. Django's tasks log theirs."""
+        if "log_record" not in hint or "exc_info" not in hint:
+            return event
+        error = hint["exc_info"][1]
+        return None if error is self._captured or isinstance(error, JobTimedOut) else event
+
+
+def _attributes(job: LeasedJob, *, now: datetime) -> dict[str, str | int | float]:
+    return spans.attributes_of([job]) | {
+        "messaging.message.id": str(job.job_id),
+        "messaging.message.retry.count": job.attempt - 1,
+        "messaging.message.receive.latency": max((now - job.due_at).total_seconds(), 0) * 1000,
+    }
+
+
+def _report_end(end: AttemptEnd) -> None:
+    job, event = end.job, end.event
+    if end.kind is OutcomeKind.SUCCEEDED:
+        check_in(job, "ok")
+        return
+    failure, is_final = None, end.kind is OutcomeKind.CANCELLED
+    if event is None:
+        failure, is_final = _TIMED_OUT, end.is_last
+    elif isinstance(event, e.AttemptCrashed | e.AttemptUndecodable):
+        failure, is_final = event.failure, _ends_job(event, end)
+    elif isinstance(event, e.AttemptFailed | e.AttemptOutputRefused):
+        is_final = _ends_job(event, end)
+    if failure is not None and events.is_reported(job.wire_name, is_final=is_final):
+        events.capture_failure(failure, wire_name=job.wire_name, is_final=is_final)
+    if is_final:
+        check_in(job, "error")
+
+
+def _ends_job(event: e.AttemptReported, end: AttemptEnd) -> bool:
+    outcome = judge(event, job=end.job, signalled=None, now=end.finished_at)
+    return outcome.state is not JobState.SCHEDULED

@@ -12,7 +12,7 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptObserver
-from backwave_django.telemetry import attributes, context_of, get_tracer, mark_failed
+from backwave_django.telemetry.opentelemetry import attributes, context_of, get_tracer, mark_failed
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Span, Tracer

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -172,8 +173,17 @@ class ParentProcess:
         """Report that a file of this process's code has changed."""
         self._line.try_send(changed=path)
 
-    def follow(self, *, drain: Callable[[], object], end_when_idle: Callable[[], object]) -> None:
-        """Call ``drain`` or ``end_when_idle`` on the parent's request, and ``drain`` if it dies."""
+    def follow(
+        self,
+        *,
+        drain: Callable[[], object],
+        end_when_idle: Callable[[], object],
+        dies_with_parent: bool = False,
+    ) -> None:
+        """Call ``drain`` or ``end_when_idle`` on the parent's request, and ``drain`` if it dies.
+
+        With ``dies_with_parent``, its death kills this process and the programs that it started.
+        """
 
         def watch() -> None:
             asked = b""
@@ -183,6 +193,11 @@ class ParentProcess:
             if asked != _DRAIN:
                 sys.stderr.write("backwave: the parent process has died, shutting down\n")
             drain()
+            if dies_with_parent:
+                with suppress(ConnectionResetError):
+                    while self._socket.recv(1):
+                        pass  # The parent may repeat its request.
+                os.killpg(os.getpid(), signal.SIGKILL)
 
         threading.Thread(target=watch, name="backwave-parent", daemon=True).start()
 

@@ -2,12 +2,14 @@
 
 The supervisor has threads and connections, which a fork would share. So before it starts them, it
 forks a *template*, which only waits for requests. For each request, the template forks a watcher,
-and the watcher forks the new process and reports its pid and its exit code.
+and the watcher forks the new process and reports its pid and its exit code. If the supervisor dies,
+the watcher kills the process, because a Celery pool does not outlive its main process either.
 """
 
 from __future__ import annotations
 
 import gc
+import multiprocessing.util
 import os
 import signal
 import socket
@@ -111,12 +113,39 @@ def _watch(
         os.setpgid(0, 0)
         for number, handler in handlers.items():
             signal.signal(number, handler or signal.SIG_DFL)
+        _run_after_fork_hooks()
         _exit_after(lambda: run(descriptor))
     os.close(descriptor)
-    with suppress(BrokenPipeError):  # The supervisor has died, and the process will notice.
+    threading.Thread(target=_kill_if_orphaned, args=(pid, reports), daemon=True).start()
+    with suppress(BrokenPipeError):  # The supervisor has died.
         os.write(reports, _NUMBER.pack(pid))
         os.write(reports, _NUMBER.pack(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])))
     return 0
+
+
+def _kill_if_orphaned(pid: int, reports: int) -> None:
+    """Wait until the supervisor is gone, then kill process ``pid`` and the programs it started."""
+    with suppress(OSError):
+        os.read(reports, 1)  # The supervisor writes nothing, so this returns when its end closes.
+    with suppress(ChildProcessError):
+        # The supervisor also closes its end after an exit, when the pid may be in use again.
+        os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        _kill_with_group(pid)
+
+
+def _kill_with_group(pid: int) -> None:
+    for kill in (os.killpg, os.kill):  # The process may not have its own group yet.
+        with suppress(ProcessLookupError):
+            kill(pid, signal.SIGKILL)
+
+
+def _run_after_fork_hooks() -> None:
+    """Call what was registered with ``multiprocessing.util.register_after_fork``, as billiard does.
+
+    Celery, Kombu and their result backends drop the connections of the parent this way.
+    """
+    # There is no public way to call them, other than to start a ``multiprocessing.Process``.
+    getattr(multiprocessing.util, "_run_after_forkers", bool)()
 
 
 def _exit_after(work: Callable[[], int]) -> NoReturn:

@@ -121,7 +121,9 @@ class Supervisor:
         is_main = self._plan.prefork is not None
         running = registry.running(is_main=True, runs_tasks=False) if is_main else nullcontext(bool)
         was_signalled = False
-        with StopSignals(first=put, again=put, ends_process=ends_process), running as announce:
+        # A pool dies with this process, so a closed terminal must not end it abruptly.
+        signals = StopSignals(first=put, again=put, ends_process=ends_process, on_hangup=is_main)
+        with signals, running as announce:
             while True:
                 if self.is_draining:
                     announce()
@@ -137,7 +139,7 @@ class Supervisor:
                     self._on_child_ended(event)
                 elif event is not None:
                     # A Celery worker keeps waiting after a second SIGTERM, which some hosts send.
-                    if was_signalled and not (is_main and event == signal.SIGTERM):
+                    if was_signalled and not (is_main and event != signal.SIGINT):
                         end_all(self._running_children())
                         return code_of(event)
                     was_signalled = True

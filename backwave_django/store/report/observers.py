@@ -12,6 +12,7 @@ from backwave_django.core.lifecycle.outcomes import SPENDING, Outcome
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.store.hints import announce
 from backwave_django.store.insert import insert_plain
+from backwave_django.store.report.sentry import report_to_sentry, reported_states
 from backwave_django.store.sql.rows import Applied
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.steps import in_parts
@@ -28,21 +29,27 @@ class _Ended(NamedTuple):
     tags: str
     about: str | None
     trace: str | None
+    schedule: str | None
+    scheduled_for: datetime | None
 
 
 _ENDED: Final = in_parts(
     """
 SELECT j.id, j.wire_name, j.queue, j.state, j.cause, j.spent, j.run, {text:j.tags} AS tags,
-  j.about, j.trace
+  j.about, j.trace, j.schedule, j.scheduled_for
 FROM {job} j WHERE j.id {any:jobs}
 """,
     _Ended,
 )
 
 
+def _watched_states(session: Session) -> frozenset[JobState]:
+    return session.settings.observers.states | reported_states()
+
+
 def is_watched(session: Session, outcomes: Iterable[Outcome]) -> bool:
     """Return whether any of ``outcomes`` may end a job in a state that has an observer."""
-    states = session.settings.observers.states
+    states = _watched_states(session)
     return bool(states) and any(may_concern(outcome, states) for outcome in outcomes)
 
 
@@ -50,7 +57,7 @@ def observe_applied(
     session: Session, outcomes: Sequence[Outcome], answers: Sequence[Applied], *, now: datetime
 ) -> None:
     """Enqueue the observers of the jobs that these outcomes ended, in the same transaction."""
-    states = session.settings.observers.states
+    states = _watched_states(session)
     by_job = {
         answer.job_id: outcome
         for outcome, answer in zip(outcomes, answers, strict=True)
@@ -71,7 +78,7 @@ def observe_ends(
     ``among`` lists the states in which these jobs may have ended.
     """
     wanted = list(jobs)
-    states = session.settings.observers.states
+    states = _watched_states(session)
     if wanted and not states.isdisjoint(among):
         ends = (
             replace(row, run=None, attempt=row.attempt + 1) for row in _read(session, wanted, now)
@@ -94,6 +101,8 @@ def _read(session: Session, jobs: Sequence[UUID], at: datetime) -> list[Ended]:
             tags=row.tags,
             about=row.about,
             trace=row.trace,
+            schedule=row.schedule,
+            scheduled_for=row.scheduled_for,
         )
         for row in session.executor.fetch(_ENDED, {"jobs": list(jobs)})
     ]
@@ -111,6 +120,7 @@ def _merge_outcome(end: Ended, outcome: Outcome) -> Ended:
 
 
 def _insert(session: Session, ends: Sequence[Ended]) -> None:
+    report_to_sentry(session, ends)
     jobs = [job for end in ends for job in session.settings.observers.jobs(end)]
     if jobs:
         insert_plain(session, jobs)

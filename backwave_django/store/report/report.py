@@ -13,6 +13,7 @@ from backwave_django.logs import SafeLogger
 from backwave_django.store.report.dependents import leave_queue, settle_dependents
 from backwave_django.store.report.failing import remember_failures
 from backwave_django.store.report.observers import is_watched, observe_applied
+from backwave_django.store.report.sentry import REFUSED
 from backwave_django.store.report.unroutable import notify_other_pumps, resolve_unroutable
 from backwave_django.store.report.waits import resume_or_await
 from backwave_django.store.sql.edits import repair_and_retry
@@ -23,7 +24,6 @@ from backwave_django.store.sql.statements import Statement
 
 logger = SafeLogger("backwave.store")
 
-_REFUSED: Final = "backwave_django.RefusedByDatabase"
 _RECORDED: Final = Statement(
     "SELECT o.id FROM {outcome} o"
     " WHERE o.job_id = %(job)s AND o.run = %(run)s AND o.kind = %(kind)s"
@@ -140,7 +140,7 @@ def _apply_refused(
             kind=OutcomeKind.OUTPUT_REFUSED,
             state=JobState.DEAD_LETTERED,
             cause=Cause.OUTPUT_REFUSED,
-            failure=Failure(_REFUSED, make_storable(problem)),
+            failure=Failure(REFUSED, make_storable(problem)),
         )
     failure = outcome.failure and Failure(*map(make_storable, outcome.failure))
     bare = outcome._replace(output=None, tags=None, log=None, failure=failure)

@@ -35,12 +35,12 @@ DIFFERENCES = (
     Difference(
         "calls errbacks and `task_failure` once, not twice",
         ("end:hard_limit:*",),
-        changes={r"(TimeLimitExceeded) \(2 times\)": r"\1"},
+        changes={r"(TimeLimitExceeded|structlog task_failed) \(2 times\)": r"\1"},
     ),
     Difference(
         "calls its errbacks, but sends no `task_unknown`",
         ("end:unknown_task:*",),
-        changes={"task_unknown": "link_error NotRegistered"},
+        changes={"task_unknown": "link_error NotRegistered", "structlog task_not_found": ""},
     ),
     Difference(
         "`request.properties` lacks the keys of the transport",

@@ -187,6 +187,18 @@ def hold(case):
         threading.Event().wait(0.02)
 
 
+def without_instrumentation(headers):
+    """Return headers without the values that instrumentation makes up for each message."""
+    found = {}
+    for key, value in headers.items():
+        if key.startswith("sentry-") or key in {"baggage", "traceparent", "__django_structlog__"}:
+            found[key] = kind(value)
+        else:
+            is_nested = key == "headers" and value
+            found[key] = without_instrumentation(value) if is_nested else value
+    return found
+
+
 @app.task(name="look", bind=True)
 def look(self, case, *, retries):
     """Note the request, without what differs from one run to the next."""
@@ -200,6 +212,7 @@ def look(self, case, *, retries):
     seen["stamped_headers"] = sorted(seen["stamped_headers"] or ())
     for key in seen.pop("properties").keys() - {"origin"}:
         note(case, self.request.retries, "property", key)
+    seen = without_instrumentation(seen)
     for key, value in seen.items():
         if not key.startswith("_") and value is not None:
             note(case, self.request.retries, key, json.dumps(value, sort_keys=True, default=kind))

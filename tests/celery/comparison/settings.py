@@ -13,3 +13,10 @@ BACKWAVE = {
     "GROUPS": {"default": {"QUEUES": ["default", "mail"], "POLL_INTERVAL": 0.1}},
     "JOB_OPTIONS": {"celery:end.*own_process": {"own_process": True}},
 }
+
+if os.environ.get("COMPARISON_INSTRUMENTED"):
+    from tests.celery.comparison import instrumentation
+
+    instrumentation.switch_on()
+    INSTALLED_APPS += ["django_structlog"]
+    DJANGO_STRUCTLOG_CELERY_ENABLED = True

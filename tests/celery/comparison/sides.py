@@ -9,14 +9,19 @@ from contextlib import suppress
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
-RECORD = Path(__file__).with_name("celery.json")
+#: Celery's answers, by whether the instrumentation was on.
+RECORDS = {
+    False: Path(__file__).with_name("celery.json"),
+    True: Path(__file__).with_name("celery_instrumented.json"),
+}
 
 
-def answers(url, home, patterns=("*",)):
+def answers(url, home, patterns=("*",), *, is_instrumented=False):
     """Return the lines of each case, with ``url`` as the broker and the result backend."""
     environ = {name: value for name, value in os.environ.items() if "CELERY" not in name} | {
         "C_FORCE_ROOT": "1",
         "COMPARISON_HOME": str(home),
+        "COMPARISON_INSTRUMENTED": "1" if is_instrumented else "",
         "COMPARISON_URL": url,
         "DATABASE_URL": f"sqlite:///{home / 'db.sqlite3'}",
         "DJANGO_SETTINGS_MODULE": "tests.celery.comparison.settings",
@@ -35,12 +40,12 @@ def answers(url, home, patterns=("*",)):
     return json.loads((home / "answers").read_text())
 
 
-def recorded():
+def recorded(*, is_instrumented=False):
     """Return Celery's lines of each case."""
-    return json.loads(RECORD.read_text())["cases"]
+    return json.loads(RECORDS[is_instrumented].read_text())["cases"]
 
 
-def record(version, cases):
+def record(version, cases, *, is_instrumented=False):
     """Write Celery's answers, one case to a line."""
     lines = ",\n".join(f"{json.dumps(case)}: {json.dumps(cases[case])}" for case in sorted(cases))
-    RECORD.write_text(f'{{"celery": "{version}", "cases": {{\n{lines}\n}}}}\n')
+    RECORDS[is_instrumented].write_text(f'{{"celery": "{version}", "cases": {{\n{lines}\n}}}}\n')

@@ -7,10 +7,7 @@ OpenTelemetry's conventions for messaging. Payloads and the messages of exceptio
 from __future__ import annotations
 
 import sys
-import threading
-import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
@@ -27,12 +24,6 @@ if TYPE_CHECKING:
 logger = SafeLogger("backwave.job")
 
 _SCHEMA: Final = "https://opentelemetry.io/schemas/1.45.0"
-_PROVIDERS: Final = (
-    ("opentelemetry.trace", "get_tracer_provider"),
-    ("opentelemetry._logs", "get_logger_provider"),
-    ("opentelemetry.metrics", "get_meter_provider"),
-)
-_FLUSH_SECONDS: Final = 2.0
 _HEADER: Final = "traceparent"
 _QUEUE: Final = "messaging.destination.name"
 
@@ -100,12 +91,6 @@ def add_creation_span(job: NewJob) -> NewJob:
         return job
 
 
-def trace_id(job: LeasedJob) -> str | None:
-    """Return the ID of the trace that ``job`` was enqueued in, if there was one."""
-    parts = str(job.trace).split("-")  # version, trace, span and flags
-    return parts[1] if len(parts) > 1 else None
-
-
 def attributes(operation: str, jobs: Sequence[NewJob | LeasedJob]) -> dict[str, str | int]:
     """Return the initial attributes of a span about ``jobs``."""
     found: dict[str, str | int] = {
@@ -154,17 +139,3 @@ def follow(span: str | None) -> None:
         from opentelemetry.context import attach  # noqa: PLC0415
 
         attach(context_of(span))
-
-
-def flush() -> None:
-    """Wait until spans, logs and metrics are exported, for 2 s at most, before ``os._exit()``."""
-    providers = [getattr(api, get)() for name, get in _PROVIDERS if (api := sys.modules.get(name))]
-    exports = [each.force_flush for each in providers if hasattr(each, "force_flush")]
-    # On threads, because the SDK ignores its timeout while a collector does not answer.
-    threads = [threading.Thread(target=export, daemon=True) for export in exports]
-    ends_at = time.perf_counter() + _FLUSH_SECONDS
-    with suppress(RuntimeError):  # a job has left no memory for a thread
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join(ends_at - time.perf_counter())

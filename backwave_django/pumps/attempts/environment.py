@@ -1,0 +1,73 @@
+"""What jobs inherit from the process that runs them.
+
+A job starts as a request on a new thread does: with the project's settings, and without the context
+variables of other code. Django keeps this state per thread or per context:
+
+================================  ==============================================================
+the script prefix                 ``FORCE_SCRIPT_NAME``, which ``django.setup()`` sets only for
+                                  the main thread
+language, time zone and URLconf   ``LANGUAGE_CODE``, ``TIME_ZONE`` and ``ROOT_URLCONF``, which
+                                  Django falls back on by itself
+caches and task backends          created on first use; see ``scope``
+database connections              see ``pumps.sessions``
+================================  ==============================================================
+
+Celery's prefork pool runs its tasks on the thread that has started the process. So in that pool,
+jobs inherit what that thread has set up, such as a receiver of ``worker_process_init``. Each
+attempt gets a copy, so it still cannot affect the next one.
+"""
+
+from __future__ import annotations
+
+import decimal
+import sys
+from collections.abc import Callable
+from contextvars import copy_context
+from functools import partial
+
+from django import urls
+from django.conf import settings
+from django.utils import timezone, translation
+
+from backwave_django.jobs.declare.registry import registry
+
+
+class Environment:
+    """The state that the jobs of a process start with."""
+
+    def __init__(self) -> None:
+        self._setters: list[Callable[[], object]] = []
+
+    def capture(self) -> None:
+        """Remember what jobs inherit. Call it on the starting thread, after Celery's signals."""
+        setters: list[Callable[[], object]] = []
+        if registry.source is not None and registry.source.prefork() is not None:
+            setters += [partial(variable.set, value) for variable, value in copy_context().items()]
+            # Django's variables are tied to the thread that has set them.
+            setters += [
+                partial(urls.set_script_prefix, urls.get_script_prefix()),
+                partial(urls.set_urlconf, urls.get_urlconf()),
+                partial(timezone.activate, timezone.get_current_timezone()),
+                partial(_activate_language, translation.get_language()),
+            ]
+        # This scope has the tags that the project sets after ``sentry_sdk.init``.
+        scopes = getattr(sys.modules.get("sentry_sdk"), "Scope", None)
+        if scopes is not None and hasattr(scopes, "set_isolation_scope"):
+            setters.append(partial(scopes.set_isolation_scope, scopes.get_isolation_scope()))
+        self._setters = setters
+
+    def enter(self) -> None:
+        """Set up the current context, which is a new one for a worker thread or an async job."""
+        if settings.FORCE_SCRIPT_NAME is not None:
+            urls.set_script_prefix(settings.FORCE_SCRIPT_NAME)
+        if self._setters:
+            for setter in self._setters:
+                setter()
+            decimal.setcontext(decimal.getcontext().copy())
+
+
+def _activate_language(language: str | None) -> None:
+    if language is None:
+        translation.deactivate_all()
+    else:
+        translation.activate(language)

@@ -1,0 +1,61 @@
+"""Cron check-ins for the jobs of declared schedules.
+
+One job is one check-in, with the job's ID, so any pump can close what another has opened. It stays
+in progress through the job's retries and waits.
+"""
+
+from __future__ import annotations
+
+import re
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Final, Literal
+
+from sentry_sdk.crons import capture_checkin
+
+from backwave_django.conf import get_config
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.observers import Ended
+from backwave_django.core.schedules.rules import Rule
+from backwave_django.jobs.schedules import schedules
+from backwave_django.logs import warn_once
+
+if TYPE_CHECKING:
+    from sentry_sdk.types import MonitorConfig
+
+_MAX_SLUG_CHARS: Final = 50
+#: Sentry's integration for Celery monitors ``beat_schedule``, if the project asks for that.
+_CELERY_SCHEDULES: Final = "backwave.celery_"
+
+
+def check_in(job: LeasedJob | Ended, status: Literal["in_progress", "ok", "error"]) -> None:
+    """Send a check-in if ``job`` is a scheduled run, and ``MONITOR_SCHEDULES`` is on."""
+    if job.scheduled_for is None or not get_config().sentry.monitor_schedules:
+        return
+    name = job.schedule
+    if name is None or not schedules.has(name) or job.wire_name.startswith(_CELERY_SCHEDULES):
+        return
+    rule = next(spec.rule for spec in schedules.specs() if spec.name == name)
+    config = _monitor_config(rule)
+    if config is None:
+        text = "schedule %r sends no check-ins, because Sentry needs an interval of whole minutes"
+        warn_once(text, name)
+        return
+    capture_checkin(_slug(name), job.job_id.hex, status, monitor_config=config)
+
+
+def _monitor_config(rule: Rule) -> MonitorConfig | None:
+    if rule.cron is not None:
+        return {"schedule": {"type": "crontab", "value": rule.cron}, "timezone": rule.timezone}
+    minutes, seconds = divmod(rule.every_seconds or 0, 60)
+    if seconds:
+        return None
+    return {"schedule": {"type": "interval", "value": int(minutes), "unit": "minute"}}
+
+
+def _slug(name: str) -> str:
+    """Return a monitor's slug. Names that would lose letters get a hash, to stay distinct."""
+    slug = re.sub(r"[^a-z0-9_]+", "-", name.lower()).strip("-_")
+    if slug and name.isascii() and len(slug) <= _MAX_SLUG_CHARS:
+        return slug
+    digest = blake2b(name.encode(), digest_size=4).hexdigest()
+    return f"{slug[: _MAX_SLUG_CHARS - len(digest) - 1].rstrip('-')}-{digest}".lstrip("-")

@@ -1,0 +1,110 @@
+"""The error events of failed jobs."""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import TYPE_CHECKING, Final
+
+import sentry_sdk
+
+from backwave_django import telemetry
+from backwave_django.conf import get_config
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.observers import Ended
+from backwave_django.core.lifecycle.outcomes import Failure
+from backwave_django.core.lifecycle.states import Cause
+from backwave_django.logs import IS_FINAL_FAILURE
+from backwave_django.sentry.check_ins import check_in
+from backwave_django.telemetry.sentry import continue_trace, is_celery_task, logging_errors
+
+if TYPE_CHECKING:
+    from sentry_sdk.types import Event, Hint
+
+#: What to report for the causes that may have no exception.
+_FAILURES: Final = {
+    Cause.INTERRUPTED: Failure(
+        "backwave_django.JobInterrupted", "the job was interrupted, and must not start twice"
+    ),
+    Cause.EXPIRED: Failure(
+        "backwave_django.JobExpired", "the job's deadline passed before its next attempt"
+    ),
+}
+
+
+def tag_scope(job: LeasedJob | Ended) -> None:
+    """Put the job's ID, name, queue and attempt on all events of the current isolation scope."""
+    tags = {"job_id": job.job_id, "job_type": job.wire_name, "queue": job.queue}
+    for key, value in (tags | {"attempt": job.attempt}).items():
+        sentry_sdk.set_tag(key, str(value))
+
+
+def is_reported(wire_name: str, *, is_final: bool) -> bool:
+    """Return whether Backwave sends an event for a failed attempt of this job type."""
+    return not is_celery_task(wire_name) and (is_final or get_config().sentry.report_retries)
+
+
+def capture_exception(error: BaseException, *, is_final: bool) -> None:
+    """Send the exception of an attempt: as an error, or as a warning if the job is retried."""
+
+    def describe(event: Event, _hint: Hint) -> Event:
+        outermost = event["exception"]["values"][-1]
+        outermost["mechanism"] = (outermost.get("mechanism") or {}) | _mechanism(is_final=is_final)
+        event["level"] = "error" if is_final else "warning"
+        return event
+
+    with sentry_sdk.new_scope() as scope:
+        scope.add_event_processor(describe)
+        sentry_sdk.capture_exception(error)
+
+
+def _mechanism(*, is_final: bool) -> dict[str, object]:
+    return {"type": "backwave", "handled": not is_final}
+
+
+def capture_failure(failure: Failure, *, wire_name: str, is_final: bool) -> None:
+    """Send a failure that has no exception object, such as a timeout or a crash."""
+    module, _dot, name = failure.error_class.rpartition(".")
+    exception = {
+        "module": module or None,
+        "type": name,
+        "value": failure.message,
+        "mechanism": _mechanism(is_final=is_final),
+    }
+    event: Event = {
+        "level": "error" if is_final else "warning",
+        "exception": {"values": [exception]},
+        "transaction": wire_name,
+        # Without a stack trace, Sentry would group the timeouts of all job types together.
+        "fingerprint": ["backwave", wire_name, failure.error_class],
+        "extra": {"traceback": failure.traceback} if failure.traceback else {},
+    }
+    sentry_sdk.capture_event(event)
+
+
+@logging_errors()
+def report_end(job: Ended) -> None:
+    """Report a job that the store has dead-lettered or quarantined on its own. Raises nothing."""
+    if not is_reported(job.wire_name, is_final=True):
+        return
+    failure = _FAILURES.get(job.cause) or Failure(job.error_class or job.cause, job.message or "")
+    with sentry_sdk.isolation_scope() as scope:
+        scope.clear_breadcrumbs()
+        continue_trace(job.trace)
+        tag_scope(job)
+        capture_failure(failure, wire_name=job.wire_name, is_final=True)
+        check_in(job, "error")
+
+
+@cache
+def drop_duplicate_log_events() -> None:
+    """Keep Sentry's logging integration from reporting a failure for a second time."""
+    sentry_sdk.get_global_scope().add_event_processor(_unless_duplicate)
+
+
+def _unless_duplicate(event: Event, hint: Hint) -> Event | None:
+    record = hint.get("log_record")
+    is_final = getattr(record, IS_FINAL_FAILURE, None)
+    if is_final is None or not telemetry.reports_to_sentry():
+        return event
+    wire_name = vars(record)["job_type"]
+    return None if is_celery_task(wire_name) or is_reported(wire_name, is_final=is_final) else event

@@ -1,0 +1,91 @@
+"""Tracing of enqueues, in processes that have set up OpenTelemetry or Sentry.
+
+A job stores the trace context of its enqueue: see ``contexts``. Neither library is imported here
+unless the project has imported it.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
+from functools import partial
+from typing import Final, TypeAlias
+
+from backwave_django.conf import get_config, problems
+from backwave_django.core.lifecycle.job import Enqueued, LeasedJob, NewJob
+
+Insert: TypeAlias = Callable[[Sequence[NewJob]], tuple[Enqueued, ...]]
+
+_PROVIDERS: Final = (
+    ("opentelemetry.trace", "get_tracer_provider"),
+    ("opentelemetry._logs", "get_logger_provider"),
+    ("opentelemetry.metrics", "get_meter_provider"),
+)
+_FLUSH_SECONDS: Final = 2.0
+
+
+def has_sentry() -> bool:
+    """Return whether this process has initialized version 2 or later of Sentry's SDK."""
+    is_initialized = getattr(sys.modules.get("sentry_sdk"), "is_initialized", None)
+    return is_initialized is not None and is_initialized()
+
+
+def reports_to_sentry() -> bool:
+    """Return whether Sentry is initialized, and the project has left our integration on."""
+    return has_sentry() and get_config().sentry.enabled
+
+
+def send(jobs: Sequence[NewJob], insert: Insert) -> tuple[Enqueued, ...]:
+    """Call ``insert(jobs)`` in a span and return its result. Each job stores the span's context."""
+    if "sentry_sdk" in sys.modules and reports_to_sentry():
+        from backwave_django.telemetry import sentry  # noqa: PLC0415
+
+        insert = partial(sentry.send, insert=insert)
+    if "opentelemetry.trace" in sys.modules:
+        from backwave_django.telemetry import opentelemetry  # noqa: PLC0415
+
+        insert = partial(opentelemetry.send, insert=insert)
+    return insert(jobs)
+
+
+def add_creation_span(job: NewJob) -> NewJob:
+    """Return a schedule's new job with the trace context of a new span. Raises nothing."""
+    if "opentelemetry.trace" not in sys.modules:
+        return job
+    from backwave_django.telemetry import opentelemetry  # noqa: PLC0415
+
+    return opentelemetry.add_creation_span(job)
+
+
+def trace_id(job: LeasedJob) -> str | None:
+    """Return the ID of the trace that ``job`` was enqueued in, if there was one."""
+    parts = str(job.trace).split("-")
+    return parts[1] if len(parts) > 1 else None
+
+
+def unsampled() -> AbstractContextManager[None]:
+    """Return a context manager that keeps a pump's own queries out of Sentry's traces."""
+    if not has_sentry() or problems() or not reports_to_sentry():
+        return nullcontext()
+    from backwave_django.telemetry import sentry  # noqa: PLC0415
+
+    return sentry.unsampled()
+
+
+def flush() -> None:
+    """Wait up to 2 s until events, spans, logs and metrics are sent, before ``os._exit()``."""
+    providers = [getattr(api, get)() for name, get in _PROVIDERS if (api := sys.modules.get(name))]
+    exports = [each.force_flush for each in providers if hasattr(each, "force_flush")]
+    if sdk := sys.modules.get("sentry_sdk"):
+        exports.append(partial(sdk.flush, timeout=_FLUSH_SECONDS))
+    # On threads, because OpenTelemetry ignores its timeout while a collector does not answer.
+    threads = [threading.Thread(target=export, daemon=True) for export in exports]
+    ends_at = time.perf_counter() + _FLUSH_SECONDS
+    with suppress(RuntimeError):  # a job has left no memory for a thread
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join(ends_at - time.perf_counter())

@@ -1,0 +1,44 @@
+"""The format in which a job stores the trace contexts of OpenTelemetry and Sentry.
+
+=============  ========================================================
+OpenTelemetry  ``00-TRACE-SPAN-FLAGS``, the W3C ``traceparent`` header
+Sentry         ``sentry-TRACE-SPAN-SAMPLED KEY=VALUE,KEY=VALUE``
+both           ``01-TRACE-SPAN-FLAGS-sentry-TRACE-SPAN-SAMPLED KEY=...``
+=============  ========================================================
+
+Pumps of earlier releases know only the first form. They still find a trace ID in the second field
+of each form. They can also continue the third, because W3C parsers ignore what follows the flags in
+any version after ``00``.
+"""
+
+from typing import Final
+
+_MAX_CHARS: Final = 255
+_PREFIX: Final = "sentry-"
+#: The items of Sentry's baggage, most important first, because the column cannot hold all of them.
+_BAGGAGE: Final = (
+    *("org_id", "sample_rand", "sample_rate", "sampled", "public_key"),
+    *("environment", "release", "transaction"),
+)
+
+
+def with_sentry(traceparent: str | None, *, sentry_trace: str, baggage: str) -> str:
+    """Return what a job stores for a W3C ``traceparent``, if any, and Sentry's two headers."""
+    stored = f"{_PREFIX}{sentry_trace} "
+    if traceparent is not None:
+        stored = f"01{traceparent[2:]}-{stored}"
+    items = {each.partition("=")[0]: each for each in baggage.split(",")}
+    for key in _BAGGAGE:
+        item = items.get(_PREFIX + key, "").removeprefix(_PREFIX)
+        if item and len(stored) + len(item) <= _MAX_CHARS:
+            stored += f"{item},"
+    return stored.rstrip(", ")
+
+
+def sentry_headers(stored: str | None) -> dict[str, str]:
+    """Return Sentry's headers from what a job has stored, or an empty dictionary."""
+    sentry_trace, _space, items = (stored or "").partition(_PREFIX)[2].partition(" ")
+    if not sentry_trace:
+        return {}
+    baggage = [f"trace_id={sentry_trace.partition('-')[0]}", *filter(None, items.split(","))]
+    return {"sentry-trace": sentry_trace, "baggage": ",".join(_PREFIX + each for each in baggage)}

@@ -1,0 +1,1 @@
+"""A project with jobs, Django's tasks and Celery's tasks, whose settings each test extends."""

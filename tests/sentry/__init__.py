@@ -1,0 +1,1 @@
+"""The Sentry integration, with the installed version of the real SDK."""

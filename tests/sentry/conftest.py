@@ -1,0 +1,47 @@
+"""Sentry in the test's own process, and Sentry for real processes."""
+
+import logging
+
+import pytest
+import sentry_sdk
+from sentry_sdk.integrations.dedupe import DedupeIntegration
+from sentry_sdk.integrations.logging import LoggingIntegration
+from sentry_sdk.transport import Transport
+
+from tests.processes.conftest import field, ledger  # noqa: F401 - fixtures
+from tests.processes.studio.project import studio  # noqa: F401 - a fixture
+from tests.sentry.inbox import Inbox, serving
+
+
+@pytest.fixture
+def inbox():
+    return Inbox()
+
+
+@pytest.fixture
+def init(inbox):
+    """``sentry_sdk.init`` with a local transport. Errors in the log are events, as in version 2."""
+
+    class Local(Transport):
+        def capture_envelope(self, envelope):
+            inbox.add(envelope)
+
+    def init(*, event_level=logging.ERROR, **options):
+        sentry_sdk.init(
+            "http://key@127.0.0.1/1",
+            **{"transport": Local, "release": "1", "enable_backpressure_handling": False} | options,
+            default_integrations=False,  # They would patch Django for the tests that follow.
+            integrations=[DedupeIntegration(), LoggingIntegration(event_level=event_level)],
+        )
+
+    with sentry_sdk.isolation_scope():
+        yield init
+        sentry_sdk.get_client().close()
+    sentry_sdk.get_global_scope().set_client(None)
+
+
+@pytest.fixture
+def dsn(inbox):
+    """The address of a local server that fills the inbox."""
+    with serving(inbox) as dsn:
+        yield dsn

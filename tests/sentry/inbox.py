@@ -1,0 +1,109 @@
+"""What Sentry receives, in one form for both tracing APIs of the SDK."""
+
+import gzip
+import json
+import threading
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any, NamedTuple
+
+import sentry_sdk
+from sentry_sdk.envelope import Envelope
+
+IS_VERSION_2 = sentry_sdk.VERSION.startswith("2.")
+
+
+class Span(NamedTuple):
+    name: str
+    op: str
+    trace_id: str
+    span_id: str
+    parent_id: str | None
+    is_ok: bool
+    attributes: dict[str, Any]
+
+
+class Inbox:
+    """The items of all envelopes so far."""
+
+    def __init__(self):
+        self.items: list[tuple[str, Any]] = []
+
+    def add(self, envelope):
+        self.items += [
+            (item.type, json.loads(item.get_bytes()))
+            for item in envelope.items
+            if item.type in {"event", "check_in", "transaction", "span"}
+        ]
+
+    def _of(self, kind):
+        return [item for each, item in tuple(self.items) if each == kind]
+
+    @property
+    def events(self):
+        return self._of("event")
+
+    @property
+    def check_ins(self):
+        return self._of("check_in")
+
+    def spans(self, op=None):
+        found = [_streamed(each) for item in self._of("span") for each in item["items"]]
+        for item in self._of("transaction"):
+            root = item["contexts"]["trace"] | {"description": item["transaction"]}
+            found += map(_collected, (root, *item["spans"]))
+        return [each for each in found if op in {None, each.op}]
+
+    def is_below(self, span, ancestor):
+        parents = {each.span_id: each.parent_id for each in self.spans()}
+        found = span.parent_id
+        while found not in {None, ancestor.span_id}:
+            found = parents.get(found)
+        return found is not None and span.trace_id == ancestor.trace_id
+
+
+def _streamed(span):
+    attributes = {key: each["value"] for key, each in span["attributes"].items()}
+    ids = (span["trace_id"], span["span_id"], span.get("parent_span_id"))
+    return Span(span["name"], attributes.get("sentry.op"), *ids, span["status"] == "ok", attributes)
+
+
+def _collected(span):
+    ids = (span["trace_id"], span["span_id"], span.get("parent_span_id"))
+    is_ok = (span.get("status") or span.get("tags", {}).get("status")) in {None, "ok"}
+    return Span(span["description"], span["op"], *ids, is_ok, span.get("data", {}))
+
+
+def error_of(event):
+    """Return the name of an event's exception, or else its log line."""
+    if "exception" in event:
+        return event["exception"]["values"][-1]["type"]
+    return event.get("message") or event["logentry"]["message"]
+
+
+def request_span(name):
+    """Return a root span in a new trace, as a web framework's integration starts one."""
+    if IS_VERSION_2 and sentry_sdk.get_client().options.get("trace_lifecycle") != "stream":
+        return sentry_sdk.start_transaction(name=name, op="http.server")
+    sentry_sdk.traces.new_trace()
+    return sentry_sdk.traces.start_span(name=name, attributes={"sentry.op": "http.server"})
+
+
+@contextmanager
+def serving(inbox):
+    """Fill ``inbox`` from a local server, and yield its DSN."""
+
+    class Receiver(BaseHTTPRequestHandler):
+        def do_POST(self):
+            body = self.rfile.read(int(self.headers["Content-Length"]))
+            inbox.add(Envelope.deserialize(gzip.decompress(body)))
+            self.send_response(200)
+            self.end_headers()
+
+        def log_message(self, *_):
+            """Log nothing."""
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Receiver) as server:
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        yield f"http://key@127.0.0.1:{server.server_port}/1"
+        server.shutdown()

@@ -1,0 +1,149 @@
+"""What a Sentry server receives from real processes with the SDK's default integrations."""
+
+import pytest
+from django.utils import timezone
+
+import backwave_django as backwave
+from backwave_django import operations
+from backwave_django.models import Job
+from tests.docs.pages import Guide
+from tests.processes.studio.project import PREFORK
+from tests.sentry.inbox import error_of
+
+pytestmark = pytest.mark.long
+
+GUIDE = Guide("operate/monitor.md")
+PLAIN = "import sentry_sdk; sentry_sdk.init()"
+TRACING = "import sentry_sdk; sentry_sdk.init(traces_sample_rate=1.0)"
+OLD_RECIPE = "from tests.sentry import old_recipe; old_recipe.init()"
+TASKS = "tests.processes.studio.jobs"
+
+
+@pytest.fixture(autouse=True)
+def _dsn(studio, dsn):
+    studio.environ["SENTRY_DSN"] = dsn
+
+
+def enqueue(studio, *names):
+    studio.shell("\n".join(f"jobs.{name}.enqueue()" for name in names))
+
+
+def failures(inbox):
+    """Return the job type, attempt, level and error of each event about a job."""
+    about_jobs = [each for each in inbox.events if "job_type" in each.get("tags", {})]
+    return sorted(
+        (
+            tags["job_type"].removeprefix(f"{TASKS}."),
+            int(tags["attempt"]),
+            each["level"],
+            error_of(each),
+        )
+        for each in about_jobs
+        for tags in [each["tags"]]
+    )
+
+
+def test_with_default_settings_each_final_failure_is_one_event(studio, inbox):
+    studio.configure(PLAIN)
+    enqueue(studio, "charge", "charge_task", "late_task", "charge_apart", "crash_apart")
+    enqueue(studio, "hang_apart", "grow_apart")
+    studio.run_jobs(until_logged="its process was ended")
+    assert failures(inbox) == [
+        ("charge", 2, "error", "ConnectionError"),
+        ("charge_apart", 2, "error", "ConnectionError"),
+        ("charge_task", 2, "error", "ConnectionError"),
+        ("crash_apart", 2, "error", "JobCrashed"),
+        ("grow_apart", 1, "error", "MemoryError"),
+        ("hang_apart", 1, "error", "JobTimedOut"),
+        ("late_task", 1, "error", "JobTimedOut"),
+    ]
+    ids = {str(each) for each in Job.objects.values_list("id", flat=True)}
+    assert ({each["tags"]["job_id"] for each in inbox.events}, len(inbox.events)) == (ids, 7)
+
+
+def test_a_job_that_is_lost_with_its_pump_is_one_event(studio, inbox):
+    studio.configure(PLAIN)
+    enqueue(studio, "crash_once")
+    studio.run_jobs("--processes", "2")
+    assert failures(inbox) == [("crash_once", 1, "error", "JobInterrupted")]
+
+
+def test_the_settings_of_the_guide_report_each_attempt(studio, inbox):
+    studio.configure(GUIDE.block("sentry_sdk.init"), GUIDE.block("REPORT_RETRIES"))
+    enqueue(studio, "charge_task", "crash_apart")
+    studio.run_jobs("--drain")
+    assert failures(inbox) == [
+        ("charge_task", 1, "warning", "ConnectionError"),
+        ("charge_task", 2, "error", "ConnectionError"),
+        ("crash_apart", 1, "warning", "JobCrashed"),
+        ("crash_apart", 2, "error", "JobCrashed"),
+    ]
+
+
+def test_a_project_with_the_old_recipe_gets_each_failure_once(studio, inbox):
+    studio.configure(OLD_RECIPE)
+    enqueue(studio, "charge", "charge_task", "late_task", "crash_apart", "hang_apart")
+    studio.run_jobs(until_logged="its process was ended")
+    assert [each[:3] for each in failures(inbox)] == [
+        ("charge", 1, "warning"),
+        ("charge", 2, "error"),
+        ("charge_task", 1, "warning"),
+        ("charge_task", 2, "error"),
+        ("crash_apart", 1, "warning"),
+        ("crash_apart", 2, "error"),
+        ("hang_apart", 1, "error"),
+        ("late_task", 1, "error"),
+    ]
+    assert len(inbox.events) == 8
+
+
+def test_attempts_and_their_queries_are_in_the_trace_of_their_enqueue(studio, inbox):
+    studio.configure(TRACING)
+    studio.shell(
+        "from tests.sentry.inbox import request_span\n"
+        "for name in ('charge', 'charge_task', 'charge_apart', 'crash_apart'):\n"
+        "    with request_span(name):\n"
+        "        getattr(jobs, name).enqueue()"
+    )
+    before = len(inbox.spans())
+    log = studio.run_jobs("--drain")
+    requests = {each.name: each for each in inbox.spans("http.server")}
+    assert len({each.trace_id for each in requests.values()}) == 4
+    queries = [each for each in inbox.spans("db") if "auth_group" in each.name]
+    for name, request in requests.items():
+        attempts = [each for each in inbox.spans("queue.process") if inbox.is_below(each, request)]
+        assert [each.name.removeprefix(f"{TASKS}.") for each in attempts] == [name] * 2
+        counts = [sum(inbox.is_below(query, each) for query in queries) for each in attempts]
+        assert counts == [name != "crash_apart"] * 2
+    for event in inbox.events:
+        name = event["transaction"].removeprefix(f"{TASKS}.")
+        assert event["contexts"]["trace"]["trace_id"] == requests[name].trace_id
+    # The pump's own queries are no traces, and start no thread that would prevent a fork.
+    traces = {each.trace_id for each in requests.values()}
+    assert len(inbox.events) == 4
+    assert sum(each.trace_id not in traces for each in inbox.spans()) <= before
+    assert "imports the project again" not in log
+
+
+@pytest.mark.parametrize("init", [PLAIN, OLD_RECIPE], ids=["plain", "old recipe"])
+def test_a_celery_task_is_reported_once_and_not_for_an_error_in_throws(studio, inbox, init):
+    studio.configure(PREFORK, init)
+    studio.shell("tasks.flaky.delay(); tasks.expected.delay()")
+    studio.run_jobs()
+    assert [error_of(each) for each in inbox.events] == ["ConnectionError"]
+    assert inbox.events[0]["exception"]["values"][-1]["mechanism"]["type"] == "celery"
+
+
+def test_beat_schedule_sends_check_ins_with_monitor_beat_tasks(studio, inbox):
+    studio.configure(
+        "import sentry_sdk",
+        "from sentry_sdk.integrations.celery import CeleryIntegration",
+        "sentry_sdk.init(integrations=[CeleryIntegration(monitor_beat_tasks=True)])",
+        'CELERY_BEAT_SCHEDULE = {"hourly": {"task": "traced", "schedule": 3600}}',
+    )
+    studio.manage("backwave_sync_schedules")
+    operations.trigger_schedule("hourly", actor=backwave.Actor(name="maria"), now=timezone.now())
+    studio.run_jobs("--drain")
+    opened, closed = inbox.check_ins
+    assert (opened["status"], closed["status"]) == ("in_progress", "ok")
+    assert (opened["monitor_slug"], opened["check_in_id"]) == ("hourly", closed["check_in_id"])
