@@ -52,6 +52,7 @@ Peers:
 Environment variables:
   BACKWAVE_LOG=INFO, BENCH_TRACES=1
                      turn on logging, and tracing
+  BENCH_SENTRY=0.1   turn on Sentry with this sample rate for traces; 0 reports only errors
   BENCH_AWAIT_SECONDS
                      how long the jobs of await wait
   BENCH_FLEET=1,8,40 the numbers of processes of fleet

@@ -4,6 +4,7 @@ A contestant adds its apps and settings, so that none pays for another.
 """
 
 import os
+from typing import Any
 
 from testproject.bench.contestants.catalogue import settings_of
 from testproject.settings import *  # noqa: F403 - a settings module
@@ -31,6 +32,18 @@ if os.environ.get("BENCH_TRACES"):
     from opentelemetry.sdk.trace import TracerProvider
 
     trace.set_tracer_provider(TracerProvider())
+if os.environ.get("BENCH_SENTRY"):
+    import sentry_sdk
+
+    class Discarding(sentry_sdk.Transport):
+        def capture_envelope(self, envelope: Any) -> None:
+            envelope.serialize()
+
+    sentry_sdk.init(
+        "http://key@127.0.0.1/1",
+        transport=Discarding,
+        traces_sample_rate=float(os.environ["BENCH_SENTRY"]) or None,
+    )
 BACKWAVE = {
     "HINTS": not os.environ.get("BENCH_NO_HINTS"),
     "GROUPS": {
