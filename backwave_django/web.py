@@ -24,6 +24,7 @@ from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.limitations import find_monkey_patches
 
 if TYPE_CHECKING:
     from backwave_django.pumps.node.node import Node
@@ -156,6 +157,9 @@ class _Pumps:
         """Run pumps until the process ends. Requests are served whatever happens here."""
         names = ", ".join(group.name for group in self._plan.groups)
         logger.info("running pumps of %s in this web process, pid %d", names, os.getpid())
+        if library := find_monkey_patches():  # The server applies them, so no check sees them.
+            text = "with the monkey patches of %s, a timeout may do nothing or freeze this process"
+            logger.warning(text, library)
         try:
             while self._wait_for_database() and (code := self._run_node()):
                 logger.error("the pumps of this web process have ended with code %d", code)

@@ -34,10 +34,12 @@ NOT_AT_SETUP = (
     "backwave_django.monitor.queries",
     "backwave_django.pumps.attempts",
     "backwave_django.pumps.pump",
+    "backwave_django.sentry",
     "backwave_django.store.backends",
     "celery",
     "cryptography",
     "psycopg",
+    "sentry_sdk",
     "svcs",
 )
 SETUP = """

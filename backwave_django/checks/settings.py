@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TypeAlias
 
@@ -20,6 +19,7 @@ from backwave_django.core.settings.validators import DottedPath
 from backwave_django.jobs.declare.overrides import matches
 from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
 from backwave_django.jobs.payload.encryption import cipher
+from backwave_django.pumps.limitations import find_monkey_patches
 
 TAG = "backwave"
 Messages: TypeAlias = Iterator[checks.CheckMessage]
@@ -64,12 +64,7 @@ def check_settings() -> Messages:
 @plain_check
 def check_green_threads() -> Messages:
     """Report monkey patches that replace threads with greenlets, which nothing can interrupt."""
-    gevent, eventlet = (sys.modules.get(name) for name in ("gevent.monkey", "eventlet.patcher"))
-    is_patched = {
-        "gevent": gevent is not None and gevent.is_module_patched("threading"),
-        "eventlet": eventlet is not None and eventlet.is_monkey_patched("thread"),
-    }
-    for library in filter(is_patched.get, is_patched):
+    if library := find_monkey_patches():
         yield checks.Warning(
             f"The monkey patches of {library} are not supported in pumps: a timeout or time "
             "limit may do nothing, or freeze the process.",

@@ -61,6 +61,32 @@ def test_with_default_settings_each_final_failure_is_one_event(studio, inbox):
     assert ({each["tags"]["job_id"] for each in inbox.events}, len(inbox.events)) == (ids, 7)
 
 
+def test_a_project_without_sentry_imports_nothing_of_it(studio):
+    output = studio.shell(
+        "import sys; from django.core.management import call_command\n"
+        "jobs.charge.enqueue(), jobs.charge_task.enqueue(), tasks.flaky.delay()\n"
+        "call_command('runpumps', '--drain')\n"
+        "print([name for name in sys.modules if 'sentry' in name])"
+    )
+    assert Job.objects.filter(state="dead_lettered").count() == 3
+    # The store's hook has no imports of its own.
+    assert "['backwave_django.store.report.sentry']" in output
+
+
+def test_jobs_in_a_web_process_have_the_tags_of_the_project_but_not_of_a_request(studio, inbox):
+    studio.configure(PLAIN, "sentry_sdk.set_tag('region', 'eu')")
+    studio.shell(
+        "import sentry_sdk; from backwave_django.web import with_pumps\n"
+        "application = with_pumps(lambda *_: [])\n"
+        "with sentry_sdk.isolation_scope():\n"
+        "    sentry_sdk.set_tag('customer', 'maria')\n"
+        "    application({}, None)\n"
+        "jobs.charge.enqueue().wait(60)"
+    )
+    (event,) = inbox.events
+    assert (event["tags"]["region"], "customer" in event["tags"]) == ("eu", False)
+
+
 def test_a_job_that_is_lost_with_its_pump_is_one_event(studio, inbox):
     studio.configure(PLAIN)
     enqueue(studio, "crash_once")

@@ -139,7 +139,7 @@ class Supervisor:
                     self._on_child_ended(event)
                 elif event is not None:
                     # A Celery worker keeps waiting after a second SIGTERM, which some hosts send.
-                    if was_signalled and not (is_main and event != signal.SIGINT):
+                    if was_signalled and (event == signal.SIGINT or not is_main):
                         end_all(self._running_children())
                         return code_of(event)
                     was_signalled = True

@@ -228,6 +228,16 @@ def test_a_check_says_that_monkey_patches_are_not_supported(studio):
     assert (process.wait(), "W080) The monkey patches of gevent" in process.log) == (0, True)
 
 
+def test_pumps_in_a_web_process_warn_of_monkey_patches(studio):
+    code = (
+        "from gevent import monkey; monkey.patch_all(); import django, time; django.setup();"
+        "from backwave_django.web import with_pumps;"
+        "with_pumps(lambda *_: [])({}, None); time.sleep(600)"
+    )
+    process = studio.field.start(sys.executable, "-c", code, environ=studio.environ)
+    assert studio.field.until(lambda: "with the monkey patches of gevent" in process.log)
+
+
 def test_the_hints_for_an_app_without_a_namespace_lead_to_a_working_setup(studio):
     studio.configure(
         "app.namespace = None",
