@@ -32,7 +32,7 @@ _UNITS: Final = {
     "day": timedelta(days=1),
 }
 _NAMES: Final = {length: name for name, length in _UNITS.items()}
-_SHAPE: Final = rf"(?ai)({DIGITS})\s*(?:/|per\b)\s*(?:({DIGITS})\s*)?([a-z]+)"
+_SHAPE: Final = rf"(?ai)({DIGITS})\s*(?:/|per\b)\s*(?:({DIGITS})\s*)?([a-z]+)(\s+strict)?"
 _HINT: Final = 'use starts and a period: "10/second", "100/minute", "500/hour" or "1/30 seconds"'
 _TICK: Final = timedelta(microseconds=1)
 
@@ -42,11 +42,15 @@ class Rate(Struct, frozen=True):
 
     ``unit`` is ``second``, ``minute``, ``hour`` or ``day``. Raises ``InvalidOption`` outside of 1
     to 1,000,000 starts in up to 366 days.
+
+    A ``strict`` rate allows at most ``number`` starts in any period. Its text ends with the word
+    ``strict``, so a pump that cannot enforce it cannot read it either, and starts nothing under it.
     """
 
     number: int
     count: int
     unit: str
+    strict: bool = False
 
     def __post_init__(self) -> None:
         if not 1 <= self.number <= MAX_RATE:
@@ -63,14 +67,20 @@ class Rate(Struct, frozen=True):
         if found is None or unit is None or unit < _UNITS["second"]:
             raise InvalidOption("rate", text, _HINT)
         number, count = (int(digits.replace(",", "")) for digits in (found[1], found[2] or "1"))
+        strict = found[4] is not None
         if unit not in _NAMES:
-            return cls(number, count * unit.days, "day")
-        return cls(number, count, _NAMES[unit])
+            return cls(number, count * unit.days, "day", strict=strict)
+        return cls(number, count, _NAMES[unit], strict=strict)
 
     def __str__(self) -> str:
         """Return the text that ``parse`` reads, in one spelling."""
         period = self.unit if self.count == 1 else f"{self.count} {self.unit}s"
-        return f"{self.number}/{period}"
+        return f"{self.number}/{period}{' strict' if self.strict else ''}"
+
+    @property
+    def period(self) -> timedelta:
+        """The time in which ``number`` jobs may start."""
+        return self.count * _UNITS[self.unit]
 
     @property
     def interval(self) -> timedelta:
@@ -79,8 +89,7 @@ class Rate(Struct, frozen=True):
         This is rounded up to a whole microsecond. So a batch of starts costs the same as single
         starts, and rounding never allows an extra one.
         """
-        period = self.count * _UNITS[self.unit]
-        return -(-period // (self.number * _TICK)) * _TICK
+        return -(-self.period // (self.number * _TICK)) * _TICK
 
     def tokens(self, full_at: datetime | None, *, now: datetime) -> int:
         """Return how many jobs may start ``now``. The rate's allowance is full at ``full_at``."""

@@ -52,6 +52,17 @@ def test_what_is_no_rate_is_named_with_what_to_write(text, hint):
     assert refusal.value.value == text
 
 
+def test_strict_rate_says_so_in_its_text():
+    rate = Rate.parse("10,000 per day  STRICT")
+    assert rate == Rate(10_000, 1, "day", strict=True)
+    assert (str(rate), stored_rate(str(rate))) == ("10000/day strict", rate)
+    assert not TEN.strict
+
+
+def test_period_is_the_count_of_units():
+    assert (TEN.period, Rate.parse("100/5 minutes strict").period) == (SECOND, 5 * MINUTE)
+
+
 def test_bucket_is_full_at_first_and_empty_after_its_number():
     assert TEN.tokens(None, now=T0) == 10
     full_at = TEN.taken(None, 10, now=T0)
