@@ -40,10 +40,11 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.checkpoints import CLEANUP_ADVICE, HELD_BACK
 from backwave_django.core.lifecycle.states import CANCELLABLE, REQUEUEABLE, TERMINAL, JobState
 from backwave_django.core.lifecycle.workflows import RetryScope
-from backwave_django.core.limits.keys import CapChange, queue_key, queue_of
+from backwave_django.core.limits.keys import PATTERN, Cap, CapChange, Limits, queue_key, queue_of
+from backwave_django.core.limits.rates import Rate, is_strict, stored_rate
 from backwave_django.core.schedules.schedule import ScheduleSpec
 from backwave_django.core.texts import trim
-from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.jobs.enqueue.options import check_priority
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import encode
@@ -311,8 +312,12 @@ def set_limit(key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChan
     ``key`` is ``queue_key(name)`` for a queue, a limit key, or a pattern like ``tenant:*``. A
     value that is not given does not change. ``None`` removes the operators' limit: the declared
     one applies again, if any.
+
+    ``strict`` says whether the operators' rate is strict. Raises ``InvalidOption`` if there is no
+    such rate, and for ``strict=False`` if it overrides a strict rate.
     """
     key = _read_key(key, undo=all(value is None for value in change.values()))
+    _check_inherited_strictness(key, change)
     _store_for(actor).set_limit(key, actor=actor, now=now, **change)
 
 
@@ -513,6 +518,32 @@ def _read_key(key: str, *, undo: bool) -> str:
     if not key or len(key) > bounds.MAX_LIMIT_KEY_CHARS:
         raise InvalidOption("key", key, f"must have 1 to {bounds.MAX_LIMIT_KEY_CHARS} characters")
     return key
+
+
+def _check_inherited_strictness(key: str, change: CapChange) -> None:
+    """Raise ``InvalidOption`` if a change to a limit conflicts with a strict rate it overrides."""
+    rate, strict = change.get("rate"), change.get("strict")
+    if (rate is None and strict is not False) or (reason := _why_strict(key)) is None:
+        return
+    if strict is False:
+        raise InvalidOption("strict", strict, reason)
+    Rate.parse(str(rate), strict=True)  # Not every fraction can be strict.
+
+
+def _why_strict(key: str) -> str | None:
+    """Return why any operator's rate for ``key`` is strict and how to change that, or ``None``."""
+    declared = declared_limits().limits
+    for name in declared.concerning(key):
+        if is_strict(declared.caps[name].rate):
+            if queue_of(key) is None:
+                return f"the code declares a strict rate for {name}: remove strict=True there"
+            return 'BACKWAVE["LIMITS"] declares a strict rate: remove "STRICT" there'
+    rows = Limit.objects.using(get_config().database).filter(source=PATTERN).exclude(pk=key)
+    patterns = Limits({row.key: Cap(row.limit, stored_rate(row.rate)) for row in rows})
+    for name in patterns.concerning(key):
+        if is_strict(patterns.caps[name].rate):
+            return f"the pattern {name} makes this rate strict: change the rate of the pattern"
+    return None
 
 
 def _store_for(actor: Actor) -> DatabaseStore:

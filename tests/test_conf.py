@@ -199,6 +199,9 @@ def test_unknown_group_is_answered_with_the_groups_there_are():
         ({"LIMITS": {"mail": {}}}, "E037", 'a dict of "LIMIT", "RATE" or both'),
         ({"LIMITS": {"mail": {"LIMIT": 1.5}}}, "E037", '["mail"]["LIMIT"] is 1.5. Set a whole'),
         ({"LIMITS": {"mail": {"RATE": "fast"}}}, "E037", "is 'fast'. Use starts and a period"),
+        ({"LIMITS": {"mail": {"LIMIT": 5, "STRICT": True}}}, "E037", 'Add a "RATE"'),
+        ({"LIMITS": {"mail": {"RATE": "1/s", "STRICT": 2}}}, "E037", "True or False"),
+        ({"LIMITS": {"mail": {"RATE": "1/s strict", "STRICT": False}}}, "E037", "Remove it"),
         ({"LIMITS": {"mail": {"NUMBER": 5}}}, "E037", 'a dict of "LIMIT", "RATE" or both'),
     ],
 )

@@ -12,6 +12,7 @@ from django.shortcuts import redirect
 from django.urls import URLPattern, path
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
+from msgspec.structs import replace
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import (
@@ -30,8 +31,8 @@ from backwave_django.compat.deprecation import warn
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.keys import UNLIMITED, Cap, queue_of
-from backwave_django.core.limits.rates import Rate, stored_rate
+from backwave_django.core.limits.keys import UNLIMITED, Cap, CapChange, changed_cap, queue_of
+from backwave_django.core.limits.rates import is_strict, stored_rate
 from backwave_django.models import Limit
 
 #: A limit, or a queue, which has one.
@@ -57,13 +58,30 @@ class LimitForm(ActionForm):
             "1/30 seconds."
         ),
     )
+    # Not a checkbox, because one that is left empty must not turn a strict rate into a normal one.
+    strict = forms.NullBooleanField(
+        label=gettext_lazy("Strict rate"),
+        required=False,
+        widget=forms.Select(
+            choices=[
+                ("", gettext_lazy("Keep as it is")),
+                ("true", gettext_lazy("Strict")),
+                ("false", gettext_lazy("Not strict")),
+            ]
+        ),
+        help_text=gettext_lazy(
+            "A strict rate is never exceeded in any period. Other rates allow up to twice as many "
+            "starts after a quiet period."
+        ),
+    )
 
     def values_of(self, target: Limited | None) -> dict[str, Any]:
         """Return the initial values: the operator's limit, not the one from code or settings."""
         if target is None:
             return {}
         number, rate = _read_operator_limit(_key_of(target))
-        return {"number": number, "rate": rate or ""}
+        shown = replace(rate, strict=False) if is_strict(rate) else rate
+        return {"number": number, "rate": shown or ""}
 
 
 class KeyLimitForm(LimitForm):
@@ -91,11 +109,16 @@ def _read_operator_limit(key: str) -> Cap:
 
 def _change(key: str, values: Mapping[str, Any], **by: Any) -> bool:
     """Set a limit; return whether that changed anything."""
-    text = values["rate"].strip()
-    number, rate = values["number"], Rate.parse(text) if text else None
-    if Cap(number, rate) == _read_operator_limit(key):
-        return False
-    operations.set_limit(key, number=number, rate=rate, **by)
+    change: CapChange = {"number": values["number"], "rate": values["rate"].strip() or None}
+    if values["strict"] is not None:
+        change["strict"] = values["strict"]
+    before = _read_operator_limit(key)
+    if changed_cap(before, change) == before:
+        effective = monitor.limit_views([key], clock=by["now"])[key].cap
+        # A rate may be strict because of one that it overrides. ``set_limit`` explains that.
+        if not (values["strict"] is False and is_strict(effective.rate)):
+            return False
+    operations.set_limit(key, **change, **by)
     return True
 
 

@@ -169,6 +169,7 @@ class Config(StoreSettings, JobDefaults):
         meaning="[Limits](../how-to/write/limits.md#limit-a-queue) by queue: how many jobs run "
         "at the same time, how many start in a period, or both. "
         '`{"mail": 20, "crawl": {"LIMIT": 5, "RATE": "10/second"}}`. '
+        '`"STRICT": True` makes a rate [strict](../how-to/write/limits.md#choose-a-rate). '
         "An operator's limit takes precedence.",
     )
     windows: Mapping[str, str] = setting(

@@ -7,10 +7,10 @@ from typing import Final
 from backwave_django.core.bounds import MAX_CAP, MAX_QUEUE_CHARS
 from backwave_django.core.durations import ABOVE_ZERO
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.keys import Cap
+from backwave_django.core.limits.keys import UNLIMITED, Cap
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.windows import Window
-from backwave_django.core.settings.validators import by_name, duration, refusal, text, whole
+from backwave_django.core.settings.validators import by_name, duration, flag, refusal, text, whole
 
 #: Stands for all queues that ``MAX_WAIT`` does not name.
 ANY_QUEUE: Final = "*"
@@ -26,11 +26,21 @@ def _window(value: object, name: str) -> str:
         raise InvalidOption(name, value, error.hint) from None
 
 
-def _rate(value: object, name: str) -> Rate:
+def _rate(limit: Mapping[str, object], name: str) -> Rate | None:
+    """Read the keys ``RATE`` and ``STRICT`` of one queue's limit."""
+    strict_name = f'{name}["STRICT"]'
+    strict = flag(limit["STRICT"], strict_name) if "STRICT" in limit else None
+    if "RATE" not in limit:
+        if strict:
+            raise InvalidOption(strict_name, strict, 'add a "RATE": only a rate can be strict')
+        return None
     try:
-        return Rate.parse(value)
+        rate = Rate.parse(limit["RATE"], strict=bool(strict))
     except InvalidOption as error:
-        raise InvalidOption(name, value, error.hint) from None
+        raise InvalidOption(f'{name}["RATE"]', limit["RATE"], error.hint) from None
+    if rate.strict and strict is False:
+        raise InvalidOption(strict_name, strict, 'remove it, or the word "strict" from "RATE"')
+    return rate
 
 
 def _cap(value: object, name: str) -> Cap:
@@ -38,12 +48,14 @@ def _cap(value: object, name: str) -> Cap:
         return value
     if not isinstance(value, Mapping):
         return Cap(_NUMBER(value, name))
-    if not value or not value.keys() <= {"LIMIT", "RATE"}:
-        raise refusal(name, value, 'a number, or a dict of "LIMIT", "RATE" or both')
-    return Cap(
+    cap = Cap(
         _NUMBER(value["LIMIT"], f'{name}["LIMIT"]') if "LIMIT" in value else None,
-        _rate(value["RATE"], f'{name}["RATE"]') if "RATE" in value else None,
+        _rate(value, name),
     )
+    if cap == UNLIMITED or not value.keys() <= {"LIMIT", "RATE", "STRICT"}:
+        valid = 'a number, or a dict of "LIMIT", "RATE" or both, and optionally "STRICT"'
+        raise refusal(name, value, valid)
+    return cap
 
 
 def waits(value: object, name: str) -> Mapping[str, timedelta]:

@@ -12,8 +12,7 @@ from backwave_django.core.bounds import MAX_CAP
 from backwave_django.core.durations import Duration, as_duration
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.keys import CapChange, queue_key
-from backwave_django.core.limits.rates import Rate
-from backwave_django.core.settings.validators import optional, whole
+from backwave_django.core.settings.validators import flag, optional, whole
 from backwave_django.core.texts import same_word
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import JobType
@@ -115,18 +114,23 @@ class QueueHandle:
         number: int | EllipsisType | None = ...,
         *,
         rate: str | EllipsisType | None = ...,
+        strict: bool | EllipsisType = ...,
         actor: str,
         reason: str = "",
     ) -> None:
         """Limit how many jobs run at the same time, how many start in a period, or both.
 
         A value that you leave out does not change. With ``None``, the settings apply again.
+        ``strict`` says whether the rate is strict, as for ``Limit``. A rate that is strict in the
+        settings stays strict.
         """
         change: CapChange = {}
         if number is not ...:
             change["number"] = optional(whole(minimum=0, maximum=MAX_CAP))(number, "number")
         if rate is not ...:
-            change["rate"] = None if rate is None else Rate.parse(rate)
+            change["rate"] = rate
+        if strict is not ...:
+            change["strict"] = flag(strict, "strict")
         if not change:
             raise InvalidOption("number", number, "pass a number, a rate=, or both")
         key, who = queue_key(self._known()), actor_of(actor, reason)

@@ -22,7 +22,7 @@ from backwave_django.core.lifecycle.states import (
     JobState,
 )
 from backwave_django.core.lifecycle.workflows import TRIAL_TYPE, Edge, requeued_parent
-from backwave_django.core.limits.keys import UNLIMITED, cap_view, queue_of, validate_number
+from backwave_django.core.limits.keys import UNLIMITED, cap_view, changed_cap, queue_of
 from backwave_django.core.limits.windows import Window
 from tests.memory.endings import settle
 from tests.memory.lines import close_gaps, places_of
@@ -184,9 +184,9 @@ class Desk:
 
     def set_limit(self, key: str, change: CapChange) -> None:
         """Limit a queue, a limit key or a pattern; what has no limit left is forgotten."""
-        validate_number(change.get("number"))
-        before = self._tables.limits.pop(key, UNLIMITED)
-        after = before._replace(**change)
+        before = self._tables.limits.get(key, UNLIMITED)
+        after = changed_cap(before, change)
+        self._tables.limits.pop(key, None)
         if after != UNLIMITED:
             self._tables.limits[key] = after
         queue = queue_of(key)

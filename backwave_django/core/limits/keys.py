@@ -11,6 +11,8 @@ that gives one: the operators' limit for the key, their longest pattern, the dec
 key, the longest declared pattern. Declared limits have no rows, because enqueues would have to
 write those rows, and web requests could then deadlock.
 
+A rate is strict if any rate that it overrides is, so that nobody breaks a quota by accident.
+
 Several limit keys of one job are stored *joined*: ``backwave.keys|FAMILY|stripe|customer:7|``.
 ``FAMILY`` is a number made from the first keys, which many jobs have in common. Digits sort alike
 in all collations, so a family is one range of an index, and a claim can step over it. With one
@@ -26,10 +28,11 @@ from zlib import crc32
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from backwave_django.core.bounds import MAX_CAP
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.rates import Rate, UnreadableRate
+from backwave_django.core.limits.rates import Rate, UnreadableRate, is_strict
 
 _QUEUE: Final = "queue:"
 #: The limit key of jobs that have a share and no limit. It looks like a queue's, so that no limit
@@ -58,10 +61,28 @@ UNLIMITED: Final = Cap()
 
 
 class CapChange(TypedDict, total=False):
-    """An operator's change to a limit. Missing values stay as they are."""
+    """An operator's change to a limit. Missing values stay as they are.
+
+    So a new ``rate`` that replaces a strict one is strict too, unless ``strict`` is false.
+    """
 
     number: int | None
-    rate: Rate | None
+    rate: Rate | str | None
+    strict: bool
+
+
+def changed_cap(before: Cap, change: CapChange) -> Cap:
+    """Return an operator's limit after ``change``. Raises ``InvalidOption``."""
+    number = validate_number(change.get("number", before.number))
+    given, strict = change.get("rate", before.rate), change.get("strict")
+    if given is None or isinstance(given, UnreadableRate):
+        if strict is not None:
+            raise InvalidOption("strict", strict, "applies only to a rate: set a rate too")
+        return Cap(number, given)
+    rate = Rate.parse(str(given), strict=is_strict(before.rate) if strict is None else strict)
+    if strict is False and rate.strict and "rate" in change:
+        raise InvalidOption("strict", strict, f'contradicts the rate "{rate}"')
+    return Cap(number, replace(rate, strict=False) if strict is False else rate)
 
 
 class Origin(Struct, frozen=True):
@@ -124,6 +145,8 @@ def resolve_limit(key: str, *, chosen: Limits, declared: Limits) -> EffectiveLim
                 number, number_from = cap.number, Origin(name, by_operator)
             if rate_from is None and cap.rate is not None:
                 rate, rate_from = cap.rate, Origin(name, by_operator)
+            elif is_strict(cap.rate) and isinstance(rate, Rate):
+                rate = replace(rate, strict=True)
     return EffectiveLimit(Cap(number, rate), number_from, rate_from)
 
 

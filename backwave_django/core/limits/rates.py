@@ -5,15 +5,21 @@ takes one. So ten jobs can start together, and then one in each tenth of a secon
 
 The store keeps only the instant at which a bucket is full again. That value has no rounding drift,
 and a clock that goes back finds fewer tokens, not more.
+
+A rate is always two integers and a unit, because pumps of every release can read that. A fraction
+is converted to the same average with the smallest possible burst: ``0.5/s`` is ``1/2 seconds``.
 """
 
 from __future__ import annotations
 
 import re
 from datetime import datetime, timedelta
-from typing import Final
+from fractions import Fraction
+from math import ceil
+from typing import Final, TypeGuard
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from backwave_django.core.bounds import (
     MAX_RATE,
@@ -32,7 +38,21 @@ _UNITS: Final = {
     "day": timedelta(days=1),
 }
 _NAMES: Final = {length: name for name, length in _UNITS.items()}
-_SHAPE: Final = rf"(?ai)({DIGITS})\s*(?:/|per\b)\s*(?:({DIGITS})\s*)?([a-z]+)(\s+strict)?"
+_NUMBER: Final = rf"{DIGITS}(?:\.\d{{1,18}})?|\.\d{{1,18}}"
+# Only known nouns may follow the number, so that "10k/day" is not read as 10 per day.
+_SHAPE: Final = rf"""(?aix)
+    (?P<number>{_NUMBER}) \s*
+    (?:
+        (?:(?:r|(?:req|request|call|job|task|start|message|time)s?) \s*)?
+        (?:/|(?:per|an?|each|every|in)\b) \s* (?:(?P<count>{_NUMBER}) \s*)? (?P<unit>[a-z]+)
+        | [rq]p(?P<letter>[smhd])
+    )
+    (?P<strict>,? \s+ strict)?
+"""
+#: In many languages, "10.000" means ten thousand.
+_AMBIGUOUS: Final = r"[1-9]\d{0,2}\.\d{3}"
+#: A fraction is scaled to integers, which may raise the burst by at most this factor.
+_MAX_SCALE: Final = 10
 _HINT: Final = 'use starts and a period: "10/second", "100/minute", "500/hour" or "1/30 seconds"'
 _TICK: Final = timedelta(microseconds=1)
 
@@ -60,17 +80,32 @@ class Rate(Struct, frozen=True):
             raise InvalidOption("rate", str(self), f"use a period of 1 second to {days} days")
 
     @classmethod
-    def parse(cls, text: object) -> Rate:
-        """Parse ``text``. Raises ``InvalidOption`` with the valid format."""
+    def parse(cls, text: object, *, strict: bool = False) -> Rate:
+        """Parse ``text``. Raises ``InvalidOption`` with the valid format.
+
+        The rate is strict if ``strict`` is true, or if the text says so.
+        """
         found = re.fullmatch(_SHAPE, trim(text)) if isinstance(text, str) else None
-        unit = None if found is None else unit_of(found[3])
-        if found is None or unit is None or unit < _UNITS["second"]:
+        unit = None if found is None else unit_of(found["unit"] or found["letter"].lower())
+        if found is None or unit is None:
             raise InvalidOption("rate", text, _HINT)
-        number, count = (int(digits.replace(",", "")) for digits in (found[1], found[2] or "1"))
-        strict = found[4] is not None
-        if unit not in _NAMES:
-            return cls(number, count * unit.days, "day", strict=strict)
-        return cls(number, count, _NAMES[unit], strict=strict)
+        if re.fullmatch(_AMBIGUOUS, found["number"]):
+            hint = "the point is ambiguous: write 10000 or 10,000, or use fewer decimal places"
+            raise InvalidOption("rate", text, hint)
+        number, count = (
+            Fraction(digits.replace(",", "")) for digits in (found["number"], found["count"] or "1")
+        )
+        try:
+            rate = _in_integers(number, count, unit)
+        except InvalidOption as error:
+            raise InvalidOption("rate", text, error.hint) from None
+        if not (strict or found["strict"]):
+            return rate
+        # Other conversions keep the average, but allow more starts in the period that was written.
+        if rate.number != max(number, 1):
+            hint = f'a strict rate counts whole starts in whole seconds: round it, or use "{rate}"'
+            raise InvalidOption("rate", text, hint)
+        return replace(rate, strict=True)
 
     def __str__(self) -> str:
         """Return the text that ``parse`` reads, in one spelling."""
@@ -115,6 +150,23 @@ class Rate(Struct, frozen=True):
         return min(full_at - now, self.number * self.interval + MAX_RATE_SKEW)
 
 
+def _in_integers(number: Fraction, count: Fraction, unit: timedelta) -> Rate:
+    """Return the rate of ``number`` starts per ``count`` units, with integers for both."""
+    if number.denominator == count.denominator == 1 and unit in _NAMES:
+        return Rate(int(number), int(count), _NAMES[unit])
+    starts, seconds = number, count * Fraction(unit // _TICK, _UNITS["second"] // _TICK)
+    if seconds and (starts.denominator > 1 or seconds.denominator > 1):
+        starts, seconds = map(Fraction, (starts / seconds).as_integer_ratio())
+    if starts > _MAX_SCALE * ceil(number):
+        hint = (
+            'use an integer and a period of whole seconds, such as "1/3 seconds" or "1000/minute"'
+        )
+        raise InvalidOption("rate", number, hint)
+    lengths = {name: int(length.total_seconds()) for name, length in _UNITS.items()}
+    name = next(name for name in reversed(lengths) if seconds % lengths[name] == 0)
+    return Rate(int(starts), seconds // lengths[name], name)
+
+
 class UnreadableRate(Struct, frozen=True):
     """A stored rate that this code cannot read. Nothing starts under it."""
 
@@ -131,6 +183,11 @@ class UnreadableRate(Struct, frozen=True):
 
     def __str__(self) -> str:
         return self.text
+
+
+def is_strict(rate: Rate | UnreadableRate | None) -> TypeGuard[Rate]:
+    """Return whether ``rate`` is a valid rate, and strict."""
+    return isinstance(rate, Rate) and rate.strict
 
 
 def stored_rate(text: str | None) -> Rate | UnreadableRate | None:

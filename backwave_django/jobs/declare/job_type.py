@@ -31,7 +31,7 @@ from backwave_django.jobs.enqueue.about import AboutFunction
 from backwave_django.jobs.enqueue.enqueue import BoundOptions
 from backwave_django.jobs.enqueue.limits import Limit, limits_in
 from backwave_django.jobs.enqueue.options import NO_OPTIONS, OptionValues, UniqueRule
-from backwave_django.jobs.enqueue.shares import Share, check_share
+from backwave_django.jobs.enqueue.shares import Share
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.codec import (
@@ -455,6 +455,8 @@ def _check(declaration: Declaration, body: JobFunction) -> None:
             f"{body.label} is async, so it cannot be atomic: Django's transactions belong "
             "to a thread; use a plain def, and async_to_sync to call async code"
         )
+    sources = [("share", declaration.share)]
+    sources += [("by", limit.by) for limit in limits_in(declaration.limit)]
     for name in declaration.secret:
         found = body.parameters.signature.parameters.get(name)
         if found is None or found.kind in {found.VAR_POSITIONAL, found.VAR_KEYWORD}:
@@ -462,11 +464,13 @@ def _check(declaration: Declaration, body: JobFunction) -> None:
                 f"{body.label}: secret={name!r}: must be a named parameter of "
                 f"{body.parameters.shown}"
             )
-        if name == declaration.share:
-            raise InvalidDeclaration(f"{body.label}: share={name!r} would store a secret as it is")
-    if declaration.share is not None:
-        check_share(declaration.share, body.parameters)
+    for option, source in sources:
+        if isinstance(source, str) and source in declaration.secret:
+            raise InvalidDeclaration(
+                f"{body.label}: {option}={source!r} would store a secret as it is"
+            )
+        if source is not None:
+            body.parameters.check_source(option, source)
     key = declaration.unique and declaration.unique.key
-    by = [limit.by for limit in limits_in(declaration.limit)]
-    for function in filter(callable, (key, *by, declaration.share, declaration.about)):
+    for function in filter(callable, (key, *(each for _, each in sources), declaration.about)):
         body.parameters.check_function(function)

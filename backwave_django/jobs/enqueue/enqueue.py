@@ -23,7 +23,7 @@ from backwave_django.core.errors import InvalidOption, UsageError, WrongArgument
 from backwave_django.core.lifecycle.job import Enqueued, NewJob
 from backwave_django.jobs import ports
 from backwave_django.jobs.enqueue.about import AboutFunction, about_text
-from backwave_django.jobs.enqueue.limits import Limit, stored_key
+from backwave_django.jobs.enqueue.limits import Limit, limit_key_of
 from backwave_django.jobs.enqueue.options import (
     NO_OPTIONS,
     Options,
@@ -225,7 +225,8 @@ class BoundOptions(Generic[P, R]):
         target, options = self._target, self._options
         wire_name = target.wire_name
         payload = target.encode(args, kwargs)
-        limit_key = _limit_key(target, args, kwargs) if target.limits else None
+        limits = target.limits
+        limit_key = limit_key_of(limits, target.parameters, args, kwargs) if limits else None
         by = target.share
         share = "" if by is None else share_of(by, target.parameters, args, kwargs)
         about = options.about or _about(target, args, kwargs)
@@ -297,14 +298,6 @@ def warn_of_other_transactions(wire_name: str) -> None:
                 "it can start before the commit, and a rollback does not remove it; use on_commit"
             )
             warn_once(text, wire_name, alias)
-
-
-def _limit_key(target: _Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | None:
-    bind = target.parameters.for_function
-    return stored_key(
-        (limit, limit.key if limit.by is None else limit.key_of(*bind(limit.by, args, kwargs)))
-        for limit in target.limits
-    )
 
 
 def _unique_key(target: _Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | None:

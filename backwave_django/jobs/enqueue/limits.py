@@ -9,7 +9,8 @@ from backwave_django.compat.limits import literal_key, translate_limit
 from backwave_django.core.bounds import MAX_CAP, MAX_LIMIT_KEY_CHARS, MAX_LIMITS_OF_JOB
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.keys import Cap, is_pattern, join_keys, own_keys, queue_of
-from backwave_django.core.limits.rates import Rate
+from backwave_django.core.limits.rates import Rate, is_strict
+from backwave_django.jobs.runtime.parameters import Parameters
 from backwave_django.jobs.validators import as_name, check_key
 
 
@@ -19,11 +20,13 @@ class Limit:
 
     ``number`` is how many may run at the same time. ``rate`` is how many may start in a period,
     such as ``"10/second"`` or ``"100/5 minutes"``, retries included. Give a number, a rate or both.
+    After a quiet period, a rate allows up to twice as many starts in the next one. With
+    ``strict=True``, it is never exceeded in any period.
 
     A key with a ``*`` at its end makes a limit for each tenant, customer or host:
-    ``Limit("tenant:*", 2, by=lambda tenant_id: tenant_id)``. ``by`` gets the arguments of each
-    enqueue. The text, number or UUID that it returns takes the place of the ``*``; a job for which
-    it returns ``None`` does not have this limit.
+    ``Limit("tenant:*", 2, by="tenant_id")``. ``by`` is the name of one of the job's parameters, or
+    a function of its arguments. Its value, a string, an integer or a UUID, replaces the ``*``. A
+    job for which it is ``None`` does not have this limit.
 
     Job types that share a key share its limit, and must declare the same values. An operator's
     limit overrides it. A job type can have a list of up to 8 limits: its jobs start when all of
@@ -39,7 +42,8 @@ class Limit:
     key: str
     number: int | None = None
     rate: str | None = None
-    by: Callable[..., str | int | UUID | None] | None = field(default=None, kw_only=True)
+    by: str | Callable[..., str | int | UUID | None] | None = field(default=None, kw_only=True)
+    strict: bool = field(default=False, kw_only=True)
     cap: Cap = field(init=False, repr=False, compare=False)
     #: Whether the numbers belong to the job type, whatever its keys are.
     is_by_job_type: bool = field(default=False, init=False, repr=False)
@@ -48,8 +52,8 @@ class Limit:
         for name, value in translate_limit(self.key, self.by).items():
             object.__setattr__(self, name, value)
         _validate_key(self.key)
-        if is_pattern(self.key) != callable(self.by):
-            hint = "end the key with * and pass a function as by=, or do neither"
+        if is_pattern(self.key) != (self.by is not None):
+            hint = "end the key with * and pass by=, or do neither"
             raise InvalidOption("limit", self.key, hint)
         if self.number is None and self.rate is None:
             raise InvalidOption("limit", self.number, "pass a number, a rate=, or both")
@@ -58,7 +62,12 @@ class Limit:
         ):
             hint = f"must be a whole number from 1 to {MAX_CAP:,}"
             raise InvalidOption("limit", self.number, hint)
-        rate = None if self.rate is None else Rate.parse(self.rate)
+        if type(self.strict) is not bool:
+            raise InvalidOption("strict", self.strict, "must be True or False")
+        if self.strict and self.rate is None:
+            raise InvalidOption("strict", self.strict, "applies only to a rate: pass rate= too")
+        rate = None if self.rate is None else Rate.parse(self.rate, strict=self.strict)
+        object.__setattr__(self, "strict", is_strict(rate))
         object.__setattr__(self, "cap", Cap(self.number, rate))
 
     @property
@@ -70,12 +79,14 @@ class Limit:
         """Return whether a job's limit ``key`` matches this limit's key or pattern."""
         return key == self.key if self.by is None else key.startswith(self.key[:-1])
 
-    def key_of(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> str | None:
+    def key_of(
+        self, parameters: Parameters, args: tuple[object, ...], kwargs: Mapping[str, object]
+    ) -> str | None:
         """Return the limit key of a call, or ``None``. Raises ``InvalidOption`` for a bad key."""
         if self.by is None:
             return self.key
-        hint = "return a text, a whole number, a UUID or None from by="
-        name = as_name("limit", self.by(*args, **kwargs), hint=hint)
+        hint = "the value of by= must be a string, an integer, a UUID or None"
+        name = as_name("limit", parameters.evaluate(self.by, args, kwargs), hint=hint)
         if name is not None and self.is_by_job_type:
             name = literal_key(name)
         return None if name is None else _validate_key(f"{self.key[:-1]}{name}")
@@ -130,6 +141,16 @@ def stored_key(keys: Iterable[tuple[Limit, str | None]]) -> str | None:
         )
         raise InvalidOption("limit", every, hint)
     return stored
+
+
+def limit_key_of(
+    limits: Iterable[Limit],
+    parameters: Parameters,
+    args: tuple[object, ...],
+    kwargs: Mapping[str, object],
+) -> str | None:
+    """Return the limit key to store for a job with these arguments. Raises ``InvalidOption``."""
+    return stored_key((limit, limit.key_of(parameters, args, kwargs)) for limit in limits)
 
 
 def keys_by_limit(limits: Sequence[Limit], stored: str | None) -> dict[str, str]:

@@ -9,7 +9,7 @@ from itertools import zip_longest
 from types import FunctionType
 from typing import Any, Final, NamedTuple
 
-from backwave_django.core.errors import InvalidDeclaration, WrongArguments
+from backwave_django.core.errors import InvalidDeclaration, InvalidOption, WrongArguments
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.jobs.runtime.injection import (
     STARRED,
@@ -182,6 +182,23 @@ class Parameters:
     ) -> Call:
         """Select the job arguments to pass to ``function``, a callback such as ``unique=``."""
         return self.values(args, kwargs).taken_by(function)
+
+    def evaluate(
+        self, source: str | Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]
+    ) -> Any:
+        """Return the argument that ``source`` names, or its result if it is a function."""
+        if isinstance(source, str):
+            return self.values(args, kwargs).get(source)
+        call = self.for_function(source, args, kwargs)
+        return source(*call.args, **call.kwargs)
+
+    def check_source(self, option: str, source: object) -> None:
+        """Raise ``InvalidOption`` unless ``source`` is a function or the name of a parameter."""
+        names = [p.name for p in self.signature.parameters.values() if p.kind not in STARRED]
+        if not callable(source) and source not in names:
+            known = f" ({', '.join(names)})" if names else ""
+            hint = f"must be the name of a parameter{known} or a function of the arguments"
+            raise InvalidOption(option, source, hint)
 
     def check_function(self, function: Callable[..., Any]) -> None:
         """Raise ``InvalidDeclaration`` if a callback such as ``unique=`` does not fit the job."""

@@ -33,12 +33,15 @@ def limit(text: str) -> int | None:
         raise ArgumentTypeError(f"{text!r} is not a limit: {error.hint}") from None
 
 
-def rate(text: str) -> Rate | None:
-    """Return a rate, or ``None`` for the word ``none``, for argparse."""
+def rate(text: str) -> str | None:
+    """Return the text of a valid rate, or ``None`` for the word ``none``, for argparse."""
+    if same_word(text, ["none"]):
+        return None
     try:
-        return None if same_word(text, ["none"]) else Rate.parse(text)
+        Rate.parse(text)
     except InvalidOption as error:
         raise ArgumentTypeError(f"{text!r} is not a rate: {error.hint}, or none") from None
+    return text
 
 
 class Command(DatabaseCommand):
@@ -76,6 +79,17 @@ class Command(DatabaseCommand):
             help="How many jobs start in a period, retries included: 10/second, 100/5 minutes, or "
             "none.",
         )
+        strictness = parser.add_mutually_exclusive_group()
+        strictness.add_argument(
+            "--strict",
+            action="store_true",
+            help="Make the rate strict, so that it is never exceeded in any period.",
+        )
+        strictness.add_argument(
+            "--no-strict",
+            action="store_true",
+            help="Make the rate a normal one. Without this, a strict rate stays strict.",
+        )
         parser.add_argument(
             "--lift-hold", action="store_true", help="End the hold that a job has put on this key."
         )
@@ -88,6 +102,8 @@ class Command(DatabaseCommand):
         change: CapChange = {  # type: ignore[assignment]  # argparse made them what they must be
             name: value for name, value in given.items() if value is not KEEP
         }
+        if options["strict"] or options["no_strict"]:
+            change["strict"] = options["strict"]
         if options["lift_hold"]:
             if change or options["key"] is None:
                 raise CommandError("Pass --lift-hold with a --key, and without a LIMIT or --rate.")

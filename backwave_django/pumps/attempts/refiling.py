@@ -141,7 +141,7 @@ def _one_key(job: LeasedJob | StoredCall, limit: Limit) -> str | None:
             if isinstance(routed, CannotRun):
                 return None  # Its attempt reports that, and starts nothing.
             job_type, call = routed
-            return limit.key_of(*job_type.parameters.for_function(limit.by, *call))
+            return limit.key_of(job_type.parameters, *call)
     except BaseException as error:  # ``by`` is the author's code
         text = "a stored job of %s gets the limit key %s, because by= raised %s"
         logger.warning(text, job.wire_name, limit.key, type(error).__name__)

@@ -9,9 +9,9 @@ from backwave_django.core.limits.keys import (
     Cap,
     CapChange,
     cap_view,
+    changed_cap,
     queue_of,
     source_of,
-    validate_number,
 )
 from backwave_django.core.limits.rates import stored_rate
 from backwave_django.core.limits.windows import Window
@@ -53,13 +53,12 @@ def set_limit(
     session: Session, key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChange]
 ) -> None:
     """Limit a queue, a limit key or a pattern; see ``Store.set_limit``."""
-    validate_number(change.get("number"))
     row = {"key": key, "source": source_of(key)}
     with audited(session, actor, now) as audit:
         session.executor.execute(_ADD, row)
         found = session.executor.fetch(_READ, row)
         before = Cap(found[0][0], stored_rate(found[0][1])) if found else UNLIMITED
-        after = before._replace(**change)
+        after = changed_cap(before, change)
         if after == UNLIMITED:
             session.executor.execute(_FORGET, row)
         else:

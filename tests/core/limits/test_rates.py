@@ -36,7 +36,19 @@ def test_rate_is_read_and_written_in_one_spelling(text, written, interval):
         ("10", "use starts and a period"),
         ("10/month", "use starts and a period"),
         ("-1/second", "use starts and a period"),
-        ("1.5/second", "use starts and a period"),
+        ("1,5/second", "use starts and a period"),
+        ("10k/day", "use starts and a period"),
+        ("10/60", "use starts and a period"),
+        ("10.000/day", "the point is ambiguous"),
+        ("0.333/s", "use an integer and a period of whole seconds"),
+        ("1/1.001 s", "use an integer and a period of whole seconds"),
+        ("0.0/s", "use 1 to 1,000,000 starts"),
+        ("1.5/0 s", "use a period of 1 second to 366 days"),
+        ("0.001/day", "use a period of 1 second to 366 days"),
+        ("2.5/minute strict", 'whole starts in whole seconds: round it, or use "1/24 seconds"'),
+        ("1/1.5 s strict", "whole starts in whole seconds"),
+        ("0.4/s strict", "whole starts in whole seconds"),
+        ("1/100ms strict", "whole starts in whole seconds"),
         ("\N{ARABIC-INDIC DIGIT ONE}/second", "use starts and a period"),
         (10, "use starts and a period"),
         (None, "use starts and a period"),
@@ -50,6 +62,32 @@ def test_what_is_no_rate_is_named_with_what_to_write(text, hint):
     with pytest.raises(InvalidOption, match=hint) as refusal:
         Rate.parse(text)
     assert refusal.value.value == text
+
+
+@pytest.mark.parametrize(
+    ("text", "written"),
+    [
+        ("0.5/s", "1/2 seconds"),
+        (".25/min", "1/4 minutes"),
+        ("2.5/minute", "1/24 seconds"),
+        ("1.5/day", "1/16 hours"),
+        ("2.0/s", "2/second"),
+        ("1/1.5 s", "2/3 seconds"),
+        ("100/1.5 minutes", "100/90 seconds"),
+        ("1/250ms", "4/second"),
+        ("10 requests per second", "10/second"),
+        ("10r/s", "10/second"),
+        ("600 RPM", "600/minute"),
+        ("10,000 calls a day", "10000/day"),
+        ("5 an hour", "5/hour"),
+        ("1 every 30 s", "1/30 seconds"),
+        ("100 in 5 min", "100/5 minutes"),
+        ("0.5/s, strict", "1/2 seconds strict"),
+        ("100/0.5 hours strict", "100/30 minutes strict"),
+    ],
+)
+def test_natural_spelling_is_stored_as_integers(text, written):
+    assert str(Rate.parse(text)) == written
 
 
 def test_strict_rate_says_so_in_its_text():

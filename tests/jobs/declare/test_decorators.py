@@ -8,6 +8,7 @@ import pytest
 import backwave_django as backwave
 from backwave_django.core.errors import DuplicateWireName, InvalidDeclaration, InvalidOption
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.runtime.parameters import Parameters
 from tests.jobs import declared
 
 
@@ -247,10 +248,16 @@ def test_a_limit_key_is_a_text(key):
 
 
 def test_a_pattern_and_by_go_together():
-    wrong: list[tuple[str, Any]] = [("tenant", str), ("tenant:*", "tenant_id")]
+    wrong: list[tuple[str, Any]] = [("tenant", str), ("tenant", "tenant_id")]
     for key, by in wrong:
-        with pytest.raises(InvalidOption, match=r"end the key with \* and pass a function as by="):
+        with pytest.raises(InvalidOption, match=r"end the key with \* and pass by="):
             backwave.Limit(key, 5, by=by)
+
+
+def bill(order_id, *, tenant=None): ...
+
+
+TENANT = Parameters(bill, label="bill")
 
 
 @pytest.mark.parametrize(
@@ -264,20 +271,20 @@ def test_a_pattern_and_by_go_together():
 )
 def test_by_result_replaces_the_star(value, key):
     limit = backwave.Limit("tenant:*", 5, by=lambda _order_id, *, tenant: tenant)
-    assert limit.key_of((1,), {"tenant": value}) == key
+    assert limit.key_of(TENANT, (1,), {"tenant": value}) == key
 
 
 @pytest.mark.parametrize("value", [True, 1.5, ["acme"], "a\0", "x" * 200])
 def test_by_returns_a_text_a_number_or_a_uuid(value):
     limit = backwave.Limit("tenant:*", 5, by=lambda: value)
     with pytest.raises(InvalidOption, match="limit="):
-        limit.key_of((), {})
+        limit.key_of(TENANT, (1,), {})
 
 
 def test_a_computed_key_is_no_queues():
     limit = backwave.Limit("*", 5, by=lambda key: key)
     with pytest.raises(InvalidOption, match='BACKWAVE\\["LIMITS"\\]'):
-        limit.key_of(("queue:mail",), {})
+        limit.key_of(TENANT, ("queue:mail",), {})
 
 
 def test_at_most_once_job_is_retried_only_for_named_exceptions():
