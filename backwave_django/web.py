@@ -197,12 +197,14 @@ class _Pumps:
 
     def _find_problem(self) -> str:
         from backwave_django.monitor.health.migrations import find_unapplied  # noqa: PLC0415
+        from backwave_django.pumps.node.old_pumps import warn_of_old_pumps  # noqa: PLC0415
         from backwave_django.pumps.node.sqlite_guard import refuse_other_pumps  # noqa: PLC0415
 
         try:
             if find_unapplied(connections[self._config.database]):
                 return "the database lacks migrations of backwave; run manage.py migrate"
             refuse_other_pumps(self._plan, processes=1, using=self._config.database)
+            warn_of_old_pumps()
         except (ConfigurationError, DatabaseError) as error:
             return " ".join(str(error).split())
         finally:

@@ -31,7 +31,7 @@ from backwave_django.core.limits.keys import (
     queue_of,
     resolve_limit,
 )
-from backwave_django.core.limits.rates import UnreadableRate, stored_rate
+from backwave_django.core.limits.rates import UnreadableRate, is_strict, stored_rate
 from backwave_django.core.limits.windows import UnreadableWindow, stored_window
 from backwave_django.core.texts import shell_word, trim
 from backwave_django.jobs.declare.registry import declared_limits
@@ -207,6 +207,16 @@ def read_limit_key(text: str, *, undo: bool = False) -> str:
             return text if jobs.exists() else trim(text)
     except StatementTimeout:
         raise InvalidOption("key", text, "remove the blanks around it") from None
+
+
+def find_strict_key() -> str | None:
+    """Return one key or pattern that has a strict rate, declared or an operator's, or ``None``."""
+    declared = declared_limits()
+    for key, cap in (*declared.limits.caps.items(), *declared.by_job_type.items()):
+        if is_strict(cap.rate):
+            return key
+    rows = Limit.objects.using(get_config().database).filter(source__in=(OPERATOR, PATTERN))
+    return rows.filter(rate__endswith=" strict").values_list("key", flat=True).first()
 
 
 def limited_queues() -> set[str]:

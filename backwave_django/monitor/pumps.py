@@ -102,11 +102,15 @@ def pump_views(*, clock: datetime, gone: bool = True) -> Sequence[PumpView]:
     return views if gone else [each for each in views if each.claims]
 
 
-def process_before_1_0(*, clock: datetime) -> str | None:
+def process_before_1_0(views: Iterable[PumpView]) -> str | None:
     """Return the name of one running process whose pumps have a version before 1.0, or ``None``."""
-    pumps = Pump.objects.using(get_config().database).filter(version__startswith="0.")
-    running = pumps.filter(stopped_at=None, seen_at__gt=clock - timedelta(minutes=5))
-    return next(iter(running.values_list("node", flat=True)[:1]), None)
+    old = (each for each in views if each.claims and each.pump.version.startswith("0."))
+    return next((each.pump.node for each in old), None)
+
+
+def pumps_without_strict_rates(views: Iterable[PumpView]) -> list[Pump]:
+    """Return the running pumps whose version cannot enforce a strict rate."""
+    return [each.pump for each in views if each.claims and not each.pump.enforces_strict_rates]
 
 
 def rival_servers(views: Iterable[PumpView]) -> list[str]:

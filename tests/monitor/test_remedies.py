@@ -547,6 +547,18 @@ def test_pumps_on_two_servers_are_reported_until_restarted_but_a_failover_is_not
     assert_finished()
 
 
+@follows("alert outdated")
+def test_pump_that_cannot_enforce_a_strict_rate_is_reported_until_it_is_replaced():
+    step.enqueue()
+    Limit.objects.create(key="queue:default", rate="9/day strict", source="operator")
+    a_pump(silent=1, enforces_strict_rates=False)
+    remedy = alert("outdated").remedy
+    Pump.objects.update(stopped_at=timezone.now(), health="stopped")
+    follow(remedy)
+    assert_finished()
+    assert Pump.objects.latest("started_at").enforces_strict_rates
+
+
 @follows("alert read_only")
 @pytest.mark.vendor("postgresql", "sqlite")
 def test_pumps_work_once_the_database_accepts_writes():

@@ -98,6 +98,7 @@ class PumpFactory(DjangoModelFactory[models.Pump]):
     boot_id = "boot"
     pid_namespace = "4026531836"
     version = "0.1.0"
+    enforces_strict_rates = True
     queues = LazyFunction(lambda: ["default"])
     wire_names = LazyFunction(lambda: {"shop.send_receipt": 1})
     pool_size = 20

@@ -36,14 +36,13 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime.durable import steps  # noqa: F401 - A deploy may replace the files.
 from backwave_django.logs import FALLBACK_HANDLER, SafeLogger
 from backwave_django.monitor import queries  # noqa: F401 - A deploy may replace the files.
-from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.health.migrations import find_unapplied
-from backwave_django.monitor.pumps import process_before_1_0
 from backwave_django.pumps.attempts.setup import import_urls
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.identity import memory_bytes
 from backwave_django.pumps.limitations import IS_LINUX, SERVER_TAG
 from backwave_django.pumps.node.node import Node
+from backwave_django.pumps.node.old_pumps import warn_of_old_pumps
 from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED, warn_of_due_jobs
 from backwave_django.pumps.node.sqlite_guard import refuse_other_pumps
 from backwave_django.pumps.own_process.client import (
@@ -465,12 +464,7 @@ def _check_memory(plan: NodePlan, *, reloads: bool) -> None:
 def _check_other_pumps(plan: NodePlan, config: Config, *, processes: int) -> None:
     """Warn of old pumps, and refuse to start if pumps would block others. Closes the connection."""
     with _outage_as_command_error(config):
-        if old := process_before_1_0(clock=database_clock()):
-            logger.warning(
-                "process %s has a version before 1.0, so it may ignore holds, and not count jobs "
-                "with several limits: replace all such pumps before you use those features",
-                old,
-            )
+        warn_of_old_pumps()
         refuse_other_pumps(plan, processes=processes, using=config.database)
     connections[config.database].close()
 

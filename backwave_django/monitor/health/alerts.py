@@ -25,7 +25,7 @@ from backwave_django.monitor.health.stalls import (
 )
 from backwave_django.monitor.health.standstill import Movement, max_wait_of
 from backwave_django.monitor.jobs.explain import paused_text
-from backwave_django.monitor.limits import unreadable
+from backwave_django.monitor.limits import find_strict_key, unreadable
 from backwave_django.monitor.pumps import (
     GroupHealth,
     PumpLiveness,
@@ -33,6 +33,7 @@ from backwave_django.monitor.pumps import (
     group_health,
     missed_pumps,
     pump_views,
+    pumps_without_strict_rates,
     rival_servers,
 )
 from backwave_django.monitor.queues import QueueView, queue_views
@@ -117,6 +118,7 @@ def _work_alerts(seen: AlertInputs, clock: datetime, *, sums_up: bool) -> list[A
         *stall_alerts(movement, seen.schedules, seen.pumps, clock),
         *unroutable_alerts(clock),
         *_limit_alerts(),
+        *_old_pump_alerts(seen.pumps),
         *_pump_alerts(seen.pumps, clock),
         *_lease_alerts(clock),
         *_schedule_alerts(seen.schedules, seen.pumps, clock),
@@ -216,6 +218,23 @@ def _limit_alerts() -> Iterator[Alert]:
     for text, command in unreadable():
         words = {"command": f"python manage.py {command}"}
         yield new_alert("unreadable", text, _("Set a valid value: %(command)s") % words)
+
+
+def _old_pump_alerts(pumps: Sequence[PumpView]) -> Iterator[Alert]:
+    if (old := pumps_without_strict_rates(pumps)) and (key := find_strict_key()):
+        text = ngettext(
+            "Pump %(pump)s is too old to enforce strict rates, such as that of %(key)s. "
+            "It may exceed them, or start none of their jobs.",
+            "%(count)d pumps are too old to enforce strict rates, such as that of %(key)s. "
+            "They may exceed them, or start none of their jobs. One of them is %(pump)s.",
+            len(old),
+        )
+        # The heartbeats must not decide which pump is named, or the alert would be sent again.
+        pump = min(old, key=lambda each: each.pk)
+        text %= {"pump": pump, "count": len(old), "key": key}
+        remedy = _("Stop the old pumps, and start them with the current version: %(command)s")
+        remedy %= {"command": remedies.start_command(pump.group)}
+        yield new_alert("outdated", text, remedy, ("pump", str(pump.pk)))
 
 
 def _failure_alerts(types: Sequence[FailureRow], clock: datetime) -> Iterator[Alert]:

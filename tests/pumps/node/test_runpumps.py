@@ -85,6 +85,18 @@ def test_running_pump_from_before_1_0_is_warned_of(caplog, version, silent_hours
 
 
 @pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize(("silent_seconds", "warns"), [(0, True), (120, False)])
+def test_running_pump_without_strict_rates_is_warned_of(settings, caplog, silent_seconds, warns):
+    settings.BACKWAVE = {"LIMITS": {"default": {"RATE": "9/day", "STRICT": True}}}
+    seen_at = timezone.now() - timedelta(seconds=silent_seconds)
+    f.PumpFactory(version="0.1.0", enforces_strict_rates=False, seen_at=seen_at)
+    with suppress(CommandError):  # SQLite refuses a second pump: types of other tests are atomic.
+        call_command("runpumps", "--dry-run")
+    assert ("too old to enforce strict rates" in caplog.text) is warns
+    assert ("has a version before 1.0" in caplog.text) is warns
+
+
+@pytest.mark.django_db(transaction=True)
 def test_window_of_the_settings_holds_when_pumps_run(settings):
     begins = timezone.now() + timedelta(hours=3)
     window = f"{begins:%H}:00-{begins + timedelta(hours=1):%H}:00 UTC"
