@@ -28,8 +28,9 @@
     │   ├── StoreUnavailable       a retry may help: lost connection, deadlock, lock timeout
     │   └── StoreBroken            a retry does not help
     └── AttemptSignal              raised by a job function to decide how its attempt ends
-        ├── RetryAfter
-        ├── Snooze
+        ├── DelaySignal            the job runs again after a delay
+        │   ├── RetryAfter
+        │   └── Snooze
         └── GiveUp
 
 ``Cancelled`` and ``JobTimedOut`` extend ``BaseException`` instead. So ``except Exception`` in a job

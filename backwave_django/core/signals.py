@@ -1,11 +1,18 @@
 """Exceptions by which a job function ends its attempt, and reasons why it is asked to."""
 
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
+from email.utils import parsedate_to_datetime
 from enum import StrEnum
-from typing import Protocol
+from typing import Final, Protocol, TypeAlias
 
-from backwave_django.core.durations import Duration, as_wait
-from backwave_django.core.errors import BackwaveError, UsageError
+from backwave_django.core.durations import MAX_DURATION, ZERO, Duration, as_duration, as_wait
+from backwave_django.core.errors import BackwaveError, InvalidOption, UsageError
+from backwave_django.core.texts import trim
+
+#: A duration, an instant, or the value of a ``Retry-After`` header, which may be missing.
+Delay: TypeAlias = Duration | datetime | None
+
+_WITHOUT_HEADER: Final = timedelta(seconds=60)
 
 
 class CancelReason(StrEnum):
@@ -28,10 +35,39 @@ class AttemptSignal(BackwaveError):
     """The base class of ``RetryAfter``, ``Snooze`` and ``GiveUp``."""
 
 
-class RetryAfter(AttemptSignal):
+class DelaySignal(AttemptSignal):
+    """The base class of ``RetryAfter`` and ``Snooze``.
+
+    ``delay`` may be an instant, because only the pump knows the time that counts: the database's.
+    """
+
+    delay: timedelta | datetime
+    max_delay: timedelta | None = None
+    hold: str | None = None
+
+    def _read(self, delay: Delay, hold: str | _Limit | None, max_delay: Duration | None) -> None:
+        self.hold = getattr(hold, "key", hold)  # type: ignore[arg-type]  # A text has no key.
+        if max_delay is not None:
+            self.max_delay = as_duration(max_delay, option="max_delay")
+        self.delay = _read_delay(delay, maximum=self.max_delay)
+
+    def wait_from(self, now: datetime) -> timedelta:
+        """Return how long the job asks to wait from ``now``."""
+        # Read again, because a subclass may set it by itself.
+        delay = _read_delay(self.delay, maximum=self.max_delay)
+        if isinstance(delay, timedelta):
+            return delay
+        maximum = MAX_DURATION if self.max_delay is None else self.max_delay
+        return min(max(delay - now, ZERO), maximum)
+
+
+class RetryAfter(DelaySignal):
     """Raise this to fail the attempt, and try again after ``delay``.
 
-    ``delay`` replaces the wait of the retry policy. It is a ``timedelta`` or a number of seconds.
+    ``delay`` replaces the wait of the retry policy. It is a ``timedelta``, a number of seconds, an
+    aware ``datetime``, or the value of a ``Retry-After`` header: seconds or an HTTP date. A missing
+    header (``None`` or ``""``) means 60 seconds, and a time in the past means no wait. Any other
+    value raises ``InvalidOption``. Pass ``max_delay`` to cap a delay that another server chooses.
 
     ``hold`` is a ``Limit`` of the job, or its key, such as ``"shop:*"``. Then no job with this
     job's key of that limit starts during ``delay``, on any pump, even after the last attempt.
@@ -46,20 +82,24 @@ class RetryAfter(AttemptSignal):
 
     #: Celery logs the retries of its tasks itself, and they are no cause for a warning.
     _is_logged = False
-    hold: str | None = None
 
     def __init__(
-        self, delay: Duration, reason: str = "", *, hold: str | _Limit | None = None
+        self,
+        delay: Delay,
+        reason: str = "",
+        *,
+        hold: str | _Limit | None = None,
+        max_delay: Duration | None = None,
     ) -> None:
-        self.hold = getattr(hold, "key", hold)  # type: ignore[arg-type]  # A text has no key.
-        self.delay = as_wait(delay, option="delay")
+        self._read(delay, hold, max_delay)
         super().__init__(reason or f"retry after {self.delay}")
 
 
-class Snooze(AttemptSignal):
+class Snooze(DelaySignal):
     """Raise this to run the job again after ``delay``, without using an attempt.
 
-    ``delay`` is a ``timedelta`` or a number of seconds. The job waits at least one second.
+    The arguments are those of ``RetryAfter``. The job waits at least one second. If ``hold`` is not
+    a limit of the job, the attempt fails with ``InvalidOption``.
 
     >>> @backwave.job("poll")
     ... def poll():
@@ -69,9 +109,38 @@ class Snooze(AttemptSignal):
     (3, 0)
     """
 
-    def __init__(self, delay: Duration) -> None:
-        self.delay = as_wait(delay, option="delay")
-        super().__init__(f"snoozed for {self.delay}")
+    def __init__(
+        self, delay: Delay, *, hold: str | _Limit | None = None, max_delay: Duration | None = None
+    ) -> None:
+        self._read(delay, hold, max_delay)
+        word = "until" if isinstance(self.delay, datetime) else "for"
+        super().__init__(f"snoozed {word} {self.delay}")
+
+
+def _read_delay(value: object, *, maximum: timedelta | None) -> timedelta | datetime:
+    """Return a ``Delay`` as an aware instant, or as a duration of at most ``maximum``."""
+    if isinstance(value, str):
+        value = _read_header(trim(value))
+    if isinstance(value, datetime):
+        if value.utcoffset() is None:
+            hint = "must have a time zone: use timezone.make_aware(value)"
+            raise InvalidOption("delay", value.isoformat(), hint)
+        return value
+    if maximum is not None and isinstance(value, int | float) and value > maximum.total_seconds():
+        return maximum
+    delay = _WITHOUT_HEADER if value is None else as_wait(value, option="delay")
+    return delay if maximum is None else min(delay, maximum)
+
+
+def _read_header(text: str) -> datetime | float | str | None:
+    """Return the seconds or the date in a ``Retry-After`` header. Other texts stay as they are."""
+    if text.isascii() and text.isdecimal():
+        return float(text)
+    try:
+        instant = parsedate_to_datetime(text)
+    except (ValueError, OverflowError):
+        return text or None
+    return instant if instant.tzinfo else instant.replace(tzinfo=UTC)  # HTTP dates are in GMT.
 
 
 class GiveUp(AttemptSignal):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import re
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Final, NamedTuple, cast
 
 from backwave_django.core.durations import as_wait
@@ -15,7 +15,7 @@ from backwave_django.core.errors import InvalidOption, JobTimedOut
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.limits.keys import own_keys
-from backwave_django.core.signals import GiveUp, RetryAfter, Snooze, Suspended
+from backwave_django.core.signals import DelaySignal, GiveUp, Suspended
 from backwave_django.jobs.declare.registry import AnyJobType, registry
 from backwave_django.jobs.enqueue.limits import keys_by_limit
 from backwave_django.jobs.runtime.carried import load_tenants
@@ -44,7 +44,9 @@ class RetryDecision(NamedTuple):
     retry_after: timedelta | None = None
 
 
-def decide(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None) -> RetryDecision:
+def decide(
+    error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None, now: datetime
+) -> RetryDecision:
     """Return whether and when to retry ``job`` after ``error``.
 
     ``job_type`` is ``None`` for an error outside the job function. ``GiveUp`` and ``RetryAfter``
@@ -54,29 +56,28 @@ def decide(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None)
         return RetryDecision(final=True, gave_up=True)
     if job.attempt >= Retry.decode(job.retry).max_attempts:
         return RetryDecision(final=True)
-    if isinstance(error, RetryAfter):
-        # Checked again, because a subclass may set it by itself.
-        return RetryDecision(final=False, retry_after=as_wait(error.delay, option="delay"))
+    if isinstance(error, DelaySignal):
+        return RetryDecision(final=False, retry_after=error.wait_from(now))
     return RetryDecision(final=False, retry_after=_compute_delay(error, job=job, job_type=job_type))
 
 
 def holds_of(
-    error: BaseException, *, job: LeasedJob
+    error: BaseException, *, job: LeasedJob, now: datetime
 ) -> tuple[tuple[tuple[str, timedelta], ...], InvalidOption | None]:
-    """Return the limit keys that a ``RetryAfter(hold=...)`` in ``error`` pauses, with delays.
+    """Return the limit keys that the signals in ``error`` put on hold, with delays.
 
     The second value is an error if ``hold`` names a limit that the job does not have.
     """
-    signals = [each for each in leaves(error) if issubclass(type(each), RetryAfter)]
+    signals = [each for each in leaves(error) if issubclass(type(each), DelaySignal)]
     job_type = registry.declared(job.wire_name) if signals else None
     limits = () if job_type is None else job_type.limits
     keys: dict[str, str | None] = {limit.key: None for limit in limits}
     keys |= {key: key for key in own_keys(job.limit_key)} | keys_by_limit(limits, job.limit_key)
     holds, problem = [], None
-    for signal in cast("list[RetryAfter]", signals):
+    for signal in cast("list[DelaySignal]", signals):
         if isinstance(signal.hold, str) and signal.hold in keys:
             if key := keys[signal.hold]:  # Without one, by= has exempted this job.
-                holds.append((key, as_wait(signal.delay, option="delay")))
+                holds.append((key, signal.wait_from(now)))
                 if key not in {limit.key for limit in limits} and _lacks_tenant(key, job.tags):
                     warn_once(_SHARED_KEY, job.wire_name)
         elif signal.hold is not None:
@@ -98,7 +99,7 @@ def _may_retry(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | N
     """Return whether ``error`` allows another attempt. In a group, each exception must allow it."""
 
     def allows(kind: type[BaseException]) -> bool:
-        if issubclass(kind, GiveUp | RetryAfter | Snooze | Suspended):
+        if issubclass(kind, GiveUp | DelaySignal | Suspended):
             return not issubclass(kind, GiveUp)
         # The author's retry rules apply only to errors known to come from the job function.
         return not job.at_most_once if job_type is None else job_type.retries(kind)

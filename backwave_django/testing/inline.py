@@ -227,7 +227,7 @@ class InlineAttempts:
 
     def _failed(self, job: LeasedJob, error: BaseException) -> e.AttemptFailed:
         now = self._clock.now()
-        decision = decide(error, job=job, job_type=registry.find(job.wire_name))
+        decision = decide(error, job=job, job_type=registry.find(job.wire_name), now=now)
         return make_failure_event(
             error, job=job, decision=decision, started_at=now, now=now, activity=AttemptLogger()
         )

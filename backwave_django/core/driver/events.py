@@ -99,10 +99,14 @@ class AttemptCancelled(FunctionEnded, frozen=True, kw_only=True):
 
 
 class AttemptSnoozed(FunctionEnded, frozen=True, kw_only=True):
-    """The job asked to run again after ``delay``. ``waits`` says what it waits for, if anything."""
+    """The job asked to run again after ``delay``.
+
+    ``waits`` says what it waits for, if anything. ``holds`` is as in ``AttemptFailed``.
+    """
 
     delay: timedelta
     waits: str = ""
+    holds: tuple[tuple[str, timedelta], ...] = ()
 
 
 class AttemptUnroutable(Struct, frozen=True, kw_only=True):

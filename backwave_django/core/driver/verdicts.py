@@ -61,7 +61,8 @@ def _judge_early_end(
             return judge_failure(event, job=job, now=now)
         case e.AttemptSnoozed():
             due_at = now + max(event.delay, MIN_SNOOZE)
-            return _build_outcome(event, job, OutcomeKind.SNOOZED, due_at=due_at)
+            outcome = _build_outcome(event, job, OutcomeKind.SNOOZED, due_at=due_at)
+            return outcome._replace(holds=event.holds)
         case e.AttemptReleased():
             back = judge_release(job, started_at=event.started_at, ran=event.ran, now=now)
             return back._replace(tags=event.tags, log=event.log)

@@ -112,17 +112,7 @@ class Execution(Struct, kw_only=True, eq=False):
         tags = _tags(self.context)
         match error:
             case Snooze() | Suspended():
-                return e.AttemptSnoozed(
-                    lease_id=job.lease_id,
-                    started_at=self.started_at,
-                    finished_at=now,
-                    # Checked again, because a subclass may set it by itself.
-                    delay=as_wait(error.delay, option="delay"),
-                    waits=str(error) if isinstance(error, Suspended) else "",
-                    tags=tags,
-                    output=self.context.stored_output,
-                    log=self.log.text(),
-                )
+                return self._snooze(error, tags=tags, now=now)
             case SavedByNewerVersion():
                 return e.AttemptUnroutable(
                     lease_id=job.lease_id,
@@ -150,6 +140,29 @@ class Execution(Struct, kw_only=True, eq=False):
             case _:
                 return self._fail(error, tags=tags)
 
+    def _snooze(
+        self, signal: Snooze | Suspended, *, tags: str | None, now: datetime
+    ) -> e.AttemptSnoozed | e.AttemptFailed:
+        job = self.assignment.job
+        holds, problem = holds_of(signal, job=job, now=now)
+        if problem is not None:
+            return self._fail(signal, tags=tags)  # A snooze has no place to show the mistake.
+        if isinstance(signal, Suspended):
+            delay, waits = as_wait(signal.delay, option="delay"), str(signal)
+        else:
+            delay, waits = signal.wait_from(now), ""
+        return e.AttemptSnoozed(
+            lease_id=job.lease_id,
+            started_at=self.started_at,
+            finished_at=now,
+            delay=delay,
+            waits=waits,
+            holds=holds,
+            tags=tags,
+            output=self.context.stored_output,
+            log=self.log.text(),
+        )
+
     def _is_interpreter_exiting(self, error: BaseException) -> bool:
         """Return whether Python refused a thread or a fork, because the web server is exiting."""
         is_refusal = self.assignment.signals.stopping and isinstance(error, RuntimeError)
@@ -163,7 +176,9 @@ class Execution(Struct, kw_only=True, eq=False):
 
     def _fail(self, error: BaseException, *, tags: str | None) -> e.AttemptFailed:
         with hidden(error, self.assignment.job):  # Django's tasks log it, as may ``decide``.
-            decision = decide(error, job=self.assignment.job, job_type=self.job_type)
+            decision = decide(
+                error, job=self.assignment.job, job_type=self.job_type, now=self._ended_at()
+            )
             self.assignment.report_exception(error, is_final=decision.final)
             if decision.final and (self.assignment.counts or isinstance(error, JobTimedOut)):
                 self._notify_failure(error)
@@ -209,7 +224,7 @@ class Execution(Struct, kw_only=True, eq=False):
     def _call(self) -> object:
         job_type = self.job_type
         raises = job_type.is_async or job_type.timeout_mode is TimeoutMode.RAISE
-        guard = Interruption(self.assignment.signals) if raises else None
+        guard = Interruption(self.assignment.signals, clock=self.clock) if raises else None
         if self.handler is None:
             return self._invoke(self.context, guard)
         _invocation.set(lambda given: self._invoke(given, guard))
@@ -225,7 +240,7 @@ class Execution(Struct, kw_only=True, eq=False):
             raise
 
     async def _acall(self) -> object:
-        guard = Interruption(self.assignment.signals)
+        guard = Interruption(self.assignment.signals, clock=self.clock)
         if self.handler is None:
             return await self._ainvoke(self.context, guard)
         _invocation.set(lambda given: self._ainvoke(given, guard))
@@ -273,7 +288,7 @@ def make_failure_event(
 ) -> e.AttemptFailed:
     """Return the event for an attempt that ``error`` has ended, and log it."""
     lines = log.text() if log else None  # before our own line about the failure
-    holds, problem = holds_of(error, job=job)
+    holds, problem = holds_of(error, job=job, now=now)
     failure = describe(problem or error)
     end = AttemptEnd(job, OutcomeKind.FAILED, started_at, now)
     activity.failed(end, problem or error, failure, decision=decision)

@@ -37,6 +37,7 @@ from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.errors import JobTimedOut
 from backwave_django.core.signals import Cancelled
 from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.pumps.clock import Clock, SystemClock
 from backwave_django.pumps.event_loop.task_groups import find_tasks
 from backwave_django.pumps.exception_groups import signal_of
 
@@ -51,8 +52,15 @@ _woken_by_signal: Final[set[int]] = set()
 class Interruption:
     """Wraps the call of one job function, so that the pump's thread can interrupt it."""
 
-    def __init__(self, signals: Signals, error: type[BaseException] = JobTimedOut) -> None:
+    def __init__(
+        self,
+        signals: Signals,
+        error: type[BaseException] = JobTimedOut,
+        *,
+        clock: Clock | None = None,
+    ) -> None:
         self._signals = signals
+        self._clock = clock or SystemClock()
         #: The exception that an interruption raises.
         self.error = error
         self._token: list[Callable[[], None]] = []
@@ -100,7 +108,7 @@ class Interruption:
                 self._stop(error)
             raise
         except BaseExceptionGroup as group:
-            found = signal_of(group)
+            found = signal_of(group, now=self._clock.now())
             if found is None:
                 raise
             raise found from found.__cause__

@@ -430,10 +430,9 @@ class AttemptRunner:
         log: JobLog | None = None,
     ) -> e.AttemptFailed:
         """Return the event for an attempt that failed before its job function was called."""
-        job = assignment.job
-        decision = decide(error, job=job, job_type=None)
+        job, now = assignment.job, max(self._clock.now(), started_at)
+        decision = decide(error, job=job, job_type=None, now=now)
         assignment.report_exception(error, is_final=decision.final)
-        now = max(self._clock.now(), started_at)
         return make_failure_event(
             error,
             job=job,
