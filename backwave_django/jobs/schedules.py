@@ -5,11 +5,10 @@ from __future__ import annotations
 import json
 import threading
 from collections.abc import Callable
+from contextlib import nullcontext
 from contextvars import copy_context
 from datetime import UTC, datetime
-from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, TypeVar
-from zlib import crc32
 
 from django.apps import apps
 from django.conf import settings
@@ -25,14 +24,15 @@ from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import FOLLOWS, CatchUp, ScheduleRow, ScheduleSpec
 from backwave_django.jobs.declare.job_type import JobType, is_reloaded
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.enqueue.limits import keys_by_limit, stored_key
+from backwave_django.jobs.enqueue.limits import keys_by_limit, limit_key_of, stored_key
+from backwave_django.jobs.enqueue.shares import share_of
 from backwave_django.jobs.enqueue.signatures import Signature, is_importing
 from backwave_django.jobs.ports import get_ports
-from backwave_django.jobs.runtime.carried import private_schema
-from backwave_django.jobs.tags import causes
+from backwave_django.jobs.runtime.carried import applied, private_schema
+from backwave_django.jobs.tags import CARRIED, causes
 from backwave_django.jobs.tasks.adapter import as_job
 from backwave_django.jobs.validators import check_key
-from backwave_django.logs import SafeLogger
+from backwave_django.logs import SafeLogger, warn_once
 
 if TYPE_CHECKING:
     from backwave_django.jobs.framework import Task
@@ -205,7 +205,7 @@ def save_schedule(
 
     The arguments are those of ``add_schedule``. The jobs carry the current values of ``CARRY``, and
     each tenant has its own names. Only a new rule or time zone moves the next run. A paused
-    schedule stays paused. Later runs follow the job type's queue, priority and limits.
+    schedule stays paused. Later runs follow the job type's queue, priority, limits and share.
 
     Raises what ``enqueue`` raises. Raises ``InvalidOption`` for an invalid rule, and for the name
     of a schedule that code declares or an operator has created. Nothing has been written then.
@@ -232,7 +232,6 @@ def save_schedule(
     spec = context.run(described.spec, carries=True)
     job_type = registry.declared(spec.wire_name)
     same = [each for each in _FOLLOWED if getattr(spec, each) == getattr(job_type, each, None)]
-    same += map("=".join, _key_sources(job_type).items()) if job_type else ()
     spec = replace(spec, tags=json.dumps(json.loads(spec.tags) | {FOLLOWS: " ".join(same)}))
     store = get_ports().intake
     _check_answer(name, store.put_schedule(spec, owner=owner, now=store.clock()))
@@ -261,30 +260,42 @@ def follow_job_type(row: ScheduleRow) -> ScheduleRow:
     keys = keys_by_limit(job_type.limits, spec.limit_key)
     limit_key = stored_key((limit, keys.get(limit.key)) for limit in job_type.limits)
     follows = spec.split_tags()[1]
-    _warn_of_old_keys(job_type, follows)
     options = {each: getattr(job_type, each) for each in _FOLLOWED if each in follows}
     return replace(row, spec=replace(spec, limit_key=limit_key, **options))
 
 
-def _key_sources(job_type: JobType[..., Any]) -> dict[str, str]:
-    """Return checksums of a job type's ``share``, ``unique`` and ``by``, to detect changes."""
-    options = {"share": job_type.share, "unique": job_type.unique and "unique"}
-    found = {}
-    for name, value in (options | {f"by {one.key}": one.by for one in job_type.limits}).items():
-        words: list[object] = [value] if isinstance(value, str) else [bool(value)]
-        if code := getattr(value, "__code__", None):  # Its bytecode differs between Pythons.
-            words = [*code.co_varnames, *code.co_names, *code.co_consts]
-        text = repr([word for word in words if isinstance(word, str | int)])
-        found[f"{crc32(name.encode()):08x}"] = f"{crc32(text.encode()):08x}"
-    return found
+def prepare_run(row: ScheduleRow) -> ScheduleRow:
+    """Return ``follow_job_type(row)``, with the limit keys and the share computed again.
+
+    This calls the job type's ``by`` and ``share``. If that fails, the stored values apply, because
+    one schedule must not stop the runs of the others.
+    """
+    row = follow_job_type(row)
+    spec = row.spec
+    if not row.shape or (job_type := registry.declared(spec.wire_name)) is None:
+        return row
+    if job_type.unique is not None:
+        text = "saved schedules of %s ignore its unique=: remove it, and pass no_overlap=True"
+        warn_once(text, spec.wire_name, logger="backwave")
+    try:
+        return replace(row, spec=_with_current_keys(spec, job_type))
+    except Exception as error:
+        text = "saved schedules of %s keep their limit keys and share: computing them raised %s"
+        warn_once(text, spec.wire_name, type(error).__name__, logger="backwave")
+        return row
 
 
-@lru_cache(maxsize=1_000)  # so that each is logged once
-def _warn_of_old_keys(job_type: JobType[..., Any], follows: str) -> None:
-    sources = _key_sources(job_type).items()
-    if any(f"{name}=" in follows and f"{name}={value}" not in follows for name, value in sources):
-        text = "saved schedules of %s do not follow its changed share=, by= or unique=: %s"
-        logger.warning(text, job_type.wire_name, "call save_schedule for each again")
+def _with_current_keys(spec: ScheduleSpec, job_type: JobType[..., Any]) -> ScheduleSpec:
+    share, limits, parameters = job_type.share, job_type.limits, job_type.parameters
+    if share is None and not any(limit.by for limit in limits):
+        return replace(spec, share="")
+    with applied(spec.tags) if CARRIED in spec.tags else nullcontext():
+        call = job_type.decode(spec.payload, spec.payload_version)
+        return replace(
+            spec,
+            limit_key=limit_key_of(limits, parameters, *call),
+            share="" if share is None else share_of(share, parameters, *call),
+        )
 
 
 def _stored_as(name: str) -> tuple[str, str]:

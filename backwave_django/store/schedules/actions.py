@@ -7,7 +7,7 @@ from functools import partial
 from backwave_django.core.actions import ActionResult, Actor, ScheduleAnswer
 from backwave_django.core.schedules import transitions
 from backwave_django.core.schedules.schedule import DeclareRow, ScheduleRow, ScheduleSpec
-from backwave_django.jobs.schedules import follow_job_type
+from backwave_django.jobs.schedules import prepare_run
 from backwave_django.logs import SafeLogger
 from backwave_django.store.operators.audit import Audit, audited
 from backwave_django.store.schedules.rows import (
@@ -117,7 +117,7 @@ def trigger_schedule(session: Session, name: str, *, actor: Actor, now: datetime
         outcome = transitions.triggerable(row, overlaps=overlaps)
         if outcome[0] is not ActionResult.DONE:
             return _audit(audit, "trigger", name, outcome)
-        job = follow_job_type(row).job(session.new_id(), tick=None, now=now)
+        job = prepare_run(row).job(session.new_id(), tick=None, now=now)
         add_jobs(session, [job])
         if (moved := transitions.acknowledge(row)[0]) is not None:
             update_schedules(session, [moved])

@@ -8,6 +8,8 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from backwave_django import telemetry
 from backwave_django.core.cron import Cron
 from backwave_django.core.lifecycle.job import NewJob
@@ -20,7 +22,7 @@ from backwave_django.core.schedules.schedule import (
     RunsAnswer,
     SchedulesAnswer,
 )
-from backwave_django.jobs.schedules import follow_job_type
+from backwave_django.jobs.schedules import prepare_run
 from backwave_django.logs import SafeLogger
 from backwave_django.store.hints import announce
 from backwave_django.store.insert import insert_plain
@@ -94,6 +96,8 @@ def load_schedules(session: Session, *, after: str, limit: int) -> SchedulesAnsw
 
 def enqueue_runs(session: Session, decisions: Sequence[Decision], *, now: datetime) -> RunsAnswer:
     """Enqueue or skip the due runs of schedules, as decided; see ``Store.enqueue_runs``."""
+    # This calls the author's code, which must neither hold the locks nor break the transaction.
+    specs = {one.seen.spec: prepare_run(one.seen).spec for one in decisions if one.tick}
     with session.executor.transaction():
         rows = lock_free_schedules(session, [decision.name for decision in decisions])
         overlapping = overlapping_schedules(
@@ -110,7 +114,8 @@ def enqueue_runs(session: Session, decisions: Sequence[Decision], *, now: dateti
             )
             job_id = None
             if row is not None and result is RunResult.MINTED:
-                row, job_id = follow_job_type(row), session.new_id()
+                # A schedule that was saved again meanwhile already has current keys.
+                row, job_id = replace(row, spec=specs.get(row.spec, row.spec)), session.new_id()
                 jobs.append(row.job(job_id, tick=decision.tick, now=now))
             moved += [] if row is None else [row]
             answers.append(RunRow(decision.name, result, job_id))

@@ -7,12 +7,15 @@ from io import StringIO
 import pytest
 from django.core.management import CommandError, call_command
 from django.urls import reverse
+from django.utils.http import http_date
 
 import backwave_django as backwave
 from backwave_django import Limit, monitor, operations
 from backwave_django.core.limits.keys import join_keys, own_keys
+from backwave_django.core.schedules.schedule import FOLLOWS
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.models import Job, OperatorAction, Outcome
+from backwave_django.logs import warn_once
+from backwave_django.models import Job, OperatorAction, Outcome, Schedule
 from backwave_django.models.queue import Hold
 from backwave_django.monitor.health.standstill import Movement
 from backwave_django.monitor.limits import has_key
@@ -135,25 +138,67 @@ def test_saved_schedule_follows_the_queue_and_priority_of_a_deploy(harness, own,
     assert list(Job.objects.values_list("queue", "priority", "tags")) == [(*expected, {})] * 3
 
 
+def shop_by(by):
+    return Limit(SHOP.key, rate="100/second", by=by)
+
+
 @pytest.mark.parametrize(
-    ("before", "after", "warnings"),
+    ("before", "after", "keys", "share"),
     [
-        ({}, {"share": "shop"}, 1),
-        ({"share": "shop"}, {}, 1),
-        ({"share": lambda shop: shop % 2}, {"share": lambda shop: shop % 3}, 1),
-        ({}, {"unique": lambda shop: f"s{shop}"}, 1),
-        ({}, {"limit": Limit(SHOP.key, rate="100/second", by=lambda shop: f"eu{shop}")}, 1),
-        ({"share": lambda shop: shop}, {"share": lambda shop: shop, "limit": [SHOP, VENDOR]}, 0),
+        ({}, {"share": "shop"}, (), "9"),
+        ({"share": "shop"}, {}, (), ""),
+        ({"share": lambda shop: shop % 4}, {"share": lambda shop: shop // 4}, (), "2"),
+        ({"limit": SHOP}, {"limit": shop_by(lambda shop: shop // 4)}, ("several.shop:2",), ""),
+        ({"limit": SHOP}, {"limit": shop_by(lambda: None)}, (), ""),
     ],
 )
-def test_saved_schedules_with_old_keys_are_logged_once(harness, caplog, before, after, warnings):
-    call = declare(SHOP, **before)
-    for shop in (7, 8):
-        backwave.save_schedule(f"bill:{shop}", every=60, job=call.s(shop))
-    declare(**{"limit": SHOP, **after})
+def test_each_run_of_a_saved_schedule_gets_current_keys(harness, before, after, keys, share):
+    backwave.save_schedule("bill", every=60, job=declare(**{"limit": None} | before).s(9))
+    declare(**{"limit": None} | after)
+    operations.trigger_schedule("bill", actor=ACTOR, now=harness.now)
     harness.advance(minutes=2)
-    assert Job.objects.filter(state="succeeded").count() == 4
-    assert caplog.text.count("call save_schedule for each again") == warnings
+    runs = [(job.state, own_keys(job.limit_key), job.share or "") for job in Job.objects.all()]
+    assert runs == [("succeeded", keys, share)] * 3
+
+
+@pytest.mark.parametrize(
+    ("after", "warning"),
+    [
+        ({"share": lambda shop: shop / 0}, "computing them raised ZeroDivisionError"),
+        ({"share": "shop", "unique": lambda shop: f"s{shop}"}, "ignore its unique="),
+    ],
+)
+def test_saved_schedule_that_cannot_follow_its_type_runs_and_warns(harness, caplog, after, warning):
+    warn_once.cache_clear()
+    backwave.save_schedule("bill", every=60, job=declare(SHOP, share="shop").s(7))
+    declare(SHOP, **after)
+    harness.advance(minutes=2)
+    assert list(Job.objects.values_list("state", "share")) == [("succeeded", "7")] * 2
+    assert caplog.text.count(warning) == 1
+
+
+def test_schedule_that_was_saved_with_checksums_still_follows_its_type(harness):
+    backwave.save_schedule("bill", every=60, job=declare(None).s(7))
+    Schedule.objects.update(tags={FOLLOWS: "queue priority 1b2c3d4e=0a1b2c3d"})
+    declare(None, priority=5, share="shop")
+    harness.advance(minutes=1)
+    assert list(Job.objects.values_list("priority", "share", "tags")) == [(-5, "7", {})]
+
+
+def test_by_may_name_a_parameter(harness):
+    stored = declare(None).enqueue(6)
+    call = declare(shop_by("shop"))
+    handles = [stored, call.enqueue(7), call.enqueue(shop=8), call.enqueue(None)]
+    harness.run_until_idle()
+    expected = [("several.shop:6",), ("several.shop:7",), ("several.shop:8",), ()]
+    assert [keys_of(each) for each in handles] == expected
+
+
+def test_by_must_name_a_parameter_that_is_no_secret():
+    with pytest.raises(backwave.InvalidOption, match=r"by='shpo'.*a parameter \(shop\)"):
+        declare(shop_by("shpo"))
+    with pytest.raises(backwave.InvalidDeclaration, match="by='shop' would store a secret"):
+        declare(shop_by("shop"), secret=["shop"])
 
 
 @pytest.mark.parametrize(
@@ -238,6 +283,40 @@ def test_each_task_of_an_async_job_may_hold_a_key(harness, keys):
         harness.run_until_idle()
     assert Hold.objects.count() == len(set(keys))
     assert harness.advance(seconds=599) == 0
+
+
+@pytest.mark.parametrize(("signal", "spent"), [(backwave.Snooze, 0), (backwave.RetryAfter, 1)])
+def test_job_and_hold_wait_until_the_date_in_a_header(harness, signal, spent):
+    until = harness.now.replace(microsecond=0) + timedelta(minutes=10)
+    declare(SHOP, signal(http_date(until.timestamp()), hold=SHOP)).enqueue(7)
+    harness.run_until_idle()
+    assert Job.objects.values_list("due_at", "spent").get() == (until, spent)
+    assert Hold.objects.values_list("key", "until").get() == ("several.shop:7", until)
+    declare(SHOP).enqueue(7)
+    assert (harness.advance(minutes=9), harness.advance(minutes=1)) == (0, 2)
+
+
+def test_snooze_with_the_hold_of_another_limit_fails_the_attempt(harness):
+    handle = declare(SHOP, backwave.Snooze(600, hold="shop:*")).enqueue(7)
+    with pytest.raises(backwave.InvalidOption, match="no key was held"):
+        handle.wait(5)
+    assert Job.objects.values_list("state", "spent").get() == ("scheduled", 1)
+
+
+@pytest.mark.parametrize(
+    ("other", "spent"), [(backwave.Snooze(5, hold=SHOP), 0), (backwave.RetryAfter(5), 1)]
+)
+def test_longest_hold_of_a_snoozing_task_begins(harness, other, spent):
+    until = harness.now + timedelta(minutes=10)
+
+    @backwave.job("several.tasks", limit=SHOP)
+    async def tasks(shop):
+        raise ExceptionGroup("", [other, backwave.Snooze(until, hold=SHOP)])
+
+    tasks.enqueue(7)
+    with suppress(ExceptionGroup):
+        harness.run_until_idle()
+    assert (Hold.objects.get().until, Job.objects.get().spent) == (until, spent)
 
 
 def test_health_counts_no_job_that_a_hold_or_any_full_key_stops(harness):
