@@ -50,8 +50,6 @@ MAX_GATHERED = 10_000
 LARGEST_DERIVED_BATCH = 100
 #: Children that one reporting transaction settles itself; the sweep takes the rest.
 MAX_SETTLED_IN_REPORT = 1_000
-#: Limit keys that one claim looks at from its rotating cursor.
-MAX_KEYS_PER_CLAIM = 256
 #: Rows that one maintenance command touches, so that ordinary claims alternate with it.
 SWEEP_BATCH = 500
 PURGE_BATCH = 1_000
@@ -100,8 +98,10 @@ MAX_RATE = 1_000_000
 MAX_RATE_PERIOD = timedelta(days=366)
 #: The clocks of pumps may differ by this much, so a bucket may take this much longer to fill.
 MAX_RATE_SKEW = timedelta(seconds=1)
-#: A job reserves places under limits only after waiting this long, because most need none.
+#: A job reserves slots under limits only after waiting this long, because most need none.
 RESERVE_AFTER = timedelta(seconds=1)
+#: After this long, a higher priority in another queue no longer takes a job's reserved slot.
+STARVING_AFTER = timedelta(seconds=5)
 #: Ended holds and reservations explain for this long why jobs have waited, and whose turn it is.
 KEEP_ENDED_FOR = timedelta(days=1)
 MAX_RATE_CHARS = 40

@@ -108,13 +108,15 @@ class Store(Protocol):
 
         Order:
 
-        - Queues go in the order of the request, then higher priorities first.
-        - Jobs without a limit key go before jobs with one.
-        - Limit keys go by code points: first those after ``key_cursor``, then the rest.
-        - Last, the due time decides, and then the ID.
-        - If due jobs of one queue and priority have shares, the shares take turns, one job each.
-          The share after ``share_cursor`` begins. Jobs without a share count as one more share.
-        - Within a share, the limit key whose first job has been due longest goes first.
+        - Queues go in the order of the request.
+        - Among the jobs of a queue that can start, higher priorities go first.
+        - Within a priority, shares take turns, one job each. Jobs without a share count as one
+          more share.
+        - Within a share, the due time decides, and then the ID, with or without a limit key.
+        - But a limit key with more due jobs gives every second start to the share's other keys,
+          which take turns for it. Jobs without a limit count as one more key.
+        - Each pump keeps its own turns. Jobs that appear with a due time in the past may be
+          overtaken until a pump that is busy, or has a large backlog, next looks at all jobs.
 
         Limits:
 
@@ -123,13 +125,15 @@ class Store(Protocol):
         - A queue or key at its limit does not hold back other queues and keys.
         - Under a rate, each lease takes one token from the key's bucket. The bucket fills as
           ``now`` advances, and gains nothing if ``now`` goes back.
+        - Under a strict rate, no period has more leases than the rate's number.
+        - A changed limit or rate applies to the next claim. Recent starts count under a new rate.
         - Operators' limits and windows override those in ``request.declared``. See
           ``core.limits.keys``.
         - A limit that the store cannot read stops only its own queue or key.
         - A job with several keys (``core.limits.keys``) takes a place and a token of each key, or
           of none. Limits and patterns apply to each key by itself.
         - A held key gives no jobs until its hold ends.
-        - A place that is reserved for other jobs is not free. Jobs that limits stop reserve places
+        - A place that is reserved for other jobs is not free. Jobs that might starve reserve places
           as ``core.limits.reservations`` describes, for one lease duration at a time.
 
         Skipped jobs:
@@ -449,10 +453,10 @@ class Store(Protocol):
         """Limit a queue (``queue:NAME``), a limit key or a pattern. Audited.
 
         ``number`` is how many jobs run at the same time, ``rate`` how many start in a period,
-        retries included. A value that is not passed stays as it is. ``None`` removes the operators'
-        value: a pattern's or a declared limit applies again. The change applies to claims that
-        begin after this commits; running jobs continue under a lower limit. Raises
-        ``InvalidOption`` for a negative ``number``.
+        retries included. ``strict`` says whether that rate is strict. A value that is not passed
+        stays as it is. ``None`` removes the operators' value: a pattern's or a declared limit
+        applies again. The change applies to claims that begin after this commits; running jobs
+        continue under a lower limit. Raises ``InvalidOption`` for an invalid value.
         """
 
     def lift_hold(self, key: str, *, actor: Actor, now: datetime) -> bool:
@@ -560,10 +564,9 @@ class Store(Protocol):
 class ClaimRequest(Struct, frozen=True, kw_only=True):
     """A request to lease at most ``limit`` due jobs of ``queues``, in that order, to ``pump_id``.
 
-    ``hinted`` has the (queue, priority) pairs from wake-up notifications. ``key_cursor`` and
-    ``share_cursor`` come from the last answer, so that limit keys and shares take turns. These
-    three affect only where the store looks first. ``declared`` has the limits and windows from the
-    pump's code and settings.
+    ``hinted`` has the (queue, priority) pairs from wake-up notifications, which affect only
+    where the store looks first. ``declared`` has the limits and windows from the pump's code and
+    settings.
     """
 
     pump_id: UUID
@@ -573,8 +576,6 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
     retries: RetryTable = field(default_factory=RetryTable)
     declared: Declared = field(default_factory=Declared)
     hinted: tuple[tuple[str, int], ...] = ()
-    key_cursor: str = ""
-    share_cursor: str = ""
 
     @property
     def size(self) -> int:
@@ -593,14 +594,20 @@ class ClaimAnswer(Struct, frozen=True, kw_only=True):
     - The time of the next token, or the end of a hold, if these withhold due jobs.
     - The opening of a closed queue that has scheduled jobs.
     - The next due time in a requested queue that is not paused.
+
+    In a short answer, ``next_opening`` is the earliest of these times that is after ``now``, or
+    an earlier time at which to try again for a key that another queue is using.
+
+    ``prompt`` has the leases of the jobs that must start without delay, because they count under a
+    strict rate, or because other jobs wait for their key.
     """
 
     jobs: tuple[LeasedJob, ...]
     short: bool
     next_due: datetime | None
     clock: datetime
-    key_cursor: str = ""
-    share_cursor: str = ""
+    next_opening: datetime | None = None
+    prompt: frozenset[UUID] = frozenset()
 
 
 class ReportAnswer(Struct, frozen=True, kw_only=True):

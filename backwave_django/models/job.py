@@ -146,6 +146,13 @@ class Job(PartlyIndexed):
                 fields=["queue", "share", "limit_key", "priority", "due_at", "id"],
                 condition=Q(state="scheduled", limit_key__isnull=False),
             ),
+            # The keyed jobs by due time. ``run`` is never negative. Only statements that say so can
+            # use this index, so that no planner reads a backlog in it to find one key's jobs.
+            models.Index(
+                name="backwave_job_claim_due",
+                fields=["state", "queue", "priority", "due_at", "id", "share", "limit_key"],
+                condition=Q(state="scheduled", limit_key__isnull=False, run__gte=0),
+            ),
             models.Index(
                 name="backwave_job_deadline",
                 fields=["deadline"],

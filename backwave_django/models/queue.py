@@ -72,7 +72,7 @@ class Limit(PartlyIndexed):
 
 
 class Bucket(models.Model):
-    """The used part of one key's rate limit, as a token bucket. Only pumps write these rows.
+    """The used part of one key's rate limit, as ``core.limits.buckets`` describes it.
 
     From ``full_at`` on, the full number of jobs that the rate allows may start immediately. A key
     without a row has a full bucket.
@@ -80,6 +80,10 @@ class Bucket(models.Model):
 
     key = models.CharField(max_length=200, primary_key=True)
     full_at = models.DateTimeField()
+    rate = models.CharField(max_length=40, null=True)  # noqa: DJ001 - NULL from earlier releases
+    taken_at = models.DateTimeField(null=True)
+    queue = models.CharField(max_length=100, null=True)  # noqa: DJ001
+    starts = models.TextField(null=True)  # noqa: DJ001 - NULL is "not strict"
 
     class Meta:
         default_permissions = ()
@@ -106,7 +110,8 @@ class Hold(models.Model):
 class Reservation(models.Model):
     """The next start under the limit ``key``, kept for jobs with ``limit_key`` until ``until``.
 
-    ``used_at`` is when the jobs whose stored limit key is ``key`` last used a reservation.
+    Other rows record in ``used_at`` when the jobs with one queue and limit key last used a
+    reservation. Their ``key`` is a hash of these two.
     """
 
     key = models.CharField(max_length=200, primary_key=True)

@@ -13,6 +13,8 @@ from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.limits.buckets import Bucket, decode_starts
+from backwave_django.core.limits.capacity import Capacity
 from backwave_django.core.limits.keys import (
     JOINED_RANGE,
     OLD_PUMPS_PATTERN,
@@ -61,19 +63,23 @@ class _Row(NamedTuple):
     rate: str | None
     at: datetime | None
     job_id: UUID | None
+    taken_at: datetime | None
+    starts: str | None
 
 
 # One statement for all, because pages have a budget. Patterns are few, and read with the keys.
 _ROWS: Final = Statement(
     """
-SELECT 'hold' AS kind, h.key, NULL AS number, NULL AS rate, h.until AS at, h.job_id FROM {hold} h
-WHERE h.key {any:keys}
-UNION ALL SELECT 'limit', c.key, c."limit", c.rate, NULL, NULL FROM {limit} c
+SELECT 'hold' AS kind, h.key, NULL AS number, NULL AS rate, h.until AS at, h.job_id,
+  h.until AS taken_at, NULL AS starts
+FROM {hold} h WHERE h.key {any:keys}
+UNION ALL SELECT 'limit', c.key, c."limit", c.rate, NULL, NULL, NULL, NULL FROM {limit} c
 WHERE c.key {any:keys} AND c.source = 'operator'
-UNION ALL SELECT 'limit', c.key, c."limit", c.rate, NULL, NULL FROM {limit} c
+UNION ALL SELECT 'limit', c.key, c."limit", c.rate, NULL, NULL, NULL, NULL FROM {limit} c
 WHERE c.source = 'pattern'
-UNION ALL SELECT 'bucket', b.key, NULL, NULL, b.full_at, NULL FROM {bucket} b WHERE b.key {any:keys}
-UNION ALL SELECT 'reservation', r.key, NULL, NULL, r.until, NULL FROM {reservation} r
+UNION ALL SELECT 'bucket', b.key, NULL, b.rate, b.full_at, NULL, b.taken_at, b.starts
+FROM {bucket} b WHERE b.key {any:keys}
+UNION ALL SELECT 'reservation', r.key, NULL, NULL, r.until, NULL, NULL, NULL FROM {reservation} r
 WHERE r.key {any:keys}
 """,
     _Row,
@@ -130,11 +136,16 @@ def limit_views(
     running = _count_running(keys) if running is None else running
     ahead = {(row.kind, row.key): row.at for row in rows if row.at and row.at > clock}
     holds = {r.key: Hold(key=r.key, until=r.at, job_id=r.job_id) for r in rows if r.job_id and r.at}
+    buckets = {
+        row.key: Bucket(row.at, row.rate, row.taken_at, starts=decode_starts(row.starts))
+        for row in rows
+        if row.kind == "bucket" and row.at
+    }
     views = {}
     for key, found in held.items():
-        at = clock
-        if found.cap.rate is not None:
-            at = found.cap.rate.next_token(ahead.get(("bucket", key)), now=clock)
+        capacity = Capacity(found.cap, clock, bucket=buckets.get(key))
+        capacity.evaluate(clock=clock)
+        at = capacity.opens_at()
         views[key] = LimitView(
             key=key,
             holding=found,

@@ -49,7 +49,7 @@ _NAMES = SkipScan(
     "SELECT j.queue FROM {job} j{index:backwave_job_claim_shares} WHERE j.state = 'scheduled'",
     _Name,
     by=("queue",),
-    then="share",
+    then=("share",),
     page=MAX_QUEUES,
 )
 _WITH_JOBS = Statement(

@@ -1,144 +1,182 @@
-"""Claim: which due jobs may start, in which order, and when to look again."""
+"""Claim: the tables as ``core.claim`` reads and writes them."""
 
 from __future__ import annotations
 
-from collections import Counter, deque
-from dataclasses import dataclass, field
-from itertools import groupby, islice
+from contextlib import nullcontext
+from itertools import islice
 from typing import TYPE_CHECKING
 
-from backwave_django.core.contract import ClaimAnswer
+from backwave_django.core.claim.search import Search
+from backwave_django.core.claim.tables import Level, Page, Survey
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.limits.keys import is_joined, keys_of, own_keys
-from backwave_django.core.limits.rates import Rate
-from backwave_django.core.limits.reservations import Room, Waiter, may_reserve, plan_reservations
+from backwave_django.core.limits.capacity import Capacity
+from backwave_django.core.limits.keys import UNLIMITED, keys_of, queue_key
+from backwave_django.core.limits.subqueues import Position, Subqueue
 from backwave_django.core.limits.windows import stored_window
 from tests.memory.rows import LeaseRow
 
 if TYPE_CHECKING:
     from datetime import datetime
-    from uuid import UUID
 
-    from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.limits.keys import Cap, Declared
+    from backwave_django.core.contract import ClaimAnswer, ClaimRequest
     from tests.memory.rows import JobRow
     from tests.memory.tables import Tables
 
 
-@dataclass(slots=True)
-class _Room:
-    """How many more jobs may start under each limited key."""
-
-    tables: Tables
-    declared: Declared
-    now: datetime
-    running: Counter[str]
-    caps: dict[str, Cap] = field(default_factory=dict)
-    started: set[str | None] = field(default_factory=set)
-
-    def admits(self, job: JobRow) -> bool:
-        keys = keys_of(job.new.queue, job.new.limit_key)
-        return all(self._room(key).free_for(job.new.limit_key, -job.new.priority) for key in keys)
-
-    def take(self, job: JobRow) -> bool:
-        if not self.admits(job):
-            return False
-        keys = keys_of(job.new.queue, job.new.limit_key)
-        self.running.update(keys)
-        for key in keys:
-            self._spend(key)
-            found = self.tables.reservations.get(key)
-            if found and found.waiter.limit_key == job.new.limit_key and found.until > self.now:
-                del self.tables.reservations[key]
-                self.tables.turns[found.waiter.limit_key] = self.now
-        self.started.add(job.new.limit_key)
-        return True
-
-    def reserve(self, line: list[JobRow], request: ClaimRequest) -> None:
-        """Let the jobs that limits have stopped reserve places."""
-        first = {_lane(job): job for job in reversed(line) if job.new.limit_key not in self.started}
-        stopped = [job for job in first.values() if not self.admits(job)]
-        keys = {key for job in stopped for key in keys_of(job.new.queue, job.new.limit_key)}
-        rooms, turns = {key: self._room(key) for key in keys}, self.tables.turns
-        waiters = [
-            Waiter(-new.priority, max(due_at, turns.get(key, due_at)), key, new.queue, new.share)
-            for new, due_at in ((job.new, job.due_at) for job in stopped)
-            if (key := new.limit_key) and may_reserve(key, rooms)
-        ]
-        changes = plan_reservations(waiters, rooms, lasts=request.lease_duration, now=self.now)
-        merged = self.tables.reservations | changes
-        self.tables.reservations = {key: each for key, each in merged.items() if each}
-
-    def _room(self, key: str) -> Room:
-        tables, now = self.tables, self.now
-        room = Room(self._cap(key), tables.buckets.get(key))
-        room.held_until = tables.holds[key] if tables.holds.get(key, now) > now else None
-        found = tables.reservations.get(key)
-        if found and found.until > now:
-            priority, _since, stored, queue, share = found.waiter
-            due = (job for job in tables.by_state[JobState.SCHEDULED].values() if job.due_at <= now)
-            room.reservation = (
-                found if (queue, -priority, share, stored) in map(_lane, due) else None
-            )
-        leased = (lease.limit_key or "" for lease in tables.leases.values())
-        room.is_contested = any(is_joined(each) and key in own_keys(each) for each in leased)
-        room.measure(self.running[key], now=now)
-        return room
-
-    def next_token(self, *keys: str) -> datetime:
-        """Return when the rates and holds of these keys let another job start."""
-        return max(self._room(key).opens_at(now=self.now) for key in keys)
-
-    def _cap(self, key: str) -> Cap:
-        if key not in self.caps:
-            self.caps[key] = self.tables.cap_of(key, self.declared)
-        return self.caps[key]
-
-    def _spend(self, key: str) -> None:
-        """Take a token from the bucket of a key."""
-        rate = self._cap(key).rate
-        if isinstance(rate, Rate):
-            full_at = self.tables.buckets.get(key)
-            self.tables.buckets[key] = rate.taken(full_at, 1, now=self.now)
-
-
 def claim(tables: Tables, request: ClaimRequest, *, now: datetime) -> ClaimAnswer:
     """Lease due jobs; see the contract."""
-    served = _served(tables, request, now=now)
-    running = Counter(
-        key for lease in tables.leases.values() for key in keys_of(lease.queue, lease.limit_key)
-    )
-    room = _Room(tables, request.declared, now, running)
-    jobs: list[LeasedJob] = []
-    key, share = request.key_cursor, request.share_cursor
-    due = [
-        job
-        for job in _due(tables, served, key, now=now)
-        if not _is_left(tables, request, job, now=now)
-    ]
-    for level, neighbours in groupby(due, key=lambda job: (job.new.queue, job.new.priority)):
-        line, left = list(neighbours), request.limit - len(jobs)
-        if left > 0 and not any(map(room.admits, line)):
-            room.reserve(line, request)
-        if _has_shares(tables, *level, now=now):
-            started = _in_turns(tables, line, room, left, request)
-            share = started[-1].new.share if started else share
-        else:
-            started = list(islice(filter(room.take, line), left))
-        if started:
-            room.reserve(line, request)
-        keys = (job.new.limit_key for job in reversed(started) if not job.new.share)
-        key = next(filter(None, keys), key)
-        jobs += [_lease(tables, job, request, now=now) for job in started]
-    return ClaimAnswer(
-        jobs=tuple(jobs),
-        short=len(jobs) < request.limit,
-        next_due=_next_due(room, request, served),
-        clock=tables.clock(),
-        key_cursor=key,
-        share_cursor=share,
-    )
+    view = MemoryTables(tables, request, now=now)
+    return Search(view, tables.claim_memory, request, exact=True, now=now).run()
+
+
+class MemoryTables:
+    """``ClaimTables`` over the reference store. No key is ever locked by somebody else."""
+
+    def __init__(self, tables: Tables, request: ClaimRequest, *, now: datetime) -> None:
+        self._tables = tables
+        self._request = request
+        self._now = now
+        self._subqueues: dict[Subqueue, list[JobRow]] = {}
+        for job in sorted(tables.by_state[JobState.SCHEDULED].values(), key=_position):
+            self._subqueues.setdefault(_subqueue(job), []).append(job)
+
+    def survey(self):
+        tables, request, now = self._tables, self._request, self._now
+        served = _served(tables, request, now=now)
+        levels: dict[tuple[str, int], list[JobRow]] = {}
+        openings = []
+        for (queue, priority, _share, _key), jobs in self._subqueues.items():
+            if jobs and queue in served:
+                levels.setdefault((queue, priority), []).extend(jobs)
+            elif jobs and queue in request.queues and not _is_paused(tables, queue, now=now):
+                openings.append(_opens_at(tables, request, queue, now=now))
+        ordered = sorted(levels, key=lambda level: (served[level[0]], level[1]))
+        limited = (q for q in served if tables.cap_of(queue_key(q), request.declared) != UNLIMITED)
+        return Survey(
+            [self._level(*level, levels[level]) for level in ordered],
+            frozenset(limited),
+            clock=tables.clock(),
+            opens_at=min(openings, default=None),
+        )
+
+    def _level(self, queue, priority, jobs):
+        due = [job for job in jobs if job.due_at <= self._now]
+        return Level(
+            queue,
+            priority,
+            has_plain=any(job.new.limit_key is None for job in due),
+            keyed_until=max((job.due_at for job in due if job.new.limit_key), default=None),
+            next_due=min((job.due_at for job in jobs if job.due_at > self._now), default=None),
+        )
+
+    def read_page(self, level, *, after, size):
+        page = sorted(
+            (_position(job), subqueue)
+            for subqueue, jobs in self._subqueues.items()
+            if subqueue[:2] == level[:2] and subqueue.key is not None
+            for job in jobs
+            if job.due_at <= self._now and _position(job) > after
+        )[:size]
+        firsts = {subqueue: position for position, subqueue in reversed(page)}
+        return Page(firsts, len(page), page[-1][0] if page else after)
+
+    def list_subqueues(self, queue, *, limit):
+        keyed = (
+            (subqueue, _position(jobs[0]))
+            for subqueue, jobs in self._subqueues.items()
+            if jobs and subqueue.queue == queue and subqueue.key is not None
+        )
+        return dict(islice(keyed, limit))
+
+    def read_jobs(self, subqueues, *, limit):
+        return {each: [*map(_position, islice(self._claimable(each), limit))] for each in subqueues}
+
+    def _claimable(self, subqueue):
+        now = self._now
+        return (
+            job
+            for job in self._subqueues.get(subqueue, ())
+            if job.due_at <= now
+            and (job.deadline is None or job.deadline > now)
+            and not _is_left(self._tables, self._request, job, now=now)
+        )
+
+    def measure(self, keys):
+        return {key: self._capacity(key) for key in keys}
+
+    def _capacity(self, key):
+        tables, now = self._tables, self._now
+        running = [
+            lease.queue
+            for lease in tables.leases.values()
+            if key in keys_of(lease.queue, lease.limit_key)
+        ]
+        return Capacity(
+            tables.cap_of(key, self._request.declared),
+            now,
+            running=len(running),
+            queues=set(running),
+            bucket=tables.buckets.get(key),
+            held_until=tables.holds[key] if tables.holds.get(key, now) > now else None,
+            reservation=self._reservation(key),
+        )
+
+    def _reservation(self, key):
+        found = self._tables.reservations.get(key)
+        if found is None or found.until <= self._now:
+            return None
+        jobs = self._subqueues.get(found.waiter.subqueue)
+        return found if jobs and jobs[0].due_at <= self._now else None
+
+    def last_operator_action(self):
+        return len(self._tables.actions)
+
+    def last_reserved_starts(self, subqueues):
+        turns = self._tables.turns
+        return {s: turns[s.queue, s.key] for s in subqueues if (s.queue, s.key) in turns}
+
+    def clock(self):
+        return self._tables.clock()
+
+    def lock_scope(self):
+        return nullcontext()
+
+    def lock(self, keys, *, wait_for=None):  # noqa: ARG002 - There is nobody to wait for.
+        return set(keys)
+
+    def lease(self, counts, *, limit):
+        leased = {}
+        for subqueue, count in counts.items():
+            free = (job for job in self._claimable(subqueue) if not self._tables.is_held(job.id))
+            jobs = list(islice(free, min(count, limit)))
+            limit -= len(jobs)
+            for job in jobs:
+                self._subqueues[subqueue].remove(job)
+            leased[subqueue] = [_lease(self._tables, j, self._request, now=self._now) for j in jobs]
+        return leased
+
+    def lease_unlimited(self, subqueues, *, limit):
+        leased = self.lease(dict.fromkeys(subqueues, limit), limit=limit)
+        return [job for jobs in leased.values() for job in jobs]
+
+    def save_buckets(self, buckets):
+        self._tables.buckets.update(buckets)
+
+    def save_reservations(self, changes):
+        merged = self._tables.reservations | changes
+        self._tables.reservations = {key: each for key, each in merged.items() if each}
+
+    def note_reserved_starts(self, subqueues):
+        self._tables.turns.update({(each.queue, each.key): self._now for each in subqueues})
+
+
+def _subqueue(job: JobRow) -> Subqueue:
+    return Subqueue(job.new.queue, -job.new.priority, job.new.share, job.new.limit_key)
+
+
+def _position(job: JobRow) -> Position:
+    return Position(job.due_at, job.id.int)
 
 
 def _is_left(tables: Tables, request: ClaimRequest, job: JobRow, *, now: datetime) -> bool:
@@ -170,84 +208,6 @@ def _opens_at(
     own = None if row is None else row.window
     text = own or request.declared.windows.get(queue)
     return None if text is None else stored_window(text).opens_at(now)
-
-
-def _due(tables: Tables, served: dict[str, int], cursor: str, *, now: datetime) -> list[JobRow]:
-    due = [
-        job
-        for job in tables.free_jobs(JobState.SCHEDULED)
-        if job.new.queue in served
-        and job.due_at <= now
-        and (job.deadline is None or job.deadline > now)
-    ]
-
-    def place(job: JobRow) -> tuple[int, int, bool, bool, str, datetime, UUID]:
-        key = job.new.limit_key
-        rotated = ((key or "") <= cursor, key or "")
-        queue = served[job.new.queue]
-        return (queue, -job.new.priority, key is not None, *rotated, job.due_at, job.id)
-
-    return sorted(due, key=place)
-
-
-def _has_shares(tables: Tables, queue: str, priority: int, *, now: datetime) -> bool:
-    return any(
-        job.new.share
-        and job.due_at <= now
-        and (job.new.queue, job.new.priority) == (queue, priority)
-        for job in tables.by_state[JobState.SCHEDULED].values()
-    )
-
-
-def _in_turns(
-    tables: Tables, line: list[JobRow], room: _Room, limit: int, request: ClaimRequest
-) -> list[JobRow]:
-    """Start one job of each share in turn, from the share after the last one on."""
-    lanes: dict[tuple[str, int, str, str | None], datetime] = {}
-    for job in tables.by_state[JobState.SCHEDULED].values():
-        lane = _lane(job)
-        lanes[lane] = min(lanes.get(lane, job.due_at), job.due_at)
-    shares: dict[str, list[JobRow]] = {}
-    for job in line:
-        shares.setdefault(job.new.share, []).append(job)
-    for share in filter(None, shares):  # the limit key whose first job is due longest goes first
-        shares[share].sort(
-            key=lambda job: (lanes[_lane(job)], job.new.limit_key, job.due_at, job.id)
-        )
-    order = _order_of_turns(tables, [job for job in line if room.admits(job)], request)
-    turns = deque(filter(room.take, shares[share]) for share in order)
-    started: list[JobRow] = []
-    while turns and len(started) < limit:
-        turn = turns.popleft()
-        for job in islice(turn, 1):
-            started.append(job)
-            turns.append(turn)
-            tables.last_shares[request.pump_id, *_lane(job)[:2]] = job.new.share
-            for key in own_keys(job.new.limit_key):
-                tables.last_shares[request.pump_id, key] = job.new.share
-    return started
-
-
-def _order_of_turns(tables: Tables, line: list[JobRow], request: ClaimRequest) -> list[str]:
-    """Order the shares. Those that compete for a limit key take turns among themselves too."""
-    if not line:
-        return []
-
-    def after(last: str, shares: set[str]) -> list[str]:
-        return sorted(shares, key=lambda share: (share <= last, share))
-
-    last = tables.last_shares.get((request.pump_id, *_lane(line[0])[:2]), request.share_cursor)
-    order = after(last, {job.new.share for job in line})
-    for key in sorted({key for job in line for key in own_keys(job.new.limit_key)}):
-        if (request.pump_id, key) in tables.last_shares:
-            rivals = {job.new.share for job in line if key in own_keys(job.new.limit_key)}
-            turns = iter(after(tables.last_shares[request.pump_id, key], rivals))
-            order = [next(turns) if share in rivals else share for share in order]
-    return order
-
-
-def _lane(job: JobRow) -> tuple[str, int, str, str | None]:
-    return job.new.queue, job.new.priority, job.new.share, job.new.limit_key
 
 
 def _lease(tables: Tables, job: JobRow, request: ClaimRequest, *, now: datetime) -> LeasedJob:
@@ -302,27 +262,3 @@ def _leased_job(job: JobRow, lease: LeaseRow) -> LeasedJob:
         crashed=job.crashed,
         at_most_once=job.at_most_once,
     )
-
-
-def _next_due(room: _Room, request: ClaimRequest, served: dict[str, int]) -> datetime | None:
-    """Return when a poll may find something. What is due and still there was withheld."""
-    tables, now = room.tables, room.now
-    lanes: dict[tuple[str, int, str | None], datetime] = {}
-    closed: set[str] = set()
-    for job in tables.by_state[JobState.SCHEDULED].values():
-        queue, key = job.new.queue, job.new.limit_key
-        if queue in served:
-            lane = (queue, job.new.priority, key)
-            lanes[lane] = min(lanes.get(lane, job.due_at), job.due_at)
-        elif queue in request.queues:
-            closed.add(queue)
-    instants = [
-        due_at if due_at > now else room.next_token(*keys_of(queue, key))
-        for (queue, _, key), due_at in lanes.items()
-    ]
-    # A closed queue that holds anything is looked at when it opens.
-    for queue in closed:
-        opens_at = _opens_at(tables, request, queue, now=now)
-        if opens_at is not None and not _is_paused(tables, queue, now=now):
-            instants.append(opens_at)
-    return min(instants, default=None)

@@ -32,7 +32,7 @@ def snapshot(tables: Tables) -> Snapshot:
         },
         queues={name: _queue(row) for name, row in tables.queues.items()},
         limits=dict(tables.limits),
-        buckets=dict(tables.buckets),
+        buckets={key: bucket.full_at for key, bucket in tables.buckets.items()},
         pumps={pump_id: _pump(row) for pump_id, row in tables.pumps.items()},
         actions=tuple(tables.actions),
         schedules=dict(tables.schedules),

@@ -93,7 +93,7 @@ def settle_queue(tables: Tables, *, limit: int, now: datetime) -> SweepAnswer:
 def purge(tables: Tables, *, limit: int, now: datetime) -> SweepAnswer:
     """Delete what is past its retention; see the contract."""
     retention = tables.settings.retention
-    for key, full_at in tuple(tables.buckets.items()):
+    for key, (full_at, *_rest) in tuple(tables.buckets.items()):
         if full_at < now - PURGE_INTERVAL:
             del tables.buckets[key]
     tables.holds = {key: at for key, at in tables.holds.items() if at >= now - KEEP_ENDED_FOR}

@@ -8,10 +8,10 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from backwave_django.core.claim.search import ClaimMemory
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.states import TERMINAL, JobState
 from backwave_django.core.limits.keys import Declared, Limits, resolve_limit
-from backwave_django.core.limits.reservations import Reservation
 from tests.memory.rows import OutcomeRow, QueueRow
 from tests.transitions import is_legal
 
@@ -21,6 +21,8 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.lifecycle.states import Cause
+    from backwave_django.core.limits.buckets import Bucket
+    from backwave_django.core.limits.capacity import Reservation
     from backwave_django.core.limits.keys import Cap
     from backwave_django.core.schedules.schedule import ScheduleRow
     from backwave_django.core.store_settings import StoreSettings
@@ -64,20 +66,19 @@ class Tables:
     settle_queue: dict[UUID, None] = field(default_factory=dict)
     queues: dict[str, QueueRow] = field(default_factory=dict)
     limits: dict[str, Cap] = field(default_factory=dict)
-    buckets: dict[str, datetime] = field(default_factory=dict)
+    buckets: dict[str, Bucket] = field(default_factory=dict)
     holds: dict[str, datetime] = field(default_factory=dict)
     reservations: dict[str, Reservation] = field(default_factory=dict)
-    #: When the jobs with each stored limit key last used a reservation.
-    turns: dict[str, datetime] = field(default_factory=dict)
+    #: When the jobs with each queue and stored limit key last used a reservation.
+    turns: dict[tuple[str, str], datetime] = field(default_factory=dict)
     pumps: dict[UUID, PumpRow] = field(default_factory=dict)
     actions: list[ActionRow] = field(default_factory=list)
     schedules: dict[str, ScheduleRow] = field(default_factory=dict)
     workflows: dict[UUID, WorkflowRow] = field(default_factory=dict)
     endings: list[OutcomeRow] = field(default_factory=list)
     held: set[UUID] = field(default_factory=set)
+    claim_memory: ClaimMemory = field(default_factory=ClaimMemory)
     #: Until when a pump leaves a job type, at a version, to others.
-    #: The share that a pump served last, by queue and priority, and by limit key.
-    last_shares: dict[tuple[object, ...], str] = field(default_factory=dict)
     left: dict[tuple[UUID, str, int], datetime] = field(default_factory=dict)
     held_schedules: set[str] = field(default_factory=set)
 

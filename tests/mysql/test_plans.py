@@ -89,8 +89,8 @@ def counts_of_operations():
     calls = {
         "claim of one lane": claim("other"),
         "claim of all": claim("default", "other", "empty"),
-        "claim after cursors": claim(key_cursor="a", share_cursor="x"),
-        "claim inside a share": claim(share_cursor="x\0a"),
+        "claim of keys and shares": claim(),
+        "next claim of them": claim(),
         "heartbeat": lambda: store.heartbeat(beat(*(job.lease_id for job in jobs)), now=T0),
         "report": lambda: store.report([failed(jobs[0]), *map(succeeded, jobs[1:])], now=T0),
         "expire": lambda: store.expire_leases(limit=10, now=T0),

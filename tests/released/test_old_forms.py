@@ -26,7 +26,7 @@ from backwave_django.pumps.node.node import Node
 from backwave_django.pumps.node.notifications import _listener
 from backwave_django.pumps.plans import plan_node
 from backwave_django.pumps.reporting.tracebacks import class_name
-from backwave_django.store.claim.limited import FIRST_TYPE
+from backwave_django.store.claim.capacity import FIRST_TYPE
 from backwave_django.testing import Harness
 from tests.pumps.attempting import body_of
 from tests.store.conftest import open_store, store  # noqa: F401 - fixtures

@@ -2,6 +2,7 @@
 
 import os
 import sys
+from collections import Counter
 
 import pytest
 from django.core.management import call_command
@@ -9,7 +10,7 @@ from django.db import connection
 from django.db.migrations.executor import MigrationExecutor
 
 from backwave_django.core.limits.keys import join_keys
-from backwave_django.models import Job, Outcome, Schedule
+from backwave_django.models import Job, Limit, Outcome, Schedule
 from tests.processes.faults.servers import fetch
 from tests.processes.processes import Field
 from tests.released.archives import RELEASES, last_release, unpack
@@ -130,3 +131,30 @@ def test_old_pump_runs_a_saved_schedule_and_old_migrate_leaves_it_alone(field, t
     row = Schedule.objects.get(name="echo:7")
     assert (row.retired_at, bool(row.shape)) == (None, True)
     assert Job.objects.filter(schedule="echo:7", output="7").exists()
+
+
+def test_pump_of_the_last_release_shares_a_limit_and_obeys_a_strict_rate(field, tmp_path):
+    def start(code, *arguments):
+        path = os.pathsep.join(map(str, (code, HERE / "project")))
+        return field.start(sys.executable, "-P", *arguments, environ={"PYTHONPATH": path})
+
+    call_command("migrate", verbosity=0)
+    connection.close()
+    field.open_gate()
+    assert start(ROOT, "-c", ENQUEUE, str(field.gate)).wait() == 0
+    jobs = list(Job.objects.order_by("pk").values_list("pk", flat=True))
+    Job.objects.filter(pk__in=jobs[:10]).update(limit_key="quota")
+    Job.objects.filter(pk__in=jobs[10:]).update(limit_key="shared")
+    Limit.objects.create(key="quota", rate="3/day strict", source="operator")
+    Limit.objects.create(key="shared", rate="4/day", source="operator")
+    old = start(unpack("1.0.0", directory=tmp_path), "-m", "django", "runpumps")
+    field.until(lambda: succeeded() == 4)
+    start(ROOT, "-m", "django", "runpumps")
+    field.until(lambda: succeeded() == 7)
+    # The claim that finds this job has seen the others too.
+    Job.objects.filter(pk=jobs[-1]).update(limit_key=None)
+    field.until(lambda: succeeded() == 8)
+    started = Job.objects.filter(run__gt=0).values_list("limit_key", flat=True)
+    assert Counter(started) == {"quota": 3, "shared": 4, None: 1}
+    old.terminate()
+    assert (old.wait(), "halted" in old.log) == (0, False)

@@ -11,7 +11,7 @@ import pytest
 
 from backwave_django.store.backends import DATABASES
 from backwave_django.store.claim.postgresql import CLAIM, LEASE
-from backwave_django.store.claim.survey import PLAIN
+from backwave_django.store.claim.survey import SURVEY
 from backwave_django.store.report.postgresql import REPORT
 from backwave_django.store.upkeep.heartbeat import NEWS, OWNED, RENEW, SEEN
 
@@ -21,7 +21,7 @@ HOT = {
     "claim_under_limits": (LEASE,),
     "heartbeat": (RENEW, SEEN, OWNED, NEWS),
     "report": (REPORT,),
-    "survey": (PLAIN,),
+    "survey": (SURVEY,),
 }
 RENEW_COMMAND = "BACKWAVE_GOLDEN=renew python -m pytest tests/store/test_golden.py"
 

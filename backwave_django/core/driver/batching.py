@@ -12,7 +12,6 @@ from typing import Final
 from uuid import UUID
 
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.limits.keys import NO_LIMIT
 
 #: How long outcomes wait after a claim.
 GATHER: Final = timedelta(milliseconds=50)
@@ -43,15 +42,13 @@ class Batching:
         """Choose the short jobs that may queue for a thread. Return thread limits by lease ID.
 
         The process may die while a job waits. So ``at_most_once`` jobs, and jobs that were lost
-        before, are never chosen. Nor are jobs with a deadline or a limit key.
+        before, are never chosen. Nor are jobs with a deadline.
         """
         known = self.threads
         held = {
             job.lease_id: known[job.wire_name]
             for job in jobs
-            if job.wire_name in known
-            and not (job.at_most_once or job.lost or job.deadline)
-            and job.limit_key in {None, NO_LIMIT}
+            if job.wire_name in known and not (job.at_most_once or job.lost or job.deadline)
         }
         if held:
             self._held_back.update(held)

@@ -63,7 +63,6 @@ class Claiming:
         self._config = config
         self._dispatcher = Dispatcher(queues=tuple(config.queues), weights=config.weights)
         self._hinted: dict[tuple[str, int], None] = {}
-        self._key_cursor = self._share_cursor = ""
         self._begun = 0
         self._ends_when_idle = config.stop.when_idle
         self._is_finished = False
@@ -106,23 +105,10 @@ class Claiming:
                     retries=self._config.retries,
                     declared=self._config.declared,
                     hinted=hinted,
-                    key_cursor=self._key_cursor,
-                    share_cursor=self._share_cursor,
                 )
             )
             for share in self._dispatcher.shares(size)
         )
-
-    def move_cursors(self, asked: ClaimRequest, answer: ClaimAnswer) -> None:
-        """Remember the limit key and the share at which a claim stopped, for the next claim.
-
-        Queues with weights get one claim each. An empty claim returns both values unchanged, and
-        must not overwrite those that another claim has moved.
-        """
-        if answer.key_cursor != asked.key_cursor:
-            self._key_cursor = answer.key_cursor
-        if answer.share_cursor != asked.share_cursor:
-            self._share_cursor = answer.share_cursor
 
     def note_answer(self, answer: ClaimAnswer, *, idle: bool, now: datetime) -> None:
         """Count the claimed jobs, and stop claiming if the pump is done. ``idle``: it has none."""

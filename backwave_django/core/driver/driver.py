@@ -202,9 +202,8 @@ class Driver:
             idle = not self._owed
             for sweep in self._owed.take():
                 self._upkeep.again(sweep)
-        self._claiming.move_cursors(asked, answer)
         self._claiming.note_answer(answer, idle=idle, now=self._now)
-        return self._slots.begin(answer.jobs, now=self._now)
+        return self._slots.begin(answer.jobs, prompt=answer.prompt, now=self._now)
 
     def _on_report_returned(self, answer: ReportAnswer) -> None:
         self._in_flight.pop_answered(c.Report, c.Release)

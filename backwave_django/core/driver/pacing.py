@@ -142,7 +142,9 @@ class Pacing:
             self.poll_at = now + FUNCTIONS_FIRST if early else now
             return
         self.poll_at = now + (self._interval if busy else self._waited)
-        if next_due is not None and not withheld:
+        # Jobs that wait for a free slot must not delay those that wait for a known time.
+        next_due = answer.next_opening if withheld else next_due
+        if next_due is not None:
             sleeps = self._ceiling > self._interval and not busy
             self._for_due_time = next_due < self.poll_at
             turn = self.resting.turn(next_due)

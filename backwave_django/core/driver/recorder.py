@@ -17,7 +17,6 @@ from msgspec import Struct, structs
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import Command
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.limits.keys import NO_LIMIT
 
 #: A segment is full with this many steps, or if its payloads and outputs have this many characters.
 MAX_STEPS: Final = 100
@@ -25,7 +24,7 @@ MAX_CHARS: Final = 1_000_000
 #: Texts that may contain a customer's data. The driver only passes them on.
 _PRIVATE: Final = frozenset(
     {"payload", "output", "tags", "about", "log", "message", "traceback", "trace", "waits"}
-    | {"limit_key", "key_cursor", "share", "share_cursor", "progress", "holds"}
+    | {"limit_key", "share", "progress", "holds"}
 )
 
 
@@ -110,8 +109,7 @@ def _public(name: str, part: object) -> object:
     """Return the field value ``part``, or ``"{}"`` (valid as tags) if it may be customer data."""
     if name.lstrip("_") in {"problem", "reason"} and type(part) is str:
         return without_rows(part)
-    # The driver tells jobs without a limit from others.
-    return "{}" if name.lstrip("_") in _PRIVATE and part and part != NO_LIMIT else part
+    return "{}" if name.lstrip("_") in _PRIVATE and part else part
 
 
 def _copy_mutable(value: Any) -> Any:

@@ -117,8 +117,13 @@ class Slots:
         self._config = config
         self._suspicion.configure(config.own_process, on_loop=config.on_loop)
 
-    def begin(self, jobs: tuple[LeasedJob, ...], *, now: datetime) -> tuple[c.Execute, ...]:
-        """Give each job a slot, and return the command that starts these jobs."""
+    def begin(
+        self, jobs: tuple[LeasedJob, ...], *, prompt: frozenset[UUID], now: datetime
+    ) -> tuple[c.Execute, ...]:
+        """Give each job a slot, and return the command that starts these jobs.
+
+        The jobs whose leases are in ``prompt`` are never held back.
+        """
         if not jobs:
             return ()
         if self.news_at is None and self._config.news_interval is not None:
@@ -132,7 +137,8 @@ class Slots:
             else:
                 together.append(job)
         self.batching.note_started(jobs)
-        held_back = self.batching.hold_back(together, now=now)
+        patient = [job for job in together if job.lease_id not in prompt] if prompt else together
+        held_back = self.batching.hold_back(patient, now=now)
         timed = self._watch_timeouts(together, held_back=held_back, now=now)
         return (
             c.Execute(jobs=jobs, own_process=frozenset(apart), held_back=held_back, timed=timed),

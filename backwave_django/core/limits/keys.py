@@ -13,9 +13,8 @@ write those rows, and web requests could then deadlock.
 
 A rate is strict if any rate that it overrides is, so that nobody breaks a quota by accident.
 
-Several limit keys of one job are stored *joined*: ``backwave.keys|FAMILY|stripe|customer:7|``.
-``FAMILY`` is a number made from the first keys, which many jobs have in common. Digits sort alike
-in all collations, so a family is one range of an index, and a claim can step over it. With one
+Several limit keys of one job are stored *joined*: ``backwave.keys|NUMBER|stripe|customer:7|``.
+``NUMBER`` is a checksum of the first keys, by which the pumps of version 1.0 group jobs. With one
 column for all keys, schedules, workflows, leases and indexes need nothing more for several keys.
 The price is that the keys must be short, and that counting one reads all running jobs with several.
 """
@@ -179,23 +178,13 @@ def keys_of(queue: str, limit_key: str | None) -> tuple[str, ...]:
     return (queue_key(queue), *own_keys(limit_key))
 
 
-class Family(NamedTuple):
-    """The jobs with several limit keys that share their first ``keys``, as one index range.
-
-    Their stored ``limit_key`` values sort between ``low`` and ``high``.
-    """
-
-    low: str
-    high: str
-    keys: tuple[str, ...]
-
-
 def join_keys(keys: Sequence[str], *, common: int = 1) -> str | None:
     """Join a job's limit keys into one text, which sorts by the first ``common`` of them."""
     keys = tuple(dict.fromkeys(keys))
     if len(keys) < 2 and not any(map(is_joined, keys)):  # noqa: PLR2004 - One key stays as it is.
         return keys[0] if keys else None
-    return f"{_family(keys[:common]).low}|{'|'.join(map(escape_key, keys))}|"
+    checksum = crc32("\0".join(keys[:common]).encode())
+    return f"{_MARK}{checksum:010}|{'|'.join(map(escape_key, keys))}|"
 
 
 def is_joined(stored: str) -> bool:
@@ -209,22 +198,9 @@ def split_keys(stored: str) -> tuple[str, ...]:
     return tuple(map(unquote, stored.split("|")[2:-1])) if is_joined(stored) else (stored,)
 
 
-def family_of(stored: str) -> Family | None:
-    """Return the index range of joined keys that start like ``stored``, or ``None`` for one key."""
-    keys = split_keys(stored)
-    families = (_family(keys[:count]) for count in range(1, len(keys) + 1))
-    return next((each for each in families if stored.startswith(each.low)), None)
-
-
 def escape_key(key: str) -> str:
     """Escape the separator ``|`` in a key that is to be joined with others."""
     return key.replace("%", "%25").replace("|", "%7C")
-
-
-@lru_cache(maxsize=1_024)
-def _family(keys: tuple[str, ...]) -> Family:
-    number = crc32("\0".join(keys).encode())
-    return Family(f"{_MARK}{number:010}", f"{_MARK}{number + 1:010}", keys)
 
 
 def validate_number(number: int | None) -> int | None:

@@ -3,8 +3,8 @@
 A bucket of ``10/second`` holds ten tokens at most and gets one each tenth of a second; a start
 takes one. So ten jobs can start together, and then one in each tenth of a second.
 
-The store keeps only the instant at which a bucket is full again. That value has no rounding drift,
-and a clock that goes back finds fewer tokens, not more.
+Its state is only the instant at which it is full again, which has no rounding drift. ``buckets``
+has the stored form, and enforces strict rates.
 
 A rate is always two integers and a unit, because pumps of every release can read that. A fraction
 is converted to the same average with the smallest possible burst: ``0.5/s`` is ``1/2 seconds``.

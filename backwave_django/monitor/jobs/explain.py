@@ -18,8 +18,9 @@ from backwave_django.core.lifecycle.checkpoints import Wait, WaitKind
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import REQUEUEABLE, TERMINAL, Cause, JobState
 from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
+from backwave_django.core.limits.capacity import Reservation
 from backwave_django.core.limits.keys import keys_of, own_keys, queue_of
-from backwave_django.core.limits.reservations import Reservation
+from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.jobs.ports import Reason
 from backwave_django.jobs.validators import is_found
@@ -277,9 +278,13 @@ def _explain_scheduled(job: Job, clock: datetime, around: ClaimContext) -> Itera
         yield from _limit_reasons(around.limits[key], clock, around)
     for key in own_keys(job.limit_key):
         found = around.reservations.get(key)
-        if found and found.waiter.limit_key != job.limit_key:
-            text = _("The next place of limit key %(name)s is reserved for a job with %(keys)s.")
-            words = {"name": key, "keys": ", ".join(own_keys(found.waiter.limit_key))}
+        if found and not found.is_for(Subqueue(job.queue, job.priority, job.share, job.limit_key)):
+            text = _(
+                "The next slot of limit key %(name)s is reserved for a job with %(keys)s "
+                "in queue %(queue)s."
+            )
+            owner = found.waiter.subqueue
+            words = {"name": key, "keys": ", ".join(own_keys(owner.key)), "queue": owner.queue}
             yield Reason("reserved", text % words, blocks=False)
     yield from _pump_reasons(job, around.pumps)
 

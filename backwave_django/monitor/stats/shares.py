@@ -37,7 +37,7 @@ _PLACES: Final = SkipScan(
     " AND j.queue = %(queue)s AND j.share > '' AND j.limit_key IS NOT NULL",
     _Place,
     by=("share", "limit_key", "priority"),
-    then="due_at",
+    then=("due_at",),
 )
 _WITH_SHARES: Final = for_each(
     "queues",

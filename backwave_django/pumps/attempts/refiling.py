@@ -25,7 +25,7 @@ from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.clock import Clock
 from backwave_django.store import default_store
-from backwave_django.store.claim.limited import return_tokens
+from backwave_django.store.claim.capacity import return_tokens
 from backwave_django.store.claim.refiling import StoredCall, read_behind, read_calls, set_limit_keys
 from backwave_django.store.sql.faults import database_errors
 from backwave_django.store.sql.session import Session

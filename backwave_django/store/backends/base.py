@@ -12,7 +12,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.limits.keys import queue_key
 from backwave_django.store import checkpoints, insert
-from backwave_django.store.claim import lease, limited
+from backwave_django.store.claim import lease
 from backwave_django.store.report import portable
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.session import Operations
@@ -30,6 +30,8 @@ COMMON_WORDS: Final = {
     "or_update": Word("ON CONFLICT (?) DO UPDATE SET"),
     "or_nothing": Word("ON CONFLICT (?) DO NOTHING"),
     "new": Word("excluded.?"),
+    # The condition of the index ``backwave_job_claim_due``.
+    "by_due_time": Word("?.state = 'scheduled' AND ?.limit_key IS NOT NULL AND ?.run >= 0"),
     "bigint": "bigint",
     "varchar": "varchar",
     "length": "length",
@@ -44,8 +46,7 @@ class Database(Operations):
     """
 
     insert = staticmethod(insert.insert_one_by_one)
-    claim = staticmethod(limited.take_within_limits)
-    lease = staticmethod(lease.lease_one_by_one)
+    lease = staticmethod(lease.lease_step_by_step)
     apply = staticmethod(portable.apply)
     lock_lease = staticmethod(portable.lock_lease)
     save = staticmethod(checkpoints.save_at_once)

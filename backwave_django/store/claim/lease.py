@@ -1,64 +1,46 @@
-"""Leases in plain SQL: due jobs are locked one lane at a time, and then leased step by step."""
+"""Leases in plain SQL: due jobs are locked one subqueue at a time, and then leased step by step."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
 from datetime import datetime
-from functools import partial
 from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.limits.subqueues import Subqueue
+from backwave_django.store.claim.subqueues import first_jobs
 from backwave_django.store.report.unroutable import LeftToOthers
-from backwave_django.store.sql.rows import Lane
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
 
-_CANDIDATES: Final = """
-SELECT j.id FROM {{job}} j{{index:{index}}} WHERE j.state = 'scheduled' AND {lane}
-  AND j.queue = %(queue)s AND j.priority = %(priority)s AND j.due_at <= %(now)s
-  AND (j.deadline IS NULL OR j.deadline > %(now)s) AND {wanted}
-ORDER BY j.due_at, j.id LIMIT %(limit)s {{skip_locked:j}}
-"""
-_WANTED: Final = "NOT (j.wire_name || ' ' || j.payload_version) {any:others}"
-# An empty list is (NULL) there, and NOT would never be true.
-_WANTED_OR_NULL: Final = "(CONCAT(j.wire_name, ' ', j.payload_version) {any:others}) IS NOT TRUE"
+LOCK_PLAIN: Final = first_jobs("j.id", Id, keyed=False, suffix="{skip_locked:j}")
+LOCK_KEYED: Final = first_jobs("j.id", Id, keyed=True, suffix="{skip_locked:j}")
 
 
-def _candidates_in(index: str, lane: str) -> Statement[Id]:
-    """Return the query that locks due jobs by ``index``, whose SQL condition is ``lane``."""
-    text = partial(_CANDIDATES.format, index=index, lane=lane)
-    return Statement(text(wanted=_WANTED), Id, stepwise=text(wanted=_WANTED_OR_NULL))
-
-
-CANDIDATES: Final = _candidates_in("backwave_job_claim", "j.limit_key IS NULL")
-KEYED_CANDIDATES: Final = _candidates_in(
-    "backwave_job_claim_shares",
-    "j.limit_key IS NOT NULL AND j.share = %(share)s AND j.limit_key = %(key)s",
-)
-
-
-def candidates(
-    session: Session, request: ClaimRequest, lane: Lane, limit: int, *, now: datetime
-) -> list[UUID]:
-    """Lock at most ``limit`` due jobs of the subqueue ``lane``, and return their IDs."""
-    parameters = {
-        "queue": lane.queue,
-        "priority": lane.priority,
-        "share": lane.share,
-        "key": lane.key,
-        "now": now,
-        "limit": limit,
-        "others": session.memory(LeftToOthers).by(request.pump_id, now=now),
-    }
-    statement = CANDIDATES if lane.key is None else KEYED_CANDIDATES
-    return [row.id for row in session.executor.fetch(statement, parameters)]
-
-
-def lease_rows(
-    session: Session, request: ClaimRequest, ids: Sequence[UUID], *, now: datetime
-) -> list[LeasedJob]:
-    """Lease jobs that this transaction has locked, in the order of ``ids``."""
-    return session.database.lease(session, request, ids, now=now) if ids else []
+def lease_step_by_step(
+    session: Session,
+    request: ClaimRequest,
+    counts: Mapping[Subqueue, int],
+    *,
+    limit: int,
+    now: datetime,
+) -> dict[Subqueue, list[LeasedJob]]:
+    """Lease the first jobs of subqueues; see ``ClaimTables.lease``."""
+    executor = session.executor
+    common = {"now": now, "others": session.memory(LeftToOthers).by(request.pump_id, now=now)}
+    locked: dict[UUID, Subqueue] = {}
+    with nullcontext() if executor.in_transaction else executor.transaction():
+        for subqueue, count in counts.items():
+            if wanted := min(count, limit - len(locked)):
+                statement = LOCK_PLAIN if subqueue.key is None else LOCK_KEYED
+                rows = executor.fetch(statement, {**subqueue._asdict(), **common, "limit": wanted})
+                locked |= {row.id: subqueue for row in rows}
+        jobs = _lease_locked(session, request, list(locked), now=now) if locked else []
+    leased: dict[Subqueue, list[LeasedJob]] = {}
+    for job in jobs:
+        leased.setdefault(locked[job.job_id], []).append(job)
+    return leased
 
 
 class _Read(NamedTuple):
@@ -98,7 +80,7 @@ VALUES (%(lease)s, %(job)s, %(queue)s, %(key)s, %(pump)s, %(run)s, %(now)s, %(ex
 )
 
 
-def lease_one_by_one(
+def _lease_locked(
     session: Session, request: ClaimRequest, ids: Sequence[UUID], *, now: datetime
 ) -> list[LeasedJob]:
     """Lease jobs that this transaction has locked, in the order of ``ids``."""

@@ -1,11 +1,10 @@
-"""A claim on MySQL from remembered lanes, because a survey costs a round trip for each lane."""
+"""The fast path on MySQL, where a survey costs several round trips."""
 
 from datetime import datetime
 
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.store.claim.lanes import known_lanes
-from backwave_django.store.claim.limited import take_within_limits
+from backwave_django.store.claim.fast_path import known_subqueues
 from backwave_django.store.claim.survey import SERVED
 from backwave_django.store.sql.session import Session
 
@@ -13,14 +12,16 @@ from backwave_django.store.sql.session import Session
 def claim_known(
     session: Session, request: ClaimRequest, *, now: datetime
 ) -> list[LeasedJob] | None:
-    """Lease due jobs where the last search found some. Return ``None`` if a new one is needed."""
-    lanes = known_lanes(session, request, now=now)
-    if not lanes:
+    """Lease plain jobs without a survey, or return ``None`` if a survey is needed."""
+    subqueues = known_subqueues(session, request, now=now)
+    if not subqueues:
         return None
     served = SERVED(session.executor, {"queues": list(request.queues), "now": now})
-    free = {row.name for row in served if not row.limited}
-    if not free:
+    if not served or any(row.limited or row.is_keyed for row in served):
         return None
     session.clock_of(served[-1].clock)
-    lanes = [lane for lane in lanes if lane.queue in free]
-    return take_within_limits(session, request, lanes, request.size, now=now)
+    names = {row.name for row in served}
+    subqueues = [subqueue for subqueue in subqueues if subqueue.queue in names]
+    return session.database.lease_unlimited(
+        session, request, subqueues, limit=request.size, now=now
+    )

@@ -1,61 +1,92 @@
-"""A claim on PostgreSQL: one statement picks due jobs, in one index range for each lane.
+"""Leases on PostgreSQL: one statement picks due jobs, in one index range for each subqueue.
 
 The same statement leases the jobs. ``LIMIT`` is a parameter, so that claims of all sizes share one
 plan, which is made once: see ``report/postgresql.py``.
 """
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
-from uuid import UUID
 
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
-from backwave_django.store.claim.lanes import LaneMemory, known_lanes
+from backwave_django.core.limits.subqueues import Subqueue
+from backwave_django.store.claim.fast_path import KnownLevels, known_subqueues
 from backwave_django.store.report.postgresql import read_applied, report_query
 from backwave_django.store.report.unroutable import LeftToOthers
 from backwave_django.store.sql.executor import Query
-from backwave_django.store.sql.rows import ANY_LEASE, Applied, Lane
+from backwave_django.store.sql.rows import ANY_LEASE, Applied
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
 
 class ClaimedRow(NamedTuple):
-    """A leased job, and the database's time when it was leased."""
+    """A leased job, the number of its subqueue from 1, and the database's time."""
 
     job: LeasedJob
+    ord: int
     clock: datetime
 
 
-_PICK: Final = """
-WITH lane AS MATERIALIZED (  -- those that no operator holds back by now
+_PICK_UNLIMITED: Final = """
+WITH asked AS MATERIALIZED (
+  SELECT * FROM unnest(%(queues)s::text[], %(priorities)s::smallint[], %(floors)s::timestamptz[],
+    %(floor_ids)s::uuid[]) WITH ORDINALITY AS l(queue, priority, floor_due, floor_id, ord)),
+level AS MATERIALIZED (  -- those that no operator holds back by now
   SELECT l.queue, l.priority, l.floor_due, l.floor_id, l.ord
-  FROM unnest(%(queues)s::text[], %(priorities)s::smallint[], %(floors)s::timestamptz[],
-    %(floor_ids)s::uuid[]) WITH ORDINALITY AS l(queue, priority, floor_due, floor_id, ord)
-  LEFT JOIN {queue} q ON q.name = l.queue
+  FROM asked l LEFT JOIN {queue} q ON q.name = l.queue
   WHERE (q.name IS NULL OR (q."window" IS NULL
       AND (NOT q.paused OR q.paused_until <= %(now)s)))
     AND (SELECT c.key FROM {limit} c WHERE c.key = {key_of:l.queue}) IS NULL
+    -- None at all if a keyed job has become due, which only a search can put in order.
+    AND NOT EXISTS (SELECT FROM asked a CROSS JOIN LATERAL (
+      SELECT FROM {job} k WHERE {by_due_time:k} AND k.queue = a.queue AND k.priority = a.priority
+        AND k.due_at > %(keyed_after)s AND k.due_at <= %(now)s ORDER BY k.due_at LIMIT 1) keyed)
   ORDER BY l.ord),
 pick AS MATERIALIZED (
-  SELECT j.id, lane.ord, gen_random_uuid() AS lease_id
-  FROM lane CROSS JOIN LATERAL (
+  SELECT j.id, level.ord, gen_random_uuid() AS lease_id
+  FROM level CROSS JOIN LATERAL (
     SELECT b.id FROM {job} b
-    WHERE b.state = 'scheduled' AND b.limit_key IS NULL AND b.queue = lane.queue
-      AND b.priority = lane.priority AND b.due_at <= %(now)s
-      AND (b.due_at, b.id) >= (lane.floor_due, lane.floor_id)
+    WHERE b.state = 'scheduled' AND b.limit_key IS NULL AND b.queue = level.queue
+      AND b.priority = level.priority AND b.due_at <= %(now)s
+      AND (b.due_at, b.id) >= (level.floor_due, level.floor_id)
       AND (b.deadline IS NULL OR b.deadline > %(now)s)
       AND (b.wire_name || ' ' || b.payload_version = ANY (%(others)s::text[])) IS NOT TRUE
     ORDER BY b.due_at, b.id LIMIT %(size)s FOR UPDATE SKIP LOCKED) j LIMIT %(size)s),
 """
-#: For jobs under limits, which were picked and locked one lane at a time.
-_PICKED: Final = """
+# Keyed jobs are read as in ``subqueues.READ_JOBS``, and locked by ID if they are unchanged.
+# The read goes further than the count, to get past the jobs that other claims have locked.
+_PICK_COUNTED: Final = """
 WITH pick AS MATERIALIZED (
-  SELECT p.id, p.ord, gen_random_uuid() AS lease_id
-  FROM unnest(%(ids)s::uuid[]) WITH ORDINALITY AS p(id, ord)),
+  SELECT j.id, s.ord, gen_random_uuid() AS lease_id
+  FROM unnest(%(queues)s::text[], %(priorities)s::smallint[], %(shares)s::text[], %(keys)s::text[],
+    %(counts)s::int[]) WITH ORDINALITY AS s(queue, priority, share, key, wanted, ord)
+  CROSS JOIN LATERAL (
+    SELECT plain.id FROM (
+      SELECT b.id FROM {job} b
+      WHERE s.key IS NULL AND b.state = 'scheduled' AND b.limit_key IS NULL AND b.queue = s.queue
+        AND b.priority = s.priority AND b.due_at <= %(now)s
+        AND (b.deadline IS NULL OR b.deadline > %(now)s)
+        AND (b.wire_name || ' ' || b.payload_version = ANY (%(others)s::text[])) IS NOT TRUE
+      ORDER BY b.due_at, b.id LIMIT s.wanted FOR UPDATE SKIP LOCKED) plain
+    UNION ALL
+    (SELECT keyed.id FROM (
+      SELECT b.id, b.share, b.limit_key, b.priority FROM {job} b
+      WHERE s.key IS NOT NULL AND b.state = 'scheduled' AND b.limit_key IS NOT NULL
+        AND b.queue = s.queue AND (b.share, b.limit_key, b.priority) >= (s.share, s.key, s.priority)
+        AND (b.deadline IS NULL OR b.deadline > %(now)s)
+        AND (b.wire_name || ' ' || b.payload_version = ANY (%(others)s::text[])) IS NOT TRUE
+      ORDER BY b.share, b.limit_key, b.priority, b.due_at, b.id LIMIT s.wanted + 64) x
+    CROSS JOIN LATERAL (
+      SELECT t.id FROM {job} t
+      WHERE (x.share, x.limit_key, x.priority) = (s.share, s.key, s.priority) AND t.id = x.id
+        AND (t.state = 'scheduled' AND t.queue = s.queue AND t.limit_key = s.key
+          AND t.due_at <= %(now)s AND (t.deadline IS NULL OR t.deadline > %(now)s)) IS TRUE
+      FOR UPDATE SKIP LOCKED) keyed
+    LIMIT s.wanted)) j LIMIT %(size)s),
 """
 _LEASE: Final = """
 claimed AS (  -- the numbers that govern an attempt are the job's own, its type's, or the group's
@@ -78,52 +109,89 @@ leased AS (
 SELECT lease_id, id AS job_id, wire_name, queue, run, spent, payload, payload_version,
   tags::text AS tags, due_at, deadline, limit_key, unroutable_since, schedule, scheduled_for,
   workflow, trace, retry, created_at, own_timeout_seconds, %(expires)s::timestamptz AS expires_at,
-  priority, lost, crashed, at_most_once, clock_timestamp() AS clock
+  priority, lost, crashed, at_most_once, ord, clock_timestamp() AS clock
 FROM claimed ORDER BY ord, due_at, id
 """
-CLAIM: Final = Statement(_PICK + _LEASE, ClaimedRow)
-LEASE: Final = Statement(_PICKED + _LEASE, ClaimedRow)
+CLAIM: Final = Statement(_PICK_UNLIMITED + _LEASE, ClaimedRow)
+LEASE: Final = Statement(_PICK_COUNTED + _LEASE, ClaimedRow)
 
 
 def claim_known(
     session: Session, request: ClaimRequest, *, now: datetime
 ) -> list[LeasedJob] | None:
-    """Lease due jobs where the last search found some. Return ``None`` if a new one is needed."""
-    lanes = known_lanes(session, request, now=now)
-    return claim(session, request, lanes, request.size, now=now) if lanes else None
-
-
-def claim(
-    session: Session, request: ClaimRequest, lanes: Sequence[Lane], limit: int, *, now: datetime
-) -> list[LeasedJob]:
-    """Lease up to ``limit`` due jobs from ``lanes`` (subqueues), except paused or limited ones."""
-    query = claim_query(session, request, lanes, limit, now=now)
+    """Lease plain jobs without a survey, or return ``None`` if a survey is needed."""
+    subqueues = known_subqueues(session, request, now=now)
+    if not subqueues:
+        return None
+    query = _fast_query(session, request, subqueues, now=now)
     return _read_leased_jobs(session, session.executor.fetch(*query))
 
 
-def claim_query(
-    session: Session, request: ClaimRequest, lanes: Sequence[Lane], limit: int, *, now: datetime
+def lease_unlimited(
+    session: Session,
+    request: ClaimRequest,
+    subqueues: Sequence[Subqueue],
+    *,
+    limit: int,
+    now: datetime,
+) -> list[LeasedJob]:
+    """Lease up to ``limit`` jobs from plain subqueues, except in paused or limited queues."""
+    query = claim_query(session, request, subqueues, limit=limit, keyed_after=now, now=now)
+    return _read_leased_jobs(session, session.executor.fetch(*query))
+
+
+def _fast_query(
+    session: Session, request: ClaimRequest, subqueues: Sequence[Subqueue], *, now: datetime
 ) -> Query:
-    """Return the SQL and parameters that lease up to ``limit`` due jobs from ``lanes``."""
-    memory = session.memory(LaneMemory)
-    floors = [memory.floor(lane) for lane in lanes]
+    after = session.memory(KnownLevels).keyed_after
+    return claim_query(session, request, subqueues, limit=request.size, keyed_after=after, now=now)
+
+
+def claim_query(
+    session: Session,
+    request: ClaimRequest,
+    subqueues: Sequence[Subqueue],
+    *,
+    limit: int,
+    keyed_after: datetime,
+    now: datetime,
+) -> Query:
+    """Return the SQL and parameters that lease up to ``limit`` jobs from plain subqueues.
+
+    The statement leases none if a keyed job of their levels has become due after ``keyed_after``.
+    """
+    memory = session.memory(KnownLevels)
+    floors = [memory.floor(subqueue) for subqueue in subqueues]
     return CLAIM, {
-        "queues": [lane.queue for lane in lanes],
-        "priorities": [lane.priority for lane in lanes],
+        "queues": [subqueue.queue for subqueue in subqueues],
+        "priorities": [subqueue.priority for subqueue in subqueues],
         "floors": [due for due, _ in floors],
         "floor_ids": [job_id for _, job_id in floors],
-        "size": limit,
-        "others": session.memory(LeftToOthers).by(request.pump_id, now=now) or None,
-        **_lease_parameters(request, now=now),
+        "keyed_after": keyed_after,
+        **_lease_parameters(session, request, limit=limit, now=now),
     }
 
 
 def lease(
-    session: Session, request: ClaimRequest, ids: Sequence[UUID], *, now: datetime
-) -> list[LeasedJob]:
-    """Lease jobs that this transaction has locked, in the order of ``ids``."""
-    parameters = {"ids": list(ids), **_lease_parameters(request, now=now)}
-    return [row.job for row in session.executor.fetch(LEASE, parameters)]
+    session: Session,
+    request: ClaimRequest,
+    counts: Mapping[Subqueue, int],
+    *,
+    limit: int,
+    now: datetime,
+) -> dict[Subqueue, list[LeasedJob]]:
+    """Lease the first jobs of subqueues; see ``ClaimTables.lease``."""
+    subqueues = list(counts)
+    columns = map(list, zip(*subqueues, strict=True))
+    parameters = {
+        **dict(zip(("queues", "priorities", "shares", "keys"), columns, strict=True)),
+        "counts": list(counts.values()),
+        **_lease_parameters(session, request, limit=limit, now=now),
+    }
+    leased: dict[Subqueue, list[LeasedJob]] = {}
+    for row in session.executor.fetch(LEASE, parameters):
+        leased.setdefault(subqueues[row.ord - 1], []).append(row.job)
+    return leased
 
 
 def turn(
@@ -133,12 +201,12 @@ def turn(
 
     This does nothing and returns ``None`` if the queues must first be searched for jobs.
     """
-    lanes = known_lanes(session, request, now=now)
-    if not lanes:
+    subqueues = known_subqueues(session, request, now=now)
+    if not subqueues:
         return None
     answers, claimed = session.executor.fetch_all(
         report_query(outcomes, fence=ANY_LEASE, now=now),
-        claim_query(session, request, lanes, request.size, now=now),
+        _fast_query(session, request, subqueues, now=now),
     )
     session.clock_of(answers[-1].clock)
     return read_applied(outcomes, answers), _read_leased_jobs(session, claimed)
@@ -146,17 +214,21 @@ def turn(
 
 def _read_leased_jobs(session: Session, rows: Sequence[ClaimedRow]) -> list[LeasedJob]:
     """Return the claimed jobs, and remember the last ones, where the next claim starts reading."""
-    last = {(job.queue, job.priority): (job.due_at, job.job_id) for job, _clock in rows}
-    session.memory(LaneMemory).floors.update(last)
+    last = {(job.queue, job.priority): (job.due_at, job.job_id) for job, _, _ in rows}
+    session.memory(KnownLevels).floors.update(last)
     if rows:
         session.clock_of(rows[-1].clock)
     return [row.job for row in rows]
 
 
-def _lease_parameters(request: ClaimRequest, *, now: datetime) -> dict[str, Any]:
+def _lease_parameters(
+    session: Session, request: ClaimRequest, *, limit: int, now: datetime
+) -> dict[str, Any]:
     """Return the parameters for leasing jobs. Empty ones are NULL, which needs no parsing."""
     own = request.retries.own
     return {
+        "size": limit,
+        "others": session.memory(LeftToOthers).by(request.pump_id, now=now) or None,
         "now": now,
         "expires": now + request.lease_duration,
         "pump": request.pump_id,

@@ -23,8 +23,8 @@ def turn(
     reported, jobs = done or (report(session, outcomes, now=now), None)
     try:
         if jobs is None:
-            return reported, claim(session, request, now=now)
-        return reported, complete(session, request, jobs, now=now)
+            return reported, claim(session, request, now=now, has_freed_slots=True)
+        return reported, complete(session, request, jobs, now=now, has_freed_slots=True)
     except database_errors() as error:
         raise TurnFailed(reported, translate_error(error)) from error
 

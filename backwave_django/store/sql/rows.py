@@ -32,16 +32,3 @@ class Applied(NamedTuple):
     job_id: UUID
     reported: Reported
     queued: int | None = None
-
-
-class Lane(NamedTuple):
-    """A subqueue: the scheduled jobs with one queue, priority, limit key and share.
-
-    It is one range of an index. ``priority`` is low first. ``first_due`` is its earliest due time.
-    """
-
-    queue: str
-    priority: int
-    key: str | None
-    first_due: datetime | None
-    share: str = ""

@@ -12,11 +12,12 @@ from uuid import UUID
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
+from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.jobs.ids import new_id
 from backwave_django.store.sql.executor import Executor, R
 from backwave_django.store.sql.faults import database_errors, is_deadlock
-from backwave_django.store.sql.rows import Applied, Fence, Lane
+from backwave_django.store.sql.rows import Applied, Fence
 from backwave_django.store.sql.statements import Dialect, Statement
 
 T = TypeVar("T")
@@ -65,27 +66,34 @@ class Operations(Dialect, ABC):
         return {key for (key,) in executor.fetch(_TRY_LOCKS, {"keys": keys})}
 
     @abstractmethod
-    def claim(
+    def lease(
         self,
         session: Session,
         request: ClaimRequest,
-        lanes: Sequence[Lane],
-        limit: int,
+        counts: Mapping[Subqueue, int],
         *,
+        limit: int,
+        now: datetime,
+    ) -> Mapping[Subqueue, Sequence[LeasedJob]]:
+        """Lease the first jobs of subqueues; see ``ClaimTables.lease``."""
+
+    def lease_unlimited(
+        self,
+        session: Session,
+        request: ClaimRequest,
+        subqueues: Sequence[Subqueue],
+        *,
+        limit: int,
         now: datetime,
     ) -> list[LeasedJob]:
-        """Lease up to ``limit`` due jobs from ``lanes`` (subqueues without limits), in order."""
+        """Lease up to ``limit`` jobs from plain subqueues whose queues have no limit, in order."""
+        leased = self.lease(session, request, dict.fromkeys(subqueues, limit), limit=limit, now=now)
+        return [job for subqueue in subqueues for job in leased.get(subqueue, ())]
 
     def claim_known(
         self, session: Session, request: ClaimRequest, *, now: datetime
     ) -> list[LeasedJob] | None:
-        """Lease due jobs where the last search found some, or return ``None`` for a new search."""
-
-    @abstractmethod
-    def lease(
-        self, session: Session, request: ClaimRequest, ids: Sequence[UUID], *, now: datetime
-    ) -> list[LeasedJob]:
-        """Lease jobs that the transaction has locked."""
+        """Lease plain jobs without a survey, or return ``None`` if a survey is needed."""
 
     @abstractmethod
     def apply(

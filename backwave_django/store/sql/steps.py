@@ -162,13 +162,19 @@ class SkipScan(Generic[R]):
     """Reads the first job of each group in an index, and skips the rest of the group.
 
     ``select`` must end with its WHERE clause, and call the table ``j``. The index columns ``by``
-    define a group, and ``then`` is the next index column. If ``select`` compares one of these
+    define a group, and ``then`` are the next index columns. If ``select`` compares one of these
     columns to a constant, the database sorts instead. Each statement reads ``page`` entries, so
     that small groups share a round trip.
     """
 
     def __init__(
-        self, select: str, rows: type[R], *, by: tuple[str, ...], then: str, page: int = 32
+        self,
+        select: str,
+        rows: type[R],
+        *,
+        by: tuple[str, ...],
+        then: tuple[str, ...],
+        page: int = 32,
     ) -> None:
         self._by, self._page = by, page
         # As a comparison of rows, this would read all entries before the one that it wants.
@@ -178,7 +184,7 @@ class SkipScan(Generic[R]):
             )
             for at, one in enumerate(by)
         )
-        order = f" ORDER BY {', '.join(f'j.{name}' for name in (*by, then))} LIMIT {page}"
+        order = f" ORDER BY {', '.join(f'j.{name}' for name in (*by, *then))} LIMIT {page}"
         self._first = Statement(select + order, rows)
         self._next = Statement(f"{select} AND ({beyond}){order}", rows)
 

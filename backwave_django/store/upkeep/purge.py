@@ -40,7 +40,7 @@ _FIRST_JOBS: Final = SkipScan(
     " FROM {job} j{index:backwave_job_retention} WHERE j.state = %(state)s",
     _First,
     by=("queue",),
-    then="terminal_at",
+    then=("terminal_at",),
 )
 _FIRST_RECORDS: Final = Statement(
     """

@@ -180,30 +180,39 @@ def test_claim_takes_the_first_of_the_order_up_to_its_limit(store: Store) -> Non
     assert [answer.short for answer in answers] == [False, False, True]
 
 
-def test_keyed_jobs_come_after_unkeyed_ones_of_their_priority(store: Store) -> None:
+def test_keyed_and_plain_jobs_of_a_priority_start_by_due_time(store: Store) -> None:
     store.enqueue(
         [
-            new_job(1, limit_key="a", due_at=T0 - HOUR),
-            new_job(2),
+            new_job(1, limit_key="z", due_at=T0 - HOUR),
+            new_job(2, due_at=T0 - MINUTE),
             new_job(3, limit_key="b", priority=1),
+            new_job(4, limit_key="a", due_at=T0 - SECOND),
+            new_job(5),
         ]
     )
-    assert numbers(store.claim(claim_request(), now=T0).jobs) == (3, 2, 1)
+    assert numbers(store.claim(claim_request(), now=T0).jobs) == (3, 1, 2, 4, 5)
 
 
-def test_keys_take_turns_from_the_cursor_on(store: Store) -> None:
-    keys = {1: "a", 2: "b", 3: "c", 4: "b", 5: "C"}
-    store.enqueue([new_job(number, limit_key=key) for number, key in keys.items()])
-    answer = store.claim(claim_request(key_cursor="a"), now=T0)
-    assert numbers(answer.jobs) == (2, 4, 3, 5, 1)
+@pytest.mark.parametrize("limit", [1, 2, 3, 10])
+def test_backlog_of_a_key_gives_every_second_start_to_the_others(store: Store, limit: int) -> None:
+    keys = ["a", "a", "a", "a", "a", "a", "b", "b", None, "c"]
+    store.enqueue([new_job(number, limit_key=key) for number, key in enumerate(keys, start=1)])
+    answers = [store.claim(claim_request(limit=limit), now=T0) for _ in range(0, 10, limit)]
+    started = [job.limit_key for answer in answers for job in answer.jobs]
+    assert started[::2] == ["a"] * 5
+    assert sorted(started[1:7:2], key=str) == [None, "b", "c"]
 
 
-def test_cursor_of_the_answer_names_the_last_key_served(store: Store) -> None:
-    store.enqueue([new_job(number, limit_key=key) for number, key in enumerate("abc", start=1)])
-    first = store.claim(claim_request(limit=2), now=T0)
-    store.enqueue([new_job(4, limit_key="a")])
-    second = store.claim(claim_request(key_cursor=first.key_cursor, limit=1), now=T0)
-    assert (numbers(first.jobs), first.key_cursor, numbers(second.jobs)) == ((1, 2), "b", (3,))
+def test_backlog_of_plain_jobs_keeps_its_place(store: Store) -> None:
+    store.enqueue([*map(new_job, range(1, 6)), new_job(6, limit_key="a"), new_job(7)])
+    assert numbers(store.claim(claim_request(), now=T0).jobs) == (1, 2, 3, 4, 5, 6, 7)
+
+
+def test_next_opening_is_the_next_time_beside_withheld_jobs(store: Store) -> None:
+    store.set_limit("full", number=0, actor=ACTOR, now=T0)
+    store.enqueue([new_job(1, limit_key="full"), new_job(2, due_at=T0 + SECOND)])
+    answer = store.claim(claim_request(), now=T0)
+    assert (answer.next_due, answer.next_opening) == (T0, T0 + SECOND)
 
 
 def test_queue_named_twice_counts_once(store: Store) -> None:
@@ -268,4 +277,4 @@ def test_next_due_is_none_when_nothing_is_scheduled(store: Store) -> None:
 
 def test_empty_store_answers_a_short_claim(store: Store) -> None:
     answer = store.claim(claim_request(), now=T0)
-    assert (answer.jobs, answer.short, answer.next_due, answer.key_cursor) == ((), True, None, "")
+    assert (answer.jobs, answer.short, answer.next_due) == ((), True, None)

@@ -93,7 +93,7 @@ def test_saturated_key_hides_neither_other_keys_nor_unkeyed_jobs(store: Store) -
     store.enqueue(
         [*jobs(1, 30, limit_key="a", priority=9), new_job(31, limit_key="b"), new_job(32)]
     )
-    assert numbers(store.claim(claim_request(limit=3), now=T0).jobs) == (1, 32, 31)
+    assert numbers(store.claim(claim_request(limit=3), now=T0).jobs) == (1, 31, 32)
 
 
 def test_key_without_a_cap_is_not_limited(store: Store) -> None:
@@ -105,7 +105,7 @@ def test_queue_limit_and_key_limit_hold_together(store: Store) -> None:
     store.set_limit("queue:default", number=3, actor=ACTOR, now=T0)
     store.set_limit("a", number=1, actor=ACTOR, now=T0)
     store.enqueue([*jobs(1, 3, limit_key="a"), *jobs(4, 5, limit_key="b"), new_job(6)])
-    assert numbers(store.claim(claim_request(), now=T0).jobs) == (6, 1, 4)
+    assert numbers(store.claim(claim_request(), now=T0).jobs) == (1, 4, 5)
 
 
 def test_snoozed_job_frees_its_key(store: Store) -> None:

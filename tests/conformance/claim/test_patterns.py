@@ -34,7 +34,7 @@ def test_each_key_that_begins_so_has_the_number_for_itself(store: Store) -> None
     cap(store, "tenant:*", 2)
     tenants(store)
     answers = [store.claim(claim_request(), now=T0) for _ in range(2)]
-    assert [numbers(answer.jobs) for answer in answers] == [(7, 8, 1, 2, 4, 5), ()]
+    assert [numbers(answer.jobs) for answer in answers] == [(1, 4, 2, 7, 5, 8), ()]
 
 
 def test_key_that_begins_otherwise_is_not_limited(store: Store) -> None:
@@ -48,14 +48,14 @@ def test_longest_pattern_wins(store: Store) -> None:
     cap(store, "tenant:b*", 1)
     cap(store, "tenant:*", 2)
     tenants(store)
-    assert numbers(store.claim(claim_request(), now=T0).jobs) == (7, 8, 1, 2, 4)
+    assert numbers(store.claim(claim_request(), now=T0).jobs) == (1, 4, 2, 7, 8)
 
 
 def test_operators_own_number_for_a_key_wins_over_patterns(store: Store) -> None:
     cap(store, "tenant:*", 1)
     cap(store, "tenant:a", 3)
     tenants(store)
-    assert numbers(store.claim(claim_request(), now=T0).jobs) == (7, 8, 1, 2, 3, 4)
+    assert numbers(store.claim(claim_request(), now=T0).jobs) == (1, 4, 2, 7, 3, 8)
 
 
 def test_pattern_goes_before_what_code_declares_until_it_is_lifted(store: Store) -> None:
@@ -71,7 +71,7 @@ def test_each_key_has_a_bucket_of_its_own(store: Store, observe: Observe) -> Non
     store.set_limit("tenant:*", rate=Rate.parse("2/minute"), actor=ACTOR, now=T0)
     tenants(store)
     answer = store.claim(claim_request(), now=T0)
-    assert (numbers(answer.jobs), answer.next_due) == ((7, 8, 1, 2, 4, 5), T0 + MINUTE / 2)
+    assert (numbers(answer.jobs), answer.next_due) == ((1, 4, 2, 7, 5, 8), T0 + MINUTE / 2)
     assert observe().buckets == dict.fromkeys(("tenant:a", "tenant:b"), T0 + MINUTE)
 
 
@@ -79,7 +79,7 @@ def test_number_of_a_key_leaves_it_the_rate_of_its_pattern(store: Store) -> None
     store.set_limit("tenant:*", number=9, rate=Rate.parse("2/minute"), actor=ACTOR, now=T0)
     cap(store, "tenant:a", 1)
     tenants(store)
-    assert numbers(store.claim(claim_request(), now=T0).jobs) == (7, 8, 1, 4, 5)
+    assert numbers(store.claim(claim_request(), now=T0).jobs) == (1, 4, 7, 5, 8)
 
 
 def test_pattern_concerns_no_queue(store: Store) -> None:
@@ -115,8 +115,7 @@ def test_jobs_whose_key_is_written_like_a_pattern_have_its_number(store: Store) 
 def test_key_that_another_claim_works_with_is_passed_over(store: Store) -> None:
     cap(store, "tenant:*", 2)
     tenants(store)
-    store.claim(claim_request(limit=3), now=T0)
     with claim_under_way("default"):
         answer = store.claim(claim_request(), now=T0)
-    assert (numbers(answer.jobs), answer.next_due) == ((4, 5), T0)
-    assert numbers(store.claim(claim_request(), now=T0).jobs) == (2,)
+    assert (numbers(answer.jobs), answer.next_due) == ((4, 7, 5, 8), T0)
+    assert numbers(store.claim(claim_request(), now=T0).jobs) == (1, 2)

@@ -20,6 +20,7 @@ from tests.support.builders import (
     SECOND,
     T0,
     claim_request,
+    declared,
     failed,
     new_job,
     released,
@@ -69,7 +70,7 @@ def test_clock_that_goes_back_adds_no_tokens(store: Store) -> None:
     rate_queue(store)
     store.enqueue(jobs(1, 9, due_at=T0 - 2 * HOUR))
     assert len(store.claim(claim_request(), now=T0).jobs) == 2
-    for now in (T0 - HOUR, T0 - SECOND, T0):
+    for now in (T0 - SECOND, T0, T0 - HOUR, T0 - HOUR + SECOND):
         assert store.claim(claim_request(), now=now).jobs == ()
 
 
@@ -79,6 +80,7 @@ def test_clock_that_was_set_back_holds_work_up_no_longer_than_an_empty_bucket(st
     store.claim(claim_request(), now=T0)
     answer = store.claim(claim_request(), now=T0 - HOUR)
     assert answer.next_due == T0 - HOUR + MINUTE / 2 + SECOND
+    assert numbers(store.claim(claim_request(), now=answer.next_due).jobs) == (3,)
 
 
 def test_retry_is_a_start_and_a_released_job_has_taken_its_token(store: Store) -> None:
@@ -131,7 +133,7 @@ def test_start_takes_a_token_of_its_queue_and_of_its_key(store: Store) -> None:
     store.set_limit("a", rate=TWO, actor=ACTOR, now=T0)
     store.enqueue([*jobs(1, 4, limit_key="a"), *jobs(5, 8, limit_key="b")])
     answer = store.claim(claim_request(), now=T0)
-    assert (numbers(answer.jobs), answer.next_due) == ((1, 2, 5), T0 + MINUTE / 3)
+    assert (numbers(answer.jobs), answer.next_due) == ((1, 5, 2), T0 + MINUTE / 3)
 
 
 def test_operator_chooses_number_and_rate_separately(store: Store, observe: Observe) -> None:
@@ -151,15 +153,40 @@ def test_operator_chooses_number_and_rate_separately(store: Store, observe: Obse
     ]
 
 
-def test_bucket_stays_as_empty_as_it_was_whatever_becomes_of_the_rate(
-    store: Store, observe: Observe
+@pytest.mark.parametrize("by", ["operator", "deploy"])
+@pytest.mark.parametrize("after", ["100/second", "12/hour", "12/hour strict"])
+@pytest.mark.parametrize("before", ["10/hour", "10/hour strict"])
+def test_raised_rate_applies_at_once_and_counts_the_recent_starts(
+    store: Store, by: str, before: str, after: str
 ) -> None:
+    def claim(rate: str) -> int:
+        caps = {"a": Cap(rate=Rate.parse(rate))}
+        if by == "operator":
+            store.set_limit("a", rate=caps.pop("a").rate, actor=ACTOR, now=T0)
+        return len(store.claim(claim_request(limit=15, declared=declared(caps)), now=T0).jobs)
+
+    store.enqueue(jobs(1, 30, limit_key="a"))
+    assert [claim(before), claim(before)] == [10, 0]
+    assert claim(after) == (15 if after == "100/second" else 2)
+
+
+@pytest.mark.on_databases
+def test_raised_rate_applies_to_a_bucket_of_an_earlier_release(store: Store) -> None:
+    models.Bucket.objects.create(key="queue:default", full_at=T0 + HOUR)
+    rate_queue(store, Rate.parse("100/second"))
+    store.enqueue(jobs(1, 30))
+    answer = store.claim(claim_request(), now=T0)
+    assert answer.next_due <= T0 + SECOND + TENTH
+    assert numbers(store.claim(claim_request(), now=answer.next_due).jobs) == (1,)
+
+
+def test_bucket_outlasts_its_rate(store: Store, observe: Observe) -> None:
     store.set_limit("a", rate=TWO, actor=ACTOR, now=T0)
     store.enqueue(jobs(1, 9, limit_key="a"))
     assert len(store.claim(claim_request(), now=T0).jobs) == 2
     store.set_limit("a", rate=None, actor=ACTOR, now=T0)
     assert (observe().limits, observe().buckets) == ({}, {"a": T0 + MINUTE})
-    store.set_limit("a", rate=TEN, actor=ACTOR, now=T0)
+    store.set_limit("a", rate=TWO, actor=ACTOR, now=T0)
     assert store.claim(claim_request(), now=T0).jobs == ()
 
 

@@ -25,6 +25,7 @@ from tests.support.builders import (
 
 SECOND, HOUR = MINUTE / 60, 60 * MINUTE
 LATER = T0 + MINUTE
+QUEUES = ("default", "mail")
 CODE = declared(
     {
         **dict.fromkeys("abc", Cap(1)),
@@ -56,9 +57,9 @@ def test_each_key_counts_jobs_with_one_key_and_with_several(store: Store, share:
     store.enqueue([job(1, "vendor", queue="mail")])
     assert len(ask(store, "mail").jobs) == 1
     store.enqueue([job(n, "vendor", f"customer:{n // 5}", share=share) for n in range(2, 12)])
-    assert numbers(ask(store).jobs) == (2, 3)
-    store.enqueue([job(20, "vendor"), job(21, "customer:0"), job(22, "customer:1")])
-    assert numbers(ask(store).jobs) == (22,)
+    assert numbers(ask(store).jobs) == (2, 5)
+    store.enqueue([job(20, "vendor"), job(21, "customer:0"), job(22, "customer:0")])
+    assert numbers(ask(store).jobs) == (21,)
 
 
 def test_job_uses_no_token_while_another_limit_stops_it(store: Store) -> None:
@@ -154,10 +155,41 @@ def test_job_that_cannot_start_soon_keeps_no_place(store: Store, why: str) -> No
     assert numbers(ask(store, now=LATER + MINUTE * (why == "no pump")).jobs) == (3,)
 
 
-@pytest.mark.usefixtures("reserved")
-def test_higher_priority_takes_a_reserved_place(store: Store) -> None:
-    store.enqueue([job(4, "a", priority=1)])
-    assert numbers(ask(store).jobs) == (4,)
+@pytest.mark.parametrize(
+    ("queue", "waited", "first"),
+    [("mail", 60, 4), ("default", 2, 4), ("default", 5, 2)],
+    ids=["same queue", "other queue", "other queue, and the waiter is starving"],
+)
+def test_higher_priority_takes_a_reserved_place(
+    store: Store, queue: str, waited: int, first: int
+) -> None:
+    store.enqueue([job(1, "a"), job(2, "a", "quota", queue="mail", due_at=LATER - waited * SECOND)])
+    (running,) = ask(store).jobs
+    assert ask(store, "mail").jobs == ()
+    store.report([succeeded(running)], now=LATER)
+    # It has not waited at all, so it cannot take the reservation over. It can only be let past.
+    store.enqueue([job(4, "a", priority=1, queue=queue, due_at=LATER)])
+    assert numbers(ask(store, queue).jobs + ask(store, "mail").jobs) == (first,)
+
+
+@pytest.mark.parametrize("key", ["a", "fast"])
+@pytest.mark.parametrize("priority", [-50, 0, 50])
+def test_queues_that_share_a_key_both_make_progress(store: Store, key: str, priority: int) -> None:
+    store.enqueue([job(number, key, due_at=LATER) for number in range(1, 31)])
+    store.enqueue(
+        [job(n, key, queue="mail", priority=priority, due_at=LATER) for n in range(31, 61)]
+    )
+    running: tuple[LeasedJob, ...] = ()
+    starts: Counter[str] = Counter()
+    for step in range(25):
+        now = LATER + step * SECOND
+        store.report([succeeded(each) for each in running], now=now)
+        # The pump that frees the slot is the first to ask for it.
+        first, second = ("mail", "default") if running and running[0].queue == "mail" else QUEUES
+        running = ask(store, first, now=now).jobs + ask(store, second, now=now).jobs
+        starts.update(each.queue for each in running)
+    assert starts.total() == 25
+    assert min(starts["default"], starts["mail"]) >= 3
 
 
 @pytest.mark.parametrize("key", ["vendor", "quota", "without a limit"])

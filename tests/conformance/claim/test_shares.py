@@ -2,7 +2,6 @@
 
 import pytest
 
-from backwave_django.core.bounds import MAX_KEYS_PER_CLAIM
 from backwave_django.core.contract import ClaimRequest, Store
 from backwave_django.core.lifecycle.job import NewJob
 from tests.conformance.facts import numbers
@@ -16,7 +15,6 @@ from tests.support.builders import (
     new_job,
     succeeded,
 )
-from tests.support.values import replace
 
 
 def jobs(first: int, last: int, **options: object) -> list[NewJob]:
@@ -24,15 +22,7 @@ def jobs(first: int, last: int, **options: object) -> list[NewJob]:
 
 
 def claimed(store: Store, request: ClaimRequest, times: int) -> list[tuple[int, ...]]:
-    """Claim as a pump does: each time from where the last claim stopped."""
-    found = []
-    for _ in range(times):
-        answer = store.claim(request, now=T0)
-        request = replace(
-            request, key_cursor=answer.key_cursor, share_cursor=answer.share_cursor, hinted=()
-        )
-        found.append(numbers(answer.jobs))
-    return found
+    return [numbers(store.claim(request, now=T0).jobs) for _ in range(times)]
 
 
 def test_shares_start_one_job_each_in_turn(store: Store) -> None:
@@ -73,11 +63,11 @@ def test_limit_keys_take_turns_beside_a_share(store: Store) -> None:
         store.enqueue(jobs(first, first + 3, limit_key=key))
     store.enqueue(jobs(13, 20, share="s"))
     found = claimed(store, claim_request(limit=2), 6)
-    assert [min(batch) for batch in found] == [1, 5, 9, 2, 6, 10]
+    assert [min(batch) for batch in found] == [1, 5, 2, 9, 3, 6]
 
 
 def test_job_behind_hundreds_of_limit_keys_of_its_share_starts(store: Store) -> None:
-    keys = [f"k{number:03}" for number in range(MAX_KEYS_PER_CLAIM + 10)]
+    keys = [f"k{number:03}" for number in range(300)]
     store.enqueue(
         [
             new_job(number, share="a", limit_key=key, due_at=T0 + HOUR)
@@ -85,7 +75,7 @@ def test_job_behind_hundreds_of_limit_keys_of_its_share_starts(store: Store) -> 
         ]
     )
     store.enqueue([new_job(999, share="a", limit_key="last")])
-    assert (999,) in claimed(store, claim_request(limit=2), 3)
+    assert claimed(store, claim_request(limit=2), 1) == [(999,)]
 
 
 def test_share_at_its_limit_holds_up_no_other(store: Store) -> None:
@@ -99,7 +89,7 @@ def test_limit_of_the_queue_holds_for_all_shares_together(store: Store) -> None:
     store.enqueue([*jobs(1, 5, share="a"), *jobs(6, 7, share="b")])
     (first, *_) = store.claim(claim_request(limit=9), now=T0).jobs
     assert store.claim(claim_request(limit=9), now=T0).jobs == ()
-    _, answer = store.turn([succeeded(first)], claim_request(share_cursor="a"), now=T0)
+    _, answer = store.turn([succeeded(first)], claim_request(), now=T0)
     assert numbers(answer.jobs) == (7,)
 
 
@@ -111,7 +101,7 @@ def test_share_whose_jobs_are_due_later_has_no_turn_yet(store: Store) -> None:
 
 
 @pytest.mark.parametrize("beside", [{}, {"queue": "mail"}], ids=["same queue", "other queue"])
-def test_shares_take_turns_under_a_limit_while_another_share_moves_the_cursor(store, beside):
+def test_shares_take_turns_under_a_limit_while_another_share_starts_jobs(store, beside):
     store.set_limit("api", number=1, actor=ACTOR, now=T0)
     for first, share in ((1, "a"), (5, "b"), (9, "c")):
         store.enqueue(jobs(first, first + 3, share=share, limit_key="api"))
@@ -119,7 +109,6 @@ def test_shares_take_turns_under_a_limit_while_another_share_moves_the_cursor(st
     request, started = claim_request(limit=3, queues=("default", "mail")), []
     for _ in range(4):
         answer = store.claim(request, now=T0)
-        request = replace(request, share_cursor=answer.share_cursor)
         started.append(min(numbers(answer.jobs)))
         store.report([succeeded(job) for job in answer.jobs], now=T0)
     assert started == [1, 5, 9, 2]

@@ -1,7 +1,7 @@
 """Two stores side by side: each verb goes to both, and their answers must be the same.
 
 Lease ids are each store's own, so a lease is a pair here; everything else is compared as it is.
-The clock of an answer and the cursor over limit keys are advice, and not compared.
+The clock of an answer is advice, and not compared.
 """
 
 import json
@@ -61,7 +61,6 @@ class Rivals:
         )
         self.theirs = DatabaseStore(executor, settings, exact=True, fixed_clock=lambda: self.now)
         self.pairs: list[Pair] = []
-        self.cursors: dict[str, Any] = {"key_cursor": "", "share_cursor": ""}
 
     def compare(self) -> None:
         """Compare the whole visible state."""
@@ -83,16 +82,14 @@ class Rivals:
 
     def claim(self, request: ClaimRequest) -> None:
         """Claim from both, and remember the leases as pairs."""
-        asked = replace(request, **self.cursors)
-        ours = self.ours.claim(asked, now=self.now)
-        theirs = self.theirs.claim(asked, now=self.now)
+        ours = self.ours.claim(request, now=self.now)
+        theirs = self.theirs.claim(request, now=self.now)
         self._take(ours, theirs)
 
     def _take(self, ours: Any, theirs: Any) -> None:
         assert [anonymous(job) for job in theirs.jobs] == [anonymous(job) for job in ours.jobs]
         assert (theirs.short, theirs.next_due) == (ours.short, ours.next_due)
-        self.cursors = {name: getattr(ours, name) for name in self.cursors}
-        assert {name: getattr(theirs, name) for name in self.cursors} == self.cursors
+        assert theirs.next_opening == ours.next_opening
         self.pairs += map(Pair, ours.jobs, theirs.jobs)
 
     def report(self, ends: Sequence[tuple[Pair, MakeOutcome]]) -> None:
@@ -141,9 +138,8 @@ class Rivals:
 
     def turn(self, ends: Sequence[tuple[Pair, MakeOutcome]], request: ClaimRequest) -> None:
         """Report to both and claim from both."""
-        asked = replace(request, **self.cursors)
-        ours = self.ours.turn([make(pair.ours) for pair, make in ends], asked, now=self.now)
-        theirs = self.theirs.turn([make(pair.theirs) for pair, make in ends], asked, now=self.now)
+        ours = self.ours.turn([make(pair.ours) for pair, make in ends], request, now=self.now)
+        theirs = self.theirs.turn([make(pair.theirs) for pair, make in ends], request, now=self.now)
         assert list(map(verdict, theirs[0].rows)) == list(map(verdict, ours[0].rows))
         self._take(ours[1], theirs[1])
 

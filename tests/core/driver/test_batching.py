@@ -12,12 +12,12 @@ TYPE = job(1).wire_name
 SECOND = timedelta(seconds=1)
 
 
-def begun(*jobs, threads=2, **settings):
+def begun(*jobs, threads=2, prompt=frozenset(), **settings):
     """Return a driver that knows that jobs of TYPE compute, and its command to run ``jobs``."""
     driver = rested(pool_size=len(jobs), **settings)
     driver.step(e.JobTypesMeasured({TYPE: threads}), now=T0)
     driver.step(e.DueHinted(queue="default", priority=0), now=T0)
-    execute, *_ = driver.step(claimed(*jobs), now=T0)
+    execute, *_ = driver.step(claimed(*jobs, prompt=prompt), now=T0)
     return driver, execute
 
 
@@ -37,12 +37,16 @@ def many(count):
         {"at_most_once": True},
         {"lost": 1},
         {"deadline": at(60)},
-        {"limit_key": "gateway"},
         {"wire_name": "other"},
     ],
 )
 def test_jobs_that_a_wait_could_harm_are_not_held_back(change):
     _, execute = begun(job(1), job(2)._replace(**change))
+    assert execute.held_back == {lease(1): 2}
+
+
+def test_job_that_must_start_promptly_is_not_held_back():
+    _, execute = begun(job(1), job(2), prompt=frozenset({lease(2)}))
     assert execute.held_back == {lease(1): 2}
 
 

@@ -64,15 +64,3 @@ def test_idle_means_a_short_empty_answer_with_nothing_due():
         claiming = Claiming(config(**rule))
         claiming.note_answer(answer(*found, short=short, next_due=next_due), idle=idle, now=T0)
         assert claiming.open is still_open
-
-
-def test_claim_that_served_nothing_does_not_move_the_cursors_back():
-    claiming = Claiming(config(queues={"default": 1, "mail": 1}))
-    first, second = claiming.claims(2)
-    moved = ClaimAnswer(
-        jobs=(), short=True, next_due=None, clock=T0, key_cursor="api", share_cursor="a"
-    )
-    claiming.move_cursors(first.request, moved)
-    claiming.move_cursors(second.request, answer())
-    request = claiming.claims(1)[0].request
-    assert (request.key_cursor, request.share_cursor) == ("api", "a")

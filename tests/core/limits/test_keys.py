@@ -2,6 +2,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.keys import (
     OPERATOR,
     PATTERN,
@@ -11,7 +12,7 @@ from backwave_django.core.limits.keys import (
     EffectiveLimit,
     Limits,
     Origin,
-    family_of,
+    changed_cap,
     is_pattern,
     join_keys,
     keys_of,
@@ -110,13 +111,26 @@ def test_key_without_a_pattern_has_the_limit_of_its_job_type():
 
 
 @given(st.lists(st.text("ab|%7C*é", min_size=1), min_size=2, unique=True), st.integers(1, 2))
-def test_joined_keys_come_back_as_they_were_and_lie_within_their_family(keys, common):
-    stored = join_keys(keys, common=common) or ""
-    family = family_of(stored)
-    assert family is not None
-    assert (split_keys(stored), family.keys) == (tuple(keys), tuple(keys[:common]))
-    assert family.low < stored < family.high
+def test_joined_keys_come_back_as_they_were(keys, common):
+    assert split_keys(join_keys(keys, common=common) or "") == tuple(keys)
+
+
+def test_joined_keys_are_stored_as_version_1_0_stores_them():
+    assert join_keys(["vendor", "customer:7"]) == "backwave.keys|4112659446|vendor|customer:7|"
 
 
 def test_one_key_is_stored_as_it_is():
-    assert (join_keys([]), join_keys(["a|b", "a|b"]), family_of("a|b")) == (None, "a|b", None)
+    assert (join_keys([]), join_keys(["a|b", "a|b"])) == (None, "a|b")
+
+
+@pytest.mark.parametrize(
+    "change", [{"strict": True}, {"rate": "5/second strict", "strict": False}], ids=str
+)
+def test_strictness_that_fits_no_rate_is_refused(change):
+    with pytest.raises(InvalidOption, match="strict"):
+        changed_cap(Cap(3), change)
+
+
+def test_rate_that_overrides_a_strict_one_is_strict():
+    chosen, code = (Limits({"a": Cap(rate=Rate.parse(r))}) for r in ("9/day", "5/day strict"))
+    assert str(resolve_limit("a", chosen=chosen, declared=code).cap.rate) == "9/day strict"

@@ -102,12 +102,12 @@ class Operators:
                 store.set_limit(queue_key(target), number=number, actor=ACTOR, now=now)
             case "key limit" | "pattern limit":
                 store.set_limit(target, number=number, actor=ACTOR, now=now)
-            case "queue rate":
-                store.set_limit(
-                    queue_key(target), rate=Rate(number, 2, "second"), actor=ACTOR, now=now
-                )
-            case "key rate":
-                store.set_limit(target, rate=Rate(number, 2, "second"), actor=ACTOR, now=now)
+            case "queue rate" | "key rate":
+                key = queue_key(target) if action.kind == "queue rate" else target
+                # Half of the rates are strict.
+                is_strict = round(action.at * 1000) % 2 == 0
+                rate = Rate(number, 2, "second")
+                store.set_limit(key, rate=rate, strict=is_strict, actor=ACTOR, now=now)
             case _:
                 # Closed for what is left of this minute, and for this minute of each day.
                 text = f"{now + MINUTE:%H:%M}-{now:%H:%M} UTC"

@@ -46,5 +46,9 @@ def _most_over(starts: list[datetime], rate: Rate) -> int:
     ordered = sorted(starts)
     for first, began in enumerate(ordered):
         for last, ended in enumerate(ordered[first:], start=1):
-            worst = max(worst, last - rate.number - (ended - began) // rate.interval)
+            if rate.strict:
+                refilled = (ended - began) // rate.period * rate.number
+            else:
+                refilled = (ended - began) // rate.interval
+            worst = max(worst, last - rate.number - refilled)
     return worst

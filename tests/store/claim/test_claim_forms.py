@@ -1,14 +1,14 @@
-"""PostgreSQL has one claim statement for a single lane and one for several. Both keep each rule."""
+"""PostgreSQL's claim of plain jobs keeps each rule by itself, because no survey may precede it."""
 
 from collections.abc import Callable
 
 import pytest
 
+from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.models import Job
 from backwave_django.store import PumpStore
-from backwave_django.store.claim.postgresql import claim
+from backwave_django.store.claim.postgresql import lease_unlimited
 from backwave_django.store.report.unroutable import LeftToOthers
-from backwave_django.store.sql.rows import Lane
 from tests.conformance.subjects import held_row
 from tests.support.builders import ACTOR, MINUTE, T0, claim_request, new_job, uid
 
@@ -17,12 +17,17 @@ pytestmark = pytest.mark.vendor("postgresql")
 Claim = Callable[[], list[int]]
 
 
-@pytest.fixture(params=[("default",), ("empty", "default")], ids=["one lane", "two lanes"])
+@pytest.fixture(params=[("default",), ("empty", "default")], ids=["one level", "two levels"])
 def claimed(store: PumpStore, request: pytest.FixtureRequest) -> Claim:
     """Enqueue the jobs 1 to 3. Return a function that claims two jobs without a survey."""
     store.enqueue([new_job(number) for number in (1, 2, 3)])
-    lanes = [Lane(queue, 0, None, None) for queue in request.param]
-    return lambda: [job.job_id.int for job in claim(store, claim_request(), lanes, 2, now=T0)]
+    subqueues = [Subqueue(queue, 0) for queue in request.param]
+
+    def claim() -> list[int]:
+        jobs = lease_unlimited(store, claim_request(), subqueues, limit=2, now=T0)
+        return [job.job_id.int for job in jobs]
+
+    return claim
 
 
 def test_jobs_come_in_order(claimed: Claim) -> None:

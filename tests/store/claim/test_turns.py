@@ -11,7 +11,7 @@ from backwave_django.core.lifecycle.outcomes import Verdict
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job, Lease, Outcome, SettleQueue
 from backwave_django.store import PumpStore, default_store
-from backwave_django.store.claim import claim as claims_module
+from backwave_django.store.claim import tables
 from backwave_django.store.sql.statements import Statement
 from tests.support.builders import (
     MINUTE,
@@ -85,7 +85,7 @@ def test_claim_that_fails_after_the_report_says_so(
 
     store.enqueue([new_job(1)])
     (job,) = store.claim(claim_request(), now=T0).jobs
-    monkeypatch.setattr(claims_module, "survey", broken)
+    monkeypatch.setattr(tables, "survey", broken)
     with pytest.raises(TurnFailed) as caught:
         store.turn([succeeded(job)], claim_request(), now=T0)
     assert caught.value.answer.rows[0].verdict is Verdict.APPLIED
@@ -118,7 +118,7 @@ def test_claim_that_is_cut_short_answers_what_it_leased(
 
     if database_vendor != "postgresql":
         return  # a survey comes first there: nothing is leased before it
-    monkeypatch.setattr(claims_module, "survey", broken)
+    monkeypatch.setattr(tables, "survey", broken)
     answer = store.claim(claim_request(limit=9), now=T0)
     assert (numbers(answer), answer.short, answer.next_due) == ([2, 3, 4], False, T0)
 

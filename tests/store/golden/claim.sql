@@ -1,19 +1,23 @@
-WITH lane AS MATERIALIZED (
+WITH asked AS MATERIALIZED (
+  SELECT * FROM unnest(%(queues)s::text[], %(priorities)s::smallint[], %(floors)s::timestamptz[],
+    %(floor_ids)s::uuid[]) WITH ORDINALITY AS l(queue, priority, floor_due, floor_id, ord)),
+level AS MATERIALIZED (
   SELECT l.queue, l.priority, l.floor_due, l.floor_id, l.ord
-  FROM unnest(%(queues)s::text[], %(priorities)s::smallint[], %(floors)s::timestamptz[],
-    %(floor_ids)s::uuid[]) WITH ORDINALITY AS l(queue, priority, floor_due, floor_id, ord)
-  LEFT JOIN "backwave_queue" q ON q.name = l.queue
+  FROM asked l LEFT JOIN "backwave_queue" q ON q.name = l.queue
   WHERE (q.name IS NULL OR (q."window" IS NULL
       AND (NOT q.paused OR q.paused_until <= %(now)s)))
     AND (SELECT c.key FROM "backwave_limit" c WHERE c.key = ('queue:' || l.queue)) IS NULL
+    AND NOT EXISTS (SELECT FROM asked a CROSS JOIN LATERAL (
+      SELECT FROM "backwave_job" k WHERE k.state = 'scheduled' AND k.limit_key IS NOT NULL AND k.run >= 0 AND k.queue = a.queue AND k.priority = a.priority
+        AND k.due_at > %(keyed_after)s AND k.due_at <= %(now)s ORDER BY k.due_at LIMIT 1) keyed)
   ORDER BY l.ord),
 pick AS MATERIALIZED (
-  SELECT j.id, lane.ord, gen_random_uuid() AS lease_id
-  FROM lane CROSS JOIN LATERAL (
+  SELECT j.id, level.ord, gen_random_uuid() AS lease_id
+  FROM level CROSS JOIN LATERAL (
     SELECT b.id FROM "backwave_job" b
-    WHERE b.state = 'scheduled' AND b.limit_key IS NULL AND b.queue = lane.queue
-      AND b.priority = lane.priority AND b.due_at <= %(now)s
-      AND (b.due_at, b.id) >= (lane.floor_due, lane.floor_id)
+    WHERE b.state = 'scheduled' AND b.limit_key IS NULL AND b.queue = level.queue
+      AND b.priority = level.priority AND b.due_at <= %(now)s
+      AND (b.due_at, b.id) >= (level.floor_due, level.floor_id)
       AND (b.deadline IS NULL OR b.deadline > %(now)s)
       AND (b.wire_name || ' ' || b.payload_version = ANY (%(others)s::text[])) IS NOT TRUE
     ORDER BY b.due_at, b.id LIMIT %(size)s FOR UPDATE SKIP LOCKED) j LIMIT %(size)s),
@@ -38,5 +42,5 @@ leased AS (
 SELECT lease_id, id AS job_id, wire_name, queue, run, spent, payload, payload_version,
   tags::text AS tags, due_at, deadline, limit_key, unroutable_since, schedule, scheduled_for,
   workflow, trace, retry, created_at, own_timeout_seconds, %(expires)s::timestamptz AS expires_at,
-  priority, lost, crashed, at_most_once, clock_timestamp() AS clock
+  priority, lost, crashed, at_most_once, ord, clock_timestamp() AS clock
 FROM claimed ORDER BY ord, due_at, id;

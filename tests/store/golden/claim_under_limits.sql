@@ -1,6 +1,30 @@
 WITH pick AS MATERIALIZED (
-  SELECT p.id, p.ord, gen_random_uuid() AS lease_id
-  FROM unnest(%(ids)s::uuid[]) WITH ORDINALITY AS p(id, ord)),
+  SELECT j.id, s.ord, gen_random_uuid() AS lease_id
+  FROM unnest(%(queues)s::text[], %(priorities)s::smallint[], %(shares)s::text[], %(keys)s::text[],
+    %(counts)s::int[]) WITH ORDINALITY AS s(queue, priority, share, key, wanted, ord)
+  CROSS JOIN LATERAL (
+    SELECT plain.id FROM (
+      SELECT b.id FROM "backwave_job" b
+      WHERE s.key IS NULL AND b.state = 'scheduled' AND b.limit_key IS NULL AND b.queue = s.queue
+        AND b.priority = s.priority AND b.due_at <= %(now)s
+        AND (b.deadline IS NULL OR b.deadline > %(now)s)
+        AND (b.wire_name || ' ' || b.payload_version = ANY (%(others)s::text[])) IS NOT TRUE
+      ORDER BY b.due_at, b.id LIMIT s.wanted FOR UPDATE SKIP LOCKED) plain
+    UNION ALL
+    (SELECT keyed.id FROM (
+      SELECT b.id, b.share, b.limit_key, b.priority FROM "backwave_job" b
+      WHERE s.key IS NOT NULL AND b.state = 'scheduled' AND b.limit_key IS NOT NULL
+        AND b.queue = s.queue AND (b.share, b.limit_key, b.priority) >= (s.share, s.key, s.priority)
+        AND (b.deadline IS NULL OR b.deadline > %(now)s)
+        AND (b.wire_name || ' ' || b.payload_version = ANY (%(others)s::text[])) IS NOT TRUE
+      ORDER BY b.share, b.limit_key, b.priority, b.due_at, b.id LIMIT s.wanted + 64) x
+    CROSS JOIN LATERAL (
+      SELECT t.id FROM "backwave_job" t
+      WHERE (x.share, x.limit_key, x.priority) = (s.share, s.key, s.priority) AND t.id = x.id
+        AND (t.state = 'scheduled' AND t.queue = s.queue AND t.limit_key = s.key
+          AND t.due_at <= %(now)s AND (t.deadline IS NULL OR t.deadline > %(now)s)) IS TRUE
+      FOR UPDATE SKIP LOCKED) keyed
+    LIMIT s.wanted)) j LIMIT %(size)s),
 
 claimed AS (
   UPDATE "backwave_job" j SET state = 'leased', run = LEAST(j.run, 2147483646) + 1,
@@ -22,5 +46,5 @@ leased AS (
 SELECT lease_id, id AS job_id, wire_name, queue, run, spent, payload, payload_version,
   tags::text AS tags, due_at, deadline, limit_key, unroutable_since, schedule, scheduled_for,
   workflow, trace, retry, created_at, own_timeout_seconds, %(expires)s::timestamptz AS expires_at,
-  priority, lost, crashed, at_most_once, clock_timestamp() AS clock
+  priority, lost, crashed, at_most_once, ord, clock_timestamp() AS clock
 FROM claimed ORDER BY ord, due_at, id;

@@ -10,12 +10,14 @@ from django.db import connection
 
 from backwave_django import models
 from backwave_django.store import PumpStore, default_store
-from backwave_django.store.claim.limited import _CHOSEN, _USED, _USED_AND_CHOSEN
-from backwave_django.store.claim.survey import KEYS_AFTER, SHARES_AFTER
+from backwave_django.store.claim.capacity import MEASURE
+from backwave_django.store.claim.postgresql import LEASE
+from backwave_django.store.claim.subqueues import LIST_SUBQUEUES, READ_JOBS, READ_PAGE
+from backwave_django.store.claim.survey import SURVEY
 from backwave_django.store.sql.session import _TRY_LOCKS
 from backwave_django.store.sql.statements import Statement
-from tests.store.plans.test_plans import kept_plan, nodes, sqlite_steps
-from tests.support.builders import ACTOR, T0, claim_request, new_job
+from tests.store.plans.test_plans import indexes, kept_plan, nodes, sqlite_steps, unbounded
+from tests.support.builders import ACTOR, DAY, MINUTE, T0, claim_request, new_job
 
 LIMITS = "backwave_limit"
 MANY = 10_000
@@ -115,19 +117,36 @@ def test_limits_are_read_by_keys_though_planned_over_empty_tables(store: PumpSto
     store.set_limit("a", number=5, actor=ACTOR, now=T0)
     store.enqueue([new_job(1, limit_key="a")])
     assert len(store.claim(claim_request(), now=T0).jobs) == 1
-    for statement in (_USED_AND_CHOSEN, _USED):
-        scans = [node for node in kept_plan(store, statement) if "Relation Name" in node]
-        bounded = [node for node in scans if "Index Cond" in node]
-        # Patterns have an index of their own, which holds nothing else.
-        rest = [node["Index Name"] for node in scans if "Index Cond" not in node]
-        assert bounded
-        assert set(rest) <= {"backwave_limit_pattern"}
+    scans = [node for node in kept_plan(store, MEASURE) if "Relation Name" in node]
+    assert [node for node in scans if "Index Cond" in node]
+    # Patterns have an index of their own, which holds nothing else.
+    rest = {node["Index Name"] for node in scans if "Index Cond" not in node}
+    assert rest <= {"backwave_limit_pattern"}
+
+
+@pytest.mark.vendor("postgresql")
+@pytest.mark.parametrize("keys", [0, 400], ids=["empty tables", "statistics without shares"])
+def test_each_read_of_keyed_jobs_has_its_own_index(store: PumpStore, keys: int) -> None:
+    default_store().enqueue([new_job(n, limit_key=f"k{n}") for n in range(1_000, 1_000 + keys)])
+    with connection.cursor() as cursor:
+        cursor.execute("VACUUM ANALYZE backwave_job")
+    default_store().enqueue([new_job(n, share=f"s{n % 3}") for n in range(1, 300)])
+    assert len(store.claim(claim_request(), now=T0).jobs) == 10
+    expected = {
+        SURVEY: {"claim", "claim_due"},
+        READ_PAGE: {"claim_due"},
+        LIST_SUBQUEUES: {"claim_shares"},
+        READ_JOBS: {"claim", "claim_shares"},
+        LEASE: {"claim", "claim_shares", "pkey"},
+    }
+    for statement, names in expected.items():
+        found = kept_plan(store, statement)
+        assert (indexes(found), unbounded(found)) == ({f"backwave_job_{n}" for n in names}, [])
 
 
 @pytest.mark.vendor("sqlite")
-@pytest.mark.parametrize("statement", [_CHOSEN, _USED, _USED_AND_CHOSEN])
-def test_sqlite_reads_limits_by_their_keys(store: PumpStore, statement: Statement[Any]) -> None:
-    steps = sqlite_steps(store, statement)
+def test_sqlite_reads_limits_by_their_keys(store: PumpStore) -> None:
+    steps = sqlite_steps(store, MEASURE)
     scans = [step for step in steps if step.startswith(("SCAN c", "SCAN b", "SCAN l"))]
     assert [step for step in scans if "backwave_limit_pattern" not in step] == []
 
@@ -155,7 +174,7 @@ def test_unlimited_work_asks_for_no_limits(store: PumpStore) -> None:
     with Recorder(store) as recorder:
         assert len(store.claim(claim_request("default", "mail"), now=T0).jobs) == 2
     asked = {statement for statement, _parameters in recorder.kept}
-    assert asked.isdisjoint({_CHOSEN, _USED, _USED_AND_CHOSEN, _TRY_LOCKS})
+    assert asked.isdisjoint({MEASURE, _TRY_LOCKS})
 
 
 def test_claim_that_finds_all_limits_full_locks_nothing_and_begins_no_transaction(
@@ -193,27 +212,36 @@ def test_a_backlog_of_one_key_or_share_is_stepped_over_in_one_step(
         cursor.execute("VACUUM ANALYZE backwave_job")
     with Recorder(store) as recorder:
         store.claim(claim_request(), now=T0)
-    looks = [each for each in recorder.kept if "lane(share, limit_key, priority)" in each[0].text]
+    looks = [each for each in recorder.kept if each[0] in {LIST_SUBQUEUES, READ_PAGE}]
     assert looks
     # Three or four pages for each of a hundred keys; the backlog alone has more than a hundred.
     assert max(pages(store, *look) for look in looks) < 1_500
 
 
 @pytest.mark.vendor("sqlite")
-@pytest.mark.parametrize(
-    ("kind", "statement"), [("limit_key", KEYS_AFTER), ("share", SHARES_AFTER)]
-)
-@pytest.mark.parametrize(("cursor", "lanes"), [("", 2), ("a", 1)])
-def test_sqlite_steps_over_it_too(
-    store: PumpStore, kind: str, statement: Statement[Any], cursor: str, lanes: int
-) -> None:
+@pytest.mark.parametrize("kind", ["limit_key", "share"])
+def test_sqlite_steps_over_it_too(store: PumpStore, kind: str) -> None:
     backlog = [new_job(number, **{kind: "a"}) for number in range(1, 5_001)]
     default_store().enqueue([*backlog, new_job(5_001, **{kind: "b"})])
-    parameters = {"queue": "default", "cursor": cursor, "most": 257}
+    parameters = {"queue": "default", "limit": 257}
     hundreds: list[None] = []
     sqlite = store.executor._open()  # type: ignore[attr-defined]  # the only way to count
     sqlite.set_progress_handler(lambda: hundreds.append(None), 100)
-    assert len(store.executor.fetch(statement, parameters)) == lanes
+    assert len(store.executor.fetch(LIST_SUBQUEUES, parameters)) == 2
     sqlite.set_progress_handler(None, 0)
     # A walk takes at least one instruction for each of the 5,000 jobs.
     assert len(hundreds) < 20
+
+
+@pytest.mark.vendor("postgresql")
+def test_idle_claim_reads_the_same_beside_thousands_of_keys_that_are_due_later(
+    store: PumpStore,
+) -> None:
+    costs = []
+    for numbers in (range(1, 101), range(101, 3_001)):
+        default_store().enqueue([new_job(n, limit_key=f"k{n}", due_at=T0 + DAY) for n in numbers])
+        with Recorder(store) as recorder:
+            answer = store.claim(claim_request(), now=T0 + MINUTE)
+        assert (answer.jobs, answer.short, answer.next_due) == ((), True, T0 + DAY)
+        costs.append([visited(store, *each) for each in recorder.kept])
+    assert costs[0] == costs[1]

@@ -10,17 +10,19 @@ import pytest
 from django.db import connection
 
 from backwave_django import store as store_package
+from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.jobs.ids import new_id
 from backwave_django.monitor.failures import MESSAGES, PARTS
 from backwave_django.store import PumpStore, default_store
-from backwave_django.store.claim.lanes import LaneMemory
-from backwave_django.store.claim.lease import CANDIDATES, KEYED_CANDIDATES
+from backwave_django.store.claim.fast_path import KnownLevels
+from backwave_django.store.claim.lease import LOCK_KEYED, LOCK_PLAIN
 from backwave_django.store.claim.postgresql import claim_query
-from backwave_django.store.claim.survey import KEYS_AFTER, PLAIN, SHARES_AFTER
+from backwave_django.store.claim.subqueues import LIST_SUBQUEUES, READ_JOBS, READ_PAGE
+from backwave_django.store.claim.survey import SURVEY
 from backwave_django.store.enqueue.unique_keys import LAST
 from backwave_django.store.report.postgresql import report_query
 from backwave_django.store.report.unroutable import RETRY_UNROUTABLE
-from backwave_django.store.sql.rows import ANY_LEASE, Lane
+from backwave_django.store.sql.rows import ANY_LEASE
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.upkeep.deadlines import LATE
 from backwave_django.store.upkeep.expired import LAPSED, ORPHANS
@@ -34,6 +36,7 @@ postgres = pytest.mark.vendor("postgresql")
 
 BACKLOG = 20_000
 JOBS = "backwave_job"
+CLAIM_INDEXES = {"backwave_job_claim", "backwave_job_claim_due", "backwave_job_pkey"}
 GROWING = {JOBS, "backwave_lease", "backwave_dependency", "backwave_outcome"}
 
 
@@ -121,29 +124,32 @@ def indexes(found: list[dict[str, Any]]) -> set[str]:
     }
 
 
-of_lanes = pytest.mark.parametrize(
-    "queues", [("default",), ("default", "mail")], ids=["one lane", "two lanes"]
+of_levels = pytest.mark.parametrize(
+    "queues", [("default",), ("default", "mail")], ids=["one level", "two levels"]
 )
 
 
-def known_lanes(store: PumpStore, queues: tuple[str, ...]) -> list[Lane]:
-    """Return what the store knows of queues in which it has just looked: a lane in each."""
-    lanes = store.memory(LaneMemory).known(queues, now=T0 + 60 * SECOND)
-    assert [lane.queue for lane in lanes] == list(queues)
-    return lanes
+def known_levels(store: PumpStore, queues: tuple[str, ...]) -> list[Subqueue]:
+    """Return what the store knows of queues in which it has just looked: a level in each."""
+    levels = store.memory(KnownLevels).known(queues, now=T0 + 60 * SECOND)
+    assert [level.queue for level in levels] == list(queues)
+    return levels
 
 
 @postgres
-@of_lanes
-def test_claim_reads_one_index_range_per_lane(backlog: PumpStore, queues: tuple[str, ...]) -> None:
+@of_levels
+def test_claim_reads_one_index_range_per_level(backlog: PumpStore, queues: tuple[str, ...]) -> None:
     default_store().enqueue([new_job(1, queue="mail", due_at=T0 + 30 * SECOND)])
     request = claim_request(*queues, limit=32)
     backlog.claim(request, now=T0 + 60 * SECOND)
-    lanes = known_lanes(backlog, queues)
-    assert len(lanes) == len(queues)
-    found = plan(backlog, *claim_query(backlog, request, lanes, 32, now=T0 + 60 * SECOND))
+    levels = known_levels(backlog, queues)
+    assert len(levels) == len(queues)
+    found = plan(
+        backlog,
+        *claim_query(backlog, request, levels, limit=32, keyed_after=T0, now=T0 + 60 * SECOND),
+    )
     assert walks(found) == []
-    assert indexes(found) == {"backwave_job_claim", "backwave_job_pkey"}
+    assert indexes(found) == CLAIM_INDEXES
 
 
 @pytest.mark.vendor("postgresql", "sqlite")
@@ -179,33 +185,33 @@ def turn_plans(store: PumpStore, queues: tuple[str, ...]) -> list[dict[str, Any]
     request = claim_request(*queues, limit=32)
     now = T0 + 60 * SECOND
     jobs = store.claim(request, now=now).jobs
-    lanes = known_lanes(store, queues)
+    levels = known_levels(store, queues)
     queries = (
         report_query(list(map(succeeded, jobs)), fence=ANY_LEASE, now=now),
-        claim_query(store, request, lanes, 32, now=now),
+        claim_query(store, request, levels, limit=32, keyed_after=T0, now=now),
     )
     store.executor.fetch_all(*queries)
     return [node for statement, _ in queries for node in kept_plan(store, statement)]
 
 
 @postgres
-@of_lanes
+@of_levels
 def test_turn_does_neither(backlog: PumpStore, queues: tuple[str, ...]) -> None:
     found = turn_plans(backlog, queues)
     assert walks(found) == []
-    assert indexes(found) == {"backwave_job_claim", "backwave_job_pkey"}
+    assert indexes(found) == CLAIM_INDEXES
 
 
 @postgres
-@of_lanes
+@of_levels
 def test_turn_needs_no_statistics(fresh_backlog: PumpStore, queues: tuple[str, ...]) -> None:
     found = turn_plans(fresh_backlog, queues)
     assert walks(found) == []
-    assert indexes(found) == {"backwave_job_claim", "backwave_job_pkey"}
+    assert indexes(found) == CLAIM_INDEXES
 
 
 @postgres
-@of_lanes
+@of_levels
 def test_turn_that_was_planned_over_empty_tables_reads_by_keys(
     store: PumpStore, queues: tuple[str, ...]
 ) -> None:
@@ -226,10 +232,10 @@ def test_heartbeat_that_was_planned_over_empty_tables_reads_by_keys(store: PumpS
 
 
 @postgres
-def test_survey_steps_from_lane_to_lane(backlog: PumpStore) -> None:
-    found = plan(backlog, PLAIN, {"queues": ["default"], "now": T0})
+def test_survey_steps_from_level_to_level(backlog: PumpStore) -> None:
+    found = plan(backlog, SURVEY, {"queues": ["default"], "now": T0})
     assert walks(found) == []
-    assert indexes(found) <= {"backwave_job_claim", "backwave_job_claim_shares"}
+    assert indexes(found) == {"backwave_job_claim", "backwave_job_claim_due"}
 
 
 @postgres
@@ -250,11 +256,13 @@ def test_purge_steps_from_queue_to_queue(store: PumpStore) -> None:
 @pytest.mark.parametrize(
     ("statement", "index"),
     [
-        (PLAIN, "backwave_job_claim"),
-        (KEYS_AFTER, "backwave_job_claim_shares"),
-        (SHARES_AFTER, "backwave_job_claim_shares"),
-        (CANDIDATES, "backwave_job_claim"),
-        (KEYED_CANDIDATES, "backwave_job_claim_shares"),
+        (SURVEY, "backwave_job_claim"),
+        (SURVEY, "backwave_job_claim_due"),
+        (READ_JOBS, "backwave_job_claim_shares"),
+        (READ_PAGE, "backwave_job_claim_due"),
+        (LIST_SUBQUEUES, "backwave_job_claim_shares"),
+        (LOCK_PLAIN, "backwave_job_claim"),
+        (LOCK_KEYED, "backwave_job_claim_shares"),
         (LATE, "backwave_job_deadline"),
         (RETRY_UNROUTABLE, "backwave_job_unroutable"),
         (ORPHANS, "backwave_job_leased"),
@@ -288,7 +296,7 @@ def statements_of_the_store() -> dict[str, Statement[Any]]:
 def test_sqlite_reads_neither_the_backlog_nor_all_ended_jobs(fresh_backlog: PumpStore) -> None:
     wasteful = re.compile(r"SEARCH (j|backwave_job) USING (AUTOMATIC|INDEX \w+ \(state=\?\))")
     statements = statements_of_the_store()
-    assert PLAIN in statements.values()
+    assert SURVEY in statements.values()
 
     def wasteful_steps() -> list[tuple[str, str]]:
         return [

@@ -13,11 +13,12 @@ from datetime import timedelta
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
+from backwave_django.core.claim.ledger import Ledger
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.observers import Ended
 from backwave_django.jobs.observers import ObserverRegistry
 from backwave_django.store.backends.base import Database
-from backwave_django.store.claim import lanes, limited
+from backwave_django.store.claim import fast_path
 from backwave_django.store.report import observers
 from backwave_django.store.sql import statements
 from backwave_django.store.sql.statements import Reading, Statement
@@ -92,20 +93,19 @@ def mutated(swaps: tuple[Swap, ...]) -> Iterator[Mutant]:
 @contextmanager
 def limits_counted_before_they_are_locked() -> Iterator[None]:
     """Believe the first count, which was made before anybody was kept out."""
-    healthy = limited.measure
+    healthy = Ledger._read
 
-    def once(session: Any, rooms: Any, **options: Any) -> None:
-        if not session.executor._inside:
-            healthy(session, rooms, **options)
+    def once(ledger: Ledger, keys: Any) -> None:
+        healthy(ledger, [key for key in keys if key not in ledger.capacities])
 
-    with patch.object(limited, "measure", once):
+    with patch.object(Ledger, "_read", once):
         yield
 
 
 @contextmanager
 def floors_trusted_for_ever() -> Iterator[None]:
     """Never look below the last row again, while batches are full."""
-    with patch.object(lanes, "TRUST_FOR", timedelta(days=1)):
+    with patch.object(fast_path, "TRUST_FOR", timedelta(days=1)):
         yield
 
 

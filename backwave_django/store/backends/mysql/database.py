@@ -75,6 +75,8 @@ class MySQL(Database):
         "or_update": Word("ON DUPLICATE KEY UPDATE"),
         "or_nothing": Word("ON DUPLICATE KEY UPDATE `?` = `?`"),
         "new": Word("VALUES(?)"),
+        # The index has plain jobs too. Filtering them out could read any number of them.
+        "by_due_time": Word("?.state = 'scheduled'"),
         "bigint": "signed",
         "varchar": "char",
         "length": "char_length",

@@ -68,9 +68,9 @@ class PostgreSQL(Database):
     read_committed = Statement("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
 
     insert = staticmethod(insert.insert_at_once)
-    claim = staticmethod(claim_postgresql.claim)
     claim_known = staticmethod(claim_postgresql.claim_known)
     lease = staticmethod(claim_postgresql.lease)
+    lease_unlimited = staticmethod(claim_postgresql.lease_unlimited)
     apply = staticmethod(report_postgresql.apply)
     lock_lease = staticmethod(report_postgresql.lock_lease)
     time_limit = staticmethod(time_limits.by_timeout)

@@ -125,14 +125,6 @@ def test_a_hint_about_a_queue_of_others_is_ignored():
     assert driver.step(e.DueHinted(queue="mail", priority=5), now=T0) == ()
 
 
-def test_a_claim_carries_the_rotations_over_keys_and_shares_on():
-    driver = rested(pool_size=2)
-    driver.step(TICK, now=at(1))
-    driver.step(claimed(key_cursor="customer:9", share_cursor="acme"), now=at(1))
-    again = claim(2, key_cursor="customer:9", share_cursor="acme")
-    assert driver.step(TICK, now=at(2)) == (again,)
-
-
 def test_weighted_groups_claim_once_per_queue_and_fall_through():
     driver = rested(queues={"a": 3, "b": 1}, pool_size=4)
     assert driver.step(TICK, now=at(1)) == (claim(3, "a", "b"), claim(1, "b", "a"))

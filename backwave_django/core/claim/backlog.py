@@ -1,0 +1,149 @@
+"""A pump's picture of one level: the subqueues that have due jobs, ready or blocked.
+
+A blocked subqueue waits behind the key that blocks it. Claims then look at that key and not at its
+subqueues, so a full key costs the same however many jobs and other keys wait for it.
+
+The picture only says where to look. Each claim reads the jobs and the limits that it acts on.
+"""
+
+from collections.abc import Collection, Mapping
+from datetime import datetime
+from heapq import heappop, heappush
+from itertools import count
+from operator import itemgetter
+
+from backwave_django.core.claim.turns import Head, TurnOrder
+from backwave_django.core.limits.capacity import Capacity
+from backwave_django.core.limits.keys import own_keys
+from backwave_django.core.limits.subqueues import Position, Subqueue
+
+
+class Backlog:
+    """The subqueues of one level that have due jobs, as far as one pump knows."""
+
+    def __init__(self) -> None:
+        self._turns = count()
+        self.heads: dict[Subqueue, Head] = {}
+        self.ready = TurnOrder(self._turns)
+        #: The subqueues that wait for each key.
+        self.blocked: dict[str, TurnOrder] = {}
+        self.openings = Openings()
+        #: The shares in which a subqueue owes a turn.
+        self.owed: set[str] = set()
+        #: The subqueues that have waited for several keys since their last start, longest first.
+        self.starving: dict[Subqueue, None] = {}
+        #: The subqueues with several keys for which a slot is reserved.
+        self.reserving: set[Subqueue] = set()
+
+    def order_of(self, head: Head) -> TurnOrder:
+        """Return the set of subqueues that ``head`` is in."""
+        return self.ready if head.blocked_by is None else self.blocked[head.blocked_by]
+
+    def add(self, firsts: Mapping[Subqueue, Position]) -> None:
+        """Learn of subqueues, each with one of its due jobs.
+
+        A new subqueue joins those that already wait for one of its keys. It would otherwise take
+        the key's next slot before them.
+        """
+        for subqueue, first in sorted(firsts.items(), key=itemgetter(1)):
+            head = self.heads.get(subqueue)
+            if head is None:
+                keys = own_keys(subqueue.key)
+                head = self.heads[subqueue] = Head(subqueue, keys, first, next(self._turns))
+                if self.blocked:
+                    head.blocked_by = next((key for key in keys if key in self.blocked), None)
+                self.order_of(head).add(head)
+            elif first < head.first:
+                self.order_of(head).set_first(head, first)
+
+    def remove(self, subqueue: Subqueue) -> None:
+        """Forget a subqueue that has no due jobs, if it is known."""
+        if head := self.heads.pop(subqueue, None):
+            self._leave(head)
+            self.end_wait(head)
+
+    def end_wait(self, head: Head) -> None:
+        """Forget what a subqueue has waited for, because it has started a job."""
+        head.waited_for = frozenset()
+        self.starving.pop(head.subqueue, None)
+        self.reserving.discard(head.subqueue)
+
+    def block(self, head: Head, full: Mapping[str, Capacity]) -> str:
+        """Let a subqueue wait for the one of its ``full`` keys that opens last, and return it."""
+        key = max(full, key=lambda key: (full[key].opens_at(), key == head.blocked_by))
+        head.waited_for = head.waited_for.union(full)
+        if len(head.waited_for) > 1:
+            self.starving[head.subqueue] = None
+        if head.blocked_by != key:
+            self._leave(head)
+            head.blocked_by = key
+            if key not in self.blocked:
+                self.blocked[key] = TurnOrder(self._turns)
+                self.openings.note(key, full[key])
+            self.blocked[key].add(head)
+        return key
+
+    def unblock(self, key: str) -> None:
+        """Make all subqueues ready that wait for ``key``."""
+        self.openings.forget(key)
+        for head in self.blocked.pop(key):
+            head.blocked_by = None
+            self.ready.add(head)
+
+    def _leave(self, head: Head) -> None:
+        order = self.order_of(head)
+        order.remove(head)
+        if head.blocked_by is not None and not order:
+            del self.blocked[head.blocked_by]
+            self.openings.forget(head.blocked_by)
+
+
+class Openings:
+    """When each key that blocks subqueues may have capacity again."""
+
+    def __init__(self) -> None:
+        #: The keys that may open at any moment, because only running jobs fill them.
+        self._busy: dict[str, None] = {}
+        #: The keys with a limit of 0, which only an operator can open.
+        self._stopped: set[str] = set()
+        self._times: dict[str, datetime] = {}
+        #: The same as a heap, which may also have outdated entries.
+        self._heap: list[tuple[datetime, str]] = []
+
+    @property
+    def has_untimed(self) -> bool:
+        """Whether a key blocks jobs until a time that nobody knows."""
+        return bool(self._busy or self._stopped)
+
+    def note(self, key: str, capacity: Capacity) -> None:
+        """Record what has just been measured about a key."""
+        opens_at, known = capacity.opens_at(), self._times.get(key)
+        self.forget(key)
+        if opens_at > capacity.now:
+            self._times[key] = opens_at
+            if opens_at != known:
+                heappush(self._heap, (opens_at, key))
+        elif capacity.cap.number == 0:
+            self._stopped.add(key)
+        else:
+            self._busy[key] = None
+
+    def forget(self, key: str) -> None:
+        """Stop watching a key."""
+        self._busy.pop(key, None)
+        self._stopped.discard(key)
+        self._times.pop(key, None)
+
+    def next_time(self) -> datetime | None:
+        """Return when the next rate or hold lets a job start."""
+        while self._heap and self._times.get(self._heap[0][1]) != self._heap[0][0]:
+            heappop(self._heap)
+        return self._heap[0][0] if self._heap else None
+
+    def due(self, *, now: datetime) -> Collection[str]:
+        """Return the keys that may have capacity ``now``, unless an operator has acted."""
+        while (opens_at := self.next_time()) is not None and opens_at <= now:
+            key = heappop(self._heap)[1]
+            del self._times[key]
+            self._busy[key] = None
+        return list(self._busy)

@@ -1,0 +1,149 @@
+"""How a pump finds the subqueues of a level that have due jobs.
+
+A *scan* finds them all, in the cheaper of two ways. It reads the due jobs in pages, which is cheap
+beside any number of jobs that are due later. Or it lists the queue's subqueues, one index lookup
+each, which is cheap beside any backlog.
+
+If a scan is small, each claim makes one. Otherwise claims read only the jobs that have become due
+since the last claim. That misses jobs which appear with a due time in the past, such as those of a
+slow transaction. So scans continue in the background, one page per claim.
+"""
+
+from datetime import datetime, timedelta
+from typing import Final
+
+from backwave_django.core.claim.backlog import Backlog
+from backwave_django.core.claim.tables import ClaimTables, Level, Page
+from backwave_django.core.limits.subqueues import START, Position, Subqueue
+
+_FIRST_PAGE: Final = 256
+_PAGE: Final = 4_000
+_MAX_EXTRA_PAGES: Final = 7
+#: A scan that finds at most this many subqueues with one statement is repeated by each claim.
+_FEW: Final = 32
+#: Listing one subqueue costs about as much as reading this many jobs.
+_JOBS_PER_LISTED: Final = 25
+_MIN_LISTED: Final = 256
+#: Claims read this far back, because a job is due a moment before its transaction commits.
+_OVERLAP: Final = timedelta(milliseconds=250)
+_MIN_PAUSE: Final = timedelta(seconds=1)
+#: These pauses are about twenty times the cost, so a pump spends 5 % of its time on scans at most.
+_PAUSE_PER_JOB: Final = timedelta(microseconds=20)
+_PAUSE_PER_SUBQUEUE: Final = timedelta(microseconds=100)
+#: With this many ready subqueues, a pump has enough to choose from, and saves its memory.
+_ENOUGH: Final = 100_000
+
+
+class Discovery:
+    """Keeps the backlog of one level up to date with its keyed subqueues."""
+
+    def __init__(self, backlog: Backlog) -> None:
+        self._backlog = backlog
+        #: Where the next read of newly due jobs begins, and whether the last one reached the end.
+        self._arrivals_after = START
+        self.is_current = False
+        #: Where the scan that is under way continues.
+        self._scan_after: Position | None = None
+        self._unseen: set[Subqueue] = set()
+        self._jobs_scanned = self._subqueues_scanned = 0
+        self._scan_at: datetime | None = None
+        self._has_scanned = False
+        #: Whether the last scan listed subqueues, and up to how many that is the cheaper way.
+        self._lists = False
+        self._max_listed = _MIN_LISTED
+
+    @property
+    def is_scanning(self) -> bool:
+        """Whether a scan has pages left."""
+        return self._scan_after is not None
+
+    def update(self, tables: ClaimTables, level: Level, *, now: datetime) -> bool:
+        """Do one claim's share of reading. Return whether it has made a whole scan."""
+        assert level.keyed_until is not None
+        if len(self._backlog.ready) >= _ENOUGH:
+            return False
+        known = len(self._backlog.heads)
+        if self.is_scanning:
+            self.continue_scan(tables, level, now=now)
+        elif self._scan_at is None or self._scan_at <= now:
+            self.begin_scan(tables, level, now=now)
+            if not self.is_scanning:
+                return True
+        if self._has_scanned and level.keyed_until >= self._arrivals_after.due_at:
+            self.catch_up(tables, level, now=now)
+        # A few large backlogs, which may be blocked, must not hide the jobs behind them for long.
+        for _ in range(_MAX_EXTRA_PAGES):
+            if self.is_current or len(self._backlog.heads) - known > _PAGE // 4:
+                break
+            self.catch_up(tables, level, now=now)
+        return False
+
+    def catch_up(self, tables: ClaimTables, level: Level, *, now: datetime) -> None:
+        """Read the next page of jobs that this pump has not seen yet."""
+        if not self._has_scanned:
+            self.continue_scan(tables, level, now=now)
+            return
+        page = self._read(tables, level, after=self._arrivals_after, size=_PAGE)
+        self.is_current = page.size < _PAGE
+        self._arrivals_after = Position(now - _OVERLAP) if self.is_current else page.end
+
+    def begin_scan(self, tables: ClaimTables, level: Level, *, now: datetime) -> None:
+        """Start a scan, and finish it if the level has few due jobs or few subqueues."""
+        self._unseen = {subqueue for subqueue in self._backlog.heads if subqueue.key is not None}
+        self._scan_after = START
+        self._jobs_scanned = self._subqueues_scanned = 0
+        if not self._lists:
+            self.continue_scan(tables, level, now=now, is_first=True)
+            if not self.is_scanning:
+                self._note_current(now)
+                return
+        listed = tables.list_subqueues(level.queue, limit=self._max_listed + 1)
+        self._lists = len(listed) <= self._max_listed
+        if self._lists:
+            due = {
+                subqueue: first
+                for subqueue, first in listed.items()
+                if subqueue.priority == level.priority and first.due_at <= now
+            }
+            self._backlog.add(due)
+            self._unseen -= due.keys()
+            self._end_scan(_pause(subqueues=len(listed)), now=now)
+            self._note_current(now)
+
+    def continue_scan(
+        self, tables: ClaimTables, level: Level, *, now: datetime, is_first: bool = False
+    ) -> None:
+        """Read the next page of the scan that is under way."""
+        assert self._scan_after is not None
+        size = _FIRST_PAGE if is_first else _PAGE
+        page = self._read(tables, level, after=self._scan_after, size=size)
+        self._scan_after = page.end
+        self._jobs_scanned += page.size
+        self._subqueues_scanned += len(page.firsts)
+        if page.size < size:
+            if not self._has_scanned:
+                self._note_current(now)
+            self._max_listed = min(max(self._jobs_scanned // _JOBS_PER_LISTED, _MIN_LISTED), _PAGE)
+            self._end_scan(_pause(self._subqueues_scanned, jobs=self._jobs_scanned), now=now)
+
+    def _read(self, tables: ClaimTables, level: Level, *, after: Position, size: int) -> Page:
+        page = tables.read_page(level, after=after, size=size)
+        self._backlog.add(page.firsts)
+        self._unseen.difference_update(page.firsts)
+        return page
+
+    def _note_current(self, now: datetime) -> None:
+        self._arrivals_after, self.is_current = Position(now - _OVERLAP), True
+
+    def _end_scan(self, pause: timedelta | None, *, now: datetime) -> None:
+        for subqueue in self._unseen:
+            self._backlog.remove(subqueue)
+        self._unseen, self._scan_after, self._has_scanned = set(), None, True
+        self._scan_at = None if pause is None else now + pause
+
+
+def _pause(subqueues: int, *, jobs: int = 0) -> timedelta | None:
+    """Return the time until the next scan, or ``None`` if the next claim makes it."""
+    if subqueues <= _FEW and jobs < _FIRST_PAGE:
+        return None
+    return max(_MIN_PAUSE, jobs * _PAUSE_PER_JOB + subqueues * _PAUSE_PER_SUBQUEUE)

@@ -1,0 +1,97 @@
+"""The starts that a claim intends to make, before it has locked anything."""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import count
+from typing import NamedTuple
+
+from backwave_django.core.claim.backlog import Backlog
+from backwave_django.core.claim.ledger import Ledger
+from backwave_django.core.claim.turns import Head, TurnOrder
+from backwave_django.core.limits.subqueues import START, Position, Subqueue
+
+
+class Start(NamedTuple):
+    """The planned start of one job of a subqueue, after which the subqueue may owe a turn."""
+
+    subqueue: Subqueue
+    keys: tuple[str, ...]
+    owes_turn: bool
+
+
+class Budget:
+    """Counts planned starts against the capacities of a ledger, without changing these.
+
+    A key that the ledger has not measured yet is assumed to have room.
+    """
+
+    def __init__(self, ledger: Ledger) -> None:
+        self._capacities = ledger.capacities
+        self._planned: Counter[str] = Counter()
+
+    def take(self, subqueue: Subqueue, keys: Sequence[str]) -> bool:
+        """Count one start if all of ``keys`` have capacity for it. Return whether they have."""
+        for key in keys:
+            capacity = self._capacities.get(key)
+            if capacity and capacity.free_for(subqueue) <= self._planned[key]:
+                return False
+        for key in keys:
+            self._planned[key] += 1
+        return True
+
+
+def plan_starts(
+    backlog: Backlog,
+    heads: Iterable[Head],
+    jobs: Mapping[Subqueue, Sequence[Position]],
+    ledger: Ledger,
+) -> Iterator[Start]:
+    """Yield, in order, the starts that ``heads`` can make from their known ``jobs``.
+
+    This plays the turns through on copies, so the backlog does not change.
+    """
+    order, budget = _merge(backlog, list(heads), ledger), Budget(ledger)
+    started: Counter[Subqueue] = Counter()
+    while order:
+        head = order.next
+        subqueue = head.subqueue
+        if not budget.take(subqueue, head.keys):
+            order.remove(head)
+            continue
+        started[subqueue] += 1
+        yield Start(subqueue, head.keys, owes_turn=order.note_start(head))
+        if rest := jobs[subqueue][started[subqueue] :]:
+            order.set_first(head, rest[0])
+            head.has_more = len(rest) > 1
+        else:
+            order.remove(head)
+
+
+def _merge(backlog: Backlog, heads: list[Head], ledger: Ledger) -> TurnOrder:
+    """Put copies of ready and blocked subqueues into one order."""
+    share_turns: dict[str, int] = {}
+    for head in heads:
+        share = head.subqueue.share
+        turn = backlog.order_of(head).shares[share].turn
+        share_turns[share] = max(turn, share_turns.get(share, turn))
+    order = TurnOrder(count())
+    for head in sorted(heads, key=lambda head: (share_turns[head.subqueue.share], head.turn)):
+        if _goes_first(backlog, head, ledger):
+            order.add(Head(head.subqueue, head.keys, START, head.turn))
+        else:
+            order.add(Head(head.subqueue, head.keys, head.first, head.turn, head.has_more))
+    for share in backlog.owed & order.shares.keys():
+        order.shares[share].is_turn_owed = True
+    return order
+
+
+def _goes_first(backlog: Backlog, head: Head, ledger: Ledger) -> bool:
+    """Return whether a slot is reserved for a subqueue, or owed to it by a key's other waiters."""
+    for key in head.keys:
+        capacity = ledger.capacities.get(key)
+        if capacity and capacity.reservation and capacity.reservation.is_for(head.subqueue):
+            return True
+    if head.blocked_by is None:
+        return False
+    share = backlog.order_of(head).shares[head.subqueue.share]
+    return share.is_turn_owed and share.next is head and share.by_age[0] is not head

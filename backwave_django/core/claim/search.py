@@ -1,0 +1,207 @@
+"""One claim: it visits queues and priorities in order, and then works out when to claim again."""
+
+from collections.abc import Iterator, Sequence
+from datetime import datetime, timedelta
+from itertools import groupby
+from typing import Final
+from uuid import UUID
+
+from backwave_django.core.claim.backlog import Backlog
+from backwave_django.core.claim.discovery import Discovery
+from backwave_django.core.claim.ledger import Ledger
+from backwave_django.core.claim.levels import LevelMemory, LevelSearch
+from backwave_django.core.claim.tables import ClaimTables, Level, Survey
+from backwave_django.core.contract import ClaimAnswer, ClaimRequest
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.limits.keys import keys_of, queue_key
+from backwave_django.core.limits.rates import is_strict
+from backwave_django.core.limits.subqueues import START, Subqueue
+
+#: A clock that goes back by more than this has been set, and remembered times are wrong.
+_CLOCK_JITTER: Final = timedelta(seconds=1)
+
+
+class ClaimMemory:
+    """What the pumps of one connection remember about their levels with keyed jobs."""
+
+    def __init__(self) -> None:
+        self.levels: dict[tuple[UUID, str, int], LevelMemory] = {}
+        self._last_claim_at = START.due_at
+
+    def keep_only(self, request: ClaimRequest, survey: Survey, *, now: datetime) -> None:
+        """Forget the levels of the requested queues in which no keyed job is due."""
+        if now + _CLOCK_JITTER < self._last_claim_at:
+            self.levels.clear()
+        self._last_claim_at = now
+        keyed = {level[:2] for level in survey.levels if level.keyed_until}
+        for pump_id, queue, priority in list(self.levels):
+            is_requested = pump_id == request.pump_id and queue in request.queues
+            if is_requested and (queue, priority) not in keyed:
+                del self.levels[pump_id, queue, priority]
+
+
+class Search:
+    """Carries out one claim on a store's tables; see ``Store.claim``.
+
+    With ``exact``, a short answer never relies on what an earlier claim has seen.
+    """
+
+    def __init__(
+        self,
+        tables: ClaimTables,
+        memory: ClaimMemory,
+        request: ClaimRequest,
+        *,
+        exact: bool,
+        now: datetime,
+    ) -> None:
+        self._tables = tables
+        self._memory = memory
+        self._request = request
+        self._exact = exact
+        self._now = now
+        self._ledger = Ledger(tables, now=now)
+        self._jobs: list[LeasedJob] = []
+        self._awaited: set[str] = set()
+        self._is_complete = True
+        self._is_scanning = self._is_survey_outdated = False
+
+    @property
+    def _wanted(self) -> int:
+        return self._request.size - len(self._jobs) if self._is_complete else 0
+
+    def run(self, leased: Sequence[LeasedJob] = ()) -> ClaimAnswer:
+        """Lease jobs in addition to those already ``leased``, and return the claim's answer."""
+        self._jobs += leased
+        survey = self._survey()
+        self._visit(survey)
+        if not self._jobs and self._ledger.busy:
+            # The claim that holds a key may have counted before the slot that we want was freed.
+            self._ledger.retry_busy_keys()
+            self._visit(survey)
+        # Jobs that a notification announced run while the next claim looks at the rest.
+        is_urgent = self._jobs and self._request.hinted and not self._exact
+        if not self._wanted or is_urgent or self._is_scanning:
+            return ClaimAnswer(
+                jobs=tuple(self._jobs),
+                short=False,
+                next_due=self._now,
+                clock=survey.clock,
+                prompt=self._prompt_leases(),
+            )
+        return self._short_answer(self._survey() if self._is_survey_outdated else survey)
+
+    def freed_reservations(self) -> list[Subqueue]:
+        """Return the subqueues of other pumps for which this claim has left a free slot."""
+        free = (each.reservation for each in self._ledger.capacities.values() if each.free)
+        owners = (reservation.waiter.subqueue for reservation in free if reservation)
+        return [owner for owner in owners if owner.queue not in self._request.queues]
+
+    def _survey(self) -> Survey:
+        survey = self._tables.survey()
+        self._memory.keep_only(self._request, survey, now=self._now)
+        return survey
+
+    def _visit(self, survey: Survey) -> None:
+        """Lease jobs level by level. Adjacent levels that are plain and unlimited share a read."""
+
+        def queue_to_lock(level: Level) -> str | None:
+            return level.queue if level.keyed_until or level.queue in survey.limited else None
+
+        due = (level for level in survey.levels if level.is_due)
+        for queue, levels in groupby(due, key=queue_to_lock):
+            if not self._wanted:
+                return
+            if queue is None:
+                subqueues = [level.plain for level in levels]
+                self._jobs += self._tables.lease_unlimited(subqueues, limit=self._wanted)
+                self._is_survey_outdated = True
+            else:
+                with self._ledger.locking():
+                    queue_keys = (queue_key(queue),) if queue in survey.limited else ()
+                    self._visit_queue(list(levels), queue_keys)
+
+    def _visit_queue(self, levels: list[Level], queue_keys: tuple[str, ...]) -> None:
+        self._ledger.measure(dict.fromkeys(queue_keys, levels[0].plain))
+        for level in levels:
+            if not (self._wanted and self._ledger.free_for(level.plain, queue_keys)):
+                return
+            if not (level.keyed_until and self._take_keyed(level, queue_keys)) and level.has_plain:
+                self._take_plain(level.plain, queue_keys)
+
+    def _take_plain(self, subqueue: Subqueue, queue_keys: tuple[str, ...]) -> None:
+        self._ledger.lock([(subqueue, queue_keys)])
+        if count := min(self._wanted, self._ledger.free_for(subqueue, queue_keys)):
+            jobs = self._tables.lease({subqueue: count}, limit=count).get(subqueue, ())
+            self._ledger.charge([(subqueue, queue_keys)] * len(jobs))
+            self._jobs += jobs
+            self._is_survey_outdated = True
+
+    def _take_keyed(self, level: Level, queue_keys: tuple[str, ...]) -> bool:
+        """Lease the jobs of a level. Return false if it turns out to have no keyed ones."""
+        name = (self._request.pump_id, level.queue, level.priority)
+        if name not in self._memory.levels:
+            backlog = Backlog()
+            self._memory.levels[name] = LevelMemory(backlog, Discovery(backlog))
+        memory = self._memory.levels[name]
+        has_scanned = memory.discovery.update(self._tables, level, now=self._now)
+        if has_scanned and memory.backlog.heads.keys() <= {level.plain}:
+            del self._memory.levels[name]
+            self._is_survey_outdated = True
+            return False
+        search = LevelSearch(
+            tables=self._tables,
+            ledger=self._ledger,
+            request=self._request,
+            level=level,
+            memory=memory,
+            queue_keys=queue_keys,
+            exact=self._exact,
+            has_scanned=has_scanned,
+            now=self._now,
+        )
+        self._is_complete = search.run(self._wanted)
+        self._jobs += search.leased
+        self._awaited.update(search.blockers)
+        self._is_scanning |= memory.discovery.is_scanning
+        self._is_survey_outdated |= search.has_changed
+        return True
+
+    def _short_answer(self, survey: Survey) -> ClaimAnswer:
+        now = self._now
+        times = [at for level in survey.levels for at in self._chances(level) if at is not None]
+        times += [survey.opens_at] if survey.opens_at else []
+        return ClaimAnswer(
+            jobs=tuple(self._jobs),
+            short=True,
+            next_due=max(min(times), now) if times else None,
+            next_opening=min((at for at in times if at > now), default=None),
+            clock=survey.clock,
+            prompt=self._prompt_leases(),
+        )
+
+    def _prompt_leases(self) -> frozenset[UUID]:
+        """Return the leases under strict rates, and under keys that other jobs wait for."""
+        capacities = self._ledger.capacities
+        keys = self._awaited | {key for key, each in capacities.items() if is_strict(each.cap.rate)}
+        jobs = self._jobs if keys else ()
+        return frozenset(
+            job.lease_id for job in jobs if not keys.isdisjoint(keys_of(job.queue, job.limit_key))
+        )
+
+    def _chances(self, level: Level) -> Iterator[datetime | None]:
+        """Yield the times at which jobs of a level may be able to start."""
+        yield level.next_due
+        if not level.is_due:
+            return
+        capacity = self._ledger.capacities.get(queue_key(level.queue))
+        earliest = capacity.opens_at() if capacity else self._now
+        memory = self._memory.levels.get((self._request.pump_id, level.queue, level.priority))
+        backlog = memory and memory.backlog
+        if level.has_plain or not backlog or backlog.ready or not backlog.blocked:
+            yield earliest
+        if memory and backlog:
+            yield memory.retry_at
+            yield earliest if backlog.openings.has_untimed else None
+            opens_at = backlog.openings.next_time()
+            yield opens_at and max(opens_at, earliest)

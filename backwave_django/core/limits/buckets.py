@@ -1,0 +1,173 @@
+"""Buckets: what the store remembers about the starts under one key's rate.
+
+A normal rate is a token bucket, whose whole state is the instant at which it is full again.
+
+A strict rate is a sliding window. It keeps a counter for each hundredth of its period, so its size
+does not depend on the rate. A counter expires one period after its last start, plus a margin for
+the delay between a claim and the job's function. Both roundings only make jobs wait longer, by at
+most 4 % together.
+
+Earlier releases read only ``full_at``. Under a strict rate, that lies two periods after the last
+start, so that their pumps find the bucket empty for as long as any counter is live.
+"""
+
+from datetime import UTC, datetime, timedelta
+from typing import Final, NamedTuple
+
+from backwave_django.core.bounds import MAX_RATE_SKEW
+from backwave_django.core.limits.rates import Rate, UnreadableRate, is_strict, stored_rate
+
+_COUNTERS_PER_PERIOD: Final = 100
+_MARGIN: Final = 0.03
+_MAX_MARGIN: Final = timedelta(minutes=1)
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_TICK: Final = timedelta(microseconds=1)
+
+
+class Starts(NamedTuple):
+    """One counter of a strict rate: ``number`` jobs started, the last of them ``at``."""
+
+    at: datetime
+    number: int
+
+
+class Bucket(NamedTuple):
+    """The used part of one key's rate. Nothing is used from ``full_at`` on.
+
+    The last start was at ``taken_at``, in ``queue``, and under ``rate``. These are ``None`` in a
+    row from an earlier release. Only a strict rate has ``starts``, oldest first.
+    """
+
+    full_at: datetime
+    rate: str | None = None
+    taken_at: datetime | None = None
+    queue: str | None = None
+    starts: tuple[Starts, ...] = ()
+
+
+def allowed_starts(rate: Rate | UnreadableRate, bucket: Bucket | None, *, now: datetime) -> int:
+    """Return how many jobs may start ``now``. The bucket must be adapted to the rate."""
+    if is_strict(rate):
+        return max(0, rate.number - sum(each.number for each in _live(rate, bucket, now)))
+    return rate.tokens(bucket and bucket.full_at, now=now)
+
+
+def next_start(rate: Rate | UnreadableRate, bucket: Bucket | None, *, now: datetime) -> datetime:
+    """Return when the rate allows the next start, at the earliest ``now``."""
+    if not is_strict(rate):
+        return rate.next_token(bucket and bucket.full_at, now=now)
+    count = 0
+    for starts in reversed(_live(rate, bucket, now)):
+        count += starts.number
+        if count >= rate.number:
+            return starts.at + _window(rate)
+    return now
+
+
+def charge(rate: Rate, bucket: Bucket | None, count: int, *, queue: str, now: datetime) -> Bucket:
+    """Return the bucket after ``count`` jobs of ``queue`` have started ``now``."""
+    if not rate.strict:
+        return Bucket(rate.taken(bucket and bucket.full_at, count, now=now), str(rate), now, queue)
+    return _sliding_window(rate, _add(rate, _live(rate, bucket, now), Starts(now, count)), queue)
+
+
+def refund(rate: Rate, bucket: Bucket, *, claimed_at: datetime, now: datetime) -> Bucket:
+    """Return the bucket without the start of a job that was claimed but will not run."""
+    if not rate.strict:
+        # The bucket has been refilling since the claim, and that part must not count twice.
+        unused = max(min(claimed_at, now) + rate.interval - now, timedelta(0))
+        return bucket._replace(full_at=bucket.full_at - unused)
+    starts = list(bucket.starts)
+    for index, (at, number) in enumerate(starts):
+        if at >= claimed_at and number:
+            starts[index] = Starts(at, number - 1)
+            break
+    return bucket._replace(starts=tuple(starts))
+
+
+def adapt(rate: Rate, bucket: Bucket | None, *, now: datetime) -> tuple[Bucket | None, bool]:
+    """Express a stored bucket in terms of ``rate``, which may have changed since it was written.
+
+    Starts that the bucket still counts also count under the new rate.
+
+    The second result says whether the adapted bucket must be stored. That is so if it had to be
+    dated ``now``, as after the clock was set back. Otherwise each read would begin its wait again.
+    """
+    if bucket is None or bucket.full_at <= now:
+        return None, False
+    stored = rate if bucket.rate == str(rate) else stored_rate(bucket.rate)
+    previous = stored if isinstance(stored, Rate) else rate
+    # If the two do not match, a pump of an earlier release has written the row since.
+    if bucket.starts and bucket.full_at != bucket.starts[-1].at + 2 * _window(previous):
+        bucket = bucket._replace(taken_at=None, starts=())
+    if rate.strict:
+        return _adapt_to_window(rate, previous, bucket, now)
+    full_at = bucket.full_at
+    if previous != rate and bucket.taken_at is not None:
+        full_at = min(full_at, bucket.taken_at + _refill_time(rate, previous, bucket))
+    latest = now + rate.number * rate.interval + MAX_RATE_SKEW
+    if full_at > latest:
+        return Bucket(latest, str(rate), now, bucket.queue), True
+    return Bucket(full_at, str(rate), bucket.taken_at, bucket.queue), False
+
+
+def _refill_time(rate: Rate, previous: Rate, bucket: Bucket) -> timedelta:
+    """Return how long ``rate`` takes to give back what was used under the ``previous`` rate."""
+    assert bucket.taken_at is not None
+    if bucket.starts:
+        used = float(sum(each.number for each in bucket.starts))
+    else:
+        used = (bucket.full_at - bucket.taken_at) / previous.interval
+    return min(used, rate.number) * rate.interval
+
+
+def _adapt_to_window(
+    rate: Rate, previous: Rate, bucket: Bucket, now: datetime
+) -> tuple[Bucket, bool]:
+    if not bucket.starts:
+        # A token bucket does not know when its tokens were taken.
+        used = previous.number - previous.tokens(bucket.full_at, now=now)
+        return _sliding_window(rate, (Starts(now, used),), bucket.queue), True
+    if bucket.starts[-1].at > now + MAX_RATE_SKEW:
+        ahead = sum(each.number for each in bucket.starts if each.at >= now)
+        past = tuple(each for each in bucket.starts if each.at < now)
+        return _sliding_window(rate, (*past, Starts(now, ahead)), bucket.queue), True
+    # A longer period must also keep the row for longer.
+    return _sliding_window(rate, bucket.starts, bucket.queue), rate.period > previous.period
+
+
+def _sliding_window(rate: Rate, starts: tuple[Starts, ...], queue: str | None) -> Bucket:
+    last = starts[-1].at
+    return Bucket(last + 2 * _window(rate), str(rate), last, queue, starts)
+
+
+def _window(rate: Rate) -> timedelta:
+    """Return how long a start counts under a strict rate."""
+    return rate.period + min(rate.period * _MARGIN, _MAX_MARGIN)
+
+
+def _live(rate: Rate, bucket: Bucket | None, now: datetime) -> tuple[Starts, ...]:
+    expired = now - _window(rate)
+    return tuple(each for each in bucket.starts if each.at > expired) if bucket else ()
+
+
+def _add(rate: Rate, starts: tuple[Starts, ...], new: Starts) -> tuple[Starts, ...]:
+    width = rate.period / _COUNTERS_PER_PERIOD
+    if starts and (new.at - _EPOCH) // width <= (starts[-1].at - _EPOCH) // width:
+        *earlier, last = starts
+        return (*earlier, Starts(max(last.at, new.at), last.number + new.number))
+    return (*starts, new)
+
+
+def encode_starts(starts: tuple[Starts, ...]) -> str | None:
+    """Return counters as the text to store: ``MICROSECONDS:NUMBER``, separated by spaces."""
+    return " ".join(f"{(at - _EPOCH) // _TICK}:{number}" for at, number in starts) or None
+
+
+def decode_starts(text: str | None) -> tuple[Starts, ...]:
+    """Read stored counters. There are none if somebody has edited the text into nonsense."""
+    pairs = (each.split(":") for each in (text or "").split())
+    try:
+        return tuple(Starts(_EPOCH + int(at) * _TICK, int(number)) for at, number in pairs)
+    except (ValueError, OverflowError):
+        return ()

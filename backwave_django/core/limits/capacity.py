@@ -1,0 +1,104 @@
+"""The capacity of a limit key: how many more of its jobs may start, and when."""
+
+from datetime import datetime
+from typing import NamedTuple
+
+from msgspec import Struct, field
+
+from backwave_django.core.bounds import MAX_CAP, STARVING_AFTER
+from backwave_django.core.limits import buckets
+from backwave_django.core.limits.buckets import Bucket
+from backwave_django.core.limits.keys import Cap
+from backwave_django.core.limits.rates import Rate
+from backwave_django.core.limits.subqueues import Subqueue
+
+
+class Waiter(NamedTuple):
+    """A subqueue whose jobs a limit has blocked ``since`` then."""
+
+    subqueue: Subqueue
+    since: datetime
+
+    def is_starving(self, *, now: datetime) -> bool:
+        """Return whether these jobs have waited so long that other queues' priorities yield."""
+        return self.since <= now - STARVING_AFTER
+
+
+class Reservation(NamedTuple):
+    """The next free slot under a limit key, which is kept for ``waiter`` until ``until``."""
+
+    waiter: Waiter
+    until: datetime
+
+    def is_for(self, subqueue: Subqueue) -> bool:
+        """Return whether the jobs of ``subqueue`` may use this reservation."""
+        owner = self.waiter.subqueue
+        return (owner.queue, owner.key) == (subqueue.queue, subqueue.key)
+
+    def yields_to(self, subqueue: Subqueue, *, now: datetime) -> bool:
+        """Return whether the higher priority of ``subqueue`` lets it take the reserved slot."""
+        owner = self.waiter.subqueue
+        return subqueue.priority < owner.priority and (
+            subqueue.queue == owner.queue or not self.waiter.is_starving(now=now)
+        )
+
+
+class Capacity(Struct):
+    """The limit of one key and its use, as a claim has measured them at ``now``.
+
+    ``queues`` are the queues of the key's running jobs. ``is_unsaved`` means that ``bucket``
+    differs from the stored one. Call ``evaluate`` once the fields are set.
+    """
+
+    cap: Cap
+    now: datetime
+    running: int = 0
+    queues: set[str] = field(default_factory=set)
+    bucket: Bucket | None = None
+    held_until: datetime | None = None
+    reservation: Reservation | None = None
+    #: How many more jobs may start, including one in a reserved slot.
+    free: int = 0
+    is_unsaved: bool = False
+
+    def needs_clock(self) -> bool:
+        """Return whether ``evaluate`` will date the bucket, and so needs an up-to-date time."""
+        rate = self.cap.rate
+        return isinstance(rate, Rate) and buckets.adapt(rate, self.bucket, now=self.now)[1]
+
+    def evaluate(self, *, clock: datetime) -> None:
+        """Work out ``free`` from the running jobs, the rate and any hold."""
+        number, rate = self.cap
+        if isinstance(rate, Rate):
+            self.bucket, self.is_unsaved = buckets.adapt(rate, self.bucket, now=clock)
+        slots = MAX_CAP if number is None else max(0, number - self.running)
+        if rate is not None:
+            slots = min(slots, buckets.allowed_starts(rate, self.bucket, now=self.now))
+        self.free = 0 if self.held_until else slots
+
+    def free_for(self, subqueue: Subqueue) -> int:
+        """Return how many jobs of ``subqueue`` may start, less a slot reserved for others."""
+        reserved = self.reservation
+        if not reserved or reserved.is_for(subqueue) or reserved.yields_to(subqueue, now=self.now):
+            return self.free
+        return max(0, self.free - 1)
+
+    def is_contested(self, queue: str) -> bool:
+        """Return whether another queue has this key's running jobs, last start or next slot."""
+        last = self.bucket and self.bucket.queue
+        following = self.reservation and self.reservation.waiter.subqueue.queue
+        return not {last, following, *self.queues} <= {None, queue}
+
+    def opens_at(self) -> datetime:
+        """Return when the rate and any hold allow the next start, at the earliest ``now``."""
+        rate, now = self.cap.rate, self.now
+        start_at = now if rate is None else buckets.next_start(rate, self.bucket, now=now)
+        return max(start_at, self.held_until or now)
+
+    def charge(self, count: int, *, queue: str, at: datetime) -> None:
+        """Count the starts of ``count`` jobs of ``queue``."""
+        self.free -= count
+        self.queues.add(queue)
+        if isinstance(self.cap.rate, Rate):
+            self.bucket = buckets.charge(self.cap.rate, self.bucket, count, queue=queue, now=at)
+            self.is_unsaved = True

@@ -1,0 +1,27 @@
+"""Subqueues: the scheduled jobs that have the same limits and take their turn together."""
+
+from datetime import UTC, datetime
+from typing import Final, NamedTuple
+
+
+class Subqueue(NamedTuple):
+    """The scheduled jobs with one queue, priority, share and stored limit key.
+
+    ``priority`` is as stored, so the lowest is the most urgent. Plain jobs have no ``key``.
+    """
+
+    queue: str
+    priority: int
+    share: str = ""
+    key: str | None = None
+
+
+class Position(NamedTuple):
+    """A job's place in the order of due times. ``id`` is its UUID as an integer."""
+
+    due_at: datetime
+    id: int = 0
+
+
+#: The position before all jobs.
+START: Final = Position(datetime(1, 1, 1, tzinfo=UTC))

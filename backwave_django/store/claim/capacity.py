@@ -1,0 +1,179 @@
+"""The limits of keys and their use: running jobs, buckets, holds and reservations."""
+
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Final, NamedTuple
+
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.limits import buckets
+from backwave_django.core.limits.buckets import Bucket
+from backwave_django.core.limits.capacity import Capacity
+from backwave_django.core.limits.keys import (
+    JOINED_RANGE,
+    Cap,
+    Declared,
+    Limits,
+    is_joined,
+    keys_of,
+    own_key,
+    queue_of,
+    resolve_limit,
+    split_keys,
+)
+from backwave_django.core.limits.rates import Rate, UnreadableRate, stored_rate
+from backwave_django.core.limits.subqueues import Subqueue
+from backwave_django.store.claim.reservations import read_reservations
+from backwave_django.store.claim.survey import warn
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
+
+
+class _Row(NamedTuple):
+    """A fact about a key. ``kind`` says which, and so what ``number`` and ``at`` mean."""
+
+    kind: str
+    key: str
+    number: int | None
+    at: datetime | None
+    queue: str | None
+    rate: str | None
+    taken_at: datetime | None
+    starts: str | None
+
+
+# One statement reads holds and leases, because a report writes a hold when it frees a slot.
+# Patterns are few, and read with the keys.
+MEASURE: Final = Statement(
+    """
+SELECT 'bucket' AS kind, b.key, 0 AS number, b.full_at AS at, b.queue, b.rate, b.taken_at, b.starts
+FROM {bucket} b WHERE b.key {any:all_keys}
+UNION ALL
+SELECT 'limit', c.key, c."limit", NULL, NULL, c.rate, NULL, NULL FROM {limit} c
+WHERE c.key {any:all_keys} AND c.source = 'operator'
+UNION ALL
+SELECT 'limit', c.key, c."limit", NULL, NULL, c.rate, NULL, NULL FROM {limit} c
+WHERE c.source = 'pattern'
+UNION ALL
+SELECT 'hold', h.key, 0, h.until, NULL, NULL, NULL, NULL FROM {hold} h WHERE h.key {any:keys}
+UNION ALL
+SELECT 'reservation', r.key, 0, r.until, NULL, NULL, NULL, NULL FROM {reservation} r
+WHERE r.key {any:keys}
+UNION ALL
+SELECT 'lease', {key_of:l.queue}, count(*), NULL, l.queue, NULL, NULL, NULL FROM {lease} l
+WHERE l.queue {any:queues} GROUP BY l.queue
+UNION ALL
+SELECT 'lease', l.limit_key, count(*), NULL, l.queue, NULL, NULL, NULL FROM {lease} l
+WHERE l.limit_key {any:keys} AND l.limit_key IS NOT NULL GROUP BY l.limit_key, l.queue
+UNION ALL
+SELECT 'joined', l.limit_key, count(*), NULL, l.queue, NULL, NULL, NULL FROM {lease} l
+WHERE l.limit_key > %(low)s AND l.limit_key < %(high)s AND l.limit_key IS NOT NULL
+GROUP BY l.limit_key, l.queue
+""",
+    _Row,
+)
+FIRST_TYPE: Final = Statement(
+    """
+SELECT j.wire_name FROM {job} j{index:backwave_job_claim_shares}
+WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL
+  AND j.queue = %(queue)s AND j.share = %(share)s AND j.limit_key = %(key)s
+  AND j.priority = %(priority)s
+ORDER BY j.due_at LIMIT 1
+"""
+)
+_SAVE_BUCKET: Final = Statement(
+    """
+INSERT INTO {bucket} ({name:key}, full_at, rate, taken_at, queue, starts)
+VALUES (%(key)s, %(full_at)s, %(rate)s, %(taken_at)s, %(queue)s, %(starts)s)
+{or_update:key} full_at = {new:full_at}, rate = {new:rate}, taken_at = {new:taken_at},
+  queue = {new:queue}, starts = {new:starts}
+"""
+)
+
+
+def measure(
+    session: Session, declared: Declared, keys: Mapping[str, Subqueue], *, now: datetime
+) -> dict[str, Capacity]:
+    """Return each key's limit and use; see ``ClaimTables.measure``."""
+    queues = {key: queue_of(key) for key in keys}
+    parameters = {
+        "all_keys": list(keys),
+        "queues": [queue for queue in queues.values() if queue is not None],
+        "keys": [key for key, queue in queues.items() if queue is None],
+        **dict(zip(("low", "high"), JOINED_RANGE, strict=True)),
+    }
+    rows = session.executor.fetch(MEASURE, parameters)
+    chosen = Limits({r.key: Cap(r.number, stored_rate(r.rate)) for r in rows if r.kind == "limit"})
+    in_code = declared.limits_of(_job_types_of(session, declared, keys))
+    capacities = {key: Capacity(_cap_of(key, chosen, in_code), now) for key in keys}
+    for row in rows:
+        _note_use(capacities, row, now=now)
+    reserved = [row.key for row in rows if row.kind == "reservation" and row.at and row.at > now]
+    for key, reservation in read_reservations(session, reserved, now=now).items():
+        capacities[key].reservation = reservation
+    return capacities
+
+
+def _cap_of(key: str, chosen: Limits, declared: Limits) -> Cap:
+    cap = resolve_limit(key, chosen=chosen, declared=declared).cap
+    if isinstance(cap.rate, UnreadableRate):
+        warn(f"nothing starts under {key}", f"rate {cap.rate.text!r}", cap.rate.problem)
+    return cap
+
+
+def _note_use(capacities: Mapping[str, Capacity], row: _Row, *, now: datetime) -> None:
+    """Add what a row says about running jobs, a bucket or a hold to the capacities of its keys."""
+    if row.kind == "lease" or (row.kind == "joined" and is_joined(row.key)):
+        for key in split_keys(row.key) if row.kind == "joined" else (row.key,):
+            if capacity := capacities.get(key):
+                capacity.running += row.number or 0
+                capacity.queues.add(row.queue or "")
+    elif row.kind == "bucket" and row.at:
+        starts = buckets.decode_starts(row.starts)
+        capacities[row.key].bucket = Bucket(row.at, row.rate, row.taken_at, row.queue, starts)
+    elif row.kind == "hold" and row.at and row.at > now:
+        capacities[row.key].held_until = row.at
+
+
+def _job_types_of(
+    session: Session, declared: Declared, keys: Mapping[str, Subqueue]
+) -> dict[str, str]:
+    """Map each limit key to the wire name of its first job, if that job type declares the limit."""
+    names, found = declared.by_job_type, {}
+    for key, subqueue in keys.items() if names else ():
+        is_only_key = key == own_key(subqueue.key)
+        rows = session.executor.fetch(FIRST_TYPE, subqueue._asdict()) if is_only_key else []
+        if rows and rows[0][0] in names:
+            found[key] = rows[0][0]
+    return found
+
+
+def save_buckets(session: Session, changed: Mapping[str, Bucket]) -> None:
+    """Store the buckets of keys that this transaction has locked."""
+    rows = [
+        {**bucket._asdict(), "key": key, "starts": buckets.encode_starts(bucket.starts)}
+        for key, bucket in changed.items()
+    ]
+    session.executor.execute_many(_SAVE_BUCKET, rows)
+
+
+def return_tokens(
+    session: Session, declared: Declared, job: LeasedJob, *, claimed_at: datetime, now: datetime
+) -> bool:
+    """Refund the rate limits for a claimed job that will not start. False if a key is locked."""
+    subqueue = Subqueue(job.queue, job.priority, key=job.limit_key)
+    keys = dict.fromkeys(keys_of(job.queue, job.limit_key), subqueue)
+    limits = measure(session, declared, keys, now=now)
+    rates = {key: each.cap.rate for key, each in limits.items() if isinstance(each.cap.rate, Rate)}
+    if not rates:
+        return True
+    with session.executor.transaction():
+        if session.database.try_locks(session.executor, sorted(rates)) != rates.keys():
+            return False
+        measured = measure(session, declared, dict.fromkeys(rates, subqueue), now=now)
+        refunded = {
+            key: buckets.refund(rates[key], bucket, claimed_at=claimed_at, now=now)
+            for key, capacity in measured.items()
+            if (bucket := capacity.bucket) and bucket.rate == str(rates[key])
+        }
+        save_buckets(session, refunded)
+    return True

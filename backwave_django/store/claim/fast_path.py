@@ -1,0 +1,80 @@
+"""The fast path: while a pump finds only plain jobs, it claims them without a survey.
+
+The pump remembers the levels of its last survey. For each, it also remembers a *floor*: the last
+job that it claimed there. The next claim starts at the floor, and so skips the dead versions of
+claimed rows. Reading those is slow while an open transaction prevents their cleanup.
+"""
+
+from collections.abc import Iterable, Sequence
+from datetime import datetime, timedelta
+from typing import Final
+from uuid import UUID
+
+from msgspec import Struct, field
+
+from backwave_django.core.claim.tables import Survey
+from backwave_django.core.contract import ClaimRequest
+from backwave_django.core.limits.subqueues import START, Subqueue
+from backwave_django.store.sql.session import Session
+
+#: How long a pump that finds full batches may trust its floors and its list of levels.
+TRUST_FOR: Final = timedelta(seconds=1)
+#: A pump spends at most 1/20 of its time on surveys while it finds full batches.
+_TRUST_PER_COST: Final = 20
+
+_LOWEST: Final = (START.due_at, UUID(int=0))
+
+
+class KnownLevels(Struct):
+    """A pump's cache of which queues and priorities have jobs. It only makes claims faster."""
+
+    floors: dict[tuple[str, int], tuple[datetime, UUID]] = field(default_factory=dict)
+    #: The queues of the last survey. Empty if it found limits or due keyed jobs, which need a
+    #: survey each time.
+    queues: frozenset[str] = frozenset()
+    #: Nothing was due. Until a hint arrives, a survey finds as much as a claim would.
+    idle: bool = False
+    trusted_until: datetime = START.due_at
+    #: A keyed job that is due after this time ends the fast path.
+    keyed_after: datetime = START.due_at
+
+    def known(
+        self, queues: Sequence[str], hinted: Iterable[tuple[str, int]] = (), *, now: datetime
+    ) -> list[Subqueue]:
+        """Return the plain subqueues of ``queues`` in claim order, or none if the cache is old.
+
+        ``hinted`` has the queues and priorities (high first) from wake-up notifications.
+        """
+        if not self.queues.issuperset(queues):
+            return []
+        news = {(queue, -priority): _LOWEST for queue, priority in hinted if queue in queues}
+        if not (news if self.idle else now < self.trusted_until):
+            return []
+        # An idle pump trusts one hint, however old the survey is. Further hints must not delay the
+        # next survey.
+        self.idle = False
+        self.floors = news | self.floors
+        subqueues = [Subqueue(*level) for level in self.floors if level[0] in queues]
+        return sorted(subqueues, key=lambda each: (queues.index(each.queue), each.priority))
+
+    def learn(
+        self, queues: Sequence[str], survey: Survey, *, cost: timedelta, now: datetime
+    ) -> None:
+        """Cache the levels of a survey that took ``cost``, and forget the last claimed jobs."""
+        is_plain = not survey.limited and not any(level.keyed_until for level in survey.levels)
+        self.queues = frozenset(queues if is_plain else ())
+        self.floors = {(level.queue, level.priority): _LOWEST for level in survey.levels}
+        self.idle = not any(level.is_due for level in survey.levels)
+        self.trusted_until = now + max(TRUST_FOR, _TRUST_PER_COST * cost)
+        self.keyed_after = now - TRUST_FOR
+
+    def floor(self, subqueue: Subqueue) -> tuple[datetime, UUID]:
+        """Return the due time and ID of the last job claimed in a subqueue, or a lower bound."""
+        return self.floors.get((subqueue.queue, subqueue.priority), _LOWEST)
+
+
+def known_subqueues(session: Session, request: ClaimRequest, *, now: datetime) -> list[Subqueue]:
+    """Return the plain subqueues to claim from, or none if a survey is needed."""
+    if session.exact or request.limit < 1:
+        return []
+    return session.memory(KnownLevels).known(request.queues, request.hinted, now=now)

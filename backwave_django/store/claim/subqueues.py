@@ -1,0 +1,227 @@
+"""The reads that find a level's subqueues, and the first jobs of each. None of them locks a row."""
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from itertools import islice
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+from backwave_django.core.claim.tables import Level, Page
+from backwave_django.core.contract import ClaimRequest
+from backwave_django.core.limits.subqueues import Position, Subqueue
+from backwave_django.store.report.unroutable import LeftToOthers
+from backwave_django.store.sql.executor import Executor, R
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.steps import SkipScan, for_each
+
+
+class _Job(NamedTuple):
+    share: str
+    limit_key: str | None
+    priority: int
+    due_at: datetime
+    id: UUID
+
+    def subqueue(self, queue: str) -> Subqueue:
+        return Subqueue(
+            queue, self.priority, "" if self.limit_key is None else self.share, self.limit_key
+        )
+
+    @property
+    def position(self) -> Position:
+        return Position(self.due_at, self.id.int)
+
+
+class _Numbered(NamedTuple):
+    job: _Job
+    number: int
+
+
+_COLUMNS: Final = "j.share, j.limit_key, j.priority, j.due_at, j.id"
+
+# Only the first job of each subqueue is sent, and the last job of a full page.
+_PAGE: Final = """
+SELECT n.share, n.limit_key, n.priority, n.due_at, n.id, n.number FROM (
+  SELECT p.*, row_number() OVER (
+    PARTITION BY {bytewise:p.share}, {bytewise:p.limit_key} ORDER BY p.number) AS in_subqueue
+  FROM (SELECT o.*, row_number() OVER (ORDER BY o.due_at, o.id) AS number FROM (
+    SELECT j.share, j.limit_key, j.priority, j.due_at, j.id
+    FROM {job} j{index:backwave_job_claim_due}
+    WHERE {by_due_time:j} AND j.queue = %(queue)s AND j.priority = %(priority)s
+      AND j.due_at <= %(now)s AND AFTER
+    ORDER BY j.due_at, j.id LIMIT %(size)s) o) p) n
+WHERE n.in_subqueue = 1 OR n.number = %(size)s
+"""
+READ_PAGE: Final = Statement(
+    _PAGE.replace("AFTER", "(j.due_at, j.id) > (%(due_at)s, %(id)s)"),
+    _Numbered,
+    stepwise=_PAGE.replace(
+        "AFTER", "(j.due_at > %(due_at)s OR j.due_at = %(due_at)s AND j.id > %(id)s)"
+    ),
+)
+
+
+def read_page(session: Session, level: Level, *, after: Position, size: int, now: datetime) -> Page:
+    """Read the next ``size`` due keyed jobs of a level; see ``ClaimTables.read_page``."""
+    parameters = {
+        "queue": level.queue,
+        "priority": level.priority,
+        "due_at": after.due_at,
+        "id": UUID(int=after.id),
+        "size": size,
+        "now": now,
+    }
+    rows = sorted(session.executor.fetch(READ_PAGE, parameters), key=lambda row: -row.number)
+    firsts = {
+        job.subqueue(level.queue): job.position for job, _ in rows if job.limit_key is not None
+    }
+    return Page(firsts, rows[0].number, rows[0].job.position) if rows else Page({}, 0, after)
+
+
+_KEYED: Final = (
+    "{job} j{index:backwave_job_claim_shares}"
+    " WHERE j.state = 'scheduled' AND j.queue = %(queue)s AND j.limit_key IS NOT NULL"
+)
+_BY_SUBQUEUE: Final = f"ORDER BY {_COLUMNS} LIMIT 1"
+_LIST_IN_STEPS: Final = SkipScan(
+    # MySQL's index has plain jobs too. This condition is a range that leaves them out.
+    f"SELECT {_COLUMNS} FROM {_KEYED}"  # noqa: S608 - constants
+    " AND (j.share > '' OR j.share = '' AND j.limit_key IS NOT NULL)",
+    _Job,
+    by=("share", "limit_key", "priority"),
+    then=("due_at", "id"),
+)
+LIST_SUBQUEUES: Final = Statement(
+    f"""
+WITH RECURSIVE subqueue AS (
+  (SELECT {_COLUMNS} FROM {_KEYED} {_BY_SUBQUEUE})
+  UNION ALL
+  SELECT following.* FROM subqueue s CROSS JOIN LATERAL (
+    SELECT {_COLUMNS} FROM {_KEYED}
+      AND (j.share, j.limit_key, j.priority) > (s.share, s.limit_key, s.priority)
+    {_BY_SUBQUEUE}) following)
+SELECT * FROM subqueue LIMIT %(limit)s
+""",  # noqa: S608 - constants
+    _Job,
+    # Without LATERAL, a step can return only one value: the ID of the next subqueue's first job.
+    # SQLite searches an index by several columns only if the other side has no type, hence the +.
+    # It also reads all entries that equal those columns, so the date in 9999 skips the rest.
+    without_lateral=f"""
+WITH RECURSIVE subqueue(id) AS (
+  SELECT (SELECT j.id FROM {_KEYED} {_BY_SUBQUEUE})
+  UNION ALL
+  SELECT (SELECT j.id FROM {_KEYED}
+      AND (j.share, j.limit_key, j.priority, j.due_at)
+        > (+f.share, +f.limit_key, +f.priority, '9999-12-31')
+    {_BY_SUBQUEUE})
+  FROM subqueue JOIN {{job}} f ON f.id = subqueue.id LIMIT %(limit)s)
+SELECT {_COLUMNS} FROM subqueue JOIN {{job}} j ON j.id = subqueue.id
+""",  # noqa: S608 - constants
+    stepwise=lambda executor, given: list(islice(_LIST_IN_STEPS(executor, given), given["limit"])),
+)
+
+
+def list_subqueues(session: Session, queue: str, *, limit: int) -> dict[Subqueue, Position]:
+    """Return up to ``limit`` keyed subqueues of a queue, each with its first job."""
+    jobs = session.executor.fetch(LIST_SUBQUEUES, {"queue": queue, "limit": limit})
+    return {job.subqueue(queue): job.position for job in jobs}
+
+
+_IN_TIME: Final = "(j.deadline IS NULL OR j.deadline > %(now)s)"
+_WANTED: Final = "NOT (j.wire_name || ' ' || j.payload_version) {any:others}"
+# On MySQL, an empty list is (NULL), and NOT would never be true.
+_WANTED_OR_NULL: Final = "(CONCAT(j.wire_name, ' ', j.payload_version) {any:others}) IS NOT TRUE"
+
+
+def _first_jobs_text(columns: str, *, keyed: bool, wanted: str) -> str:
+    jobs = (
+        f"{_KEYED} AND j.share = %(share)s AND j.limit_key = %(key)s"
+        if keyed
+        else "{job} j{index:backwave_job_claim}"
+        " WHERE j.state = 'scheduled' AND j.queue = %(queue)s AND j.limit_key IS NULL"
+    )
+    return (
+        f"SELECT {columns} FROM {jobs} AND j.priority = %(priority)s AND j.due_at <= %(now)s"  # noqa: S608 - constants
+        f" AND {_IN_TIME} AND {wanted} ORDER BY j.due_at, j.id LIMIT %(limit)s"
+    )
+
+
+def first_jobs(columns: str, rows: type[R], *, keyed: bool, suffix: str = "") -> Statement[R]:
+    """Return a query for ``columns`` of the first claimable jobs of one subqueue."""
+    return Statement(
+        f"{_first_jobs_text(columns, keyed=keyed, wanted=_WANTED)} {suffix}",
+        rows,
+        stepwise=f"{_first_jobs_text(columns, keyed=keyed, wanted=_WANTED_OR_NULL)} {suffix}",
+    )
+
+
+_READ_PLAIN: Final = first_jobs(_COLUMNS, _Job, keyed=False)
+_READ_KEYED: Final = for_each(
+    "subqueues",
+    _first_jobs_text(_COLUMNS, keyed=True, wanted=_WANTED_OR_NULL),
+    _Job,
+    fields=("share", "key"),
+)
+
+
+def _read_jobs_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[_Job]:
+    plain = executor.fetch(_READ_PLAIN, parameters) if parameters["has_plain"] else []
+    return plain + _READ_KEYED(executor, parameters)
+
+
+_AND_PLAIN: Final = f"""
+UNION ALL
+SELECT * FROM ({_first_jobs_text(_COLUMNS, keyed=False, wanted=_WANTED)}) plain WHERE %(has_plain)s
+"""  # noqa: S608 - constants
+_IDS_OF_PAIR: Final = (
+    _first_jobs_text("j.id", keyed=True, wanted=_WANTED)
+    .replace("%(share)s", "json_extract(s.value, '$[0]')")
+    .replace("%(key)s", "json_extract(s.value, '$[1]')")
+)
+READ_JOBS: Final = Statement(
+    # With only a lower bound, ORDER BY names the whole index, and the planner must choose it. With
+    # equalities, it might choose the index without shares, and read the jobs of all shares.
+    f"""
+SELECT j.* FROM unnest(%(shares)s::text[], %(keys)s::text[]) AS s(share, key) CROSS JOIN LATERAL (
+  SELECT {_COLUMNS} FROM {_KEYED}
+    AND (j.share, j.limit_key, j.priority) >= (s.share, s.key, %(priority)s)
+    AND {_IN_TIME} AND {_WANTED}
+  ORDER BY {_COLUMNS} LIMIT %(limit)s) j
+WHERE (j.share, j.limit_key, j.priority) = (s.share, s.key, %(priority)s) AND j.due_at <= %(now)s
+{_AND_PLAIN}""",  # noqa: S608 - constants
+    _Job,
+    without_lateral=f"""
+SELECT f.share, f.limit_key, f.priority, f.due_at, f.id
+FROM {{texts:subqueues}} CROSS JOIN {{job}} f ON f.id IN ({_IDS_OF_PAIR})
+{_AND_PLAIN}""",  # noqa: S608 - constants
+    stepwise=_read_jobs_in_steps,
+)
+
+
+def read_jobs(
+    session: Session,
+    request: ClaimRequest,
+    subqueues: Sequence[Subqueue],
+    *,
+    limit: int,
+    now: datetime,
+) -> dict[Subqueue, list[Position]]:
+    """Return the first claimable jobs of each subqueue; see ``ClaimTables.read_jobs``."""
+    queue, priority, _share, _key = subqueues[0]
+    keyed = [(each.share, each.key) for each in subqueues if each.key is not None]
+    parameters = {
+        "queue": queue,
+        "priority": priority,
+        "subqueues": keyed,
+        "shares": [share for share, _key in keyed],
+        "keys": [key for _share, key in keyed],
+        "has_plain": len(keyed) < len(subqueues),
+        "others": session.memory(LeftToOthers).by(request.pump_id, now=now),
+        "limit": limit,
+        "now": now,
+    }
+    found: dict[Subqueue, list[Position]] = {}
+    for job in session.executor.fetch(READ_JOBS, parameters):
+        found.setdefault(job.subqueue(queue), []).append(job.position)
+    return {subqueue: sorted(positions) for subqueue, positions in found.items()}

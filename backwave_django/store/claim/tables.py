@@ -1,0 +1,157 @@
+"""The database as one claim sees it: each read and write that ``core.claim`` asks for.
+
+A lock on a limit key is separate from the rows of limits. So a key needs no row, and a claim never
+waits for an operator who changes a limit. A claim locks only the keys of the jobs that it plans to
+start, because PostgreSQL has room for only a few thousand locks.
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from datetime import datetime, timedelta
+from typing import Final
+
+from msgspec import Struct
+
+from backwave_django.core.claim.tables import ClaimTables, Level, Page, Survey
+from backwave_django.core.contract import ClaimRequest
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.limits.buckets import Bucket
+from backwave_django.core.limits.capacity import Capacity, Reservation
+from backwave_django.core.limits.subqueues import Position, Subqueue
+from backwave_django.store.claim import capacity, reservations
+from backwave_django.store.claim.fast_path import KnownLevels
+from backwave_django.store.claim.subqueues import list_subqueues, read_jobs, read_page
+from backwave_django.store.claim.survey import survey
+from backwave_django.store.sql.faults import database_errors, is_lock_timeout
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
+
+_LAST_ACTION: Final = Statement("SELECT COALESCE(max(a.id), 0) FROM {action} a")
+_NO_WAITS_FOR: Final = timedelta(seconds=10)
+
+
+class _LockWaits(Struct):
+    """When a connection's wait for a limit key last timed out. The key's holder may be frozen."""
+
+    timed_out_at: datetime | None = None
+
+
+class SqlTables(ClaimTables):
+    """``ClaimTables`` on a session. ``committed`` has the jobs whose leases have been committed."""
+
+    def __init__(self, session: Session, request: ClaimRequest, *, now: datetime) -> None:
+        self._session = session
+        self._request = request
+        self._now = now
+        self.committed: list[LeasedJob] = []
+        self._uncommitted: list[LeasedJob] = []
+        self._transaction = ExitStack()
+        self._has_begun = False
+
+    def survey(self) -> Survey:
+        """Return the levels that have scheduled jobs, and remember them for the fast path."""
+        queues = tuple(dict.fromkeys(self._request.queues))
+        found, cost = survey(self._session, queues, declared=self._request.declared, now=self._now)
+        self._session.memory(KnownLevels).learn(queues, found, cost=cost, now=self._now)
+        return found
+
+    def read_page(self, level: Level, *, after: Position, size: int) -> Page:
+        """Read the next due keyed jobs of a level."""
+        return read_page(self._session, level, after=after, size=size, now=self._now)
+
+    def list_subqueues(self, queue: str, *, limit: int) -> Mapping[Subqueue, Position]:
+        """Return the first keyed subqueues of a queue."""
+        return list_subqueues(self._session, queue, limit=limit)
+
+    def read_jobs(
+        self, subqueues: Sequence[Subqueue], *, limit: int
+    ) -> Mapping[Subqueue, Sequence[Position]]:
+        """Return the first claimable jobs of each subqueue."""
+        return read_jobs(self._session, self._request, subqueues, limit=limit, now=self._now)
+
+    def measure(self, keys: Mapping[str, Subqueue]) -> dict[str, Capacity]:
+        """Return each key's limit and use."""
+        return capacity.measure(self._session, self._request.declared, keys, now=self._now)
+
+    def last_operator_action(self) -> int:
+        """Return the ID of the newest entry in the audit log."""
+        return int(self._session.executor.fetch(_LAST_ACTION, {})[0][0])
+
+    def last_reserved_starts(self, subqueues: Sequence[Subqueue]) -> Mapping[Subqueue, datetime]:
+        """Return when each subqueue last used a reservation."""
+        return reservations.last_reserved_starts(self._session, subqueues)
+
+    def clock(self) -> datetime:
+        """Return the database's time."""
+        return self._session.clock()
+
+    @contextmanager
+    def lock_scope(self) -> Iterator[None]:
+        """Commit at the end of the block, if a lock in it has begun a transaction."""
+        with self._transaction:
+            yield
+        self.committed += self._uncommitted
+        self._uncommitted, self._has_begun = [], False
+
+    def lock(self, keys: Collection[str], *, wait_for: str | None = None) -> set[str]:
+        """Lock the keys that no other claim holds, until the end of the scope."""
+        session, won = self._session, set()
+        if not self._has_begun:
+            # A claim that waits only for its first lock cannot deadlock.
+            if wait_for is not None and self._begin_by_waiting(wait_for):
+                won.add(wait_for)
+            else:
+                self._transaction.enter_context(session.executor.transaction())
+            self._has_begun = True
+        others = [key for key in keys if key not in won]
+        return won | session.database.try_locks(session.executor, others) if others else won
+
+    def _begin_by_waiting(self, key: str) -> bool:
+        """Begin a transaction that holds ``key``, if the database can wait a moment for it."""
+        executor, waits = self._session.executor, self._session.memory(_LockWaits)
+        statement = self._session.database.wait_for_limit
+        has_just_failed = (
+            waits.timed_out_at and abs(self._now - waits.timed_out_at) <= _NO_WAITS_FOR
+        )
+        if statement is None or has_just_failed:
+            return False
+        try:
+            with ExitStack() as attempt:
+                attempt.enter_context(executor.transaction())
+                executor.fetch(statement, {"key": key})
+                self._transaction.enter_context(attempt.pop_all())
+        except database_errors() as error:
+            if not is_lock_timeout(error):
+                raise
+            waits.timed_out_at = self._now
+            return False
+        return True
+
+    def lease(
+        self, counts: Mapping[Subqueue, int], *, limit: int
+    ) -> Mapping[Subqueue, Sequence[LeasedJob]]:
+        """Lease the first claimable jobs of each subqueue."""
+        session = self._session
+        leased = session.database.lease(session, self._request, counts, limit=limit, now=self._now)
+        for jobs in leased.values():
+            (self._uncommitted if self._has_begun else self.committed).extend(jobs)
+        return leased
+
+    def lease_unlimited(self, subqueues: Sequence[Subqueue], *, limit: int) -> Sequence[LeasedJob]:
+        """Lease jobs from plain subqueues whose queues have no limit."""
+        session, request, now = self._session, self._request, self._now
+        jobs = session.database.lease_unlimited(session, request, subqueues, limit=limit, now=now)
+        self.committed += jobs
+        return jobs
+
+    def save_buckets(self, buckets: Mapping[str, Bucket]) -> None:
+        """Store the buckets of locked keys."""
+        capacity.save_buckets(self._session, buckets)
+
+    def save_reservations(self, changes: Mapping[str, Reservation | None]) -> None:
+        """Store or end the reservations of locked keys."""
+        reservations.save_reservations(self._session, changes, now=self._now)
+
+    def note_reserved_starts(self, subqueues: Collection[Subqueue]) -> None:
+        """Record that jobs of ``subqueues`` have just used a reservation."""
+        reservations.note_reserved_starts(self._session, subqueues, now=self._now)

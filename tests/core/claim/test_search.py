@@ -1,0 +1,337 @@
+"""Claims of a pump that relies on its memory: large levels, late commits, and other claims."""
+
+from collections import Counter
+
+import pytest
+
+from backwave_django.core.claim import discovery
+from backwave_django.core.claim.search import ClaimMemory, Search
+from backwave_django.core.claim.tables import Level, Survey
+from backwave_django.core.limits.keys import Cap, join_keys
+from backwave_django.core.limits.rates import Rate
+from backwave_django.core.store_settings import StoreSettings
+from tests.conformance.facts import numbers
+from tests.conformance.subjects import memory_subject
+from tests.memory.claims import MemoryTables
+from tests.support.builders import (
+    ACTOR,
+    DAY,
+    HOUR,
+    MINUTE,
+    OTHER_PUMP,
+    SECOND,
+    T0,
+    claim_request,
+    declared,
+    new_job,
+    succeeded,
+)
+
+NOW = T0 + MINUTE
+MOMENT = SECOND / 100
+CODE = declared(
+    {
+        "vendor": Cap(2),
+        "customer:*": Cap(1),
+        "hourly:*": Cap(rate=Rate.parse("1/hour")),
+        "stopped": Cap(0),
+    }
+)
+
+
+@pytest.fixture(autouse=True)
+def _small_pages(monkeypatch):
+    """Scale the pages down, so that a few hundred jobs are a large level."""
+    for name, value in {"_FIRST_PAGE": 16, "_PAGE": 50, "_MIN_LISTED": 40}.items():
+        monkeypatch.setattr(discovery, name, value)
+
+
+class Pump:
+    """Claims from the reference store as a real pump does, and counts what it reads."""
+
+    def __init__(self):
+        self.store = memory_subject(StoreSettings()).store
+        self.memory = ClaimMemory()
+        self.read = Counter()
+        #: The keys that another claim holds, unless this one waits for them.
+        self.busy = set()
+        self._numbers = iter(range(1, 10**6))
+
+    def enqueue(self, *keys, **options):
+        jobs = [new_job(next(self._numbers), limit_key=key, **options) for key in keys]
+        self.store.enqueue(jobs)
+        return tuple(job.id.int for job in jobs)
+
+    def search(self, now=NOW, *, exact=False, **options):
+        request = claim_request(declared=CODE, **options)
+        self.read.clear()
+        return Search(Watched(self, request, now), self.memory, request, exact=exact, now=now)
+
+    def claim(self, now=NOW, **options):
+        return self.search(now, **options).run()
+
+    def poll(self, now=NOW, **options):
+        """Claim until an answer is short. Return all jobs."""
+        jobs = []
+        for _ in range(100):
+            answer = self.claim(now, **options)
+            jobs += answer.jobs
+            if answer.short:
+                return jobs
+        pytest.fail("the pump spins")
+
+
+class Watched(MemoryTables):
+    def __init__(self, pump, request, now):
+        super().__init__(pump.store.tables, request, now=now)
+        self._pump = pump
+
+    def read_page(self, level, *, after, size):
+        page = super().read_page(level, after=after, size=size)
+        self._pump.read["jobs"] += page.size
+        return page
+
+    def read_jobs(self, subqueues, *, limit):
+        self._pump.read["subqueues"] += len(subqueues)
+        return super().read_jobs(subqueues, limit=limit)
+
+    def measure(self, keys):
+        self._pump.read["keys"] += len(keys)
+        return super().measure(keys)
+
+    def lock(self, keys, *, wait_for=None):
+        return set(keys) - (self._pump.busy - {wait_for})
+
+
+@pytest.fixture
+def pump():
+    return Pump()
+
+
+def customers(count):
+    return [join_keys(["vendor", f"customer:{number}"]) for number in range(count)]
+
+
+def test_full_vendor_costs_one_key_and_hides_no_other_job(pump):
+    pump.enqueue(*customers(300))
+    running = pump.poll()
+    assert numbers(running) == (1, 2)
+    assert pump.claim().short
+    assert pump.read == {"keys": 1}
+    others = pump.enqueue("idle", None, due_at=NOW)
+    assert numbers(pump.claim().jobs) == others
+    pump.store.report([succeeded(running[0])], now=NOW)
+    assert numbers(pump.claim().jobs) == (3,)
+    assert pump.read["subqueues"] < 10
+
+
+def test_backlog_of_one_key_is_listed_instead_of_read(pump):
+    pump.enqueue(*["stopped"] * 300)
+    pump.enqueue("stopped", priority=1, due_at=NOW + DAY)
+    idle = pump.enqueue("idle")
+    assert numbers(pump.claim().jobs) == idle
+    answer = pump.claim()
+    assert (answer.short, answer.next_due, pump.read["jobs"]) == (True, NOW, 0)
+
+
+def test_keys_that_wait_for_their_rate_cost_nothing_until_they_open(pump):
+    keys = [f"hourly:{number}" for number in range(100)]
+    pump.enqueue(*keys, *keys)
+    assert len(pump.poll(limit=50)) == 100
+    pump.claim()
+    answer = pump.claim()
+    assert (answer.short, answer.next_due, pump.read.total()) == (True, NOW + HOUR, 0)
+    assert len(pump.poll(NOW + HOUR, limit=50)) == 100
+
+
+def test_keys_open_at_their_time_between_two_full_measurements(pump):
+    pump.store.set_limit("hourly:*", rate="1/second", actor=ACTOR, now=T0)
+    keys = [f"hourly:{number}" for number in range(40)]
+    pump.enqueue(*keys, *keys)
+    assert [len(pump.poll(at, limit=50)) for at in (NOW, NOW, NOW + SECOND)] == [40, 0, 40]
+
+
+def test_changed_limit_of_one_key_among_many_applies_to_the_next_claim(pump):
+    keys = [f"hourly:{number}" for number in range(100)]
+    pump.enqueue(*keys, *keys)
+    pump.poll(limit=50)
+    pump.claim()
+    pump.store.set_limit("hourly:77", rate="9/hour", actor=ACTOR, now=NOW)
+    assert [job.limit_key for job in pump.claim().jobs] == ["hourly:77"]
+
+
+def test_lower_priority_waits_until_the_higher_one_has_been_searched(pump):
+    pump.enqueue(*(join_keys(["stopped", f"c{number}"]) for number in range(1_000)), priority=9)
+    expected = pump.enqueue("idle", priority=9) + pump.enqueue(None)
+    assert not pump.claim().jobs
+    assert numbers(pump.poll()) == expected
+
+
+def test_burst_of_new_jobs_is_read_in_pages(pump):
+    pump.enqueue(*customers(60))
+    pump.poll()
+    pump.enqueue(*["stopped"] * 200, due_at=NOW + MOMENT)
+    idle = pump.enqueue("idle", due_at=NOW + MOMENT)
+    assert numbers(pump.claim(NOW + MOMENT).jobs) == idle
+
+
+def test_late_commit_is_found_by_the_next_scan_which_holds_nothing_up(pump):
+    pump.enqueue(*customers(300))
+    pump.poll()
+    late = pump.enqueue("idle", due_at=T0 + SECOND)
+    assert pump.poll(NOW + MOMENT) == []
+    plain = pump.enqueue(None, priority=-1)
+    assert numbers(pump.poll(NOW + SECOND)) == plain + late
+
+
+def test_commit_that_is_a_moment_late_is_found_at_once(pump):
+    pump.enqueue(*customers(300))
+    pump.poll()
+    late = pump.enqueue("idle", due_at=NOW - MOMENT)
+    assert numbers(pump.claim(NOW + MOMENT).jobs) == late
+
+
+def test_exact_claim_finds_a_late_commit_at_once(pump):
+    pump.enqueue(*customers(300))
+    pump.poll()
+    late = pump.enqueue("idle", due_at=T0 + SECOND)
+    assert numbers(pump.claim(exact=True).jobs) == late
+
+
+def test_clock_that_was_set_back_makes_the_pump_look_again(pump):
+    pump.enqueue(*customers(300))
+    pump.poll(NOW + HOUR)
+    new = pump.enqueue("idle", due_at=NOW)
+    assert numbers(pump.poll(NOW)) == new
+
+
+def test_scan_forgets_subqueues_whose_jobs_are_gone(pump):
+    cancelled = pump.enqueue(*customers(100))[2:]
+    pump.enqueue("stopped")
+    pump.poll()
+    pump.store.cancel([new_job(number).id for number in cancelled], actor=ACTOR, now=NOW)
+    pump.poll(NOW + SECOND)
+    (memory,) = pump.memory.levels.values()
+    assert [subqueue.key for subqueue in memory.backlog.heads] == ["stopped"]
+
+
+def test_pump_stops_reading_while_it_has_enough_to_choose_from(pump, monkeypatch):
+    monkeypatch.setattr(discovery, "_ENOUGH", 60)
+    expected = pump.enqueue(*(f"key:{number}" for number in range(300)))
+    started = [job for _ in range(3) for job in pump.claim(limit=1).jobs]
+    assert pump.read["jobs"] == 0
+    assert numbers(started + pump.poll()) == expected
+
+
+def test_jobs_that_another_pump_took_are_passed_in_few_steps(pump):
+    expected = pump.enqueue(*(f"key:{number}" for number in range(400)))
+    for _ in range(9):
+        pump.claim(limit=1)
+    pump.store.claim(claim_request(limit=300, pump_id=OTHER_PUMP), now=NOW)
+    assert numbers(pump.claim(limit=2).jobs) == expected[309:311]
+
+
+def test_busy_key_is_passed_over_if_other_jobs_can_start(pump):
+    pump.busy = {"customer:1"}
+    _, other = pump.enqueue("customer:1", "customer:2")
+    answer = pump.claim()
+    assert (numbers(answer.jobs), answer.next_due) == ((other,), NOW)
+
+
+def test_claim_waits_for_one_busy_key_if_it_would_otherwise_get_nothing(pump):
+    pump.busy = {"customer:1", "customer:2"}
+    first, _ = pump.enqueue("customer:1", "customer:2")
+    assert numbers(pump.claim().jobs) == (first,)
+
+
+def test_claim_names_the_other_queue_for_which_it_leaves_a_slot(pump):
+    pump.enqueue("customer:1", "customer:1")
+    (running,) = pump.claim().jobs
+    pump.enqueue("customer:1", queue="mail", priority=7)
+    assert pump.claim(queues=("mail",), pump_id=OTHER_PUMP).jobs == ()
+    pump.store.report([succeeded(running)], now=NOW)
+    pump.enqueue("customer:1", due_at=NOW)
+    pump.store.cancel([new_job(2).id], actor=ACTOR, now=NOW)
+    search = pump.search()
+    assert search.run().jobs == ()
+    assert [each[:2] for each in search.freed_reservations()] == [("mail", -7)]
+
+
+def test_keys_take_turns_under_a_vendor_while_plain_jobs_keep_arriving(pump):
+    first, second = customers(2)
+    pump.store.set_limit("vendor", number=1, actor=ACTOR, now=T0)
+    pump.enqueue(*[first] * 20, second)
+    running, started = [], []
+    for _ in range(4):
+        pump.store.report(list(map(succeeded, running)), now=NOW)
+        pump.enqueue(None, None, due_at=NOW)
+        running = pump.claim(limit=3).jobs
+        started += [job.limit_key for job in running]
+    assert second in started
+
+
+def test_job_that_another_transaction_has_locked_holds_up_no_other_key(pump):
+    locked, other = pump.enqueue("customer:1", "customer:2")
+    pump.store.hold(new_job(locked).id)
+    answer = pump.claim(limit=1)
+    assert numbers(answer.jobs) == (other,)
+
+
+def test_full_batch_ends_the_search(pump):
+    (first,) = pump.enqueue("customer:1", priority=1)
+    pump.enqueue(None)
+    assert numbers(pump.claim(limit=1).jobs) == (first,)
+
+
+def test_level_whose_keyed_jobs_have_gone_since_the_survey_is_plain(pump, monkeypatch):
+    plain = pump.enqueue(None)
+    level = Level("default", 0, has_plain=True, keyed_until=T0)
+    monkeypatch.setattr(Watched, "survey", lambda _self: Survey([level], frozenset(), clock=NOW))
+    assert (numbers(pump.claim().jobs), pump.memory.levels) == (plain, {})
+
+
+def test_reservation_is_renewed_while_its_job_waits(pump):
+    pump.enqueue("customer:1")
+    pump.claim()
+    pump.enqueue("customer:1", queue="mail")
+    for now in (NOW, NOW + 40 * SECOND):
+        pump.claim(now, queues=("mail",))
+        assert pump.store.tables.reservations["customer:1"].until == now + MINUTE
+
+
+def test_backlog_is_remembered_beyond_the_jobs_that_a_claim_has_read(pump):
+    pump.enqueue(*["backlog"] * 30, *(f"key:{number}" for number in range(39)))
+    started = Counter(job.limit_key for job in pump.poll(limit=20))
+    assert (started["backlog"], started.total()) == (30, 69)
+
+
+def test_queue_limit_that_fills_before_its_lock_starts_nothing(pump, monkeypatch):
+    pump.store.set_limit("queue:default", number=1, actor=ACTOR, now=T0)
+    pump.enqueue(None, None)
+
+    def lock_after_another_claim(_self, keys, **_options):
+        pump.store.claim(claim_request(pump_id=OTHER_PUMP), now=NOW)
+        return set(keys)
+
+    monkeypatch.setattr(Watched, "lock", lock_after_another_claim)
+    assert (pump.claim().jobs, len(pump.store.tables.leases)) == ((), 1)
+
+
+def test_jobs_start_promptly_under_a_strict_rate_and_if_others_wait_for_their_key(pump):
+    pump.store.set_limit("quota", rate="9/day strict", actor=ACTOR, now=T0)
+    pump.enqueue("quota", "customer:1", "customer:1", "customer:2", None)
+    answer = pump.claim()
+    prompt = {job.limit_key for job in answer.jobs if job.lease_id in answer.prompt}
+    assert (len(answer.jobs), prompt) == (4, {"quota", "customer:1"})
+
+
+def test_pump_polls_early_and_backs_off_while_another_queue_uses_its_key(pump):
+    pump.enqueue("customer:1", queue="mail")
+    pump.claim(queues=("mail",))
+    pump.enqueue("customer:1", due_at=NOW)
+    now, delays = NOW, []
+    for _ in range(4):
+        retry_at = pump.claim(now).next_opening
+        delays.append((retry_at - now) / MOMENT)
+        now = retry_at
+    assert delays == [5, 5, 10, 20]
