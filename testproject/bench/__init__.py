@@ -22,6 +22,9 @@ Workloads:
   all                all of the above
   orm-1-limit, orm-3-limits
                      the rate of orm jobs under limits that never bind
+  keys-many          orm jobs with up to 50,000 keys or shares that never bind, relative to plain
+  keys-idle          an idle pump beside 20,000 keys that are due next week, relative to 100
+  keys-full          claims beside 100,000 jobs under a full key (a tenth of --rows), and none
   fleet              the statements for each job with 1, 8 and 40 processes; needs --postgres
   compute            the rate of jobs that keep a core busy with Python code
   shares             what shares cost, and when each tenant's last job starts
@@ -56,6 +59,9 @@ Environment variables:
   BENCH_AWAIT_SECONDS
                      how long the jobs of await wait
   BENCH_FLEET=1,8,40 the numbers of processes of fleet
+  BENCH_QUEUES=bench,other
+                     the queues that workers serve; the jobs are in bench
+  BENCH_IDLE_SECONDS how long idle and keys-idle measure (60)
   BENCH_STATEMENTS   a file for the commonest statements of each measurement of fleet
   BENCH_MAX_TASKS    Celery's worker_max_tasks_per_child
 

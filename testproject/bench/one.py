@@ -32,7 +32,8 @@ WORKLOADS = (
 )
 #: What no peer has; large states of our own tables are not among ``all``: each takes minutes.
 UNDER_LIMITS = ("orm-1-limit", "orm-3-limits")
-OURS = (*UNDER_LIMITS, "limited", "shares", "ordered", "gather", "wake", "compute")
+KEYS = ("keys-many", "keys-idle", "keys-full")
+OURS = (*UNDER_LIMITS, *KEYS, "limited", "shares", "ordered", "gather", "wake", "compute")
 #: What queues have that run async functions on an event loop.
 ASYNC = ("await",)
 #: Not among ``all``, because it takes ten minutes.
@@ -102,6 +103,8 @@ def _run(workloads: Any, bench: Any, options: argparse.Namespace) -> dict[str, A
     workload = options.workload
     if workload in FLAT:
         return _flat(bench, options)
+    if workload in KEYS:
+        return _keys(bench, options)
     if workload.startswith("enqueue-"):
         found: dict[str, Any] = workloads.enqueue(bench, workload.removeprefix("enqueue-"))
     elif os.environ["BENCH_CONTESTANT"] == "limit":
@@ -128,6 +131,14 @@ def _flat(bench: Any, options: argparse.Namespace) -> dict[str, Any]:
         raise SystemExit("the large states are those of backwave's own tables")
     state = options.workload.removeprefix("flat-")
     return flat(bench, state, rows=options.rows, explain=options.explain)
+
+
+def _keys(bench: Any, options: argparse.Namespace) -> dict[str, Any]:
+    from testproject.bench import keys
+
+    if options.workload == "keys-full":
+        return keys.full_key(bench, blocked=options.rows // 10)
+    return keys.many_keys(bench) if options.workload == "keys-many" else keys.idle_keys(bench)
 
 
 def _statements_extension() -> None:

@@ -20,6 +20,7 @@ from backwave_django.core.lifecycle.checkpoints import WAITING, WaitKind
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.lifecycle.retries import Retry, RetryTable
+from backwave_django.core.limits.keys import Declared
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.store import PumpStore, open_pump_store
@@ -174,17 +175,17 @@ def flat(bench: Bench, state: str, *, rows: int, explain: bool) -> dict[str, Any
     os.environ["BENCH_QUEUES"] = ",".join(QUEUES)
     jobs = max(bench.jobs, 20 * bench.jobs if state == "snapshot" else 0)
     bench.contestant.clear()
-    empty = _drained(bench, jobs, fill=True)
+    empty = drained(bench, jobs, fill=True)
     bench.contestant.clear()
     STATES[state](bench, rows)
     if state != "stale":
-        _settled()
+        settle()
     with ExitStack() as stack:
         stack.callback(_look_after_tables)
         if state == "snapshot":
             stack.enter_context(_open_snapshot())
         fill = state not in {"backlog", "history", "stale"}
-        rate = _drained(bench, jobs, fill=fill)
+        rate = drained(bench, jobs, fill=fill)
         found = _claims(bench, fill=fill, explain=explain)
     return {"rows": rows, "rate_empty": empty, "rate": rate, "flatness": rate / empty, **found}
 
@@ -196,14 +197,15 @@ def _look_after_tables() -> None:
                 cursor.execute(f"ALTER TABLE backwave_{name} RESET (autovacuum_enabled)")
 
 
-def _settled() -> None:
+def settle() -> None:
+    """Renew the statistics of the tables, as the database would after a while."""
     tables = ", ".join(f"backwave_{name}" for name in _WATCHED)
     how = {"postgresql": "VACUUM ANALYZE", "sqlite": "ANALYZE", "mysql": f"ANALYZE TABLE {tables}"}
     with connection.cursor() as cursor:
         cursor.execute(how[connection.vendor])
 
 
-def _drained(bench: Bench, jobs: int, *, fill: bool) -> float:
+def drained(bench: Bench, jobs: int, *, fill: bool) -> float:
     """Jobs a second over the first ``jobs`` of them; there may be more."""
     bench.ledger.clear()
     if fill:
@@ -225,8 +227,17 @@ def _claims(bench: Bench, *, fill: bool, explain: bool) -> dict[str, Any]:
     return {"claim_p50_ms": cuts[49], "claim_p95_ms": cuts[94], **plans}
 
 
-def time_claims(*, count: int, explain: bool = False) -> tuple[list[float], dict[str, str]]:
-    """Claim and report without job functions. Return the milliseconds of each round trip."""
+def time_claims(
+    *,
+    count: int,
+    explain: bool = False,
+    declared: Declared | None = None,
+    apart: timedelta = timedelta(0),
+) -> tuple[list[float], dict[str, str]]:
+    """Claim and report without job functions. Return the milliseconds of each round trip.
+
+    The store is told that the time ``apart`` has passed between two claims.
+    """
     store = open_pump_store(
         "default",
         get_config().store_settings,
@@ -235,13 +246,18 @@ def time_claims(*, count: int, explain: bool = False) -> tuple[list[float], dict
     )
     pump, retries = new_id(), RetryTable(default=Retry(), own={})
     request = ClaimRequest(
-        pump_id=pump, queues=QUEUES, limit=CLAIM_SIZE, lease_duration=_LEASE, retries=retries
+        pump_id=pump,
+        queues=QUEUES,
+        limit=CLAIM_SIZE,
+        lease_duration=_LEASE,
+        retries=retries,
+        declared=declared or Declared(),
     )
     took: list[float] = []
     outcomes: list[Outcome] = []
     try:
-        for _ in range(count):
-            now = timezone.now()
+        for number in range(count):
+            now = timezone.now() + number * apart
             began = time.perf_counter()
             # As a pump does: the first claims, all others report as well.
             if outcomes:

@@ -25,6 +25,23 @@ ONE_LIMIT = backwave.job("bench.one_limit", queue="bench", limit=_CUSTOMER)(bodi
 THREE_LIMITS = backwave.job(
     "bench.three_limits", queue="bench", limit=[_VENDOR, _QUOTA, _CUSTOMER]
 )(bodies.orm)
+#: One job of this type fills its key.
+FULL = backwave.job("bench.full", queue="bench", limit=backwave.Limit("bench.full", 1))(bodies.noop)
+KEY_COUNTS, SHARE_COUNTS = (1, 5_000, 50_000), (5_000, 50_000)
+
+
+def _with_keys(count: int) -> backwave.JobType[[int], None]:
+    limit = backwave.Limit("bench.tenant:*", 10_000, by=lambda number: number % count)
+    return backwave.job(f"bench.keys_{count}", queue="bench", limit=limit)(bodies.orm)
+
+
+def _with_shares(count: int) -> backwave.JobType[[int], None]:
+    declare = backwave.job(
+        f"bench.shares_{count}", queue="bench", share=lambda number: number % count
+    )
+    return declare(bodies.orm)
+
+
 #: The jobs of three tenants, in the order in which they are enqueued.
 TENANTS = {"big": 10_000, "middle": 100, "small": 10}
 
@@ -77,4 +94,7 @@ TYPES: dict[str, backwave.JobType[[int], Any]] = {
     "orm-1-limit": ONE_LIMIT,
     "orm-3-limits": THREE_LIMITS,
     "ordered": ORDERED,
+    "full": FULL,
+    **{f"keys_{count}": _with_keys(count) for count in KEY_COUNTS},
+    **{f"shares_{count}": _with_shares(count) for count in SHARE_COUNTS},
 }
