@@ -1,0 +1,5 @@
+"""Limits that several processes share. This package is also the app that declares the jobs."""
+
+import pytest
+
+pytestmark = pytest.mark.ci
