@@ -236,9 +236,9 @@ def test_why_names_a_reserved_place(harness):
     assert harness.crash_pump() == 3
     plain_waits_from = harness.now + timedelta(seconds=1)
     Job.objects.filter(pk=last.id).update(due_at=plain_waits_from)
-    declare([SHOP, VENDOR]).enqueue(7)
+    declare([SHOP, VENDOR]).options(queue="mail").enqueue(7)
     harness.advance(seconds=2)
-    text = "is reserved for a job with several.vendor, several.shop:7."
+    text = "is reserved for a job with several.vendor, several.shop:7 in queue mail."
     assert text in run("backwave_why", last.id)
 
 

@@ -87,7 +87,7 @@ CASES: dict[str, tuple[Callable[[backwave.JobContext], object], str]] = {
     "own RetryAfter with a header's text": (lambda _: throw(Throttled("Fri, 1 Jan")), "failed"),
     "own RetryAfter without a delay": (lambda _: throw(Forgetful()), "failed"),
     "own Snooze for ever": (lambda _: throw(NotYet(timedelta.max)), "failed"),
-    "Snooze that is changed": (lambda _: throw(backwave.Snooze(1), delay=None), "failed"),
+    "Snooze that is changed": (lambda _: throw(backwave.Snooze(1), delay="soon"), "failed"),
     "Snooze that is returned": (lambda _: backwave.Snooze(1), "output_refused"),
     "Snooze in a group": (lambda _: throw(ExceptionGroup("", [backwave.Snooze(1)])), "failed"),
     "exception that is its own cause": (own_cause, "failed"),
