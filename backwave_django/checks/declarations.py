@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterator
 from contextlib import suppress
+from datetime import timedelta
 from typing import Final
 
 from django.core import checks
@@ -14,7 +15,9 @@ from backwave_django.checks.settings import Messages, config_check, plain_check
 from backwave_django.compat.limits import SameKey
 from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError, UsageError
-from backwave_django.jobs.declare.registry import AnyJobType, registry
+from backwave_django.core.limits.keys import UNLIMITED, queue_key
+from backwave_django.core.limits.rates import is_strict
+from backwave_django.jobs.declare.registry import AnyJobType, declared_limits, registry
 from backwave_django.jobs.schedules import schedules
 from backwave_django.pumps.limitations import CAN_ISOLATE, IS_LINUX, ONE_PUMP
 
@@ -22,6 +25,8 @@ from backwave_django.pumps.limitations import CAN_ISOLATE, IS_LINUX, ONE_PUMP
 READ_COMMITTED = 2
 #: Threads are cheap up to here. PostgreSQL allows 100 connections by default.
 _MAX_THREADS: Final = 200
+#: From this period on, the margin of a strict rate covers the start of a process.
+_PERIOD_FOR_PROCESSES: Final = timedelta(minutes=1)
 
 
 @plain_check
@@ -60,6 +65,22 @@ def _slips(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
     for limit in job_type.limits:
         if isinstance(limit.by, SameKey):
             yield f"has one limit for all jobs: {limit.by.key!r}.", "Pass by=, or remove the *."
+    if job_type.own_process:
+        yield from _late_starts(job_type)
+
+
+def _late_starts(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
+    """Report strict rates whose margin is too short for the start of a process."""
+    caps = [limit.cap for limit in job_type.limits]
+    with suppress(ConfigurationError):  # Another check reports it.
+        caps.append(declared_limits().limits.caps.get(queue_key(job_type.queue), UNLIMITED))
+    for _number, rate in caps:
+        if is_strict(rate) and rate.period < _PERIOD_FOR_PROCESSES:
+            text = (
+                f"can exceed the rate {rate}, because its jobs count from their claim, and their "
+                "processes may take a second longer to start."
+            )
+            yield text, "Remove own_process, or use a period of a minute or more."
 
 
 @plain_check

@@ -567,6 +567,9 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
     ``hinted`` has the (queue, priority) pairs from wake-up notifications, which affect only
     where the store looks first. ``declared`` has the limits and windows from the pump's code and
     settings.
+
+    The pump's first round of turns begins at the fraction ``first_turn``. Pumps that end after a
+    few jobs would otherwise all serve the same shares and keys.
     """
 
     pump_id: UUID
@@ -576,6 +579,7 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
     retries: RetryTable = field(default_factory=RetryTable)
     declared: Declared = field(default_factory=Declared)
     hinted: tuple[tuple[str, int], ...] = ()
+    first_turn: float = 0.0
 
     @property
     def size(self) -> int:

@@ -132,9 +132,8 @@ class MemoryTables:
     def last_operator_action(self):
         return len(self._tables.actions)
 
-    def last_reserved_starts(self, subqueues):
-        turns = self._tables.turns
-        return {s: turns[s.queue, s.key] for s in subqueues if (s.queue, s.key) in turns}
+    def last_reserved_starts(self, keys):
+        return {key: at for key, at in self._tables.turns.items() if key in keys}
 
     def clock(self):
         return self._tables.clock()
@@ -167,8 +166,8 @@ class MemoryTables:
         merged = self._tables.reservations | changes
         self._tables.reservations = {key: each for key, each in merged.items() if each}
 
-    def note_reserved_starts(self, subqueues):
-        self._tables.turns.update({(each.queue, each.key): self._now for each in subqueues})
+    def note_reserved_starts(self, keys):
+        self._tables.turns.update(dict.fromkeys(keys, self._now))
 
 
 def _subqueue(job: JobRow) -> Subqueue:

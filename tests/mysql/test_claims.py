@@ -25,9 +25,9 @@ def busy(store):
     return store
 
 
-def test_statements_do_not_grow_with_the_lanes_while_those_are_trusted(busy):
-    assert selects_of(busy, lambda: busy.claim(REQUEST, now=T0)) == 4
-    assert selects_of(busy, lambda: busy.claim(REQUEST, now=T0 + SECOND)) > 4
+def test_statements_do_not_grow_with_the_levels_while_those_are_trusted(busy):
+    assert selects_of(busy, lambda: busy.claim(REQUEST, now=T0)) == 3
+    assert selects_of(busy, lambda: busy.claim(REQUEST, now=T0 + SECOND)) > 3
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from backwave_django.core.claim.backlog import Backlog
 from backwave_django.core.claim.tables import ClaimTables, Level, Page
 from backwave_django.core.limits.subqueues import START, Position, Subqueue
 
-_FIRST_PAGE: Final = 256
+_FIRST_PAGE: Final = 64
 _PAGE: Final = 4_000
 _MAX_EXTRA_PAGES: Final = 7
 #: A scan that finds at most this many subqueues with one statement is repeated by each claim.
@@ -26,8 +26,8 @@ _JOBS_PER_LISTED: Final = 25
 _MIN_LISTED: Final = 256
 #: Claims read this far back, because a job is due a moment before its transaction commits.
 _OVERLAP: Final = timedelta(milliseconds=250)
-_MIN_PAUSE: Final = timedelta(seconds=1)
-#: These pauses are about twenty times the cost, so a pump spends 5 % of its time on scans at most.
+_MIN_PAUSE: Final = timedelta(milliseconds=500)
+#: These pauses are ten to twenty times the cost, which bounds the time that a pump spends on scans.
 _PAUSE_PER_JOB: Final = timedelta(microseconds=20)
 _PAUSE_PER_SUBQUEUE: Final = timedelta(microseconds=100)
 #: With this many ready subqueues, a pump has enough to choose from, and saves its memory.
@@ -48,6 +48,8 @@ class Discovery:
         self._jobs_scanned = self._subqueues_scanned = 0
         self._scan_at: datetime | None = None
         self._has_scanned = False
+        #: When to scan for the jobs that the last claim may have missed, even if the pump is idle.
+        self.owed_scan_at: datetime | None = None
         #: Whether the last scan listed subqueues, and up to how many that is the cheaper way.
         self._lists = False
         self._max_listed = _MIN_LISTED
@@ -69,6 +71,7 @@ class Discovery:
             self.begin_scan(tables, level, now=now)
             if not self.is_scanning:
                 return True
+        self.owed_scan_at = None if self.is_scanning else self._scan_at
         if self._has_scanned and level.keyed_until >= self._arrivals_after.due_at:
             self.catch_up(tables, level, now=now)
         # A few large backlogs, which may be blocked, must not hide the jobs behind them for long.
@@ -140,6 +143,7 @@ class Discovery:
             self._backlog.remove(subqueue)
         self._unseen, self._scan_after, self._has_scanned = set(), None, True
         self._scan_at = None if pause is None else now + pause
+        self.owed_scan_at = None
 
 
 def _pause(subqueues: int, *, jobs: int = 0) -> timedelta | None:

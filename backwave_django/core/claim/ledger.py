@@ -8,16 +8,17 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime, timedelta
+from functools import partial
 from itertools import islice
 from typing import Final
 
 from backwave_django.core.bounds import MAX_CAP
 from backwave_django.core.claim.tables import ClaimTables
 from backwave_django.core.limits.capacity import Capacity, Waiter
-from backwave_django.core.limits.keys import UNLIMITED
+from backwave_django.core.limits.keys import UNLIMITED, own_keys
 from backwave_django.core.limits.rates import is_strict
 from backwave_django.core.limits.reservations import plan_reservations
-from backwave_django.core.limits.subqueues import Subqueue
+from backwave_django.core.limits.subqueues import QueueAndKey, Subqueue
 
 _KEYS_PER_STATEMENT: Final = 500
 
@@ -115,13 +116,15 @@ class Ledger:
     def charge(self, starts: Iterable[tuple[Subqueue, Sequence[str]]]) -> None:
         """Count one start under each key of each pair, and end the reservations that were used."""
         counts: Counter[tuple[str, str]] = Counter()
-        used: dict[str, Subqueue] = {}
+        ended: dict[str, None] = {}
+        used: set[QueueAndKey] = set()
         for subqueue, keys in starts:
             for key in self._locked.intersection(keys):
                 counts[key, subqueue.queue] += 1
                 reservation = self.capacities[key].reservation
                 if reservation and reservation.is_for(subqueue):
-                    used[key], self.capacities[key].reservation = subqueue, None
+                    ended[key] = self.capacities[key].reservation = None
+                    used |= {(subqueue.queue, key), (subqueue.queue, subqueue.key or "")}
         strict = {key for key, _queue in counts if is_strict(self.capacities[key].cap.rate)}
         clock = self._clock() if strict else self._now
         for (key, queue), count in counts.items():
@@ -129,8 +132,8 @@ class Ledger:
                 count, queue=queue, at=clock if key in strict else self._now
             )
         if used:
-            self._tables.save_reservations(dict.fromkeys(used))
-            self._tables.note_reserved_starts(set(used.values()))
+            self._tables.save_reservations(ended)
+            self._tables.note_reserved_starts(used)
 
     def reserve(self, firsts: Mapping[Subqueue, datetime], *, lasts: timedelta) -> bool:
         """Reserve slots for blocked subqueues, whose oldest jobs have been due since these times.
@@ -138,13 +141,21 @@ class Ledger:
         Return whether a reservation has changed. All keys of the subqueues must be measured.
         """
         waiters = [Waiter(subqueue, due_at) for subqueue, due_at in firsts.items()]
-        if not plan_reservations(waiters, self.capacities, lasts=lasts, now=self._now):
-            return False
-        used = self._tables.last_reserved_starts(list(firsts))
-        waiters = [Waiter(subqueue, max(at, used.get(subqueue, at))) for subqueue, at in waiters]
-        self._lock(plan_reservations(waiters, self.capacities, lasts=lasts, now=self._now))
+        keys = {key for subqueue in firsts for key in own_keys(subqueue.key)}
+        rivals = [each.waiter for key in keys if (each := self.capacities[key].reservation)]
+        used = self._tables.last_reserved_starts(
+            {
+                (subqueue.queue, key)
+                for subqueue, _since in (*waiters, *rivals)
+                for key in (subqueue.key or "", *own_keys(subqueue.key))
+            }
+        )
+        plan = partial(
+            plan_reservations, waiters, self.capacities, used, lasts=lasts, now=self._now
+        )
+        self._lock(plan())
         # Another claim may have changed a reservation before this one had the lock.
-        planned = plan_reservations(waiters, self.capacities, lasts=lasts, now=self._now)
+        planned = plan()
         changes = {key: reservation for key, reservation in planned.items() if key in self._locked}
         self._tables.save_reservations(changes)
         for key, reservation in changes.items():

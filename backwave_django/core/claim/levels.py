@@ -328,7 +328,9 @@ class LevelSearch:
             and self.ledger.full_keys(head.subqueue, head.keys)
         ]
         firsts = {head.subqueue: head.first.due_at for head in waiters}
-        has_changed = self.ledger.reserve(firsts, lasts=self.request.lease_duration)
+        has_changed = bool(firsts) and self.ledger.reserve(
+            firsts, lasts=self.request.lease_duration
+        )
         if has_changed:
             self.memory.contested_since = None
         for head in waiters:

@@ -69,19 +69,27 @@ def plan_starts(
 
 def _merge(backlog: Backlog, heads: list[Head], ledger: Ledger) -> TurnOrder:
     """Put copies of ready and blocked subqueues into one order."""
-    share_turns: dict[str, int] = {}
-    for head in heads:
-        share = head.subqueue.share
-        turn = backlog.order_of(head).shares[share].turn
-        share_turns[share] = max(turn, share_turns.get(share, turn))
+    share_turns: Counter[str] = Counter()
+    key_turns: Counter[tuple[str, str | None]] = Counter()
+    shares = {head: backlog.order_of(head).shares[head.subqueue.share] for head in heads}
+    for head, share in shares.items():
+        name, key = head.subqueue.share, head.first_key
+        share_turns[name] = max(share_turns[name], share.turn)
+        key_turns[name, key] = max(key_turns[name, key], share.by_turn[key].turn)
+
+    def last_turns(head: Head) -> tuple[int, int, int]:
+        name = head.subqueue.share
+        return share_turns[name], key_turns[name, head.first_key], head.turn
+
     order = TurnOrder(count())
-    for head in sorted(heads, key=lambda head: (share_turns[head.subqueue.share], head.turn)):
+    for head in sorted(heads, key=last_turns):
         if _goes_first(backlog, head, ledger):
             order.add(Head(head.subqueue, head.keys, START, head.turn))
         else:
-            order.add(Head(head.subqueue, head.keys, head.first, head.turn, head.has_more))
-    for share in backlog.owed & order.shares.keys():
-        order.shares[share].is_turn_owed = True
+            is_backlog = shares[head].is_backlog(head)
+            order.add(Head(head.subqueue, head.keys, head.first, head.turn, is_backlog))
+    for name in backlog.owed & order.shares.keys():
+        order.shares[name].is_turn_owed = True
     return order
 
 

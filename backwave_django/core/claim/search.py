@@ -140,7 +140,8 @@ class Search:
     def _take_keyed(self, level: Level, queue_keys: tuple[str, ...]) -> bool:
         """Lease the jobs of a level. Return false if it turns out to have no keyed ones."""
         name = (self._request.pump_id, level.queue, level.priority)
-        if name not in self._memory.levels:
+        is_new = name not in self._memory.levels
+        if is_new:
             backlog = Backlog()
             self._memory.levels[name] = LevelMemory(backlog, Discovery(backlog))
         memory = self._memory.levels[name]
@@ -149,6 +150,8 @@ class Search:
             del self._memory.levels[name]
             self._is_survey_outdated = True
             return False
+        if is_new and self._request.first_turn and not self._exact:
+            memory.backlog.ready.skip_turns(self._request.first_turn)
         search = LevelSearch(
             tables=self._tables,
             ledger=self._ledger,
@@ -202,6 +205,7 @@ class Search:
             yield earliest
         if memory and backlog:
             yield memory.retry_at
+            yield memory.discovery.owed_scan_at
             yield earliest if backlog.openings.has_untimed else None
             opens_at = backlog.openings.next_time()
             yield opens_at and max(opens_at, earliest)

@@ -8,7 +8,7 @@ from typing import NamedTuple, Protocol
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.buckets import Bucket
 from backwave_django.core.limits.capacity import Capacity, Reservation
-from backwave_django.core.limits.subqueues import Position, Subqueue
+from backwave_django.core.limits.subqueues import Position, QueueAndKey, Subqueue
 
 
 class Level(NamedTuple):
@@ -89,8 +89,8 @@ class ClaimTables(Protocol):
     def last_operator_action(self) -> int:
         """Return a number that changes whenever an operator does something."""
 
-    def last_reserved_starts(self, subqueues: Sequence[Subqueue]) -> Mapping[Subqueue, datetime]:
-        """Return when jobs with the queue and key of each subqueue last used a reservation."""
+    def last_reserved_starts(self, keys: Collection[QueueAndKey]) -> Mapping[QueueAndKey, datetime]:
+        """Return when jobs of these queues and limit keys last started in a reserved slot."""
 
     def clock(self) -> datetime:
         """Return the database's time."""
@@ -121,5 +121,5 @@ class ClaimTables(Protocol):
     def save_reservations(self, changes: Mapping[str, Reservation | None]) -> None:
         """Store the reservations of locked keys. ``None`` ends one."""
 
-    def note_reserved_starts(self, subqueues: Collection[Subqueue]) -> None:
-        """Record that jobs of ``subqueues`` have just used a reservation."""
+    def note_reserved_starts(self, keys: Collection[QueueAndKey]) -> None:
+        """Record that jobs of these queues and limit keys have started in a reserved slot."""

@@ -2,19 +2,21 @@
 
 Shares take turns, one start each. Jobs without a share are one more share.
 
-Within a share, the oldest job starts. But if that job has a limit key, and more of its subqueue
-are due, the subqueue *owes a turn*: the next start goes to the subqueue that has waited longest for
-one. So a job keeps about the place that it would have without limits, and no limited backlog can
-lock the other jobs out.
+Within a share, the oldest job starts. But if that job has a limit key under which more jobs are
+due, it *owes a turn*: the next start goes to the key that has waited longest for one. So a job
+keeps about the place that it would have without limits, and no limited backlog locks others out.
+
+Jobs with several keys count under the first, such as their vendor. That key's subqueues, one for
+each customer, take its turns in rotation. Jobs without a limit count as one more key.
 """
 
 from bisect import bisect_left, insort
 from collections import OrderedDict
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 from operator import attrgetter
-from typing import Final
+from typing import Any, Final
 
 from backwave_django.core.limits.subqueues import Position, Subqueue
 
@@ -40,9 +42,22 @@ class Head:
     waited_for: frozenset[str] = frozenset()
 
     @property
-    def is_limited_backlog(self) -> bool:
-        """Whether this subqueue owes a turn after each start that it gets for its age."""
-        return self.has_more and bool(self.keys)
+    def first_key(self) -> str | None:
+        """The key whose turns this subqueue takes, or ``None`` if it has no limit."""
+        return self.keys[0] if self.keys else None
+
+
+@dataclass(slots=True)
+class KeyTurn:
+    """The subqueues with one first key, in rotation. ``turn`` numbers the key's last turn."""
+
+    turn: int
+    heads: OrderedDict[Subqueue, Head] = field(default_factory=OrderedDict)
+
+    @property
+    def next(self) -> Head:
+        """The subqueue that takes this key's next turn."""
+        return next(iter(self.heads.values()))
 
 
 @dataclass(slots=True)
@@ -51,26 +66,41 @@ class Share:
 
     turn: int
     by_age: list[Head] = field(default_factory=list)
-    by_turn: OrderedDict[Subqueue, Head] = field(default_factory=OrderedDict)
+    by_turn: OrderedDict[str | None, KeyTurn] = field(default_factory=OrderedDict)
     is_turn_owed: bool = False
 
     @property
     def next(self) -> Head:
         """The subqueue that starts this share's next job."""
-        return next(iter(self.by_turn.values())) if self.is_turn_owed else self.by_age[0]
+        return next(iter(self.by_turn.values())).next if self.is_turn_owed else self.by_age[0]
+
+    def is_backlog(self, head: Head) -> bool:
+        """Return whether a subqueue owes a turn after a start that it gets for its age."""
+        return bool(head.keys) and (head.has_more or len(self.by_turn[head.first_key].heads) > 1)
 
     def front(self, count: int, *, skip: Container[Head], with_turns: bool) -> list[Head]:
         """Return the subqueues that may start this share's next ``count`` jobs."""
-        oldest = list(islice((head for head in self.by_age if head not in skip), count))
-        if not (with_turns or self.is_turn_owed or any(h.is_limited_backlog for h in oldest)):
+        oldest = _first(self.by_age, count, skip=skip)
+        if not (with_turns or self.is_turn_owed or any(map(self.is_backlog, oldest))):
             return oldest
-        in_turn = islice((head for head in self.by_turn.values() if head not in skip), count)
+        keys = list(islice(self.by_turn.values(), count))
+        each = -(-count // len(keys))
+        in_turn = (head for key in keys for head in _first(key.heads.values(), each, skip=skip))
         return list(dict.fromkeys((*oldest, *in_turn)))
 
     def unsort(self, head: Head) -> None:
         """Take ``head`` out of the order by age."""
         start = bisect_left(self.by_age, head.first, key=_FIRST)
         del self.by_age[self.by_age.index(head, start)]
+
+
+def _first(heads: Iterable[Head], count: int, *, skip: Container[Head]) -> list[Head]:
+    return list(islice((head for head in heads if head not in skip), count))
+
+
+def _rotate(order: OrderedDict[Any, Any], fraction: float) -> None:
+    for name in list(islice(order, int(fraction * len(order)))):
+        order.move_to_end(name)
 
 
 class TurnOrder:
@@ -87,7 +117,8 @@ class TurnOrder:
         return self._size
 
     def __iter__(self) -> Iterator[Head]:
-        return (head for share in self.shares.values() for head in share.by_turn.values())
+        keys = (key for share in self.shares.values() for key in share.by_turn.values())
+        return (head for key in keys for head in key.heads.values())
 
     @property
     def next(self) -> Head:
@@ -99,7 +130,10 @@ class TurnOrder:
         share = self.shares.get(head.subqueue.share)
         if share is None:
             share = self.shares[head.subqueue.share] = Share(next(self._turns))
-        share.by_turn[head.subqueue] = head
+        key = share.by_turn.get(head.first_key)
+        if key is None:
+            key = share.by_turn[head.first_key] = KeyTurn(next(self._turns))
+        key.heads[head.subqueue] = head
         insort(share.by_age, head, key=_FIRST)
         self._size += 1
 
@@ -107,7 +141,10 @@ class TurnOrder:
         """Remove a subqueue."""
         share = self.shares[head.subqueue.share]
         share.unsort(head)
-        del share.by_turn[head.subqueue]
+        key = share.by_turn[head.first_key]
+        del key.heads[head.subqueue]
+        if not key.heads:
+            del share.by_turn[head.first_key]
         self._size -= 1
         if not share.by_turn:
             del self.shares[head.subqueue.share]
@@ -123,8 +160,13 @@ class TurnOrder:
     def note_start(self, head: Head) -> bool:
         """End the turn of a subqueue and of its share. Return whether the subqueue owes a turn."""
         share = self.shares[head.subqueue.share]
-        share.is_turn_owed = head is share.by_age[0] and head.is_limited_backlog
-        share.by_turn.move_to_end(head.subqueue)
+        share.is_turn_owed = head is share.by_age[0] and share.is_backlog(head)
+        key = share.by_turn[head.first_key]
+        # An old backlog must not use up the turns of the key's other subqueues.
+        if head is key.next:
+            share.by_turn.move_to_end(head.first_key)
+            key.turn = next(self._turns)
+        key.heads.move_to_end(head.subqueue)
         head.turn = next(self._turns)
         self.end_turn(head.subqueue.share)
         return share.is_turn_owed
@@ -134,6 +176,18 @@ class TurnOrder:
         if share in self.shares:
             self.shares.move_to_end(share)
             self.shares[share].turn = next(self._turns)
+
+    def skip_turns(self, fraction: float) -> None:
+        """Begin the rotations of shares and of keys at this fraction of a round."""
+        _rotate(self.shares, fraction)
+        for share in self.shares.values():
+            share.turn = next(self._turns)
+            _rotate(share.by_turn, fraction)
+            for key in share.by_turn.values():
+                key.turn = next(self._turns)
+                _rotate(key.heads, fraction)
+                for head in key.heads.values():
+                    head.turn = next(self._turns)
 
     def front(self, count: int, *, skip: Container[Head], owed: Container[str]) -> list[Head]:
         """Return the subqueues that may start the next ``count`` jobs, apart from ``skip``.

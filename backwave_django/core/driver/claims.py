@@ -8,6 +8,7 @@ of slots the shares follow the weights, and no queue waits longer than one round
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple
+from zlib import crc32
 
 from backwave_django.core.contract import ClaimAnswer, ClaimRequest
 from backwave_django.core.driver.commands import Claim
@@ -61,6 +62,8 @@ class Claiming:
 
     def __init__(self, config: DriverConfig) -> None:
         self._config = config
+        is_short_lived = config.stop.once or config.stop.max_jobs is not None
+        self._first_turn = crc32(config.pump_id.bytes) / 2**32 if is_short_lived else 0.0
         self._dispatcher = Dispatcher(queues=tuple(config.queues), weights=config.weights)
         self._hinted: dict[tuple[str, int], None] = {}
         self._begun = 0
@@ -105,6 +108,7 @@ class Claiming:
                     retries=self._config.retries,
                     declared=self._config.declared,
                     hinted=hinted,
+                    first_turn=self._first_turn,
                 )
             )
             for share in self._dispatcher.shares(size)

@@ -6,8 +6,9 @@ Such jobs reserve the next slot of a key that blocks them. They reserve one key 
 narrowest first, so that few slots stand idle. A key has one reservation.
 
 The jobs that have waited longer take a reservation over, so two jobs never wait for each other.
-When a job uses a reservation, its subqueue begins to wait again. So a backlog cannot take every
-slot. Reservations only change the order of starts: no limit depends on them.
+When a job uses a reservation, its subqueue begins to wait again, and against other queues so does
+its whole queue. So a backlog cannot take every slot, however many subqueues it has.
+Reservations only change the order of starts: no limit depends on them.
 """
 
 from collections.abc import Iterable, Mapping
@@ -18,6 +19,7 @@ from backwave_django.core.bounds import MAX_CAP, RESERVE_AFTER
 from backwave_django.core.limits.capacity import Capacity, Reservation, Waiter
 from backwave_django.core.limits.keys import keys_of, own_keys
 from backwave_django.core.limits.rates import Rate
+from backwave_django.core.limits.subqueues import QueueAndKey
 
 #: A job that cannot start within this time keeps no slot idle.
 _LONG: Final = timedelta(seconds=1)
@@ -26,24 +28,47 @@ _LONG: Final = timedelta(seconds=1)
 def plan_reservations(
     waiters: Iterable[Waiter],
     capacities: Mapping[str, Capacity],
+    last_used: Mapping[QueueAndKey, datetime],
     *,
     lasts: timedelta,
     now: datetime,
 ) -> dict[str, Reservation | None]:
-    """Return, by limit key, the next starts to reserve for blocked jobs. ``None`` ends one."""
+    """Return, by limit key, the next starts to reserve for blocked jobs. ``None`` ends one.
+
+    ``last_used`` has the last start in a reserved slot for each queue and key, single or joined.
+    """
     changes: dict[str, Reservation | None] = {}
-    for waiter in sorted(waiters, key=lambda waiter: waiter.since):
+    restarted = [
+        _restart(each, _keys_that_restart(each, capacities), last_used) for each in waiters
+    ]
+    for waiter in sorted(restarted, key=lambda waiter: waiter.since):
         wanted, start_at = _keys_to_reserve(waiter, capacities, now=now)
         for key in own_keys(waiter.subqueue.key):
             current = changes.get(key, capacities[key].reservation)
             if current is None or not current.is_for(waiter.subqueue):
-                if key in wanted and (current is None or _outranks(waiter, current.waiter, now)):
+                rival = current and current.waiter
+                if rival and rival.subqueue.queue != waiter.subqueue.queue:
+                    rival = _restart(rival, [key], last_used)
+                if key in wanted and (rival is None or _outranks(waiter, rival, now)):
                     changes[key] = Reservation(waiter, start_at + lasts)
             elif key not in wanted:
                 changes[key] = None
             elif current.until < start_at + lasts / 2:
                 changes[key] = Reservation(waiter, start_at + lasts)
     return changes
+
+
+def _keys_that_restart(waiter: Waiter, capacities: Mapping[str, Capacity]) -> list[str]:
+    """Return the keys under which a reserved start in a waiter's queue restarts its wait."""
+    queue, stored = waiter.subqueue.queue, waiter.subqueue.key or ""
+    return [stored, *(key for key in own_keys(stored) if capacities[key].is_contested(queue))]
+
+
+def _restart(
+    waiter: Waiter, keys: Iterable[str], last_used: Mapping[QueueAndKey, datetime]
+) -> Waiter:
+    starts = (last_used.get((waiter.subqueue.queue, key), waiter.since) for key in keys)
+    return waiter._replace(since=max((waiter.since, *starts)))
 
 
 def _outranks(waiter: Waiter, other: Waiter, now: datetime) -> bool:

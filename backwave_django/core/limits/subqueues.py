@@ -1,7 +1,9 @@
 """Subqueues: the scheduled jobs that have the same limits and take their turn together."""
 
 from datetime import UTC, datetime
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
+
+QueueAndKey: TypeAlias = tuple[str, str]
 
 
 class Subqueue(NamedTuple):

@@ -3,13 +3,13 @@
 A claim writes a row only while it has locked the row's key, so it never waits for another claim.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from datetime import datetime
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from backwave_django.core.limits.capacity import Reservation, Waiter
-from backwave_django.core.limits.subqueues import Subqueue
+from backwave_django.core.limits.subqueues import QueueAndKey, Subqueue
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -92,23 +92,21 @@ def save_reservations(
 
 
 def last_reserved_starts(
-    session: Session, subqueues: Sequence[Subqueue]
-) -> dict[Subqueue, datetime]:
-    """Return when jobs with the queue and key of each subqueue last used a reservation."""
-    keys = {subqueue: _row_key(subqueue) for subqueue in subqueues}
-    used = dict(session.executor.fetch(_LAST_USED, {"keys": list(keys.values())}))
-    return {subqueue: used[key] for subqueue, key in keys.items() if key in used}
+    session: Session, keys: Collection[QueueAndKey]
+) -> dict[QueueAndKey, datetime]:
+    """Return when jobs of these queues and limit keys last started in a reserved slot."""
+    by_row = {_row_key(*each): each for each in keys}
+    rows = session.executor.fetch(_LAST_USED, {"keys": list(by_row)})
+    return {by_row[row.key]: row.used_at for row in rows}
 
 
-def note_reserved_starts(
-    session: Session, subqueues: Collection[Subqueue], *, now: datetime
-) -> None:
-    """Record that jobs of ``subqueues``, whose keys are locked, have used a reservation."""
-    keys = sorted(set(map(_row_key, subqueues)))
-    session.executor.execute_many(_USE, [{"key": key, "now": now} for key in keys])
+def note_reserved_starts(session: Session, keys: Collection[QueueAndKey], *, now: datetime) -> None:
+    """Record that jobs of these queues and locked keys have started in a reserved slot."""
+    rows = [{"key": _row_key(*each), "now": now} for each in sorted(keys)]
+    session.executor.execute_many(_USE, rows)
 
 
-def _row_key(subqueue: Subqueue) -> str:
-    """Return a name for the queue and limit key together, which could be too long for a row."""
-    digest = blake2b(f"{subqueue.queue}\0{subqueue.key}".encode(), digest_size=16)
+def _row_key(queue: str, key: str) -> str:
+    """Return a name for a queue and a limit key together, which could be too long for a row."""
+    digest = blake2b(f"{queue}\0{key}".encode(), digest_size=16)
     return f"backwave.turn|{digest.hexdigest()}"

@@ -17,7 +17,7 @@ from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.buckets import Bucket
 from backwave_django.core.limits.capacity import Capacity, Reservation
-from backwave_django.core.limits.subqueues import Position, Subqueue
+from backwave_django.core.limits.subqueues import Position, QueueAndKey, Subqueue
 from backwave_django.store.claim import capacity, reservations
 from backwave_django.store.claim.fast_path import KnownLevels
 from backwave_django.store.claim.subqueues import list_subqueues, read_jobs, read_page
@@ -77,9 +77,9 @@ class SqlTables(ClaimTables):
         """Return the ID of the newest entry in the audit log."""
         return int(self._session.executor.fetch(_LAST_ACTION, {})[0][0])
 
-    def last_reserved_starts(self, subqueues: Sequence[Subqueue]) -> Mapping[Subqueue, datetime]:
-        """Return when each subqueue last used a reservation."""
-        return reservations.last_reserved_starts(self._session, subqueues)
+    def last_reserved_starts(self, keys: Collection[QueueAndKey]) -> Mapping[QueueAndKey, datetime]:
+        """Return when jobs of these queues and limit keys last started in a reserved slot."""
+        return reservations.last_reserved_starts(self._session, keys)
 
     def clock(self) -> datetime:
         """Return the database's time."""
@@ -152,6 +152,6 @@ class SqlTables(ClaimTables):
         """Store or end the reservations of locked keys."""
         reservations.save_reservations(self._session, changes, now=self._now)
 
-    def note_reserved_starts(self, subqueues: Collection[Subqueue]) -> None:
-        """Record that jobs of ``subqueues`` have just used a reservation."""
-        reservations.note_reserved_starts(self._session, subqueues, now=self._now)
+    def note_reserved_starts(self, keys: Collection[QueueAndKey]) -> None:
+        """Record that jobs of these queues and limit keys have started in a reserved slot."""
+        reservations.note_reserved_starts(self._session, keys, now=self._now)

@@ -220,3 +220,23 @@ def test_turn_claims_no_job_of_the_key_that_it_holds(store: Store) -> None:
     outcome = failed(*ask(store).jobs, holds=(("a", HOUR),))
     _, answer = store.turn([outcome], claim_request(declared=CODE), now=LATER)
     assert answer.jobs == ()
+
+
+@pytest.mark.parametrize("priority", [0, 10])
+def test_queue_gets_a_vendors_slots_beside_an_old_backlog_of_many_customers(
+    store: Store, priority: int
+) -> None:
+    store.enqueue([job(n, "vendor", f"customer:{n % 20}") for n in range(1, 101)])
+    running = list(ask(store).jobs)
+    options = {"queue": "mail", "priority": priority, "due_at": LATER}
+    store.enqueue([job(n, "vendor", f"customer:{n}", **options) for n in range(201, 206)])
+    started: list[LeasedJob] = []
+    for step in range(1, 25):
+        now, ended = LATER + step * SECOND / 2, running.pop(0)
+        store.report([succeeded(ended)], now=now)
+        # The pump that frees the slot is the first to ask for it.
+        for queue in sorted(QUEUES, key=lambda queue: queue != ended.queue):
+            jobs = ask(store, queue, now=now).jobs
+            running += jobs
+            started += jobs
+    assert sum(each.queue == "mail" for each in started) == 5

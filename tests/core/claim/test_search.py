@@ -140,7 +140,7 @@ def test_keys_that_wait_for_their_rate_cost_nothing_until_they_open(pump):
     assert len(pump.poll(limit=50)) == 100
     pump.claim()
     answer = pump.claim()
-    assert (answer.short, answer.next_due, pump.read.total()) == (True, NOW + HOUR, 0)
+    assert (answer.short, pump.read.total()) == (True, 0)
     assert len(pump.poll(NOW + HOUR, limit=50)) == 100
 
 
@@ -335,3 +335,34 @@ def test_pump_polls_early_and_backs_off_while_another_queue_uses_its_key(pump):
         delays.append((retry_at - now) / MOMENT)
         now = retry_at
     assert delays == [5, 5, 10, 20]
+
+
+def test_idle_pump_comes_back_for_the_scan_that_a_claim_has_left_out(pump):
+    keys = [f"hourly:{number}" for number in range(35)]
+    pump.enqueue(*keys, *keys)
+    pump.poll(limit=50)
+    late = pump.enqueue("idle", due_at=T0 + SECOND)
+    scan_at = pump.claim(NOW + MOMENT).next_due
+    assert scan_at < NOW + SECOND
+    answer = pump.claim(scan_at)
+    assert (numbers(answer.jobs), answer.next_due) == (late, NOW + HOUR)
+
+
+@pytest.mark.parametrize("limit", [1, 4])
+@pytest.mark.parametrize("jobs_each", [1, 3])
+def test_backlog_of_a_vendor_gives_turns_however_many_customers_it_has(pump, jobs_each, limit):
+    pump.store.set_limit("vendor", number=999, actor=ACTOR, now=T0)
+    pump.enqueue(*customers(10) * jobs_each, *customers(30)[10:] * jobs_each)
+    others = pump.enqueue(None, None, None, "idle")
+    started = [job for _ in range(12 // limit) for job in pump.claim(limit=limit).jobs]
+    assert set(others) <= set(numbers(started))
+
+
+def test_short_lived_pumps_begin_with_different_shares(pump):
+    for share in "abcd":
+        pump.enqueue(*["idle"] * 9, share=share)
+    started = []
+    for first_turn in (0.0, 0.3, 0.6, 0.9):
+        pump.memory = ClaimMemory()
+        started += numbers(pump.claim(limit=1, first_turn=first_turn).jobs)
+    assert started == [1, 10, 19, 28]

@@ -64,3 +64,9 @@ def test_idle_means_a_short_empty_answer_with_nothing_due():
         claiming = Claiming(config(**rule))
         claiming.note_answer(answer(*found, short=short, next_due=next_due), idle=idle, now=T0)
         assert claiming.open is still_open
+
+
+def test_only_a_pump_that_ends_after_some_jobs_begins_its_turns_elsewhere():
+    rules = (StopRule(), StopRule(max_jobs=5))
+    lasting, brief = (Claiming(config(stop=rule)).claims(1)[0] for rule in rules)
+    assert lasting.request.first_turn == 0 < brief.request.first_turn < 1

@@ -83,12 +83,16 @@ def report_steps_over_a_held_lease() -> None:
         assert [row.verdict for row in rows] == [Verdict.BUSY]
 
 
+#: The statement that leases jobs under a limit.
+LEASING = r"%\(counts\)s"
+
+
 def limit_holds_when_another_claims_before_the_lock() -> None:
     _claimed_between(r"\bcount\(\*\)", after=True)
 
 
 def limit_holds_when_another_claims_after_the_count() -> None:
-    _claimed_between(r"SELECT j\.id FROM \S+ j WHERE j\.state = 'scheduled'")
+    _claimed_between(LEASING)
 
 
 def _claimed_between(pattern: str, *, after: bool = False) -> None:
@@ -116,7 +120,7 @@ def limit_holds_for_one_who_claims_before_the_commit() -> None:
             claiming.start()
             until(lambda: not claiming.is_alive() or somebody_waits(), what="the other claims")
 
-        moment = Interposed(one.executor, r"FROM unnest\(%\(ids\)s", claim, after=True)
+        moment = Interposed(one.executor, LEASING, claim, after=True)
         moment.store.claim(claim_request(), now=T0)
         claiming.join(30)
         assert moment.happened

@@ -143,7 +143,8 @@ def observers_told_after_the_commit() -> Iterator[None]:
         yield
 
 
-_LIMIT_LOCK = r"pg_try_advisory_xact_lock\(([^)]*\(k\.key\))\)"
+#: Both the lock that is only tried, and the one that is waited for.
+_LIMIT_LOCK = r"pg_(?:try_)?advisory_xact_lock\(([^)]*hashtext\((?:k\.key|%\(key\)s)\))\)"
 _QUEUED_ROWS_ARE_TRUSTED = Swap(r"(s\.parent_id = o\.id) FOR UPDATE OF s SKIP LOCKED", r"\1")
 
 MUTATIONS = (

@@ -35,7 +35,7 @@ from tests.support.builders import (
     uid,
 )
 from tests.support.waiting import until
-from tests.torture.races.checks import somebody_waits, stores
+from tests.torture.races.checks import LEASING, somebody_waits, stores
 from tests.torture.races.interposing import Interposed
 from tests.torture.races.mutations import Swap, mutated
 from tests.torture.races.rivalry import at_once, patiently
@@ -278,7 +278,7 @@ def test_a_claim_waits_only_a_moment_for_another_claim_under_its_limit(is_frozen
             second.start()
             until(lambda: answers or (not is_frozen and somebody_waits()))
 
-        moment = Interposed(one.executor, r"FROM unnest\(%\(ids\)s", claim, after=True)
+        moment = Interposed(one.executor, LEASING, claim, after=True)
         assert len(moment.store.claim(claim_request(limit=2), now=T0).jobs) == 2
         second.join(30)
         assert len(answers[0].jobs) == (0 if is_frozen else 3)
