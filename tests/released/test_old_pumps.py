@@ -2,7 +2,6 @@
 
 import os
 import sys
-from collections import Counter
 
 import pytest
 from django.core.management import call_command
@@ -133,7 +132,7 @@ def test_old_pump_runs_a_saved_schedule_and_old_migrate_leaves_it_alone(field, t
     assert Job.objects.filter(schedule="echo:7", output="7").exists()
 
 
-def test_pump_of_the_last_release_shares_a_limit_and_obeys_a_strict_rate(field, tmp_path):
+def test_pump_of_the_last_release_starts_nothing_under_an_operators_strict_rate(field, tmp_path):
     def start(code, *arguments):
         path = os.pathsep.join(map(str, (code, HERE / "project")))
         return field.start(sys.executable, "-P", *arguments, environ={"PYTHONPATH": path})
@@ -142,20 +141,15 @@ def test_pump_of_the_last_release_shares_a_limit_and_obeys_a_strict_rate(field, 
     connection.close()
     field.open_gate()
     assert start(ROOT, "-c", ENQUEUE, str(field.gate)).wait() == 0
-    jobs = list(Job.objects.order_by("pk").values_list("pk", flat=True))
-    Job.objects.filter(pk__in=jobs[:10]).update(limit_key="quota")
-    Job.objects.filter(pk__in=jobs[10:]).update(limit_key="shared")
-    ours = Job.objects.filter(pk__in=jobs)
-    Limit.objects.create(key="quota", rate="3/day strict", source="operator")
-    Limit.objects.create(key="shared", rate="4/day", source="operator")
+    limit = Limit.objects.create(key="gateway", rate="3/day strict", source="operator")
     old = start(unpack("1.0.0", directory=tmp_path), "-m", "django", "runpumps")
-    field.until(lambda: ours.filter(state="succeeded").count() == 4)
-    start(ROOT, "-m", "django", "runpumps")
-    field.until(lambda: ours.filter(state="succeeded").count() == 7)
-    # The claim that finds this job has seen the others too.
-    Job.objects.filter(pk=jobs[-1]).update(limit_key=None)
-    field.until(lambda: ours.filter(state="succeeded").count() == 8)
-    started = ours.filter(run__gt=0).values_list("limit_key", flat=True)
-    assert Counter(started) == {"quota": 3, "shared": 4, None: 1}
+    field.until(lambda: "nothing starts under gateway" in old.log)
+    new = start(ROOT, "-m", "django", "runpumps")
+    echoes = Job.objects.filter(limit_key="gateway")
+    field.until(lambda: echoes.filter(state="succeeded").count() >= 3)
+    new.terminate()
+    assert (new.wait(), echoes.filter(run__gt=0).count()) == (0, 3)
+    limit.delete()
+    field.until(lambda: not echoes.exclude(state="succeeded").exists())
     old.terminate()
     assert (old.wait(), "halted" in old.log) == (0, False)

@@ -40,25 +40,34 @@ class _Numbered(NamedTuple):
 
 _COLUMNS: Final = "j.share, j.limit_key, j.priority, j.due_at, j.id"
 
+_PAGE: Final = f"""
+SELECT {_COLUMNS} FROM {{job}} j{{index:backwave_job_claim_due}}
+WHERE {{by_due_time:j}} AND j.queue = %(queue)s AND j.priority = %(priority)s
+  AND j.due_at <= %(now)s AND AFTER
+ORDER BY j.due_at, j.id LIMIT %(size)s"""  # noqa: S608 - constants
+_WHOLE_PAGE: Final = Statement(
+    _PAGE.replace("AFTER", "(j.due_at > %(due_at)s OR j.due_at = %(due_at)s AND j.id > %(id)s)"),
+    _Job,
+)
+
+
+def _read_page_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[_Numbered]:
+    """Read all jobs of a page, because MySQL's window functions would read each many times."""
+    jobs = executor.fetch(_WHOLE_PAGE, parameters)
+    return [_Numbered(job, number) for number, job in enumerate(jobs, start=1)]
+
+
 # Only the first job of each subqueue is sent, and the last job of a full page.
-_PAGE: Final = """
+READ_PAGE: Final = Statement(
+    """
 SELECT n.share, n.limit_key, n.priority, n.due_at, n.id, n.number FROM (
   SELECT p.*, row_number() OVER (
     PARTITION BY {bytewise:p.share}, {bytewise:p.limit_key} ORDER BY p.number) AS in_subqueue
-  FROM (SELECT o.*, row_number() OVER (ORDER BY o.due_at, o.id) AS number FROM (
-    SELECT j.share, j.limit_key, j.priority, j.due_at, j.id
-    FROM {job} j{index:backwave_job_claim_due}
-    WHERE {by_due_time:j} AND j.queue = %(queue)s AND j.priority = %(priority)s
-      AND j.due_at <= %(now)s AND AFTER
-    ORDER BY j.due_at, j.id LIMIT %(size)s) o) p) n
+  FROM (SELECT o.*, row_number() OVER (ORDER BY o.due_at, o.id) AS number FROM (PAGE) o) p) n
 WHERE n.in_subqueue = 1 OR n.number = %(size)s
-"""
-READ_PAGE: Final = Statement(
-    _PAGE.replace("AFTER", "(j.due_at, j.id) > (%(due_at)s, %(id)s)"),
+""".replace("PAGE", _PAGE.replace("AFTER", "(j.due_at, j.id) > (%(due_at)s, %(id)s)")),
     _Numbered,
-    stepwise=_PAGE.replace(
-        "AFTER", "(j.due_at > %(due_at)s OR j.due_at = %(due_at)s AND j.id > %(id)s)"
-    ),
+    stepwise=_read_page_in_steps,
 )
 
 
@@ -91,6 +100,7 @@ _LIST_IN_STEPS: Final = SkipScan(
     _Job,
     by=("share", "limit_key", "priority"),
     then=("due_at", "id"),
+    page=16,
 )
 LIST_SUBQUEUES: Final = Statement(
     f"""

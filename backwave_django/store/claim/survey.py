@@ -75,7 +75,7 @@ class _LevelsInSteps:
     def __init__(self, jobs: str, *, is_keyed: bool) -> None:
         select = f"SELECT j.priority, j.due_at FROM {jobs} AND j.queue = %(name)s"  # noqa: S608 - constants
         self._is_keyed = is_keyed
-        self._first_jobs = SkipScan(select, _Due, by=("priority",), then=("due_at",))
+        self._first_jobs = SkipScan(select, _Due, by=("priority",), then=("due_at",), page=8)
         future = " AND j.priority = %(value)s AND j.due_at > %(now)s ORDER BY j.due_at LIMIT 1"
         self._next_jobs = for_each("priorities", select + future, _Due)
 
@@ -109,19 +109,23 @@ def _survey_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[
 
 
 def _levels(name: str, jobs: str, *, is_keyed: str) -> str:
-    """Return the common table expressions that list the levels of plain or keyed ``jobs``."""
+    """Return the common table expressions that list the levels of plain or keyed ``jobs``.
+
+    They avoid ``max()``, for which a plan made over an empty table reads all rows.
+    """
     of_level = f"{jobs} AND j.queue = p.queue AND j.priority = p.priority"
     return f"""
 {name}_priority(queue, priority) AS (  -- step by step, over however many jobs there are
-  SELECT served.name, (SELECT max(j.priority) FROM {jobs} AND j.queue = served.name) FROM served
+  SELECT served.name, (SELECT j.priority FROM {jobs}
+    AND j.queue = served.name ORDER BY j.priority DESC LIMIT 1) FROM served
   UNION ALL
-  SELECT p.queue, (SELECT max(j.priority) FROM {jobs}
-    AND j.queue = p.queue AND j.priority < p.priority)
+  SELECT p.queue, (SELECT j.priority FROM {jobs}
+    AND j.queue = p.queue AND j.priority < p.priority ORDER BY j.priority DESC LIMIT 1)
   FROM {name}_priority p WHERE p.priority IS NOT NULL),
 {name}(queue, is_keyed, priority, last_due, next_due) AS (
   SELECT p.queue, {is_keyed}, p.priority,
-    (SELECT max(j.due_at) FROM {of_level} AND j.due_at <= %(now)s),
-    (SELECT min(j.due_at) FROM {of_level} AND j.due_at > %(now)s)
+    (SELECT j.due_at FROM {of_level} AND j.due_at <= %(now)s ORDER BY j.due_at DESC LIMIT 1),
+    (SELECT j.due_at FROM {of_level} AND j.due_at > %(now)s ORDER BY j.due_at LIMIT 1)
   FROM {name}_priority p WHERE p.priority IS NOT NULL)"""  # noqa: S608 - constants
 
 

@@ -366,3 +366,12 @@ def test_short_lived_pumps_begin_with_different_shares(pump):
         pump.memory = ClaimMemory()
         started += numbers(pump.claim(limit=1, first_turn=first_turn).jobs)
     assert started == [1, 10, 19, 28]
+
+
+def test_large_blocked_backlog_hides_a_job_for_few_full_claims(pump):
+    pump.enqueue(
+        *["stopped"] * 600, *(f"key:{n}" for n in range(45)), share="a", due_at=T0 + SECOND
+    )
+    pump.enqueue(*[None] * 9)
+    started = [job.limit_key for _ in range(4) for job in pump.claim(limit=1).jobs]
+    assert "key:0" in started

@@ -5,26 +5,28 @@ WITH RECURSIVE served(name, limited, hours) AS (
   FROM unnest(%(queues)s::text[]) AS s(value) LEFT JOIN "backwave_queue" q ON q.name = s.value
   WHERE q.name IS NULL OR NOT q.paused OR q.paused_until <= %(now)s),
 plain_priority(queue, priority) AS (
-  SELECT served.name, (SELECT max(j.priority) FROM "backwave_job" j WHERE j.state = 'scheduled' AND j.limit_key IS NULL AND j.queue = served.name) FROM served
+  SELECT served.name, (SELECT j.priority FROM "backwave_job" j WHERE j.state = 'scheduled' AND j.limit_key IS NULL
+    AND j.queue = served.name ORDER BY j.priority DESC LIMIT 1) FROM served
   UNION ALL
-  SELECT p.queue, (SELECT max(j.priority) FROM "backwave_job" j WHERE j.state = 'scheduled' AND j.limit_key IS NULL
-    AND j.queue = p.queue AND j.priority < p.priority)
+  SELECT p.queue, (SELECT j.priority FROM "backwave_job" j WHERE j.state = 'scheduled' AND j.limit_key IS NULL
+    AND j.queue = p.queue AND j.priority < p.priority ORDER BY j.priority DESC LIMIT 1)
   FROM plain_priority p WHERE p.priority IS NOT NULL),
 plain(queue, is_keyed, priority, last_due, next_due) AS (
   SELECT p.queue, false, p.priority,
-    (SELECT max(j.due_at) FROM "backwave_job" j WHERE j.state = 'scheduled' AND j.limit_key IS NULL AND j.queue = p.queue AND j.priority = p.priority AND j.due_at <= %(now)s),
-    (SELECT min(j.due_at) FROM "backwave_job" j WHERE j.state = 'scheduled' AND j.limit_key IS NULL AND j.queue = p.queue AND j.priority = p.priority AND j.due_at > %(now)s)
+    (SELECT j.due_at FROM "backwave_job" j WHERE j.state = 'scheduled' AND j.limit_key IS NULL AND j.queue = p.queue AND j.priority = p.priority AND j.due_at <= %(now)s ORDER BY j.due_at DESC LIMIT 1),
+    (SELECT j.due_at FROM "backwave_job" j WHERE j.state = 'scheduled' AND j.limit_key IS NULL AND j.queue = p.queue AND j.priority = p.priority AND j.due_at > %(now)s ORDER BY j.due_at LIMIT 1)
   FROM plain_priority p WHERE p.priority IS NOT NULL),
 keyed_priority(queue, priority) AS (
-  SELECT served.name, (SELECT max(j.priority) FROM "backwave_job" j WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL AND j.run >= 0 AND j.queue = served.name) FROM served
+  SELECT served.name, (SELECT j.priority FROM "backwave_job" j WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL AND j.run >= 0
+    AND j.queue = served.name ORDER BY j.priority DESC LIMIT 1) FROM served
   UNION ALL
-  SELECT p.queue, (SELECT max(j.priority) FROM "backwave_job" j WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL AND j.run >= 0
-    AND j.queue = p.queue AND j.priority < p.priority)
+  SELECT p.queue, (SELECT j.priority FROM "backwave_job" j WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL AND j.run >= 0
+    AND j.queue = p.queue AND j.priority < p.priority ORDER BY j.priority DESC LIMIT 1)
   FROM keyed_priority p WHERE p.priority IS NOT NULL),
 keyed(queue, is_keyed, priority, last_due, next_due) AS (
   SELECT p.queue, true, p.priority,
-    (SELECT max(j.due_at) FROM "backwave_job" j WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL AND j.run >= 0 AND j.queue = p.queue AND j.priority = p.priority AND j.due_at <= %(now)s),
-    (SELECT min(j.due_at) FROM "backwave_job" j WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL AND j.run >= 0 AND j.queue = p.queue AND j.priority = p.priority AND j.due_at > %(now)s)
+    (SELECT j.due_at FROM "backwave_job" j WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL AND j.run >= 0 AND j.queue = p.queue AND j.priority = p.priority AND j.due_at <= %(now)s ORDER BY j.due_at DESC LIMIT 1),
+    (SELECT j.due_at FROM "backwave_job" j WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL AND j.run >= 0 AND j.queue = p.queue AND j.priority = p.priority AND j.due_at > %(now)s ORDER BY j.due_at LIMIT 1)
   FROM keyed_priority p WHERE p.priority IS NOT NULL)
 SELECT served.name, served.limited, served.hours, l.is_keyed, l.priority, l.last_due, l.next_due,
   clock_timestamp() AS clock, COALESCE(statement_timestamp(), clock_timestamp()) AS began

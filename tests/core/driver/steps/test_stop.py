@@ -123,7 +123,8 @@ def test_a_pump_that_finds_nothing_once_exits():
 
 def test_claims_are_cut_to_the_jobs_that_are_left():
     driver = rested(*jobs(1), pool_size=5, stop=StopRule(max_jobs=3))
-    assert driver.step(TICK, now=at(1)) == (claim(2),)
+    (command,) = driver.step(TICK, now=at(1))
+    assert command == claim(2, first_turn=command.request.first_turn)
     assert driver.step(claimed(*jobs(2, 3), short=False), now=at(1)) == (execute(2, 3),)
     assert driver.step(TICK, now=at(2)) == ()
     for number in (1, 2):
