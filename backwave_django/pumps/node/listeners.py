@@ -30,13 +30,15 @@ logger = SafeLogger("backwave.pump")
 FIRST_BACKOFF_SECONDS: Final = 0.5
 MAX_BACKOFF_SECONDS: Final = 5.0
 WATCH_SECONDS: Final = 0.05
-#: How long a connection may be silent before the listener checks that the server responds.
-SILENCE_SECONDS: Final = 60.0
+#: How long a connection may be silent before the listener checks that it is to the primary.
+SILENCE_SECONDS: Final = 10.0
 #: How long a notification from this process to itself may take. It usually takes 1 ms.
 PROBE_SECONDS: Final = 5.0
 #: How long a process whose pumps all rest leaves a notification unread. Each listener wakes for
 #: each job, and would otherwise take the machine's cores from the pump that claims the job.
 REST_SECONDS: Final = 0.01
+#: On a busy pooler, a client may get the same session again by chance.
+_SESSION_CHECKS: Final = 20
 #: After a network outage, TCP retries slowly, which delays new notifications. So a listener
 #: reconnects early.
 _FAST_KEEPALIVES: Final = {
@@ -46,10 +48,14 @@ _FAST_KEEPALIVES: Final = {
 }
 
 
+class _SharedSession(Exception):
+    """A pooler may pass the session on to other clients, which would inherit its ``LISTEN``."""
+
+
 class PostgresListener:
     """Receives wake-up notifications on a ``LISTEN`` connection that nothing else uses.
 
-    The connection is never in a transaction, and never pooled.
+    The connection is never in a transaction, and never shares its session with another client.
     """
 
     def __init__(
@@ -65,6 +71,7 @@ class PostgresListener:
         self._using = using
         #: The alias to listen on: the same database, without a pooler in between.
         self._direct = direct or using
+        self._is_named_direct = bool(direct or url)
         self._closed = threading.Event()
         #: Whether a notification has arrived, or their absence has been logged.
         self._is_checked = False
@@ -102,6 +109,13 @@ class PostgresListener:
                     lost = True
                     self._closed.wait(backoff)
                     backoff = min(backoff * 2, MAX_BACKOFF_SECONDS)
+        except _SharedSession:
+            logger.warning(
+                "DATABASES[%r] is behind a pooler, so pumps find new jobs by polling only: set "
+                'BACKWAVE["DIRECT_DATABASE"] to an alias that bypasses the pooler, or that uses '
+                "its session mode",
+                self._direct,
+            )
         finally:
             self._waking.close()
             self._wake.close()
@@ -137,35 +151,61 @@ class PostgresListener:
             yield self._buffered.popleft().payload
 
     def _on_silence(self, connection: psycopg.Connection[Any]) -> None:
-        """Check that the connection is alive, and warn if no notification has ever arrived."""
-        connection.execute("SELECT 1")
+        """Check that the server is still the primary, and warn if no notification has arrived."""
+        _require_primary(connection)
         if not self._is_checked:
             self._is_checked = True
             logger.warning(
                 "wake-up notifications do not arrive, so pumps find new jobs by polling only: "
-                "DATABASES[%r] sends, DATABASES[%r] listens. Behind a transaction pooler, set "
-                '"DISABLE_SERVER_SIDE_CURSORS": True there and BACKWAVE["DIRECT_DATABASE"]',
+                "DATABASES[%r] sends, DATABASES[%r] listens; check that both are the same database",
                 self._using,
                 self._direct,
             )
 
     def _connect(self) -> psycopg.Connection[Any]:
+        """Open a connection that listens. Raises ``_SharedSession`` behind a transaction pooler."""
         # This import is late, because a project on SQLite has no psycopg.
-        from backwave_django.store.backends.postgresql.connection import ENDS_WHEN_CUT  # noqa: PLC0415
+        from backwave_django.store.backends.postgresql.connection import (  # noqa: PLC0415
+            ENDS_WHEN_CUT,
+            is_behind_pooler,
+        )
 
         connection = _connect(self._direct, url=self._url)
-        settings = [f"SET {name} = {value}" for name, value in ENDS_WHEN_CUT.items()]
         try:
+            wanted = {**ENDS_WHEN_CUT, "application_name": f"backwave:hints:{os.getpid()}"}
+            settings = [f"SET {name} = '{value}'" for name, value in wanted.items()]
+            if is_behind_pooler(connection):
+                self._require_session_mode(connection)
+                settings = []  # They would apply to the pooler's connection, and not to ours.
+            _require_primary(connection)
             connection.execute("; ".join([*settings, f'LISTEN "{CHANNEL}"']).encode())
         except BaseException:
-            connection.close()  # A standby accepts the connection, and refuses LISTEN.
+            connection.close()
             raise
         return connection
+
+    def _require_session_mode(self, connection: psycopg.Connection[Any]) -> None:
+        """Raise ``_SharedSession`` unless a pooler keeps this connection's session for it alone.
+
+        A client cannot ask a pooler for its mode, so the project must name the connection as
+        direct. A second client then checks that statement: if it gets the same session, or makes
+        the first one move, the pooler shares sessions.
+        """
+        from backwave_django.store.backends.postgresql.connection import server_pid  # noqa: PLC0415
+
+        if not self._is_named_direct:
+            raise _SharedSession
+        own = server_pid(connection)
+        with _connect(self._direct, url=self._url) as other:
+            for _ in range(_SESSION_CHECKS):
+                with other.transaction():
+                    if server_pid(other) == own or server_pid(connection) != own:
+                        raise _SharedSession
 
     def _send_probe(self) -> bool:
         """Send a test ``NOTIFY`` the way that enqueues do. Return whether it could be sent."""
         try:
-            with _connect(self._using, purpose="probe") as connection:
+            with _connect(self._using) as connection:
                 connection.execute("SELECT pg_notify(%s, %s)", [CHANNEL, probe(new_id().hex)])
         except database_errors():  # the pumps will log the same error
             return False
@@ -203,6 +243,13 @@ class FileWatch:
             connection.close()
 
 
+def _require_primary(connection: psycopg.Connection[Any]) -> None:
+    """Raise ``OperationalError`` if the server is read-only, as after a switchover."""
+    ((is_read_only,),) = connection.execute("SELECT current_setting('transaction_read_only')::bool")
+    if is_read_only:
+        raise connection.OperationalError("the server is read-only, so no job is enqueued there")
+
+
 def _version(connection: sqlite3.Connection) -> int | None:
     try:
         row = connection.execute("PRAGMA data_version").fetchone()
@@ -211,17 +258,14 @@ def _version(connection: sqlite3.Connection) -> int | None:
     return int(row[0])
 
 
-def _connect(
-    using: str, *, url: str | None = None, purpose: str = "hints"
-) -> psycopg.Connection[Any]:
+def _connect(using: str, *, url: str | None = None) -> psycopg.Connection[Any]:
     # These imports are late, because a project on SQLite has no psycopg.
     import psycopg  # noqa: PLC0415
 
     from backwave_django.store.backends.postgresql.connection import connect  # noqa: PLC0415
 
-    name = {"application_name": f"backwave:{purpose}:{os.getpid()}"}
     if url is not None:
-        parameters: dict[str, Any] = {**PostgreSQL.timeouts, **_FAST_KEEPALIVES, **name}
+        parameters: dict[str, Any] = {**PostgreSQL.timeouts, **_FAST_KEEPALIVES}
         try:
             return psycopg.connect(url, autocommit=True, **parameters)
         except (psycopg.Error, ValueError) as error:
@@ -231,4 +275,4 @@ def _connect(
                 'to see why, set BACKWAVE["DIRECT_DATABASE"] instead'
             ) from None
     options = connections[using].settings_dict["OPTIONS"]
-    return connect(using, {**PostgreSQL.timeouts, **options, **_FAST_KEEPALIVES, **name})
+    return connect(using, {**PostgreSQL.timeouts, **options, **_FAST_KEEPALIVES})

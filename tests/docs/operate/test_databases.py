@@ -8,7 +8,7 @@ from django.db.utils import ConnectionHandler
 
 from backwave_django.checks.databases import check_databases
 from tests.docs.pages import Guide, assert_shows
-from tests.processes.faults.database.test_poolers import pooler  # noqa: F401 - a fixture
+from tests.processes.faults.database.test_poolers import pooler, start_pooler  # noqa: F401 - a fixture
 
 PGBOUNCER = Guide("operate/pgbouncer.md")
 MYSQL = Guide("operate/use-mysql.md")

@@ -9,18 +9,27 @@ from urllib.parse import urlsplit, urlunsplit
 
 from tests.support.waiting import until
 
+POOL_SIZE = 4
+
 
 class PgBouncer:
     """Pools transactions in front of the server of ``url``, as long as it is entered.
 
-    ``mode`` is ``transaction`` or ``session``.
+    ``mode`` is ``transaction`` or ``session``. ``settings`` are further lines of its configuration.
     """
 
     def __init__(
-        self, program: str, *, url: str, directory: Path, mode: str = "transaction"
+        self,
+        program: str,
+        *,
+        url: str,
+        directory: Path,
+        mode: str = "transaction",
+        settings: str = "",
     ) -> None:
         self._program = program
         self._mode = mode
+        self._settings = settings
         self._parts = urlsplit(url)
         self._directory = directory
         self._process: subprocess.Popen[bytes] | None = None
@@ -44,10 +53,10 @@ class PgBouncer:
             f" user={self._parts.username}{password}\n"
             f"[pgbouncer]\npool_mode = {self._mode}\nauth_type = any\nlisten_addr = 127.0.0.1\n"
             f"listen_port = {self._port}\nunix_socket_dir =\nauth_file = {users}\n"
-            "default_pool_size = 4\nmax_client_conn = 100\n"
+            f"default_pool_size = {POOL_SIZE}\nmax_client_conn = 100\n"
             # As many have it; who passes options is then not told that they are lost.
             "ignore_startup_parameters = extra_float_digits,options\n"
-            f"logfile = {self._directory / 'pgbouncer.log'}\n"
+            f"logfile = {self._directory / 'pgbouncer.log'}\n{self._settings}\n"
         )
         for path in (self._directory, configuration, users):
             path.chmod(0o755)

@@ -67,3 +67,29 @@ def test_listener_closes_a_connection_on_which_it_may_not_listen(monkeypatch):
     finally:
         connection_created.disconnect(keep)
     assert [each.closed for each in opened] == [True]
+
+
+@pytest.mark.vendor("postgresql")
+def test_listener_leaves_a_server_that_has_become_read_only(monkeypatch):
+    monkeypatch.setattr(listeners, "SILENCE_SECONDS", 0.01)
+    monkeypatch.setattr(listeners, "FIRST_BACKOFF_SECONDS", 0.01)
+    listener, opened, heard = listeners.PostgresListener(using="default"), [], []
+
+    def keep(connection, **_):
+        opened.append(connection.connection)
+
+    def tell(hint):
+        if not heard:  # This is on the listener's thread, just after its LISTEN.
+            opened[0].execute("SET default_transaction_read_only = on")
+        heard.append(hint)
+
+    connection_created.connect(keep)
+    thread = threading.Thread(target=listener.run, args=(tell,))
+    thread.start()
+    try:
+        until(lambda: len(heard) == 2, seconds=20, what="it listens on a new connection")
+        assert opened[0].closed
+    finally:
+        connection_created.disconnect(keep)
+        listener.close()
+        thread.join()

@@ -50,13 +50,6 @@ def wrapper(db):
 
 
 @on_postgresql
-def test_psycopg_names_statements_by_prepared_idx(raw):
-    raw._prepared._prepared_idx, raw.prepare_threshold = 4711, 0
-    (name,) = psycopg.RawCursor(raw).execute("SELECT name FROM pg_prepared_statements").fetchone()
-    assert name.endswith("4711")
-
-
-@on_postgresql
 def test_psycopg_waits_through_connection_wait(db, caplog):
     lock = "SELECT pg_advisory_xact_lock(1)"
     connection.cursor().execute(lock)  # so the server is silent however long this process pauses
@@ -165,15 +158,6 @@ def test_asgiref_finds_executors_by_context_to_thread_executor_and_thread_sensit
 
     with ThreadPoolExecutor(1, thread_name_prefix="ours") as executor:
         assert asyncio.run(thread_of_a_call(executor)).name.startswith("ours")
-
-
-@on_postgresql
-def test_without_prepared_idx_nothing_is_prepared(raw, monkeypatch, caplog):
-    with monkeypatch.context() as patch:
-        patch.delattr(raw._prepared, "_prepared_idx")
-        pump_connection._prepare_statements(raw)
-    assert raw.prepare_threshold is None
-    assert "_prepared_idx has changed" in caplog.text
 
 
 @on_postgresql

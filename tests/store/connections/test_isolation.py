@@ -51,7 +51,7 @@ def test_pumps_count_leases_as_they_are_whatever_the_database_is_set_to(
 ) -> None:
     monkeypatch.setenv("PGOPTIONS", r"-c default_transaction_isolation=repeatable\ read")
     store = open_store()
-    monkeypatch.setattr(store.executor, "_pooler", pooled)
+    monkeypatch.setattr(store.executor, "_expects_pooler", pooled)
     assert store.executor.fetch(LEVEL, {}) == [("read committed",)]
     with store.executor.transaction():
         assert store.executor.fetch(LEVEL, {}) == [("read committed",)]

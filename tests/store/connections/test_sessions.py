@@ -103,14 +103,6 @@ def test_statements_are_prepared(open_store: OpenStore) -> None:
 
 
 @pytest.mark.vendor("postgresql")
-def test_no_two_sessions_prepare_under_the_same_names(open_store: OpenStore) -> None:
-    prepared = Statement("SELECT name FROM pg_prepared_statements")
-    names = [set(open_store().executor.fetch(prepared, {})) for _ in range(2)]
-    assert all(names)
-    assert names[0].isdisjoint(names[1])
-
-
-@pytest.mark.vendor("postgresql")
 @pytest.mark.django_db(transaction=True)
 def test_behind_a_pooler_settings_are_local_and_nothing_is_prepared() -> None:
     executor = database_of("default").open_pump(

@@ -6,7 +6,6 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
-from secrets import randbits
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
@@ -51,6 +50,14 @@ _LONGEST_WAIT_MS: Final = 2**31 - 1
 _HAS_TRANSACTION_TIMEOUT: Final = 170_000
 #: A healthy server cancels a statement before its client gives up, and reports why.
 _SERVERS_SHARE: Final = 0.8
+_FULL_POOL: Final = (
+    "the pooler may have no free connection, and then leases expire and jobs run twice: make its "
+    "pool larger than the number of jobs that run at the same time, or connect pumps directly"
+)
+
+
+class ServerSilent(psycopg.OperationalError):
+    """The server, or a pooler in front of it, has not responded in time."""
 
 
 def connect(
@@ -86,19 +93,19 @@ def connect(
     return connection
 
 
-def _prepare_statements(connection: psycopg.Connection[Any]) -> None:
-    """Prepare all statements from now on, under names that no other connection has.
+def is_behind_pooler(connection: psycopg.Connection[Any]) -> bool:
+    """Return whether a pooler, in any mode, is between ``connection`` and the server.
 
-    psycopg numbers them. Behind a transaction pooler that the settings do not mention, pumps share
-    sessions, and one could run another's statement by the same number.
+    The server tells a new client its process ID, with which the client can cancel statements. A
+    pooler has not chosen a server session at that time, so it has to make an ID up.
     """
-    prepared: Any = getattr(connection, "_prepared", None)
-    if not hasattr(prepared, "_prepared_idx"):
-        log_fallback("psycopg's _prepared._prepared_idx", "pumps do not prepare statements")
-        return
-    prepared._prepared_idx = randbits(63)  # noqa: SLF001 - there is no other way
-    connection.prepare_threshold = 0
-    connection.prepared_max = _MAX_STATEMENTS
+    return server_pid(connection) != connection.info.backend_pid
+
+
+def server_pid(connection: psycopg.Connection[Any]) -> int:
+    """Return the ID of the server process that runs the connection's statements at the moment."""
+    ((pid,),) = _cursor(connection).execute("SELECT pg_backend_pid()")
+    return int(pid)
 
 
 def with_timeout(gen: PQGen[Any], seconds: float) -> PQGen[Any]:
@@ -112,7 +119,7 @@ def with_timeout(gen: PQGen[Any], seconds: float) -> PQGen[Any]:
             if answer:
                 heard_at = time.perf_counter()
             elif time.perf_counter() - heard_at > seconds:
-                raise psycopg.OperationalError(f"the server has been silent for {seconds:g} s")
+                raise ServerSilent(f"the server has been silent for {seconds:g} s")
             wanted = send(answer)
     except StopIteration as done:
         return done.value
@@ -121,9 +128,10 @@ def with_timeout(gen: PQGen[Any], seconds: float) -> PQGen[Any]:
 class PostgresPump(OwnConnection):
     """A pump's own connection to PostgreSQL, opened with Django's settings.
 
-    It uses prepared statements, binary values and the ``PLANNER`` settings. ``pooler`` means that a
-    transaction pooler is in between. The pump then prepares nothing, and repeats its settings in
-    each transaction.
+    It uses prepared statements, binary values and the ``PLANNER`` settings. Behind a pooler, other
+    clients may get the same server session. The pump then prepares nothing, and makes its settings
+    for one transaction at a time. Each new connection checks for a pooler, unless ``pooler`` says
+    that there is one.
     """
 
     # A claim must count the leases that exist now, whatever level the database is set to.
@@ -141,6 +149,7 @@ class PostgresPump(OwnConnection):
         super().__init__(using, database)
         self._application_name = application_name
         self._max_wait_ms = max(int(lease_duration.total_seconds() * 1000 / 6), _SHORTEST_WAIT_MS)
+        self._expects_pooler = pooler
         self._pooler = pooler
         self._connection: psycopg.Connection[Any] | None = None
         self._cursor: psycopg.Cursor[Any] | None = None
@@ -151,7 +160,12 @@ class PostgresPump(OwnConnection):
 
     def command(self, text: str) -> object:
         """Run a statement without values and rows, like BEGIN."""
-        return self._open().execute(text.encode())
+        try:
+            return self._open().execute(text.encode())
+        except ServerSilent as error:
+            if self._pooler and text == self.begin:  # This is when a pooler assigns a session.
+                raise ServerSilent(f"{error}; {_FULL_POOL}") from None
+            raise
 
     def relax(self) -> None:
         """Restore the query planner's default settings until the transaction ends."""
@@ -160,14 +174,14 @@ class PostgresPump(OwnConnection):
 
     def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
         """Run one statement and return its rows."""
-        if self._pooler and not self._inside:
+        if self._needs_transaction():
             with self.transaction():
                 return self.fetch(statement, parameters)
         return self.values.rows(statement, self._run(statement, parameters))
 
     def fetch_all(self, *queries: Query) -> list[list[Any]]:
         """Run statements in order, in one round trip and at one commit; return the rows of each."""
-        if self._pooler or self._inside or not psycopg.Pipeline.is_supported():
+        if self._inside or self._needs_transaction() or not psycopg.Pipeline.is_supported():
             return super().fetch_all(*queries)
         # Between two syncs the server makes all statements one transaction.
         with self._open().connection.pipeline():
@@ -179,7 +193,7 @@ class PostgresPump(OwnConnection):
 
     def execute(self, statement: Statement[Any], parameters: Mapping[str, object]) -> int:
         """Run one statement and return how many rows it changed."""
-        if self._pooler and not self._inside:
+        if self._needs_transaction():
             with self.transaction():
                 return self.execute(statement, parameters)
         return self._run(statement, parameters).rowcount
@@ -188,7 +202,10 @@ class PostgresPump(OwnConnection):
         self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
     ) -> None:
         """Run one statement for each of ``parameters``."""
-        if parameters:
+        if parameters and self._needs_transaction():
+            with self.transaction():
+                self.execute_many(statement, parameters)
+        elif parameters:
             reading = statement.on(self.database)
             *rows, last = ([each[name] for name in reading.names] for each in parameters)
             cursor = self._open()
@@ -221,6 +238,12 @@ class PostgresPump(OwnConnection):
             reading.numbered, [array(each) if type(each) is list else each for each in values]
         )
 
+    def _needs_transaction(self) -> bool:
+        """Return whether a statement must open a transaction to get the pump's settings."""
+        if self._cursor is None and not self._pooler:
+            self._open()
+        return self._pooler and not self._inside
+
     def _on_begin(self) -> None:
         if self._pooler:
             self._make_settings(self._open(), local=True)
@@ -229,19 +252,21 @@ class PostgresPump(OwnConnection):
         if self._cursor is None:
             self._connection = connection = self._connect()
             cursor = _cursor(connection)
-            if not self._pooler:
-                try:
+            try:
+                self._pooler = self._expects_pooler or is_behind_pooler(connection)
+                if not self._pooler:
+                    connection.prepare_threshold = 0
+                    connection.prepared_max = _MAX_STATEMENTS
                     self._make_settings(cursor, local=False)
-                except BaseException:
-                    self.drop()  # nobody may use it as it is
-                    raise
+            except BaseException:
+                self.drop()  # nobody may use it as it is
+                raise
             self._cursor = cursor
         return self._cursor
 
     def _connect(self) -> psycopg.Connection[Any]:
         seconds = max(self._max_wait_ms // 1000, 1)
         options = {
-            "application_name": self._application_name,
             "connect_timeout": max(seconds, 2),  # libpq knows no shorter one
             "keepalives": 1,
             "keepalives_idle": seconds,
@@ -249,15 +274,14 @@ class PostgresPump(OwnConnection):
             "keepalives_count": 3,
             "tcp_user_timeout": self._max_wait_ms,
         }
-        connection = connect(self.using, options, max_wait_seconds=self._max_wait_ms / 1000)
-        if not self._pooler:
-            _prepare_statements(connection)
-        return connection
+        return connect(self.using, options, max_wait_seconds=self._max_wait_ms / 1000)
 
     def _make_settings(self, cursor: psycopg.Cursor[Any], *, local: bool) -> None:
         max_wait = f"{int(self._max_wait_ms * _SERVERS_SHARE)}ms"
         settings = {
             **PLANNER,
+            # Not an option of the connection, which PgBouncer would leave on its server sessions.
+            "application_name": self._application_name,
             "TimeZone": "UTC",
             "default_transaction_isolation": "read committed",
             "lock_timeout": max_wait,
