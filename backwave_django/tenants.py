@@ -28,6 +28,11 @@ __all__ = ["current_schema", "in_schema"]
 
 #: The tag with the tenant's primary key. A new tenant may get the schema name of a deleted one.
 KEY: Final = "backwave.tenant_id"
+_HOLDS_LOCK: Final = "SELECT count(*) > 0 FROM pg_locks WHERE pid = pg_backend_pid() AND "
+_DROPS_SCHEMA: Final = (
+    _HOLDS_LOCK + "classid = 'pg_namespace'::regclass AND mode = 'AccessExclusiveLock'"
+)
+_WRITES_TO: Final = _HOLDS_LOCK + "relation = to_regclass(%s) AND mode = 'RowExclusiveLock'"
 #: During a commit callback: the connection's tenant at its start, and the one that registered it.
 _callback: Final[ContextVar[tuple[Any, Any] | None]] = ContextVar("backwave_callback", default=None)
 
@@ -160,6 +165,36 @@ def verify(tags: Mapping[str, object]) -> None:
         raise GiveUp(f"the schema {schema!r} of this job's tenant no longer exists")
     if KEY in tags and tags[KEY] != _key(schema):
         raise GiveUp(f"the tenant that enqueued this job in schema {schema!r} no longer exists")
+
+
+def watch() -> Callable[[], None] | None:
+    """Return a function that raises ``GiveUp`` once the current tenant has been deleted.
+
+    A transaction that deletes the tenant itself may still commit. In the public schema, there is
+    nothing to watch, and the result is ``None``.
+    """
+    schema = private_schema()
+    if schema is None:
+        return None
+    key = _key(schema)
+
+    def check() -> None:
+        # Unlike pg_namespace, this sees what the search path sees, at any isolation level.
+        has_schema = _ask("SELECT to_regnamespace(quote_ident(%s)) IS NOT NULL", schema)
+        if not has_schema and not _ask(_DROPS_SCHEMA):
+            raise GiveUp(f"the schema {schema!r} of this job's tenant no longer exists")
+        table = utils.get_tenant_model()._meta.db_table  # noqa: SLF001 - documented
+        is_missing = key is not None and not _rows(schema).filter(pk=key).exists()
+        if is_missing and not _ask(_WRITES_TO, _connection().ops.quote_name(table)):
+            raise GiveUp(f"the tenant that enqueued this job in schema {schema!r} no longer exists")
+
+    return check
+
+
+def _ask(question: str, *values: str) -> bool:
+    with _connection().cursor() as cursor:
+        cursor.execute(question, values)
+        return bool(cursor.fetchone()[0])
 
 
 def has_own_rows(subject: str) -> bool:

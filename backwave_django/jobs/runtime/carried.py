@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
-from contextvars import Context, copy_context
+from contextvars import Context, ContextVar, copy_context
 from enum import Enum
 from types import ModuleType
-from typing import Any, cast
+from typing import Any, Final, cast
 
 from asgiref.sync import sync_to_async
 from django.apps import apps
@@ -21,6 +21,10 @@ from backwave_django.jobs.tags import CARRIED, TagValue, validate_tags
 from backwave_django.logs import SafeLogger
 
 logger = SafeLogger("backwave.job")
+
+_tenant_check: Final[ContextVar[Callable[[], None] | None]] = ContextVar(
+    "backwave_tenant_check", default=None
+)
 
 
 class NoEntry(ConfigurationError):
@@ -100,6 +104,12 @@ def load_tenants() -> ModuleType | None:
     return tenants
 
 
+def require_tenant() -> None:
+    """Raise ``GiveUp`` if the tenant of the running job has been deleted since the job started."""
+    if check := _tenant_check.get():
+        check()
+
+
 @contextmanager
 def applied(tags: str, *, shares_threads: bool = False) -> Iterator[None]:
     """Activate the ``BACKWAVE["CARRY"]`` values in a job's ``tags`` for the block, in order.
@@ -126,6 +136,7 @@ def applied(tags: str, *, shares_threads: bool = False) -> Iterator[None]:
                 stack.enter_context(import_string(apply)(values[name]))
         if tenants := load_tenants():
             tenants.verify(stored)
+            stack.callback(_tenant_check.reset, _tenant_check.set(tenants.watch()))
             tenants.separate_content_types()
         yield
     finally:

@@ -27,6 +27,7 @@ from backwave_django.core.lifecycle.checkpoints import (
 )
 from backwave_django.core.signals import Cancelled, CannotReplay, Released, SavedByNewerVersion
 from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.jobs.runtime.carried import require_tenant
 from backwave_django.jobs.runtime.saved import SavedValues, Source
 from backwave_django.jobs.runtime.saved_codec import decode_saved, encode_saved
 
@@ -198,6 +199,7 @@ class Checkpoints:
                 "remember the rows' IDs, and use a plain loop over batches of them"
             )
         self.store.refuse_transaction()
+        require_tenant()  # A step's own writes commit before its result is saved.
         if name in self._names:
             hint = "was used before in this attempt; give each call a name of its own"
             raise self.end(NameUsedTwice("name", name, hint))
@@ -279,7 +281,9 @@ class Checkpoints:
             with self.store.transaction():
                 # Saving locks the lease, so it must wait for the end of a job's own block.
                 self._unsaved_marks = marks
+                require_tenant()
                 yield
+                require_tenant()
         except BaseException:
             self._count = count
             raise

@@ -24,6 +24,8 @@ from backwave_django.core.errors import StoreError
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.signals import Cancelled
+from backwave_django.jobs.runtime.carried import require_tenant
+from backwave_django.jobs.tags import CARRIED
 from backwave_django.logs import SafeLogger, warn_once
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.clock import Clock
@@ -113,6 +115,8 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         )
         if not isinstance(outcome, Outcome):
             raise _RollBack(outcome)
+        if CARRIED in assignment.job.tags:
+            require_tenant()
         (outcome,) = self.progress.attach([outcome])
         try:
             row = store.report_inside(outcome, max_wait=self.max_wait, now=now)

@@ -47,6 +47,12 @@ def test_each_kind_of_job_and_its_child_run_in_their_own_tenant_or_not_at_all(
         assert seen["who"] == {name: ["Tenant", f"{name}.test"] for name in living}
 
 
+@pytest.mark.ci
+def test_running_job_stops_when_somebody_else_deletes_its_tenant(child_environ):
+    seen, log = told(child_environ, "dropping")
+    assert seen == {"states": [*["dead_lettered"] * 12, "succeeded"], "public": ["kept"]}, log
+
+
 @pytest.mark.long
 def test_call_keeps_its_tenant_on_the_way_to_the_enqueue_or_is_refused(child_environ):
     seen, log = told(child_environ, "crossing")

@@ -8,6 +8,7 @@ from django_tenants.utils import schema_context
 
 import backwave_django as backwave
 from backwave_django.celery import shared_task
+from tests.processes.tenants.models import Tenant
 
 
 def current_schema():
@@ -105,3 +106,61 @@ HOLDING = (
     _holding("shared", lambda customer: customer),
     _holding("separate", lambda customer: f"{connection.schema_name}:{customer}"),
 )
+
+
+def _drop_from_elsewhere(how):
+    """Delete the current tenant on another connection, as an administrator would."""
+    schema = connection.schema_name
+
+    def drop():
+        tenant = Tenant.objects.get(schema_name=schema)
+        if how == "schema":
+            with connection.cursor() as cursor:
+                cursor.execute(f"DROP SCHEMA {schema} CASCADE")
+        else:
+            tenant.delete(force_drop=how == "both")
+        connection.close()
+
+    thread = threading.Thread(target=drop)
+    thread.start()
+    thread.join()
+
+
+def _delete_groups():
+    Group.objects.filter(name="kept").update(name="deleted")
+
+
+@backwave.job("tenants.between_checkpoints")
+def between_checkpoints(how, ctx=backwave.context()):
+    with ctx.checkpoint(1):
+        _delete_groups()
+    _drop_from_elsewhere(how)
+    with ctx.checkpoint(2):
+        _delete_groups()
+
+
+@backwave.job("tenants.inside_a_checkpoint")
+def inside_a_checkpoint(how, ctx=backwave.context()):
+    with ctx.checkpoint(1):
+        _drop_from_elsewhere(how)
+        _delete_groups()
+
+
+@backwave.job("tenants.before_a_step")
+def before_a_step(how, ctx=backwave.context()):
+    _drop_from_elsewhere(how)
+    ctx.remember("delete", _delete_groups)
+
+
+@backwave.job("tenants.inside_an_atomic_job", atomic=True)
+def inside_an_atomic_job(how):
+    _drop_from_elsewhere(how)
+    _delete_groups()
+
+
+@backwave.job("tenants.leaving", atomic=True)
+def leaving(_how):
+    connection.tenant.delete(force_drop=True)
+
+
+INTERRUPTED = (between_checkpoints, inside_a_checkpoint, before_a_step, inside_an_atomic_job)

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from functools import partial
 from importlib import import_module
+from itertools import product
 
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
@@ -25,11 +26,13 @@ from backwave_django.monitor.database import database_clock
 from backwave_django.testing import Harness
 from tests.processes.tenants.jobs import (
     HOLDING,
+    INTERRUPTED,
     KINDS,
     bridged,
     child,
     content_type,
     debounced,
+    leaving,
     reset,
     who,
 )
@@ -95,6 +98,24 @@ def running(tenants):
         "found": found,
         "lost": list(lost.order_by().values_list("state", "run").distinct()),
         "who": {name: asked[name].output for name in LIVING},
+    }
+
+
+def dropping(_tenants):
+    Group.objects.create(name="kept")
+    cases = [*product(INTERRUPTED, ("schema", "row", "both")), (leaving, "both")]
+    names = [f"running_{number}" for number in range(len(cases))]
+    handles = []
+    try:
+        for name, (job_type, how) in zip(names, cases, strict=True):
+            with tenant_context(add_tenant(name)):
+                handles.append(job_type.enqueue(how))
+        drain()
+    finally:
+        execute(f"DROP SCHEMA IF EXISTS {', '.join(names)} CASCADE")
+    return {
+        "states": [handle.refresh().state for handle in handles],
+        "public": list(Group.objects.values_list("name", flat=True)),
     }
 
 
