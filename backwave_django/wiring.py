@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Final, TextIO
+from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from django.apps import AppConfig
 from django.conf import settings
@@ -32,6 +32,7 @@ from backwave_django.jobs.runtime import carried
 from backwave_django.jobs.tags import carrier
 from backwave_django.jobs.tasks.adapter import task_at
 from backwave_django.store import default_store
+from backwave_django.store.pooled import ReturningConnections, has_pool
 from backwave_django.trials import REQUEUE_REST
 
 if TYPE_CHECKING:
@@ -44,7 +45,7 @@ _DJANGOS_OWN: Final = ("django.tasks.", "django_tasks.")
 
 def wire(app: AppConfig) -> None:
     """Set up Backwave at startup: link jobs to the store, connect signals, import job modules."""
-    ports.wire(ports.Ports(store=default_store, operations=operations, monitor=monitor))
+    ports.wire(_build_ports())
     registry.built_in[REQUEUE_REST.wire_name] = REQUEUE_REST
     registry.uses_django_tasks = _stores_tasks()
     registry.finders["mail"] = _find_mail_job
@@ -59,6 +60,21 @@ def wire(app: AppConfig) -> None:
         from backwave_django.celery_broker.source import install  # noqa: PLC0415
 
         install()
+
+
+def _build_ports() -> ports.Ports:
+    """Return the ports. With Django's pool, each call returns the connection that it took."""
+    if not any(map(has_pool, connections)) or problems():
+        return ports.Ports(store=default_store, operations=operations, monitor=monitor)
+
+    def returning(target: object) -> Any:
+        return ReturningConnections(target, using=get_config().database)
+
+    return ports.Ports(
+        store=lambda: returning(default_store()),
+        operations=returning(operations),
+        monitor=returning(monitor),
+    )
 
 
 def _find_mail_job(wire_name: str) -> AnyJobType | None:

@@ -16,6 +16,7 @@ from backwave_django.conf import get_config
 from backwave_django.jobs import ports
 from backwave_django.jobs.runtime.context import current, runs_event_loop
 from backwave_django.store.backends import database_of
+from backwave_django.store.pooled import returning_connection
 from backwave_django.store.sql.faults import is_transient
 
 T = TypeVar("T")
@@ -53,8 +54,13 @@ def in_harness() -> bool:
 
 
 def here(call: Callable[[], T]) -> T:
-    """Return ``call()``, run on this thread, or on another if this one runs an event loop."""
-    return _on_thread(call) if runs_event_loop() else call()
+    """Return ``call()``, run on this thread, or on another if this one runs an event loop.
+
+    If the call takes a connection from Django's pool, it returns it.
+    """
+    if runs_event_loop():
+        return _on_thread(call)
+    return returning_connection(call, using=get_config().database)()
 
 
 def reconnecting(call: Callable[[], T]) -> T:
@@ -86,7 +92,34 @@ def outside_transaction(call: Callable[[], T]) -> T:
     """Run ``call`` outside the caller's transaction, except on SQLite and in a test ``Harness``."""
     is_possible = not (in_harness() or database_of(get_config().database).has_one_writer)
     is_inside = jobs_connection().in_atomic_block or is_autocommit_off()
-    return _on_thread(call) if is_possible and is_inside else here(call)
+    if not (is_possible and is_inside):
+        return here(call)
+    second = _second_connection()
+    if second is None:
+        return _on_thread(call)
+    first, connections[second.alias] = jobs_connection(), second
+    try:
+        return here(call)
+    finally:
+        connections[second.alias] = first
+
+
+def _second_connection() -> BaseDatabaseWrapper | None:
+    """Return the running attempt's second connection to the jobs' database, if it may have one.
+
+    The end of an attempt releases all connections of its thread. Nothing would close one that is
+    created on any other thread.
+    """
+    if current() is None or runs_event_loop():
+        return None
+    from backwave_django.pumps.sessions.connections import this_thread  # noqa: PLC0415
+
+    first = jobs_connection()
+    own = [loan.wrapper for loan in this_thread.lent if loan.wrapper.alias == first.alias]
+    if first not in own:
+        return None
+    others = [each for each in own if each is not first]
+    return others[0] if others else connections.create_connection(first.alias)
 
 
 def _on_thread(call: Callable[[], T]) -> T:

@@ -32,6 +32,7 @@ from backwave_django.mail import providers, smtp
 from backwave_django.mail.messages import MAX_MAIL_BYTES, fields_of, message_of, suits_old_pumps
 from backwave_django.mail.replies import Replies, hidden, without_addresses
 from backwave_django.store import inputs
+from backwave_django.store.pooled import returning_connection
 
 logger = SafeLogger("backwave")
 
@@ -87,9 +88,7 @@ class EmailBackend(BaseEmailBackend):
             if not self.fail_silently:  # With it, Anymail raises nothing.
                 providers.check_payload(real, each)
         try:
-            with transaction.atomic(using=get_config().database):
-                for fields in messages:
-                    self._enqueue(fields)
+            returning_connection(self._enqueue_all, using=get_config().database)(messages)
         except (StoreError, DatabaseError):
             if not self.fail_silently:
                 raise
@@ -104,6 +103,11 @@ class EmailBackend(BaseEmailBackend):
             if not self.fail_silently:
                 raise
             return 0
+
+    def _enqueue_all(self, messages: Sequence[dict[str, Any]]) -> None:
+        with transaction.atomic(using=get_config().database):
+            for fields in messages:
+                self._enqueue(fields)
 
     def _enqueue(self, fields: dict[str, Any]) -> None:
         text = encode(fields, where="the mail", limit=2 * MAX_MAIL_BYTES)

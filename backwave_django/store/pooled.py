@@ -1,0 +1,67 @@
+"""Returns connections to Django's pool after the calls that took them.
+
+Django returns a thread's connection at the end of a request. Any other thread, such as one of
+``asyncio.to_thread``, would keep its connection forever, and a few of them would exhaust the pool.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import wraps
+from inspect import isgeneratorfunction, isroutine
+from typing import Any, ParamSpec, TypeVar, cast
+
+from django.db import connections
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def has_pool(using: str) -> bool:
+    """Return whether the alias ``using`` has Django's connection pool."""
+    return bool(connections.settings.get(using, {}).get("OPTIONS", {}).get("pool"))
+
+
+def returning_connection(call: Callable[P, T], *, using: str) -> Callable[P, T]:
+    """Wrap ``call``, so that it returns the connection if it took one from the pool of ``using``.
+
+    A connection that the thread already had stays open, and so does one with a transaction.
+    """
+    if not has_pool(using):
+        return call
+
+    @wraps(call)
+    def function(*args: P.args, **kwargs: P.kwargs) -> T:
+        with _returning(using):
+            return call(*args, **kwargs)
+
+    @wraps(call)
+    def generator(*args: P.args, **kwargs: P.kwargs) -> Any:
+        with _returning(using):
+            yield from cast("Iterator[object]", call(*args, **kwargs))
+
+    return generator if isgeneratorfunction(call) else function
+
+
+@contextmanager
+def _returning(using: str) -> Iterator[None]:
+    connection = connections[using]
+    had_none = connection.connection is None
+    try:
+        yield
+    finally:
+        if had_none and connection.connection is not None and connection.autocommit:
+            connection.close()
+
+
+class ReturningConnections:
+    """A proxy for an object or a module, whose functions return the connections that they take."""
+
+    def __init__(self, target: object, *, using: str) -> None:
+        self._target = target
+        self._using = using
+
+    def __getattr__(self, name: str) -> Any:
+        found = getattr(self._target, name)
+        return returning_connection(found, using=self._using) if isroutine(found) else found
