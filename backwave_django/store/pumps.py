@@ -8,6 +8,7 @@ from uuid import UUID
 
 from msgspec.structs import asdict
 
+from backwave_django.core.driver.handover import Predecessor
 from backwave_django.core.durations import stored_duration
 from backwave_django.core.lifecycle.leases import (
     DIED,
@@ -67,6 +68,11 @@ FROM {pump} p WHERE p.stopped_at IS NULL
 """,
     _Seen,
 )
+_RECENT: Final = Statement(
+    "SELECT p.started_at, p.seen_at, p.stopped_at FROM {pump} p"
+    " WHERE p.seen_at > %(since)s AND p.id <> %(pump)s",
+    Predecessor,
+)
 
 
 class RunningPump(NamedTuple):
@@ -101,6 +107,11 @@ def retire(session: Session, *, pump_id: UUID, problem: str, now: datetime) -> N
     health = PumpHealth.HALTED if problem else PumpHealth.STOPPED
     row = {"id": pump_id, "health": health.value, "problem": make_storable(problem), "now": now}
     session.executor.execute(_RETIRE, {**row, "has_died": problem == DIED, "finishing": FINISHING})
+
+
+def find_predecessors(session: Session, *, pump_id: UUID, since: datetime) -> list[Predecessor]:
+    """Return the times of the other pumps, running or not, that were seen after ``since``."""
+    return session.executor.fetch(_RECENT, {"pump": pump_id, "since": since})
 
 
 def running_pumps(session: Session, *, now: datetime) -> list[RunningPump]:

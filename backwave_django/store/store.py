@@ -45,6 +45,7 @@ class DatabaseStore(Session):
 
     # Beside the contract:
     retry_unroutable = translate_errors(unroutable.retry_unroutable)
+    find_predecessors = translate_errors(pumps.find_predecessors)
     add_attempts = translate_errors(attempt_counts.add_attempts)
     write_successes = translate_errors(celery_values.write_successes)
     find_parts = translate_errors(steps.find_parts)

@@ -399,6 +399,16 @@ def test_alert_about_database_errors_ends_with_the_next_good_heartbeat():
     assert alerts() == []
 
 
+@follows("alert maintenance")
+def test_alert_about_failing_maintenance_names_the_step_and_ends_when_it_succeeds():
+    pump = a_pump(silent=1, problem="it could not purge old jobs: statement timeout")
+    assert "purge old jobs" in alert("maintenance").text
+    assert "retries automatically" in alert("maintenance").remedy
+    beat = Beat(pump_id=pump.pk, leases=(), lease_duration=HOUR)
+    default_store().heartbeat(beat, now=timezone.now())
+    assert alerts() == []
+
+
 @follows("alert lapsed")
 def test_started_pump_recovers_an_expired_lease():
     handle = step.enqueue()

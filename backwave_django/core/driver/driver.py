@@ -153,6 +153,9 @@ class Driver:
                 self._upkeep.first(c.Dispose(pumps=pumps))
             case e.LostJobsFound():
                 self._owed.note_lost_jobs()
+            case e.Registered(reachable_since=since, purges=purges):
+                self._contact.inherit(since, now=self._now)
+                self._upkeep.start(purges=purges, now=self._now)
             case e.DrainRequested():
                 return self._on_drain_requested()
             case e.FinishRequested(when_idle=when_idle):
@@ -238,6 +241,7 @@ class Driver:
 
     def _on_swept(self, answer: SweepAnswer) -> None:
         command = self._in_flight.pop_answered(*get_args(c.Sweep))
+        self._upkeep.failing.note_answer(command)
         self._contact.note_answer(now=self._now)
         if isinstance(command, c.Recover):
             self._contact.recover = False
@@ -251,11 +255,12 @@ class Driver:
         self._contact.note_answer(now=self._now)
         asked = self._in_flight.pop_answered(c.LoadSchedules, c.LoadDueSchedules)
         assert isinstance(asked, c.LoadSchedules | c.LoadDueSchedules)
+        self._upkeep.failing.note_answer(asked)
         self._upkeep.note_schedules(asked, answer, now=self._now)
 
     def _on_runs_enqueued(self, answer: RunsAnswer) -> None:
         self._contact.note_answer(now=self._now)
-        self._in_flight.pop_answered(c.EnqueueRuns)
+        self._upkeep.failing.note_answer(self._in_flight.pop_answered(c.EnqueueRuns))
         if any(row.job_id is not None for row in answer.rows):
             self._pacing.ask(now=self._now)
 
@@ -284,6 +289,10 @@ class Driver:
         return (c.SignalStopping(max_wait=max_wait),)
 
     def _on_store_faulted(self, event: e.StoreFaulted) -> tuple[c.Command, ...]:
+        self._upkeep.is_starting = False
+        for failed in event.commands[:1]:  # The others were never sent.
+            if isinstance(failed, c.UpkeepCommand):
+                self._upkeep.failing.note_fault(failed, now=self._now)
         for command in event.commands:
             self._in_flight.pop_faulted(command)
             if isinstance(command, c.Claim):
@@ -388,7 +397,7 @@ class Driver:
         waiting = self._in_flight or self._contact.waiting(now=self._now) or self._has_released
         if self._over or waiting:
             return ()
-        if self.finishing and self._held.empty():
+        if self.finishing and self._held.empty() and not self._upkeep.is_starting:
             return self._exit()
         if self._contact.beat_at <= self._now:
             # After a fault leases are renewed before any other command is sent.
@@ -398,7 +407,7 @@ class Driver:
         if self._contact.recover:
             return self._in_flight.issue((c.Recover(held=self._held.held()),))
         report = self._report(flush=self._flush_due(event))
-        if not isinstance(event, e.StoreAnswer):
+        if not isinstance(event, e.StoreAnswer) and not self._upkeep.is_starting:
             self._upkeep.resume()
         maintenance = self._upkeep.take(may_expire=self._contact.may_expire(now=self._now))
         news = self._slots.news(now=self._now)

@@ -231,6 +231,17 @@ class DeadPumpsFound(Struct, frozen=True, kw_only=True):
     pumps: tuple[UUID, ...]
 
 
+class Registered(Struct, frozen=True, kw_only=True):
+    """The pump has registered, and has read what the pumps before it have left.
+
+    Their records show that the database has been reachable since ``reachable_since``. ``purges`` is
+    false if one of them has only just started, and so has just purged.
+    """
+
+    reachable_since: datetime
+    purges: bool
+
+
 class LostJobsFound(Struct, frozen=True, kw_only=True):
     """The pump has seen expired leases, or leased jobs without a lease."""
 
@@ -282,6 +293,7 @@ Event: TypeAlias = (
     | CancelHinted
     | DeadPumpsFound
     | LostJobsFound
+    | Registered
     | Ticked
     | InboxEmpty
     | DrainRequested

@@ -151,6 +151,11 @@ class StoreContact:
             self._beaten = False
         self._answered_at = now
 
+    def inherit(self, since: datetime, *, now: datetime) -> None:
+        """Record that other pumps have been in contact with the store from ``since`` until now."""
+        self._unbroken_since = min(since, self._unbroken_since or now)
+        self._answered_at = now
+
     def note_hint(self, *, now: datetime) -> None:
         """Bring the next heartbeat forward, because it may return a cancellation."""
         self.beat_at = min(self.beat_at, now)
@@ -238,6 +243,43 @@ class OwedSweeps:
         return idle
 
 
+#: The pause after a failed maintenance command doubles this many times.
+_MAX_DOUBLINGS = 4
+
+
+class FailingCommands:
+    """Exponential backoff for each kind of maintenance command that fails.
+
+    A command that runs into a timeout keeps the pump from claiming jobs for that long.
+    """
+
+    def __init__(self, *, every: timedelta) -> None:
+        self._every = every
+        self._failures: dict[str, int] = {}
+        self._until: dict[str, datetime] = {}
+
+    def note_fault(self, command: StoreCommand, *, now: datetime) -> None:
+        """Record a failure. The first may be an outage, so only a purge waits after that one."""
+        kind = type(command).__name__
+        failures = self._failures[kind] = self._failures.get(kind, 0) + 1
+        if isinstance(command, Purge):
+            self._until[kind] = now + PURGE_INTERVAL * 2 ** min(failures - 1, _MAX_DOUBLINGS)
+        elif failures > 1:
+            self._until[kind] = now + self._every * 2 ** min(failures - 2, _MAX_DOUBLINGS)
+
+    def note_answer(self, command: StoreCommand) -> None:
+        """Record a success, which ends the backoff."""
+        self._failures.pop(type(command).__name__, None)
+
+    def waits(self, command: StoreCommand, *, now: datetime) -> bool:
+        """Return whether ``command`` must not be sent yet."""
+        return now < self._until.get(type(command).__name__, now)
+
+    def shift(self, delta: timedelta) -> None:
+        """Shift the stored times after the clock was set back."""
+        self._until = {kind: until + delta for kind, until in self._until.items()}
+
+
 class Upkeep:
     """A pump's queue of due sweeps, purges and schedule checks. Each round trip carries one.
 
@@ -252,9 +294,27 @@ class Upkeep:
         self.due_at = now
         self._purge_at = now + PURGE_INTERVAL
         self._schedules = ScheduleWatcher(known=config.job_versions)
+        self.failing = FailingCommands(every=self._every)
+        #: The commands that wait for the end of a backoff.
+        self._postponed: list[StoreCommand] = []
+        #: Whether the first round is unfinished. Even a pump that runs one job does that round.
+        self.is_starting = False
+        self._now = now
+
+    def start(self, *, purges: bool, now: datetime) -> None:
+        """Begin a new pump's first round of maintenance, with a purge if ``purges``."""
+        self.is_starting = True
+        self.due_at = now
+        if purges:
+            self._purge_at = now
 
     def tick(self, *, now: datetime) -> None:
         """Queue the sweeps, purges and schedule checks that have become due."""
+        self._now = now
+        if self._postponed:
+            postponed, self._postponed = self._postponed, []
+            for command in postponed:
+                self.again(command)
         for look in self._schedules.due(upkeep=now >= self.due_at, now=now):
             self.again(look)
         if now >= self.due_at:
@@ -266,8 +326,10 @@ class Upkeep:
             self.again(Purge(limit=PURGE_BATCH))
 
     def again(self, command: StoreCommand) -> None:
-        """Queue a maintenance command, unless it is already queued."""
-        if command not in self._due:
+        """Queue a maintenance command, unless it is already queued. A failing one waits."""
+        if self.failing.waits(command, now=self._now):
+            self._postponed += [] if command in self._postponed else [command]
+        elif command not in self._due:
             self._due.append(command)
 
     def repeat(self, command: StoreCommand) -> None:
@@ -289,8 +351,10 @@ class Upkeep:
     ) -> None:
         """Queue the enqueueing of the loaded schedules' due runs first, and more reads last."""
         watcher = self._schedules
-        if decisions := watcher.decide(answer, now=now):
-            self.first(EnqueueRuns(decisions=decisions))
+        decisions = watcher.decide(answer, now=now)
+        runs = EnqueueRuns(decisions=decisions)
+        if decisions and not self.failing.waits(runs, now=now):  # A later read finds them again.
+            self.first(runs)
         if isinstance(asked, LoadDueSchedules):
             reads = watcher.follow_due(asked.query, answer, now=now)
         else:
@@ -316,7 +380,10 @@ class Upkeep:
         """Return the next maintenance command, if any. ``ExpireLeases`` needs ``may_expire``."""
         while self._due:
             command = self._due.popleft()
-            if may_expire or not isinstance(command, ExpireLeases):
+            self.is_starting = self.is_starting and bool(self._due)
+            if self.failing.waits(command, now=self._now):
+                self.note_fault(command)  # It was queued before the failure.
+            elif may_expire or not isinstance(command, ExpireLeases):
                 return (command,)
         return ()
 
@@ -338,3 +405,4 @@ class Upkeep:
         """Shift the stored times after the clock was set back."""
         self.due_at += delta
         self._purge_at += delta
+        self.failing.shift(delta)

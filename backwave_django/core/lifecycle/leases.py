@@ -13,6 +13,8 @@ from msgspec import Struct, field
 DIED: Final = "its process has died"
 #: The problem of a pump that waits for its last jobs. Unlike in a shutdown, that can take hours.
 FINISHING: Final = "it takes no more jobs, and ends after the running ones"
+#: How the problem of a pump begins if it can run jobs, but a step of its maintenance fails.
+MAINTENANCE_FAILS: Final = "it could not "
 
 
 class LeaseHealth(StrEnum):

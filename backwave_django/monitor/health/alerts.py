@@ -10,6 +10,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
+from backwave_django.core.lifecycle.leases import MAINTENANCE_FAILS
 from backwave_django.jobs.ports import Alert
 from backwave_django.models import Lease
 from backwave_django.monitor import remedies
@@ -326,6 +327,10 @@ def _pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
             remedy = _("Check that its process is running. If it has ended, run: %(command)s")
             remedy %= {"command": remedies.start_command(view.pump.group)}
             yield new_alert("late", text % words, remedy, about)
+        elif view.pulse is PumpLiveness.LIVE and view.pump.problem.startswith(MAINTENANCE_FAILS):
+            text = _("The maintenance of pump %(pump)s is failing: %(problem)s") % words
+            remedy = _("Look for locks and slow queries. The pump retries automatically.")
+            yield new_alert("maintenance", text, remedy, about)
 
 
 def _lost_pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:

@@ -49,6 +49,7 @@ FINDINGS: Final = {
     "unreadable": Finding(_FAILS, ("queue", "limit")),
     "halted": Finding(_FAILS, ("pump",), is_reported=True),
     "degraded": Finding(_FAILS, ("pump",)),
+    "maintenance": Finding(_WARNS, ("pump",), is_reported=True, hides_read_only=True),
     "outdated": Finding(_WARNS, ("pump", "limit"), is_reported=True),
     "late": Finding(_WARNS, ("pump",), hides_read_only=True),
     "lapsed": Finding(_WARNS, (), hides_read_only=True),

@@ -1,13 +1,13 @@
 """The health of this process's pumps, for their heartbeats and for a supervisor."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Final
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.durations import in_words
-from backwave_django.core.lifecycle.leases import PumpHealth, PumpStatus
+from backwave_django.core.lifecycle.leases import MAINTENANCE_FAILS, PumpHealth, PumpStatus
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.identity import memory_bytes
@@ -19,6 +19,13 @@ _REMINDER_SECONDS: Final = 30.0
 #: Two heartbeats in a row must not turn one call into a huge rate.
 _SHORTEST_SECONDS: Final = 0.1
 _FAILED: Final = (e.AttemptFailed, e.AttemptOutputRefused)
+_MAINTENANCE: Final[Mapping[type[c.StoreCommand], str]] = {
+    c.ExpireLeases: "recover expired leases",
+    c.Settle: "update deadlines and dependent jobs",
+    c.Purge: "purge old jobs",
+    c.LoadDueSchedules: "read the due schedules",
+    c.EnqueueRuns: "enqueue scheduled runs",
+}
 
 
 class HealthTracker:
@@ -26,6 +33,8 @@ class HealthTracker:
 
     A pump is *degraded* after a database call fails. It recovers once each kind of call that failed
     has succeeded, or after two heartbeats with no failure between them.
+
+    A failed step of maintenance stays the pump's problem until that step succeeds.
     """
 
     def __init__(self, *, name: str, clock: Clock, heartbeat_interval: timedelta) -> None:
@@ -34,6 +43,7 @@ class HealthTracker:
         # Every heartbeat contacts the store. A pump that missed a whole interval is late.
         self._max_wait_seconds = 2 * heartbeat_interval.total_seconds() + 1
         self._faulted: set[type[c.StoreCommand]] = set()
+        self._failed_steps: dict[type[c.StoreCommand], str] = {}
         self._clean_since_beat = self._recovered = False
         self._faulted_at = self._logged_at = 0.0
         self._answered_at: float | None = None
@@ -85,6 +95,8 @@ class HealthTracker:
     def note_answer(self, command: c.StoreCommand) -> None:
         """Record that a database call succeeded, and log once if that ends an outage."""
         self._answered_at = self._clock.mark()
+        if self._failed_steps:
+            self._failed_steps.pop(type(command), None)
         if not self._faulted:
             return
         self._faulted.discard(type(command))
@@ -96,9 +108,20 @@ class HealthTracker:
             self._problem, self._recovered = "", True
             logger.info("%s: database recovered after %s", self._name, self._format_outage())
 
+    def note_no_due_schedules(self) -> None:
+        """Forget a failure to enqueue scheduled runs, which another pump may have made up for."""
+        self._failed_steps.pop(c.EnqueueRuns, None)
+
     def note_fault(self, commands: Sequence[c.StoreCommand], problem: str) -> None:
         """Record that database calls failed. Log when an outage begins, and then every 30 s."""
         now = self._clock.mark()
+        kind = type(commands[0])
+        if step := _MAINTENANCE.get(kind):
+            is_repeated = kind in self._failed_steps
+            problem = self._failed_steps[kind] = f"{MAINTENANCE_FAILS}{step}: {problem}"
+            if is_repeated:  # Then it is no outage, or the heartbeat that follows fails too.
+                logger.warning("%s: %s", self._name, problem)
+                return
         if not self._faulted:
             self._faulted_at = self._logged_at = now
             logger.warning("%s: database call failed, retrying: %s", self._name, problem)
@@ -145,7 +168,7 @@ class HealthTracker:
             call_rate=self._calls / seconds,
             call_share=self._call_seconds / seconds,
             hint_rate=self._hints / seconds,
-            problem=self._problem,
+            problem=self._problem or "; ".join(self._failed_steps.values()),
         )
         self._counted_from, self._calls, self._hints, self._call_seconds = now, 0, 0, 0.0
         return status

@@ -203,6 +203,7 @@ class Pump:
         while True:
             try:
                 client.start()
+                registered = client.take_over(heartbeat_interval=self.config.heartbeat_interval)
             except StoreUnavailable as error:
                 client.store.drop()
                 self.vitals.note_fault((beat,), str(error))
@@ -215,13 +216,12 @@ class Pump:
                     self.config.pool_size,
                     queues,
                 )
-                break
+                for event in (*held, registered):
+                    self.inbox.put(event)
+                return True
             held += self.inbox.wait(seconds=self.config.poll_interval.total_seconds())
             if any(isinstance(event, e.DrainRequested) for event in held):
                 return False
-        for event in held:
-            self.inbox.put(event)
-        return True
 
     def end(self, command: c.Halt | c.Exit, *, client: StoreClient) -> None:
         """Stop the pump, after an error (``Halt``) or normally (``Exit``), and record its end."""

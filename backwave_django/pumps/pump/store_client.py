@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 from uuid import UUID
 
@@ -15,6 +15,7 @@ from backwave_django.conf import get_config
 from backwave_django.core.contract import ReportAnswer, Store, SweepAnswer, TurnFailed
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
+from backwave_django.core.driver.handover import Predecessor, look_back, take_over
 from backwave_django.core.errors import StoreBroken, StoreUnavailable
 from backwave_django.core.lifecycle.attempt_counts import AttemptCount
 from backwave_django.core.lifecycle.leases import DIED, Beat, LeaseHealth, PumpInfo, PumpStatus
@@ -48,6 +49,9 @@ class PumpStore(Store, Protocol):
 
     def retry_unroutable(self, queues: Sequence[str], *, now: datetime) -> None:
         """Make due the jobs of ``queues`` that are waiting because no pump could run them."""
+
+    def find_predecessors(self, *, pump_id: UUID, since: datetime) -> list[Predecessor]:
+        """Return the times of the other pumps that were seen after ``since``."""
 
     def add_attempts(self, counts: Iterable[AttemptCount]) -> None:
         """Add ``counts`` to the stored statistics of ended attempts."""
@@ -108,6 +112,15 @@ class StoreClient:
         if self._on_connect is not None:
             self._on_connect(self.store, self._clock.now())
             self._on_connect = None
+
+    def take_over(self, *, heartbeat_interval: timedelta) -> e.Registered:
+        """Return what this pump learns from the pumps before it. Raises ``StoreError``."""
+        info, now = self._info, self._clock.now()
+        since = now - look_back(heartbeat_interval)
+        others = self.store.find_predecessors(pump_id=info.id, since=since)
+        return take_over(
+            others, started_at=info.started_at, heartbeat_interval=heartbeat_interval, now=now
+        )
 
     def register(self) -> None:
         """Write this pump's row in the table of pumps. Raises ``StoreError``."""
@@ -229,6 +242,8 @@ class StoreClient:
     ) -> e.Event:
         if isinstance(command, c.LoadDueSchedules):
             due = self.store.load_due_schedules(command.query, now=now)
+            if not due.schedules:
+                self._vitals.note_no_due_schedules()
             return e.SchedulesLoaded(answer=self._observe_clock(due, sent_at=sent_at))
         if isinstance(command, c.LoadSchedules):
             loaded = self.store.load_schedules(after=command.after, limit=command.limit)

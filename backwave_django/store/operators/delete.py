@@ -12,13 +12,18 @@ from backwave_django.store.operators.audit import audited
 from backwave_django.store.operators.jobs import Locked, answer_for, answers_to, lock_jobs
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.upkeep.purge import UNNEEDED, EndedJob, delete_jobs
+from backwave_django.store.upkeep.purge import (
+    CHILDREN_HAVE_ENDED,
+    EndedJob,
+    delete_jobs,
+    find_unfinished,
+)
 
 _NEEDED: Final = "others that have not ended depend on it, or belong to its workflow"
 # Asked for ended states, SQLite would read all ended jobs.
-_UNNEEDED: Final = Statement(
+_ENDED: Final = Statement(
     "SELECT j.id, j.workflow FROM {job} j WHERE j.id {any:jobs} AND j.terminal_at IS NOT NULL AND "  # noqa: S608 - constants
-    + UNNEEDED,
+    + CHILDREN_HAVE_ENDED,
     EndedJob,
 )
 
@@ -29,7 +34,9 @@ def delete(
     """Delete ended jobs; see ``Store.delete``."""
     with audited(session, actor, now) as audit:
         found = lock_jobs(session, job_ids)
-        unneeded = session.executor.fetch(_UNNEEDED, {"jobs": list(found)}) if found else []
+        ended = session.executor.fetch(_ENDED, {"jobs": list(found)}) if found else []
+        unfinished = find_unfinished(session, (job.workflow for job in ended))
+        unneeded = [job for job in ended if job.workflow not in unfinished]
         free = {job.id for job in unneeded}
         answers = {}
         for job_id in dict.fromkeys(job_ids):

@@ -5,6 +5,9 @@ from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from backwave_django.core.contract import SweepAnswer
 from backwave_django.core.lifecycle.attempt_counts import Counts
 from backwave_django.core.lifecycle.crashes import Loss, NextState, after_loss
@@ -148,23 +151,46 @@ def dispose(session: Session, *, pumps: Sequence[UUID], now: datetime) -> SweepA
     return SweepAnswer(count=count, full=False, clock=clock)
 
 
+class _Backlog(Struct):
+    """Whether the last sweep has ended a whole batch of expired leases."""
+
+    remains: bool = False
+
+
 def expire_leases(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
     """End expired leases, and reschedule leased jobs without one; see ``Store.expire_leases``."""
+    backlog, count = session.memory(_Backlog), 0
+    # The check for work reads all leases, so it is not repeated for each batch of a backlog.
+    if backlog.remains and not session.exact:
+        lapsed = _find_lapsed(session, limit=limit, now=now)
+        count, clock = _end_lapsed(session, lapsed, fence=Fence(lapsed_by=now), now=now)
+        if count == limit:
+            return SweepAnswer(count=count, full=True, clock=clock)
+    answer = _check_and_expire(session, limit=limit - count, now=now)
+    backlog.remains = answer.full
+    return replace(answer, count=count + answer.count)
+
+
+def _check_and_expire(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
     seen = find_due_sweep(session, Sweep.EXPIRE, now=now)
     deleted = len(session.executor.fetch(JOBLESS, {"limit": limit})) if seen.jobless else 0
     if deleted:
         announce_any(session)  # The leases of deleted jobs have freed places under limits.
     if not (seen.lapsed or seen.orphaned):
         return SweepAnswer(count=deleted, full=deleted >= limit, clock=seen.clock)
-    running = running_pumps(session, now=now)
-    # A running pump may still renew its leases, for one further duration.
-    spared = [now - pump.lease_duration for pump in running]
-    parameters = {"now": now, "pumps": [pump.id for pump in running], "untils": spared}
-    lapsed = session.executor.fetch(LAPSED, {**parameters, "limit": limit})
+    lapsed = _find_lapsed(session, limit=limit, now=now)
     count, clock = _end_lapsed(session, lapsed, fence=Fence(lapsed_by=now), now=now)
     if seen.orphaned and len(lapsed) < limit:
         count += _put_back(session, limit=limit - len(lapsed), now=now)
     return SweepAnswer(count=count + deleted, full=limit in {count, deleted}, clock=clock)
+
+
+def _find_lapsed(session: Session, *, limit: int, now: datetime) -> list[_Lease]:
+    running = running_pumps(session, now=now)
+    # A running pump may still renew its leases, for one further duration.
+    spared = [now - pump.lease_duration for pump in running]
+    parameters = {"now": now, "pumps": [pump.id for pump in running], "untils": spared}
+    return session.executor.fetch(LAPSED, {**parameters, "limit": limit})
 
 
 def _end(

@@ -1,6 +1,6 @@
 """The purge: terminal jobs past their retention, with all their related rows."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 from uuid import UUID
@@ -86,25 +86,28 @@ UNION ALL SELECT 'dead_pumps', '', (SELECT min(p.seen_at) FROM {{pump}} p), {{cl
 class _Past(NamedTuple):
     terminal_at: datetime
     id: UUID
+    workflow: UUID | None
 
 
-#: Nothing that has not ended needs the job ``j``.
-UNNEEDED: Final = """
-  NOT EXISTS (SELECT 1 FROM {dependency} d JOIN {job} c ON c.id = d.child_id
-    WHERE d.parent_id = j.id AND c.state NOT IN {terminal})
-  AND (j.workflow IS NULL OR NOT EXISTS (SELECT 1 FROM {job} w
-    WHERE w.workflow = j.workflow AND w.state NOT IN {terminal}))
+#: All jobs that depend on the job ``j`` have ended. The subqueries force lookups by key.
+CHILDREN_HAVE_ENDED: Final = """(SELECT 1 FROM {dependency} d WHERE d.parent_id = j.id
+  AND (SELECT c.state FROM {job} c WHERE c.id = d.child_id) NOT IN {terminal} LIMIT 1) IS NULL
 """
-OLD: Final = Statement(
+_OLD: Final = (
     """
-SELECT j.terminal_at, j.id FROM {job} j{index:backwave_job_retention}
+SELECT j.terminal_at, j.id, j.workflow FROM {job} j{index:backwave_job_retention}
 WHERE j.state = %(state)s AND j.state IN {terminal} AND j.queue = %(queue)s
   AND j.terminal_at < %(horizon)s AND (j.kept_until IS NULL OR j.kept_until <= %(now)s) AND """
-    + UNNEEDED
-    + """
-ORDER BY j.terminal_at, j.id LIMIT %(limit)s
-""",
-    _Past,
+    + CHILDREN_HAVE_ENDED
+)
+_AFTER: Final = "  AND j.terminal_at >= %(at)s AND (j.terminal_at > %(at)s OR j.id > %(id)s)\n"
+_IN_ORDER: Final = "ORDER BY j.terminal_at, j.id LIMIT %(limit)s"
+OLD: Final = Statement(_OLD + _IN_ORDER, _Past)
+_MORE_OLD: Final = Statement(_OLD + _AFTER + _IN_ORDER, _Past)
+_UNFINISHED: Final = Statement(
+    "SELECT DISTINCT w.workflow AS id FROM {job} w"
+    " WHERE w.workflow {any:flows} AND w.state NOT IN {terminal}",
+    Id,
 )
 
 
@@ -312,9 +315,8 @@ def _forget_failures(session: Session, *, now: datetime) -> None:
 def _purge_jobs(session: Session, old: list[_Old], *, limit: int, now: datetime) -> tuple[int, int]:
     """Delete old jobs. Return how many went, and how many stay a day because others need them."""
     found: list[_Past] = []
-    for state, queue, horizon in old:
-        parameters = {"state": state, "queue": queue, "horizon": horizon, "limit": limit}
-        found += session.executor.fetch(OLD, parameters | {"now": now})
+    for each in old:
+        found += _find_old(session, each, limit=limit, now=now)
     chosen = [job.id for job in sorted(found)[:limit]]
     if not chosen:
         return 0, 0
@@ -323,6 +325,34 @@ def _purge_jobs(session: Session, old: list[_Old], *, limit: int, now: datetime)
         session.executor.execute(_KEEP, {"jobs": sorted(kept), "until": now + timedelta(days=1)})
     unneeded = [job for job in locked if job.id not in kept]
     return delete_jobs(session, unneeded, may_wait=False), len(kept)
+
+
+def _find_old(session: Session, old: _Old, *, limit: int, now: datetime) -> list[_Past]:
+    """Return at least the oldest ``limit`` jobs whose children and workflows have ended, if any."""
+    parameters = {"state": old.kind, "queue": old.queue, "horizon": old.horizon}
+    parameters |= {"limit": limit, "now": now}
+    found: list[_Past] = []
+    checked, unfinished = set[UUID | None](), set[UUID]()
+    page = session.executor.fetch(OLD, parameters)
+    while True:
+        workflows = {job.workflow for job in page} - checked
+        checked |= workflows
+        unfinished |= find_unfinished(session, workflows)
+        found += [job for job in page if job.workflow not in unfinished]
+        if not page or len(page) < limit or len(found) >= limit:
+            return found
+        after = {"at": page[-1].terminal_at, "id": page[-1].id}
+        page = session.executor.fetch(_MORE_OLD, parameters | after)
+
+
+def find_unfinished(session: Session, workflows: Iterable[UUID | None]) -> set[UUID]:
+    """Return the ``workflows`` with a job that has not ended.
+
+    This reads each workflow once. As a condition on jobs, it would do so for each of its jobs.
+    """
+    flows = sorted({each for each in workflows if each is not None})
+    rows = session.executor.fetch(_UNFINISHED, {"flows": flows}) if flows else ()
+    return {row.id for row in rows}
 
 
 def _find_needed(session: Session, jobs: Sequence[EndedJob], *, now: datetime) -> set[UUID]:

@@ -89,6 +89,18 @@ def test_fault_of_an_unrepeated_command_clears_after_a_clean_interval(vitals):
     assert not vitals.degraded
 
 
+def test_failed_maintenance_is_named_until_that_step_succeeds(vitals):
+    vitals.note_fault((PURGE,), "lock time-out")
+    for _ in range(3):
+        vitals.note_answer(BEAT)
+    vitals.note_fault((PURGE,), "lock time-out")
+    status = vitals.status(executing=0, abandoned=0)
+    assert status.health is PumpHealth.HEALTHY
+    assert status.problem == "it could not purge old jobs: lock time-out"
+    vitals.note_answer(PURGE)
+    assert vitals.status(executing=0, abandoned=0).problem == ""
+
+
 def test_draining_pump_reports_it(vitals):
     vitals.draining = True
     assert vitals.status(executing=0, abandoned=0).health is PumpHealth.DRAINING

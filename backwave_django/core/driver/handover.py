@@ -1,0 +1,55 @@
+"""What a new pump takes over from the pumps before it, so that short lives stop no maintenance.
+
+A pump recovers expired leases only after the database has been reachable for a heartbeat interval,
+and it purges once a minute. A process that is recycled every few seconds never gets that far by
+itself. But each heartbeat and each stop in the table of pumps proves that the database took a write
+at that time. An outage that can expire a live pump's leases leaves a gap in those times.
+"""
+
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from typing import Final, NamedTuple
+
+from backwave_django.core.driver.events import Registered
+
+#: The first pump that starts in each period of this length purges at once.
+_PURGE_PERIOD_SECONDS: Final = 10
+
+
+class Predecessor(NamedTuple):
+    """The times in another pump's row."""
+
+    started_at: datetime
+    seen_at: datetime
+    stopped_at: datetime | None
+
+
+def look_back(heartbeat_interval: timedelta) -> timedelta:
+    """Return how recently a pump must have been seen to matter to ``take_over``."""
+    return 4 * heartbeat_interval
+
+
+def take_over(
+    others: Sequence[Predecessor],
+    *,
+    started_at: datetime,
+    heartbeat_interval: timedelta,
+    now: datetime,
+) -> Registered:
+    """Return what a pump that has started at ``started_at`` learns from the rows of ``others``."""
+    writes = [at for each in others for at in (each.seen_at, each.stopped_at) if at and at < now]
+    since = now
+    for at in sorted(writes, reverse=True):
+        if since - at > heartbeat_interval * 1.25:
+            break
+        since = at
+    earlier = {_period(each.started_at) for each in others if each.started_at < started_at}
+    return Registered(
+        # A write has the time at which it was sent. It may have waited for the end of an outage.
+        reachable_since=min(since + heartbeat_interval / 2, now),
+        purges=_period(started_at) not in earlier,
+    )
+
+
+def _period(at: datetime) -> float:
+    return at.timestamp() // _PURGE_PERIOD_SECONDS
