@@ -293,7 +293,29 @@ def _log(action: str, kind: str, actor: Actor, **fields: Any) -> OperatorAction:
 
 def pause(queue: str, *, until: datetime | None = None, actor: Actor, now: datetime) -> None:
     """Pause ``queue`` until the time ``until``, or until it is resumed."""
-    queue = _read_queue(queue)
+    _pause(_read_queue(queue), until=until, actor=actor, now=now)
+
+
+def pause_all(*, until: datetime | None = None, actor: Actor, now: datetime) -> None:
+    """Pause all queues and schedules, including those that appear later."""
+    _pause(bounds.ALL_QUEUES, until=until, actor=actor, now=now)
+
+
+def resume_all(*, actor: Actor, now: datetime) -> None:
+    """End the pause of ``pause_all``. Queues and schedules with a pause of their own keep it."""
+    _store_for(actor).resume(bounds.ALL_QUEUES, actor=actor, now=now)
+
+
+def adopt(*, actor: Actor, now: datetime) -> str | None:
+    """Give the database to this process's ``ENVIRONMENT``, and pause everything.
+
+    Returns the environment that it belonged to. If that was this one or none, the result is
+    ``None`` and nothing changes.
+    """
+    return _store_for(actor).adopt(get_config().environment, actor=actor, now=now)
+
+
+def _pause(queue: str, *, until: datetime | None, actor: Actor, now: datetime) -> None:
     until = None if until is None else validate_instant("until", until)
     if until is not None and until <= now:
         raise InvalidOption("until", until.isoformat(), "must be in the future")

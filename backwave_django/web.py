@@ -21,7 +21,7 @@ from django.db import connections
 
 from backwave_django import telemetry
 from backwave_django.conf import get_config
-from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.errors import ConfigurationError, StoreError
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.limitations import find_monkey_patches
@@ -199,13 +199,15 @@ class _Pumps:
         from backwave_django.monitor.health.migrations import find_unapplied  # noqa: PLC0415
         from backwave_django.pumps.node.old_pumps import warn_of_old_pumps  # noqa: PLC0415
         from backwave_django.pumps.node.sqlite_guard import refuse_other_pumps  # noqa: PLC0415
+        from backwave_django.store import default_store  # noqa: PLC0415
 
         try:
             if find_unapplied(connections[self._config.database]):
                 return "the database lacks migrations of backwave; run manage.py migrate"
+            default_store().check_environment(self._config.environment)
             refuse_other_pumps(self._plan, processes=1, using=self._config.database)
             warn_of_old_pumps()
-        except (ConfigurationError, DatabaseError) as error:
+        except (ConfigurationError, DatabaseError, StoreError) as error:
             return " ".join(str(error).split())
         finally:
             connections.close_all()

@@ -173,6 +173,7 @@ def test_unknown_group_is_answered_with_the_groups_there_are():
         ({"MIDDLEWARE": "a.b"}, "E022", "Set a list of dotted paths"),
         ({"MIDDLEWARE": ["a.b", 7]}, "E022", "is 7. Set a dotted path"),
         ({"UNROUTABLE_GRACE": -1}, "E023", "Set a timedelta or a number of seconds, from 0 s"),
+        ({"ENVIRONMENT": ""}, "E081", "a text of 1 to 100 characters"),
         ({"DIRECT_DATABASE": "direct"}, "E026", 'Set "default", or None.'),
         ({"TIMEOUT": 0}, "E018", "above 0 s, at most 3,660 days, or None"),
         ({"JOB_OPTIONS": {"a.*": 3}}, "E050", '["a.*"] is 3. Set a dict of options'),

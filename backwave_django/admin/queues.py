@@ -121,7 +121,7 @@ ACTIONS: Final[tuple[Action[monitor.QueueView], ...]] = (
             "No job of this queue starts until the pause ends. Running jobs continue, and your "
             "code can still enqueue jobs."
         ),
-        applies_to=lambda queue: not queue.paused,
+        applies_to=lambda queue: not queue.has_own_pause,
         form=PauseForm,
         reason_required=True,
         run=_pause,
@@ -131,7 +131,7 @@ ACTIONS: Final[tuple[Action[monitor.QueueView], ...]] = (
         permission="pause_queue",
         label=gettext_lazy("Resume queue"),
         effect=gettext_lazy("Jobs of this queue start again immediately."),
-        applies_to=lambda queue: queue.paused,
+        applies_to=lambda queue: queue.has_own_pause,
         reason_required=True,
         run=_resume,
     ),
@@ -216,7 +216,9 @@ class QueueAdmin(OnePageAdmin, ActingAdmin):
 
 def _notes(view: monitor.QueueView) -> list[str]:
     clock, notes = view.clock, []
-    if view.paused and view.switches is not None:
+    if view.pause_of_all is not None:
+        notes.append(monitor.paused_text(view.pause_of_all, clock=clock))
+    if view.has_own_pause and view.switches is not None:
         notes.append(monitor.paused_text(view.switches, clock=clock))
     if view.window is not None and view.opens_at is not None:
         notes.append(monitor.closed_text(view.name, view.window, view.opens_at, clock=clock))

@@ -21,6 +21,9 @@ MAX_ERROR_CLASS_CHARS = 255
 #: Wire names and queue names are index keys and metric labels.
 MAX_WIRE_NAME_CHARS = 200
 MAX_QUEUE_CHARS = 100
+#: The row with this name, which no queue can have, holds the pause of all queues and schedules.
+ALL_QUEUES = ""
+MAX_ENVIRONMENT_CHARS = 100
 MAX_UNIQUE_KEY_CHARS = 255
 MAX_LIMIT_KEY_CHARS = 200
 #: The keys of all limits of a job share one column, and a claim locks each.

@@ -108,6 +108,13 @@ def assume_utc(command: BaseCommand, option: str, at: datetime) -> datetime:
     return at
 
 
+def add_queue_or_all(parser: ArgumentParser, *, help_of_all: str) -> None:
+    """Add the name of a queue, and ``--all`` as the alternative to it."""
+    target = parser.add_mutually_exclusive_group(required=True)
+    target.add_argument("queue", nargs="?", metavar="QUEUE", help="The name of the queue.")
+    target.add_argument("--all", action="store_true", help=help_of_all)
+
+
 def add_queue_check(parser: ArgumentParser) -> None:
     """Add the option that skips the check of a queue's name."""
     parser.add_argument(
@@ -126,7 +133,7 @@ def queue_from(command: BaseCommand, options: dict[str, Any], *, undo: bool = Fa
     text = options["queue"]
     name = trim(text)
     view = monitor.queue_view(text, clock=monitor.database_clock()) if undo else None
-    if view is not None and (view.paused or "operator" in view.sources.values()):
+    if view is not None and (view.has_own_pause or "operator" in view.sources.values()):
         return str(text)
     if options.get("new_queue") or not name or name.endswith("*"):
         return name

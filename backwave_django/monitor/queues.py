@@ -8,6 +8,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from backwave_django.conf import get_config
+from backwave_django.core.bounds import ALL_QUEUES
 from backwave_django.core.limits.keys import OPERATOR, Cap, queue_key
 from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.models import Queue
@@ -59,7 +60,10 @@ _WITH_JOBS = Statement(
 
 
 class QueueView(NamedTuple):
-    """One queue with its job counts, pumps and limit. ``switches`` is its ``Queue`` row, if any."""
+    """One queue with its job counts, pumps and limit. ``switches`` is its ``Queue`` row, if any.
+
+    ``pause_of_all`` is the row of ``backwave_pause --all``, while that pause lasts.
+    """
 
     name: str
     counts: LaneCounts
@@ -69,11 +73,17 @@ class QueueView(NamedTuple):
     limit: LimitView
     declared_window: str | None
     clock: datetime
+    pause_of_all: Queue | None = None
+
+    @property
+    def has_own_pause(self) -> bool:
+        """Whether the queue is paused by its name now."""
+        return self.switches is not None and is_paused(self.switches, now=self.clock)
 
     @property
     def paused(self) -> bool:
-        """Whether the queue is paused now."""
-        return self.switches is not None and is_paused(self.switches, now=self.clock)
+        """Whether the queue is paused now, by its name or together with all others."""
+        return self.has_own_pause or self.pause_of_all is not None
 
     @property
     def cap(self) -> Cap:
@@ -145,7 +155,8 @@ def queue_views(
     if names is None:
         names = sorted(queue_names(pumps))[:MAX_QUEUES]
     config = get_config()
-    switches = Queue.objects.using(config.database).in_bulk(names)
+    switches = Queue.objects.using(config.database).in_bulk([*names, ALL_QUEUES])
+    of_all = switches.get(ALL_QUEUES)
     counts = lane_counts(names, now=clock)
     limits = limit_views([queue_key(name) for name in names], clock=clock, job_types={})
     windows = declared_limits().windows
@@ -159,6 +170,7 @@ def queue_views(
             limit=limits[queue_key(name)],
             declared_window=windows.get(name),
             clock=clock,
+            pause_of_all=of_all if of_all and is_paused(of_all, now=clock) else None,
         )
         for name in names
     ]
@@ -170,7 +182,7 @@ def queue_names(pumps: Sequence[PumpView] | None = None) -> set[str]:
         pumps = pump_views(clock=database_clock(), gone=False)
     switched = Queue.objects.using(get_config().database).values_list("pk", flat=True)
     known = known_queues(pumps) | limited_queues()
-    return known | set(switched[:MAX_QUEUES]) | _queues_with_jobs()
+    return known | set(switched.exclude(pk=ALL_QUEUES)[:MAX_QUEUES]) | _queues_with_jobs()
 
 
 def worst_first(views: Iterable[QueueView]) -> list[QueueView]:

@@ -1,6 +1,6 @@
 """The storage contract over Django, as a table of contents: one module implements each method."""
 
-from backwave_django.store import checkpoints, pumps, repeats, tenant_jobs
+from backwave_django.store import checkpoints, environment, pumps, repeats, tenant_jobs
 from backwave_django.store.claim import claim, turn
 from backwave_django.store.enqueue import dependencies, enqueue
 from backwave_django.store.operators import delete, jobs, limits, queues, requeue, steps, workflows
@@ -46,6 +46,8 @@ class DatabaseStore(Session):
     # Beside the contract:
     retry_unroutable = translate_errors(unroutable.retry_unroutable)
     find_predecessors = translate_errors(pumps.find_predecessors)
+    check_environment = translate_errors(environment.check_environment)
+    adopt = translate_errors(environment.adopt)
     add_attempts = translate_errors(attempt_counts.add_attempts)
     write_successes = translate_errors(celery_values.write_successes)
     find_parts = translate_errors(steps.find_parts)

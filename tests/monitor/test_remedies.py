@@ -409,6 +409,15 @@ def test_alert_about_failing_maintenance_names_the_step_and_ends_when_it_succeed
     assert alerts() == []
 
 
+@follows("alert paused_all")
+def test_resuming_everything_lets_jobs_run():
+    step.enqueue()
+    call_command("backwave_pause", "--all")
+    follow(alert("paused_all").remedy)
+    follow(alert("unserved").remedy)
+    assert_finished()
+
+
 @follows("alert lapsed")
 def test_started_pump_recovers_an_expired_lease():
     handle = step.enqueue()

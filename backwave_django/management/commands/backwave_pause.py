@@ -1,16 +1,20 @@
-"""``manage.py backwave_pause QUEUE``."""
+"""``manage.py backwave_pause QUEUE``, or ``--all``."""
 
 from argparse import ArgumentParser
+from datetime import datetime
+from importlib import metadata
 from typing import Any
 
 from django.core.management.base import CommandError
 
 from backwave_django import monitor, operations
+from backwave_django.core.bounds import ALL_QUEUES
 from backwave_django.management.base import (
     DatabaseCommand,
     actor_from,
     add_actor_arguments,
     add_queue_check,
+    add_queue_or_all,
     assume_utc,
     instant,
     queue_from,
@@ -25,7 +29,9 @@ class Command(DatabaseCommand):
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Add the queue, and the optional end of the pause."""
-        parser.add_argument("queue", metavar="QUEUE", help="The name of the queue.")
+        add_queue_or_all(
+            parser, help_of_all="Pause all queues and schedules, including those that appear later."
+        )
         end = parser.add_mutually_exclusive_group()
         end.add_argument(
             "--for",
@@ -46,10 +52,14 @@ class Command(DatabaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         """Pause the queue, and print when the pause ends."""
         now = monitor.database_clock()
-        queue = queue_from(self, options)
+        queue = ALL_QUEUES if options["all"] else queue_from(self, options)
         until = options["until"] and assume_utc(self, "--until", options["until"])
         until = now + options["length"] if options["length"] else until
-        operations.pause(queue, until=until, actor=actor_from(options), now=now)
+        if options["all"]:
+            operations.pause_all(until=until, actor=actor_from(options), now=now)
+            self._warn_of_other_versions(now)
+        else:
+            operations.pause(queue, until=until, actor=actor_from(options), now=now)
         view = monitor.queue_view(queue, clock=now)
         if view.switches is not None and view.switches.paused_until != until:
             longer = monitor.paused_text(view.switches, clock=now)
@@ -59,4 +69,13 @@ class Command(DatabaseCommand):
             if until
             else "Jobs start again when you resume it."
         )
-        self.stdout.write(f"Paused queue {queue}. {end}")
+        subject = "all queues and schedules" if options["all"] else f"queue {queue}"
+        self.stdout.write(f"Paused {subject}. {end}")
+
+    def _warn_of_other_versions(self, now: datetime) -> None:
+        for view in monitor.pump_views(clock=now, gone=False):
+            if view.pump.version != metadata.version("backwave-django"):
+                self.stderr.write(
+                    f"Pump {view.pump} runs Backwave {view.pump.version}. If that version has no "
+                    "--all, the pump ignores this pause: stop it."
+                )

@@ -1,4 +1,4 @@
-"""``manage.py backwave_resume QUEUE``."""
+"""``manage.py backwave_resume QUEUE``, or ``--all``."""
 
 from argparse import ArgumentParser
 from typing import Any
@@ -8,6 +8,7 @@ from backwave_django.management.base import (
     DatabaseCommand,
     actor_from,
     add_actor_arguments,
+    add_queue_or_all,
     queue_from,
 )
 
@@ -19,12 +20,22 @@ class Command(DatabaseCommand):
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Add the queue, the actor and the reason."""
-        parser.add_argument("queue", metavar="QUEUE", help="The name of the queue.")
+        add_queue_or_all(
+            parser,
+            help_of_all="End the pause of all queues and schedules. Those that were paused by "
+            "name stay paused.",
+        )
         add_actor_arguments(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Resume the queue, and print a confirmation."""
         now = monitor.database_clock()
+        if options["all"]:
+            operations.resume_all(actor=actor_from(options), now=now)
+            self.stdout.write("Resumed all queues and schedules, except those paused by name.")
+            return
         queue = queue_from(self, options, undo=True)
         operations.resume(queue, actor=actor_from(options), now=now)
         self.stdout.write(f"Resumed queue {queue}.")
+        if monitor.queue_view(queue, clock=now).paused:
+            self.stderr.write("All queues are still paused. Run: manage.py backwave_resume --all")

@@ -27,7 +27,7 @@ from backwave_django.alerting import checking
 from backwave_django.compat.deprecation import warn
 from backwave_django.conf import Config, GroupSettings, get_config
 from backwave_django.conf.reference import listing
-from backwave_django.core.errors import ConfigurationError, InvalidOption
+from backwave_django.core.errors import ConfigurationError, InvalidOption, StoreError
 from backwave_django.core.groups import StopRule
 from backwave_django.core.habits import with_flag_advice
 from backwave_django.core.settings.validators import whole
@@ -59,7 +59,7 @@ from backwave_django.pumps.supervisor.children import CHILD_OPTION, ParentProces
 from backwave_django.pumps.supervisor.forking import Template
 from backwave_django.pumps.supervisor.reloader import Reloader, watch_files
 from backwave_django.pumps.supervisor.supervisor import Supervisor
-from backwave_django.store.opening import open_pump_store
+from backwave_django.store.opening import default_store, open_pump_store
 
 logger = SafeLogger("backwave.pump")
 
@@ -462,8 +462,9 @@ def _check_memory(plan: NodePlan, *, reloads: bool) -> None:
 
 
 def _check_other_pumps(plan: NodePlan, config: Config, *, processes: int) -> None:
-    """Warn of old pumps, and refuse to start if pumps would block others. Closes the connection."""
+    """Refuse to start on a copy, or if pumps would block others. Closes the connection."""
     with _outage_as_command_error(config):
+        default_store().check_environment(config.environment)
         warn_of_old_pumps()
         refuse_other_pumps(plan, processes=processes, using=config.database)
     connections[config.database].close()
@@ -481,7 +482,7 @@ def _connect(config: Config) -> BaseDatabaseWrapper:
 def _outage_as_command_error(config: Config) -> Iterator[None]:
     try:
         yield
-    except DatabaseError as error:
+    except (DatabaseError, StoreError) as error:
         reason = " ".join(str(error).split())
         vendor = connections[config.database].vendor
         raise CommandError(

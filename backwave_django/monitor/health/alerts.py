@@ -125,6 +125,11 @@ def _work_alerts(seen: AlertInputs, clock: datetime, *, sums_up: bool) -> list[A
         *_schedule_alerts(seen.schedules, seen.pumps, clock),
     ]
     found = [name_finishing(each, movement, names_jobs=seen.names_jobs) for each in found]
+    if pause := next((view.pause_of_all for view in seen.queues), None):
+        remedy = _("Resume them when jobs may run again: %(command)s")
+        remedy %= {"command": remedies.command("backwave_resume") + " --all"}
+        found = [alert for alert in found if alert.code not in {"overdue", "skipped"}]
+        found.append(new_alert("paused_all", paused_text(pause, clock=clock), remedy))
     # This connection may be read-only on purpose, so it counts only while no pump can write.
     is_written = any(view.pulse is PumpLiveness.LIVE for view in seen.pumps)
     others = [alert for alert in found if not FINDINGS[alert.code].hides_read_only]
@@ -143,7 +148,7 @@ def _queue_alerts(
         if view.unserved:
             is_mild = _is_between_pumps(view, pumps, movement) or _may_wait(view, pumps)
             unserved[remedies.group_for(view.name), is_mild].append(view)
-        elif view.paused and view.counts.due and view.switches is not None:
+        elif view.has_own_pause and view.counts.due and view.switches is not None:
             text = ngettext(
                 "%(paused)s %(due)s job is due.",
                 "%(paused)s %(due)s jobs are due.",

@@ -39,6 +39,7 @@ FINDINGS: Final = {
     "retrying": Finding(_WARNS, ("job",)),
     "dying": Finding(_FAILS, ("pump", "job")),
     "unserved": Finding(_FAILS, ("queue",), hides_read_only=True),
+    "paused_all": Finding(_WARNS, ("queue",)),
     "paused": Finding(_WARNS, ("queue",)),
     "starved": Finding(_FAILS, ("queue", "job")),
     "unclaimed": Finding(_FAILS, ("queue",)),

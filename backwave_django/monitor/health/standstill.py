@@ -17,6 +17,7 @@ from django.db.models import F, Max, OuterRef, Q, Subquery
 
 from backwave_django.conf import get_config
 from backwave_django.conf.queues import ANY_QUEUE
+from backwave_django.core.bounds import ALL_QUEUES
 from backwave_django.core.durations import stored_duration
 from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, PERIOD
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
@@ -287,7 +288,9 @@ class Movement:
         window = stored_window(view.window) if view.window else None
         if isinstance(window, Window) and (window.next_change(since) or self._clock) < self._clock:
             return True
-        return self._changes.get(("queue", view.name), since) > since
+        return any(
+            self._changes.get(("queue", name), since) > since for name in (view.name, ALL_QUEUES)
+        )
 
     def _was_key_changed(self, limit: LimitView, *, within: timedelta) -> bool:
         """Return whether a key was on hold recently, or an operator has changed its limit."""

@@ -14,6 +14,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
+from backwave_django.core.bounds import ALL_QUEUES
 from backwave_django.core.lifecycle.checkpoints import Wait, WaitKind
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import REQUEUEABLE, TERMINAL, Cause, JobState
@@ -70,7 +71,8 @@ class ClaimContext:
     @cached_property
     def queues(self) -> Mapping[str, Queue]:
         """The ``Queue`` rows of the jobs, by name. A queue may have no row."""
-        return Queue.objects.using(get_config().database).in_bulk({job.queue for job in self._jobs})
+        names = {ALL_QUEUES, *(job.queue for job in self._jobs)}
+        return Queue.objects.using(get_config().database).in_bulk(names)
 
     @cached_property
     def limits(self) -> Mapping[str, LimitView]:
@@ -319,8 +321,9 @@ def _describe_wait(wait: Wait, clock: datetime) -> str:
 
 def _queue_reasons(name: str, clock: datetime, around: ClaimContext) -> Iterator[Reason]:
     queue = around.queues.get(name)
-    if queue is not None and is_paused(queue, now=clock):
-        yield Reason("paused", paused_text(queue, clock=clock, details=around.pauses))
+    for row in (around.queues.get(ALL_QUEUES), queue):
+        if row is not None and is_paused(row, now=clock):
+            yield Reason("paused", paused_text(row, clock=clock, details=around.pauses))
     own = None if queue is None else queue.window
     window = own or declared_limits().windows.get(name)
     opening = opens_at(window, now=clock)
@@ -333,6 +336,8 @@ def _queue_reasons(name: str, clock: datetime, around: ClaimContext) -> Iterator
 def paused_text(queue: Queue, *, clock: datetime, details: bool = True) -> str:
     """Return sentences on a pause and its end. ``details`` adds who paused it, when and why."""
     sentences = [_("Queue %(queue)s is paused.") % {"queue": queue.name}]
+    if queue.name == ALL_QUEUES:
+        sentences = [_("All queues and schedules are paused.")]
     if details and queue.paused_at is not None:
         words = {"who": queue.paused_by, "when": format_instant(queue.paused_at, now=clock)}
         text = (

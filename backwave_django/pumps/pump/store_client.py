@@ -16,7 +16,7 @@ from backwave_django.core.contract import ReportAnswer, Store, SweepAnswer, Turn
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.handover import Predecessor, look_back, take_over
-from backwave_django.core.errors import StoreBroken, StoreUnavailable
+from backwave_django.core.errors import ConfigurationError, StoreBroken, StoreUnavailable
 from backwave_django.core.lifecycle.attempt_counts import AttemptCount
 from backwave_django.core.lifecycle.leases import DIED, Beat, LeaseHealth, PumpInfo, PumpStatus
 from backwave_django.core.lifecycle.outcomes import Outcome, Reported, Verdict
@@ -52,6 +52,9 @@ class PumpStore(Store, Protocol):
 
     def find_predecessors(self, *, pump_id: UUID, since: datetime) -> list[Predecessor]:
         """Return the times of the other pumps that were seen after ``since``."""
+
+    def check_environment(self, name: str | None, *, remember: bool) -> None:
+        """Raise ``ConfigurationError`` if the database belongs to another environment."""
 
     def add_attempts(self, counts: Iterable[AttemptCount]) -> None:
         """Add ``counts`` to the stored statistics of ended attempts."""
@@ -123,7 +126,15 @@ class StoreClient:
         )
 
     def register(self) -> None:
-        """Write this pump's row in the table of pumps. Raises ``StoreError``."""
+        """Write this pump's row in the table of pumps. Raises ``StoreError``.
+
+        A running pump does this again if its row is missing, as after a restore. So this is also
+        where it finds that the database now belongs to another environment.
+        """
+        try:
+            self.store.check_environment(get_config().environment, remember=True)
+        except ConfigurationError as error:
+            raise StoreBroken(str(error)) from None
         sent_at = self._clock.mark()
         database_clock = self.store.register(self._info, now=self._clock.now())
         received_at = self._clock.mark()

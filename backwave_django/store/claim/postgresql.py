@@ -18,6 +18,7 @@ from backwave_django.store.claim.fast_path import KnownLevels, known_subqueues
 from backwave_django.store.report.postgresql import read_applied, report_query
 from backwave_django.store.report.unroutable import LeftToOthers
 from backwave_django.store.sql.executor import Query
+from backwave_django.store.sql.pause_of_all import unless_all_paused
 from backwave_django.store.sql.rows import ANY_LEASE, Applied
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
@@ -40,6 +41,7 @@ level AS MATERIALIZED (  -- those that no operator holds back by now
   FROM asked l LEFT JOIN {queue} q ON q.name = l.queue
   WHERE (q.name IS NULL OR (q."window" IS NULL
       AND (NOT q.paused OR q.paused_until <= %(now)s)))
+    AND NOT_ALL_PAUSED
     AND (SELECT c.key FROM {limit} c WHERE c.key = {key_of:l.queue}) IS NULL
     -- None at all if a keyed job has become due, which only a search can put in order.
     AND NOT EXISTS (SELECT FROM asked a CROSS JOIN LATERAL (
@@ -56,7 +58,7 @@ pick AS MATERIALIZED (
       AND (b.deadline IS NULL OR b.deadline > %(now)s)
       AND (b.wire_name || ' ' || b.payload_version = ANY (%(others)s::text[])) IS NOT TRUE
     ORDER BY b.due_at, b.id LIMIT %(size)s FOR UPDATE SKIP LOCKED) j LIMIT %(size)s),
-"""
+""".replace("NOT_ALL_PAUSED", unless_all_paused())
 # Keyed jobs are read as in ``subqueues.READ_JOBS``, and locked by ID if they are unchanged.
 # The read goes further than the count, to get past the jobs that other claims have locked.
 _PICK_COUNTED: Final = """

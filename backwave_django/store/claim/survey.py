@@ -14,6 +14,7 @@ from backwave_django.core.limits.keys import Declared, queue_key
 from backwave_django.core.limits.windows import UnreadableWindow, stored_window
 from backwave_django.logs import SafeLogger
 from backwave_django.store.sql.executor import Executor
+from backwave_django.store.sql.pause_of_all import unless_all_paused
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import SkipScan, for_each
@@ -49,6 +50,9 @@ _PLAIN: Final = (
 )
 _KEYED: Final = "{job} j{index:backwave_job_claim_due} WHERE {by_due_time:j}"
 
+_IS_NOT_PAUSED: Final = (
+    f"(q.name IS NULL OR NOT q.paused OR q.paused_until <= %(now)s)\n    AND {unless_all_paused()}"
+)
 #: On MySQL, one row for each queue. ``is_keyed`` says whether it has keyed jobs.
 SERVED: Final = for_each(
     "queues",
@@ -63,8 +67,8 @@ SELECT s.value AS name,
     ORDER BY j.share DESC, j.limit_key DESC LIMIT 1) IS NOT NULL AS is_keyed,
   NULL AS priority, NULL AS last_due, NULL AS next_due, {clock} AS clock, {clock} AS began
 FROM (SELECT %(value)s AS value) s LEFT JOIN {queue} q ON q.name = %(value)s
-WHERE q.name IS NULL OR NOT q.paused OR q.paused_until <= %(now)s
-""",
+WHERE IS_NOT_PAUSED
+""".replace("IS_NOT_PAUSED", _IS_NOT_PAUSED),
     _Row,
 )
 
@@ -138,11 +142,11 @@ WITH RECURSIVE served(name, limited, hours) AS (
       OR EXISTS (SELECT 1 FROM {limit} c WHERE c.key = {key_of:s.value}),
     q."window"
   FROM {texts:queues} LEFT JOIN {queue} q ON q.name = s.value
-  WHERE q.name IS NULL OR NOT q.paused OR q.paused_until <= %(now)s),LEVELS
+  WHERE IS_NOT_PAUSED),LEVELS
 SELECT served.name, served.limited, served.hours, l.is_keyed, l.priority, l.last_due, l.next_due,
   {clock} AS clock, COALESCE({now}, {clock}) AS began
 FROM served LEFT JOIN (SELECT * FROM plain UNION ALL SELECT * FROM keyed) l ON l.queue = served.name
-""".replace("LEVELS", f"{_PLAIN_CTES},{_KEYED_CTES}"),
+""".replace("IS_NOT_PAUSED", _IS_NOT_PAUSED).replace("LEVELS", f"{_PLAIN_CTES},{_KEYED_CTES}"),
     _Row,
     stepwise=_survey_in_steps,
 )

@@ -43,6 +43,7 @@ from backwave_django.models import (
     Workflow,
 )
 from backwave_django.models.choices import FAILING_STATES, TERMINAL_STATES
+from backwave_django.models.environment import Environment
 from backwave_django.models.queue import Hold, Reservation
 
 #: A function of an executor and parameters, which returns the rows of a statement.
@@ -61,6 +62,7 @@ _MODELS: Final[dict[str, type[models.Model]]] = {
     "workflow": Workflow,
     "pump": Pump,
     "former_pump": FormerPump,
+    "environment": Environment,
     "queue": Queue,
     "limit": Limit,
     "bucket": Bucket,

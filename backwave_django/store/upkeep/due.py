@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct, field
 
+from backwave_django.store.sql.pause_of_all import unless_all_paused
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -33,6 +34,8 @@ class PendingSweeps(NamedTuple):
     - ``late``: a scheduled job is past its deadline.
     - ``scheduled``: an active schedule exists that was not saved at run time.
     - ``first_run``: the earliest next time of the active schedules.
+
+    While everything is paused, no schedule is active.
     """
 
     lapsed: bool
@@ -61,11 +64,11 @@ SELECT EXISTS (SELECT 1 FROM {lease} l WHERE l.expires_at <= COALESCE({instant:n
     WHERE j.state = 'scheduled' AND j.deadline IS NOT NULL
     AND j.deadline <= COALESCE({instant:now}, {now})) AS late,
   (SELECT s.name FROM {schedule} s WHERE s.shape = '' AND s.enabled AND s.retired_at IS NULL
-    ORDER BY s.name LIMIT 1) IS NOT NULL AS scheduled,
+    AND NOT_ALL_PAUSED ORDER BY s.name LIMIT 1) IS NOT NULL AS scheduled,
   (SELECT s.next_at FROM {schedule} s WHERE s.enabled = {true} AND s.retired_at IS NULL
-    AND s.next_at IS NOT NULL ORDER BY s.next_at LIMIT 1) AS first_run,
+    AND s.next_at IS NOT NULL AND NOT_ALL_PAUSED ORDER BY s.next_at LIMIT 1) AS first_run,
   {clock} AS clock
-""",
+""".replace("NOT_ALL_PAUSED", unless_all_paused("COALESCE({instant:now}, {now})")),
     PendingSweeps,
 )
 

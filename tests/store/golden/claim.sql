@@ -6,6 +6,7 @@ level AS MATERIALIZED (
   FROM asked l LEFT JOIN "backwave_queue" q ON q.name = l.queue
   WHERE (q.name IS NULL OR (q."window" IS NULL
       AND (NOT q.paused OR q.paused_until <= %(now)s)))
+    AND NOT EXISTS (SELECT 1 FROM "backwave_queue" a WHERE a.name = '' AND a.paused AND (a.paused_until IS NULL OR a.paused_until > %(now)s))
     AND (SELECT c.key FROM "backwave_limit" c WHERE c.key = ('queue:' || l.queue)) IS NULL
     AND NOT EXISTS (SELECT FROM asked a CROSS JOIN LATERAL (
       SELECT FROM "backwave_job" k WHERE k.state = 'scheduled' AND k.limit_key IS NOT NULL AND k.run >= 0 AND k.queue = a.queue AND k.priority = a.priority

@@ -3,7 +3,8 @@ WITH RECURSIVE served(name, limited, hours) AS (
       OR EXISTS (SELECT 1 FROM "backwave_limit" c WHERE c.key = ('queue:' || s.value)),
     q."window"
   FROM unnest(%(queues)s::text[]) AS s(value) LEFT JOIN "backwave_queue" q ON q.name = s.value
-  WHERE q.name IS NULL OR NOT q.paused OR q.paused_until <= %(now)s),
+  WHERE (q.name IS NULL OR NOT q.paused OR q.paused_until <= %(now)s)
+    AND NOT EXISTS (SELECT 1 FROM "backwave_queue" a WHERE a.name = '' AND a.paused AND (a.paused_until IS NULL OR a.paused_until > %(now)s))),
 plain_priority(queue, priority) AS (
   SELECT served.name, (SELECT j.priority FROM "backwave_job" j WHERE j.state = 'scheduled' AND j.limit_key IS NULL
     AND j.queue = served.name ORDER BY j.priority DESC LIMIT 1) FROM served

@@ -1,0 +1,60 @@
+"""The environment that the database belongs to, which keeps pumps from running a copy's jobs."""
+
+from datetime import datetime
+from typing import Final
+
+from backwave_django.core.actions import Actor
+from backwave_django.core.bounds import ALL_QUEUES
+from backwave_django.core.errors import ConfigurationError
+from backwave_django.store.operators.audit import audited
+from backwave_django.store.operators.queues import pause
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
+
+_READ: Final = Statement("SELECT e.name FROM {environment} e WHERE e.id = 1")
+_REMEMBER: Final = Statement(
+    "INSERT INTO {environment} (id, name) VALUES (1, %(name)s) {or_nothing:id}"
+)
+_FORGET: Final = Statement("DELETE FROM {environment}")
+# These pumps run elsewhere. Or, if the environment was only renamed, they must now stop.
+_DISMISS_PUMPS: Final = Statement(
+    "UPDATE {pump} SET drain_requested = {true}, health = 'stopped', stopped_at = %(now)s"
+    " WHERE stopped_at IS NULL"
+)
+
+
+def check_environment(session: Session, name: str | None, *, remember: bool = False) -> None:
+    """Raise ``ConfigurationError`` if the database belongs to another environment than ``name``.
+
+    With ``remember``, a database that belongs to none belongs to ``name`` from now on.
+    """
+    owner = _read(session)
+    if owner is None and name is not None and remember:
+        session.executor.execute(_REMEMBER, {"name": name})
+        owner = _read(session)  # Another environment may have been faster.
+    if owner not in {None, name}:
+        ours = "is not set" if name is None else f"is {name!r}"
+        raise ConfigurationError(
+            f"The database belongs to the environment {owner!r}, "
+            f'but BACKWAVE["ENVIRONMENT"] {ours}.',
+            "If it is a copy, run manage.py backwave_adopt, which pauses all of its jobs. "
+            "Otherwise, correct the setting.",
+        )
+
+
+def adopt(session: Session, name: str | None, *, actor: Actor, now: datetime) -> str | None:
+    """Take the database over from another environment, if any, and return that one's name."""
+    with audited(session, actor, now) as audit:
+        owner = _read(session)
+        if owner in {None, name}:
+            return None
+        pause(session, ALL_QUEUES, until=None, actor=actor, now=now)
+        session.executor.execute(_DISMISS_PUMPS, {"now": now})
+        session.executor.execute(_FORGET, {})
+        check_environment(session, name, remember=True)
+        audit.note("adopt", ("queue", ALL_QUEUES), {"environment": owner}, {"environment": name})
+    return owner
+
+
+def _read(session: Session) -> str | None:
+    return next((name for (name,) in session.executor.fetch(_READ, {})), None)
