@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, wait
 from contextlib import contextmanager
 from contextvars import copy_context
-from datetime import datetime
-from typing import Final, TypeVar
+from datetime import datetime, timedelta
+from typing import Any, Final, NamedTuple, TypeVar
 
 from django.db import Error as DatabaseError
 from django.db import connections
@@ -38,6 +38,41 @@ WHERE r.application_name !~ '^(pg_basebackup|pg_receivewal|barman)' AND NOT EXIS
   AND (current_setting('synchronous_standby_names') = ''
     OR current_setting('synchronous_commit') IN ('off', 'local'))
 """
+_CONNECTION_LIMIT: Final = """
+SELECT 'max_connections', current_setting('max_connections')::int
+  - current_setting('superuser_reserved_connections')::int
+UNION ALL SELECT 'the role''s CONNECTION LIMIT', rolconnlimit FROM pg_roles
+  WHERE rolname = session_user AND rolconnlimit >= 0 AND NOT rolsuper
+UNION ALL SELECT 'the database''s CONNECTION LIMIT', datconnlimit FROM pg_database
+  WHERE datname = current_database() AND datconnlimit >= 0
+ORDER BY 2 LIMIT 1
+"""
+# Without pg_read_all_stats, the times of other roles' sessions are NULL, but their xmin is not.
+_OLDEST_SNAPSHOT: Final = """
+SELECT pid, usename, application_name, clock_timestamp() - xact_start,
+  GREATEST(age(backend_xmin), age(backend_xid))
+FROM pg_stat_activity
+WHERE datname = current_database() AND pid <> pg_backend_pid() AND usename IS NOT NULL
+  AND (backend_xmin IS NOT NULL OR backend_xid IS NOT NULL)
+ORDER BY 5 DESC, 4 DESC NULLS LAST LIMIT 1
+"""
+
+
+class ConnectionLimit(NamedTuple):
+    """How many ``connections`` the server allows, and the ``name`` of the limit that says so."""
+
+    name: str
+    connections: int
+
+
+class Snapshot(NamedTuple):
+    """A session's open transaction. ``later_writes`` counts the write transactions since then."""
+
+    pid: int
+    role: str
+    application: str
+    open_for: timedelta | None
+    later_writes: int
 
 
 @contextmanager
@@ -99,6 +134,24 @@ def is_read_only() -> bool:
 def has_asynchronous_standby() -> bool:
     """Return whether PostgreSQL has a standby, and confirms commits without waiting for one."""
     return connection().vendor == "postgresql" and _ask(_ASYNCHRONOUS)
+
+
+def find_connection_limit() -> ConnectionLimit | None:
+    """Return PostgreSQL's lowest limit on the connections of this role to this database."""
+    return next((ConnectionLimit(*row) for row in _read_postgresql(_CONNECTION_LIMIT)), None)
+
+
+def find_oldest_snapshot() -> Snapshot | None:
+    """Return the PostgreSQL session with the oldest transaction that keeps dead rows alive."""
+    return next((Snapshot(*row) for row in _read_postgresql(_OLDEST_SNAPSHOT)), None)
+
+
+def _read_postgresql(query: str) -> list[tuple[Any, ...]]:
+    if connection().vendor != "postgresql":
+        return []
+    with connection().cursor() as cursor:
+        cursor.execute(query)
+        return list(cursor.fetchall())
 
 
 def _ask(question: str) -> bool:

@@ -41,6 +41,7 @@ from backwave_django.pumps.attempts.setup import import_urls
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.identity import memory_bytes
 from backwave_django.pumps.limitations import IS_LINUX, SERVER_TAG
+from backwave_django.pumps.node.connection_limits import warn_of_connection_limit
 from backwave_django.pumps.node.node import Node
 from backwave_django.pumps.node.old_pumps import warn_of_old_pumps
 from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED, warn_of_due_jobs
@@ -466,6 +467,7 @@ def _check_other_pumps(plan: NodePlan, config: Config, *, processes: int) -> Non
     with _outage_as_command_error(config):
         default_store().check_environment(config.environment)
         warn_of_old_pumps()
+        warn_of_connection_limit(plan, config, processes=processes)
         refuse_other_pumps(plan, processes=processes, using=config.database)
     connections[config.database].close()
 

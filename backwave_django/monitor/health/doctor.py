@@ -13,7 +13,12 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.jobs.ports import Alert
 from backwave_django.models import Dependency, Job, Lease
 from backwave_django.models.choices import TERMINAL_STATES
-from backwave_django.monitor.database import connection, database_clock, has_asynchronous_standby
+from backwave_django.monitor.database import (
+    connection,
+    database_clock,
+    find_oldest_snapshot,
+    has_asynchronous_standby,
+)
 from backwave_django.monitor.formats import format_duration
 from backwave_django.monitor.health.alerts import alerts
 from backwave_django.monitor.health.findings import new_alert
@@ -27,6 +32,9 @@ from backwave_django.store.upkeep.purge import past_retention
 CLOCK_TOLERANCE = timedelta(seconds=2)
 #: Purges run every minute. Rows this late mean that they do not keep up, or do not run.
 PURGE_TOLERANCE = timedelta(hours=1)
+#: A transaction is old after this time, or after this many later transactions that have written.
+SNAPSHOT_TOLERANCE = timedelta(minutes=10)
+MOST_LATER_WRITES = 1_000
 #: Stop counting inconsistent rows at this number.
 MOST = 100
 
@@ -41,6 +49,7 @@ def examine(*, node_clock: datetime) -> tuple[Alert, ...]:
         *_settings(),
         *_clock_alerts(clock, node_clock),
         *_standby_alerts(),
+        *_snapshot_alerts(),
         *alerts(clock=clock),
         *_stranded_alerts(),
         *_consistency_alerts(),
@@ -76,6 +85,21 @@ def _standby_alerts() -> Iterator[Alert]:
         text = _("The standby is asynchronous. A failover to it can lose jobs, or run them twice.")
         remedy = _("If it may take over, set synchronous_standby_names and synchronous_commit.")
         yield new_alert("standby", text, remedy)
+
+
+def _snapshot_alerts() -> Iterator[Alert]:
+    found = find_oldest_snapshot()
+    if found is None:
+        return
+    is_old = found.open_for is not None and found.open_for >= SNAPSHOT_TOLERANCE
+    if is_old or found.later_writes >= MOST_LATER_WRITES:
+        text = _(
+            "Session %(pid)s of role %(role)s (application %(application)r) has an old "
+            "transaction open. PostgreSQL cannot remove dead rows until it ends, so jobs get "
+            "slower."
+        )
+        remedy = _("Let it finish, or end it: SELECT pg_terminate_backend(%(pid)s)")
+        yield new_alert("snapshot", text % found._asdict(), remedy % {"pid": found.pid})
 
 
 def _stranded_alerts() -> Iterator[Alert]:

@@ -61,6 +61,7 @@ FINDINGS: Final = {
     "database": Finding(_FAILS),
     "migration": Finding(_FAILS),
     "clock": Finding(_WARNS),
+    "snapshot": Finding(_WARNS),
     "standby": Finding(_WARNS),
     # Pumps of another release or project may know these jobs.
     "stranded": Finding(_WARNS),

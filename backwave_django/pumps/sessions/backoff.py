@@ -42,7 +42,7 @@ class _WaitLogger:
             self._silent_until = now + _SILENCE_SECONDS
         logger.warning(
             "jobs are waiting, because database %r refuses more connections; allow %d for this "
-            "process, or lower POOL_SIZE: %s",
+            "process, or run fewer processes, or lower POOL_SIZE: %s",
             alias,
             slots,
             " ".join(str(error).split()),

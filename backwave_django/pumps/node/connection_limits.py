@@ -1,0 +1,25 @@
+"""The warning at startup if pumps could use up the connections that the site needs too."""
+
+from backwave_django.conf import Config
+from backwave_django.logs import SafeLogger
+from backwave_django.monitor.database import find_connection_limit
+from backwave_django.pumps.plans import NodePlan
+
+logger = SafeLogger("backwave.pump")
+
+
+def warn_of_connection_limit(plan: NodePlan, config: Config, *, processes: int) -> None:
+    """Log a warning if ``processes`` that run ``plan`` may need all that PostgreSQL allows."""
+    limit = None if config.is_pooled else find_connection_limit()
+    idle = processes * (sum(group.pumps for group in plan.groups) + config.hints)
+    busy = idle + processes * plan.slots
+    if limit is not None and busy >= limit.connections:
+        logger.warning(
+            "these pumps keep %d database connections open, and up to %d while jobs run, but %s "
+            "allows %d, so your site may be unable to connect: raise that limit, run fewer "
+            'processes or slots, or set "HINTS": False to save one in each process',
+            idle,
+            busy,
+            limit.name,
+            limit.connections,
+        )
