@@ -241,13 +241,13 @@ def _row(*parts: object) -> Func:
 
 
 def walk(rows: QuerySet[Any], segment: Segment, *, size: int) -> Iterator[list[Any]]:
-    """Yield the ``rows`` that meet ``segment``'s condition, ascending, in lists of ``size``.
+    """Yield the ``rows`` that meet ``segment``'s condition, in its order, in lists of ``size``.
 
-    Each read starts at a key in the index, so rows that have left the segment cause no gap, and no
-    row comes twice.
+    Each read starts at a key in the index, so rows that have left the segment cause no gap. A row
+    whose key changes meanwhile may come again.
     """
     start = None
-    while found := _walk(rows, [segment], start, backwards=segment.descending, maximum=size):
+    while found := _walk(rows, [segment], start, backwards=False, maximum=size):
         yield [row for _number, row in found]
         if len(found) < size:
             return

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from datetime import datetime
 from itertools import chain
 from typing import Any, Final
 
 from django import forms
+from django.db.models import Q
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
@@ -167,13 +169,13 @@ def _format_count(text: str, number: int) -> str:
 
 
 def _describe_results(
-    done: Plural, answers: Sequence[ActionAnswer], *, chosen: JobSelection, waiting: int = 0
+    done: Plural, answers: Sequence[ActionAnswer], *, has_more: bool, waiting: int = 0
 ) -> ActionMessage:
     """Return the message that counts an action's results. ``waiting`` jobs depend on a trial."""
     if len(answers) == 1 and answers[0].detail and not answers[0].result.changed:
         return unchanged(answers[0].detail)
     if not answers:
-        return unchanged(_("no job matches any more"))
+        return unchanged(_("no matching job needs this change"))
     counts = operations.tally(answers)
     changed = counts.pop(ActionResult.DONE, 0)
     dependents = operations.tally(operations.dependents_of(answers))
@@ -190,9 +192,25 @@ def _describe_results(
             waiting,
         )
         texts.append(_format_count(text, waiting))
-    if len(answers) + waiting < chosen.total:
+    has_changed = any(answer.result.changed for answer in answers)
+    if has_more and has_changed:
         texts.append(_("More jobs match: repeat the action to continue."))
-    return ActionMessage(" ".join(texts), changed=any(answer.result.changed for answer in answers))
+    elif has_more:
+        texts.append(_("More jobs match: narrow the list to reach them."))
+    return ActionMessage(" ".join(texts), changed=has_changed)
+
+
+def _already_done(name: str, chosen: JobSelection, options: Mapping[str, Any], now: datetime) -> Q:
+    """Match the jobs that stay selected after an action, and that it would not change again.
+
+    They would inflate the count, and a repeated action would never get past them.
+    """
+    if name == "move":
+        priority = options["priority"]
+        stored = {"queue": options["queue"], "priority": None if priority is None else -priority}
+        return Q(**{column: value for column, value in stored.items() if value is not None})
+    # Users who pick a job that is already due get the reasons why it does not start.
+    return Q(due_at__lte=now) if name == "run_now" and chosen.selection is not None else Q()
 
 
 def _explain_blocked(chosen: JobSelection) -> Iterator[str]:
@@ -311,11 +329,12 @@ def _make_action(
             key: None if values[key] == "" else values[key] for key in _OPTIONS & {*values}
         }
         selected = None if chosen.selection is None else chosen.by
+        portion = chosen.ids(without=_already_done(name, chosen, options, by["now"]))
         if name == "requeue" and values.get("number"):
-            first, waiting = trials.begin(list(chosen.ids()), chosen=chosen.by, **options, **by)
-            return _describe_results(done, first, chosen=chosen, waiting=waiting)
-        answers = tuple(operations.on_jobs(name, chosen.ids(), chosen=selected, **options, **by))
-        message = _describe_results(done, answers, chosen=chosen)
+            first, waiting = trials.begin(list(portion), chosen=chosen.by, **options, **by)
+            return _describe_results(done, first, has_more=portion.has_more, waiting=waiting)
+        answers = tuple(operations.on_jobs(name, portion, chosen=selected, **options, **by))
+        message = _describe_results(done, answers, has_more=portion.has_more)
         if name == "run_now":
             ids = [answer.job_id for answer in answers[:MAX_LISTED]]
             reasons = monitor.blocking_reasons(ids, pauses=chosen.sees_queues)[:MAX_NAMED]
@@ -389,7 +408,10 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         permission="move_job",
         label=gettext_lazy("Change queue or priority"),
         plural=gettext_lazy("Change queue or priority"),
-        effect=gettext_lazy("Waiting jobs get the queue and the priority that you choose."),
+        effect=gettext_lazy(
+            "Waiting jobs get the queue and the priority that you choose. "
+            "Jobs that already have them are skipped."
+        ),
         form=MoveForm,
     ),
     _make_action(

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
-from itertools import islice
+from time import monotonic  # noqa: TID251 - A request has a time limit.
 from typing import Any, Final
 from uuid import UUID
 
+from django.db.models import Q
 from django.utils.html import format_html
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
@@ -16,6 +17,7 @@ from msgspec import Struct, field
 
 from backwave_django import monitor
 from backwave_django.admin.display import cells
+from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
@@ -28,6 +30,26 @@ SEARCH: Final = "search"
 #: The maximum number of jobs that a page lists, and of types and queues that it names.
 MAX_LISTED: Final = 20
 MAX_NAMED: Final = 5
+
+
+class Portion:
+    """The job IDs that one request acts on: at most ``MAX_AT_ONCE``, for at most ``LONGEST``.
+
+    After an iteration, ``has_more`` tells whether one of these limits has ended it.
+    """
+
+    def __init__(self, ids: Iterable[UUID]) -> None:
+        self._ids = ids
+        self.has_more = False
+
+    def __iter__(self) -> Iterator[UUID]:
+        end = monotonic() + LONGEST.total_seconds()
+        for number, job_id in enumerate(self._ids):
+            ends_batch = number and not number % bounds.MAX_BATCH
+            if number == MAX_AT_ONCE or (ends_batch and monotonic() >= end):
+                self.has_more = True
+                return
+            yield job_id
 
 
 class JobSelection(Struct, frozen=True):
@@ -65,16 +87,16 @@ class JobSelection(Struct, frozen=True):
         """Return how many of the jobs are in one of ``states``."""
         return sum(number for kind, number in self.kinds.items() if kind.state in states)
 
-    def ids(self) -> Iterator[UUID]:
-        """Yield the jobs' IDs, but stop after ``MAX_AT_ONCE`` jobs or the time ``LONGEST``."""
-        if self.selection is None:
-            yield from (job.pk for job in self.jobs)
-            return
-        end = monitor.database_clock() + LONGEST
-        for number, job_id in enumerate(islice(self.selection.ids(), MAX_AT_ONCE)):
-            if number and not number % bounds.MAX_BATCH and monitor.database_clock() > end:
-                return
-            yield job_id
+    def ids(self, *, without: Q | None = None) -> Portion:
+        """Return the jobs' IDs for this request, except for the jobs that match ``without``."""
+        if self.selection is not None:
+            return Portion(self.selection.ids(without=without))
+        ids = [job.pk for job in self.jobs]
+        if without:
+            rows = Job.objects.using(get_config().database).filter(without, pk__in=ids)
+            skipped = set(rows.values_list("pk", flat=True))
+            ids = [job_id for job_id in ids if job_id not in skipped]
+        return Portion(ids)
 
     def facts(self) -> Iterator[object]:
         """Yield lines for the confirmation page: the jobs' number and types, or one job's state."""

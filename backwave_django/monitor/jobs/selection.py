@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
-from itertools import islice
+from itertools import chain, islice
 from math import inf
 from operator import attrgetter
 from time import monotonic  # noqa: TID251 - A search has a time limit.
@@ -22,6 +22,7 @@ from django.db.models.expressions import RawSQL
 from django.db.models.fields.json import KeyTextTransform
 from django.db.models.functions import Cast, Coalesce, Collate, Left
 from django.db.models.lookups import In, IsNull
+from msgspec.structs import replace
 
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
@@ -343,12 +344,20 @@ class Kind(NamedTuple):
     message: str = ""
 
 
+#: The order in which jobs pass through the states, so that no job slips past an action.
+_STATES_IN_ORDER: Final = sorted(JobState, key=lambda state: state is not JobState.AWAITING)
+
+
 class Selection:
     """The jobs that meet the conditions ``wanted`` and are in one of ``states``.
 
     ``jobs`` limits them to the rows that the user may see, by default those of the current tenant.
     Jobs that were enqueued or ended after ``wanted.now`` are left out, so that the selection does
     not grow during an action.
+
+    Jobs that wait for others come first, the newest first, so that cancelling a parent neither
+    releases nor ends a selected job before its turn. Ended jobs come oldest first, so that parents
+    are requeued before their dependents.
     """
 
     def __init__(
@@ -364,8 +373,11 @@ class Selection:
         known = Q(created_at__lte=wanted.now) & ~Q(terminal_at__gt=wanted.now)
         self._sieve = wanted.sieve()
         self._parts = [
-            (jobs.filter(wanted.narrow_to(state), known), segment)
-            for state in JobState
+            (
+                jobs.filter(wanted.narrow_to(state), known),
+                replace(segment, descending=state is JobState.AWAITING),
+            )
+            for state in _STATES_IN_ORDER
             if state in chosen
             for segment in segments_of(state)
         ]
@@ -391,7 +403,7 @@ class Selection:
                 break
             found: Iterable[Sequence[Any]]
             if self._sieve is None:
-                order = segment.order(backwards=segment.descending)
+                order = segment.order(backwards=False)
                 part = rows.filter(segment.condition).annotate(**flags).order_by(*order)[:left]
                 found = part.values_list("pk", *Kind._fields)
             else:
@@ -404,15 +416,24 @@ class Selection:
                     jobs.append(Job(pk=job_id, wire_name=name, queue=queue, state=state))
         return kinds, jobs
 
-    def ids(self) -> Iterator[UUID]:
-        """Yield the IDs of the jobs, parents first. They are read lazily, in batches.
+    def ids(self, *, without: Q | None = None) -> Iterator[UUID]:
+        """Yield the ID of each job once, except for the jobs that match ``without``.
 
-        The caller may change the jobs of one batch before the next batch is read.
+        The jobs are read lazily, so the caller may change one batch before the next is read.
         """
-        for part in self._parts:
-            steps = [self._sifted(*part)] if self._sieve else walk(*part, size=bounds.MAX_BATCH)
-            for step in steps:
-                yield from (job.pk for job in step)
+        # A job that has not ended can move ahead in its index, or into that of a later state.
+        seen: set[int] = set()
+        for rows, segment in self._parts:
+            for job in self._read(rows.exclude(without) if without else rows, segment):
+                if job.pk.int not in seen:
+                    yield job.pk
+                if job.terminal_at is None:
+                    seen.add(job.pk.int)
+
+    def _read(self, rows: QuerySet[Job], segment: Segment) -> Iterator[Job]:
+        if self._sieve:
+            return self._sifted(rows, segment)
+        return chain.from_iterable(walk(rows, segment, size=bounds.MAX_BATCH))
 
     def _sifted(
         self, rows: QuerySet[Job], segment: Segment, *, until: float = inf, **flags: Q
@@ -421,7 +442,7 @@ class Selection:
         assert self._sieve is not None
         candidates = self._sieve.candidates(rows).annotate(**flags)
         how: Any = {"among": rows, "reach": SEARCH_STEP, "size": bounds.MAX_BATCH}
-        for _place, job in scan(candidates, [segment], None, backwards=segment.descending, **how):
+        for _place, job in scan(candidates, [segment], None, backwards=False, **how):
             if monotonic() > until:
                 raise StatementTimeout(TIMEOUT_SECONDS)
             if job is not None and self._sieve.accepts(job):
@@ -439,6 +460,4 @@ def of_tenant(jobs: QuerySet[Job]) -> QuerySet[Job]:
 
 def find_jobs(conditions: Mapping[str, str], *, now: datetime) -> list[UUID]:
     """Return the IDs of the current tenant's jobs that meet ``conditions``. Naive times are UTC."""
-    found = Selection(JobConditions(conditions, now), states=tuple(JobState))
-    # A job that changes its state meanwhile may be read twice.
-    return list(dict.fromkeys(found.ids()))
+    return list(Selection(JobConditions(conditions, now), states=tuple(JobState)).ids())
