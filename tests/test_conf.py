@@ -183,6 +183,8 @@ def test_unknown_group_is_answered_with_the_groups_there_are():
         ({"MAX_WAIT": {"mail": 0}}, "E075", '["MAX_WAIT"]["mail"]'),
         ({"ALERTS": True}, "E053", 'Set "admins" or the dotted path'),
         ({"SENTRY": {"ENABLED": "maybe"}}, "E080", '["SENTRY"]["ENABLED"]'),
+        ({"MASKS": {"HIDE": "iban"}}, "E085", "a list of argument names"),
+        ({"MASKS": {"SHOW": ["*_key"]}}, "E085", "without wildcards"),
         ({"SENTRY": False}, "E080", '["SENTRY"]'),
         ({"MAIL": {"QUEUE": 1}}, "E054", '["QUEUE"] is 1. Set a text'),
         ({"HINTS": 1}, "E027", "Set True or False."),

@@ -85,6 +85,27 @@ def _recipient(value: object, name: str) -> str:
     raise refusal(name, value, '"admins" or the dotted path of a function')
 
 
+def _argument_names(value: object, name: str) -> tuple[str, ...]:
+    if isinstance(value, list | tuple) and all(
+        isinstance(each, str) and re.fullmatch(r"[\w .-]+", each) and any(map(str.isalnum, each))
+        for each in value
+    ):
+        return tuple(value)
+    raise refusal(name, value, 'a list of argument names without wildcards, such as ["iban"]')
+
+
+@dataclass(frozen=True, kw_only=True)
+class MaskSettings(Section):
+    """The exceptions to the rule by which the admin masks arguments."""
+
+    hide: tuple[str, ...] = setting(
+        _argument_names, (), meaning="Names to mask too, also as a part of a longer name."
+    )
+    show: tuple[str, ...] = setting(
+        _argument_names, (), meaning="Whole names that are never masked."
+    )
+
+
 @dataclass(frozen=True, kw_only=True)
 class MailSettings(Section):
     """The settings of Backwave's email backend, for a project without ``MAILERS``."""
@@ -210,6 +231,13 @@ class Config(StoreSettings, JobDefaults):
         check="E052",
         meaning="Fernet keys for [secret arguments](../how-to/integrate/secret-arguments.md) and "
         "mail. The first one encrypts, and all decrypt.",
+    )
+    masks: MaskSettings = setting(
+        Nested(MaskSettings),
+        MaskSettings(),
+        check="E085",
+        meaning="The names of arguments to `HIDE` and to `SHOW`, as exceptions to the "
+        "[admin's masks](../how-to/operate/use-the-admin.md#masked-arguments).",
     )
     alerts: str | None = setting(
         optional(_recipient),

@@ -86,6 +86,7 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) 
         if is_careful and (repeats := operations.find_repeats(selection.ids())):
             command.stdout.write(results.LEFT_OUT.format(format_job_count(len(repeats))))
         command.stdout.write(f"Found {format_job_count(_count(selection))}. Nothing was changed.")
+        _print_skipped(command, selection)
         return
     if action == "delete":
         wanted = _cancel_before_delete(command, wanted, selection, options)
@@ -93,6 +94,7 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) 
     counts = act_and_report(
         command, action, selection.ids(), chosen=wanted.texts, now=wanted.now, **how
     )
+    _print_skipped(command, selection)
     if action == "delete":
         _print_unfinished(command, wanted)
     check_changed(counts)
@@ -123,6 +125,7 @@ def _cancel_before_delete(
     states = CANCELLABLE if options["include_waiting"] else frozenset[JobState]()
     waiting = monitor.Selection(wanted, states=states)
     if (count := _count(ended) + _count(waiting)) != options["number"]:
+        _print_skipped(command, ended, waiting)
         raise CommandError(f"Found {format_job_count(count)}. To confirm, pass --number {count}")
     if not states:
         return wanted
@@ -130,6 +133,11 @@ def _cancel_before_delete(
     actor = actor_from(options)
     act_and_report(command, "cancel", waiting.ids(), chosen={}, actor=actor, now=wanted.now)
     return replace(wanted, now=monitor.database_clock())
+
+
+def _print_skipped(command: BaseCommand, *selections: monitor.Selection) -> None:
+    if note := monitor.skipped_text({name for each in selections for name in each.skipped}):
+        command.stderr.write(note)
 
 
 def _print_unfinished(command: BaseCommand, wanted: monitor.JobConditions) -> None:

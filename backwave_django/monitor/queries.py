@@ -57,6 +57,7 @@ from backwave_django.monitor.jobs.records import (
     read_history,
     read_record,
 )
+from backwave_django.monitor.jobs.search import skipped_text
 from backwave_django.monitor.jobs.selection import (
     CONDITIONS,
     JobConditions,

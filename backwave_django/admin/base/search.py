@@ -3,6 +3,7 @@
 Names come from the settings, the registry and the pumps, never from a scan of the jobs.
 """
 
+import re
 from functools import reduce
 from operator import or_
 from secrets import token_hex
@@ -26,6 +27,8 @@ from backwave_django.models import Checkpoint, Job
 #: A shorter prefix of an id matches too many jobs to be useful.
 SHORTEST_ID: Final = 6
 _ID_DIGITS: Final = 32
+#: The end of an ID as the list shortens it: ``01a2c06f…9c89``.
+_END_OF_ID: Final = re.compile(r"(?i)(?:…|\.{3})([0-9a-f]{0,12})$")
 #: More names than this make a drop-down useless; the search box still finds them.
 MAX_CHOICES: Final = 500
 _MOST_LISTED: Final = 500
@@ -56,7 +59,7 @@ def term_of(request: HttpRequest) -> str:
 
 def start_of_id(term: str) -> str:
     """Return the hex digits of a term that could be the start of a job's ID; otherwise ``""``."""
-    digits = trim(term).lower().replace("-", "")
+    digits = _END_OF_ID.sub("", trim(term)).lower().replace("-", "")
     fits = SHORTEST_ID <= len(digits) < _ID_DIGITS and set(digits) <= set("0123456789abcdef")
     return digits if fits else ""
 
@@ -73,8 +76,8 @@ def condition_in(term: str) -> str:
 def search(term: str) -> Q:
     """Return the condition for the jobs that a search term names.
 
-    The term can be the start of an ID, part of a job type's name, a unique key, or the name of a
-    wait. Types are looked up among the registered ones, so that the query only tests for equality.
+    The term can be a shortened ID, part of a job type's name, a unique key, or the name of a wait.
+    Types are looked up among the registered ones, so that the query only tests for equality.
     """
     named = _named_exactly(term)
     # A list of IDs lets the database use the primary key. A scan soon finds more frequent jobs.
@@ -83,7 +86,9 @@ def search(term: str) -> Q:
     if digits := start_of_id(term):
         first = UUID(hex=digits.ljust(_ID_DIGITS, "0"))
         last = UUID(hex=digits.ljust(_ID_DIGITS, "f"))
-        return Q(pk__gte=first, pk__lte=last) | by_name
+        end = _END_OF_ID.search(trim(term))
+        has_end = Q(id__endswith=end[1].lower()) if end else Q()
+        return (Q(pk__gte=first, pk__lte=last) & has_end) | by_name
     words = trim(term).lower().split()
     names = {name for name, _version in registry.known()}
     found = {name for name in names if all(word.strip("*") in name.lower() for word in words)}

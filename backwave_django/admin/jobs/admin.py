@@ -173,8 +173,8 @@ class JobAdmin(ActingAdmin):
         if not 1 <= len(jobs) <= bounds.MAX_BATCH:
             raise UsageError(_("choose 1 to %(most)d jobs") % {"most": bounds.MAX_BATCH})
         hidden = tuple((ACTION_CHECKBOX_NAME, str(job.pk)) for job in jobs)
-        back, sees = request.get_full_path(), has_perm(request, "view_queue")
-        return JobSelection.of(jobs, back=back, hidden=hidden, sees_queues=sees)
+        back = request.get_full_path()
+        return JobSelection.of(jobs, back=back, hidden=hidden, **_visibility(request))
 
     def _select_all(self, request: HttpRequest, name: str, now: datetime) -> JobSelection:
         """Return all jobs that the list shows and the action applies to.
@@ -203,8 +203,7 @@ class JobAdmin(ActingAdmin):
         if FROM_FAILURES in request.POST and has_perm(request, "view_failuregroup"):
             hidden.append((FROM_FAILURES, "1"))
             back = self.url("changelist", model="failuregroup")
-        sees = has_perm(request, "view_queue")
-        return JobSelection(jobs, kinds, back, hidden, selection=found, by=by, sees_queues=sees)
+        return JobSelection(jobs, kinds, back, hidden, found, by, **_visibility(request))
 
     def get_target(self, request: HttpRequest, key: str, *, clock: datetime) -> JobSelection | None:
         """Return a selection of the one job with this ID, or ``None``."""
@@ -215,7 +214,7 @@ class JobAdmin(ActingAdmin):
     def about(self, target: JobSelection, *, clock: datetime) -> About:
         """Return the number of selected jobs and the first few, for the confirmation page."""
         row = target.jobs[0] if target.total == 1 else None
-        samples = [] if row is not None else target.samples()
+        samples = target.samples() if row is None or target.selection is not None else []
         return About(row, list(target.facts()), samples, target.hidden, target.back)
 
     def details(
@@ -280,6 +279,11 @@ class JobAdmin(ActingAdmin):
         if job.cause is None or job.state == JobState.SUCCEEDED:
             return cells.NOTHING
         return monitor.cause_label(job.cause)
+
+
+def _visibility(request: HttpRequest) -> dict[str, bool]:
+    sees_queues = has_perm(request, "view_queue")
+    return {"sees_queues": sees_queues, "sees_arguments": sees_sensitive(request)}
 
 
 def _with_note(text: str, note: str) -> SafeString:

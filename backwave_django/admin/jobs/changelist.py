@@ -33,7 +33,7 @@ from backwave_django.models.choices import STATE_CHOICES
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.jobs import selection
 from backwave_django.monitor.jobs.details import previews
-from backwave_django.monitor.jobs.search import Sieve
+from backwave_django.monitor.jobs.search import Sieve, skipped_text
 from backwave_django.monitor.pagination import Cursor, Page, Segment, read_page, search_page
 from backwave_django.monitor.stats.counts import timing_counts
 from backwave_django.store.sql.time_limits import StatementTimeout
@@ -82,6 +82,8 @@ class JobChangeList(KeysetChangeList):
     #: The text of the search box, and whether the user may search arguments and errors with it.
     term = ""
     finds_texts = False
+    #: The note on the masked arguments that the search has skipped.
+    skipped_note = ""
 
     def get_queryset(
         self, request: HttpRequest, exclude_parameters: list[str | None] | None = None
@@ -196,6 +198,7 @@ class JobChangeList(KeysetChangeList):
             seconds=selection.SEARCH_SECONDS,
             **place,
         )
+        self.skipped_note = skipped_text(sieve.skipped)
         # Indexes find the jobs of a unique key or a type however old they are.
         if page.stopped and self.wanted.named and {*self.wanted.texts} <= {"search", "state"}:
             rows, room = self.queryset.filter(search(self.term)), self.page_size - len(page.rows)

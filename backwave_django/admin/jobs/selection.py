@@ -58,7 +58,7 @@ class JobSelection(Struct, frozen=True):
     ``selection`` is set if the user chose all jobs that match the conditions ``by``. These are
     counted up to ``MAX_AT_ONCE + 1``. ``back`` is the URL of the list that the jobs were chosen
     from, and ``hidden`` holds the form fields that select them again. ``sees_queues`` is true if
-    the user may see who paused a queue, and why.
+    the user may see who paused a queue, and why, and ``sees_arguments`` if they may see arguments.
     """
 
     jobs: Sequence[Job]
@@ -68,6 +68,7 @@ class JobSelection(Struct, frozen=True):
     selection: monitor.Selection | None = None
     by: Mapping[str, str] = field(default_factory=dict)
     sees_queues: bool = False
+    sees_arguments: bool = False
 
     @classmethod
     def of(cls, jobs: Sequence[Job], **options: Any) -> JobSelection:
@@ -99,7 +100,11 @@ class JobSelection(Struct, frozen=True):
         return Portion(ids)
 
     def facts(self) -> Iterator[object]:
-        """Yield lines for the confirmation page: the jobs' number and types, or one job's state."""
+        """Yield lines for the confirmation page: the search, and a summary of the jobs."""
+        if SEARCH in self.by:
+            yield format_html("{} <code>{}</code>", _("Search:"), self.by[SEARCH])
+        if self.selection is not None and self.selection.skipped:
+            yield monitor.skipped_text(self.selection.skipped)
         if self.total == 1:
             yield cells.state_badge(self.jobs[0].state)
         elif self.total > MAX_AT_ONCE:
@@ -112,10 +117,22 @@ class JobSelection(Struct, frozen=True):
             yield ", ".join(f"{name}: {number:,}" for name, number in self._most("wire_name"))
 
     def samples(self) -> list[object]:
-        """Return the ID, type and state of the first jobs, as HTML."""
+        """Return the ID, type, state and visible arguments of the first jobs, as HTML."""
+        # Every process imports this module, and only pages need these two.
+        from backwave_django.admin.display.redaction import preview_of  # noqa: PLC0415
+        from backwave_django.monitor.jobs.details import previews  # noqa: PLC0415
+
+        jobs = self.jobs[:MAX_LISTED]
+        found = previews([job.pk for job in jobs]) if self.sees_arguments else {}
         return [
-            format_html("<code>{}</code> {} ({})", job.pk, job.wire_name, job.get_state_display())
-            for job in self.jobs[:MAX_LISTED]
+            format_html(
+                "<code>{}</code> {} ({}) {}",
+                job.pk,
+                job.wire_name,
+                job.get_state_display(),
+                preview_of(found[job.pk][0]) if job.pk in found else "",
+            )
+            for job in jobs
         ]
 
     def queues(self) -> list[str]:

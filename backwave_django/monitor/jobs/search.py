@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Collection
 from itertools import pairwise
 from typing import Any, Final
 from unicodedata import normalize
@@ -15,6 +16,7 @@ from unicodedata import normalize
 from django.db.models import Q, QuerySet, Subquery, TextField, Value
 from django.db.models.functions import Concat, Left
 from django.db.models.lookups import IsNull
+from django.utils.translation import gettext as _
 
 from backwave_django.core.errors import InvalidOption, UndecodablePayload
 from backwave_django.core.texts import is_storable
@@ -22,15 +24,19 @@ from backwave_django.jobs.ids import as_id
 from backwave_django.jobs.payload.codec import decode, decode_call
 from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.models import Job
-from backwave_django.monitor.masks import SECRET_NAMES, kwargsrepr_of, mask_secrets
+from backwave_django.monitor.masks import kwargsrepr_of, mask_secrets, masked_names, secret_stems
 from backwave_django.monitor.messages import code_of, failed_attempts, fold, last_error, raised_in
 
 MAX_CHARS: Final = 500
+_MAX_NAMED: Final = 10
 #: The database does not search a longer payload, because one statement would take too long.
 _SHORT: Final = 4_000
-#: A masked argument, or the undecoded body of a Celery message.
-_MASKED: Final = rf'(?i)({SECRET_NAMES})[^"\\]*":|\\"body\\"'
+#: Values that pages do not show as they are stored, and the undecoded body of a Celery message.
+_ENCODED: Final = r'"\$(timedelta|bytes|int|event)":|\\"body\\"'
+#: The mark with which the list ends arguments that it has cut off.
+_CUT: Final = "…"
 _QUOTE: Final = r"""(?:\\?["'])"""
+_BLANK: Final = r"(?:\s|\\[nrt])"
 #: Between a name and its value. The list writes ``a="b"``, and JSON ``"a": "b"``.
 _IS: Final = rf"{_QUOTE}?\s?[=:]\s?{_QUOTE}?"
 
@@ -49,7 +55,8 @@ _LOOSE: Final = {
     rf"{_QUOTE}?,\s*{_QUOTE}?": rf"{_QUOTE}?,\s*{_QUOTE}?",
     _IS: _IS,
     _QUOTE: _QUOTE,
-    r"\s+": r"(?:\s|\\[nrt])+",
+    r"(?<=[\[{])\s+|\s+(?=[\]}])": f"{_BLANK}*",
+    r"\s+": f"{_BLANK}+",
 }
 
 
@@ -58,6 +65,8 @@ class Sieve:
 
     A job passes if it has all words of ``text``, or matches the condition ``named``. ``message`` is
     the hash of an error message (``code_of``). Raises ``InvalidOption`` for impossible values.
+
+    ``skipped`` collects the names of the masked arguments of the jobs that did not pass.
     """
 
     def __init__(self, *, text: str, message: str, named: Q | None) -> None:
@@ -65,7 +74,11 @@ class Sieve:
             raise InvalidOption("search", "...", f"use a text of up to {MAX_CHARS} characters")
         if message and not re.fullmatch("[0-9a-f]{12}", message):
             raise InvalidOption("message", message, "use a code that backwave_failures prints")
+        self.skipped: set[str] = set()
+        # A line that was copied from a page may have masks, and "…" for arguments without a name.
+        text = text.removeprefix(f"{_CUT}, ").replace(f'"{MASK}"', '""')
         self._text, self._message, self._named = text, message, named
+        self._copied = _compile_copied(text)
         terms = [_unquoted(term.rstrip(",")) for term in _TERM.findall(text) if term.strip(",")]
         self._phrase, self._terms = _compile(text), [_compile(term) for term in terms or [text]]
         self._pairs = [
@@ -83,7 +96,7 @@ class Sieve:
             return jobs
         whole = Concat("error_class", Value(": "), "message", "traceback", output_field=TextField())
         # JSON stores these words as they are. Each may be in the arguments or in the error.
-        words = sorted(re.split(r"""[\s"'\\=:,\x00-\x1f]+""", self._text), key=len)[-3:]
+        words = sorted(re.split(r"""[\s"'\\=:,…{}[\]\x00-\x1f]+""", self._text), key=len)[-3:]
         has_words = Q()
         for pattern in map(_in_any_case, words):
             errors = failed_attempts().alias(whole=whole).filter(whole__regex=pattern)
@@ -96,7 +109,8 @@ class Sieve:
             is_named=self._named or Value(value=False),
         )
         is_long = ~Q(start=Left("payload", _SHORT))
-        return jobs.filter(is_long | Q(start__regex=_MASKED) | has_words | (self._named or Q()))
+        is_opaque = Q(start__regex=rf'(?i)({secret_stems()})[^"\\]*":|{_ENCODED}')
+        return jobs.filter(is_long | is_opaque | has_words | (self._named or Q()))
 
     def accepts(self, job: Any) -> bool:
         """Return whether a job that the SQL filter (``candidates``) found really matches."""
@@ -105,13 +119,25 @@ class Sieve:
         if not self._text or job.is_named:
             return True
         error = ": ".join(filter(None, (job.raised, job.said)))
-        texts = [error, *raised_in(job.traced), _arguments(job)]
+        arguments, masked = _arguments(job)
+        texts = [error, *raised_in(job.traced), arguments]
 
         def has(pattern: re.Pattern[str]) -> bool:
             return any(map(pattern.search, texts))
 
         is_other = (has(with_any) and not has(with_own) for with_any, with_own in self._pairs)
-        return has(self._phrase) or (all(map(has, self._terms)) and not any(is_other))
+        if has(self._phrase) or has(self._copied):
+            return True
+        if all(map(has, self._terms)) and not any(is_other):
+            return True
+        self.skipped.update(masked)
+        return False
+
+
+def skipped_text(names: Collection[str]) -> str:
+    """Return the note on the masked arguments that a search has skipped, or ``""`` for none."""
+    listed = ", ".join(sorted(names)[:_MAX_NAMED]) + (", …" if len(names) > _MAX_NAMED else "")
+    return _("Masked arguments were not searched: %(names)s.") % {"names": listed} if names else ""
 
 
 def _unquoted(text: str) -> str:
@@ -135,6 +161,19 @@ def _in_any_case(word: str) -> str:
 def _compile(text: str) -> re.Pattern[str]:
     escaped = {json.dumps(form, ensure_ascii=False)[1:-1] for form in _forms(text)}
     return re.compile("|".join(map(_pattern, _forms(text) | escaped)), re.I)
+
+
+def _compile_copied(text: str) -> re.Pattern[str]:
+    """Return the regex for a text that was copied from a page's arguments.
+
+    It matches a whole string or a whole line of one, whatever operators of the search that has, and
+    the start of arguments that the list has cut off.
+    """
+    forms = {text, json.dumps(text, ensure_ascii=False)[1:-1]}
+    found = [rf'(?:"|\\n){_BLANK}*{re.escape(form)}{_BLANK}*(?:"|\\n)' for form in forms]
+    if text.endswith(_CUT) and "=" in text:
+        found.append(_START + _loose(text.rstrip(f'{_CUT}*,"\\ ')))
+    return re.compile("|".join(found), re.I)
 
 
 def _compile_pair(word: str, number: str) -> tuple[re.Pattern[str], re.Pattern[str]]:
@@ -176,16 +215,17 @@ def _id_start(text: str) -> str:
     return _LONG_ID + text if re.fullmatch(r"(?i)[0-9a-f]{8}[0-9a-f-]*", text) else "(?!)"
 
 
-def _arguments(job: Any) -> str:
-    """Return a job's arguments as searchable JSON text, without the values of secrets."""
+def _arguments(job: Any) -> tuple[str, set[str]]:
+    """Return a job's arguments as JSON without the values of secrets, and the names of those."""
     payload = job.start
     if len(payload) > _SHORT:
         rows = Job.objects.using(job._state.db).filter(pk=job.pk)  # noqa: SLF001 - documented
         payload = rows.values_list("payload", flat=True).first()
     try:
-        shown = [mask_secrets(part) for part in decode_call(payload) if part]
+        call = [part for part in decode_call(payload) if part]
     except UndecodablePayload:
-        return ""
-    if not shown:
-        return kwargsrepr_of(decode(payload)) or ""
-    return json.dumps(shown, ensure_ascii=False, default=str)[1:-1].replace(MASK, "")
+        return "", set()
+    if not call:
+        return kwargsrepr_of(decode(payload)) or "", set()
+    shown = json.dumps(mask_secrets(call), ensure_ascii=False, default=str)[1:-1]
+    return shown.replace(f'"{MASK}"', '""'), set(masked_names(call))

@@ -382,6 +382,11 @@ class Selection:
             for segment in segments_of(state)
         ]
 
+    @property
+    def skipped(self) -> set[str]:
+        """The names of the masked arguments that the search has skipped so far."""
+        return self._sieve.skipped if self._sieve else set()
+
     def survey(
         self, *, count: int, samples: int, is_timed: bool = False, messages: bool = False
     ) -> tuple[Counter[Kind], list[Job]]:

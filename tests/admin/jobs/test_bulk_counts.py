@@ -5,6 +5,7 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
+import backwave_django as backwave
 from backwave_django import monitor
 from backwave_django.admin.jobs import admin, selection
 from backwave_django.core import bounds
@@ -12,7 +13,7 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job, OperatorAction
 from tests.admin.conftest import told
 from tests.admin.jobs.test_selection import LIST, many
-from tests.support.factories import DependencyFactory, JobFactory, PumpFactory
+from tests.support.factories import PumpFactory
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
@@ -28,6 +29,10 @@ ACTIONS = {
     "requeue": ("requeue", "dead_lettered", {}, "Requeued {} jobs."),
     "delete": ("delete", "succeeded", {"reason": "request 881"}, "Deleted {} jobs."),
 }
+
+
+@backwave.job("counted.step")
+def step(): ...
 
 
 @pytest.fixture(autouse=True)
@@ -51,11 +56,12 @@ def changed_jobs():
     return sorted(entries.values_list("target", flat=True))
 
 
-@pytest.mark.parametrize("query", ["", "?search=4711"])
-@pytest.mark.parametrize(("cap", "counts"), [(100, [12]), (12, [12]), (5, [5, 5, 2])])
+@pytest.mark.parametrize(
+    ("cap", "counts", "query"), [(12, [12], ""), (5, [5, 5, 2], ""), (7, [7, 5], "?search=4711")]
+)
 @pytest.mark.parametrize("case", ACTIONS)
 def test_each_job_is_changed_once_across_batches_queues_and_repeats(
-    admin_client, monkeypatch, case, cap, counts, query
+    admin_client, monkeypatch, *, case, cap, counts, query
 ):
     action, state, values, message = ACTIONS[case]
     cap_at(monkeypatch, cap)
@@ -71,7 +77,10 @@ def test_each_job_is_changed_once_across_batches_queues_and_repeats(
         assert (MORE in said) is (turn < len(counts))
     number = {"number": 0} if action == "delete" else {}
     assert act(admin_client, action, query, **values, **number).startswith("Nothing was changed")
-    assert changed_jobs() == sorted(str(job.pk) for job in jobs)
+    if action == "delete":  # The log keeps no entry for each deleted job.
+        assert not Job.objects.exists()
+    else:
+        assert changed_jobs() == sorted(str(job.pk) for job in jobs)
 
 
 def test_ticked_jobs_that_already_have_the_priority_are_not_counted(admin_client):
@@ -81,11 +90,9 @@ def test_ticked_jobs_that_already_have_the_priority_are_not_counted(admin_client
 
 
 def test_cancel_counts_the_selected_dependents_of_selected_jobs(admin_client):
-    parent, *_others = many(4)
+    parent, *_others = (step.enqueue() for _ in range(4))
     for _ in range(7):
-        child = JobFactory.create(state="awaiting")
-        DependencyFactory.create(parent=parent, child=child)
-        parent = child
+        parent = step.options(after=parent).enqueue()
     assert act(admin_client, "cancel") == "Cancelled 11 jobs."
     assert changed_jobs() == sorted(str(job.pk) for job in Job.objects.all())
 

@@ -1,0 +1,143 @@
+"""Whatever a page shows of a job's arguments, the search finds, and nothing that it masks."""
+
+import json
+from datetime import UTC
+from io import StringIO
+from uuid import UUID
+
+import pytest
+from django.core.management import CommandError, call_command
+from django.utils import timezone
+from hypothesis import Phase, given, settings
+from hypothesis import strategies as st
+
+from backwave_django import monitor
+from backwave_django.admin.display.redaction import preview_of, values_of
+from backwave_django.core.texts import trim
+from backwave_django.jobs.payload.codec import encode_call
+from backwave_django.models import Job
+from backwave_django.monitor.jobs.search import MAX_CHARS
+from tests.admin.conftest import VIEW, text_of
+from tests.admin.jobs.test_finding import LIST, found
+from tests.support.factories import JobFactory
+from tests.support.scale import SCALE
+
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
+
+SHOWN = """author_id authors authority keyword keywords s3_key s3Key cache_key idempotencyKey
+    passengers passport bypass compass capital rapid api_version secretary tokenizer max_tokens
+    is_private monkey"""
+MASKED = """password Password1 passwd db_pass dbpass pwd passphrase api_key apiKey apikey APIKey
+    X-API-KEY apikeyvalue key keys stripe_key s3_secret_key s3AccessKey privateKey keyfile secret
+    clientsecret authorization HTTP_AUTHORIZATION auth basicAuth oauth_code authtoken jwt
+    csrfmiddlewaretoken access_tokens credentials Set-Cookie signature author_password"""
+
+PIECES = """Acme|O'Brien|Müller|İstanbul|Straße|Иван|订单9001|שלום|हिन्दी|🙂|ORD-41|41|0041|9.5|a=b
+|ann+x@example.com|https://a.example/?q=1&r=2|C:\\new|"|'|\\|,|:|=|[|]|{|}|(|%|_|-|.|*|…| |  |\t"""
+TEXTS = st.lists(st.sampled_from([*PIECES.split("|"), "\n", "\r\n"]), max_size=6).map("".join)
+NAMES = st.sampled_from(["to", "author_id", "line 1", "Content-Type", "名前", "$ref", "api_key"])
+VALUES = st.recursive(
+    TEXTS
+    | st.one_of(
+        st.none(),
+        st.booleans(),
+        st.integers(),
+        st.floats(allow_nan=False, allow_infinity=False),
+        st.decimals(-1000, 1000, places=2),
+        st.uuids(),
+        st.dates(),
+        st.datetimes(timezones=st.just(UTC)),
+        st.timedeltas(),
+    ),
+    lambda inner: (
+        st.lists(inner, max_size=3)
+        | st.tuples(inner, inner)
+        | st.dictionaries(NAMES, inner, max_size=3)
+    ),
+    max_leaves=4,
+)
+
+
+def search(term):
+    return monitor.find_jobs({"search": term, "timing": "due"}, now=timezone.now())
+
+
+def strings_in(value):
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, dict | list):
+        for item in value.values() if isinstance(value, dict) else value:
+            yield from strings_in(item)
+
+
+def copies_of(payload):
+    """Return what a user may copy: the list's line, the job's page or a line of it, or a value."""
+    page = values_of(payload)
+    values = [each for each in strings_in(json.loads(page)) if each != "********"]
+    terms = [preview_of(payload), page.replace("\n", " "), *page.split("\n"), *values]
+    terms += [json.dumps(each, ensure_ascii=False)[1:-1] for each in values]
+    terms += [line for each in values for line in each.splitlines()]
+    terms = [trim(term) for term in terms if any(map(str.isalnum, term))]
+    return [term for term in dict.fromkeys(terms) if len(term) <= MAX_CHARS]
+
+
+# Shrinking would take minutes, and the failure already lists the terms that were not found.
+@settings(max_examples=15 * SCALE, derandomize=SCALE == 1, phases=[Phase.generate])
+@given(st.dictionaries(NAMES, VALUES, min_size=1, max_size=3))
+def test_search_finds_whatever_is_copied_from_a_page(arguments):
+    Job.objects.all().delete()
+    job = JobFactory.create(payload=encode_call((), arguments))
+    assert [term for term in copies_of(job.payload) if search(term) != [job.pk]] == []
+
+
+@pytest.mark.parametrize("name", SHOWN.split())
+def test_ordinary_name_is_shown_and_found(name):
+    job = JobFactory.create(payload=encode_call((), {name: 4711}))
+    assert "4711" in values_of(job.payload)
+    assert search(f"{name}=4711") == [job.pk]
+
+
+@pytest.mark.parametrize("name", MASKED.split())
+def test_secret_is_neither_shown_nor_found(name):
+    job = JobFactory.create(payload=encode_call((), {"to": [{name: "hunter2"}]}))
+    assert "hunter2" not in values_of(job.payload) + preview_of(job.payload)
+    assert search("hunter2") == search(f'{name}="hun…') == []
+
+
+def test_setting_hides_and_shows_names(settings, admin_client):
+    settings.BACKWAVE = {"MASKS": {"HIDE": ["iban"], "SHOW": ["issue_key"]}}
+    job = JobFactory.create(payload=encode_call((), {"issueKey": "BW-7", "taliban": "news"}))
+    JobFactory.create(payload=encode_call((), {"customerIBAN": "CH93"}))
+    assert (search("BW-7"), search("news"), search("CH93")) == ([job.pk], [job.pk], [])
+    assert "not searched: customerIBAN." in text_of(admin_client.get(LIST, {"q": "other"}))
+
+
+def test_search_names_the_masked_arguments_that_it_skipped(admin_client):
+    JobFactory.create(state="succeeded", payload=encode_call((), {"to": {"api_key": "hunter2"}}))
+    note = "Masked arguments were not searched: api_key."
+    for term in ("hunter2", "api_key=wrong"):
+        assert note in text_of(admin_client.get(LIST, {"q": term}))
+        sent = {"action": "delete", "everything": "1"}
+        assert note in text_of(admin_client.post(f"{LIST}?q={term}", sent))
+        with pytest.raises(CommandError, match="Found 0 jobs"):
+            call_command("backwave_delete", search=term, reason="x", stderr=(said := StringIO()))
+        assert note in said.getvalue()
+
+
+@pytest.mark.parametrize("rights", [VIEW, (*VIEW, "view_job_sensitive")])
+@pytest.mark.parametrize("term", ["01a2c06f…9c89", " 01A2C06F...9C89 "])
+def test_short_id_from_the_list_is_found(person, rights, term):
+    job = JobFactory.create(id=UUID("01a2c06f-e5cc-7681-88ec-627853929c89"))
+    JobFactory.create(id=UUID("01a2c06f-e5cc-7681-88ec-627853929c88"))
+    assert found(person(*rights), term) == [job]
+
+
+def test_confirmation_shows_the_search_and_the_arguments_that_the_user_may_see(person):
+    JobFactory.create_batch(2, payload=encode_call((), {"to": "<Acme>", "token": "hunter2"}))
+    sent = {"action": "cancel", "everything": "1"}
+    client = person(*VIEW, "cancel_job", "view_job_sensitive")
+    page = text_of(client.post(client.post(LIST, {"q": "<acme"})["Location"], sent))
+    assert "Search: <code>&lt;acme</code>" in page
+    assert page.count("to=&quot;&lt;Acme&gt;&quot;") == 2
+    assert "hunter2" not in page
+    assert "Acme" not in text_of(person(*VIEW, "cancel_job").post(LIST, sent))
