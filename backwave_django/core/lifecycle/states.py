@@ -17,10 +17,21 @@ _OLD_CAUSES: Final = {
     "output": "output_refused",
     "deadline": "expired",
 }
+#: What users call the states by mistake, mostly after other job systems.
+_MISTAKEN_STATES: Final = {
+    "scheduled": ("pending", "queued", "enqueued", "ready", "waiting", "retry", "retrying"),
+    "leased": ("running", "started", "active"),
+    "succeeded": ("success", "successful", "done", "finished", "complete", "completed"),
+    "dead_lettered": ("failed", "failure", "error", "dead", "dead_letter", "deadlettered"),
+    "cancelled": ("canceled", "revoked"),
+}
+_MEANT: Final = {word: state for state, words in _MISTAKEN_STATES.items() for word in words}
 
 
 class JobState(StrEnum):
     """The state of a job. In the last five states, the job has ended.
+
+    A comparison with a common wrong name, such as ``"failed"``, is false and issues a warning.
 
     >>> add.enqueue(1, 2).wait(5).state is backwave.JobState.SUCCEEDED
     True
@@ -34,6 +45,27 @@ class JobState(StrEnum):
     QUARANTINED = "quarantined"
     EXPIRED = "expired"
     CANCELLED = "cancelled"
+
+    def __eq__(self, other: object) -> bool:
+        if type(other) is str and other not in _STATE_NAMES:
+            _warn_if_mistaken(other)
+        return str.__eq__(self, other)
+
+    def __ne__(self, other: object) -> bool:
+        if type(other) is str and other not in _STATE_NAMES:
+            _warn_if_mistaken(other)
+        return str.__ne__(self, other)
+
+    __hash__ = str.__hash__
+
+
+_STATE_NAMES: Final = frozenset(state.value for state in JobState)
+
+
+def _warn_if_mistaken(name: str) -> None:
+    word = name.lower().replace("-", "_").replace(" ", "_")
+    if meant := word if word in _STATE_NAMES else _MEANT.get(word):
+        warnings.warn(f'no job has the state "{name}": did you mean "{meant}"?', stacklevel=3)
 
 
 class Cause(StrEnum):

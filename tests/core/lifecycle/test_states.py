@@ -1,3 +1,5 @@
+import operator
+
 import pytest
 
 from backwave_django.core.lifecycle.states import (
@@ -59,3 +61,16 @@ def test_causes_answer_to_their_names_in_the_first_release():
     with pytest.deprecated_call(match='use "failed"'):
         assert (Cause.FAILED == "attempts", Cause.FAILED != "attempts") == (True, False)
     assert (Cause.FAILED == "timeout", Cause.FAILED != 1) == (False, True)
+
+
+@pytest.mark.parametrize("name", ["failed", "FAILURE", "Dead-lettered"])
+def test_comparison_with_a_wrong_name_of_a_state_warns(name):
+    for compare, expected in ((operator.eq, False), (operator.ne, True)):
+        with pytest.warns(UserWarning, match='did you mean "dead_lettered"') as caught:
+            assert compare(JobState.DEAD_LETTERED, name) is expected
+        assert caught[0].filename == __file__
+
+
+@pytest.mark.parametrize("other", ["succeeded", "", "any text", None, Cause.FAILED])
+def test_other_comparisons_of_a_state_are_silent(other):
+    assert (JobState.LEASED == other, JobState.LEASED != other) == (False, True)  # noqa: SIM300
