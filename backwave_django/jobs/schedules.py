@@ -7,8 +7,9 @@ import threading
 from collections.abc import Callable
 from contextlib import nullcontext
 from contextvars import copy_context
-from datetime import UTC, datetime
+from datetime import UTC, datetime, tzinfo
 from typing import TYPE_CHECKING, Any, Final, TypeVar
+from zoneinfo import ZoneInfo
 
 from django.apps import apps
 from django.conf import settings
@@ -21,7 +22,13 @@ from backwave_django.core.cron import read_cron, read_zone
 from backwave_django.core.durations import Duration, as_duration
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption
 from backwave_django.core.schedules.rules import Rule
-from backwave_django.core.schedules.schedule import FOLLOWS, CatchUp, ScheduleRow, ScheduleSpec
+from backwave_django.core.schedules.schedule import (
+    FOLLOWS,
+    CatchUp,
+    CatchUpName,
+    ScheduleRow,
+    ScheduleSpec,
+)
 from backwave_django.jobs.declare.job_type import JobType, is_reloaded
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.limits import keys_by_limit, limit_key_of, stored_key
@@ -114,12 +121,11 @@ schedules: Final = Schedules()
 
 def schedule(
     cron: str | None = None,
-    /,
     *,
     every: Duration | None = None,
-    timezone: str | None = None,
+    timezone: str | tzinfo | None = None,
     name: str | None = None,
-    catch_up: CatchUp | str = CatchUp.SKIP,
+    catch_up: CatchUp | CatchUpName = CatchUp.SKIP,
     no_overlap: bool = False,
 ) -> Callable[[JobOrTask], JobOrTask]:
     """Run a job type on a schedule. Put this above ``@backwave.job`` or ``@task``.
@@ -130,7 +136,8 @@ def schedule(
     * ``cron`` has five fields, such as ``"0 2 * * *"``.
     * ``every`` is an interval of at least one second: a ``timedelta``, seconds or ``"5 min"``. The
       first interval begins when the schedule is stored.
-    * ``timezone`` is the time zone of the cron expression. The default is ``TIME_ZONE``.
+    * ``timezone`` is the time zone of the cron expression, as a name or a ``ZoneInfo``. The default
+      is ``TIME_ZONE``.
     * ``name`` is the name of the schedule. The default is the wire name of the job type.
     * ``catch_up`` says what happens to runs that were missed while no pump was running. ``"skip"``
       leaves them out. ``"coalesce"`` enqueues one job for all of them.
@@ -160,13 +167,13 @@ def schedule(
 
 def add_schedule(
     name: str,
-    cron: str | None = None,
     /,
+    cron: str | None = None,
     *,
     job: Signature | JobType[Any, Any] | Task[..., Any],
     every: Duration | None = None,
-    timezone: str | None = None,
-    catch_up: CatchUp | str = CatchUp.SKIP,
+    timezone: str | tzinfo | None = None,
+    catch_up: CatchUp | CatchUpName = CatchUp.SKIP,
     no_overlap: bool = False,
 ) -> None:
     """Run a job with arguments on a schedule. Call this at the top level of a ``jobs`` module.
@@ -192,13 +199,13 @@ def add_schedule(
 
 def save_schedule(
     name: str,
-    cron: str | None = None,
     /,
+    cron: str | None = None,
     *,
     job: Signature | JobType[Any, Any] | Task[..., Any],
     every: Duration | None = None,
-    timezone: str | None = None,
-    catch_up: CatchUp | str = CatchUp.SKIP,
+    timezone: str | tzinfo | None = None,
+    catch_up: CatchUp | CatchUpName = CatchUp.SKIP,
     no_overlap: bool = False,
 ) -> None:
     """Create or change a schedule now, in the current transaction.
@@ -320,7 +327,7 @@ def describe_schedule(
     *,
     job: object,
     every: Duration | None,
-    timezone: str | None,
+    timezone: str | tzinfo | None,
     catch_up: CatchUp | str,
     no_overlap: bool = False,
 ) -> DeclaredSchedule:
@@ -331,7 +338,7 @@ def describe_schedule(
     return DeclaredSchedule(
         name=checked[0],
         rule=_rule(cron, every, timezone),
-        timezone=timezone,
+        timezone=_zone_name(timezone),
         catch_up=checked[1],
         no_overlap=no_overlap,
         call=call,
@@ -413,13 +420,12 @@ def _call(arguments: object) -> tuple[tuple[Any, ...], dict[str, Any]]:
     )
 
 
-def _rule(cron: object, every: object, timezone: str | None) -> Rule:
+def _rule(cron: object, every: object, timezone: str | tzinfo | None) -> Rule:
     if (cron is None) == (every is None):
         raise InvalidOption("every" if cron is None else "cron", cron, _RULE_HINT)
     if cron is not None and not isinstance(cron, str):
         raise InvalidOption("cron", cron, _RULE_HINT)
-    if timezone is not None and not isinstance(timezone, str):
-        raise InvalidOption("timezone", timezone, 'must be an IANA name like "Europe/Zurich"')
+    timezone = _zone_name(timezone)
     seconds = None
     if every is not None:
         interval = as_duration(every, option="every")
@@ -431,6 +437,16 @@ def _rule(cron: object, every: object, timezone: str | None) -> Rule:
     )
     rule.timetable(anchor=_ANY_INSTANT)
     return rule
+
+
+def _zone_name(timezone: object) -> str | None:
+    if timezone is None or isinstance(timezone, str):
+        return timezone
+    if timezone is UTC:
+        return "UTC"
+    if isinstance(timezone, ZoneInfo) and timezone.key:
+        return timezone.key
+    raise InvalidOption("timezone", timezone, 'must be an IANA name like "Europe/Zurich"')
 
 
 def _validate_schedule(name: object, catch_up: object) -> tuple[str | None, CatchUp]:

@@ -1,14 +1,16 @@
-"""Compares waiting jobs with the call that a test expects."""
+"""Compares jobs with the call that a test expects."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
+from uuid import UUID
 
 from django.db.models import Model
 
-from backwave_django.core.errors import JobGone
+from backwave_django.core.errors import JobGone, UndecodablePayload, WrongArguments
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.declare.registry import AnyJobType, registry
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.codec import UNNAMED
@@ -34,6 +36,10 @@ class NamedCall(NamedTuple):
         same = sum(name in known and _is_same(v, known[name]) for name, v in self.arguments.items())
         return found.wire_name != self.wire_name, len(self.arguments) - same
 
+    def matches(self, found: NamedCall) -> bool:
+        """Return whether ``found`` has this job type and all expected arguments."""
+        return not any(self.distance(found))
+
 
 def expected_call(wire_name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> NamedCall:
     """Return the call that a test expects. Raises ``TypeError`` if the job cannot take it."""
@@ -56,12 +62,27 @@ def _stored_call(history: JobHistory) -> NamedCall:
     job_type: Any = registry.find(history.record.wire_name)
     if job_type is None:  # Only another project can run this job.
         return NamedCall(history.record.wire_name, history.arguments or {})
-    args, kwargs = job_type.decode(history.payload, job_type.version)
+    return _decode_call(job_type, history.record.id, history.payload, job_type.version)
+
+
+def calls_of_type(jobs: Iterable[LeasedJob], wanted: NamedCall) -> dict[JobHandle, NamedCall]:
+    """Return the calls of those ``jobs`` that have the job type of ``wanted``."""
+    job_type, calls = registry.get(wanted.wire_name), {}
+    for job in jobs:
+        if registry.find(job.wire_name) is job_type:
+            with suppress(UndecodablePayload, WrongArguments):  # Its function was never called.
+                call = _decode_call(job_type, job.job_id, job.payload, job.payload_version)
+                calls[JobHandle(job.job_id)] = call
+    return calls
+
+
+def _decode_call(job_type: Any, job_id: UUID, payload: str, version: int) -> NamedCall:
+    args, kwargs = job_type.decode(payload, version)
     if not job_type.wire_name.startswith("celery:"):
         return _name_call(job_type, args, kwargs)
-    request = args[0].request(job_type.task, history.record.id)  # from Celery's message
+    request = args[0].request(job_type.task, job_id)  # from Celery's message
     call = _name_call(job_type, request.args, request.kwargs)
-    return call._replace(secret=call.arguments) if SECRET_TAG in history.payload else call
+    return call._replace(secret=call.arguments) if SECRET_TAG in payload else call
 
 
 def _name_call(job_type: AnyJobType, args: Sequence[Any], kwargs: Mapping[str, Any]) -> NamedCall:

@@ -5,7 +5,8 @@ connection of the test, and runs one job function after the other on the calling
 inside ``TestCase``, and a test of a job that is due in two days takes milliseconds.
 """
 
-from collections.abc import Callable, Iterable
+import warnings
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from datetime import datetime, timedelta
 from typing import Any, Final, Self
@@ -18,12 +19,15 @@ from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.enqueue.enqueue import BoundOptions
+from backwave_django.jobs.enqueue.options import NO_OPTIONS
+from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.tasks.adapter import as_job
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.next_due import list_waiting_jobs, next_instant, queues_in_use
 from backwave_django.store.opening import DjangoExecutor, override_clock, with_observers
-from backwave_django.testing.assertions import expected_call, read_calls
+from backwave_django.testing.assertions import NamedCall, calls_of_type, expected_call, read_calls
 from backwave_django.testing.clock import VirtualClock
 from backwave_django.testing.commit_hooks import CommitHooks
 from backwave_django.testing.inline import InlineAttempts
@@ -35,6 +39,10 @@ logger = SafeLogger("backwave")
 _EARLIER_CALLBACKS: Final = (
     "does not run on_commit callbacks from before it was opened: open it before the code that "
     "enqueues, or use captureOnCommitCallbacks"
+)
+_ALREADY_RAN: Final = (
+    "was enqueued, and is not waiting only because it has run: use assert_never_ran(), or "
+    "`assert not harness.enqueued(job)` to check only the waiting jobs"
 )
 
 
@@ -168,21 +176,26 @@ class Harness:
         return done
 
     def enqueued(self, job: Any = None) -> list[ports.JobRecord]:
-        """Return the waiting jobs, soonest first. ``job`` selects one job type."""
+        """Return the waiting jobs, soonest first. ``job`` selects a job type or a call."""
         self._commit()
-        wire_name = None if job is None else _wire_name(job)
-        return list_waiting_jobs(wire_name, using=self._using)
+        if job is None or _arguments_of(job) is None:
+            return list_waiting_jobs(None if job is None else _wire_name(job), using=self._using)
+        wanted = _expected(job, (), {})
+        records = list_waiting_jobs(wanted.wire_name, using=self._using)
+        ids = {handle.id for handle, call in read_calls(records).items() if wanted.matches(call)}
+        return [record for record in records if record.id in ids]
 
     def assert_enqueued(self, job: Any, /, *args: Any, **kwargs: Any) -> JobHandle:
         """Assert that a job of this type or task is waiting with these arguments, and return it.
 
-        Arguments that you leave out may have any value. Pass each by position or by name. A model
-        instance stands for its primary key. A failure shows the nearest jobs, without secrets.
+        Arguments that you leave out may have any value. Pass each by position or by name, or pass a
+        call such as ``mail.s("ada")``. A model instance stands for its primary key. A failure shows
+        the nearest jobs, without secrets.
         """
-        wanted = expected_call(_wire_name(job), args, kwargs)
+        wanted = _expected(job, args, kwargs)
         calls = read_calls(self.enqueued())
         nearest = sorted(calls, key=lambda handle: wanted.distance(calls[handle]))[:5]
-        if nearest and not any(wanted.distance(calls[nearest[0]])):
+        if nearest and wanted.matches(calls[nearest[0]]):
             return nearest[0]
         shown = "".join(f"\n  {calls[handle]}" for handle in nearest) or " none"
         error = AssertionError(f"{wanted} is not enqueued. Nearest waiting jobs:{shown}")
@@ -193,16 +206,45 @@ class Harness:
         raise error
 
     def assert_not_enqueued(self, job: Any = None, /, *args: Any, **kwargs: Any) -> None:
-        """Assert that no job is waiting, or none that ``assert_enqueued`` would accept."""
+        """Assert that no job is waiting, or none that ``assert_enqueued`` would accept.
+
+        Warns if such a job is not waiting only because the harness has already run it.
+        """
         calls = list(read_calls(self.enqueued()).values())
         if job is not None or args or kwargs:
-            wanted = expected_call(_wire_name(job), args, kwargs)
-            calls = [call for call in calls if not any(wanted.distance(call))]
+            wanted = _expected(job, args, kwargs)
+            calls = list(filter(wanted.matches, calls))
+            if not calls and any(map(wanted.matches, self._runs_of_type(wanted).values())):
+                warnings.warn(f"{wanted} {_ALREADY_RAN}", stacklevel=2)
         if calls:
             shown = "".join(f"\n  {call}" for call in calls[:5])
             raise AssertionError(f"Expected no such job, but found {len(calls):,}:{shown}")
         if self._hooks.count_earlier():
             logger.warning("the harness found no job, and %s", _EARLIER_CALLBACKS)
+
+    def assert_ran(self, job: Any, /, *args: Any, **kwargs: Any) -> JobHandle:
+        """Assert that this harness has run such a job, with any result, and return the first one.
+
+        The arguments are those of ``assert_enqueued``.
+        """
+        wanted = _expected(job, args, kwargs)
+        calls = self._runs_of_type(wanted)
+        nearest = sorted(calls, key=lambda handle: wanted.distance(calls[handle]))[:5]
+        if nearest and wanted.matches(calls[nearest[0]]):
+            return nearest[0]
+        shown = "".join(f"\n  {calls[handle]}" for handle in nearest) or " none"
+        raise AssertionError(f"{wanted} has not run. Nearest jobs that have:{shown}")
+
+    def assert_never_ran(self, job: Any, /, *args: Any, **kwargs: Any) -> None:
+        """Assert that this harness has run no job that ``assert_ran`` would accept."""
+        wanted = _expected(job, args, kwargs)
+        if calls := list(filter(wanted.matches, self._runs_of_type(wanted).values())):
+            shown = "".join(f"\n  {call}" for call in calls[:5])
+            raise AssertionError(f"Expected no such job to run, but {len(calls):,} did:{shown}")
+
+    def _runs_of_type(self, wanted: NamedCall) -> dict[JobHandle, NamedCall]:
+        self._check_open()
+        return calls_of_type(self._attempts.ran.values(), wanted)
 
     def fail_next(self, job: Any, error: BaseException | type[BaseException] | None = None) -> None:
         """Make the next attempt of ``job``, a job type or wire name, fail with ``error``."""
@@ -278,8 +320,33 @@ def _die(_job: LeasedJob, _pump_id: UUID) -> None:
     """Run no job and return ``None``, to simulate a pump that dies after its claim."""
 
 
+def _arguments_of(job: Any) -> tuple[Sequence[Any], Mapping[str, Any]] | None:
+    """Return the arguments of a call such as ``mail.s("ada")``, or ``None`` for a job type."""
+    if isinstance(job, dict) and hasattr(job, "apply_async"):  # a signature of Celery
+        return job["args"], job["kwargs"]
+    return (job.args, job.kwargs) if isinstance(job, Signature) else None
+
+
+def _expected(job: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> NamedCall:
+    """Return the call that an assertion describes. Warns of options, which it does not compare."""
+    caller = job.caller if isinstance(job, Signature) else job
+    if isinstance(caller, BoundOptions) and caller._options != NO_OPTIONS:  # noqa: SLF001 - not public
+        text = "the harness does not compare options: check the `record` of the job's handle"
+        warnings.warn(text, stacklevel=3)
+    own_args, own_kwargs = _arguments_of(job) or ((), {})
+    return expected_call(_name_of(job), (*own_args, *args), {**own_kwargs, **kwargs})
+
+
 def _wire_name(job: Any) -> str:
-    """Return the wire name of a job type or task. A wire name is returned as it is."""
+    """Return the wire name for a method that takes a whole job type. Warns of ignored arguments."""
+    if any(_arguments_of(job) or ()):
+        text = f"this applies to all jobs of {_name_of(job)}: pass the job type without arguments"
+        warnings.warn(text, stacklevel=3)
+    return _name_of(job)
+
+
+def _name_of(job: Any) -> str:
+    """Return the wire name of a job type, task or call. A wire name is returned as it is."""
     if hasattr(job, "apply_async"):  # a task of Celery
         job = registry.get(job.name)
     return job if isinstance(job, str) else str(as_job(job).wire_name)

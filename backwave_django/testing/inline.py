@@ -144,6 +144,8 @@ class InlineAttempts:
         self.failures: dict[str, list[BaseException]] = defaultdict(list)
         #: By wire name, after how many saves a shutdown begins in each of the next attempts.
         self.stops: dict[str, list[int]] = defaultdict(list)
+        #: Each job that has had an attempt. Retention may have deleted its row since.
+        self.ran: dict[UUID, LeasedJob] = {}
         self._lost_writes: Exception | None = None
 
     def take_errors(self) -> list[BaseException]:
@@ -158,6 +160,7 @@ class InlineAttempts:
 
     def run(self, job: LeasedJob, pump_id: UUID) -> tuple[e.Event, ...]:
         """Run one attempt, and return its events for the pump. The last is how it ended."""
+        self.ran[job.job_id] = job
         tenants = load_tenants()
         # A pump does not inherit the tenant of the test or its last request.
         with tenants.in_public() if tenants else nullcontext():

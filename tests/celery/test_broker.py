@@ -74,6 +74,8 @@ def test_a_test_asserts_a_tasks_arguments_beside_a_task_of_another_project(harne
     add.apply_async([2], {"y": 3}, kwargsrepr="hidden")
     harness.assert_enqueued(add, x=2, y=3)
     harness.assert_not_enqueued(add, 3)
+    harness.assert_enqueued(add.s(2, y=3))
+    harness.assert_not_enqueued(add.s(3))
     with pytest.raises(AssertionError) as caught:
         harness.assert_not_enqueued()
     assert "celery:elsewhere.add(" in str(caught.value)

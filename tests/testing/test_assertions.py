@@ -85,3 +85,51 @@ class InTestCase(TestCase):
         transaction.on_commit(lambda: send.enqueue(1))
         with Harness() as harness, pytest.raises(AssertionError, match="before it was opened"):
             harness.assert_enqueued(send)
+
+
+@backwave.job("asserted.parent")
+def parent():
+    send.enqueue("ada")
+
+
+def test_arguments_of_a_call_are_compared(harness):
+    handle = send.enqueue("ada", copy=True)
+    assert harness.assert_enqueued(send.s("ada")) == handle
+    assert [record.id for record in harness.enqueued(send.s("ada"))] == [handle.id]
+    for other in (send.s("bob"), send.s("ada", copy=False)):
+        harness.assert_not_enqueued(other)
+        assert harness.enqueued(other) == []
+        with pytest.raises(AssertionError, match="is not enqueued"):
+            harness.assert_enqueued(other)
+
+
+def test_options_and_arguments_that_would_be_ignored_warn(harness):
+    send.enqueue("ada")
+    for job in (send.options(queue="mail"), send.options(delay=5).s("ada")):
+        with pytest.warns(UserWarning, match="does not compare options"):
+            harness.assert_enqueued(job)
+    with pytest.warns(UserWarning, match="applies to all jobs of asserted.send"):
+        harness.fail_next(send.s("bob"))
+
+
+def test_not_enqueued_warns_if_the_job_has_run(harness):
+    parent.enqueue()
+    harness.run_until_idle()
+    harness.assert_not_enqueued()
+    harness.assert_not_enqueued(send, "bob")
+    with pytest.warns(UserWarning, match="assert_never_ran") as caught:
+        harness.assert_not_enqueued(send)
+    assert caught[0].filename == __file__
+
+
+def test_jobs_that_ran_are_known_after_they_are_deleted(harness):
+    handle = parent.enqueue()
+    harness.assert_never_ran(parent)
+    harness.run_until_idle()
+    assert harness.assert_ran(parent) == handle
+    harness.assert_ran(send.s("ada")).delete(actor="maria", reason="request 881")
+    harness.assert_never_ran(send, "bob")
+    with pytest.raises(AssertionError, match=r"1 did:\n  asserted.send\(order='ada'\)"):
+        harness.assert_never_ran(send)
+    with pytest.raises(AssertionError, match=r"has not run. .*\n  asserted.send\(order='ada'\)"):
+        harness.assert_ran(send, "bob")

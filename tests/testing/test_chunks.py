@@ -3,6 +3,7 @@
 from contextlib import suppress
 from datetime import date, timedelta
 from decimal import Decimal
+from types import SimpleNamespace
 
 import pytest
 from django.contrib.auth.models import Group, Permission
@@ -215,3 +216,94 @@ def test_call_that_raised_may_be_made_again(harness):
         handle = job.enqueue()
         harness.run_until_idle()
     assert handle.refresh().output == "paid"
+
+
+@pytest.mark.parametrize(
+    ("rows", "warns"),
+    [
+        (lambda: Row.objects.order_by("n"), True),
+        (lambda: Row.objects.order_by("-pk"), True),
+        (lambda: Row.objects.order_by("pk").reverse(), True),
+        (lambda: Row.objects.order_by(F("n").desc()), True),
+        (lambda: Row.objects.order_by("id", "n"), False),
+        (Row.objects.all, False),
+    ],
+)
+def test_order_that_is_dropped_is_logged(harness, caplog, rows, warns):
+    assert run(harness, lambda ctx: [ctx.chunks(rows(), size=4)], stop_after=1)[0] == TEN
+    assert ("ignores order_by()" in caplog.text) is warns
+
+
+def test_tracked_queryset_continues_although_finished_rows_leave_it(harness):
+    def loops(ctx):
+        left = Row.objects.filter(n__gte=4 if ctx.position else 0)
+        return [ctx.chunks(ctx.track(left), size=4)]
+
+    seen, last = run(harness, loops, stop_after=1)
+    assert (seen, last.kind, last.run) == (TEN, "succeeded", 2)
+
+
+@pytest.mark.parametrize(
+    "rows",
+    [
+        lambda: Row.objects.order_by("-n"),
+        lambda: Row.objects.order_by("-n").values_list("n", flat=True),
+    ],
+)
+def test_tracked_queryset_keeps_an_order_of_its_own_with_a_warning(harness, caplog, rows):
+    seen, last = run(harness, lambda ctx: [ctx.chunks(ctx.track(rows()), size=4)], stop_after=1)
+    assert (seen, last.kind) == (TEN[::-1], "succeeded")
+    assert "cannot read the queryset in track()" in caplog.text
+
+
+def test_tracked_queryset_continues_from_a_position_that_counts_rows(harness):
+    def loops(ctx):
+        rows = Row.objects.order_by("pk")
+        return [ctx.chunks(ctx.track(rows if ctx.position else list(rows)), size=4)]
+
+    seen, last = run(harness, loops, stop_after=1)
+    assert (seen, last.kind) == (TEN, "succeeded")
+
+
+@pytest.mark.parametrize(
+    ("shape", "key"),
+    [
+        (lambda n, state: {"id": n, "state": state}, "id"),
+        (lambda n, state: (state, n), 1),
+        (lambda n, state: SimpleNamespace(id=n, state=state), "id"),
+        (lambda n, state: (n, None, state), lambda row: row[:2]),
+    ],
+)
+@pytest.mark.parametrize("have_moved", [False, True])
+def test_key_tells_changed_values_from_moved_rows(harness, caplog, shape, key, have_moved):
+    def loops(ctx):
+        is_resumed = bool(ctx.position)
+        numbers = TEN[::-1] if is_resumed and have_moved else TEN
+        return [ctx.chunks((shape(n, is_resumed) for n in numbers), size=4, key=key)]
+
+    seen, last = run(harness, loops, stop_after=1)
+    assert (len(seen), last.kind == "succeeded") == ((4, False) if have_moved else (10, True))
+    assert "continued after row" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("rows", "key", "words"),
+    [
+        (Row.objects.all, "n", "leave key out"),
+        (lambda: [{"id": 1}], "sku", "a dict has no such field"),
+        (lambda: [{"id": [1]}], "id", "must give a string"),
+        (lambda: [{"id": 1}], ["id"], "must be a function"),
+    ],
+)
+def test_wrong_key_is_refused_before_the_first_chunk(harness, rows, key, words):
+    seen, last = run(harness, lambda ctx: [ctx.chunks(rows(), key=key)], stop_after=1)
+    assert seen == []
+    assert words in last.message
+
+
+def test_doubt_about_changed_rows_names_key(harness, caplog):
+    def loops(ctx):
+        return [ctx.chunks([{"id": n * n, "done": bool(ctx.position)} for n in TEN], size=4)]
+
+    assert run(harness, loops, stop_after=1)[1].kind == "succeeded"
+    assert "pass key=" in caplog.text

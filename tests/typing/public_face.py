@@ -219,6 +219,10 @@ def options_are_typed() -> None:
     send_receipt.delay(1)  # type: ignore[attr-defined]  # refused: Celery's name
     _ = parent.status  # type: ignore[attr-defined]  # refused: Django's name
     _ = backwave.shared_task  # type: ignore[attr-defined]  # refused: Celery's name
+    send_receipt.options(if_duplicate="rejct")  # type: ignore[arg-type]  # refused: misspelt
+    backwave.job(if_duplicate="rejct")  # type: ignore[call-overload]  # refused: misspelt
+    backwave.schedule(cron="0 2 * * *", catch_up="coalesce")
+    backwave.schedule("0 2 * * *", catch_up="skipp")  # type: ignore[arg-type]  # refused: misspelt
     backwave.Retry(max=3)  # type: ignore[call-arg]  # refused: RQ's name
     backwave.job(queue=3)  # type: ignore[call-overload]  # refused: a queue is a name
 

@@ -5,7 +5,7 @@ Payloads, outputs and tags are JSON texts here: the core never looks inside them
 
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import NamedTuple
+from typing import Literal, NamedTuple, TypeAlias
 from uuid import UUID
 
 from msgspec import Struct
@@ -30,6 +30,12 @@ class IfDuplicate(StrEnum):
     ALLOW = "allow"
     REPLACE = "replace"
     WAIT = "wait"
+
+
+#: The values of ``IfDuplicate``, so that type checkers reject a misspelt one.
+IfDuplicateName: TypeAlias = Literal[
+    "allow_after_failure", "reject_after_failure", "reject", "allow", "replace", "wait"
+]
 
 
 class EdgeMode(StrEnum):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from functools import lru_cache
+from functools import lru_cache, update_wrapper
 from math import log
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -134,6 +134,10 @@ class Retry(Section):
             )
         except (ValueError, OverflowError):
             return instead or Retry()
+
+
+# ``inspect.signature`` reads ``__new__`` first, and would show editors none of the parameters.
+update_wrapper(Retry.__new__, Retry.__init__, assigned=())
 
 
 @lru_cache(maxsize=1024)

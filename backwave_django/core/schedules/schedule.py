@@ -10,6 +10,7 @@ import json
 from collections.abc import Mapping
 from datetime import datetime, timedelta
 from enum import StrEnum
+from typing import Literal, TypeAlias
 from uuid import UUID
 
 from msgspec import Struct
@@ -35,6 +36,10 @@ class CatchUp(StrEnum):
 
     SKIP = "skip"
     COALESCE = "coalesce"
+
+
+#: The values of ``CatchUp``, so that type checkers reject a misspelt one.
+CatchUpName: TypeAlias = Literal["skip", "coalesce"]
 
 
 class SkipReason(StrEnum):

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple, TypeAlias, TypedDict
 from backwave_django.core import habits
 from backwave_django.core.durations import Duration
 from backwave_django.core.errors import InvalidOption, InvalidOptionType
-from backwave_django.core.lifecycle.job import IfDuplicate
+from backwave_django.core.lifecycle.job import IfDuplicate, IfDuplicateName
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.settings.fields import settings_of
 from backwave_django.core.settings.validators import flag, optional, whole
@@ -56,7 +56,7 @@ class TaskOptions(TypedDict, total=False):
     about: AboutFunction | None
     secret: str | Sequence[str]
     unique: str | Callable[..., str | None] | None
-    if_duplicate: IfDuplicate | str | None
+    if_duplicate: IfDuplicate | IfDuplicateName | None
     debounce: Duration | None
     max_wait: Duration | None
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
+from enum import IntEnum
 from functools import partial
 from typing import Any, Final, TypedDict
 from uuid import UUID
@@ -15,7 +16,7 @@ from backwave_django.core import habits
 from backwave_django.core.bounds import MAX_PRIORITY, MAX_UNIQUE_KEY_CHARS, MIN_PRIORITY
 from backwave_django.core.durations import ABOVE_ZERO, Duration, as_delay, as_duration
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.job import Debounce, EdgeMode, IfDuplicate
+from backwave_django.core.lifecycle.job import Debounce, EdgeMode, IfDuplicate, IfDuplicateName
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.settings.validators import whole
 from backwave_django.jobs.enqueue.about import Subject, about_text
@@ -45,7 +46,7 @@ class OptionValues(TypedDict, total=False):
     max_attempts: int | None
     timeout: Duration | None
     unique: str | None
-    if_duplicate: IfDuplicate | str | None
+    if_duplicate: IfDuplicate | IfDuplicateName | None
     after: JobHandle | UUID | Sequence[JobHandle | UUID] | None
     after_mode: EdgeMode | str | None
     about: Subject | None
@@ -155,7 +156,10 @@ _PRIORITY: Final = whole(minimum=MIN_PRIORITY, maximum=MAX_PRIORITY)
 
 
 def check_priority(value: object) -> int:
-    """Return ``value`` if it is a valid priority. Raises ``InvalidOption``."""
+    """Return a valid priority as an ``int``. Raises ``InvalidOption``."""
+    # Django's tasks also accept a member of ``IntegerChoices``, and 5.0.
+    if isinstance(value, IntEnum) or (isinstance(value, float) and value.is_integer()):
+        value = int(value)
     return _PRIORITY(value, "priority")
 
 

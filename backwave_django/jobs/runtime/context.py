@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Si
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from datetime import datetime, timedelta
-from inspect import currentframe
+from inspect import GEN_CREATED, currentframe, getgeneratorlocals, getgeneratorstate, isgenerator
 from traceback import walk_stack
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast, overload
 from uuid import UUID
@@ -252,26 +252,36 @@ class JobContext:
         return self._steps.checkpoints.checkpoint(position, None)
 
     def chunks(
-        self, rows: Iterable[Row], size: int = 500, *, name: str | None = None
+        self,
+        rows: Iterable[Row],
+        size: int = 500,
+        *,
+        name: str | None = None,
+        key: Callable[[Row], object] | str | int | None = None,
     ) -> Iterator[AbstractContextManager[list[Row]]]:
         """Yield ``rows`` in chunks, and save the position after each one.
 
         Use it as ``for chunk in ctx.chunks(rows): with chunk as found:``. A later attempt continues
         after the last chunk that was saved. A queryset is read in the order of its primary key. Any
-        other iterable must give the same rows in the same order in each attempt.
+        other iterable must give the same rows in the same order in each attempt. ``key`` says
+        what identifies such a row, so that its other values may change. It is a function, or the
+        name or index of a field.
 
         Each loop has its own position. Give loops a ``name`` if a later attempt may run other
         loops, or the same ones in another order. ``remember`` and waits are refused inside a loop.
 
         The loop reports its rows as progress, unless the job calls ``progress`` itself.
         """
+        tracked = _arguments_of_track(rows)
 
         def report(done: int, total: Callable[[], int | None]) -> None:
             if not self._has_own_progress:
-                self._progress(done, total(), name or "")
+                self._progress(done, total(), tracked.get("message") or name or "")
 
         with self._steps.checkpoints.refusing_misuse():
-            return self._steps.loops.begin(rows, size, name=name, report=report)
+            return self._steps.loops.begin(
+                rows, size, name=name, key=key, tracked=tracked.get("rows"), report=report
+            )
 
     def remember(self, name: str, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Return ``call(*args, **kwargs)``, and store the answer under ``name``.
@@ -458,6 +468,13 @@ def _naming(method: str) -> Iterator[None]:
         raise SynchronousOnlyOperation(
             f"In an async job, use `await ctx.{method}(...)`."
         ) from error
+
+
+def _arguments_of_track(rows: object) -> Mapping[str, Any]:
+    """Return the arguments of ``ctx.track()``, if ``rows`` is its result and is still unread."""
+    if isgenerator(rows) and rows.gi_code is JobContext.track.__code__:
+        return getgeneratorlocals(rows) if getgeneratorstate(rows) == GEN_CREATED else {}
+    return {}
 
 
 def _call_site(task: int = 0) -> tuple[int, ...]:

@@ -96,7 +96,7 @@ def declared_job(task: Task[P, R]) -> JobType[P, R]:
         getattr(task.func, DECLARATION, None) or Declaration(),
         wire_name=wire_name,
         queue=decorated.queue_name,
-        priority=decorated.priority,
+        priority=int(decorated.priority),
     )
     made: TaskJob[P, R] = TaskJob(decorated, declaration)
     registry.add(made)

@@ -8,8 +8,8 @@ if its source has new ones.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Sized
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence, Sized
+from contextlib import AbstractContextManager, suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
 from functools import cache
@@ -46,6 +46,8 @@ from backwave_django.logs import warn_in_job as warn
 _Pages: TypeAlias = "Iterator[tuple[list[Any], dict[str, Any]]]"
 #: Takes the number of finished rows, and a function for their total, which may cost a query.
 _Report: TypeAlias = "Callable[[int, Callable[[], int | None]], None]"
+#: What identifies a row: a function of it, or the name or index of a field.
+_Key: TypeAlias = "Callable[[Any], object] | str | int"
 
 #: The keys of positions: how many rows were read, or the primary key of the last one.
 _ROWS: Final = "rows"
@@ -59,6 +61,7 @@ _OTHER_ROWS: Final = (
     "the same order, give each loop a name=, or requeue the job from the beginning; "
     "if finished rows leave a filter, pass the queryset itself"
 )
+_NAME_THE_KEY: Final = "pass key= to say what identifies a row"
 
 
 class ChunkLoops:
@@ -70,21 +73,42 @@ class ChunkLoops:
         self._unnamed = 0
 
     def begin(
-        self, rows: Iterable[Any], size: int, *, name: str | None, report: _Report
+        self,
+        rows: Iterable[Any],
+        size: int,
+        *,
+        name: str | None,
+        key: _Key | None,
+        tracked: object,
+        report: _Report,
     ) -> Iterator[AbstractContextManager[list[Any]]]:
-        """Start a ``ctx.chunks`` loop: return a context manager for each chunk not yet saved."""
+        """Start a ``ctx.chunks`` loop: return a context manager for each chunk not yet saved.
+
+        If ``rows`` comes from ``ctx.track()``, ``tracked`` is the iterable that it wraps.
+        """
+        _check_key(key, rows)
         if type(size) is not int or size < 1:
             raise InvalidOption("size", size, "must be a whole number, 1 or more")
         saved_as = self._next_unnamed() if name is None else self._checked_name(name)
+        if isinstance(tracked, QuerySet) and key is None:
+            position, _digest = self._checkpoints.position_and_digest(saved_as)
+            rows = tracked if _can_unwrap(tracked, position) else rows
+        return self._resume(rows, size, saved_as=saved_as, key=key, report=report)
+
+    def _resume(
+        self, rows: Iterable[Any], size: int, *, saved_as: str, key: _Key | None, report: _Report
+    ) -> Iterator[AbstractContextManager[list[Any]]]:
+        """Return the chunks after the position that is saved under ``saved_as``."""
+        is_named = saved_as.startswith(_NAMED)
         position, digest = self._checkpoints.position_and_digest(saved_as)
         saved = self._checkpoints.saved.rows
         is_finished = Mark.FINISHED.key(saved_as) in saved
         # The source only tells several loops without names apart, and it may have changed since.
-        is_known = name is not None or f"{LOOP_PREFIX}2" not in saved
+        is_known = is_named or f"{LOOP_PREFIX}2" not in saved
         if isinstance(rows, QuerySet):
             ordered, after = _order_by_key(rows), _read_position(position, _AFTER)
             source = _digest_queryset(rows)
-            if name is None and digest not in {None, source}:
+            if not is_named and digest not in {None, source}:
                 raise UsageError(_OTHER_ROWS)
             given = 0 if after is None else getattr(digest, "note", {}).get(_ROWS)
             pages = _read_by_key(ordered, size, after=after, digest=source, given=given)
@@ -97,7 +121,8 @@ class ChunkLoops:
             done = _read_position(position, _ROWS) or 0
             if isinstance(rows, set | frozenset):
                 rows = _sort(rows, is_unchecked=bool(done) and digest is None)
-            pages = _closing(rows, _read_counted(rows, size, done=done, saved_digest=digest))
+            counted = _read_counted(rows, size, done=done, saved_digest=digest, key=key)
+            pages = _closing(rows, counted)
             total = cache(lambda: len(rows) if isinstance(rows, Sized) else None)
             if is_finished:
                 next(pages, None)  # This compares the source with the digest.
@@ -200,13 +225,40 @@ def _closing(rows: Iterable[Any], pages: _Pages) -> _Pages:
         raise
 
 
-def _read_counted(rows: Iterable[Any], size: int, *, done: int, saved_digest: int | None) -> _Pages:
+def _check_key(key: object, rows: Iterable[Any]) -> None:
+    if key is not None and isinstance(rows, QuerySet):
+        raise InvalidOption("key", key, "a queryset is read by its primary key: leave key out")
+    if not (key is None or callable(key) or type(key) in {str, int}):
+        raise InvalidOption("key", key, "must be a function, or the name or index of a field")
+
+
+def _key_of(row: Any, key: _Key) -> str:
+    """Return the text that identifies a row by the user's ``key``. Raises ``InvalidOption``."""
+    if callable(key):
+        value = key(row)
+    else:
+        is_attribute = isinstance(key, str) and not isinstance(row, Mapping)
+        try:
+            value = getattr(row, str(key)) if is_attribute else row[key]
+        except (AttributeError, LookupError, TypeError):
+            raise InvalidOption("key", key, f"a {type(row).__name__} has no such field") from None
+    parts = value if isinstance(value, tuple) else (value,)
+    if not all(part is None or isinstance(part, _PLAIN) or _identity(part) for part in parts):
+        hint = "must give a string, a number, a date, a UUID or a tuple of these"
+        raise InvalidOption("key", key, hint)
+    return "\0".join(map(_identity, parts))
+
+
+def _read_counted(
+    rows: Iterable[Any], size: int, *, done: int, saved_digest: int | None, key: _Key | None = None
+) -> _Pages:
     left, compound = iter(rows), Fingerprint(rows)
     count = digest = 0
     is_plain = True
 
     def read(row: object) -> None:
         nonlocal count, digest, is_plain
+        row = row if key is None else _key_of(row, key)
         count, digest = count + 1, _extend_digest(digest, row)
         is_plain = is_plain and (isinstance(row, _PLAIN) or bool(_identity(row)))
         compound.add(None if is_plain else row)
@@ -239,14 +291,44 @@ def _check_compound(
     if isinstance(saved, NotedInt):
         doubt = found.doubt(saved.note, following)
     if doubt is None:
-        raise UsageError(_OTHER_ROWS)
+        raise UsageError(f"{_OTHER_ROWS}; if only their values have changed, {_NAME_THE_KEY}")
     if doubt:
-        text = "chunks() continued after row %d, but %s: if rows have moved, some are skipped"
-        warn(text, done, doubt)
+        text = "chunks() continued after row %d, but %s: if rows have moved, some are skipped; %s"
+        warn(text, done, doubt, _NAME_THE_KEY)
+
+
+def _can_unwrap(tracked: QuerySet[Any], position: object) -> bool:
+    """Return whether a queryset in ``ctx.track()`` can be read by primary key. Warns if not."""
+    query = tracked.query
+    default = tracked.model._meta.ordering if query.default_ordering else ()  # noqa: SLF001 - Django's API
+    is_counted = isinstance(position, dict) and _ROWS in position
+    with suppress(UsageError):
+        _check_pageable(tracked)
+        if not (is_counted or _is_out_of_key_order(tracked, query.order_by or default or ())):
+            return True
+    warn(
+        "chunks() cannot read the queryset in track() by primary key, so it cannot continue if "
+        "rows leave the filter: pass the queryset itself, and chunks() reports the progress"
+    )
+    return False
+
+
+def _is_out_of_key_order(rows: QuerySet[Any], ordering: Sequence[object]) -> bool:
+    """Return whether ``ordering`` sorts a queryset by anything but its ascending primary key."""
+    key = rows.model._meta.pk  # noqa: SLF001 - Django's API
+    sign = "" if rows.query.standard_ordering else "-"
+    return bool(ordering) and ordering[0] not in [sign + n for n in ("pk", key.name, key.attname)]
 
 
 def _order_by_key(rows: QuerySet[Any]) -> QuerySet[Any]:
     """Return the queryset ordered by primary key. Raises ``UsageError`` if it cannot be paged."""
+    _check_pageable(rows)
+    if _is_out_of_key_order(rows, rows.query.order_by):
+        warn("chunks() ignores order_by(), and reads by primary key: pass a list to keep the order")
+    return (rows if rows.query.standard_ordering else rows.reverse()).order_by("pk")
+
+
+def _check_pageable(rows: QuerySet[Any]) -> None:
     query = rows.query
     has_window = any(each.contains_over_clause for each in query.annotations.values())
     for is_refused, problem in (
@@ -260,7 +342,6 @@ def _order_by_key(rows: QuerySet[Any]) -> QuerySet[Any]:
             raise UsageError(f"chunks() cannot continue {problem}")
     if not issubclass(rows._iterable_class, ModelIterable):  # noqa: SLF001 - no public API
         raise UsageError("chunks() needs model instances: leave out values() and values_list()")
-    return (rows if query.standard_ordering else rows.reverse()).order_by("pk")
 
 
 def _read_by_key(
