@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from hashlib import blake2b
 from itertools import zip_longest
 from typing import Final
@@ -50,6 +50,8 @@ _PARTS: Final = re.compile(
     )""",
     re.VERBOSE,
 )
+#: Letters of scripts that put no blanks between words: Thai, Lao, Burmese, Khmer and East Asian.
+_UNSPACED: Final = re.compile(r"[\u0e00-\u109f\u1780-\u17ff\u2e80-\U0010ffff]")
 #: A word that makes the next number an ID, as in "Shipment 404". Verbs and protocols do not.
 _NOUN: Final = re.compile(
     r"""(?ix) \b(?! (?: \w{3,}ed | \w*(?:status|code|error|exception|response) | https? | smtp | api
@@ -71,31 +73,47 @@ def raised_in(traceback: str | None) -> list[str]:
     return _RAISED.findall(traceback or "")
 
 
-def _fold_part(part: re.Match[str]) -> str:
+def _find_parts(text: str) -> Iterator[re.Match[str]]:
+    """Find the codes and values in a message. Read them from ``text`` by their spans."""
+    # Without blanks, a whole sentence would count as one word with a digit, and so as an ID.
+    return _PARTS.finditer(_UNSPACED.sub("\N{OBJECT REPLACEMENT CHARACTER}", text))
+
+
+def _replace_parts(text: str, replace: Callable[[str, re.Match[str]], str]) -> str:
+    """Return a message in one line, with each part replaced by ``replace(text, part)``."""
+    pieces, end = [], 0
+    for part in _find_parts(text):
+        pieces += [text[end : part.start()], replace(text, part)]
+        end = part.end()
+    return " ".join("".join([*pieces, text[end:]]).split())
+
+
+def _fold_part(text: str, part: re.Match[str]) -> str:
     """Return a matched error code or name unchanged, and "…" for a value such as an ID."""
-    text, (start, end) = part.string, part.span()
+    start, end = part.span()
     is_id = part["status"] and _NOUN.search(text[:start][-40:]) and _AFTER_ID.match(text, end)
-    return part["code"] if part["code"] and not is_id else f"{part['noun'] or ''}…"
+    return text[start:end] if part["code"] and not is_id else f"{part['noun'] or ''}…"
 
 
 def fold(message: str | None) -> str:
     """Return a message in one line, with "…" for each part that differs from job to job."""
-    text = _PARTS.sub(_fold_part, (message or "")[:MAX_READ])
-    return " ".join(text.split())[:_MAX_FOLDED]
+    return _replace_parts((message or "")[:MAX_READ], _fold_part)[:_MAX_FOLDED]
 
 
 def sum_up(messages: Sequence[str | None]) -> str:
     """Merge similar error messages into one line. Where they differ, show up to three values."""
     texts = [(message or "")[:MAX_READ] for message in messages]
-    found = ([part[0] for part in _PARTS.finditer(text)] for text in dict.fromkeys(texts))
+    found = (
+        [text[slice(*part.span())] for part in _find_parts(text)] for text in dict.fromkeys(texts)
+    )
     places = zip_longest(*found, fillvalue="")
 
-    def show(part: re.Match[str]) -> str:
+    def show(text: str, part: re.Match[str]) -> str:
         values = sorted(set(next(places)))
         is_few = len(values) == 1 or len(values) <= min(_MAX_VALUES, len(texts) // 2)
-        return " | ".join(values) if is_few else _fold_part(part)
+        return " | ".join(values) if is_few else _fold_part(text, part)
 
-    return " ".join(_PARTS.sub(show, texts[0]).split())
+    return _replace_parts(texts[0], show)
 
 
 def code_of(folded: str) -> str:
