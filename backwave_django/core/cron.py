@@ -189,7 +189,13 @@ class Cron(Struct, frozen=True, dict=True):
 
     def describe(self) -> str:
         """Return the rule in English words, without its zone."""
-        return CronSim(self.expression, _ANY_TIME).explain()
+        rule = CronSim(self.expression, _ANY_TIME)
+        minute, hour, days, month, weekdays = self.expression.split()
+        # Unless one of the two day fields starts with *, a day needs to match only one of them.
+        is_either = not (days.startswith("*") or weekdays.startswith("*"))
+        if is_either and (rule.days >= set(range(1, 32)) or _is_every_weekday(rule)):
+            rule = CronSim(f"{minute} {hour} * {month} *", _ANY_TIME)
+        return rule.explain()
 
     def _fixed_ticks(self, instant: datetime) -> Iterator[datetime]:
         last = instant
@@ -246,6 +252,10 @@ def read_cron(text: str) -> str:
 def short_name(word: str, names: tuple[str, ...]) -> str:
     """Return three letters of ``word`` if it abbreviates one of ``names``, otherwise ``word``."""
     return word[:_SHORT_NAME] if any(name.startswith(word) for name in names) else word
+
+
+def _is_every_weekday(rule: CronSim) -> bool:
+    return rule.weekdays >= set(range(1, 7)) and not rule.weekdays.isdisjoint({0, 7})
 
 
 def read_zone(text: str) -> str:

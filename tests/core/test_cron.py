@@ -325,6 +325,16 @@ def test_parts_of_a_second_are_no_runs():
     assert Cron("* * * * *").next_after(start - timedelta(microseconds=2)) == at("08-01 00:00")
 
 
+@pytest.mark.parametrize("days", ["1/1 * MON", "1-31 * MON", "15 * 0/1", "L * 1-7", "1 * 0-6"])
+def test_a_rule_that_runs_daily_says_so(days):
+    assert Cron(f"0 9 {days}").describe() == "At 09:00 every day"
+
+
+@pytest.mark.parametrize("days", ["*/1 * MON", "1-30 * MON", "15 * MON-SAT"])
+def test_a_rule_that_skips_days_names_its_weekday(days):
+    assert "Monday" in Cron(f"0 9 {days}").describe()
+
+
 def test_a_rule_says_what_it_means():
     assert Cron("*/15 8-17 * * MON-FRI").describe() == (
         "Every 15th minute from 08:00 through 17:59 on Monday through Friday"
