@@ -89,6 +89,7 @@ class JobPage:
         """Return the variables of the template."""
         found, job = self._found, self._found.job
         waiting = monitor.label_waits([job], clock=clock)
+        progress = monitor.progress_of(job, lease=found.lease)
         return {
             "title": f"{job.wire_name} {job.pk}",
             "detail": found,
@@ -99,7 +100,8 @@ class JobPage:
             "steps": list(self._steps(clock)),
             "facts": tuple(self._facts(job, clock)),
             "lease_facts": tuple(self._lease_facts(clock)),
-            "progress": monitor.progress_of(job, lease=found.lease),
+            "progress": progress,
+            "progress_message": progress.message if progress and self._open else "",
             "is_moving": job.state in {"leased", "scheduled"} and job.due_at <= clock,
             "timeline": timeline(found, clock=clock),
             "attempts": [self._attempt(each, clock) for each in found.notable_attempts],

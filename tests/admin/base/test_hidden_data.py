@@ -23,9 +23,9 @@ pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 PROTECTED = {
     "view_job_sensitive": (
         *("argument", "output", "message", "traceback", "logline", "lastline", "position"),
-        *("scheduleargument", "halt", "fault"),
+        *("scheduleargument", "halt", "fault", "progress"),
     ),
-    "view_job": ("subject", "tag", "uniquekey", "progress"),
+    "view_job": ("subject", "tag", "uniquekey"),
     "view_operatoraction": ("actor", "reason", "before"),
     "view_pump": ("pumpsetting", "pumpversion", "idlehost"),
     "view_queue": ("idlequeue", "pauser", "pausereason"),

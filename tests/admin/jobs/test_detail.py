@@ -124,7 +124,10 @@ def test_running_job_shows_its_lease_and_progress(person):
     lease = LeaseFactory.create(progress_done=1200, progress_total=2000, progress_message="rows")
     text = text_of(person().get(page(lease.job)))
     assert "Expires, unless renewed" in text
-    assert "1,200/2,000 rows" in text
+    assert "1,200/2,000<" in text
+    assert "1,200/2,000 rows" in text_of(
+        person("view_job", "view_job_sensitive").get(page(lease.job))
+    )
 
 
 def test_dependencies_link_to_each_other(person):
