@@ -1,12 +1,15 @@
 """``{% load backwave %}``: tags that put Backwave's overview on a project's own admin pages."""
 
+import re
 from typing import Any
 
 from django import template
 from django.apps import apps
-from django.template.context import RequestContext
+from django.forms import Media
+from django.template.context import Context, RequestContext
 from django.templatetags.static import static
-from django.utils.html import format_html_join
+from django.utils.html import format_html, format_html_join
+from django.utils.safestring import mark_safe
 
 register = template.Library()
 
@@ -17,14 +20,33 @@ def backwave_overview(context: RequestContext) -> dict[str, Any]:
     # Django imports this module at its start, also in projects without the admin.
     from backwave_django.admin.overview import panel  # noqa: PLC0415
 
-    return panel(context["request"])
+    return {**panel(context["request"]), "csp_nonce": _nonce(context)}
 
 
-@register.simple_tag
-def backwave_styles() -> str:
+@register.simple_tag(takes_context=True)
+def backwave_styles(context: Context) -> str:
     """Link the style sheets of Backwave's pages."""
     names = (
         ("themes", "admin") if any(map(apps.is_installed, ("unfold", "jazzmin"))) else ("admin",)
     )
-    urls = ([static(f"backwave/{name}.css")] for name in names)
-    return format_html_join("", '<link rel="stylesheet" href="{}">', urls)
+    urls = ((static(f"backwave/{name}.css"), backwave_nonce(context)) for name in names)
+    return format_html_join("", '<link rel="stylesheet" href="{}"{}>', urls)
+
+
+@register.simple_tag(takes_context=True)
+def backwave_nonce(context: Context) -> str:
+    """Return the ``nonce`` attribute for a Content Security Policy, or ``""`` without a nonce."""
+    nonce = _nonce(context)
+    return "" if nonce is None else format_html(' nonce="{}"', nonce)
+
+
+@register.simple_tag(takes_context=True)
+def backwave_media(context: Context, media: Media) -> str:
+    """Render a form's scripts and style sheets with the nonce, which Django before 6.1 cannot."""
+    html = re.sub("<script|<link", lambda tag: tag[0] + backwave_nonce(context), str(media))
+    return mark_safe(html)  # noqa: S308 - Both parts are escaped.
+
+
+def _nonce(context: Context) -> object:
+    """Return the nonce of Django's ``csp`` context processor or of django-csp, or ``None``."""
+    return context.get("csp_nonce", getattr(context.get("request"), "csp_nonce", None))
