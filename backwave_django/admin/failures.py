@@ -26,7 +26,7 @@ from backwave_django.admin.base.permissions import has_perm, sees_sensitive
 from backwave_django.admin.display import cells
 from backwave_django.admin.jobs.actions import ACTIONS as JOB_ACTIONS
 from backwave_django.models import FailureGroup, Job
-from backwave_django.monitor.formats import format_distance
+from backwave_django.monitor.formats import format_distance, format_number
 
 #: The maximum number of failures on the page.
 MAX_SHOWN: Final = 50
@@ -164,7 +164,7 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         return FailureListRow(
             messages=[
                 MessageRow(
-                    number=f"{each.number:,}",
+                    number=format_number(each.number),
                     text=_cut(each.text) or _("No message"),
                     jobs_url=f"{url}&message={each.code}",
                     job_actions=_job_actions(request, each)

@@ -16,6 +16,7 @@ from backwave_django.admin.base.pages import ReadOnlyAdmin
 from backwave_django.admin.display import cells
 from backwave_django.jobs.ids import as_id
 from backwave_django.models import OperatorAction
+from backwave_django.monitor.formats import format_number
 
 if TYPE_CHECKING:
     from backwave_django.admin.base.changelist import KeysetChangeList
@@ -68,7 +69,9 @@ class OperatorActionAdmin(ReadOnlyAdmin):
         """Return an entry's target, with a link if that is a job, a failure or many jobs."""
         if entry.target_kind == "jobs":
             number = sum(entry.after.values())
-            text = ngettext("%(count)s job", "%(count)s jobs", number) % {"count": f"{number:,}"}
+            text = ngettext("%(count)s job", "%(count)s jobs", number) % {
+                "count": format_number(number)
+            }
             url = f"{self.url('changelist')}?part_of={entry.pk}"
             return format_html('<a href="{}">{}</a>', url, text)
         if entry.target_kind == "failure":

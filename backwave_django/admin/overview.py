@@ -19,7 +19,7 @@ from backwave_django.admin.display.charts import runs_chart
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.monitor import Alert, Overview
 from backwave_django.monitor.database import statement_timeout
-from backwave_django.monitor.formats import format_distance
+from backwave_django.monitor.formats import format_distance, format_number
 from backwave_django.monitor.health.findings import FINDINGS, Severity
 from backwave_django.monitor.health.standstill import max_wait_of
 from backwave_django.monitor.remedies import group_for
@@ -242,7 +242,7 @@ class _Panel:
         yield Tile(
             _("Running"),
             found.counts[JobState.LEASED],
-            _("of %(count)s slots") % {"count": f"{slots:,}"},
+            _("of %(count)s slots") % {"count": format_number(slots)},
             self._jobs(state="leased"),
         )
         oldest = found.oldest_due
@@ -255,7 +255,7 @@ class _Panel:
         )
         yield Tile(
             _("Succeeded"),
-            f"{found.activity.total.succeeded:,}",
+            format_number(found.activity.total.succeeded),
             found.activity.span.label,
             self._jobs(state="succeeded", since=since),
         )

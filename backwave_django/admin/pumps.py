@@ -17,6 +17,7 @@ from backwave_django.admin.base.pages import OnePageAdmin, RowlessAdmin
 from backwave_django.admin.base.permissions import sees_sensitive
 from backwave_django.admin.display import cells
 from backwave_django.jobs.ids import as_id
+from backwave_django.monitor.formats import format_number
 
 
 def _drain(view: monitor.PumpView, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
@@ -59,8 +60,8 @@ class PumpAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
                 cells.instant(view.pump.seen_at, now=clock),
                 cells.instant(view.expires_at, now=clock),
                 cells.instant(view.pump.started_at, now=clock),
-                f"{view.pump.succeeded:,}",
-                f"{view.pump.failed:,}",
+                format_number(view.pump.succeeded),
+                format_number(view.pump.failed),
                 self.buttons(request, view, view.pump),
             )
             for view in views

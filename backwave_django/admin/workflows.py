@@ -34,6 +34,7 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import RetryScope, WorkflowStatus, status_of
 from backwave_django.jobs.ids import as_id
 from backwave_django.models import Workflow
+from backwave_django.monitor.formats import format_number
 
 if TYPE_CHECKING:
     from backwave_django.admin.base.changelist import KeysetChangeList
@@ -236,5 +237,5 @@ def _counts(workflow: Workflow) -> Mapping[JobState, int]:
 
 
 def _badges(counts: Mapping[JobState, int]) -> SafeString:
-    shown = ((cells.state_badge(state), f"{count:,}") for state, count in counts.items())
+    shown = ((cells.state_badge(state), format_number(count)) for state, count in counts.items())
     return format_html_join(" ", "{} {}", shown)

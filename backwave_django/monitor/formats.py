@@ -1,4 +1,4 @@
-"""Parsing and formatting of durations and instants."""
+"""Parsing and formatting of numbers, durations and instants."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from django.utils import timezone
 from django.utils.dateparse import parse_datetime
-from django.utils.formats import date_format
+from django.utils.formats import date_format, number_format
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
@@ -120,6 +120,11 @@ def format_instant(at: datetime, *, now: datetime) -> str:
     return _("%(distance)s ago (%(time)s)") % words
 
 
+def format_number(number: float, *, decimals: int = 0) -> str:
+    """Return a rounded number with the locale's separators, such as ``1,200`` or ``1.200``."""
+    return number_format(f"{number:.{decimals}f}", force_grouping=True)
+
+
 def format_distance(length: timedelta) -> str:
     """Format a duration roughly: in minutes, from 3 h on in hours, and from 3 days on in days."""
     seconds = length.total_seconds()
@@ -132,7 +137,7 @@ def format_duration(length: timedelta) -> str:
     seconds = length.total_seconds()
     if seconds < MINUTE:
         whole = seconds >= WHOLE_FROM or seconds == int(seconds)
-        return _("%(seconds)s s") % {"seconds": f"{seconds:.{0 if whole else 1}f}"}
+        return _("%(seconds)s s") % {"seconds": format_number(seconds, decimals=0 if whole else 1)}
     for size, large, part, small in _UNITS:
         if seconds >= size:
             count, rest = int(seconds // size), int(seconds % size // part)

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
+from django.utils.formats import number_format
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
@@ -139,7 +140,7 @@ def own_policy(job: Job) -> Iterator[tuple[str, str]]:
         text = _("%(initial)s, then %(multiplier)s times longer each time, up to %(maximum)s")
         words = {
             "initial": format_duration(policy.initial),
-            "multiplier": f"{policy.multiplier:g}",
+            "multiplier": number_format(f"{policy.multiplier:g}"),
             "maximum": format_duration(policy.maximum),
         }
         yield _("Waits (this job only)"), text % words

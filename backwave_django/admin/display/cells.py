@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from django.utils import timezone
-from django.utils.formats import date_format
+from django.utils.formats import date_format, number_format
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
@@ -96,7 +96,7 @@ def share(part: int, whole: int) -> str:
 
 def _round_figure(number: float) -> str:
     """Return a number with two significant digits."""
-    return f"{float(f'{number:.2g}'):g}"
+    return number_format(f"{float(f'{number:.2g}'):g}")
 
 
 def exact(at: datetime) -> str:

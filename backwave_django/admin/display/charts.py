@@ -21,6 +21,7 @@ from backwave_django.admin.display import cells
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import FAILURES
 from backwave_django.monitor import History, Run, Runs, ScheduleView
+from backwave_django.monitor.formats import format_number
 from backwave_django.monitor.health.overview import Mark
 
 #: A bar and the gap after it.
@@ -98,7 +99,9 @@ def activity_chart(history: History, marks: Sequence[Mark]) -> Chart:
         bars.append(bar((x, 0), (history.span.steps / 50, HEIGHT), "mark", note))
     # A side that was enlarged has no label, because readers would take the label for a count.
     sides = ((good, above, -scale), (bad, below, scale))
-    levels = {line + n * unit: f"{n:,}" for n, room, unit in sides if n == room} | {line: "0"}
+    levels = {line + n * unit: format_number(n) for n, room, unit in sides if n == room} | {
+        line: "0"
+    }
     return replace(_over_time(history, _format_ends(history.total), bars, levels), notes=notes)
 
 
@@ -132,7 +135,7 @@ def _over_time(history: History, label: str, bars: list[Bar], levels: dict[float
 
 
 def _format_ends(runs: Runs) -> str:
-    words = {"succeeded": f"{runs.succeeded:,}", "failed": f"{runs.failed:,}"}
+    words = {"succeeded": format_number(runs.succeeded), "failed": format_number(runs.failed)}
     return _("%(succeeded)s succeeded, %(failed)s failed") % words
 
 
@@ -187,11 +190,13 @@ def attempts_chart(history: History) -> Chart | None:
 
 def _format_runs(number: int, failed: int) -> str:
     if not failed:
-        return ngettext("%(number)s run", "%(number)s runs", number) % {"number": f"{number:,}"}
+        return ngettext("%(number)s run", "%(number)s runs", number) % {
+            "number": format_number(number)
+        }
     text = ngettext(
         "%(number)s run, %(failed)s failed", "%(number)s runs, %(failed)s failed", number
     )
-    return text % {"number": f"{number:,}", "failed": f"{failed:,}"}
+    return text % {"number": format_number(number), "failed": format_number(failed)}
 
 
 #: The strip of a day has a bar for each quarter of an hour.

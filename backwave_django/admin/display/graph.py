@@ -19,6 +19,7 @@ from backwave_django.admin.display.cells import STATE_ICONS
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import FAILURES
 from backwave_django.monitor import GraphNode, WorkflowGraph
+from backwave_django.monitor.formats import format_number
 
 #: The maximum number of boxes in a column, and of columns in a picture.
 MAX_ROWS: Final = 12
@@ -52,7 +53,7 @@ class NodeGroup(Struct, frozen=True):
             name = self.nodes[0].name
             return name if len(name) <= LONGEST else f"{name[: LONGEST - 1]}…"
         name = self.nodes[0].wire_name
-        number = f" \N{MULTIPLICATION SIGN} {len(self.nodes):,}"
+        number = f" \N{MULTIPLICATION SIGN} {format_number(len(self.nodes))}"
         room = LONGEST - len(number)
         return (name if len(name) <= room else f"{name[: room - 1]}…") + number
 

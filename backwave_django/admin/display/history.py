@@ -11,6 +11,7 @@ from msgspec import Struct
 from backwave_django import monitor
 from backwave_django.admin.display import cells, charts
 from backwave_django.conf import get_config
+from backwave_django.monitor.formats import format_number
 from backwave_django.monitor.health.overview import Mark
 
 
@@ -27,7 +28,7 @@ class Figures(Struct, frozen=True):
 def figures(runs: monitor.Runs) -> Figures:
     """Return the statistics of the attempts in one period, formatted for display."""
     return Figures(
-        number=f"{runs.number:,}",
+        number=format_number(runs.number),
         failed=cells.share(runs.failed, runs.number),
         bad=runs.failed > 0,
         waited=(cells.duration(runs.waited(0.5)), cells.duration(runs.waited(0.95))),

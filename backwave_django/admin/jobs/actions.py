@@ -27,6 +27,7 @@ from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.states import TERMINAL, JobState
 from backwave_django.core.texts import shell_word
 from backwave_django.monitor.database import statement_timeout
+from backwave_django.monitor.formats import format_number
 from backwave_django.store.sql.time_limits import StatementTimeout
 
 #: The form fields that are passed to the operation.
@@ -165,7 +166,7 @@ class DeleteForm(ActionForm):
 
 
 def _format_count(text: str, number: int) -> str:
-    return text % {"count": f"{number:,}"}
+    return text % {"count": format_number(number)}
 
 
 def _describe_results(

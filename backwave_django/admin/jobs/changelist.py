@@ -31,6 +31,7 @@ from backwave_django.jobs.ids import instant_of
 from backwave_django.models import Job
 from backwave_django.models.choices import STATE_CHOICES
 from backwave_django.monitor.database import statement_timeout
+from backwave_django.monitor.formats import format_number
 from backwave_django.monitor.jobs import selection
 from backwave_django.monitor.jobs.details import previews
 from backwave_django.monitor.jobs.search import Sieve, skipped_text
@@ -210,7 +211,7 @@ class JobChangeList(KeysetChangeList):
         """Return a note on how far an unfinished search got."""
         if not (self.page.stopped and self.wanted.sieve()):
             text = _("The search stopped after %(count)s jobs. More jobs may match.")
-            return text % {"count": f"{selection.REACH:,}"}
+            return text % {"count": format_number(selection.REACH)}
         values = self.page.stopped.values
         at = next((each for each in values if isinstance(each, datetime)), None)
         text = _("The search got as far as the jobs of %(time)s. More jobs may match.")

@@ -21,6 +21,7 @@ from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
+from backwave_django.monitor.formats import format_number
 
 #: The limits of one request, because a web server aborts a request that takes much longer.
 MAX_AT_ONCE: Final = bounds.MAX_COUNTED
@@ -109,12 +110,14 @@ class JobSelection(Struct, frozen=True):
             yield cells.state_badge(self.jobs[0].state)
         elif self.total > MAX_AT_ONCE:
             text = _("More than %(most)s jobs match. The action takes the first %(most)s of them.")
-            yield text % {"most": f"{MAX_AT_ONCE:,}"}
+            yield text % {"most": format_number(MAX_AT_ONCE)}
         elif self.total:
             text = ngettext("%(count)s job", "%(count)s jobs", self.total)
-            yield text % {"count": f"{self.total:,}"}
+            yield text % {"count": format_number(self.total)}
         if self.total > 1:
-            yield ", ".join(f"{name}: {number:,}" for name, number in self._most("wire_name"))
+            yield ", ".join(
+                f"{name}: {format_number(number)}" for name, number in self._most("wire_name")
+            )
 
     def samples(self) -> list[object]:
         """Return the ID, type, state and visible arguments of the first jobs, as HTML."""

@@ -18,6 +18,7 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.keys import own_keys
 from backwave_django.core.schedules.schedule import SkipReason
 from backwave_django.monitor import ScheduleView
+from backwave_django.monitor.formats import format_number
 
 _ICONS: Final = {
     "active": ("pulse-live", "▶"),
@@ -130,7 +131,11 @@ def _skipped(view: ScheduleView) -> str:
         return cells.NOTHING
     text = ngettext("%(count)s run", "%(count)s runs", row.skipped)
     why = _SKIPPED.get(row.last_skip_reason or "", "")
-    words = {"count": f"{row.skipped:,}", "at": cells.exact(row.last_skipped_at), "why": why}
+    words = {
+        "count": format_number(row.skipped),
+        "at": cells.exact(row.last_skipped_at),
+        "why": why,
+    }
     return (text + _(" (last: %(at)s, %(why)s)")) % words
 
 

@@ -18,7 +18,7 @@ from backwave_django.core.schedules.schedule import SkipReason
 from backwave_django.jobs.ports import Alert
 from backwave_django.models import Job, Outcome
 from backwave_django.monitor import remedies
-from backwave_django.monitor.formats import format_duration, format_instant
+from backwave_django.monitor.formats import format_duration, format_instant, format_number
 from backwave_django.monitor.health.findings import new_alert
 from backwave_django.monitor.health.standstill import (
     PATIENCE,
@@ -221,7 +221,7 @@ def dying_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
             "group": group,
             "count": len(views),
             "seen": format_instant(last.stopped_at or last.seen_at, now=clock),
-            "memory": f"{max(view.pump.memory_bytes for view in views) // 2**20:,}",
+            "memory": format_number(max(view.pump.memory_bytes for view in views) // 2**20),
             "types": _named([name for name, _count in lost[group].most_common()]),
             "command": remedies.command("runpumps", "--group", group, "--max-memory", "SIZE"),
         }

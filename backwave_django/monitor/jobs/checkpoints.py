@@ -36,7 +36,7 @@ from backwave_django.core.lifecycle.checkpoints import (
 )
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Checkpoint, Dependency, Job
-from backwave_django.monitor.formats import format_instant
+from backwave_django.monitor.formats import format_instant, format_number
 
 #: The maximum number of steps that a page reads. A job may have a step for each row of a file.
 MAX_ROWS: Final = 200
@@ -183,7 +183,9 @@ def _wait_step(
             text = ngettext("gathering %(count)s job", "gathering %(count)s jobs", count)
         else:
             text = ngettext("%(count)s job", "%(count)s jobs", count)
-        return step._replace(status=text % {"count": f"{count:,}"}, part=first and UUID(first[1]))
+        return step._replace(
+            status=text % {"count": format_number(count)}, part=first and UUID(first[1])
+        )
     if kind is WaitKind.EVENT and event is not None and event.start != TIMED_OUT:
         status = _("received %(time)s") % {"time": format_instant(event.saved_at, now=clock)}
         return step._replace(status=status, result=event.start, is_open=False)

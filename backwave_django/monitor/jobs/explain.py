@@ -28,7 +28,7 @@ from backwave_django.jobs.validators import is_found
 from backwave_django.models import Dependency, Job, Lease, Outcome, Pump, Queue
 from backwave_django.monitor import remedies
 from backwave_django.monitor.database import database_clock
-from backwave_django.monitor.formats import format_duration, format_instant
+from backwave_django.monitor.formats import format_duration, format_instant, format_number
 from backwave_django.monitor.jobs.checkpoints import saved_at, waits_of
 from backwave_django.monitor.labels import describe_ending
 from backwave_django.monitor.limits import (
@@ -461,7 +461,9 @@ def _explain_awaiting(job: Job) -> Iterator[Reason]:
             "The job is waiting at “%(name)s” for %(count)s jobs that it gathers.",
             job.pending_parents,
         )
-        yield Reason("gather", text % {"name": wait.name, "count": f"{job.pending_parents:,}"})
+        yield Reason(
+            "gather", text % {"name": wait.name, "count": format_number(job.pending_parents)}
+        )
     for parent_id in list(parents)[:MAX_PARENTS]:
         parent = names.get(parent_id)
         words = {"parent": str(parent_id)}

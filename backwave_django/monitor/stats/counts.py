@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from backwave_django.core.bounds import MAX_COUNTED
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.monitor.formats import format_number
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import for_each
@@ -23,7 +24,7 @@ class Capped(NamedTuple):
     more: bool
 
     def __str__(self) -> str:
-        return f"{self.number:,}+" if self.more else f"{self.number:,}"
+        return f"{format_number(self.number)}+" if self.more else format_number(self.number)
 
     def __bool__(self) -> bool:
         return self.number > 0

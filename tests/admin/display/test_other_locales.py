@@ -1,14 +1,18 @@
-"""Numbers that programs read are the same in every locale."""
+"""Numbers for people follow the locale, and those that programs read do not."""
 
 import re
+from datetime import timedelta
 from html.parser import HTMLParser
 
 import pytest
-from django.utils import numberformat
+from django.utils import numberformat, timezone, translation
 
+from backwave_django import monitor
+from backwave_django.admin.display import cells
 from backwave_django.models import Pump
 from tests.admin_tour import pages
 from tests.admin_tour.incident import Incident
+from tests.support.factories import PumpFactory
 
 pytestmark = pytest.mark.ci
 
@@ -47,3 +51,15 @@ def test_no_page_localises_an_attribute_a_pid_or_an_id(admin_client, settings, m
     assert not found
     assert f"{Pump.objects.latest('pk').hostname}:{MARK}" not in shown["pumps"]
     assert not re.search(rf"&rsaquo; {MARK}", shown["log entry"])
+
+
+@pytest.mark.django_db
+def test_german_pages_have_german_separators(admin_client, settings):
+    settings.LANGUAGE_CODE = "de"
+    PumpFactory.create(seen_at=timezone.now(), succeeded=1200)
+    text = admin_client.get(pages.url("pump_changelist")).text
+    assert ("1.200" in text, "1,200" in text) == (True, False)
+    with translation.override("de"):
+        assert str(monitor.Capped(10_000, more=True)) == "10.000+"
+        assert cells.duration(timedelta(seconds=1.5)) == "1,5 s"
+        assert "0,5" in cells.share(1, 200)
