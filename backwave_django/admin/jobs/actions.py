@@ -91,7 +91,8 @@ class RequeueForm(ActionForm):
         label=gettext_lazy("Start from the beginning"),
         required=False,
         help_text=gettext_lazy(
-            "Deletes positions, answers and waits, but keeps events. Otherwise, the jobs continue."
+            "Discards the progress that the jobs have saved, so that they repeat all their steps. "
+            "Events are kept. Otherwise, the jobs continue where they ended."
         ),
     )
     from_step = forms.ChoiceField(
@@ -99,11 +100,18 @@ class RequeueForm(ActionForm):
         required=False,
         help_text=gettext_lazy("The job takes this step again, and all later ones."),
     )
-    repeat_succeeded = forms.BooleanField(label=gettext_lazy("Repeat succeeded"), required=False)
+    repeat_succeeded = forms.BooleanField(
+        label=gettext_lazy("Repeat succeeded"),
+        required=False,
+        help_text=gettext_lazy(
+            "Also requeues jobs whose unique key has since succeeded in another job. "
+            "Their work is then done twice."
+        ),
+    )
 
     def __init__(self, data: Any, *, target: JobSelection, **about: Any) -> None:
         super().__init__(data, target=target, **about)
-        if target.selection is None and target.total == 1:
+        if not _may_leave_out_repeats(target):
             del self.fields["repeat_succeeded"]
         field = self.fields["number"]
         assert isinstance(field, forms.ChoiceField)
@@ -112,7 +120,7 @@ class RequeueForm(ActionForm):
         field.help_text = _("The first jobs are those with the commonest error message.")
         if target.selection is None or target.total <= monitor.TRIAL:
             del self.fields["number"]
-        if target.selection is None and not monitor.have_saved(job.pk for job in target.jobs):
+        if not _have_saved(target):
             del self.fields["from_beginning"]
         is_one = target.selection is None and target.total == 1 and "from_beginning" in self.fields
         clock = monitor.database_clock() if is_one else None
@@ -123,6 +131,23 @@ class RequeueForm(ActionForm):
         start.choices = [("", _("continue where it ended")), *((name, name) for name in names)]
         if not names:
             del self.fields["from_step"]
+
+
+def _may_leave_out_repeats(chosen: JobSelection) -> bool:
+    """Return whether a requeue may skip a job or a dependent because its key has succeeded."""
+    if chosen.selection is None and chosen.total == 1:
+        return False
+    if any(kind.has_key for kind in chosen.kinds) and operations.find_repeats(chosen.ids()):
+        return True
+    if chosen.selection is None:
+        return bool(operations.count_dependents(chosen.ids()))
+    return any(kind.is_parent for kind in chosen.kinds)
+
+
+def _have_saved(chosen: JobSelection) -> bool:
+    if chosen.selection is None:
+        return monitor.have_saved(job.pk for job in chosen.jobs)
+    return any(kind.has_saved for kind in chosen.kinds)
 
 
 class CancelForm(ActionForm):

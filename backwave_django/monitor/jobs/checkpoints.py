@@ -256,6 +256,11 @@ def saved_at(job_id: UUID) -> datetime | None:
     return saved.order_by("saved_at").values_list("saved_at", flat=True).last()
 
 
+def saved_progress() -> QuerySet[Checkpoint]:
+    """Return the positions, steps and waits that jobs have saved."""
+    return _saved().exclude(_IS_INPUT)
+
+
 def have_saved(job_ids: Iterable[UUID]) -> bool:
     """Return whether any of the jobs has saved a position, a step or a wait."""
-    return _saved().exclude(_IS_INPUT).filter(job_id__in=job_ids).exists()
+    return saved_progress().filter(job_id__in=job_ids).exists()

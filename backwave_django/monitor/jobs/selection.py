@@ -38,6 +38,7 @@ from backwave_django.models import Dependency, FormerPump, Job, Lease, Outcome, 
 from backwave_django.models.choices import FAILING_STATES, STATE_CHOICES, TERMINAL_STATES
 from backwave_django.monitor.database import TIMEOUT_SECONDS, connection, statement_timeout
 from backwave_django.monitor.formats import read_instant, read_time
+from backwave_django.monitor.jobs.checkpoints import saved_progress
 from backwave_django.monitor.jobs.search import Sieve
 from backwave_django.monitor.limits import has_key
 from backwave_django.monitor.messages import MAX_READ, fold, last_error
@@ -342,6 +343,7 @@ class Kind(NamedTuple):
     has_key: bool = False
     #: The folded error message, if it was read. Sensitive.
     message: str = ""
+    has_saved: bool = False
 
 
 #: The order in which jobs pass through the states, so that no job slips past an action.
@@ -401,6 +403,7 @@ class Selection:
         has_child = _has(Dependency.objects.filter(parent_id=OuterRef("pk")))
         flags: dict[str, Any] = {"is_parent": has_child, "has_key": Q(unique_key__isnull=False)}
         flags["message"] = Left(last_error("message"), MAX_READ) if messages else Value("")
+        flags["has_saved"] = _has(saved_progress().filter(job_id=OuterRef("pk")))
         until = monotonic() + TIMEOUT_SECONDS if is_timed else inf
         for rows, segment in self._parts:
             left = count - kinds.total()
@@ -414,8 +417,8 @@ class Selection:
             else:
                 sifted = islice(self._sifted(rows, segment, until=until, **flags), left)
                 found = map(attrgetter("pk", *Kind._fields), sifted)
-            for job_id, name, queue, state, is_parent, keyed, message in found:
-                kind = Kind(name, queue, state, is_parent, keyed, fold(message))
+            for job_id, name, queue, state, is_parent, keyed, message, has_saved in found:
+                kind = Kind(name, queue, state, is_parent, keyed, fold(message), has_saved)
                 kinds[kind] += 1
                 if len(jobs) < samples:
                     jobs.append(Job(pk=job_id, wire_name=name, queue=queue, state=state))

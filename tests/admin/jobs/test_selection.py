@@ -14,6 +14,7 @@ from backwave_django.models import Job, OperatorAction, Outcome
 from backwave_django.store.sql.time_limits import StatementTimeout
 from tests.admin.conftest import VIEW, text_of, told
 from tests.support.factories import (
+    CheckpointFactory,
     DependencyFactory,
     JobFactory,
     OutcomeFactory,
@@ -75,6 +76,24 @@ def test_page_says_that_a_requeue_leaves_out_cancelled_jobs(person, dead):
     assert words in text_of(ask(client, LIST, "requeue"))
     for state in ("dead_lettered", "cancelled"):
         assert words not in text_of(ask(client, f"{LIST}?state={state}", "requeue"))
+
+
+@pytest.mark.parametrize("is_ticked", [False, True])
+def test_requeue_offers_only_the_options_that_apply(admin_client, is_ticked):
+    jobs = many(2, state="dead_lettered")
+    chosen = {"_selected_action": [job.pk for job in jobs]} if is_ticked else {"everything": "1"}
+
+    def fields():
+        form = admin_client.post(LIST, {"action": "requeue", **chosen}).context["form"]
+        assert all(field.help_text for field in form)
+        return set(form.fields) - {"reason"}
+
+    Job.objects.filter(pk=jobs[0].pk).update(unique_key="charge:7")
+    assert fields() == set()
+    CheckpointFactory.create(job=jobs[1], value='{"rows":7}')
+    assert fields() == {"from_beginning"}
+    JobFactory.create(state="succeeded", unique_key="charge:7", terminal_at=timezone.now())
+    assert fields() == {"from_beginning", "repeat_succeeded"}
 
 
 def test_action_takes_all_that_match_and_has_one_entry_in_the_log(person, dead):
