@@ -79,14 +79,11 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) 
     states = operations.target_states(action, wanted.state)
     states |= CANCELLABLE if options["dry_run"] and options.get("include_waiting") else set()
     selection = monitor.Selection(wanted, states=states)
+    if action == "delete":
+        _print_schedules(command, wanted)
     if options["dry_run"]:
-        for job in selection.survey(count=MAX_NAMED, samples=MAX_NAMED)[1]:
-            command.stdout.write(f"{job.pk} {job.wire_name} {job.state}")
-        is_careful = action == "requeue" and not how["repeat_succeeded"]
-        if is_careful and (repeats := operations.find_repeats(selection.ids())):
-            command.stdout.write(results.LEFT_OUT.format(format_job_count(len(repeats))))
-        command.stdout.write(f"Found {format_job_count(_count(selection))}. Nothing was changed.")
-        _print_skipped(command, selection)
+        skips_repeats = action == "requeue" and not how["repeat_succeeded"]
+        _print_dry_run(command, selection, skips_repeats=skips_repeats)
         return
     if action == "delete":
         wanted = _cancel_before_delete(command, wanted, selection, options)
@@ -98,6 +95,17 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) 
     if action == "delete":
         _print_unfinished(command, wanted)
     check_changed(counts)
+
+
+def _print_dry_run(
+    command: BaseCommand, selection: monitor.Selection, *, skips_repeats: bool
+) -> None:
+    for job in selection.survey(count=MAX_NAMED, samples=MAX_NAMED)[1]:
+        command.stdout.write(f"{job.pk} {job.wire_name} {job.state}")
+    if skips_repeats and (repeats := operations.find_repeats(selection.ids())):
+        command.stdout.write(results.LEFT_OUT.format(format_job_count(len(repeats))))
+    command.stdout.write(f"Found {format_job_count(_count(selection))}. Nothing was changed.")
+    _print_skipped(command, selection)
 
 
 def _filter(command: BaseCommand, texts: dict[str, str]) -> monitor.JobConditions:
@@ -133,6 +141,14 @@ def _cancel_before_delete(
     actor = actor_from(options)
     act_and_report(command, "cancel", waiting.ids(), chosen={}, actor=actor, now=wanted.now)
     return replace(wanted, now=monitor.database_clock())
+
+
+def _print_schedules(command: BaseCommand, wanted: monitor.JobConditions) -> None:
+    names = monitor.schedules_about(wanted)
+    for name in names[:MAX_NAMED]:
+        command.stderr.write(f"Schedule {name!r} also matches, and stays. Delete it separately.")
+    if len(names) > MAX_NAMED:
+        command.stderr.write(f"In total, {len(names):,} schedules match.")
 
 
 def _print_skipped(command: BaseCommand, *selections: monitor.Selection) -> None:

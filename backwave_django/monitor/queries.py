@@ -65,6 +65,7 @@ from backwave_django.monitor.jobs.selection import (
     Selection,
     ended_by,
     find_jobs,
+    schedules_about,
 )
 from backwave_django.monitor.labels import (
     cause_label,

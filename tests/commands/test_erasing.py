@@ -87,3 +87,18 @@ def test_search_warns_that_it_misses_encrypted_data(settings, keys, condition, w
 def test_waiting_jobs_are_chosen_by_conditions_only():
     with pytest.raises(CommandError, match="needs conditions"):
         run("backwave_delete", UUID(int=1), "--include-waiting", "--reason=request 881")
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize(
+    "condition", ["--about=shop.order:42", "--tag=customer=42", f"--search={ANN}"]
+)
+def test_schedule_of_the_customer_is_named(condition):
+    for key, email in ((42, ANN), (43, "bob@example.com")):
+        call = charge.options(about=f"shop.order:{key}", tags={"customer": key}).s(email)
+        backwave.save_schedule(f"monthly:{key}", "0 8 1 * *", job=call)
+    with pytest.raises(CommandError, match="Found 0 jobs"):
+        call_command("backwave_delete", condition, "--reason=x", stderr=(said := StringIO()))
+    assert (
+        said.getvalue() == "Schedule 'monthly:42' also matches, and stays. Delete it separately.\n"
+    )

@@ -119,8 +119,12 @@ class Sieve:
         if not self._text or job.is_named:
             return True
         error = ": ".join(filter(None, (job.raised, job.said)))
-        arguments, masked = _arguments(job)
-        texts = [error, *raised_in(job.traced), arguments]
+        return self.finds_in(_payload_of(job), error, *raised_in(job.traced))
+
+    def finds_in(self, payload: str | None, *errors: str) -> bool:
+        """Return whether the arguments in ``payload`` and the ``errors`` have the search text."""
+        arguments, masked = _arguments(payload)
+        texts = [*errors, arguments]
 
         def has(pattern: re.Pattern[str]) -> bool:
             return any(map(pattern.search, texts))
@@ -215,12 +219,16 @@ def _id_start(text: str) -> str:
     return _LONG_ID + text if re.fullmatch(r"(?i)[0-9a-f]{8}[0-9a-f-]*", text) else "(?!)"
 
 
-def _arguments(job: Any) -> tuple[str, set[str]]:
-    """Return a job's arguments as JSON without the values of secrets, and the names of those."""
-    payload = job.start
-    if len(payload) > _SHORT:
+def _payload_of(job: Any) -> str | None:
+    payload: str | None = job.start
+    if len(job.start) > _SHORT:
         rows = Job.objects.using(job._state.db).filter(pk=job.pk)  # noqa: SLF001 - documented
         payload = rows.values_list("payload", flat=True).first()
+    return payload
+
+
+def _arguments(payload: str | None) -> tuple[str, set[str]]:
+    """Return the arguments as JSON without the values of secrets, and the names of those."""
     try:
         call = [part for part in decode_call(payload) if part]
     except UndecodablePayload:

@@ -14,7 +14,7 @@ from itertools import chain, islice
 from math import inf
 from operator import attrgetter
 from time import monotonic  # noqa: TID251 - A search has a time limit.
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 from uuid import UUID
 
 from django.db.models import BooleanField, Func, OuterRef, Q, QuerySet, Subquery, TextField, Value
@@ -34,7 +34,7 @@ from backwave_django.jobs.enqueue.about import read_about
 from backwave_django.jobs.ids import first_id_at, read_id
 from backwave_django.jobs.runtime.carried import tenant_tags
 from backwave_django.jobs.tags import CARRIED
-from backwave_django.models import Dependency, FormerPump, Job, Lease, Outcome, Pump
+from backwave_django.models import Dependency, FormerPump, Job, Lease, Outcome, Pump, Schedule
 from backwave_django.models.choices import FAILING_STATES, STATE_CHOICES, TERMINAL_STATES
 from backwave_django.monitor.database import TIMEOUT_SECONDS, connection, statement_timeout
 from backwave_django.monitor.formats import read_instant, read_time
@@ -45,6 +45,8 @@ from backwave_django.monitor.messages import MAX_READ, fold, last_error
 from backwave_django.monitor.pagination import Segment, scan, walk
 from backwave_django.store import load_database
 from backwave_django.store.sql.time_limits import StatementTimeout
+
+_Tagged = TypeVar("_Tagged", Job, Schedule)
 
 
 def _is_in(states: Iterable[str]) -> Q:
@@ -457,13 +459,29 @@ class Selection:
                 yield job
 
 
-def of_tenant(jobs: QuerySet[Job]) -> QuerySet[Job]:
-    """Return the jobs of the current tenant. The public schema has all of them."""
+def of_tenant(jobs: QuerySet[_Tagged]) -> QuerySet[_Tagged]:
+    """Return the jobs or schedules of the current tenant. The public schema has all of them."""
     for name, value in tenant_tags().items():
         is_same = _tag(f"{name}={value}")
         # Jobs of earlier releases have only the carried tag.
         jobs = jobs.filter(is_same if CARRIED in name else is_same | ~Q(tags__has_key=name))
     return jobs
+
+
+def schedules_about(wanted: JobConditions) -> list[str]:
+    """Return the schedules whose future jobs match ``about``, ``tag`` and ``search``.
+
+    These conditions can name a customer, so without them the result is empty. This scans the
+    schedules.
+    """
+    texts = {name: text for name, text in wanted.texts.items() if name in {"about", "tag", SEARCH}}
+    if not texts:
+        return []
+    personal = JobConditions(texts, wanted.now)
+    rows = of_tenant(Schedule.objects.using(get_config().database).filter(personal.narrow_to(None)))
+    found = rows.order_by("name").values_list("name", "payload").iterator()
+    sieve = personal.sieve()
+    return [name for name, payload in found if sieve is None or sieve.finds_in(payload)]
 
 
 def find_jobs(conditions: Mapping[str, str], *, now: datetime) -> list[UUID]:
