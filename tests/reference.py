@@ -25,7 +25,7 @@ API = ROOT / "docs" / "reference" / "api"
 WRITTEN_AS = {
     **{name: name for name in ("bool", "float", "int", "str")},
     **dict.fromkeys(("Mapping", "JobRetention", "Retention", "Retry"), "dict"),
-    **dict.fromkeys(("MailSettings", "SentrySettings"), "dict"),
+    **dict.fromkeys(("MailSettings", "MaskSettings", "SentrySettings"), "dict"),
     "DottedPath": "str",
     "QueueOrder": "list or dict",
     "timedelta": "duration",
@@ -51,12 +51,18 @@ def renewed(text: str) -> str:
 
 def settings() -> dict[str, str]:
     """Return a table for each section of the settings."""
-    from backwave_django.conf import Config, GroupSettings  # noqa: PLC0415 - after Django's setup
-    from backwave_django.conf.config import MailSettings, SentrySettings  # noqa: PLC0415 - as above
+    from backwave_django.conf import Config, GroupSettings, config  # noqa: PLC0415 - after Django's setup
     from backwave_django.core.lifecycle.retention import Retention  # noqa: PLC0415 - as above
     from backwave_django.core.lifecycle.retries import Retry  # noqa: PLC0415 - as above
 
-    sections = (Config, MailSettings, SentrySettings, Retry, Retention)
+    sections = (
+        Config,
+        config.MailSettings,
+        config.MaskSettings,
+        config.SentrySettings,
+        Retry,
+        Retention,
+    )
     tables = {section.__name__: table(section) for section in sections}
     return {**tables, "GroupSettings": table(GroupSettings, around=Config)}
 
