@@ -282,7 +282,6 @@ def purge(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
     if not old:
         return SweepAnswer(count=0, full=False, clock=session.clock_of(clock))
     with session.executor.transaction():
-        session.executor.relax()
         jobs = [each for each in old if each.kind not in _RECORDS]
         count, kept = _purge_jobs(session, jobs, limit=limit, now=now)
         for each in old:
