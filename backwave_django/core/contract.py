@@ -134,7 +134,7 @@ class Store(Protocol):
           of none. Limits and patterns apply to each key by itself.
         - A held key gives no jobs until its hold ends.
         - A place that is reserved for other jobs is not free. Jobs that might starve reserve places
-          as ``core.limits.reservations`` describes, for one lease duration at a time.
+          as ``core.limits.reservations`` describes.
 
         Skipped jobs:
 

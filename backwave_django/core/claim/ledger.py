@@ -135,7 +135,7 @@ class Ledger:
             self._tables.save_reservations(ended)
             self._tables.note_reserved_starts(used)
 
-    def reserve(self, firsts: Mapping[Subqueue, datetime], *, lasts: timedelta) -> bool:
+    def reserve(self, firsts: Mapping[Subqueue, datetime], *, next_claim_within: timedelta) -> bool:
         """Reserve slots for blocked subqueues, whose oldest jobs have been due since these times.
 
         Return whether a reservation has changed. All keys of the subqueues must be measured.
@@ -151,7 +151,12 @@ class Ledger:
             }
         )
         plan = partial(
-            plan_reservations, waiters, self.capacities, used, lasts=lasts, now=self._now
+            plan_reservations,
+            waiters,
+            self.capacities,
+            used,
+            next_claim_within=next_claim_within,
+            now=self._now,
         )
         self._lock(plan())
         # Another claim may have changed a reservation before this one had the lock.

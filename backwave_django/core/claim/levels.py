@@ -48,6 +48,7 @@ class LevelMemory:
     #: Since when other queues have kept a key full, and when to try for it again.
     contested_since: datetime | None = None
     retry_at: datetime | None = None
+    searched_at: datetime | None = None
 
 
 @dataclass(slots=True, kw_only=True)
@@ -104,6 +105,7 @@ class LevelSearch:
         for key in self.blockers.keys() & self._backlog.blocked.keys():
             self._backlog.openings.note(key, self.ledger.capacities[key])
         self._plan_retry()
+        self.memory.searched_at = self.now
         return is_done
 
     def _plan_retry(self) -> None:
@@ -328,9 +330,9 @@ class LevelSearch:
             and self.ledger.full_keys(head.subqueue, head.keys)
         ]
         firsts = {head.subqueue: head.first.due_at for head in waiters}
-        has_changed = bool(firsts) and self.ledger.reserve(
-            firsts, lasts=self.request.lease_duration
-        )
+        pause = self.now - (self.memory.searched_at or self.now)
+        within = min(2 * pause, self.request.lease_duration)
+        has_changed = bool(firsts) and self.ledger.reserve(firsts, next_claim_within=within)
         if has_changed:
             self.memory.contested_since = None
         for head in waiters:

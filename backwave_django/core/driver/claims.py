@@ -5,6 +5,7 @@ credit. The queue with the most credit takes the slot, and pays the sum of all w
 of slots the shares follow the weights, and no queue waits longer than one round.
 """
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple
@@ -23,34 +24,49 @@ class QueueQuota(NamedTuple):
     limit: int
 
 
+class RoundRobin:
+    """Smooth weighted round robin among queues."""
+
+    def __init__(self, weights: Mapping[str, int]) -> None:
+        self._weights = weights
+        self._credit = dict.fromkeys(weights, 0)
+
+    def take(self, slots: int = 1) -> list[str]:
+        """Give ``slots`` to the queue whose turn it is. Return all queues, that one first."""
+        for name, weight in self._weights.items():
+            self._credit[name] += weight * slots
+        # The sort is stable, so ties go in the order in which the queues were given.
+        order = sorted(self._credit, key=lambda name: -self._credit[name])
+        self._credit[order[0]] -= sum(self._weights.values()) * slots
+        return order
+
+
 class Dispatcher:
     """Splits a pump's free slots between its queues by weight, even if a queue is empty."""
 
     def __init__(self, *, queues: tuple[str, ...], weights: Mapping[str, int] | None) -> None:
         self._queues = queues
-        self._weights = weights
-        self._credit = dict.fromkeys(queues, 0)
+        known = {name: weights[name] for name in queues} if weights else {}
+        self._is_weighted = len(known) > 1
+        self._slots = RoundRobin(known)
+        #: Which queue claims first, and so gets the free slots of a limit key that queues share.
+        self._first = RoundRobin(known)
+        #: Which queue gets the slots that each queue cannot fill.
+        self._heirs = {
+            name: RoundRobin({other: known[other] for other in known if other != name})
+            for name in known
+        }
 
     def shares(self, free: int) -> tuple[QueueQuota, ...]:
         """Divide ``free`` slots among the queues by weight. Other queues may fill unused slots."""
-        if self._weights is None or len(self._queues) == 1:
+        if not self._is_weighted:
             return (QueueQuota(self._queues, free),)
-        slots = dict.fromkeys(self._queues, 0)
-        for _ in range(free):
-            slots[self._richest(self._weights)] += 1
+        slots = Counter(self._slots.take()[0] for _ in range(free))
         return tuple(
-            QueueQuota((name, *(other for other in self._queues if other != name)), count)
-            for name, count in slots.items()
-            if count
+            QueueQuota((name, *self._heirs[name].take(slots[name])), slots[name])
+            for name in self._first.take()
+            if slots[name]
         )
-
-    def _richest(self, weights: Mapping[str, int]) -> str:
-        for name in self._queues:
-            self._credit[name] += weights[name]
-        # max() takes the first of equals, so ties go in the order the queues were given.
-        name = max(self._queues, key=self._credit.__getitem__)
-        self._credit[name] -= sum(weights.values())
-        return name
 
 
 #: The most hinted lanes that are kept between claims. With more, a claim looks everywhere anyway.

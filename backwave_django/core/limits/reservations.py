@@ -23,6 +23,11 @@ from backwave_django.core.limits.subqueues import QueueAndKey
 
 #: A job that cannot start within this time keeps no slot idle.
 _LONG: Final = timedelta(seconds=1)
+#: A reservation ends after this long unless its pump renews it. So a slot does not stand idle for
+#: a pump that has no free worker, or whose queue is closed.
+_BRIEF: Final = timedelta(seconds=3)
+#: After this long, jobs keep a slot until their pump's next claim, even if that takes longer.
+_PATIENCE: Final = timedelta(minutes=1)
 
 
 def plan_reservations(
@@ -30,7 +35,7 @@ def plan_reservations(
     capacities: Mapping[str, Capacity],
     last_used: Mapping[QueueAndKey, datetime],
     *,
-    lasts: timedelta,
+    next_claim_within: timedelta,
     now: datetime,
 ) -> dict[str, Reservation | None]:
     """Return, by limit key, the next starts to reserve for blocked jobs. ``None`` ends one.
@@ -43,6 +48,7 @@ def plan_reservations(
     ]
     for waiter in sorted(restarted, key=lambda waiter: waiter.since):
         wanted, start_at = _keys_to_reserve(waiter, capacities, now=now)
+        lasts = max(next_claim_within, _BRIEF) if waiter.since <= now - _PATIENCE else _BRIEF
         for key in own_keys(waiter.subqueue.key):
             current = changes.get(key, capacities[key].reservation)
             if current is None or not current.is_for(waiter.subqueue):
@@ -53,7 +59,7 @@ def plan_reservations(
                     changes[key] = Reservation(waiter, start_at + lasts)
             elif key not in wanted:
                 changes[key] = None
-            elif current.until < start_at + lasts / 2:
+            elif current.until <= start_at + lasts * 2 / 3:
                 changes[key] = Reservation(waiter, start_at + lasts)
     return changes
 

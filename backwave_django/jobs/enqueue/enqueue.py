@@ -246,8 +246,7 @@ class BoundOptions(Generic[P, R]):
                 share=share,
                 about=about,
             )
-        if options.queue is not None and options.queue not in get_config().queues:
-            warn_once(_UNSERVED, wire_name, options.queue, ", ".join(sorted(get_config().queues)))
+        _warn_if_unserved(wire_name, options.queue)
         now = now or ports.get_ports().now
         due_at = options.due_at(now)
         return NewJob(
@@ -271,6 +270,11 @@ class BoundOptions(Generic[P, R]):
             debounce=None if rule is None else rule.debounce,
             parents=options.parents() if options.after else (),
         )
+
+
+def _warn_if_unserved(wire_name: str, queue: str | None) -> None:
+    if queue is not None and queue not in get_config().queues:
+        warn_once(_UNSERVED, wire_name, queue, ", ".join(sorted(get_config().queues)))
 
 
 def _insert(jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:

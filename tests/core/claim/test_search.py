@@ -290,13 +290,16 @@ def test_level_whose_keyed_jobs_have_gone_since_the_survey_is_plain(pump, monkey
     assert (numbers(pump.claim().jobs), pump.memory.levels) == (plain, {})
 
 
-def test_reservation_is_renewed_while_its_job_waits(pump):
+def test_reservation_is_brief_until_a_busy_pumps_job_has_waited_for_a_minute(pump):
     pump.enqueue("customer:1")
     pump.claim()
-    pump.enqueue("customer:1", queue="mail")
-    for now in (NOW, NOW + 40 * SECOND):
+    pump.enqueue("customer:1", queue="mail", due_at=NOW)
+    lengths = []
+    for seconds in (1, 3, 50, 60):
+        now = NOW + seconds * SECOND
         pump.claim(now, queues=("mail",))
-        assert pump.store.tables.reservations["customer:1"].until == now + MINUTE
+        lengths.append((pump.store.tables.reservations["customer:1"].until - now) / SECOND)
+    assert lengths == [3, 3, 3, 20]
 
 
 def test_backlog_is_remembered_beyond_the_jobs_that_a_claim_has_read(pump):

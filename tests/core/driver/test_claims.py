@@ -1,3 +1,5 @@
+from collections import Counter
+
 from backwave_django.core.contract import ClaimAnswer
 from backwave_django.core.driver.claims import MAX_HINTED_LANES, Claiming
 from backwave_django.core.driver.events import DueHinted
@@ -70,3 +72,18 @@ def test_only_a_pump_that_ends_after_some_jobs_begins_its_turns_elsewhere():
     rules = (StopRule(), StopRule(max_jobs=5))
     lasting, brief = (Claiming(config(stop=rule)).claims(1)[0] for rule in rules)
     assert lasting.request.first_turn == 0 < brief.request.first_turn < 1
+
+
+def test_slots_of_an_empty_queue_go_to_the_others_by_weight():
+    claiming = Claiming(config(queues={"critical": 10, "a": 1, "b": 3}))
+    filled = Counter()
+    for command in (each for _ in range(200) for each in claiming.claims(7)):
+        first = next(queue for queue in command.request.queues if queue != "critical")
+        filled[first] += command.request.limit
+    assert filled == {"a": 350, "b": 1050}
+
+
+def test_queues_claim_first_by_weight_so_that_they_share_a_limit_key():
+    claiming = Claiming(config(queues={"a": 1, "b": 3}))
+    first = Counter(claiming.claims(16)[0].request.queues[0] for _ in range(40))
+    assert first == {"a": 10, "b": 30}

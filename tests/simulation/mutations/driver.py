@@ -218,8 +218,8 @@ DRIVER = (
     Mutation(
         "claims do not fall through",
         "driver.claims:Dispatcher.shares",
-        "QueueQuota((name, *(other for other in self._queues if other != name)), count)",
-        "QueueQuota((name,), count)",
+        "(name, *self._heirs[name].take(slots[name]))",
+        "(name,)",
     ),
     Mutation(
         "a resting pump waits for hints, and no longer polls",
@@ -229,9 +229,9 @@ DRIVER = (
     ),
     Mutation(
         "credit is not paid",
-        "driver.claims:Dispatcher._richest",
-        "self._credit[name] -= sum(weights.values())",
-        "self._credit[name] -= 0",
+        "driver.claims:RoundRobin.take",
+        "-= sum(self._weights.values()) * slots",
+        "-= 0",
     ),
     Mutation(
         "one attempt too many",

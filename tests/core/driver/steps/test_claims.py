@@ -132,7 +132,7 @@ def test_weighted_groups_claim_once_per_queue_and_fall_through():
 
 def test_weighted_claims_in_flight_reserve_their_slots():
     driver = rested(queues={"a": 1, "b": 1}, pool_size=4)
-    assert driver.step(TICK, now=at(1)) == (claim(2, "a", "b"), claim(2, "b", "a"))
+    assert driver.step(TICK, now=at(1)) == (claim(2, "b", "a"), claim(2, "a", "b"))
     assert driver.step(claimed(*jobs(1, 2)), now=at(1)) == (execute(1, 2),)
     driver.step(returned(1), now=at(1))
     assert driver.step(claimed(*jobs(3, 4), short=False), now=at(1)) == (execute(3, 4),)
