@@ -26,10 +26,11 @@ _MAX_LOOKAHEAD: Final = 256
 _SPARE_JOBS: Final = 32
 #: Up to this many blocking keys are measured by each claim, whenever they are expected to open.
 _FEW_KEYS: Final = 32
-#: How many subqueues that wait for several keys may reserve in one claim, besides each key's next.
-_MAX_STARVING: Final = 4
 #: More keys are all measured this often, in case somebody has edited the tables by hand.
 _MEASURE_ALL_EVERY: Final = timedelta(minutes=1)
+#: How many subqueues that wait for several keys may reserve in one claim, besides each key's next.
+_MAX_STARVING: Final = 4
+#: The first delay of the polls for a key that another queue is using.
 _FIRST_RETRY: Final = timedelta(milliseconds=50)
 
 
@@ -48,6 +49,7 @@ class LevelMemory:
     #: Since when other queues have kept a key full, and when to try for it again.
     contested_since: datetime | None = None
     retry_at: datetime | None = None
+    #: When a claim last searched this level. A pump without a free worker does so rarely.
     searched_at: datetime | None = None
 
 

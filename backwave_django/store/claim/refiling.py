@@ -52,9 +52,9 @@ _REFILE: Final = Statement("UPDATE {job} SET limit_key = %(key)s WHERE id {any:j
 
 def read_behind(session: Session, job: LeasedJob, *, limit: int) -> list[Neighbour]:
     """Return the next scheduled jobs with the queue, priority and limit key of a claimed one."""
-    lane = {"queue": job.queue, "priority": job.priority, "key": job.limit_key}
+    subqueue = {"queue": job.queue, "priority": job.priority, "key": job.limit_key}
     statement = BEHIND if job.limit_key is None else BEHIND_IN_KEY
-    return session.executor.fetch(statement, {**lane, "due_at": job.due_at, "limit": limit})
+    return session.executor.fetch(statement, {**subqueue, "due_at": job.due_at, "limit": limit})
 
 
 def read_calls(session: Session, job_ids: Sequence[UUID]) -> list[StoredCall]:
