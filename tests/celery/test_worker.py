@@ -23,6 +23,7 @@ def start(app, transactional_db, monkeypatch):
     """Return the block in which this process is a worker with a pool and settings."""
     for name in ("celery", "celery.task", "celery.redirected"):
         monkeypatch.setattr(logging.getLogger(name), "handlers", [])
+        monkeypatch.setattr(logging.getLogger(name), "propagate", True)
 
     def start(pool="prefork", **settings):
         monkeypatch.setitem(app.conf.broker_transport_options, "pool", pool)

@@ -137,7 +137,7 @@ def _may_leave_out_repeats(chosen: JobSelection) -> bool:
     """Return whether a requeue may skip a job or a dependent because its key has succeeded."""
     if chosen.selection is None and chosen.total == 1:
         return False
-    if any(kind.has_key for kind in chosen.kinds) and operations.find_repeats(chosen.ids()):
+    if chosen.repeats:
         return True
     if chosen.selection is None:
         return bool(operations.count_dependents(chosen.ids()))
@@ -241,7 +241,8 @@ def _already_done(name: str, chosen: JobSelection, options: Mapping[str, Any], n
 
 def _explain_blocked(chosen: JobSelection) -> Iterator[str]:
     """Yield a warning for each queue of the chosen jobs that is paused or has no pump."""
-    for view in monitor.queue_views(clock=monitor.database_clock(), names=chosen.queues()):
+    clock = monitor.database_clock() if chosen.selection is None else chosen.selection.now
+    for view in monitor.queue_views(clock=clock, names=chosen.queues()):
         if view.paused and view.switches is not None:
             yield monitor.paused_text(view.switches, clock=view.clock, details=chosen.sees_queues)
         elif not view.pumps:
@@ -281,9 +282,7 @@ def _explain_dependents(chosen: JobSelection) -> Iterator[str]:
 
 def _explain_repeats(chosen: JobSelection) -> Iterator[str]:
     """Yield a warning about the jobs whose unique key has succeeded in another job since."""
-    if not any(kind.has_key for kind in chosen.kinds):
-        return
-    number = len(operations.find_repeats(chosen.ids()))
+    number = chosen.repeats
     if number and chosen.selection is None and chosen.total == 1:
         yield _("Another job with this unique key has succeeded since. A requeue repeats its work.")
     elif number:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
+from functools import cached_property
 from time import monotonic  # noqa: TID251 - A request has a time limit.
 from typing import Any, Final
 from uuid import UUID
@@ -15,7 +16,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 from msgspec import Struct, field
 
-from backwave_django import monitor
+from backwave_django import monitor, operations
 from backwave_django.admin.display import cells
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
@@ -53,7 +54,7 @@ class Portion:
             yield job_id
 
 
-class JobSelection(Struct, frozen=True):
+class JobSelection(Struct, frozen=True, dict=True):
     """The jobs chosen for an admin action. ``kinds`` counts them; ``jobs`` has the first ones.
 
     ``selection`` is set if the user chose all jobs that match the conditions ``by``. These are
@@ -84,6 +85,12 @@ class JobSelection(Struct, frozen=True):
     def total(self) -> int:
         """The number of jobs, counted up to ``MAX_AT_ONCE + 1``."""
         return self.kinds.total()
+
+    @cached_property
+    def repeats(self) -> int:
+        """The number of jobs whose unique key has succeeded in another job since."""
+        has_keys = any(kind.has_key for kind in self.kinds)
+        return len(operations.find_repeats(self.ids())) if has_keys else 0
 
     def among(self, states: frozenset[JobState]) -> int:
         """Return how many of the jobs are in one of ``states``."""

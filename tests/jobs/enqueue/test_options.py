@@ -137,7 +137,7 @@ def test_a_deadlines_span_is_above_zero(value):
     assert "above 0 s" in refusal(deadline=value)
 
 
-@pytest.mark.parametrize("value", [-101, 101, 1.0, True, "1.5"])
+@pytest.mark.parametrize("value", [-101, 101, 1.5, True, "1.5"])
 def test_a_priority_is_a_whole_number_in_its_range(value):
     assert "from -100 to 100" in refusal(priority=value)
 

@@ -140,7 +140,10 @@ def test_each_read_of_keyed_jobs_has_its_own_index(store: PumpStore, keys: int) 
         LEASE: {"claim", "claim_shares", "pkey"},
     }
     for statement, names in expected.items():
-        found = kept_plan(store, statement)
+        plan = kept_plan(store, statement)
+        # This is about the reads. The UPDATE of the picked jobs is the same as for plain ones.
+        updated = {node["Alias"] for node in plan if node.get("Operation") == "Update"}
+        found = [node for node in plan if node.get("Alias") not in updated]
         assert (indexes(found), unbounded(found)) == ({f"backwave_job_{n}" for n in names}, [])
 
 

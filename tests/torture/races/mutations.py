@@ -239,7 +239,7 @@ MUTATIONS = (
         "a purge takes parents that are waited for",
         checks.purge_spares_a_parent_that_is_waited_for,
         (
-            Swap(r"WHERE d\.parent_id = j\.id AND c\.state", "WHERE 1 = 0 AND c.state"),
+            Swap(r"WHERE d\.parent_id = j\.id AND \(SELECT c", "WHERE 1 = 0 AND (SELECT c"),
             Swap(r"AND COALESCE\(d\.kind, ''\) <> 'line'", "AND 1 = 0"),
         ),
         BOTH,
