@@ -138,7 +138,8 @@ class Ledger:
     def reserve(self, firsts: Mapping[Subqueue, datetime], *, next_claim_within: timedelta) -> bool:
         """Reserve slots for blocked subqueues, whose oldest jobs have been due since these times.
 
-        Return whether a reservation has changed. All keys of the subqueues must be measured.
+        Return whether a slot has changed hands; a renewal does not count. All keys of the subqueues
+        must be measured.
         """
         waiters = [Waiter(subqueue, due_at) for subqueue, due_at in firsts.items()]
         keys = {key for subqueue in firsts for key in own_keys(subqueue.key)}
@@ -163,6 +164,9 @@ class Ledger:
         planned = plan()
         changes = {key: reservation for key, reservation in planned.items() if key in self._locked}
         self._tables.save_reservations(changes)
-        for key, reservation in changes.items():
-            self.capacities[key].reservation = reservation
-        return bool(changes)
+        has_changed = False
+        for key, new in changes.items():
+            old = self.capacities[key].reservation
+            has_changed |= not (old and new and old.is_for(new.waiter.subqueue))
+            self.capacities[key].reservation = new
+        return has_changed
