@@ -25,6 +25,7 @@ COMMON_WORDS: Final = {
     "key_of": Word(f"('{queue_key('')}' || ?)"),  # the key of a queue's limit
     "name": Word("?"),  # a name that some database reserves
     "index": Word(""),  # the index to use, on a database that may choose badly
+    "in_index_order": "",  # see ``PostgreSQL.words``
     "join_in_order": "JOIN",
     "each": Word("= %(?)s"),  # see ``Session.update_each``
     "or_update": Word("ON CONFLICT (?) DO UPDATE SET"),

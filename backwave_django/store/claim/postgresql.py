@@ -45,7 +45,8 @@ level AS MATERIALIZED (  -- those that no operator holds back by now
     AND (SELECT c.key FROM {limit} c WHERE c.key = {key_of:l.queue}) IS NULL
     -- None at all if a keyed job has become due, which only a search can put in order.
     AND NOT EXISTS (SELECT FROM asked a CROSS JOIN LATERAL (
-      SELECT FROM {job} k WHERE {by_due_time:k} AND k.queue = a.queue AND k.priority = a.priority
+      SELECT FROM {job} k {in_index_order}
+      WHERE {by_due_time:k} AND k.queue = a.queue AND k.priority = a.priority
         AND k.due_at > %(keyed_after)s AND k.due_at <= %(now)s ORDER BY k.due_at LIMIT 1) keyed)
   ORDER BY l.ord),
 pick AS MATERIALIZED (
@@ -59,7 +60,8 @@ pick AS MATERIALIZED (
       AND (b.wire_name || ' ' || b.payload_version = ANY (%(others)s::text[])) IS NOT TRUE
     ORDER BY b.due_at, b.id LIMIT %(size)s FOR UPDATE SKIP LOCKED) j LIMIT %(size)s),
 """.replace("NOT_ALL_PAUSED", unless_all_paused())
-# Keyed jobs are read as in ``subqueues.READ_JOBS``, and locked by ID if they are unchanged.
+# Keyed jobs are read as in ``subqueues.READ_JOBS``, and locked if they are unchanged. The lock
+# finds them by their address, because a plan made over an empty table may look IDs up in any index.
 # The read goes further than the count, to get past the jobs that other claims have locked.
 _PICK_COUNTED: Final = """
 WITH pick AS MATERIALIZED (
@@ -76,7 +78,7 @@ WITH pick AS MATERIALIZED (
       ORDER BY b.due_at, b.id LIMIT s.wanted FOR UPDATE SKIP LOCKED) plain
     UNION ALL
     (SELECT keyed.id FROM (
-      SELECT b.id, b.share, b.limit_key, b.priority FROM {job} b
+      SELECT b.ctid, b.share, b.limit_key, b.priority FROM {job} b {in_index_order}
       WHERE s.key IS NOT NULL AND b.state = 'scheduled' AND b.limit_key IS NOT NULL
         AND b.queue = s.queue AND (b.share, b.limit_key, b.priority) >= (s.share, s.key, s.priority)
         AND (b.deadline IS NULL OR b.deadline > %(now)s)
@@ -84,7 +86,7 @@ WITH pick AS MATERIALIZED (
       ORDER BY b.share, b.limit_key, b.priority, b.due_at, b.id LIMIT s.wanted + 64) x
     CROSS JOIN LATERAL (
       SELECT t.id FROM {job} t
-      WHERE (x.share, x.limit_key, x.priority) = (s.share, s.key, s.priority) AND t.id = x.id
+      WHERE (x.share, x.limit_key, x.priority) = (s.share, s.key, s.priority) AND t.ctid = x.ctid
         AND (t.state = 'scheduled' AND t.queue = s.queue AND t.limit_key = s.key
           AND t.due_at <= %(now)s AND (t.deadline IS NULL OR t.deadline > %(now)s)) IS TRUE
       FOR UPDATE SKIP LOCKED) keyed

@@ -41,7 +41,7 @@ class _Numbered(NamedTuple):
 _COLUMNS: Final = "j.share, j.limit_key, j.priority, j.due_at, j.id"
 
 _PAGE: Final = f"""
-SELECT {_COLUMNS} FROM {{job}} j{{index:backwave_job_claim_due}}
+SELECT {_COLUMNS} FROM {{job}} j{{index:backwave_job_claim_due}} {{in_index_order}}
 WHERE {{by_due_time:j}} AND j.queue = %(queue)s AND j.priority = %(priority)s
   AND j.due_at <= %(now)s AND AFTER
 ORDER BY j.due_at, j.id LIMIT %(size)s"""  # noqa: S608 - constants
@@ -89,7 +89,7 @@ def read_page(session: Session, level: Level, *, after: Position, size: int, now
 
 
 _KEYED: Final = (
-    "{job} j{index:backwave_job_claim_shares}"
+    "{job} j{index:backwave_job_claim_shares} {in_index_order}"
     " WHERE j.state = 'scheduled' AND j.queue = %(queue)s AND j.limit_key IS NOT NULL"
 )
 _BY_SUBQUEUE: Final = f"ORDER BY {_COLUMNS} LIMIT 1"

@@ -48,7 +48,7 @@ class _Due(NamedTuple):
 _PLAIN: Final = (
     "{job} j{index:backwave_job_claim} WHERE j.state = 'scheduled' AND j.limit_key IS NULL"
 )
-_KEYED: Final = "{job} j{index:backwave_job_claim_due} WHERE {by_due_time:j}"
+_KEYED: Final = "{job} j{index:backwave_job_claim_due} {in_index_order} WHERE {by_due_time:j}"
 
 _IS_NOT_PAUSED: Final = (
     f"(q.name IS NULL OR NOT q.paused OR q.paused_until <= %(now)s)\n    AND {unless_all_paused()}"

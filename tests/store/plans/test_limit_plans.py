@@ -11,7 +11,7 @@ from django.db import connection
 from backwave_django import models
 from backwave_django.store import PumpStore, default_store
 from backwave_django.store.claim.capacity import MEASURE
-from backwave_django.store.claim.postgresql import LEASE
+from backwave_django.store.claim.postgresql import CLAIM, LEASE
 from backwave_django.store.claim.subqueues import LIST_SUBQUEUES, READ_JOBS, READ_PAGE
 from backwave_django.store.claim.survey import SURVEY
 from backwave_django.store.sql.session import _TRY_LOCKS
@@ -124,20 +124,40 @@ def test_limits_are_read_by_keys_though_planned_over_empty_tables(store: PumpSto
     assert rest <= {"backwave_limit_pattern"}
 
 
-@pytest.mark.vendor("postgresql")
-@pytest.mark.parametrize("keys", [0, 400], ids=["empty tables", "statistics without shares"])
-def test_each_read_of_keyed_jobs_has_its_own_index(store: PumpStore, keys: int) -> None:
-    default_store().enqueue([new_job(n, limit_key=f"k{n}") for n in range(1_000, 1_000 + keys)])
+def analyze_beside(jobs: list[Any]) -> None:
+    """Make PostgreSQL's statistics describe a table with these jobs, and then delete them."""
+    default_store().enqueue(jobs)
     with connection.cursor() as cursor:
-        cursor.execute("VACUUM ANALYZE backwave_job")
-    default_store().enqueue([new_job(n, share=f"s{n % 3}") for n in range(1, 300)])
+        cursor.execute("VACUUM FULL ANALYZE backwave_job")
+        cursor.execute("DELETE FROM backwave_job")
+
+
+HISTORIES = {
+    "empty": list,
+    "plain jobs": lambda: [new_job(n) for n in range(10_000, 10_400)],
+    "one key": lambda: [new_job(n, limit_key="k") for n in range(10_000, 10_400)],
+    "many keys": lambda: [new_job(n, limit_key=f"k{n}") for n in range(10_000, 10_400)],
+}
+
+
+@pytest.mark.vendor("postgresql")
+@pytest.mark.parametrize("history", HISTORIES)
+@pytest.mark.parametrize("share_length", [1, 100], ids=["short shares", "long shares"])
+def test_each_read_of_keyed_jobs_has_its_own_index_whatever_the_statistics_say(
+    store: PumpStore, history: str, share_length: int
+) -> None:
+    analyze_beside(HISTORIES[history]())
+    default_store().enqueue([new_job(1)])
+    assert len(store.claim(claim_request(limit=1), now=T0).jobs) == 1
+    default_store().enqueue([new_job(n, share=f"{n % 3}" * share_length) for n in range(2, 100)])
     assert len(store.claim(claim_request(), now=T0).jobs) == 10
     expected = {
         SURVEY: {"claim", "claim_due"},
         READ_PAGE: {"claim_due"},
         LIST_SUBQUEUES: {"claim_shares"},
         READ_JOBS: {"claim", "claim_shares"},
-        LEASE: {"claim", "claim_shares", "pkey"},
+        CLAIM: {"claim", "claim_due"},
+        LEASE: {"claim", "claim_shares"},
     }
     for statement, names in expected.items():
         plan = kept_plan(store, statement)
@@ -237,9 +257,11 @@ def test_sqlite_steps_over_it_too(store: PumpStore, kind: str) -> None:
 
 
 @pytest.mark.vendor("postgresql")
+@pytest.mark.parametrize("history", ["empty", "plain jobs"])
 def test_idle_claim_reads_the_same_beside_thousands_of_keys_that_are_due_later(
-    store: PumpStore,
+    store: PumpStore, history: str
 ) -> None:
+    analyze_beside(HISTORIES[history]())
     costs = []
     for numbers in (range(1, 101), range(101, 3_001)):
         default_store().enqueue([new_job(n, limit_key=f"k{n}", due_at=T0 + DAY) for n in numbers])

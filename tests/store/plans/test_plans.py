@@ -106,13 +106,13 @@ def walks(found: list[dict[str, Any]]) -> list[str]:
 
 
 def unbounded(found: list[dict[str, Any]]) -> list[str]:
-    """Scans of a table that grows which no condition on an index bounds."""
+    """Scans of a table that grows which no condition on an index or a row's address bounds."""
     return [
         f"{node['Node Type']} {node['Relation Name']}"
         for node in found
         if node.get("Relation Name") in GROWING
         and "Scan" in node["Node Type"]
-        and "Index Cond" not in node
+        and node.keys().isdisjoint({"Index Cond", "TID Cond"})
     ]
 
 

@@ -71,6 +71,7 @@ class MySQL(Database):
             f"DELETE t FROM {_json_table('{ids}', _IDS)} AS o"
             " STRAIGHT_JOIN {table} t FORCE INDEX (PRIMARY) ON t.id = o.id"
         ),
+        "in_index_order": "",
         "join_in_order": "STRAIGHT_JOIN",
         "or_update": Word("ON DUPLICATE KEY UPDATE"),
         "or_nothing": Word("ON DUPLICATE KEY UPDATE `?` = `?`"),

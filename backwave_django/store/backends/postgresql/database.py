@@ -32,6 +32,12 @@ class PostgreSQL(Database):
         "skip_locked": Word("FOR UPDATE OF ? SKIP LOCKED"),
         "skip_locked_no_key": Word("FOR NO KEY UPDATE OF ? SKIP LOCKED"),
         "lock": Word("FOR UPDATE OF ?"),
+        # Follows a table that is read with ORDER BY and LIMIT, and makes the planner use the index
+        # that has this order. Statistics often say that no job is scheduled. Sorting then looks
+        # free, and the planner may read and sort a whole backlog from any index that contains it.
+        # This join has one row, but the planner expects 1,000, so a sort always looks expensive.
+        # Turning off ``enable_sort`` would spoil the plans of the connection's other statements.
+        "in_index_order": "CROSS JOIN generate_series(1, (SELECT 1)) AS one_row",
         "any": Word("= ANY(%(?)s)"),
         "delete": Delete("DELETE FROM {table} WHERE id = ANY(%({ids})s)"),
         "texts": Word("unnest(%(?)s::text[]) AS s(value)"),
