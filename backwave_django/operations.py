@@ -316,16 +316,54 @@ def adopt(*, actor: Actor, now: datetime) -> str | None:
 
 
 def _pause(queue: str, *, until: datetime | None, actor: Actor, now: datetime) -> None:
+    _store_for(actor).pause(queue, until=_read_end(until, now=now), actor=actor, now=now)
+
+
+def _read_end(until: datetime | None, *, now: datetime) -> datetime | None:
     until = None if until is None else validate_instant("until", until)
     if until is not None and until <= now:
         raise InvalidOption("until", until.isoformat(), "must be in the future")
-    _store_for(actor).pause(queue, until=until, actor=actor, now=now)
+    return until
 
 
 def resume(queue: str, *, actor: Actor, now: datetime) -> None:
     """Resume a paused queue."""
     queue = _read_queue(queue, stored=Queue.objects.filter(pk=queue, paused=True))
     _store_for(actor).resume(queue, actor=actor, now=now)
+
+
+def pause_job_type(
+    name: str, *, until: datetime | None = None, actor: Actor, now: datetime
+) -> bool:
+    """Pause the job type ``name`` and its aliases in all queues, until ``until`` or a resume.
+
+    Returns false if the type is already paused for longer, in which case that pause stays.
+    """
+    store, end = _store_for(actor), _read_end(until, now=now)
+    with transaction.atomic(using=get_config().database):
+        changed = [
+            store.pause_job_type(each, until=end, actor=actor, now=now)
+            for each in _read_job_names(name)
+        ]
+    return any(changed)
+
+
+def resume_job_type(name: str, *, actor: Actor, now: datetime) -> bool:
+    """Resume the job type ``name`` and its aliases. Returns false if it was not paused."""
+    store = _store_for(actor)
+    with transaction.atomic(using=get_config().database):
+        changed = [
+            store.resume_job_type(each, actor=actor, now=now) for each in _read_job_names(name)
+        ]
+    return any(changed)
+
+
+def _read_job_names(text: str) -> list[str]:
+    name = trim(text)
+    if not name or len(name) > bounds.MAX_WIRE_NAME_CHARS:
+        hint = f"must be a job's name, with 1 to {bounds.MAX_WIRE_NAME_CHARS} characters"
+        raise InvalidOption("name", text, hint)
+    return registry.names_of(name)
 
 
 def set_limit(key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChange]) -> None:

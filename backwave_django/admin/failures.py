@@ -24,6 +24,7 @@ from backwave_django.admin.base.actions import (
 from backwave_django.admin.base.pages import OnePageAdmin, RowlessAdmin
 from backwave_django.admin.base.permissions import has_perm, sees_sensitive
 from backwave_django.admin.display import cells
+from backwave_django.admin.job_types import PAUSE, RESUME
 from backwave_django.admin.jobs.actions import ACTIONS as JOB_ACTIONS
 from backwave_django.models import FailureGroup, Job
 from backwave_django.monitor.formats import format_distance, format_number
@@ -73,6 +74,8 @@ class FailureListRow(Struct, frozen=True):
     others: monitor.Capped
     job_actions: Sequence[Action[Any]]
     buttons: Sequence[Button]
+    #: Whether the job type is paused.
+    is_paused: bool
 
 
 class ErrorGroup(Struct, frozen=True):
@@ -116,11 +119,12 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         trials = monitor.failure_trials(rows)
         messages = monitor.failure_messages(rows) if rows and sees_sensitive(request) else {}
         samples = monitor.failure_samples(messages)
+        paused = monitor.paused_types(clock=clock) if rows else {}
         errors: dict[str, list[FailureListRow]] = {}
         for row in rows:
             extras = messages.get(row.key, ()), samples.get(row.key), trials.get(row.key)
             errors.setdefault(row.error, []).append(
-                self._to_row(request, row, *extras, clock=clock)
+                self._to_row(request, row, *extras, is_paused=row.wire_name in paused, clock=clock)
             )
         return {
             "errors": [_group(error, shown) for error, shown in errors.items()],
@@ -152,6 +156,7 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         sample: monitor.Sample | None,
         trial: monitor.Trial | None,
         *,
+        is_paused: bool,
         clock: datetime,
     ) -> FailureListRow:
         query = urlencode({"type": row.wire_name, "fingerprint": row.fingerprint})
@@ -187,8 +192,19 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
             sample="" if sample is None else excerpt(sample),
             causes=() if sample is None else sample.causes,
             job_actions=_job_actions(request, row),
-            buttons=self.buttons(request, row, name),
+            buttons=[
+                *self._type_buttons(request, RESUME if is_paused else PAUSE, row.wire_name),
+                *self.buttons(request, row, name),
+            ],
+            is_paused=is_paused,
         )
+
+    def _type_buttons(self, request: HttpRequest, action: Action[Any], name: str) -> list[Button]:
+        """Return the button of an action on the job type ``name``, if the user may take it."""
+        if not (has_perm(request, "view_jobtype") and has_perm(request, action.permission)):
+            return []
+        url = self.url(action.name, name, model="jobtype")
+        return [Button(action.label, url, name, destructive=False)]
 
 
 def excerpt(sample: monitor.Sample) -> str:

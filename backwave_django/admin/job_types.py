@@ -1,9 +1,9 @@
-"""Job types: how often each runs and fails, how long that takes, and a form that runs one job."""
+"""Job types: how often each runs and fails, how long that takes, and the actions on a type."""
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import Any, Final
 
@@ -13,10 +13,19 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from backwave_django import monitor, operations
-from backwave_django.admin.base.actions import About, ActingAdmin, Action, ActionMessage, unchanged
+from backwave_django.admin.base.actions import (
+    About,
+    ActingAdmin,
+    Action,
+    ActionMessage,
+    Button,
+    unchanged,
+)
 from backwave_django.admin.base.pages import OnePageAdmin
+from backwave_django.admin.base.pauses import PauseForm, end_of_pause
 from backwave_django.admin.base.permissions import has_perm
 from backwave_django.admin.run_form import RunForm, call_of
+from backwave_django.core.actions import Actor
 from backwave_django.core.settings.fields import format_value
 from backwave_django.jobs.enqueue.limits import Limit
 from backwave_django.jobs.ids import as_id
@@ -47,14 +56,59 @@ RUN: Final[Action[monitor.TypeView]] = Action(
 )
 
 
+def _pause(
+    view: monitor.TypeView, values: Mapping[str, Any], *, actor: Actor, now: datetime
+) -> ActionMessage:
+    until = end_of_pause(values, now=now)
+    if not operations.pause_job_type(view.name, until=until, actor=actor, now=now):
+        return unchanged(_("the job type is already paused for longer"))
+    return ActionMessage(_("Paused job type %(type)s.") % {"type": view.name})
+
+
+def _resume(view: monitor.TypeView, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
+    if not operations.resume_job_type(view.name, **by):
+        return unchanged(_("the job type is not paused"))
+    return ActionMessage(_("Resumed job type %(type)s.") % {"type": view.name})
+
+
+def _warn_of_old_pumps(_view: monitor.TypeView) -> Iterator[str]:
+    return monitor.old_pump_warnings(monitor.pump_views(clock=monitor.database_clock(), gone=False))
+
+
+PAUSE: Final[Action[monitor.TypeView]] = Action(
+    name="pause",
+    permission="pause_jobtype",
+    label=gettext_lazy("Pause job type"),
+    effect=gettext_lazy(
+        "No job of this type starts, in any queue, until the pause ends. Waiting jobs use no "
+        "attempts, but their deadlines still apply. Running jobs and other types continue, and "
+        "your code can still enqueue jobs."
+    ),
+    applies_to=lambda view: view.pause is None,
+    warnings=_warn_of_old_pumps,
+    form=PauseForm,
+    reason_required=True,
+    run=_pause,
+)
+RESUME: Final[Action[monitor.TypeView]] = Action(
+    name="resume",
+    permission="pause_jobtype",
+    label=gettext_lazy("Resume job type"),
+    effect=gettext_lazy("Jobs of this type start again immediately, the oldest first."),
+    applies_to=lambda view: view.pause is not None,
+    reason_required=True,
+    run=_resume,
+)
+
+
 class JobTypeAdmin(OnePageAdmin, ActingAdmin):
     """The admin of job types: a list with statistics, and a detail page for each type."""
 
-    row_actions = (RUN,)
+    row_actions = (PAUSE, RESUME, RUN)
     kind = "job_type"
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
-        """Return a row for each job type. Types with the most failures come first."""
+        """Return a row for each job type. Paused types and failing types come first."""
         from backwave_django.admin.display import charts, history  # noqa: PLC0415
 
         span = history.chosen_span(request)
@@ -65,6 +119,13 @@ class JobTypeAdmin(OnePageAdmin, ActingAdmin):
                 self.row_url(view.name),
                 history.figures(view.history.total),
                 charts.attempts_chart(view.history),
+                [
+                    Button(
+                        action.label, self.url(action.name, view.name), view.name, destructive=False
+                    )
+                    for action in (PAUSE, RESUME)
+                    if action.applies_to(view) and self.has_action_permission(request, action)
+                ],
             )
             for view in views[:MAX_SHOWN]
         ]
@@ -80,7 +141,9 @@ class JobTypeAdmin(OnePageAdmin, ActingAdmin):
 
     def about(self, target: monitor.TypeView, *, clock: datetime) -> About:
         """Describe a job type for the confirmation page: its docstring's summary and its queue."""
-        return About(JobType(pk=target.name), [*_description(target)])
+        return About(
+            JobType(pk=target.name), [*_description(target), *_pause_notes(target, clock=clock)]
+        )
 
     def details(
         self, request: HttpRequest, target: monitor.TypeView, *, clock: datetime
@@ -93,6 +156,7 @@ class JobTypeAdmin(OnePageAdmin, ActingAdmin):
         return {
             "title": target.name,
             "description": _description(target),
+            "pause_notes": _pause_notes(target, clock=clock),
             **history.context(target.history),
             "buttons": self.buttons(request, target, JobType(pk=target.name)),
             "jobs_url": jobs if has_perm(request, "view_job") else "",
@@ -104,6 +168,10 @@ class JobTypeAdmin(OnePageAdmin, ActingAdmin):
         if as_id(key) is not None and has_perm(request, "view_job"):
             return self.url("change", key, model="job")
         return super().url_after(request, key)
+
+
+def _pause_notes(view: monitor.TypeView, *, clock: datetime) -> list[str]:
+    return [] if view.pause is None else [monitor.paused_text(view.pause, clock=clock)]
 
 
 def _description(view: monitor.TypeView) -> list[str]:

@@ -204,10 +204,18 @@ class _Panel:
                 yield Link(_("Show error messages"), self._url("failuregroup", "changelist"))
         elif kind == "queue":
             yield from self._queue_links(alert.code, key)
+        elif kind == "job_type":
+            yield from self._paused_type_links(key)
         elif kind == "pump":
             yield Link(_("Show pumps"), self._url("pump", "changelist"))
         elif kind == "schedule":
             yield from self._schedule_links(alert.code, key)
+
+    def _paused_type_links(self, name: str) -> Iterator[Link]:
+        if has_perm(self._request, "pause_jobtype"):
+            yield Link(_("Resume job type…"), self._url("jobtype", "resume", name))
+        if jobs := self._jobs(state="scheduled", type=name):
+            yield Link(_("Show jobs"), jobs)
 
     def _schedule_links(self, code: str, name: str) -> Iterator[Link]:
         if not name:

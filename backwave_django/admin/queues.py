@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any, Final
 
 from django import forms
-from django.contrib.admin import widgets
 from django.http import HttpRequest
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
@@ -16,55 +15,13 @@ from django.utils.translation import gettext_lazy
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import About, ActingAdmin, Action, ActionForm, ActionMessage
 from backwave_django.admin.base.pages import OnePageAdmin
+from backwave_django.admin.base.pauses import PauseForm, end_of_pause
 from backwave_django.admin.base.permissions import has_perm
 from backwave_django.admin.display import cells
 from backwave_django.admin.limits import SET_FOR_QUEUE
 from backwave_django.core import bounds
 from backwave_django.core.actions import Actor
-from backwave_django.core.errors import InvalidOption
 from backwave_django.models import Queue
-
-UNTIL_TIME: Final = "time"
-_DATE: Final = gettext_lazy("Date")
-_TIME: Final = gettext_lazy("Time")
-SPANS: Final = {
-    "30": timedelta(minutes=30),
-    "60": timedelta(hours=1),
-    "240": timedelta(hours=4),
-    "1440": timedelta(days=1),
-}
-
-
-class _DateAndTime(widgets.AdminSplitDateTime):
-    """Django's date and time inputs, each with a label for screen readers."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        for part, label in zip(self.widgets, (_DATE, _TIME), strict=True):
-            part.attrs["aria-label"] = label
-
-
-class PauseForm(ActionForm):
-    """The form that asks how long to pause a queue, and why."""
-
-    length = forms.ChoiceField(
-        label=gettext_lazy("Pause"),
-        required=False,
-        choices=[
-            ("", gettext_lazy("until you resume it")),
-            ("30", gettext_lazy("for 30 minutes")),
-            ("60", gettext_lazy("for 1 hour")),
-            ("240", gettext_lazy("for 4 hours")),
-            ("1440", gettext_lazy("for 1 day")),
-            (UNTIL_TIME, gettext_lazy("until a time")),
-        ],
-    )
-    until = forms.SplitDateTimeField(
-        label=gettext_lazy("Until"),
-        required=False,
-        widget=_DateAndTime,
-        help_text=gettext_lazy("Only for “until a time”."),
-    )
 
 
 class WindowForm(ActionForm):
@@ -90,15 +47,7 @@ class WindowForm(ActionForm):
 def _pause(
     queue: monitor.QueueView, values: Mapping[str, Any], *, actor: Actor, now: datetime
 ) -> ActionMessage:
-    length = values["length"]
-    until = now + SPANS[length] if length in SPANS else None
-    if until is not None and values["until"] is not None:
-        raise InvalidOption("until", until, _("choose a length or enter a time, not both"))
-    if length == UNTIL_TIME or values["until"] is not None:
-        until = values["until"]
-        if until is None:
-            raise InvalidOption("until", until, _("enter a date and a time"))
-    operations.pause(queue.name, until=until, actor=actor, now=now)
+    operations.pause(queue.name, until=end_of_pause(values, now=now), actor=actor, now=now)
     return ActionMessage(_("Paused queue %(queue)s.") % {"queue": queue.name})
 
 

@@ -3,7 +3,7 @@
 Sizes are bytes of UTF-8 unless the name says otherwise.
 """
 
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 #: A payload refers to the work and does not contain it. A megabyte holds any sensible list of keys.
 MAX_PAYLOAD_BYTES = 1024 * 1024
@@ -23,6 +23,8 @@ MAX_WIRE_NAME_CHARS = 200
 MAX_QUEUE_CHARS = 100
 #: The row with this name, which no queue can have, holds the pause of all queues and schedules.
 ALL_QUEUES = ""
+#: The due time of a parked job, if the pause of its type has no end. The column cannot be NULL.
+UNTIL_RESUMED = datetime(9000, 1, 1, tzinfo=UTC)
 MAX_ENVIRONMENT_CHARS = 100
 MAX_UNIQUE_KEY_CHARS = 255
 MAX_LIMIT_KEY_CHARS = 200

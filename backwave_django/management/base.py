@@ -108,10 +108,13 @@ def assume_utc(command: BaseCommand, option: str, at: datetime) -> datetime:
     return at
 
 
-def add_queue_or_all(parser: ArgumentParser, *, help_of_all: str) -> None:
-    """Add the name of a queue, and ``--all`` as the alternative to it."""
+def add_pause_target(parser: ArgumentParser, *, help_of_all: str) -> None:
+    """Add the name of a queue, and ``--type`` and ``--all`` as alternatives to it."""
     target = parser.add_mutually_exclusive_group(required=True)
     target.add_argument("queue", nargs="?", metavar="QUEUE", help="The name of the queue.")
+    target.add_argument(
+        "--type", metavar="NAME", help="The name of a job type, in whichever queue its jobs are."
+    )
     target.add_argument("--all", action="store_true", help=help_of_all)
 
 
@@ -144,6 +147,22 @@ def queue_from(command: BaseCommand, options: dict[str, Any], *, undo: bool = Fa
     for near in get_close_matches(name, in_use, n=1, cutoff=0.8):
         otherwise = "" if undo else " If not, pass --new-queue."
         raise CommandError(f"{problem} Did you mean {near!r}?{otherwise}")
+    command.stderr.write(problem)
+    return name
+
+
+def job_type_from(command: BaseCommand, text: str) -> str:
+    """Return the name of the job type that a user means. Raises ``CommandError`` for a typo."""
+    clock, name = monitor.database_clock(), trim(text)
+    if not name or monitor.type_view(name, clock=clock) is not None:
+        return name
+    known = monitor.known_wire_names(monitor.pump_views(clock=clock, gone=False))
+    known.update(monitor.paused_types(clock=clock))
+    if found := same_word(name, known):
+        return found
+    problem = f"No code, pump or stored job has the job type {name!r}."
+    for near in get_close_matches(name, known, n=1, cutoff=0.8):
+        raise CommandError(f"{problem} Did you mean {near!r}?")
     command.stderr.write(problem)
     return name
 

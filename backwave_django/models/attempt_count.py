@@ -37,7 +37,10 @@ class JobType(AttemptCount):
     class Meta:
         proxy = True
         default_permissions = ("view",)
-        permissions = [("run_jobtype", "Can run jobs of a type")]
+        permissions = [
+            ("run_jobtype", "Can run jobs of a type"),
+            ("pause_jobtype", "Can pause and resume job types"),
+        ]
         verbose_name = _("job type")
         verbose_name_plural = _("job types")
 

@@ -1,4 +1,4 @@
-"""Operators' settings for queues and limit keys, and the state that pumps keep for each key."""
+"""Operators' pauses and limits, and the state that pumps keep to enforce them."""
 
 from django.db import models
 from django.db.models import Q
@@ -32,6 +32,43 @@ class Queue(models.Model):
 
     def __str__(self) -> str:
         return self.name
+
+
+class JobTypePause(models.Model):
+    """The last pause of the job type ``name``. Resuming it sets ``paused_until`` to that time.
+
+    ``is_finished`` means that the pause has ended, and that none of its jobs is still parked.
+    """
+
+    name = models.CharField(max_length=200, primary_key=True)
+    paused_at = models.DateTimeField()
+    paused_until = models.DateTimeField(null=True)
+    paused_by = models.CharField(max_length=150)
+    pause_reason = models.TextField()
+    is_finished = models.BooleanField()
+
+    class Meta:
+        default_permissions = ()
+        indexes = [models.Index(name="backwave_pause_unfinished", fields=["is_finished"])]
+
+    def __str__(self) -> str:
+        return self.name
+
+
+class ParkedJob(models.Model):
+    """The real ``due_at`` of the job ``id``, which a pause has postponed to ``parked_until``."""
+
+    id = models.UUIDField(primary_key=True)
+    wire_name = models.CharField(max_length=200)
+    due_at = models.DateTimeField()
+    parked_until = models.DateTimeField()
+
+    class Meta:
+        default_permissions = ()
+        indexes = [models.Index(name="backwave_parked_order", fields=["wire_name", "due_at"])]
+
+    def __str__(self) -> str:
+        return str(self.pk)
 
 
 class Limit(PartlyIndexed):

@@ -6,11 +6,13 @@ from datetime import datetime
 from django.db.models import Min, Q, QuerySet
 
 from backwave_django.conf import get_config
+from backwave_django.core.bounds import UNTIL_RESUMED
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import keys_of
 from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.jobs.ports import JobRecord
 from backwave_django.models import Job, Lease, Queue, Schedule
+from backwave_django.models.queue import JobTypePause
 from backwave_django.monitor.jobs.records import record_of
 from backwave_django.monitor.limits import limit_views, opens_at
 from backwave_django.monitor.schedules import saved_samples
@@ -30,10 +32,11 @@ def next_instant(
     if schedules is not None:
         of_schedules = of_schedules.filter(Q(name__in=schedules) | Q(wire_name__in=schedules))
     sources = (
-        (scheduled, "due_at"),
+        (scheduled.filter(due_at__lt=UNTIL_RESUMED), "due_at"),
         (scheduled, "deadline"),
         (Lease.objects.using(using), "expires_at"),
         (Queue.objects.using(using).filter(paused=True), "paused_until"),
+        (JobTypePause.objects.using(using), "paused_until"),
     )
     found = [
         rows.filter(**{f"{field}__gt": after}).aggregate(first=Min(field))["first"]

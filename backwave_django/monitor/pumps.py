@@ -108,8 +108,8 @@ def process_before_1_0(views: Iterable[PumpView]) -> str | None:
     return next((each.pump.node for each in old), None)
 
 
-def pumps_without_strict_rates(views: Iterable[PumpView]) -> list[Pump]:
-    """Return the running pumps whose version cannot enforce a strict rate."""
+def pumps_before_1_1(views: Iterable[PumpView]) -> list[Pump]:
+    """Return the running pumps whose version knows neither strict rates nor paused job types."""
     return [each.pump for each in views if each.claims and not each.pump.enforces_strict_rates]
 
 

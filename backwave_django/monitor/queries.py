@@ -116,6 +116,7 @@ from backwave_django.monitor.stats.attempts import (
 )
 from backwave_django.monitor.stats.counts import Capped, job_counts, lane_counts
 from backwave_django.monitor.stats.shares import waiting_shares
+from backwave_django.monitor.type_pauses import old_pump_warnings, paused_types
 from backwave_django.monitor.workflows import (
     MAX_NODES,
     GraphNode,

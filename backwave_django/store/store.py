@@ -3,7 +3,16 @@
 from backwave_django.store import checkpoints, environment, pumps, repeats, tenant_jobs
 from backwave_django.store.claim import claim, turn
 from backwave_django.store.enqueue import dependencies, enqueue
-from backwave_django.store.operators import delete, jobs, limits, queues, requeue, steps, workflows
+from backwave_django.store.operators import (
+    delete,
+    job_types,
+    jobs,
+    limits,
+    queues,
+    requeue,
+    steps,
+    workflows,
+)
 from backwave_django.store.report import attempt_counts, celery_values, report, unroutable
 from backwave_django.store.schedules import actions, runs
 from backwave_django.store.sql.faults import translate_errors
@@ -65,6 +74,8 @@ class DatabaseStore(Session):
     restart_workflow = translate_errors(workflows.restart_workflow)
     pause = translate_errors(queues.pause)
     resume = translate_errors(queues.resume)
+    pause_job_type = translate_errors(job_types.pause_job_type)
+    resume_job_type = translate_errors(job_types.resume_job_type)
     request_drain = translate_errors(queues.request_drain)
 
     set_limit = translate_errors(limits.set_limit)

@@ -25,6 +25,7 @@ Workloads:
   keys-many          orm jobs with up to 50,000 keys or shares that never bind, relative to plain
   keys-idle          an idle pump beside 20,000 keys that are due next week, relative to 100
   keys-full          claims beside 100,000 jobs under a full key (a tenth of --rows), and none
+  paused-type        orm jobs behind 100,000 jobs of a paused type (a tenth of --rows), and none
   fleet              the statements for each job with 1, 8 and 40 processes; needs --postgres
   compute            the rate of jobs that keep a core busy with Python code
   shares             what shares cost, and when each tenant's last job starts

@@ -32,7 +32,7 @@ WORKLOADS = (
 )
 #: What no peer has; large states of our own tables are not among ``all``: each takes minutes.
 UNDER_LIMITS = ("orm-1-limit", "orm-3-limits")
-KEYS = ("keys-many", "keys-idle", "keys-full")
+KEYS = ("keys-many", "keys-idle", "keys-full", "paused-type")
 OURS = (*UNDER_LIMITS, *KEYS, "limited", "shares", "ordered", "gather", "wake", "compute")
 #: What queues have that run async functions on an event loop.
 ASYNC = ("await",)
@@ -134,8 +134,10 @@ def _flat(bench: Any, options: argparse.Namespace) -> dict[str, Any]:
 
 
 def _keys(bench: Any, options: argparse.Namespace) -> dict[str, Any]:
-    from testproject.bench import keys
+    from testproject.bench import keys, paused
 
+    if options.workload == "paused-type":
+        return paused.paused_type(bench, paused=options.rows // 10)
     if options.workload == "keys-full":
         return keys.full_key(bench, blocked=options.rows // 10)
     return keys.many_keys(bench) if options.workload == "keys-many" else keys.idle_keys(bench)

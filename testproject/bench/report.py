@@ -27,6 +27,7 @@ HEADLINE = {
     "keys-many": "keys_5000",
     "keys-idle": "growth",
     "keys-full": "growth",
+    "paused-type": "plain_parked",
     "limited": "share",
     "shares": "of_plain",
     "ordered": "growth",

@@ -12,6 +12,7 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
 from backwave_django import monitor
+from backwave_django.core.bounds import UNTIL_RESUMED
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
 from backwave_django.monitor.formats import format_distance, format_duration
@@ -73,6 +74,8 @@ def instant(at: datetime | None, *, now: datetime | None = None) -> SafeString |
     """Return a ``<time>`` element such as "3 min ago", with the exact time as its tooltip."""
     if at is None:
         return NOTHING
+    if at == UNTIL_RESUMED:
+        return _("when its type is resumed")
     present = now or timezone.now()
     distance = format_distance(abs(at - present))
     text = _("in %(span)s") if at > present else _("%(span)s ago")

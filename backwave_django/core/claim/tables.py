@@ -62,8 +62,8 @@ class Page(NamedTuple):
 class ClaimTables(Protocol):
     """A store's tables, as one claim of one pump sees them at one instant.
 
-    A job is *claimable* if it is due, its deadline has not passed, and the pump does not leave its
-    type to others.
+    A job is *claimable* if it is due, its deadline has not passed, its type is not paused, and the
+    pump does not leave its type to others.
     """
 
     def survey(self) -> Survey:

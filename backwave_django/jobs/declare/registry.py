@@ -179,6 +179,14 @@ class Registry:
         """Return each wire name and alias with the newest payload version that can be run."""
         return tuple((name, job_type.version) for name, job_type in self._iter_by_name())
 
+    def names_of(self, wire_name: str) -> list[str]:
+        """Return the current name and the aliases of the job type that has this name or alias."""
+        job_type = self.declared(wire_name)
+        if job_type is None:
+            return [wire_name]
+        aliases = {name for name, found in self._iter_by_name() if found is job_type}
+        return [job_type.wire_name, *sorted(aliases - {job_type.wire_name})]
+
     def retry_table(self, default: Retry) -> RetryTable:
         """Return the retry policy of each wire name and alias, with ``default`` for all others."""
         own = {name: found.retry for name, found in self._iter_by_name() if found.retry is not None}

@@ -1,4 +1,4 @@
-"""``manage.py backwave_pause QUEUE``, or ``--all``."""
+"""``manage.py backwave_pause QUEUE``, ``--type NAME`` or ``--all``."""
 
 from argparse import ArgumentParser
 from datetime import datetime
@@ -13,23 +13,27 @@ from backwave_django.management.base import (
     DatabaseCommand,
     actor_from,
     add_actor_arguments,
+    add_pause_target,
     add_queue_check,
-    add_queue_or_all,
     assume_utc,
     instant,
+    job_type_from,
     queue_from,
     span,
 )
 
 
 class Command(DatabaseCommand):
-    """Pause a queue."""
+    """Pause a queue, a job type or everything."""
 
-    help = "Pause a queue. Running jobs continue. New jobs are enqueued but do not start."
+    help = (
+        "Pause a queue or a job type. Running jobs continue. New jobs are enqueued but do not "
+        "start."
+    )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        """Add the queue, and the optional end of the pause."""
-        add_queue_or_all(
+        """Add what to pause, and the optional end of the pause."""
+        add_pause_target(
             parser, help_of_all="Pause all queues and schedules, including those that appear later."
         )
         end = parser.add_mutually_exclusive_group()
@@ -50,11 +54,34 @@ class Command(DatabaseCommand):
         add_actor_arguments(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Pause the queue, and print when the pause ends."""
+        """Pause the target, and print when the pause ends."""
         now = monitor.database_clock()
-        queue = ALL_QUEUES if options["all"] else queue_from(self, options)
         until = options["until"] and assume_utc(self, "--until", options["until"])
         until = now + options["length"] if options["length"] else until
+        pause = self._pause_queues if options["type"] is None else self._pause_job_type
+        subject = pause(options, until=until, now=now)
+        end = (
+            f"The pause ends {monitor.format_instant(until, now=now)}."
+            if until
+            else "Jobs start again when you resume it."
+        )
+        self.stdout.write(f"Paused {subject}. {end}")
+
+    def _pause_job_type(
+        self, options: dict[str, Any], *, until: datetime | None, now: datetime
+    ) -> str:
+        name = job_type_from(self, options["type"])
+        if not operations.pause_job_type(name, until=until, actor=actor_from(options), now=now):
+            longer = monitor.paused_text(monitor.paused_types(clock=now)[name], clock=now)
+            raise CommandError(f"{longer} To shorten this pause, resume the job type first.")
+        for warning in monitor.old_pump_warnings(monitor.pump_views(clock=now, gone=False)):
+            self.stderr.write(warning)
+        return f"job type {name}"
+
+    def _pause_queues(
+        self, options: dict[str, Any], *, until: datetime | None, now: datetime
+    ) -> str:
+        queue = ALL_QUEUES if options["all"] else queue_from(self, options)
         if options["all"]:
             operations.pause_all(until=until, actor=actor_from(options), now=now)
             self._warn_of_other_versions(now)
@@ -64,13 +91,7 @@ class Command(DatabaseCommand):
         if view.switches is not None and view.switches.paused_until != until:
             longer = monitor.paused_text(view.switches, clock=now)
             raise CommandError(f"{longer} To shorten this pause, resume the queue first.")
-        end = (
-            f"The pause ends {monitor.format_instant(until, now=now)}."
-            if until
-            else "Jobs start again when you resume it."
-        )
-        subject = "all queues and schedules" if options["all"] else f"queue {queue}"
-        self.stdout.write(f"Paused {subject}. {end}")
+        return "all queues and schedules" if options["all"] else f"queue {queue}"
 
     def _warn_of_other_versions(self, now: datetime) -> None:
         for view in monitor.pump_views(clock=now, gone=False):

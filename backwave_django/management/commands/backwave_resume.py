@@ -1,4 +1,4 @@
-"""``manage.py backwave_resume QUEUE``, or ``--all``."""
+"""``manage.py backwave_resume QUEUE``, ``--type NAME`` or ``--all``."""
 
 from argparse import ArgumentParser
 from typing import Any
@@ -8,19 +8,20 @@ from backwave_django.management.base import (
     DatabaseCommand,
     actor_from,
     add_actor_arguments,
-    add_queue_or_all,
+    add_pause_target,
+    job_type_from,
     queue_from,
 )
 
 
 class Command(DatabaseCommand):
-    """Resume a queue."""
+    """Resume a queue, a job type or everything."""
 
-    help = "Resume a paused queue. Pumps start its jobs again."
+    help = "Resume a paused queue or job type. Pumps start its jobs again."
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        """Add the queue, the actor and the reason."""
-        add_queue_or_all(
+        """Add what to resume, the actor and the reason."""
+        add_pause_target(
             parser,
             help_of_all="End the pause of all queues and schedules. Those that were paused by "
             "name stay paused.",
@@ -28,11 +29,18 @@ class Command(DatabaseCommand):
         add_actor_arguments(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Resume the queue, and print a confirmation."""
+        """Resume the target, and print a confirmation."""
         now = monitor.database_clock()
         if options["all"]:
             operations.resume_all(actor=actor_from(options), now=now)
             self.stdout.write("Resumed all queues and schedules, except those paused by name.")
+            return
+        if options["type"] is not None:
+            name = job_type_from(self, options["type"])
+            was_paused = operations.resume_job_type(name, actor=actor_from(options), now=now)
+            self.stdout.write(
+                f"Resumed job type {name}." if was_paused else f"Job type {name} is not paused."
+            )
             return
         queue = queue_from(self, options, undo=True)
         operations.resume(queue, actor=actor_from(options), now=now)

@@ -11,6 +11,8 @@ from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.leases import MAINTENANCE_FAILS
+from backwave_django.core.texts import shell_word
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.ports import Alert
 from backwave_django.models import Lease
 from backwave_django.monitor import remedies
@@ -34,11 +36,12 @@ from backwave_django.monitor.pumps import (
     group_health,
     missed_pumps,
     pump_views,
-    pumps_without_strict_rates,
+    pumps_before_1_1,
     rival_servers,
 )
 from backwave_django.monitor.queues import QueueView, queue_views
 from backwave_django.monitor.schedules import ScheduleStatus, ScheduleView, schedule_views
+from backwave_django.monitor.type_pauses import old_pump_warnings, paused_types
 
 #: Stop counting expired leases at this number.
 MAX_LEASES = 1_000
@@ -120,6 +123,7 @@ def _work_alerts(seen: AlertInputs, clock: datetime, *, sums_up: bool) -> list[A
         *unroutable_alerts(clock),
         *_limit_alerts(),
         *_old_pump_alerts(seen.pumps),
+        *_paused_type_alerts(seen.pumps, clock),
         *_pump_alerts(seen.pumps, clock),
         *_lease_alerts(clock),
         *_schedule_alerts(seen.schedules, seen.pumps, clock),
@@ -226,8 +230,20 @@ def _limit_alerts() -> Iterator[Alert]:
         yield new_alert("unreadable", text, _("Set a valid value: %(command)s") % words)
 
 
+def _paused_type_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
+    pauses = paused_types(clock=clock)
+    for name, pause in pauses.items():
+        current_name = registry.names_of(name)[0]
+        if name != current_name and current_name in pauses:
+            continue
+        text = " ".join([paused_text(pause, clock=clock), *old_pump_warnings(pumps)])
+        command = remedies.command("backwave_resume") + f" --type {shell_word(name)}"
+        remedy = _("Resume it when its jobs can run again: %(command)s") % {"command": command}
+        yield new_alert("paused_type", text, remedy, ("job_type", name))
+
+
 def _old_pump_alerts(pumps: Sequence[PumpView]) -> Iterator[Alert]:
-    if (old := pumps_without_strict_rates(pumps)) and (key := find_strict_key()):
+    if (old := pumps_before_1_1(pumps)) and (key := find_strict_key()):
         text = ngettext(
             "Pump %(pump)s is too old to enforce strict rates, such as that of %(key)s. "
             "It may exceed them, or start none of their jobs.",

@@ -41,6 +41,7 @@ FINDINGS: Final = {
     "unserved": Finding(_FAILS, ("queue",), hides_read_only=True),
     "paused_all": Finding(_WARNS, ("queue",)),
     "paused": Finding(_WARNS, ("queue",)),
+    "paused_type": Finding(_WARNS, ("jobtype",)),
     "starved": Finding(_FAILS, ("queue", "job")),
     "unclaimed": Finding(_FAILS, ("queue",)),
     "backlog": Finding(_FAILS, ("queue", "job")),

@@ -30,6 +30,7 @@ from backwave_django.monitor.limits import LimitView, limit_views
 from backwave_django.monitor.pumps import ENDED, PumpView
 from backwave_django.monitor.queues import QueueView
 from backwave_django.monitor.stats.counts import CAP
+from backwave_django.monitor.type_pauses import paused_types
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
 
@@ -108,6 +109,7 @@ def _lanes_of(queues: int) -> Statement[_Lane]:
         f" (SELECT queue, limit_key, wire_name, due_at, created_at FROM {{job}}{{index:{index}}}"
         f" WHERE state = 'scheduled' AND limit_key IS {null} AND queue = %(queue{number})s"
         f" AND due_at <= %(now)s ORDER BY {order}priority, due_at LIMIT {CAP}) AS due"
+        " WHERE (wire_name {any:paused}) IS NOT TRUE"
         f" GROUP BY queue, limit_key ORDER BY min(due_at) LIMIT {_MAX_KEYS}) AS lanes"
         for number in range(queues)
         for index, null, order in (
@@ -179,7 +181,8 @@ class Movement:
         if not views:
             return
         names = {f"queue{number}": view.name for number, view in enumerate(views)}
-        found = default_store().executor.fetch(_lanes_of(len(views)), {"now": self._clock, **names})
+        parameters = {"now": self._clock, "paused": self._recently_paused, **names}
+        found = default_store().executor.fetch(_lanes_of(len(views)), parameters)
         types = {key: lane.wire_name for lane in found for key in own_keys(lane.limit_key)}
         limits: Mapping[str, LimitView] = {}
         if types:
@@ -361,6 +364,11 @@ class Movement:
     @cached_property
     def _since(self) -> datetime:
         return self._clock - max([PATIENCE, *get_config().max_wait.values()]) - PERIOD
+
+    @cached_property
+    def _recently_paused(self) -> list[str]:
+        """The job types whose jobs may have been due for long because of a pause."""
+        return list(paused_types(clock=self._since))
 
     @cached_property
     def _last_periods(self) -> Mapping[str, datetime]:

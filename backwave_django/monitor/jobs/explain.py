@@ -14,7 +14,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
-from backwave_django.core.bounds import ALL_QUEUES
+from backwave_django.core.bounds import ALL_QUEUES, UNTIL_RESUMED
 from backwave_django.core.lifecycle.checkpoints import Wait, WaitKind
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import REQUEUEABLE, TERMINAL, Cause, JobState
@@ -26,6 +26,7 @@ from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.jobs.ports import Reason
 from backwave_django.jobs.validators import is_found
 from backwave_django.models import Dependency, Job, Lease, Outcome, Pump, Queue
+from backwave_django.models.queue import JobTypePause
 from backwave_django.monitor import remedies
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.formats import format_duration, format_instant, format_number
@@ -44,6 +45,7 @@ from backwave_django.monitor.limits import (
 )
 from backwave_django.monitor.pumps import ENDED, PumpView, pump_of, pump_views
 from backwave_django.monitor.queues import is_paused
+from backwave_django.monitor.type_pauses import paused_types
 from backwave_django.store import default_store
 from backwave_django.store.backends import database_of
 from backwave_django.store.claim.reservations import read_reservations
@@ -73,6 +75,11 @@ class ClaimContext:
         """The ``Queue`` rows of the jobs, by name. A queue may have no row."""
         names = {ALL_QUEUES, *(job.queue for job in self._jobs)}
         return Queue.objects.using(get_config().database).in_bulk(names)
+
+    @cached_property
+    def paused_types(self) -> Mapping[str, JobTypePause]:
+        """The pauses of job types, by name."""
+        return paused_types(clock=self._clock)
 
     @cached_property
     def limits(self) -> Mapping[str, LimitView]:
@@ -272,7 +279,13 @@ def _explain_scheduled(job: Job, clock: datetime, around: ClaimContext) -> Itera
     if job.deadline is not None and job.deadline <= clock:
         text = _("The deadline passed %(time)s. The next sweep ends the job.")
         yield Reason("deadline", text % {"time": format_instant(job.deadline, now=clock)})
-    if job.due_at > clock:
+    pause = around.paused_types.get(job.wire_name)
+    if pause is not None:
+        yield Reason("paused", paused_text(pause, clock=clock, details=around.pauses))
+    elif job.due_at == UNTIL_RESUMED:
+        text = _("The job's type has been resumed. A pump is about to make the job due again.")
+        yield Reason("paused", text)
+    if job.due_at > clock and job.due_at not in {UNTIL_RESUMED, pause and pause.paused_until}:
         waits = [_describe_wait(wait, clock) for wait in waits_of(job)[:MAX_PARENTS]]
         yield from (Reason("not_due", text) for text in waits or [_describe_not_due(job, clock)])
     yield from _queue_reasons(job.queue, clock, around)
@@ -333,21 +346,24 @@ def _queue_reasons(name: str, clock: datetime, around: ClaimContext) -> Iterator
         yield Reason("window", f"{text} {origin}")
 
 
-def paused_text(queue: Queue, *, clock: datetime, details: bool = True) -> str:
+def paused_text(pause: Queue | JobTypePause, *, clock: datetime, details: bool = True) -> str:
     """Return sentences on a pause and its end. ``details`` adds who paused it, when and why."""
-    sentences = [_("Queue %(queue)s is paused.") % {"queue": queue.name}]
-    if queue.name == ALL_QUEUES:
+    if isinstance(pause, JobTypePause):
+        sentences = [_("Job type %(type)s is paused.") % {"type": pause.name}]
+    elif pause.name == ALL_QUEUES:
         sentences = [_("All queues and schedules are paused.")]
-    if details and queue.paused_at is not None:
-        words = {"who": queue.paused_by, "when": format_instant(queue.paused_at, now=clock)}
+    else:
+        sentences = [_("Queue %(queue)s is paused.") % {"queue": pause.name}]
+    if details and pause.paused_at is not None:
+        words = {"who": pause.paused_by, "when": format_instant(pause.paused_at, now=clock)}
         text = (
-            _("%(who)s paused it %(when)s.") if queue.paused_by else _("The pause began %(when)s.")
+            _("%(who)s paused it %(when)s.") if pause.paused_by else _("The pause began %(when)s.")
         )
         sentences.append(text % words)
-    if details and queue.pause_reason:
-        sentences.append(_("Reason: “%(reason)s”.") % {"reason": queue.pause_reason})
-    if queue.paused_until is not None:
-        end = format_instant(queue.paused_until, now=clock)
+    if details and pause.pause_reason:
+        sentences.append(_("Reason: “%(reason)s”.") % {"reason": pause.pause_reason})
+    if pause.paused_until is not None:
+        end = format_instant(pause.paused_until, now=clock)
         sentences.append(_("The pause ends %(end)s.") % {"end": end})
     return " ".join(sentences)
 

@@ -17,8 +17,10 @@ from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, PERIOD, percentile
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
-from backwave_django.models import AttemptCount
+from backwave_django.models import AttemptCount, Job
+from backwave_django.models.queue import JobTypePause
 from backwave_django.monitor.formats import local
+from backwave_django.monitor.type_pauses import paused_types
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
 
@@ -182,10 +184,11 @@ def _read(
 
 
 class TypeView(NamedTuple):
-    """A job type's name with the statistics of its attempts."""
+    """A job type's name with the statistics of its attempts, and its pause if it is paused."""
 
     name: str
     history: History
+    pause: JobTypePause | None = None
 
     @property
     def declared(self) -> JobType[..., Any] | None:
@@ -199,18 +202,29 @@ class TypeView(NamedTuple):
 
 
 def type_views(*, clock: datetime, span: Span = DAY) -> Sequence[TypeView]:
-    """Return the job types that ran in ``span`` or that this process knows.
+    """Return the job types that ran in ``span``, are paused, or that this process knows.
 
-    Types with the most failures come first, then the types that ran most often.
+    Paused types come first, then those with the most failures, then the types that ran most often.
     """
     found = histories(span, clock=clock, by="wire_name")
-    names = sorted({*found, *(each.wire_name for each in registry.all())})
-    names.sort(key=lambda name: (-found[name].total.failed, -found[name].total.number))
-    return [TypeView(name, found[name]) for name in names]
+    pauses = paused_types(clock=clock)
+    names = sorted({*found, *pauses, *(each.wire_name for each in registry.all())})
+    names.sort(
+        key=lambda name: (name not in pauses, -found[name].total.failed, -found[name].total.number)
+    )
+    return [TypeView(name, found[name], pauses.get(name)) for name in names]
 
 
 def type_view(name: str, *, clock: datetime, span: Span = DAY) -> TypeView | None:
-    """Return a job type's statistics, or ``None`` if it is unknown and has not run for a week."""
-    view = TypeView(name, history(span, clock=clock, wire_name=name))
-    is_known = view.declared is not None or view.history.total.number
-    return view if is_known or history(WEEK, clock=clock, wire_name=name).total.number else None
+    """Return a job type's statistics, or ``None`` if nothing knows the name."""
+    view = TypeView(
+        name, history(span, clock=clock, wire_name=name), paused_types(clock=clock).get(name)
+    )
+    is_known = (
+        view.declared is not None
+        or view.pause is not None
+        or view.history.total.number
+        or history(WEEK, clock=clock, wire_name=name).total.number
+        or Job.objects.using(get_config().database).filter(wire_name=name).exists()
+    )
+    return view if is_known else None

@@ -3,7 +3,7 @@
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.limits import find_strict_key
-from backwave_django.monitor.pumps import process_before_1_0, pump_views, pumps_without_strict_rates
+from backwave_django.monitor.pumps import process_before_1_0, pump_views, pumps_before_1_1
 
 logger = SafeLogger("backwave.pump")
 
@@ -17,7 +17,7 @@ def warn_of_old_pumps() -> None:
             "with several limits: replace all such pumps before you use those features",
             process,
         )
-    if (old := pumps_without_strict_rates(views)) and (key := find_strict_key()):
+    if (old := pumps_before_1_1(views)) and (key := find_strict_key()):
         logger.warning(
             "process %s is too old to enforce strict rates, such as that of %s, so it may exceed "
             "them or start none of their jobs: replace all such pumps",

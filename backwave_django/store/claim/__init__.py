@@ -16,7 +16,8 @@ have one share and one limit key. Jobs with neither are *plain*, and all others 
 5. **Reserve.** Jobs that other queues or other keys would starve reserve a key's next slot.
 
 ``core.claim`` makes these decisions, and this package runs its SQL: start with ``tables``. While a
-pump finds only plain jobs, it skips the survey: see ``fast_path``.
+pump finds only plain jobs, it skips the survey: see ``fast_path``. For paused job types, see
+``paused_types``.
 
 Why the backlog is in memory: reading jobs by due time alone passes a full key's backlog in each
 claim, and reading them by key alone visits keys that have nothing due. Marking blocked jobs in

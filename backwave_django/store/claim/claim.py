@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import datetime
 
+from msgspec.structs import replace
+
 from backwave_django.core.claim.search import ClaimMemory, Search
 from backwave_django.core.contract import ClaimAnswer, ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
@@ -57,7 +59,7 @@ def complete(
         return _answer_early(session, [*jobs, *tables.committed], now=now)
     if has_freed_slots:
         announce(session, [(each.queue, -each.priority) for each in search.freed_reservations()])
-    return answer
+    return replace(answer, short=False, next_due=now) if tables.is_parking else answer
 
 
 def _answer_early(session: Session, jobs: Sequence[LeasedJob], *, now: datetime) -> ClaimAnswer:

@@ -9,6 +9,7 @@ from uuid import UUID
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.subqueues import Subqueue
+from backwave_django.store.claim.paused_types import PausedTypes
 from backwave_django.store.claim.subqueues import first_jobs
 from backwave_django.store.report.unroutable import LeftToOthers
 from backwave_django.store.sql.session import Session
@@ -28,7 +29,11 @@ def lease_step_by_step(
 ) -> dict[Subqueue, list[LeasedJob]]:
     """Lease the first jobs of subqueues; see ``ClaimTables.lease``."""
     executor = session.executor
-    common = {"now": now, "others": session.memory(LeftToOthers).by(request.pump_id, now=now)}
+    common = {
+        "now": now,
+        "others": session.memory(LeftToOthers).by(request.pump_id, now=now),
+        "paused": session.memory(PausedTypes).names,
+    }
     locked: dict[UUID, Subqueue] = {}
     with nullcontext() if executor.in_transaction else executor.transaction():
         for subqueue, count in counts.items():

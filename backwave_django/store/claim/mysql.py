@@ -5,6 +5,7 @@ from datetime import datetime
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.store.claim.fast_path import known_subqueues
+from backwave_django.store.claim.paused_types import read_pauses
 from backwave_django.store.claim.survey import SERVED
 from backwave_django.store.sql.session import Session
 
@@ -19,6 +20,7 @@ def claim_known(
     served = SERVED(session.executor, {"queues": list(request.queues), "now": now})
     if not served or any(row.limited or row.is_keyed for row in served):
         return None
+    read_pauses(session, any_unfinished=served[0].any_type_pause, now=now)
     session.clock_of(served[-1].clock)
     names = {row.name for row in served}
     subqueues = [subqueue for subqueue in subqueues if subqueue.queue in names]

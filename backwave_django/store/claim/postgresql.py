@@ -15,6 +15,7 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.store.claim.fast_path import KnownLevels, known_subqueues
+from backwave_django.store.claim.paused_types import NO_UNKNOWN_PAUSE, PausedTypes
 from backwave_django.store.report.postgresql import read_applied, report_query
 from backwave_django.store.report.unroutable import LeftToOthers
 from backwave_django.store.sql.executor import Query
@@ -41,7 +42,7 @@ level AS MATERIALIZED (  -- those that no operator holds back by now
   FROM asked l LEFT JOIN {queue} q ON q.name = l.queue
   WHERE (q.name IS NULL OR (q."window" IS NULL
       AND (NOT q.paused OR q.paused_until <= %(now)s)))
-    AND NOT_ALL_PAUSED
+    AND NOT_ALL_PAUSED AND NO_UNKNOWN_PAUSE
     AND (SELECT c.key FROM {limit} c WHERE c.key = {key_of:l.queue}) IS NULL
     -- None at all if a keyed job has become due, which only a search can put in order.
     AND NOT EXISTS (SELECT FROM asked a CROSS JOIN LATERAL (
@@ -58,8 +59,9 @@ pick AS MATERIALIZED (
       AND (b.due_at, b.id) >= (level.floor_due, level.floor_id)
       AND (b.deadline IS NULL OR b.deadline > %(now)s)
       AND (b.wire_name || ' ' || b.payload_version = ANY (%(others)s::text[])) IS NOT TRUE
+      AND (b.wire_name = ANY (%(paused)s::text[])) IS NOT TRUE
     ORDER BY b.due_at, b.id LIMIT %(size)s FOR UPDATE SKIP LOCKED) j LIMIT %(size)s),
-""".replace("NOT_ALL_PAUSED", unless_all_paused())
+""".replace("NOT_ALL_PAUSED", unless_all_paused()).replace("NO_UNKNOWN_PAUSE", NO_UNKNOWN_PAUSE)
 # Keyed jobs are read as in ``subqueues.READ_JOBS``, and locked if they are unchanged. The lock
 # finds them by their address, because a plan made over an empty table may look IDs up in any index.
 # The read goes further than the count, to get past the jobs that other claims have locked.
@@ -75,6 +77,7 @@ WITH pick AS MATERIALIZED (
         AND b.priority = s.priority AND b.due_at <= %(now)s
         AND (b.deadline IS NULL OR b.deadline > %(now)s)
         AND (b.wire_name || ' ' || b.payload_version = ANY (%(others)s::text[])) IS NOT TRUE
+        AND (b.wire_name = ANY (%(paused)s::text[])) IS NOT TRUE
       ORDER BY b.due_at, b.id LIMIT s.wanted FOR UPDATE SKIP LOCKED) plain
     UNION ALL
     (SELECT keyed.id FROM (
@@ -83,6 +86,7 @@ WITH pick AS MATERIALIZED (
         AND b.queue = s.queue AND (b.share, b.limit_key, b.priority) >= (s.share, s.key, s.priority)
         AND (b.deadline IS NULL OR b.deadline > %(now)s)
         AND (b.wire_name || ' ' || b.payload_version = ANY (%(others)s::text[])) IS NOT TRUE
+        AND (b.wire_name = ANY (%(paused)s::text[])) IS NOT TRUE
       ORDER BY b.share, b.limit_key, b.priority, b.due_at, b.id LIMIT s.wanted + 64) x
     CROSS JOIN LATERAL (
       SELECT t.id FROM {job} t
@@ -233,6 +237,7 @@ def _lease_parameters(
     return {
         "size": limit,
         "others": session.memory(LeftToOthers).by(request.pump_id, now=now) or None,
+        "paused": session.memory(PausedTypes).names or None,
         "now": now,
         "expires": now + request.lease_duration,
         "pump": request.pump_id,

@@ -9,6 +9,7 @@ from uuid import UUID
 from backwave_django.core.claim.tables import Level, Page
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.limits.subqueues import Position, Subqueue
+from backwave_django.store.claim.paused_types import PausedTypes
 from backwave_django.store.report.unroutable import LeftToOthers
 from backwave_django.store.sql.executor import Executor, R
 from backwave_django.store.sql.session import Session
@@ -139,9 +140,12 @@ def list_subqueues(session: Session, queue: str, *, limit: int) -> dict[Subqueue
 
 
 _IN_TIME: Final = "(j.deadline IS NULL OR j.deadline > %(now)s)"
-_WANTED: Final = "NOT (j.wire_name || ' ' || j.payload_version) {any:others}"
+_NOT_PAUSED: Final = " AND (j.wire_name {any:paused}) IS NOT TRUE"
+_WANTED: Final = "NOT (j.wire_name || ' ' || j.payload_version) {any:others}" + _NOT_PAUSED
 # On MySQL, an empty list is (NULL), and NOT would never be true.
-_WANTED_OR_NULL: Final = "(CONCAT(j.wire_name, ' ', j.payload_version) {any:others}) IS NOT TRUE"
+_WANTED_OR_NULL: Final = (
+    "(CONCAT(j.wire_name, ' ', j.payload_version) {any:others}) IS NOT TRUE" + _NOT_PAUSED
+)
 
 
 def _first_jobs_text(columns: str, *, keyed: bool, wanted: str) -> str:
@@ -228,6 +232,7 @@ def read_jobs(
         "keys": [key for _share, key in keyed],
         "has_plain": len(keyed) < len(subqueues),
         "others": session.memory(LeftToOthers).by(request.pump_id, now=now),
+        "paused": session.memory(PausedTypes).names,
         "limit": limit,
         "now": now,
     }

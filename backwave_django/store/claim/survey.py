@@ -13,6 +13,7 @@ from backwave_django.core.claim.tables import Level, Survey
 from backwave_django.core.limits.keys import Declared, queue_key
 from backwave_django.core.limits.windows import UnreadableWindow, stored_window
 from backwave_django.logs import SafeLogger
+from backwave_django.store.claim.paused_types import ANY_UNFINISHED, read_pauses, restore_resumed
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.pause_of_all import unless_all_paused
 from backwave_django.store.sql.session import Session
@@ -26,7 +27,8 @@ class _Row(NamedTuple):
     """A queue that is not paused, with one priority of its plain or its keyed jobs, if it has any.
 
     ``limited`` means that an operator has set a limit or a window. ``hours`` is that window. No due
-    job is later than ``last_due``, which is ``None`` if none is due.
+    job is later than ``last_due``, which is ``None`` if none is due. ``any_type_pause`` means that
+    the pause of some job type is unfinished.
     """
 
     name: str
@@ -36,6 +38,7 @@ class _Row(NamedTuple):
     priority: int | None
     last_due: datetime | None
     next_due: datetime | None
+    any_type_pause: bool
     clock: datetime
     began: datetime
 
@@ -65,10 +68,11 @@ SELECT s.value AS name,
     WHERE j.state = 'scheduled' AND j.queue = %(value)s
       AND (j.share > '' OR j.share = '' AND j.limit_key IS NOT NULL)
     ORDER BY j.share DESC, j.limit_key DESC LIMIT 1) IS NOT NULL AS is_keyed,
-  NULL AS priority, NULL AS last_due, NULL AS next_due, {clock} AS clock, {clock} AS began
+  NULL AS priority, NULL AS last_due, NULL AS next_due, ANY_TYPE_PAUSE AS any_type_pause,
+  {clock} AS clock, {clock} AS began
 FROM (SELECT %(value)s AS value) s LEFT JOIN {queue} q ON q.name = %(value)s
 WHERE IS_NOT_PAUSED
-""".replace("IS_NOT_PAUSED", _IS_NOT_PAUSED),
+""".replace("IS_NOT_PAUSED", _IS_NOT_PAUSED).replace("ANY_TYPE_PAUSE", ANY_UNFINISHED),
     _Row,
 )
 
@@ -144,9 +148,11 @@ WITH RECURSIVE served(name, limited, hours) AS (
   FROM {texts:queues} LEFT JOIN {queue} q ON q.name = s.value
   WHERE IS_NOT_PAUSED),LEVELS
 SELECT served.name, served.limited, served.hours, l.is_keyed, l.priority, l.last_due, l.next_due,
-  {clock} AS clock, COALESCE({now}, {clock}) AS began
+  ANY_TYPE_PAUSE AS any_type_pause, {clock} AS clock, COALESCE({now}, {clock}) AS began
 FROM served LEFT JOIN (SELECT * FROM plain UNION ALL SELECT * FROM keyed) l ON l.queue = served.name
-""".replace("IS_NOT_PAUSED", _IS_NOT_PAUSED).replace("LEVELS", f"{_PLAIN_CTES},{_KEYED_CTES}"),
+""".replace("IS_NOT_PAUSED", _IS_NOT_PAUSED)
+    .replace("ANY_TYPE_PAUSE", ANY_UNFINISHED)
+    .replace("LEVELS", f"{_PLAIN_CTES},{_KEYED_CTES}"),
     _Row,
     stepwise=_survey_in_steps,
 )
@@ -155,8 +161,15 @@ FROM served LEFT JOIN (SELECT * FROM plain UNION ALL SELECT * FROM keyed) l ON l
 def survey(
     session: Session, queues: Sequence[str], *, declared: Declared, now: datetime
 ) -> tuple[Survey, timedelta]:
-    """Find the levels of ``queues`` that are open and not paused. Also return the time taken."""
-    rows = session.executor.fetch(SURVEY, {"queues": list(queues), "now": now})
+    """Find the levels of ``queues`` that are open and not paused. Also return the time taken.
+
+    This also reads which job types are paused, and restores some jobs of those that were resumed.
+    """
+    parameters = {"queues": list(queues), "now": now}
+    rows = session.executor.fetch(SURVEY, parameters)
+    pauses = read_pauses(session, any_unfinished=bool(rows and rows[0].any_type_pause), now=now)
+    if restore_resumed(session, pauses, now=now):
+        rows = session.executor.fetch(SURVEY, parameters)
     if not rows:
         return Survey([], frozenset(), clock=session.clock()), timedelta(0)
     limited = frozenset(

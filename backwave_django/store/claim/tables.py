@@ -20,6 +20,7 @@ from backwave_django.core.limits.capacity import Capacity, Reservation
 from backwave_django.core.limits.subqueues import Position, QueueAndKey, Subqueue
 from backwave_django.store.claim import capacity, reservations
 from backwave_django.store.claim.fast_path import KnownLevels
+from backwave_django.store.claim.paused_types import park_paused
 from backwave_django.store.claim.subqueues import list_subqueues, read_jobs, read_page
 from backwave_django.store.claim.survey import survey
 from backwave_django.store.sql.faults import database_errors, is_lock_timeout
@@ -47,13 +48,23 @@ class SqlTables(ClaimTables):
         self._uncommitted: list[LeasedJob] = []
         self._transaction = ExitStack()
         self._has_begun = False
+        #: Whether there may be more paused jobs to park, so that another claim should follow.
+        self.is_parking = False
 
     def survey(self) -> Survey:
-        """Return the levels that have scheduled jobs, and remember them for the fast path."""
+        """Return the levels that have scheduled jobs, and remember them for the fast path.
+
+        While a job type is paused, this also parks some of its jobs.
+        """
         queues = tuple(dict.fromkeys(self._request.queues))
         found, cost = survey(self._session, queues, declared=self._request.declared, now=self._now)
         self._session.memory(KnownLevels).learn(queues, found, cost=cost, now=self._now)
-        return found
+        self.is_parking, crowded = park_paused(self._session, found.levels, now=self._now)
+        levels = [
+            level._replace(keyed_until=None) if (level.queue, level.priority) in crowded else level
+            for level in found.levels
+        ]
+        return found._replace(levels=levels)
 
     def read_page(self, level: Level, *, after: Position, size: int) -> Page:
         """Read the next due keyed jobs of a level."""

@@ -44,7 +44,7 @@ from backwave_django.models import (
 )
 from backwave_django.models.choices import FAILING_STATES, TERMINAL_STATES
 from backwave_django.models.environment import Environment
-from backwave_django.models.queue import Hold, Reservation
+from backwave_django.models.queue import Hold, JobTypePause, ParkedJob, Reservation
 
 #: A function of an executor and parameters, which returns the rows of a statement.
 Steps: TypeAlias = "Callable[[Any, Mapping[str, Any]], list[Any]]"
@@ -64,6 +64,8 @@ _MODELS: Final[dict[str, type[models.Model]]] = {
     "former_pump": FormerPump,
     "environment": Environment,
     "queue": Queue,
+    "type_pause": JobTypePause,
+    "parked": ParkedJob,
     "limit": Limit,
     "bucket": Bucket,
     "hold": Hold,

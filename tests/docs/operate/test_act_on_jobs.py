@@ -54,6 +54,16 @@ def test_code_limits_the_queue_and_requeues(project, failed_mail):
     assert Limit.objects.filter(key="queue:mail").exists()
 
 
+def test_paused_type_waits_until_it_is_resumed(project, harness):
+    project.module("orders.carrier", book=lambda _order_id: None, Unavailable=ConnectionError)
+    handle = project.run(GUIDE.block("def book_shipment")).book_shipment.enqueue(1)
+    name = {"orders.book_shipment": handle.refresh().record.wire_name}
+    manage(GUIDE.command("backwave_pause --type"), replace=name)
+    assert harness.run_until_idle() == 0
+    manage(GUIDE.command("backwave_resume --type"), replace=name)
+    assert harness.run_until_idle() == 1
+
+
 def test_outage_pauses_the_queue_and_uses_no_attempt(project, harness):
     calls = []
 

@@ -6,10 +6,13 @@ level AS MATERIALIZED (
   FROM asked l LEFT JOIN "backwave_queue" q ON q.name = l.queue
   WHERE (q.name IS NULL OR (q."window" IS NULL
       AND (NOT q.paused OR q.paused_until <= %(now)s)))
-    AND NOT EXISTS (SELECT 1 FROM "backwave_queue" a WHERE a.name = '' AND a.paused AND (a.paused_until IS NULL OR a.paused_until > %(now)s))
+    AND NOT EXISTS (SELECT 1 FROM "backwave_queue" a WHERE a.name = '' AND a.paused AND (a.paused_until IS NULL OR a.paused_until > %(now)s)) AND NOT EXISTS (SELECT FROM "backwave_jobtypepause" u WHERE u.is_finished = false
+      AND (u.paused_until IS NULL OR u.paused_until > %(now)s)
+      AND (u.name = ANY (%(paused)s::text[])) IS NOT TRUE)
     AND (SELECT c.key FROM "backwave_limit" c WHERE c.key = ('queue:' || l.queue)) IS NULL
     AND NOT EXISTS (SELECT FROM asked a CROSS JOIN LATERAL (
-      SELECT FROM "backwave_job" k WHERE k.state = 'scheduled' AND k.limit_key IS NOT NULL AND k.run >= 0 AND k.queue = a.queue AND k.priority = a.priority
+      SELECT FROM "backwave_job" k CROSS JOIN generate_series(1, (SELECT 1)) AS one_row
+      WHERE k.state = 'scheduled' AND k.limit_key IS NOT NULL AND k.run >= 0 AND k.queue = a.queue AND k.priority = a.priority
         AND k.due_at > %(keyed_after)s AND k.due_at <= %(now)s ORDER BY k.due_at LIMIT 1) keyed)
   ORDER BY l.ord),
 pick AS MATERIALIZED (
@@ -21,6 +24,7 @@ pick AS MATERIALIZED (
       AND (b.due_at, b.id) >= (level.floor_due, level.floor_id)
       AND (b.deadline IS NULL OR b.deadline > %(now)s)
       AND (b.wire_name || ' ' || b.payload_version = ANY (%(others)s::text[])) IS NOT TRUE
+      AND (b.wire_name = ANY (%(paused)s::text[])) IS NOT TRUE
     ORDER BY b.due_at, b.id LIMIT %(size)s FOR UPDATE SKIP LOCKED) j LIMIT %(size)s),
 
 claimed AS (

@@ -9,18 +9,20 @@ WITH pick AS MATERIALIZED (
         AND b.priority = s.priority AND b.due_at <= %(now)s
         AND (b.deadline IS NULL OR b.deadline > %(now)s)
         AND (b.wire_name || ' ' || b.payload_version = ANY (%(others)s::text[])) IS NOT TRUE
+        AND (b.wire_name = ANY (%(paused)s::text[])) IS NOT TRUE
       ORDER BY b.due_at, b.id LIMIT s.wanted FOR UPDATE SKIP LOCKED) plain
     UNION ALL
     (SELECT keyed.id FROM (
-      SELECT b.id, b.share, b.limit_key, b.priority FROM "backwave_job" b
+      SELECT b.ctid, b.share, b.limit_key, b.priority FROM "backwave_job" b CROSS JOIN generate_series(1, (SELECT 1)) AS one_row
       WHERE s.key IS NOT NULL AND b.state = 'scheduled' AND b.limit_key IS NOT NULL
         AND b.queue = s.queue AND (b.share, b.limit_key, b.priority) >= (s.share, s.key, s.priority)
         AND (b.deadline IS NULL OR b.deadline > %(now)s)
         AND (b.wire_name || ' ' || b.payload_version = ANY (%(others)s::text[])) IS NOT TRUE
+        AND (b.wire_name = ANY (%(paused)s::text[])) IS NOT TRUE
       ORDER BY b.share, b.limit_key, b.priority, b.due_at, b.id LIMIT s.wanted + 64) x
     CROSS JOIN LATERAL (
       SELECT t.id FROM "backwave_job" t
-      WHERE (x.share, x.limit_key, x.priority) = (s.share, s.key, s.priority) AND t.id = x.id
+      WHERE (x.share, x.limit_key, x.priority) = (s.share, s.key, s.priority) AND t.ctid = x.ctid
         AND (t.state = 'scheduled' AND t.queue = s.queue AND t.limit_key = s.key
           AND t.due_at <= %(now)s AND (t.deadline IS NULL OR t.deadline > %(now)s)) IS TRUE
       FOR UPDATE SKIP LOCKED) keyed

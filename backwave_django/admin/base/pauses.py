@@ -1,0 +1,68 @@
+"""The form that pauses a queue or a job type."""
+
+from collections.abc import Mapping
+from datetime import datetime, timedelta
+from typing import Any, Final
+
+from django import forms
+from django.contrib.admin import widgets
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
+
+from backwave_django.admin.base.actions import ActionForm
+from backwave_django.core.errors import InvalidOption
+
+UNTIL_TIME: Final = "time"
+_DATE: Final = gettext_lazy("Date")
+_TIME: Final = gettext_lazy("Time")
+SPANS: Final = {
+    "30": timedelta(minutes=30),
+    "60": timedelta(hours=1),
+    "240": timedelta(hours=4),
+    "1440": timedelta(days=1),
+}
+
+
+class _DateAndTime(widgets.AdminSplitDateTime):
+    """Django's date and time inputs, each with a label for screen readers."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        for part, label in zip(self.widgets, (_DATE, _TIME), strict=True):
+            part.attrs["aria-label"] = label
+
+
+class PauseForm(ActionForm):
+    """The form that asks how long a pause lasts, and why."""
+
+    length = forms.ChoiceField(
+        label=gettext_lazy("Pause"),
+        required=False,
+        choices=[
+            ("", gettext_lazy("until you resume it")),
+            ("30", gettext_lazy("for 30 minutes")),
+            ("60", gettext_lazy("for 1 hour")),
+            ("240", gettext_lazy("for 4 hours")),
+            ("1440", gettext_lazy("for 1 day")),
+            (UNTIL_TIME, gettext_lazy("until a time")),
+        ],
+    )
+    until = forms.SplitDateTimeField(
+        label=gettext_lazy("Until"),
+        required=False,
+        widget=_DateAndTime,
+        help_text=gettext_lazy("Only for “until a time”."),
+    )
+
+
+def end_of_pause(values: Mapping[str, Any], *, now: datetime) -> datetime | None:
+    """Return the end that a ``PauseForm`` asks for, or ``None``. Raises ``InvalidOption``."""
+    length = values["length"]
+    until: datetime | None = values["until"]
+    if length in SPANS:
+        if until is not None:
+            raise InvalidOption("until", until, _("choose a length or enter a time, not both"))
+        return now + SPANS[length]
+    if length == UNTIL_TIME and until is None:
+        raise InvalidOption("until", until, _("enter a date and a time"))
+    return until

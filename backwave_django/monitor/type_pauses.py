@@ -1,0 +1,28 @@
+"""The job types that operators have paused."""
+
+from collections.abc import Iterable, Iterator
+from datetime import datetime
+
+from django.db.models import Q
+from django.utils.translation import gettext as _
+
+from backwave_django.conf import get_config
+from backwave_django.models.queue import JobTypePause
+from backwave_django.monitor.pumps import PumpView, pumps_before_1_1
+
+
+def paused_types(*, clock: datetime) -> dict[str, JobTypePause]:
+    """Return the pauses that had not ended at ``clock``, by job name."""
+    pauses = JobTypePause.objects.using(get_config().database).order_by("name")
+    active = pauses.filter(Q(paused_until=None) | Q(paused_until__gt=clock))
+    return {pause.name: pause for pause in active}
+
+
+def old_pump_warnings(pumps: Iterable[PumpView]) -> Iterator[str]:
+    """Yield a warning if some of ``pumps`` would start the jobs of a paused type."""
+    if old := pumps_before_1_1(pumps):
+        text = _(
+            "Pumps of older versions, such as %(pump)s, ignore the pause of a job type. Replace "
+            "them, or pause the queue."
+        )
+        yield text % {"pump": min(old, key=lambda pump: pump.pk)}

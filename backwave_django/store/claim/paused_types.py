@@ -1,0 +1,171 @@
+"""Paused job types in a claim: which types to skip, and which jobs to park or restore.
+
+The survey says whether any pause is unfinished. Only then does a claim do any of this. It reads one
+page of each level's due jobs, from where the last claim stopped, and parks the paused ones.
+"""
+
+from collections.abc import Iterator, Sequence
+from datetime import datetime, timedelta
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from msgspec import Struct, field
+
+from backwave_django.core.claim.tables import Level
+from backwave_django.core.limits.subqueues import START
+from backwave_django.store.parking import BATCH, SELECT_PAUSES, Pause, park, restore
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
+
+#: How often a pump that has read all due jobs of a level reads those that have become due since.
+_READ_EVERY: Final = timedelta(seconds=1)
+#: A scan starts again this long after it has reached the end, to find jobs that were locked or
+#: committed late. Each page adds to the wait, so that long scans take a fixed share of the time.
+_RESCAN_AFTER: Final = timedelta(seconds=10)
+_RESCAN_AFTER_PER_PAGE: Final = timedelta(milliseconds=200)
+
+#: SQL that is true if a claim has to deal with pauses.
+ANY_UNFINISHED: Final = "EXISTS (SELECT 1 FROM {type_pause} u WHERE u.is_finished = {false})"
+#: SQL for PostgreSQL that is true unless a type is paused that is not in the list ``paused``.
+NO_UNKNOWN_PAUSE: Final = """NOT EXISTS (SELECT FROM {type_pause} u WHERE u.is_finished = false
+      AND (u.paused_until IS NULL OR u.paused_until > %(now)s)
+      AND (u.name = ANY (%(paused)s::text[])) IS NOT TRUE)"""
+_UNFINISHED: Final = Statement(SELECT_PAUSES + " WHERE p.is_finished = {false}", Pause)
+
+
+class _DueJob(NamedTuple):
+    due_at: datetime
+    id: UUID
+    wire_name: str
+
+
+def _page_of(jobs: str) -> Statement[_DueJob]:
+    text = f"""
+SELECT j.due_at, j.id, j.wire_name FROM {jobs} AND j.queue = %(queue)s AND j.priority = %(priority)s
+  AND j.due_at <= %(now)s AND AFTER
+ORDER BY j.due_at, j.id LIMIT %(size)s"""  # noqa: S608 - constants
+    return Statement(
+        text.replace("AFTER", "(j.due_at, j.id) > (%(due_at)s, %(id)s)"),
+        _DueJob,
+        stepwise=text.replace(
+            "AFTER", "(j.due_at > %(due_at)s OR j.due_at = %(due_at)s AND j.id > %(id)s)"
+        ),
+    )
+
+
+PLAIN_PAGE: Final = _page_of(
+    "{job} j{index:backwave_job_claim} WHERE j.state = 'scheduled' AND j.limit_key IS NULL"
+)
+KEYED_PAGE: Final = _page_of(
+    "{job} j{index:backwave_job_claim_due} {in_index_order} WHERE {by_due_time:j}"
+)
+
+
+class _Scan(Struct):
+    """A pump's progress through the plain or the keyed due jobs of one level."""
+
+    due_at: datetime = START.due_at
+    id: UUID = UUID(int=0)
+    pages: int = 0
+    #: When the scan last reached the end, or ``None`` while it has more to read.
+    caught_up_at: datetime | None = None
+    expires_at: datetime | None = None
+
+    def advance(self, page: Sequence[_DueJob], *, now: datetime) -> None:
+        self.pages += 1
+        if page:
+            self.due_at, self.id, _name = page[-1]
+        self.caught_up_at = now if len(page) < BATCH else None
+        if self.caught_up_at and self.expires_at is None:
+            self.expires_at = now + _RESCAN_AFTER + self.pages * _RESCAN_AFTER_PER_PAGE
+
+
+class PausedTypes(Struct):
+    """The names of the paused job types as a connection last read them, and its scans for jobs."""
+
+    names: list[str] = field(default_factory=list)
+    scans: dict[tuple[str, int, bool], _Scan] = field(default_factory=dict)
+
+    def update(self, names: list[str]) -> None:
+        """Remember the names, and start all scans again if they have changed."""
+        if names != self.names:
+            self.names, self.scans = names, {}
+
+
+class Parking(NamedTuple):
+    """What parking has left to do.
+
+    ``has_more`` means that the next claim should follow immediately. The keyed jobs of the
+    ``crowded`` levels are mostly paused ones, so a search among them would be slow.
+    """
+
+    has_more: bool = False
+    crowded: frozenset[tuple[str, int]] = frozenset()
+
+
+def read_pauses(session: Session, *, any_unfinished: bool, now: datetime) -> list[Pause]:
+    """Return the unfinished pauses, and remember which types the connection's claims must skip."""
+    pauses = session.executor.fetch(_UNFINISHED, {}) if any_unfinished else []
+    names = sorted(pause.name for pause in pauses if pause.is_active(now=now))
+    session.memory(PausedTypes).update(names)
+    return pauses
+
+
+def restore_resumed(session: Session, pauses: Sequence[Pause], *, now: datetime) -> bool:
+    """Restore some jobs of each pause that has ended. Return whether there was such a pause."""
+    ended = [pause.name for pause in pauses if not pause.is_active(now=now)]
+    for name in ended:
+        while restore(session, name, now=now) and session.exact:
+            pass
+    return bool(ended)
+
+
+def park_paused(session: Session, levels: Sequence[Level], *, now: datetime) -> Parking:
+    """Park the paused jobs in the next page of each level."""
+    memory = session.memory(PausedTypes)
+    has_more, crowded = False, set()
+    for level, is_keyed in _due_kinds(levels) if memory.names else ():
+        key = (level.queue, level.priority, is_keyed)
+        scan = memory.scans.setdefault(key, _Scan())
+        if session.exact or (scan.expires_at and scan.expires_at <= now):
+            scan = memory.scans[key] = _Scan()
+        elif scan.caught_up_at and abs(now - scan.caught_up_at) < _READ_EVERY:
+            continue
+        count = _park_page(session, level, scan, is_keyed=is_keyed, now=now)
+        while session.exact and not scan.caught_up_at:
+            count = _park_page(session, level, scan, is_keyed=is_keyed, now=now)
+        if not scan.caught_up_at:
+            has_more = True
+            if is_keyed and count > BATCH // 2:
+                crowded.add((level.queue, level.priority))
+    return Parking(has_more, frozenset(crowded))
+
+
+def _due_kinds(levels: Sequence[Level]) -> Iterator[tuple[Level, bool]]:
+    for level in levels:
+        if level.has_plain:
+            yield level, False
+        if level.keyed_until:
+            yield level, True
+
+
+def _park_page(
+    session: Session, level: Level, scan: _Scan, *, is_keyed: bool, now: datetime
+) -> int:
+    """Park the paused jobs in the scan's next page, and return their number."""
+    parameters = {
+        "queue": level.queue,
+        "priority": level.priority,
+        "due_at": scan.due_at,
+        "id": scan.id,
+        "size": BATCH,
+        "now": now,
+    }
+    page = session.executor.fetch(KEYED_PAGE if is_keyed else PLAIN_PAGE, parameters)
+    count = 0
+    for name in session.memory(PausedTypes).names:
+        if job_ids := [job.id for job in page if job.wire_name == name]:
+            park(session, name, job_ids, now=now)
+            count += len(job_ids)
+    scan.advance(page, now=now)
+    return count

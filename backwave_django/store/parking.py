@@ -1,0 +1,130 @@
+"""Parking: how the due jobs of a paused job type get out of the claim's way, and come back.
+
+Claims never lease a job of a paused type, but skipping such jobs takes time. So pumps *park* them:
+they postpone the jobs to the end of the pause, and keep the real due times in a table of their own.
+A parked job is not due, so it also raises no alert. When the pause has ended, pumps restore the due
+times, and the jobs regain their places in the queue.
+
+Both steps lock the pause's row. So no job is parked after the last one has been restored.
+"""
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from backwave_django.core.bounds import UNTIL_RESUMED
+from backwave_django.store.hints import announce_any
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Id, Statement
+from backwave_django.store.sql.steps import lock_found
+
+#: The maximum number of jobs that one transaction parks or restores.
+BATCH: Final = 1_000
+
+
+class Pause(NamedTuple):
+    """The pause of the job type ``name``, which may have ended."""
+
+    name: str
+    paused_until: datetime | None
+    is_finished: bool = False
+
+    def is_active(self, *, now: datetime) -> bool:
+        """Return whether the job type is paused at ``now``."""
+        return not self.is_finished and (self.paused_until is None or self.paused_until > now)
+
+
+SELECT_PAUSES: Final = "SELECT p.name, p.paused_until, p.is_finished FROM {type_pause} p"
+_LOCK_PAUSE: Final = Statement(SELECT_PAUSES + " WHERE p.name = %(name)s {lock:p}", Pause)
+_LOCK_JOBS: Final = Statement(lock_found("job", among="jobs"), Id)
+_LOCK_DUE_JOBS: Final = Statement(
+    lock_found(
+        "job", among="jobs", still="AND (t.state = 'scheduled' AND t.due_at <= %(now)s) IS TRUE"
+    ),
+    Id,
+)
+_PARKED_BEFORE: Final = Statement("SELECT p.id FROM {parked} p WHERE p.id {any:jobs}", Id)
+_EXTEND: Final = Statement("UPDATE {parked} SET parked_until = %(until)s WHERE id {any:jobs}")
+_SAVE_DUE_TIMES: Final = Statement(
+    """
+INSERT INTO {parked} (id, wire_name, due_at, parked_until)
+SELECT j.id, j.wire_name, j.due_at, {instant:until} FROM {job} j{index:PRIMARY}
+WHERE j.id {any:jobs}
+"""
+)
+_POSTPONE: Final = Statement(
+    "UPDATE {job}{index:PRIMARY} SET due_at = %(until)s WHERE id {any:jobs}"
+)
+_OLDEST_PARKED: Final = Statement(
+    """
+SELECT p.id FROM {parked} p {in_index_order}
+WHERE p.wire_name = %(name)s ORDER BY p.due_at LIMIT %(limit)s
+""",
+    Id,
+)
+_EXISTING: Final = Statement("SELECT j.id FROM {job} j WHERE j.id {any:jobs}", Id)
+# A job that has got another due time meanwhile, for example from a debounce, keeps that one.
+_RESTORE: Final = Statement(
+    """
+UPDATE {job}{index:PRIMARY} SET due_at = (SELECT p.due_at FROM {parked} p WHERE p.id = {job}.id)
+WHERE id {any:jobs} AND due_at = (SELECT p.parked_until FROM {parked} p WHERE p.id = {job}.id)
+"""
+)
+_FORGET: Final = Statement("{delete:parked jobs}")
+_FINISH: Final = Statement("UPDATE {type_pause} SET is_finished = {true} WHERE name = %(name)s")
+
+
+def lock_pause(session: Session, name: str) -> Pause:
+    """Lock and return the pause of a job type, which must have a row."""
+    return session.executor.fetch(_LOCK_PAUSE, {"name": name})[0]
+
+
+def park(session: Session, name: str, job_ids: Sequence[UUID], *, now: datetime) -> None:
+    """Park these due jobs of the type ``name``, if it is still paused. Locked jobs are skipped."""
+    executor = session.executor
+    with executor.transaction():
+        pause = lock_pause(session, name)
+        if not pause.is_active(now=now):
+            return
+        if not (locked := _select_ids(session, _LOCK_DUE_JOBS, job_ids, now=now)):
+            return
+        until = pause.paused_until or UNTIL_RESUMED
+        # A parked job is due again if the pause was extended, or if an operator chose "Run now".
+        parked_before = _select_ids(session, _PARKED_BEFORE, locked)
+        if parked_before:
+            executor.execute(_EXTEND, {"jobs": parked_before, "until": until})
+        if new := list(set(locked).difference(parked_before)):
+            executor.execute(_SAVE_DUE_TIMES, {"jobs": new, "until": until})
+        executor.execute(_POSTPONE, {"jobs": locked, "until": until})
+
+
+def restore(session: Session, name: str, *, now: datetime) -> bool:
+    """Restore the oldest parked jobs of a type whose pause has ended.
+
+    Return whether another call would restore more. Locked jobs are left for a later call.
+    """
+    executor = session.executor
+    with executor.transaction():
+        if lock_pause(session, name).is_active(now=now):
+            return False
+        parked = [row.id for row in executor.fetch(_OLDEST_PARKED, {"name": name, "limit": BATCH})]
+        locked = _select_ids(session, _LOCK_JOBS, parked)
+        skipped = set(_select_ids(session, _EXISTING, list(set(parked).difference(locked))))
+        if locked:
+            executor.execute(_RESTORE, {"jobs": locked})
+            announce_any(session)
+        if done := [job_id for job_id in parked if job_id not in skipped]:
+            executor.execute(_FORGET, {"jobs": done})
+        if len(parked) < BATCH and not skipped:
+            executor.execute(_FINISH, {"name": name})
+    return len(parked) == BATCH and bool(done)
+
+
+def _select_ids(
+    session: Session, statement: Statement[Id], job_ids: Sequence[UUID], **parameters: object
+) -> list[UUID]:
+    if not job_ids:
+        return []
+    rows = session.executor.fetch(statement, {"jobs": list(job_ids), **parameters})
+    return [row.id for row in rows]

@@ -1,0 +1,141 @@
+"""Pausing a job type in the admin, with the commands and through ``operations``."""
+
+from datetime import timedelta
+from io import StringIO
+
+import pytest
+from django.core.management import CommandError, call_command
+from django.urls import reverse
+from django.utils import timezone
+
+import backwave_django as backwave
+from backwave_django import monitor, operations
+from backwave_django.models import Job, OperatorAction
+from backwave_django.testing import Harness
+from tests.admin.conftest import VIEW, confirm, text_of, told
+from tests.support.builders import ACTOR
+from tests.support.factories import FailureGroupFactory, JobFactory, PumpFactory
+
+pytestmark = pytest.mark.django_db
+
+NAME = "pauses.export"
+OPERATOR = (*VIEW, "view_jobtype", "view_failuregroup", "pause_jobtype")
+PAUSE = reverse("admin:backwave_jobtype_pause", args=[NAME])
+RESUME = reverse("admin:backwave_jobtype_resume", args=[NAME])
+TYPES = reverse("admin:backwave_jobtype_changelist")
+FAILURES = reverse("admin:backwave_failuregroup_changelist")
+DASHBOARD = reverse("admin:app_list", args=["backwave"])
+
+
+@backwave.job(NAME, aliases=["pauses.old_export"])
+def export() -> None:
+    pass
+
+
+@backwave.job("pauses.mail")
+def mail() -> None:
+    pass
+
+
+def run(*arguments):
+    out = StringIO()
+    call_command(*arguments, stdout=out, stderr=out)
+    return out.getvalue()
+
+
+def alerts():
+    return monitor.alerts(clock=monitor.database_clock())
+
+
+@pytest.mark.parametrize("page", [TYPES, FAILURES])
+def test_operator_pauses_and_resumes_a_type_from_a_list(person, page):
+    JobFactory.create(
+        wire_name=NAME, state="dead_lettered", fingerprint="ab12", failed_at=timezone.now()
+    )
+    FailureGroupFactory.create(wire_name=NAME, fingerprint="ab12")
+    client = person(*OPERATOR)
+    assert PAUSE in text_of(client.get(page))
+
+    response = confirm(client, PAUSE, length="60", reason="bad <deploy>")
+    assert told(response) == [f"Paused job type {NAME}."]
+    assert "Reason: “bad &lt;deploy&gt;”. The pause ends in " in text_of(response)
+    assert RESUME in text_of(client.get(page))
+    dashboard = text_of(client.get(DASHBOARD))
+    assert f"Job type {NAME} is paused." in dashboard
+    assert "old_export is paused" not in dashboard
+    assert RESUME in dashboard
+
+    assert told(confirm(client, RESUME, reason="fixed")) == [f"Resumed job type {NAME}."]
+    assert "is paused." not in text_of(client.get(DASHBOARD))
+    entries = OperatorAction.objects.filter(target_kind="job_type", target=NAME).order_by("pk")
+    assert [(entry.action, entry.reason, entry.after["paused"]) for entry in entries] == [
+        ("pause", "bad <deploy>", True),
+        ("resume", "fixed", False),
+    ]
+
+
+def test_pause_needs_its_permission_and_a_reason(person):
+    client = person(*VIEW, "view_jobtype", "pause_queue")
+    assert PAUSE not in text_of(client.get(TYPES))
+    assert client.post(PAUSE, {"seen": 0, "reason": "outage"}).status_code == 403
+    assert "reason" in confirm(person(*OPERATOR), PAUSE).context["form"].errors
+    assert not OperatorAction.objects.exists()
+
+
+def test_paused_jobs_wait_and_say_why_while_others_run(person):
+    with Harness() as harness:
+        handle, other = export.enqueue(), mail.enqueue()
+        under_alias = export.enqueue()
+        Job.objects.filter(pk=under_alias.id).update(wire_name="pauses.old_export")
+        run("backwave_pause", "--type", f" {NAME.upper()} ", "--reason=outage", "--actor=maria")
+        assert harness.run_until_idle() == 1
+        assert other.refresh().state == "succeeded"
+        assert harness.advance(days=3) == 0
+
+        why = run("backwave_why", str(handle.id))
+        assert f"Job type {NAME} is paused. maria paused it" in why
+        assert "is due" not in why
+        page = person().get(reverse("admin:backwave_job_change", args=[handle.id]))
+        assert "when its type is resumed" in text_of(page)
+
+        assert run("backwave_resume", "--type", NAME) == f"Resumed job type {NAME}.\n"
+        assert harness.run_until_idle() == 2
+    assert run("backwave_resume", "--type", NAME) == f"Job type {NAME} is not paused.\n"
+
+
+def test_timed_pause_ends_and_never_shortens_another():
+    with Harness() as harness:
+        export.enqueue()
+        until = harness.now + timedelta(hours=4)
+        assert operations.pause_job_type(NAME, until=until, actor=ACTOR, now=harness.now)
+        with pytest.raises(CommandError, match="resume the job type first"):
+            run("backwave_pause", "--type", NAME, "--for=1h")
+        assert harness.advance(hours=3) == 0
+        assert harness.advance(hours=2) == 1
+
+
+def test_misspelt_type_is_refused():
+    with pytest.raises(CommandError, match=f"Did you mean '{NAME}'"):
+        run("backwave_pause", "--type", "pauses.exprot")
+    assert not OperatorAction.objects.exists()
+
+
+def test_jobs_that_a_pause_has_held_raise_no_alarm_during_it_or_just_after_it(settings):
+    settings.BACKWAVE = {**settings.BACKWAVE, "MAX_WAIT": {"default": 60}}
+    now = timezone.now()
+    long_ago = now - timedelta(minutes=30)
+    PumpFactory.create(queues=["default"], seen_at=now, enforces_strict_rates=True)
+    JobFactory.create(wire_name=NAME, due_at=long_ago, created_at=long_ago)
+    assert "backlog" in [alert.code for alert in alerts()]
+    run("backwave_pause", "--type", NAME)
+    assert [(alert.code, alert.severe) for alert in alerts()] == [("paused_type", False)]
+    run("backwave_resume", "--type", NAME)
+    assert alerts() == ()
+
+
+def test_pump_that_ignores_the_pause_is_named(person):
+    pump = PumpFactory.create(seen_at=timezone.now(), enforces_strict_rates=False)
+    warning = f"such as {pump}, ignore the pause"
+    assert warning in text_of(person(*OPERATOR).get(PAUSE))
+    assert warning in run("backwave_pause", "--type", NAME)
+    assert any(warning in alert.text for alert in alerts())
