@@ -347,6 +347,21 @@ def test_paused_queue_is_resumed(admin_client, way):
     assert_finished()
 
 
+@follows("alert paused_type")
+@pytest.mark.parametrize("way", ["button", "command"])
+def test_paused_job_type_is_resumed(admin_client, way):
+    step.enqueue()
+    operations.pause_job_type(step.wire_name, actor=Actor(name="maria"), now=timezone.now())
+    run_pumps()
+    assert Job.objects.get().run == 0
+    if way == "command":
+        follow(alert("paused_type").remedy)
+    else:
+        confirm(admin_client, links(admin_client)["Resume job type…"].url, reason="over")
+    run_pumps()
+    assert_finished()
+
+
 @follows("alert unreadable")
 def test_rate_and_window_that_cannot_be_read_are_replaced():
     step.enqueue()
