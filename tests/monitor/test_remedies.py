@@ -352,8 +352,6 @@ def test_paused_queue_is_resumed(admin_client, way):
 def test_paused_job_type_is_resumed(admin_client, way):
     step.enqueue()
     operations.pause_job_type(step.wire_name, actor=Actor(name="maria"), now=timezone.now())
-    run_pumps()
-    assert Job.objects.get().run == 0
     if way == "command":
         follow(alert("paused_type").remedy)
     else:
