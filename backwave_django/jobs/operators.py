@@ -31,7 +31,8 @@ def find_jobs(**conditions: object) -> list[JobHandle]:
     ``datetime`` or ``timedelta``.
     A time without an offset is in UTC. In a tenant, only its own jobs are found.
 
-    Raises ``InvalidOption`` without a condition, and for an unknown or empty one.
+    Raises ``InvalidOption`` without a condition, for an unknown or empty one, and if ``about``
+    names different rows in several tenants.
 
     >>> failed = divide.enqueue(1, 0).wait(5)
     >>> [each.id for each in backwave.find_jobs(state="dead_lettered")] == [failed.id]

@@ -75,10 +75,15 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) 
         ids, now = dict.fromkeys(options["job"]), monitor.database_clock()
         check_changed(act_and_report(command, action, ids, now=now, **how))
         return
-    wanted = _filter(command, texts)
-    states = operations.target_states(action, wanted.state)
-    states |= CANCELLABLE if options["dry_run"] and options.get("include_waiting") else set()
-    selection = monitor.Selection(wanted, states=states)
+    try:
+        wanted = _filter(command, texts)
+        states = operations.target_states(action, wanted.state)
+        states |= CANCELLABLE if options["dry_run"] and options.get("include_waiting") else set()
+        selection = monitor.Selection(wanted, states=states)
+    except InvalidOption as error:
+        raise CommandError(f"{_OPTIONS[error.option]}={error.value}: {error.hint}") from None
+    if selection.tenant_note:
+        command.stderr.write(selection.tenant_note)
     if action == "delete":
         _print_schedules(command, wanted)
     if options["dry_run"]:
@@ -109,10 +114,7 @@ def _print_dry_run(
 
 
 def _filter(command: BaseCommand, texts: dict[str, str]) -> monitor.JobConditions:
-    try:
-        wanted = monitor.JobConditions(texts, monitor.database_clock())
-    except InvalidOption as error:
-        raise CommandError(f"{_OPTIONS[error.option]}={error.value}: {error.hint}") from None
+    wanted = monitor.JobConditions(texts, monitor.database_clock())
     for name in ("since", "until"):
         if at := monitor.read_time(texts.get(name, ""), option=name):
             assume_utc(command, _OPTIONS[name], at)

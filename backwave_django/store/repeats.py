@@ -1,16 +1,14 @@
 """Jobs whose unique key has succeeded since, so that a requeue would repeat finished work."""
 
 import json
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from backwave_django.conf import get_config
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.runtime.carried import load_tenants
-from backwave_django.jobs.tags import CARRIED
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
+from backwave_django.store.tenant_jobs import tenant_in
 
 
 class _Job(NamedTuple):
@@ -46,12 +44,14 @@ def _is_same_work(session: Session, job: _Job) -> bool:
     rule = None if job.if_duplicate else getattr(registry.declared(job.wire_name), "unique", None)
     if rule and rule.if_duplicate == "wait" and not rule.debounce:
         return False
-    tenants, own = load_tenants(), json.loads(job.tags)
-    # As at an enqueue, a job of the public schema counts for all tenants.
-    names, public = ({tenants.KEY}, {None, tenants.public_schema()}) if tenants else (set(), {None})
-    carried = {CARRIED + entry[0]: repr(entry).lower() for entry in get_config().carry.items()}
-    names |= {name for name, words in carried.items() if "tenant" in words or "schema" in words}
-    if job.key_has_succeeded or names.isdisjoint(own):
+    own = tenant_in(json.loads(job.tags))
+    if job.key_has_succeeded or not own:
         return True
-    successes = (json.loads(row.tags) for row in session.executor.fetch(_TAGS, {"job": job.id}))
-    return any(all(len({own.get(n), x.get(n)} - public) <= 1 for n in names) for x in successes)
+    successes = session.executor.fetch(_TAGS, {"job": job.id})
+    return any(_shares_keys(own, row.tags) for row in successes)
+
+
+def _shares_keys(tenant: Mapping[str, object], other_tags: str) -> bool:
+    # As at an enqueue, a job of the public schema counts for all tenants.
+    other = tenant_in(json.loads(other_tags))
+    return all(tenant[name] == other[name] for name in tenant.keys() & other.keys())

@@ -1,9 +1,10 @@
 """The jobs that the current tenant of django-tenants may reach. The public schema reaches all."""
 
+from collections.abc import Mapping
 from uuid import UUID
 
 from backwave_django.conf import get_config
-from backwave_django.jobs.runtime.carried import tenant_tags
+from backwave_django.jobs.runtime.carried import load_tenants, tenant_tags
 from backwave_django.jobs.runtime.context import current
 from backwave_django.jobs.tags import CARRIED
 from backwave_django.models import Job
@@ -18,3 +19,12 @@ def foreign_jobs(**lookups: object) -> set[UUID]:
     assumed = {name: value for name, value in own.items() if CARRIED not in name}
     found = {job_id for job_id, tags in rows if not own.items() <= (assumed | tags).items()}
     return found - {getattr(current(), "job_id", None)}
+
+
+def tenant_in(tags: Mapping[str, object]) -> dict[str, object]:
+    """Return the tags of a job that say which tenant it belongs to; none for the public schema."""
+    tenants = load_tenants()
+    names, public = ({tenants.KEY}, {tenants.public_schema()}) if tenants else (set(), set())
+    carried = {CARRIED + entry[0]: repr(entry).lower() for entry in get_config().carry.items()}
+    names |= {name for name, words in carried.items() if "tenant" in words or "schema" in words}
+    return {name: value for name, value in tags.items() if name in names and value not in public}

@@ -85,6 +85,8 @@ class JobChangeList(KeysetChangeList):
     finds_texts = False
     #: The note on the masked arguments that the search has skipped.
     skipped_note = ""
+    #: The note on the tenants whose jobs the ``about`` filter has found.
+    tenants_note = ""
 
     def get_queryset(
         self, request: HttpRequest, exclude_parameters: list[str | None] | None = None
@@ -172,6 +174,7 @@ class JobChangeList(KeysetChangeList):
 
     def read(self, **place: Cursor | None) -> Page:
         """Return one page. If no index serves the conditions, scan a limited number of jobs."""
+        self.tenants_note = selection.tenants_text(self.wanted.tenants())
         searched = self.wanted.searched(by_name=bool(self.term.strip()))
         if searched is not None and (sieve := self.wanted.sieve()):
             return self._sift(sieve, searched, place)

@@ -111,6 +111,8 @@ class JobSelection(Struct, frozen=True, dict=True):
         """Yield lines for the confirmation page: the search, and a summary of the jobs."""
         if SEARCH in self.by:
             yield format_html("{} <code>{}</code>", _("Search:"), self.by[SEARCH])
+        if self.selection is not None and self.selection.tenant_note:
+            yield self.selection.tenant_note
         if self.selection is not None and self.selection.skipped:
             yield monitor.skipped_text(self.selection.skipped)
         if self.total == 1:

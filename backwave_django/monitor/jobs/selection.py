@@ -22,6 +22,7 @@ from django.db.models.expressions import RawSQL
 from django.db.models.fields.json import KeyTextTransform
 from django.db.models.functions import Cast, Coalesce, Collate, Left
 from django.db.models.lookups import In, IsNull
+from django.utils.translation import gettext as _
 from msgspec.structs import replace
 
 from backwave_django.conf import get_config
@@ -32,8 +33,9 @@ from backwave_django.core.texts import same_word, trim
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.about import read_about
 from backwave_django.jobs.ids import first_id_at, read_id
-from backwave_django.jobs.runtime.carried import tenant_tags
+from backwave_django.jobs.runtime.carried import load_tenants, tenant_tags
 from backwave_django.jobs.tags import CARRIED
+from backwave_django.logs import warn_once
 from backwave_django.models import Dependency, FormerPump, Job, Lease, Outcome, Pump, Schedule
 from backwave_django.models.choices import FAILING_STATES, STATE_CHOICES, TERMINAL_STATES
 from backwave_django.monitor.database import TIMEOUT_SECONDS, connection, statement_timeout
@@ -45,6 +47,7 @@ from backwave_django.monitor.messages import MAX_READ, fold, last_error
 from backwave_django.monitor.pagination import Segment, scan, walk
 from backwave_django.store import load_database
 from backwave_django.store.sql.time_limits import StatementTimeout
+from backwave_django.store.tenant_jobs import tenant_in
 
 _Tagged = TypeVar("_Tagged", Job, Schedule)
 
@@ -66,6 +69,7 @@ _CLAIM_KEYED: Final = ("queue", "limit_key", "priority", "due_at", "id")
 #: The columns that pagination needs, and those that users see.
 _READ: Final = (*_CLAIM_KEYED, "terminal_at", "wire_name", "state")
 _PID_DIGITS: Final = 10
+_MAX_NAMED: Final = 10
 #: The maximum number of jobs that one page scans for conditions that no index serves.
 REACH: Final = 20_000
 #: How long a list searches for a text or a message, and how many jobs each statement reads.
@@ -321,9 +325,39 @@ class JobConditions:
             condition &= Q(pk__lt=first_id_at(min(until, self.now) + _SKEW))
         return condition
 
+    def tenants(self) -> list[str]:
+        """Return whose jobs ``about`` selects, if it names another row in each tenant.
+
+        Each tenant is given by its tag, and the public schema as ``""``. The list is empty in a
+        tenant, and if the subject is the same for all tenants.
+        """
+        about, tenants = self.texts.get("about"), load_tenants()
+        if not (about and tenants) or tenants.private_schema() or not tenants.has_own_rows(about):
+            return []
+        jobs = Job.objects.using(get_config().database).filter(self.narrow_to(self.state))
+        found = jobs.values_list("tags", flat=True).distinct().iterator()
+        return sorted({_label(tenant_in(tags)) for tags in found})
+
     def _instant(self, name: str) -> datetime | None:
         text = self.texts.get(name)
         return read_instant(text, option=name, now=self.now) if text else None
+
+
+def _label(tenant: Mapping[str, object]) -> str:
+    # Jobs of earlier releases have only the carried tag, so the tenant's key is a last resort.
+    names = sorted(name for name in tenant if name.startswith(CARRIED)) or tenant
+    return " ".join(f"{name}={tenant[name]}" for name in names)
+
+
+def _list_tenants(tenants: Sequence[str]) -> str:
+    named = [each or _("the public schema") for each in tenants[:_MAX_NAMED]]
+    return "; ".join([*named, "…"] if len(tenants) > _MAX_NAMED else named)
+
+
+def tenants_text(tenants: Sequence[str]) -> str:
+    """Return the note that names ``JobConditions.tenants``, or ``""`` if there is no tenant."""
+    text = _("Each tenant has its own row with this key. These jobs belong to: %(tenants)s.")
+    return text % {"tenants": _list_tenants(tenants)} if any(tenants) else ""
 
 
 def ended_by(job_ids: Sequence[UUID], at: datetime) -> Iterator[UUID]:
@@ -362,6 +396,8 @@ class Selection:
     Jobs that wait for others come first, the newest first, so that cancelling a parent neither
     releases nor ends a selected job before its turn. Ended jobs come oldest first, so that parents
     are requeued before their dependents.
+
+    Raises ``InvalidOption`` if ``about`` selects the jobs of different rows in several tenants.
     """
 
     def __init__(
@@ -371,6 +407,16 @@ class Selection:
         states: Collection[JobState],
         jobs: QuerySet[Job] | None = None,
     ) -> None:
+        tenants = wanted.tenants()
+        if len(tenants) > 1:
+            hint = _(
+                "each tenant has its own row with this key, and the jobs belong to: %(tenants)s. "
+                "Add one of these tags as a condition, work in that tenant, or choose jobs by ID"
+            )
+            about = wanted.texts["about"]
+            raise InvalidOption("about", about, hint % {"tenants": _list_tenants(tenants)})
+        #: The note that names the jobs' tenant, if the user may have meant another one.
+        self.tenant_note = "" if wanted.texts.get("tag") in tenants else tenants_text(tenants)
         if jobs is None:
             jobs = of_tenant(Job.objects.using(get_config().database).only(*_READ))
         chosen = states if wanted.state is None else {wanted.state} & set(states)
@@ -487,4 +533,7 @@ def schedules_about(wanted: JobConditions) -> list[str]:
 
 def find_jobs(conditions: Mapping[str, str], *, now: datetime) -> list[UUID]:
     """Return the IDs of the current tenant's jobs that meet ``conditions``. Naive times are UTC."""
-    return list(Selection(JobConditions(conditions, now), states=tuple(JobState)).ids())
+    selection = Selection(JobConditions(conditions, now), states=tuple(JobState))
+    if selection.tenant_note:
+        warn_once("find_jobs(about=...) was called in the public schema. %s", selection.tenant_note)
+    return list(selection.ids())

@@ -105,6 +105,16 @@ def test_public_row_is_not_linked_with_the_job_about_a_tenants_row(child_environ
     assert told(child_environ, "linking")[0] == expected
 
 
+@pytest.mark.long
+def test_subject_that_names_a_row_in_several_tenants_selects_no_jobs(child_environ):
+    seen, log = told(child_environ, "erasing")
+    assert (seen["waiting"], seen["left"]) == (3, ["public"]), log
+    owners = "the public schema; backwave.carry.tenant=acme; backwave.carry.tenant=globex"
+    assert [owners in each for each in seen["refusals"]] == [True] * 5, seen
+    assert re.search(r"(?s)tenant=acme.*pass --number 1", seen["one tenant"])
+    assert seen["list"]
+
+
 def test_check_refuses_tables_of_jobs_in_each_tenant(child_environ):
     with pytest.raises(AssertionError, match=r"backwave\.E057"):
         manage(child_environ, "check", IS_TENANT_APP="1")

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from functools import partial
 from importlib import import_module
+from io import StringIO
 from itertools import product
 
 import pytest
@@ -13,6 +14,8 @@ from asgiref.sync import async_to_sync, sync_to_async
 from django.apps import apps
 from django.contrib import admin
 from django.contrib.auth.models import Group, User
+from django.contrib.messages import get_messages
+from django.core.management import CommandError, call_command
 from django.db import connection, transaction
 from django.db.models.signals import post_migrate
 from django.test import Client
@@ -285,6 +288,48 @@ def linking(tenants):
             about = monitor.jobs_about("auth.group:1", clock=database_clock())
         found[name].append([str(each.job.pk) in jobs[name] for each in about])
     return found
+
+
+def enqueue_about_first_group(tenants, *names):
+    for name in names:
+        with tenant_context(tenants[name]):
+            who.options(about=Group(pk=1)).enqueue()
+
+
+def output_of(*arguments):
+    said = StringIO()
+    try:
+        call_command(*arguments, "--about=auth.group:1", "--reason=x", stdout=said, stderr=said)
+    except CommandError as error:
+        said.write(str(error))
+    return said.getvalue()
+
+
+def erasing(tenants):
+    erase = ("backwave_delete", "--include-waiting")
+    enqueue_about_first_group(tenants, "acme")
+    seen = {"one tenant": output_of(*erase)}
+    enqueue_about_first_group(tenants, "globex", "public")
+    seen["refusals"] = [
+        output_of(*erase, "--number=3"),
+        output_of("backwave_cancel"),
+        output_of("backwave_requeue", "--state=scheduled"),
+    ]
+    try:
+        backwave.find_jobs(about=Group(pk=1))
+    except backwave.InvalidOption as error:
+        seen["refusals"].append(str(error))
+    client, page = Client(headers={"host": "public.test"}), "/admin/backwave/job/"
+    client.force_login(User.objects.create_superuser("root"))
+    page += "?about=auth.group:1"
+    sent = {"action": "cancel", "everything": "1", "seen": "0"}
+    seen["refusals"] += map(str, get_messages(client.post(page, sent).wsgi_request))
+    seen["list"] = "belong to" in client.get(page).text
+    seen["waiting"] = Job.objects.filter(state="scheduled").count()
+    output_of(*erase, "--number=1", "--tag=backwave.carry.tenant=acme")
+    with tenant_context(tenants["globex"]):
+        output_of(*erase, "--number=1")
+    return seen | {"left": [job.tags["backwave.carry.tenant"] for job in Job.objects.all()]}
 
 
 def routes(key):
