@@ -30,6 +30,9 @@ from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.actions import (
     KEY_SUCCEEDED,
+    OUTDATED,
+    OVERLAPS,
+    REQUEUE_WARNINGS,
     ActionAnswer,
     ActionResult,
     Actor,
@@ -50,7 +53,15 @@ from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import encode
 from backwave_django.jobs.validators import check_key, check_wait_name, validate_instant
 from backwave_django.logs import SafeLogger
-from backwave_django.models import Checkpoint, FailureGroup, Limit, OperatorAction, Queue
+from backwave_django.models import (
+    Checkpoint,
+    FailureGroup,
+    Job,
+    Limit,
+    OperatorAction,
+    Queue,
+    Schedule,
+)
 from backwave_django.store import default_store
 from backwave_django.store.sql.pauses import give_way
 
@@ -121,6 +132,10 @@ def requeue(
 
     A job whose unique key has succeeded since is a ``conflict``, unless ``repeat_succeeded``. By
     default, a single job is requeued with a warning, but its dependents are not.
+
+    Of failed jobs with one debounce key, only the newest is requeued. An older one runs, with a
+    warning, only if you requeue it alone and ``repeat_succeeded`` is not false. ``detail`` also
+    warns if jobs of a schedule with ``no_overlap`` may now run at the same time.
     """
     start: dict[str, Any] = {"from_beginning": from_beginning, "from_step": from_step}
     start["repeat_succeeded"] = repeat_succeeded
@@ -161,6 +176,25 @@ def count_dependents(job_ids: Iterable[UUID]) -> int:
 def find_repeats(job_ids: Iterable[UUID]) -> set[UUID]:
     """Return the jobs whose unique key has since succeeded in another job. Changes nothing."""
     return {x for batch in _batches(job_ids) for x in default_store().find_repeats(_own(batch))}
+
+
+def find_outdated(job_ids: Iterable[UUID]) -> set[UUID]:
+    """Return the debounced jobs whose key has a failed job with newer arguments."""
+    return {x for batch in _batches(job_ids) for x in default_store().find_outdated(_own(batch))}
+
+
+def find_overlaps(job_ids: Iterable[UUID]) -> set[UUID]:
+    """Return the jobs that, once requeued, may overlap others of a schedule with ``no_overlap``."""
+    jobs = Job.objects.using(get_config().database).exclude(state=JobState.SUCCEEDED.value)
+    exclusive = Schedule.objects.filter(no_overlap=True).values("name")
+    chosen: dict[UUID, str | None] = {}
+    for batch in _batches(job_ids):
+        rows = jobs.filter(pk__in=_own(batch), schedule__in=exclusive)
+        chosen.update(rows.values_list("pk", "schedule"))
+    unfinished = sorted(state.value for state in frozenset(JobState) - TERMINAL)
+    others = jobs.filter(schedule__in=set(chosen.values()), state__in=unfinished)
+    counts = Counter((dict(others.values_list("pk", "schedule")) | chosen).values())
+    return {job_id for job_id, name in chosen.items() if counts[name] > 1}
 
 
 def left_out(answers: Iterable[ActionAnswer]) -> set[UUID]:
@@ -217,7 +251,7 @@ def on_jobs(
     if action == "requeue":
         _check_start(**options)
         options["may_repeat"] = None if repeat else ()
-        act = partial(_requeue_once, act, {})
+        act = partial(_requeue_once, partial(_requeue_and_warn, act), {})
     if action == "cancel":
         act = partial(_cancel_and_warn, act)
     conditions = redact_conditions(chosen or {}, action=action)
@@ -226,6 +260,7 @@ def on_jobs(
     for batch in _batches(job_ids):
         if whole is None and chosen is None and len(batch) == 1:
             options |= {"may_repeat": batch} if repeat is None else {}
+            options |= {"allows_outdated": repeat is not False} if action == "requeue" else {}
             yield from act(batch, actor=actor, now=now, **options)
             continue
         if whole is not None:
@@ -261,6 +296,22 @@ def _check_start(*, from_beginning: bool = False, from_step: str | None = None) 
             raise InvalidOption("from_step", from_step, "cannot be combined with from_beginning")
 
 
+def _requeue_and_warn(
+    act: Callable[..., tuple[ActionAnswer, ...]],
+    batch: Sequence[UUID],
+    *,
+    allows_outdated: bool = False,
+    **options: Any,
+) -> tuple[ActionAnswer, ...]:
+    """Requeue a batch of jobs, and put a warning in the ``detail`` of those that need one."""
+    outdated = find_outdated(batch)
+    answers = act(batch, outdated=() if allows_outdated else outdated, **options)
+    done = {each.job_id for each in answers if each.result.changed and not each.detail}
+    warnings = dict.fromkeys(find_overlaps(done), OVERLAPS)
+    warnings |= dict.fromkeys(done & outdated, OUTDATED)
+    return tuple(replace(each, detail=warnings.get(each.job_id, each.detail)) for each in answers)
+
+
 def _requeue_once(
     act: Callable[..., tuple[ActionAnswer, ...]],
     taken: dict[UUID, ActionAnswer],
@@ -271,7 +322,7 @@ def _requeue_once(
     answers = act([job_id for job_id in batch if job_id not in taken], **options)
     taken |= {each.job_id: each for each in dependents_of(answers) if each.result.changed}
     for each in (*answers, *dependents_of(answers)):
-        if each.detail == KEY_SUCCEEDED and options["actor"].source in {"code", "trial"}:
+        if each.detail in REQUEUE_WARNINGS and options["actor"].source in {"code", "trial"}:
             what = "was requeued, although" if each.result.changed else "was not requeued, because"
             logger.warning("job %s %s %s", each.job_id, what, each.detail)
     by_id = {answer.job_id: answer for answer in answers}

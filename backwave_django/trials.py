@@ -57,8 +57,9 @@ def begin(
     """
     # Jobs that will be left out get their answer now, and take no place among the first.
     repeats = set() if repeat_succeeded else operations.find_repeats(job_ids)
-    others = monitor.commonest_first([job_id for job_id in job_ids if job_id not in repeats])
-    first, rest = [*others[: monitor.TRIAL], *repeats], others[monitor.TRIAL :]
+    left_out = repeats | operations.find_outdated(job_ids)
+    others = monitor.commonest_first([job_id for job_id in job_ids if job_id not in left_out])
+    first, rest = [*others[: monitor.TRIAL], *left_out], others[monitor.TRIAL :]
     options: dict[str, Any] = {
         "chosen": operations.redact_conditions(chosen, action="requeue"),
         "from_beginning": from_beginning,

@@ -9,11 +9,23 @@ from django.core.management.base import BaseCommand, CommandError
 
 from backwave_django import operations
 from backwave_django.core import bounds
-from backwave_django.core.actions import KEY_SUCCEEDED, ActionAnswer, ActionResult
+from backwave_django.core.actions import (
+    OUTDATED,
+    OVERLAPS,
+    REQUEUE_WARNINGS,
+    ActionAnswer,
+    ActionResult,
+)
 from backwave_django.management.progress import LongWork
 
 _DONE: Final = {"requeue": "Requeued {}.", "cancel": "Cancelled {}.", "delete": "Deleted {}."}
 LEFT_OUT: Final = "Left out: {} whose unique key has succeeded since. See --repeat-succeeded."
+#: The totals of a requeue, by the ``detail`` of the answers that they count.
+NOTES: Final = {
+    OUTDATED: "Left out: {} whose debounce key has a failed job with newer arguments.",
+    OVERLAPS: "Warning: {} may run at the same time as others of a schedule with no_overlap. "
+    "To avoid this, requeue such jobs one by one, while their schedule is idle.",
+}
 _OTHERS: Final = {
     ActionResult.REQUESTED: "Asked {} to stop.",
     ActionResult.REFUSED: "Could not change {}.",
@@ -36,6 +48,7 @@ def act_and_report(
     Otherwise, each job gets a line.
     """
     counts: Counter[ActionResult] = Counter()
+    details: Counter[str] = Counter()
     dependents: dict[UUID, ActionAnswer] = {}
     lines, repeats = [], set[UUID]()
     with LongWork(command) as work:
@@ -47,6 +60,8 @@ def act_and_report(
                 dependents |= {each.job_id: each for each in answer.dependents}
                 if "chosen" not in options:
                     lines.append(_sentence(action, answer.result, f"job {answer.job_id}", answer))
+                elif answer.detail in NOTES:
+                    details[answer.detail] += 1
                 if not counts.total() % bounds.MAX_BATCH:
                     work.show(f"{format_job_count(counts.total())} so far")
         finally:
@@ -57,6 +72,7 @@ def act_and_report(
             for result, number in operations.tally(dependents.values()).items():
                 lines.append(_sentence(action, result, format_job_count(number, "dependent job")))
             lines += [LEFT_OUT.format(format_job_count(len(repeats)))] if repeats else []
+            lines += [NOTES[each].format(format_job_count(n)) for each, n in details.items()]
             for line in lines:
                 command.stdout.write(line)
     return counts
@@ -78,6 +94,8 @@ def _sentence(
     action: str, result: ActionResult, jobs: str, answer: ActionAnswer | None = None
 ) -> str:
     text = _OTHERS.get(result, _DONE[action]).format(jobs)
-    if answer is None or not answer.detail or (result.changed and answer.detail != KEY_SUCCEEDED):
+    if answer is None or not answer.detail:
+        return text
+    if result.changed and answer.detail not in REQUEUE_WARNINGS:
         return text
     return f"{text.removesuffix('.')}: {answer.detail}."

@@ -9,6 +9,7 @@ from typing import Any, Final
 from django.core.management.base import BaseCommand, CommandError
 
 from backwave_django import monitor, operations
+from backwave_django.core.actions import OUTDATED, OVERLAPS
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.states import CANCELLABLE, TERMINAL, JobState
 from backwave_django.management import results
@@ -75,20 +76,12 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) 
         ids, now = dict.fromkeys(options["job"]), monitor.database_clock()
         check_changed(act_and_report(command, action, ids, now=now, **how))
         return
-    try:
-        wanted = _filter(command, texts)
-        states = operations.target_states(action, wanted.state)
-        states |= CANCELLABLE if options["dry_run"] and options.get("include_waiting") else set()
-        selection = monitor.Selection(wanted, states=states)
-    except InvalidOption as error:
-        raise CommandError(f"{_OPTIONS[error.option]}={error.value}: {error.hint}") from None
-    if selection.tenant_note:
-        command.stderr.write(selection.tenant_note)
+    wanted, selection = _select(command, action, texts, options)
     if action == "delete":
         _print_schedules(command, wanted)
     if options["dry_run"]:
-        skips_repeats = action == "requeue" and not how["repeat_succeeded"]
-        _print_dry_run(command, selection, skips_repeats=skips_repeats)
+        notes = _requeue_notes(selection, how) if action == "requeue" else []
+        _print_dry_run(command, selection, notes)
         return
     if action == "delete":
         wanted = _cancel_before_delete(command, wanted, selection, options)
@@ -102,13 +95,37 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) 
     check_changed(counts)
 
 
-def _print_dry_run(
-    command: BaseCommand, selection: monitor.Selection, *, skips_repeats: bool
-) -> None:
+def _select(
+    command: BaseCommand, action: str, texts: dict[str, str], options: dict[str, Any]
+) -> tuple[monitor.JobConditions, monitor.Selection]:
+    try:
+        wanted = _filter(command, texts)
+        states = operations.target_states(action, wanted.state)
+        states |= CANCELLABLE if options["dry_run"] and options.get("include_waiting") else set()
+        selection = monitor.Selection(wanted, states=states)
+    except InvalidOption as error:
+        raise CommandError(f"{_OPTIONS[error.option]}={error.value}: {error.hint}") from None
+    if selection.tenant_note:
+        command.stderr.write(selection.tenant_note)
+    return wanted, selection
+
+
+def _requeue_notes(selection: monitor.Selection, how: dict[str, Any]) -> list[str]:
+    """Return the lines on the jobs that a requeue would leave out, or warn of."""
+    ids = list(selection.ids())
+    found = {
+        results.LEFT_OUT: set() if how["repeat_succeeded"] else operations.find_repeats(ids),
+        results.NOTES[OUTDATED]: operations.find_outdated(ids),
+        results.NOTES[OVERLAPS]: operations.find_overlaps(ids),
+    }
+    return [text.format(format_job_count(len(jobs))) for text, jobs in found.items() if jobs]
+
+
+def _print_dry_run(command: BaseCommand, selection: monitor.Selection, notes: list[str]) -> None:
     for job in selection.survey(count=MAX_NAMED, samples=MAX_NAMED)[1]:
         command.stdout.write(f"{job.pk} {job.wire_name} {job.state}")
-    if skips_repeats and (repeats := operations.find_repeats(selection.ids())):
-        command.stdout.write(results.LEFT_OUT.format(format_job_count(len(repeats))))
+    for note in notes:
+        command.stdout.write(note)
     command.stdout.write(f"Found {format_job_count(_count(selection))}. Nothing was changed.")
     _print_skipped(command, selection)
 

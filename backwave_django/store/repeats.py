@@ -1,4 +1,4 @@
-"""Jobs whose unique key has succeeded since, so that a requeue would repeat finished work."""
+"""Jobs whose requeue would repeat finished work, or run outdated arguments."""
 
 import json
 from collections.abc import Collection, Mapping
@@ -31,6 +31,43 @@ _FAILED: Final = """{job} j{index:PRIMARY} WHERE j.id {any:jobs} AND j.state <> 
   AND COALESCE(j.if_duplicate, '') <> 'wait' AND (j.key_has_succeeded IS TRUE OR (SELECT 1 FROM"""
 REPEATS: Final = Statement(_SELECT % "j" + _FAILED + _SUCCESSES + " LIMIT 1) IS NOT NULL)", _Job)
 _TAGS: Final = Statement(_SELECT % "s" + "{job} j," + _SUCCESSES + " AND j.id = %(job)s", _Job)
+
+
+class _Debounced(NamedTuple):
+    id: UUID
+    wire_name: str
+    if_duplicate: str | None
+    tags: str
+    newer_tags: str | None
+
+
+# A job that was cancelled on purpose does not replace one that has failed.
+_DEBOUNCED: Final = Statement(
+    """
+SELECT j.id, j.wire_name, j.if_duplicate, {text:j.tags} AS tags, (
+  SELECT {text:n.tags} FROM {job} n{index:backwave_job_unique_last}
+  WHERE n.unique_key = j.unique_key AND n.id > j.id AND n.wire_name = j.wire_name
+    AND n.cause <> 'succeeded' AND (n.state <> 'cancelled' OR j.state = 'cancelled')
+  ORDER BY n.id DESC LIMIT 1) AS newer_tags
+FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} AND j.unique_key IS NOT NULL
+  AND j.cause <> 'succeeded' AND COALESCE(j.if_duplicate, 'debounce') = 'debounce'
+""",
+    _Debounced,
+)
+
+
+def find_outdated(session: Session, job_ids: Collection[UUID]) -> set[UUID]:
+    """Return the failed debounced jobs after which a newer job with their key has failed too."""
+    found = session.executor.fetch(_DEBOUNCED, {"jobs": list(job_ids)}) if job_ids else ()
+    return {job.id for job in found if _is_outdated(job)}
+
+
+def _is_outdated(job: _Debounced) -> bool:
+    # Earlier releases stored no policy.
+    rule = getattr(registry.declared(job.wire_name), "unique", None)
+    if job.newer_tags is None or not (job.if_duplicate or (rule and rule.debounce)):
+        return False
+    return _shares_keys(tenant_in(json.loads(job.tags)), job.newer_tags)
 
 
 def find_repeats(session: Session, job_ids: Collection[UUID]) -> set[UUID]:

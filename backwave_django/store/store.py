@@ -62,6 +62,7 @@ class DatabaseStore(Session):
     find_parts = translate_errors(steps.find_parts)
     foreign_jobs = staticmethod(tenant_jobs.foreign_jobs)
     find_repeats = translate_errors(repeats.find_repeats)
+    find_outdated = translate_errors(repeats.find_outdated)
     count_dependents = translate_errors(requeue.count_dependents)
 
     cancel = translate_errors(jobs.cancel)

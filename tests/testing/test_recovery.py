@@ -8,11 +8,14 @@ from io import StringIO
 
 import pytest
 from django.core.management import CommandError, call_command
+from django.db import transaction
 
 import backwave_django as backwave
 from backwave_django import monitor, operations, trials
+from backwave_django.core import bounds
 from backwave_django.models import Job
 from backwave_django.testing import Harness
+from tests.support.factories import T0, JobFactory, ScheduleFactory
 
 pytestmark = pytest.mark.django_db
 ADA = backwave.Actor(name="ada")
@@ -30,6 +33,11 @@ def charge(order: int) -> None:
 @backwave.job("recovery.entry", unique="account", if_duplicate="wait")
 def entry(order: int) -> None:
     charge(order)
+
+
+@backwave.job("recovery.index", unique="index", debounce=1)
+def index(version: int) -> None:
+    charge(version)
 
 
 @backwave.job("recovery.echo")
@@ -296,3 +304,78 @@ def test_released_names_for_inputs_work_with_a_warning(harness):
         operations.store_input(job.id, ["a", "b"], now=harness.now)
     with pytest.deprecated_call():
         assert operations.read_input(job.id) == ["a", "b"]
+
+
+def failed_versions(harness, count):
+    down.append(True)
+    ids = []
+    for version in range(1, count + 1):
+        ids.append(index.enqueue(version).id)
+        harness.advance(seconds=2)
+    down.clear()
+    return ids
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_requeue_of_debounced_jobs_runs_the_newest_arguments(harness, way):
+    WAYS[way](failed_versions(harness, 2), harness.now, repeat=False)
+    harness.run_until_idle()
+    assert charged == [2]
+
+
+@pytest.mark.parametrize("way", ["conditions", "trial"])
+def test_newest_debounced_job_runs_although_older_ones_fill_the_first_batch(
+    harness, monkeypatch, way
+):
+    ids = failed_versions(harness, 3)
+    monkeypatch.setattr(bounds, "MAX_BATCH", 2)
+    monkeypatch.setattr(monitor, "TRIAL", 2, raising=False)
+    WAYS[way](ids, harness.now, repeat=True)
+    harness.run_until_idle()
+    assert charged == [3]
+
+
+def test_older_debounced_job_runs_with_a_warning_if_it_is_requeued_alone(harness, admin_client):
+    older, _newer = failed_versions(harness, 2)
+    page = admin_client.get(f"/admin/backwave/job/{older}/requeue/")
+    assert "has newer arguments" in page.text
+    assert "has newer arguments" in command(str(older))
+    harness.run_until_idle()
+    assert charged == [1]
+
+
+def test_cancelled_debounced_job_does_not_hold_back_a_failed_one(harness):
+    failed_versions(harness, 1)
+    index.enqueue(2).cancel(actor="ada")
+    command("--type=recovery.index")
+    harness.run_until_idle()
+    assert charged == [1]
+
+
+@pytest.mark.parametrize(
+    ("no_overlap", "states", "warns"),
+    [
+        (True, ["dead_lettered"] * 5, True),
+        (True, ["dead_lettered", "scheduled"], True),
+        (True, ["dead_lettered", "succeeded"], False),
+        (False, ["dead_lettered"] * 5, False),
+    ],
+)
+def test_requeue_warns_if_jobs_of_a_schedule_would_overlap(
+    admin_client, caplog, no_overlap, states, warns
+):
+    ScheduleFactory.create(name="nightly", no_overlap=no_overlap)
+    jobs = [
+        JobFactory.create(state=state, schedule="nightly", scheduled_for=T0 - timedelta(days))
+        for days, state in enumerate(states)
+    ]
+    sent = {"action": "requeue", "everything": "1"}
+    said = [
+        admin_client.post("/admin/backwave/job/", sent).text,
+        command("--schedule=nightly", "--dry-run"),
+    ]
+    with transaction.atomic():
+        said.append(command("--schedule=nightly"))
+        transaction.set_rollback(True)
+    operations.requeue([job.pk for job in jobs], actor=ADA, now=T0)
+    assert ["at the same time" in each for each in (*said, caplog.text)] == [warns] * 4

@@ -290,6 +290,29 @@ def _explain_repeats(chosen: JobSelection) -> Iterator[str]:
         yield _format_count(text, number) + " " + _("To include them, select “Repeat succeeded”.")
 
 
+def _explain_outdated(chosen: JobSelection) -> Iterator[str]:
+    """Yield a warning about the debounced jobs after which a newer one has failed too."""
+    has_keys = any(kind.has_key for kind in chosen.kinds)
+    number = len(operations.find_outdated(chosen.ids())) if has_keys else 0
+    if number and chosen.selection is None and chosen.total == 1:
+        yield _("Another failed job with this debounce key has newer arguments.")
+    elif number:
+        text = _(
+            "Left out, because a failed job with the same debounce key has newer arguments: "
+            "%(count)s of the jobs."
+        )
+        yield _format_count(text, number)
+
+
+def _explain_overlaps(chosen: JobSelection) -> Iterator[str]:
+    has_schedules = any(kind.has_schedule for kind in chosen.kinds)
+    if has_schedules and operations.find_overlaps(chosen.ids()):
+        yield _(
+            "Jobs of one schedule may run at the same time, although it allows no overlap. "
+            "To avoid this, requeue them one by one, while the schedule is idle."
+        )
+
+
 def _explain_unfinished(chosen: JobSelection) -> Iterator[str]:
     if chosen.selection is not None and "state" not in chosen.by:
         yield _("Jobs that have not ended are not included. To delete them, cancel them first.")
@@ -389,6 +412,8 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         lambda number: ngettext("Requeued %(count)s job.", "Requeued %(count)s jobs.", number),
         _explain_messages,
         _explain_repeats,
+        _explain_outdated,
+        _explain_overlaps,
         _explain_dependents,
         _explain_skipped,
         _explain_blocked,

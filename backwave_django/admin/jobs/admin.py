@@ -53,6 +53,7 @@ LISTED: Final = (
     "fingerprint",
     "terminal_at",
     "unique_key",
+    "schedule",
 )
 _ON_MANY: Final = tuple(action for action in ACTIONS if action.plural)
 #: The form fields that select all matching jobs, and the time at which they were selected.

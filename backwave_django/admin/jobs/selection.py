@@ -76,7 +76,13 @@ class JobSelection(Struct, frozen=True, dict=True):
     def of(cls, jobs: Sequence[Job], **options: Any) -> JobSelection:
         """Return a selection of these jobs."""
         kinds = Counter(
-            monitor.Kind(job.wire_name, job.queue, job.state, has_key=bool(job.unique_key))
+            monitor.Kind(
+                job.wire_name,
+                job.queue,
+                job.state,
+                has_key=bool(job.unique_key),
+                has_schedule=bool(job.schedule),
+            )
             for job in jobs
         )
         return cls(jobs, kinds, **options)

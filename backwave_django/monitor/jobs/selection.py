@@ -380,6 +380,7 @@ class Kind(NamedTuple):
     #: The folded error message, if it was read. Sensitive.
     message: str = ""
     has_saved: bool = False
+    has_schedule: bool = False
 
 
 #: The order in which jobs pass through the states, so that no job slips past an action.
@@ -453,6 +454,7 @@ class Selection:
         flags: dict[str, Any] = {"is_parent": has_child, "has_key": Q(unique_key__isnull=False)}
         flags["message"] = Left(last_error("message"), MAX_READ) if messages else Value("")
         flags["has_saved"] = _has(saved_progress().filter(job_id=OuterRef("pk")))
+        flags["has_schedule"] = Q(schedule__isnull=False)
         until = monotonic() + TIMEOUT_SECONDS if is_timed else inf
         for rows, segment in self._parts:
             left = count - kinds.total()
@@ -466,8 +468,8 @@ class Selection:
             else:
                 sifted = islice(self._sifted(rows, segment, until=until, **flags), left)
                 found = map(attrgetter("pk", *Kind._fields), sifted)
-            for job_id, name, queue, state, is_parent, keyed, message, has_saved in found:
-                kind = Kind(name, queue, state, is_parent, keyed, fold(message), has_saved)
+            for job_id, name, queue, state, is_parent, keyed, message, *more in found:
+                kind = Kind(name, queue, state, is_parent, keyed, fold(message), *more)
                 kinds[kind] += 1
                 if len(jobs) < samples:
                     jobs.append(Job(pk=job_id, wire_name=name, queue=queue, state=state))

@@ -8,7 +8,7 @@ from uuid import UUID
 
 from msgspec import Struct, field
 
-from backwave_django.core.actions import KEY_SUCCEEDED, ActionAnswer, ActionResult, Actor
+from backwave_django.core.actions import KEY_SUCCEEDED, OUTDATED, ActionAnswer, ActionResult, Actor
 from backwave_django.core.lifecycle.checkpoints import describe_start
 from backwave_django.core.lifecycle.dependencies import (
     due_after_release,
@@ -119,6 +119,8 @@ class Requeuer(Struct):
     states: dict[UUID, JobState]
     #: The jobs that may run although their unique key has succeeded since. ``None``: all.
     may_repeat: Collection[UUID] | None = None
+    #: The debounced jobs that must leave their key to a job with newer arguments.
+    outdated: Collection[UUID] = ()
     #: Writes that cannot conflict. They are sent in one batch.
     _jobs_left: list[dict[str, Any]] = field(default_factory=list)
     _edges_left: list[dict[str, Any]] = field(default_factory=list)
@@ -141,6 +143,8 @@ class Requeuer(Struct):
         repeats = is_checked and find_repeats(self.session, [job_id])
         if repeats and job_id not in (self.may_repeat or ()):
             return ActionResult.CONFLICT, KEY_SUCCEEDED
+        if job_id in self.outdated:
+            return ActionResult.CONFLICT, OUTDATED
         if holder := holder or self.reschedule(job, keeps_due=keeps_due):
             return ActionResult.CONFLICT, f"job {holder} holds its unique key"
         return ActionResult.DONE, KEY_SUCCEEDED if repeats else ""
@@ -197,6 +201,7 @@ def requeue(
     from_beginning: bool = False,
     from_step: str | None = None,
     may_repeat: Collection[UUID] | None = None,
+    outdated: Collection[UUID] = (),
     actor: Actor,
     now: datetime,
 ) -> tuple[ActionAnswer, ...]:
@@ -204,7 +209,7 @@ def requeue(
     with audited(session, actor, now) as audit:
         ids, edges, jobs = _lock_with_dependents(session, job_ids)
         requeuer = Requeuer(session, now, jobs, edges, {job.id: job.state for job in jobs.values()})
-        requeuer.may_repeat = may_repeat
+        requeuer.may_repeat, requeuer.outdated = may_repeat, outdated
         more = describe_start(from_beginning=from_beginning, from_step=from_step)
         order = _parents_first(in_key_order(ids, jobs), edges)
         answers = _requeue_each(requeuer, order, named=set(job_ids), audit=audit, more=more)
