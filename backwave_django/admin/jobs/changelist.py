@@ -34,6 +34,7 @@ from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.formats import format_number
 from backwave_django.monitor.jobs import selection
 from backwave_django.monitor.jobs.details import previews
+from backwave_django.monitor.jobs.matches import count_matches
 from backwave_django.monitor.jobs.search import Sieve, skipped_text
 from backwave_django.monitor.pagination import Cursor, Page, Segment, read_page, search_page
 from backwave_django.monitor.stats.counts import timing_counts
@@ -87,6 +88,8 @@ class JobChangeList(KeysetChangeList):
     skipped_note = ""
     #: The note on the tenants whose jobs the ``about`` filter has found.
     tenants_note = ""
+    #: The jobs that the search box names, for users who may not search texts.
+    _named = Q()
 
     def get_queryset(
         self, request: HttpRequest, exclude_parameters: list[str | None] | None = None
@@ -103,8 +106,8 @@ class JobChangeList(KeysetChangeList):
             self.wanted = monitor.JobConditions({}, now)
             return rows.none()
         if self.term.strip() and selection.SEARCH not in self.wanted.texts:
-            rows = rows.filter(search(self.term))
-        return rows.filter(self.wanted.narrow_to(self.state))
+            self._named = search(self.term)
+        return rows.filter(self._named, self.wanted.narrow_to(self.state))
 
     @property
     def state(self) -> JobState | None:
@@ -220,26 +223,38 @@ class JobChangeList(KeysetChangeList):
         text = _("The search got as far as the jobs of %(time)s. More jobs may match.")
         return text % {"time": cells.exact(at or instant_of(values[-1]))}
 
+    def _tab_counts(self) -> Mapping[str, monitor.Capped]:
+        """Return the number of matching jobs by state and timing, where it can be counted."""
+        found: dict[str, monitor.Capped] = {} if self.narrowed else {**self._counts}
+        with suppress(StatementTimeout), statement_timeout():
+            if not self.narrowed:
+                found |= timing_counts(now=self.wanted.now)
+            elif not (self.problem or self.wanted.sieve()):
+                found = count_matches(self.root_queryset, self.wanted, named=self._named)
+        return found
+
     @property
     def tabs(self) -> list[Tab]:
-        """The tabs above the list. A rare state has a tab only if it has jobs or is selected."""
-        timings: Mapping[str, monitor.Capped] = {}
-        with suppress(StatementTimeout), statement_timeout():
-            timings = timing_counts(now=self.wanted.now)
+        """The tabs above the list. A rare state has one only if it is selected, or may match."""
+        numbers = self._tab_counts()
+
+        def may_match(state: str) -> bool:
+            number = numbers[state] if state in numbers else self._counts[JobState(state)]
+            return number.more or bool(number)
+
         return [
             self._tab(_("All"), None),
             *(
-                self._tab(label, timings.get(timing), JobState.SCHEDULED.value, timing)
+                self._tab(label, numbers.get(timing), JobState.SCHEDULED.value, timing)
                 for timing, label in _TIMINGS.items()
             ),
             *(
-                self._tab(label, number, state)
+                self._tab(label, numbers.get(state), state)
                 for state, label in STATE_CHOICES
-                for number in [self._counts[JobState(state)]]
                 # The three timings together stand for the scheduled jobs.
                 if (state == self.state and not self.timing)
                 or state in _USUAL
-                or (number and state != JobState.SCHEDULED)
+                or (state != JobState.SCHEDULED and may_match(state))
             ),
         ]
 
@@ -294,6 +309,8 @@ class JobChangeList(KeysetChangeList):
         timing: str | None = None,
     ) -> Tab:
         link = self.get_query_string({selection.STATE: state, selection.TIMING: timing})
+        if number is not None and number.more and not number:
+            number = None  # "0+" would say nothing.
         return Tab(str(label), link, number, (self.state, self.timing) == (state, timing))
 
 

@@ -78,7 +78,7 @@ SEARCH_STEP: Final = 5_000
 #: How far the clock that made an ID may be ahead of the database's.
 _SKEW: Final = timedelta(minutes=1)
 #: Conditions with an index of their own.
-_INDEXED: Final = frozenset({"about", "workflow", "schedule", "fingerprint"})
+_INDEXED: Final = ("about", "workflow", "schedule", "fingerprint")
 
 
 def segments_of(state: JobState | None) -> Sequence[Segment]:
@@ -242,6 +242,13 @@ def state_of(text: str) -> JobState:
     return JobState(state)
 
 
+def _served_in(state: JobState) -> set[str]:
+    """Return the conditions that the indexes of a state serve."""
+    if state is JobState.SCHEDULED:
+        return {STATE, TIMING, "queue", "limit_key"}
+    return {STATE, "queue", SINCE, UNTIL} if state in TERMINAL else {STATE}
+
+
 def _dashed(text: str) -> str:
     return "-".join(text.lower().replace("_", " ").split())
 
@@ -309,21 +316,35 @@ class JobConditions:
         search term also narrows the list to some job types.
         """
         state = self.state
-        if _INDEXED & {*self.texts} or state in {JobState.LEASED, JobState.AWAITING}:
+        if self.texts.keys() & _INDEXED or state in {JobState.LEASED, JobState.AWAITING}:
             return self.narrow_to(state) if self.sieve() else None
         whole_type = set() if self.texts.get("type", "").endswith("*") else {"type"}
-        served = whole_type if state is None else {STATE, "queue", SINCE, UNTIL}
-        if state is JobState.SCHEDULED:
-            served = {STATE, TIMING, "queue", "limit_key"}
+        served = whole_type if state is None else _served_in(state)
         unserved = {*self.texts, *(["type"] if by_name else [])} - served
         # The database takes the index of types for a rare type, and otherwise that of the state.
         if unserved <= whole_type:
             return None
-        texts = {name: text for name, text in self.texts.items() if name in served}
-        condition = JobConditions(texts, self.now).narrow_to(state)
+        condition = self._only(served, state)
         if state is None and (until := self._instant(UNTIL)):
             condition &= Q(pk__lt=first_id_at(min(until, self.now) + _SKEW))
         return condition
+
+    def indexed(self, state: JobState) -> Q:
+        """Return the part of these filters that the index of ``state`` serves."""
+        return self._only(_served_in(state), state)
+
+    def own_index(self) -> Segment | None:
+        """Return how to read the jobs of one filter in all states, if it has an index for that."""
+        for name in _INDEXED:
+            if name in self.texts:
+                return Segment(columns=(), condition=self._only({name}, None))
+        if self.texts.get("type", "*").endswith("*"):
+            return None
+        return Segment(columns=("id",), condition=self._only({"type"}, None))
+
+    def _only(self, names: Collection[str], state: JobState | None) -> Q:
+        texts = {name: text for name, text in self.texts.items() if name in names}
+        return JobConditions(texts, self.now).narrow_to(state)
 
     def tenants(self) -> list[str]:
         """Return whose jobs ``about`` selects, if it names another row in each tenant.

@@ -6,10 +6,11 @@ import pytest
 from django.utils import timezone
 
 from backwave_django.models import Job
+from backwave_django.monitor.labels import state_label
 from backwave_django.monitor.stats import counts
 from tests.admin.conftest import VIEW, text_of
 from tests.admin.jobs.test_changelist import LIST, shown, walk
-from tests.support.factories import T0, JobFactory
+from tests.support.factories import T0, DependencyFactory, JobFactory
 
 pytestmark = pytest.mark.django_db
 
@@ -30,6 +31,51 @@ def test_due_delayed_and_retrying_jobs_have_a_tab_each(person):
         assert tabs[name].number.number == len(expected)
         assert [tab.label for tab in response.context["cl"].tabs if tab.chosen] == [name]
     assert "must be one of due" in text_of(client.get(f"{LIST}?timing=soon"))
+
+
+def numbers_of(client, query):
+    tabs = client.get(f"{LIST}?{query}").context["cl"].tabs
+    return {tab.label: str(tab.number) for tab in tabs if tab.number is not None}
+
+
+@pytest.mark.parametrize(
+    "query",
+    ["type=mail.send", "type=mail.*", "queue=mail", "tag=to=ada", "about=ada", "q=mail.send"],
+)
+def test_counts_follow_the_filters(person, query):
+    later, failed = timezone.now() + timedelta(hours=1), {"fingerprint": "ab", "failed_at": T0}
+    own = {"wire_name": "mail.send", "queue": "mail", "tags": {"to": "ada"}, "about": "ada"}
+    for values in (own, {}):
+        JobFactory.create(**values)
+        JobFactory.create(limit_key="k", **values)
+        JobFactory.create(due_at=later, **failed, **values)
+        JobFactory.create_batch(3, state="succeeded", **values)
+        DependencyFactory.create(child=JobFactory.create(state="awaiting", **values))
+    for state in ("dead_lettered", "cancelled", "leased"):
+        JobFactory.create(state=state)
+    expected = {"due": "2", "retrying": "1", "succeeded": "3", state_label("awaiting"): "1"}
+    expected |= dict.fromkeys(("delayed", "running", "dead-lettered"), "0")
+    assert numbers_of(person(), f"{query}&state=dead_lettered") == expected
+
+
+def test_count_that_stops_early_is_a_minimum_and_never_zero(person, monkeypatch):
+    monkeypatch.setattr(counts, "CAP", 2)
+    for state in ("succeeded", "cancelled"):
+        JobFactory.create(state=state, wire_name="mail.old", terminal_at=T0 - timedelta(1))
+        JobFactory.create_batch(3, state=state)
+    JobFactory.create(state="succeeded", wire_name="mail.new", terminal_at=T0 + timedelta(1))
+    client = person()
+    numbers = numbers_of(client, "type=mail.*")
+    assert (numbers["succeeded"], numbers["dead-lettered"]) == ("1+", "0")
+    assert "cancelled" not in numbers
+    assert "state=cancelled" in text_of(client.get(f"{LIST}?type=mail.*"))
+    assert numbers_of(client, "type=mail.old")["cancelled"] == "1"
+
+
+@pytest.mark.parametrize("query", ["q=INV-7", "since=soon"])
+def test_tabs_have_no_counts_beside_a_text_search_or_an_invalid_filter(admin_client, query):
+    JobFactory.create(state="dead_lettered")
+    assert numbers_of(admin_client, query) == {}
 
 
 def test_arguments_are_previewed_for_those_who_may_see_them_and_without_secrets(person):
