@@ -4,6 +4,7 @@ Nothing in here is HTML: templates escape what these functions return.
 """
 
 import json
+import re
 from collections.abc import Callable
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -16,7 +17,7 @@ from django.utils.translation import gettext as _
 from backwave_django.core.errors import UndecodablePayload
 from backwave_django.jobs.payload.codec import BESIDE_CALL, decode
 from backwave_django.jobs.payload.encryption import NoKey, decrypt
-from backwave_django.monitor.masks import kwargsrepr_of, mask_secrets
+from backwave_django.monitor.masks import is_secret, kwargsrepr_of, mask_secrets
 
 #: The maximum number of characters of a value that a page shows.
 MAX_CHARS: Final = 16_000
@@ -24,6 +25,7 @@ PREVIEW_CHARS: Final = 80
 #: The maximum number of keys that the shape of a dict lists.
 MAX_ITEMS: Final = 50
 
+_NAME: Final = re.compile(r'"([^"]*)":')
 _ENCODER: Final = json.JSONEncoder(indent=2, ensure_ascii=False, default=str)
 
 
@@ -32,17 +34,28 @@ def shape_of(text: str | None) -> str:
     return _render(text, _shape, shows_values=False)
 
 
-def values_of(text: str | None) -> str:
-    """Return an encoded value for display, with secrets masked and cut to ``MAX_CHARS``."""
-    return _render(text, mask_secrets)
+def values_of(text: str | None, *, is_whole: bool = False) -> str:
+    """Return an encoded value with secrets masked, cut to ``MAX_CHARS`` unless ``is_whole``."""
+    return _render(text, mask_secrets, is_whole=is_whole)
 
 
-def replies_of(text: str | None) -> str:
+def replies_of(text: str | None, *, is_whole: bool = False) -> str:
     """Return the output of a job that sent mail, decrypted if this process has the key."""
     try:
-        return _render(text, decrypt)
+        return _render(text, decrypt, is_whole=is_whole)
     except NoKey:
-        return values_of(text)
+        return values_of(text, is_whole=is_whole)
+
+
+def is_cut(shown: str) -> bool:
+    """Return whether a value that this module has rendered for a page is incomplete."""
+    return len(shown) > MAX_CHARS
+
+
+def start_of(start: str) -> str:
+    """Return the start of an encoded value, which cannot be decoded, up to its first secret."""
+    secrets = (name.end() for name in _NAME.finditer(start) if is_secret(name[1]))
+    return f"{start[: next(secrets, None)]}…"
 
 
 def preview_of(payload: str | None) -> str:
@@ -86,7 +99,11 @@ def size_of(text: str | None) -> int:
 
 
 def _render(
-    text: str | None, view: Callable[[object], object], *, shows_values: bool = True
+    text: str | None,
+    view: Callable[[object], object],
+    *,
+    shows_values: bool = True,
+    is_whole: bool = False,
 ) -> str:
     if text is None:
         return ""
@@ -95,14 +112,20 @@ def _render(
     except UndecodablePayload as error:
         return _("This value cannot be decoded: %(problem)s") % {"problem": error.problem}
     if note := _note_on_undecoded(value, shows_values=shows_values):
-        return note[:MAX_CHARS]
+        return note if is_whole else _cut(note)
+    if is_whole:
+        return json.dumps(view(_plain(value)), ensure_ascii=False, default=str)
     # Indentation multiplies the size of a deep value, so only what is shown gets written.
     shown = StringIO()
     for piece in _ENCODER.iterencode(view(_plain(value))):
         shown.write(piece[: MAX_CHARS + 1])
         if shown.tell() > MAX_CHARS:
-            return f"{shown.getvalue()[:MAX_CHARS]}\n{_('… more characters are not shown')}"
-    return shown.getvalue()
+            break
+    return _cut(shown.getvalue())
+
+
+def _cut(text: str) -> str:
+    return f"{text[:MAX_CHARS]}\n{_('… more characters are not shown')}" if is_cut(text) else text
 
 
 def _plain(value: object) -> object:

@@ -13,6 +13,7 @@ from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
 from django.core.exceptions import PermissionDenied
 from django.db.models import QuerySet
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
+from django.urls import URLPattern, path
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
@@ -20,7 +21,7 @@ from django.utils.translation import gettext_lazy
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import About, ActingAdmin, newest_entry, unchanged
-from backwave_django.admin.base.permissions import has_perm, sees_sensitive
+from backwave_django.admin.base.permissions import APP, has_perm, sees_sensitive
 from backwave_django.admin.base.search import condition_in, keep_term, search, term_of
 from backwave_django.admin.display import cells
 from backwave_django.admin.jobs.actions import ACTIONS
@@ -86,6 +87,34 @@ class JobAdmin(ActingAdmin):
     def get_queryset(self, request: HttpRequest) -> QuerySet[Job]:
         """Read only the listed columns, and nothing that may be large or secret."""
         return super().get_queryset(request).only(*LISTED)
+
+    def get_urls(self) -> list[URLPattern]:
+        """Return the URL patterns of the downloads, followed by all others."""
+        view = self.admin_site.admin_view(self.download_view)
+        downloads = [
+            path(
+                f"<path:object_id>/download/{name}/",
+                view,
+                {"name": name},
+                name=f"{APP}_job_download_{name}",
+            )
+            for name in ("payload", "output")
+        ]
+        return [*downloads, *super().get_urls()]
+
+    def download_view(self, request: HttpRequest, object_id: str, name: str) -> HttpResponse:
+        """Send a job's whole ``payload`` or ``output`` as a file, masked as on the job's page."""
+        if not (self.has_view_permission(request) and sees_sensitive(request)):
+            raise PermissionDenied
+        job_id, rows = as_id(object_id), self.get_queryset(request).only("wire_name", name)
+        job = None if job_id is None else rows.filter(pk=job_id).first()
+        if job is None or getattr(job, name) is None:
+            raise Http404
+        from backwave_django.admin.jobs.detail import show_value  # noqa: PLC0415
+
+        response = HttpResponse(show_value(job, name, is_whole=True), "application/json")
+        response["Content-Disposition"] = f'attachment; filename="{job.pk}-{name}.json"'
+        return response
 
     def get_list_display(self, request: HttpRequest) -> list[Any]:
         """Return the columns. Users who may see arguments get them beside the job type."""

@@ -39,6 +39,8 @@ class Value(Struct, frozen=True):
     text: str
     size: int
     hidden: bool
+    #: Where to download the value, if ``text`` is only its start.
+    download_url: str
 
 
 class AttemptRow(Struct, frozen=True):
@@ -113,7 +115,8 @@ class JobPage:
             "log": self._log(clock),
             "open": self._open,
             "buttons": self._admin.buttons(self._request, JobSelection.of([job]), job),
-            **self._values(job),
+            "payload": self._value(job, "payload"),
+            "output": self._value(job, "output"),
         }
 
     def _facts(self, job: Job, clock: datetime) -> Iterator[Fact]:
@@ -208,16 +211,14 @@ class JobPage:
             return []
         return [(cells.instant(entry.at, now=clock), entry) for entry in self._found.actions]
 
-    def _values(self, job: Job) -> dict[str, Value | None]:
-        view = redaction.values_of if self._open else redaction.shape_of
-        is_mail = self._open and job.wire_name == MAIL_TYPE
-        views = {"output": redaction.replies_of} if is_mail else {}
-        return {
-            name: None
-            if text is None or not get_config().expose_sensitive
-            else Value(views.get(name, view)(text), redaction.size_of(text), hidden=not self._open)
-            for name, text in (("payload", job.payload), ("output", job.output))
-        }
+    def _value(self, job: Job, name: str) -> Value | None:
+        stored = getattr(job, name)
+        if stored is None or not get_config().expose_sensitive:
+            return None
+        text = show_value(job, name) if self._open else redaction.shape_of(stored)
+        is_cut = self._open and redaction.is_cut(text)
+        url = self._admin.url(f"download_{name}", job.pk) if is_cut else ""
+        return Value(text, redaction.size_of(stored), hidden=not self._open, download_url=url)
 
     def _subject_link(self, text: str, tags: dict[str, object]) -> object:
         if (tenants := load_tenants()) and tenants.KEY in tags and tenants.has_own_rows(text):
@@ -232,7 +233,14 @@ class JobPage:
         return format_html('<a href="{}">{}</a>', url, workflow_id)
 
 
+def show_value(job: Job, name: str, *, is_whole: bool = False) -> str:
+    """Return a job's ``payload`` or ``output``, for a user who may see sensitive data."""
+    is_replies = name == "output" and job.wire_name == MAIL_TYPE
+    view = redaction.replies_of if is_replies else redaction.values_of
+    return view(getattr(job, name), is_whole=is_whole)
+
+
 def _show_result(start: str) -> str:
     if start in {"", "null"}:
         return ""
-    return f"{start}…" if len(start) >= SHORT_RESULT else redaction.values_of(start)
+    return redaction.start_of(start) if len(start) >= SHORT_RESULT else redaction.values_of(start)

@@ -64,3 +64,10 @@ def test_command_requeues_from_the_beginning(chosen):
 def test_backwave_why_says_that_the_job_continues(capsys):
     call_command("backwave_why", str(stopped_import().pk))
     assert CONTINUES in capsys.readouterr().out
+
+
+def test_start_of_a_long_step_result_shows_no_secret(admin_client):
+    value = f'{{"user":"ada","api_key":"hunter2","text":"{"x" * 3_000}"}}'
+    text = text_of(admin_client.get(page(CheckpointFactory.create(name="a", value=value).job)))
+    assert "&quot;ada&quot;" in text
+    assert "hunter2" not in text
