@@ -41,7 +41,7 @@ from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.core.errors import StoreError
 from backwave_django.core.lifecycle.checkpoints import Checkpoint, SavedValue, Setbacks
 from backwave_django.core.lifecycle.job import Enqueued, LeasedJob, NewJob
-from backwave_django.core.lifecycle.leases import Beat, BeatAnswer, PumpInfo
+from backwave_django.core.lifecycle.leases import Beat, BeatAnswer, PumpInfo, PumpStatus
 from backwave_django.core.lifecycle.outcomes import Outcome, Reported
 from backwave_django.core.lifecycle.retries import RetryTable
 from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
@@ -281,10 +281,14 @@ class Store(Protocol):
         If an operator has asked the pump to drain, that request stays.
         """
 
-    def retire(self, *, pump_id: UUID, problem: str, now: datetime) -> None:
+    def retire(
+        self, *, pump_id: UUID, problem: str, status: PumpStatus | None = None, now: datetime
+    ) -> None:
         """Record that a pump has stopped, by an error if there is a ``problem``. Leases stay.
 
         With the problem ``DIED``, the stop counts as normal if the pump had been told to shut down.
+        ``status`` has the pump's final numbers of executing, succeeded and failed jobs. Without it,
+        those of the last heartbeat stay.
         """
 
     def heartbeat(self, beat: Beat, *, now: datetime) -> BeatAnswer:

@@ -15,6 +15,7 @@ from backwave_django.core.lifecycle.leases import (
     FINISHING,
     PumpHealth,
     PumpInfo,
+    PumpStatus,
     can_run,
     is_running,
 )
@@ -46,7 +47,8 @@ _RETIRE: Final = Statement(
 UPDATE {pump} SET
   health = CASE WHEN %(has_died)s AND (drain_requested OR health = 'stopped'
     OR health = 'draining' AND problem <> %(finishing)s) THEN 'stopped' ELSE %(health)s END,
-  problem = %(problem)s, stopped_at = %(now)s
+  problem = %(problem)s, stopped_at = %(now)s, executing = COALESCE(%(executing)s, executing),
+  succeeded = COALESCE(%(succeeded)s, succeeded), failed = COALESCE(%(failed)s, failed)
 WHERE id = %(id)s
 """
 )
@@ -102,11 +104,21 @@ def register(session: Session, pump: PumpInfo, *, now: datetime) -> datetime:
     return session.clock()
 
 
-def retire(session: Session, *, pump_id: UUID, problem: str, now: datetime) -> None:
+def retire(
+    session: Session,
+    *,
+    pump_id: UUID,
+    problem: str,
+    status: PumpStatus | None = None,
+    now: datetime,
+) -> None:
     """Record that a pump has stopped, by an error if there is a ``problem``."""
     health = PumpHealth.HALTED if problem else PumpHealth.STOPPED
     row = {"id": pump_id, "health": health.value, "problem": make_storable(problem), "now": now}
-    session.executor.execute(_RETIRE, {**row, "has_died": problem == DIED, "finishing": FINISHING})
+    counts = {name: getattr(status, name, None) for name in ("executing", "succeeded", "failed")}
+    session.executor.execute(
+        _RETIRE, {**row, **counts, "has_died": problem == DIED, "finishing": FINISHING}
+    )
 
 
 def find_predecessors(session: Session, *, pump_id: UUID, since: datetime) -> list[Predecessor]:

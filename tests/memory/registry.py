@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from backwave_django.core.lifecycle.leases import (
     DIED,
     FINISHING,
@@ -37,7 +39,9 @@ def register(tables: Tables, pump: PumpInfo, *, now: datetime) -> datetime:
     return tables.clock()
 
 
-def retire(tables: Tables, *, pump_id: UUID, problem: str, now: datetime) -> None:
+def retire(
+    tables: Tables, *, pump_id: UUID, problem: str, status: PumpStatus | None = None, now: datetime
+) -> None:
     """Note that the pump is gone; see the contract."""
     pump = tables.pumps.get(pump_id)
     if pump is not None:
@@ -47,6 +51,13 @@ def retire(tables: Tables, *, pump_id: UUID, problem: str, now: datetime) -> Non
         pump.health = PumpHealth.STOPPED if has_stopped else PumpHealth.HALTED
         pump.problem = problem
         pump.stopped_at = now
+        if status is not None:
+            pump.status = replace(
+                pump.status,
+                executing=status.executing,
+                succeeded=status.succeeded,
+                failed=status.failed,
+            )
 
 
 def heartbeat(tables: Tables, beat: Beat, *, now: datetime) -> BeatAnswer:

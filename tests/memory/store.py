@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from backwave_django.core.contract import ClaimAnswer, ClaimRequest, ReportAnswer, SweepAnswer
     from backwave_django.core.lifecycle.checkpoints import Checkpoint, Setbacks
     from backwave_django.core.lifecycle.job import Enqueued, NewJob
-    from backwave_django.core.lifecycle.leases import Beat, BeatAnswer, PumpInfo
+    from backwave_django.core.lifecycle.leases import Beat, BeatAnswer, PumpInfo, PumpStatus
     from backwave_django.core.lifecycle.outcomes import Outcome, Reported
     from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
     from backwave_django.core.limits.keys import CapChange
@@ -174,9 +174,11 @@ class MemoryStore:
         """See ``Store.register``."""
         return registry.register(self.tables, pump, now=now)
 
-    def retire(self, *, pump_id: UUID, problem: str, now: datetime) -> None:
+    def retire(
+        self, *, pump_id: UUID, problem: str, status: PumpStatus | None = None, now: datetime
+    ) -> None:
         """See ``Store.retire``."""
-        registry.retire(self.tables, pump_id=pump_id, problem=problem, now=now)
+        registry.retire(self.tables, pump_id=pump_id, problem=problem, status=status, now=now)
 
     def heartbeat(self, beat: Beat, *, now: datetime) -> BeatAnswer:
         """See ``Store.heartbeat``."""

@@ -273,7 +273,7 @@ class Pump:
 
     def _retire(self, client: StoreClient, *, problem: str) -> None:
         try:
-            client.retire(problem=problem)
+            client.retire(problem=problem, status=self._status())
         except StoreError as error:
             logger.warning("%s: could not record that it stopped: %s", self.name, error)
 

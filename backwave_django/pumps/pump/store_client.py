@@ -175,9 +175,11 @@ class StoreClient:
         self._vitals.note_answer(claim)
         return self._report_returned(report, reported), e.Claimed(answer=claimed)
 
-    def retire(self, *, problem: str) -> None:
+    def retire(self, *, problem: str, status: PumpStatus | None = None) -> None:
         """Record in the table of pumps that this pump has ended. Raises ``StoreError``."""
-        self.store.retire(pump_id=self._info.id, problem=problem, now=self._clock.now())
+        self.store.retire(
+            pump_id=self._info.id, problem=problem, status=status, now=self._clock.now()
+        )
         self._count_attempts()
 
     def _prepare_report(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:

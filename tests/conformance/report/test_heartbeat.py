@@ -234,6 +234,15 @@ def test_progress_of_an_outcome_stays_with_the_job(store: Store, observe: Observ
     assert [observe().jobs[uid(number)]["progress"] for number in (1, 2)] == ['[7, 7, ""]', None]
 
 
+def test_retired_pump_keeps_its_final_counts(store: Store, observe: Observe) -> None:
+    store.register(pump_info(PUMP), now=T0)
+    status = PumpStatus(executing=1, succeeded=137, failed=2)
+    store.retire(pump_id=PUMP, problem="", status=status, now=T0)
+    store.retire(pump_id=PUMP, problem=DIED, now=T0 + SECOND)
+    row = observe().pumps[PUMP]
+    assert (row["executing"], row["succeeded"], row["failed"]) == (1, 137, 2)
+
+
 def test_retired_pump_records_why(store: Store, observe: Observe) -> None:
     for pump in (PUMP, OTHER_PUMP):
         store.register(pump_info(pump), now=T0)

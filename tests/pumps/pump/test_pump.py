@@ -255,6 +255,17 @@ def test_pumps_register_and_retire():
     assert set(Pump.objects.values_list("health", flat=True)) == {"stopped"}
 
 
+def test_stopped_pump_has_counted_the_jobs_since_its_last_heartbeat():
+    note.enqueue_many([(number,) for number in range(137)])
+    fail.enqueue()
+    with RunningNode(stop=DRAIN) as running:
+        running.join()
+    failures = Outcome.objects.filter(kind="failed").count()
+    assert list(Pump.objects.values_list("succeeded", "failed", "executing")) == [
+        (137, failures, 0)
+    ]
+
+
 @pytest.mark.vendor("postgresql")
 def test_no_session_is_left_when_a_node_has_ended():
     query.enqueue_many([()] * 10)
