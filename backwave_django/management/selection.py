@@ -27,7 +27,8 @@ _HELP: Final = {
     "error": "The exception that the last attempt raised: SMTPServerDisconnected",
     "fingerprint": "How the last attempt failed, as backwave_failures prints it.",
     "message": "The code of the last attempt's message, as backwave_failures prints it.",
-    "search": "Words that must all be in the arguments or the last error. Secrets never match.",
+    "search": "Words that must all be in the arguments, the output or the last error. "
+    "Secrets never match.",
     "about": "What the jobs are about: shop.order:42",
     "tag": "A tag and its value: tenant=acme",
     "schedule": "The schedule that enqueued the jobs.",

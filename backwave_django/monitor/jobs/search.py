@@ -1,4 +1,4 @@
-"""The search for words in a job's arguments or error, and for an error message by its code.
+"""The search for words in a job's arguments, output or error, and for an error message by its code.
 
 The database finds the jobs that may match, and Python decides with the secrets masked. Every job
 with a masked argument is read in every search, so that the time of a search reveals no secret.
@@ -35,6 +35,8 @@ _SHORT: Final = 4_000
 _ENCODED: Final = r'"\$(timedelta|bytes|int|event)":|\\"body\\"'
 #: The mark with which the list ends arguments that it has cut off.
 _CUT: Final = "…"
+#: The labels under which a job's page shows positional and named arguments.
+_LABEL: Final = re.compile(r'"(?:kw)?args":')
 _QUOTE: Final = r"""(?:\\?["'])"""
 _BLANK: Final = r"(?:\s|\\[nrt])"
 #: Between a name and its value. The list writes ``a="b"``, and JSON ``"a": "b"``.
@@ -95,21 +97,23 @@ class Sieve:
         if not self._text:
             return jobs
         whole = Concat("error_class", Value(": "), "message", "traceback", output_field=TextField())
-        # JSON stores these words as they are. Each may be in the arguments or in the error.
+        # JSON stores these words as they are. Each may be in the job's values or in its error.
         words = sorted(re.split(r"""[\s"'\\=:,…{}[\]\x00-\x1f]+""", self._text), key=len)[-3:]
         has_words = Q()
         for pattern in map(_in_any_case, words):
             errors = failed_attempts().alias(whole=whole).filter(whole__regex=pattern)
             has_error = IsNull(Subquery(errors.values("pk")[:1]), rhs=False)
-            has_words &= Q(start__regex=pattern) | (Q(fingerprint__isnull=False) & Q(has_error))
+            has_words &= Q(both__regex=pattern) | (Q(fingerprint__isnull=False) & Q(has_error))
         jobs = jobs.annotate(
             raised=last_error("error_class"),
             traced=last_error("traceback"),
             start=Left("payload", _SHORT + 1),
+            returned=Left("output", _SHORT + 1),
             is_named=self._named or Value(value=False),
-        )
+        ).alias(both=Concat("start", "returned", output_field=TextField()))
         is_long = ~Q(start=Left("payload", _SHORT))
-        is_opaque = Q(start__regex=rf'(?i)({secret_stems()})[^"\\]*":|{_ENCODED}')
+        is_long |= Q(output__isnull=False) & ~Q(returned=Left("output", _SHORT))
+        is_opaque = Q(both__regex=rf'(?i)({secret_stems()})[^"\\]*":|{_ENCODED}')
         return jobs.filter(is_long | is_opaque | has_words | (self._named or Q()))
 
     def accepts(self, job: Any) -> bool:
@@ -119,12 +123,14 @@ class Sieve:
         if not self._text or job.is_named:
             return True
         error = ": ".join(filter(None, (job.raised, job.said)))
-        return self.finds_in(_payload_of(job), error, *raised_in(job.traced))
+        payload, output = _whole(job, "payload", job.start), _whole(job, "output", job.returned)
+        return self.finds_in(payload, error, *raised_in(job.traced), output=output)
 
-    def finds_in(self, payload: str | None, *errors: str) -> bool:
-        """Return whether the arguments in ``payload`` and the ``errors`` have the search text."""
-        arguments, masked = _arguments(payload)
-        texts = [*errors, arguments]
+    def finds_in(self, payload: str | None, *errors: str, output: str | None = None) -> bool:
+        """Return whether the stored ``payload`` and ``output``, or ``errors``, have the text."""
+        arguments, masked = _arguments(payload, has_labels=bool(_LABEL.search(self._text)))
+        result, masked_in_result = _result(output)
+        texts = [*errors, arguments, result]
 
         def has(pattern: re.Pattern[str]) -> bool:
             return any(map(pattern.search, texts))
@@ -134,7 +140,7 @@ class Sieve:
             return True
         if all(map(has, self._terms)) and not any(is_other):
             return True
-        self.skipped.update(masked)
+        self.skipped.update(masked, masked_in_result)
         return False
 
 
@@ -219,21 +225,39 @@ def _id_start(text: str) -> str:
     return _LONG_ID + text if re.fullmatch(r"(?i)[0-9a-f]{8}[0-9a-f-]*", text) else "(?!)"
 
 
-def _payload_of(job: Any) -> str | None:
-    payload: str | None = job.start
-    if len(job.start) > _SHORT:
-        rows = Job.objects.using(job._state.db).filter(pk=job.pk)  # noqa: SLF001 - documented
-        payload = rows.values_list("payload", flat=True).first()
-    return payload
+def _whole(job: Any, column: str, start: str | None) -> str | None:
+    """Return a column of a job, of which the search's statement has read the ``start``."""
+    if start is None or len(start) <= _SHORT:
+        return start
+    rows = Job.objects.using(job._state.db).filter(pk=job.pk)  # noqa: SLF001 - documented
+    return rows.values_list(column, flat=True).first()
 
 
-def _arguments(payload: str | None) -> tuple[str, set[str]]:
-    """Return the arguments as JSON without the values of secrets, and the names of those."""
+def _arguments(payload: str | None, *, has_labels: bool) -> tuple[str, set[str]]:
+    """Return the arguments as JSON without the values of secrets, and the names of those.
+
+    Only a text from a job's page gets ``has_labels``, or the word "args" would match most jobs.
+    """
     try:
-        call = [part for part in decode_call(payload) if part]
+        args, kwargs = decode_call(payload)
     except UndecodablePayload:
         return "", set()
-    if not call:
+    if not (args or kwargs):
         return kwargsrepr_of(decode(payload)) or "", set()
-    shown = json.dumps(mask_secrets(call), ensure_ascii=False, default=str)[1:-1]
-    return shown.replace(f'"{MASK}"', '""'), set(masked_names(call))
+    if args and has_labels:
+        return _without_secrets({"args": args, "kwargs": kwargs})
+    return _without_secrets(*(part for part in (args, kwargs) if part))
+
+
+def _result(output: str | None) -> tuple[str, set[str]]:
+    """Return an output as JSON without the values of secrets, and the names of those."""
+    try:
+        value = None if output is None else decode(output)
+    except UndecodablePayload:
+        value = None
+    return ("", set()) if value is None else _without_secrets(value)
+
+
+def _without_secrets(*values: object) -> tuple[str, set[str]]:
+    shown = json.dumps(mask_secrets(values), ensure_ascii=False, default=str)[1:-1]
+    return shown.replace(f'"{MASK}"', '""'), set(masked_names(values))

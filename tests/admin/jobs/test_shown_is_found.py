@@ -14,12 +14,12 @@ from hypothesis import strategies as st
 from backwave_django import monitor
 from backwave_django.admin.display.redaction import preview_of, values_of
 from backwave_django.core.texts import trim
-from backwave_django.jobs.payload.codec import encode_call
+from backwave_django.jobs.payload.codec import encode, encode_call
 from backwave_django.models import Job
 from backwave_django.monitor.jobs.search import MAX_CHARS
 from tests.admin.conftest import VIEW, text_of
 from tests.admin.jobs.test_finding import LIST, found
-from tests.support.factories import JobFactory
+from tests.support.factories import JobFactory, OutcomeFactory
 from tests.support.scale import SCALE
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db]
@@ -70,24 +70,55 @@ def strings_in(value):
             yield from strings_in(item)
 
 
-def copies_of(payload):
-    """Return what a user may copy: the list's line, the job's page or a line of it, or a value."""
-    page = values_of(payload)
+def copies_of(stored, *more):
+    """Return what a user may copy: a stored value as a page shows it, a line or a string of it."""
+    page = values_of(stored)
     values = [each for each in strings_in(json.loads(page)) if each != "********"]
-    terms = [preview_of(payload), page.replace("\n", " "), *page.split("\n"), *values]
+    terms = [*more, page.replace("\n", " "), *page.split("\n"), *values]
     terms += [json.dumps(each, ensure_ascii=False)[1:-1] for each in values]
     terms += [line for each in values for line in each.splitlines()]
     terms = [trim(term) for term in terms if any(map(str.isalnum, term))]
     return [term for term in dict.fromkeys(terms) if len(term) <= MAX_CHARS]
 
 
-# Shrinking would take minutes, and the failure already lists the terms that were not found.
-@settings(max_examples=15 * SCALE, derandomize=SCALE == 1, phases=[Phase.generate])
-@given(st.dictionaries(NAMES, VALUES, min_size=1, max_size=3))
-def test_search_finds_whatever_is_copied_from_a_page(arguments):
+def generated(examples):
+    # Shrinking would take minutes, and the failure already lists the terms that were not found.
+    return settings(max_examples=examples * SCALE, derandomize=SCALE == 1, phases=[Phase.generate])
+
+
+@generated(10)
+@given(st.lists(VALUES, max_size=2), st.dictionaries(NAMES, VALUES, max_size=3))
+def test_search_finds_whatever_is_copied_from_a_page(args, kwargs):
     Job.objects.all().delete()
-    job = JobFactory.create(payload=encode_call((), arguments))
-    assert [term for term in copies_of(job.payload) if search(term) != [job.pk]] == []
+    job = JobFactory.create(payload=encode_call(args, kwargs))
+    terms = copies_of(job.payload, preview_of(job.payload))
+    assert [term for term in terms if search(term) != [job.pk]] == []
+
+
+@generated(5)
+@given(VALUES)
+def test_search_finds_whatever_is_copied_from_an_output(value):
+    Job.objects.all().delete()
+    job = JobFactory.create(output=encode([value], where="output"))
+    assert [term for term in copies_of(job.output) if search(term) != [job.pk]] == []
+
+
+@generated(5)
+@given(TEXTS)
+def test_search_finds_whatever_is_copied_from_the_last_error(message):
+    Job.objects.all().delete()
+    job = JobFactory.create(fingerprint="ab12", failed_at=timezone.now(), run=1)
+    OutcomeFactory.create(job=job, error_class="shop.Declined", message=message)
+    terms = [*message.splitlines(), " ".join(["shop.Declined", *message.split()])]
+    terms = [trim(term) for term in terms if any(map(str.isalnum, term))]
+    assert [term for term in terms if search(term) != [job.pk]] == []
+
+
+@pytest.mark.parametrize("padding", [0, 5_000])
+def test_output_is_searched_without_its_secrets(padding):
+    output = {"text": "x" * padding, "to": "ann@example.com", "token": "hunter2"}
+    job = JobFactory.create(output=encode(output, where="output"))
+    assert (search("ann@example.com"), search("hunter2")) == ([job.pk], [])
 
 
 @pytest.mark.parametrize("name", SHOWN.split())
