@@ -108,8 +108,10 @@ class JobAdmin(ActingAdmin):
             raise PermissionDenied
         job_id, rows = as_id(object_id), self.get_queryset(request).only("wire_name", name)
         job = None if job_id is None else rows.filter(pk=job_id).first()
-        if job is None or getattr(job, name) is None:
-            raise Http404
+        if job is None:
+            return self.missing(request, object_id)
+        if getattr(job, name) is None:  # A requeue has discarded the output.
+            return HttpResponseRedirect(self.row_url(job.pk))
         from backwave_django.admin.jobs.detail import show_value  # noqa: PLC0415
 
         response = HttpResponse(show_value(job, name, is_whole=True), "application/json")

@@ -225,7 +225,7 @@ class JobChangeList(KeysetChangeList):
 
     def _tab_counts(self) -> Mapping[str, monitor.Capped]:
         """Return the number of matching jobs by state and timing, where it can be counted."""
-        found: dict[str, monitor.Capped] = {} if self.narrowed else {**self._counts}
+        found = {} if self.narrowed else {state.value: n for state, n in self._counts.items()}
         with suppress(StatementTimeout), statement_timeout():
             if not self.narrowed:
                 found |= timing_counts(now=self.wanted.now)

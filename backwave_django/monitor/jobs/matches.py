@@ -64,7 +64,7 @@ def _tab(matches: Q, *, now: datetime) -> Case:
 
 def _count(parts: Sequence[QuerySet[Any]]) -> list[Counter[str]]:
     """Count the first ``CAP + 1`` rows of each of ``parts`` by their ``tab``, in one statement."""
-    selects, values = [], list[object]()
+    selects, values = [], list[Any]()
     for number, part in enumerate(parts):
         first = part.values("tab")[: counts.CAP + 1]
         inner, bound = first.query.get_compiler(part.db).as_sql()

@@ -19,7 +19,7 @@ SHOWN = {**LONG, "to": {"api_key": "********"}}
 
 def links_of(client, job):
     page = text_of(client.get(url("job_change", job.pk)))
-    return re.findall(r'href="([^"]+)" download', page)
+    return re.findall(r'href="([^"]+)">Download ', page)
 
 
 def test_long_arguments_and_output_are_downloaded_whole_and_masked(person):
@@ -49,6 +49,7 @@ def test_download_needs_the_permissions_of_the_page(person, rights):
     assert links_of(person(), job) == []
 
 
-def test_missing_value_is_not_found(admin_client):
-    for key in (JobFactory.create().pk, uuid7(404), "nonsense"):
-        assert admin_client.get(url("job_download_output", key)).status_code == 404
+def test_download_of_a_missing_value_leads_back_to_the_job_or_the_list(admin_client):
+    job, every = JobFactory.create(), url("job_changelist")
+    for key, page in ((job.pk, url("job_change", job.pk)), (uuid7(404), every), ("x", every)):
+        assert admin_client.get(url("job_download_output", key))["Location"] == page
