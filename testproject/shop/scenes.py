@@ -5,8 +5,8 @@ from dataclasses import replace
 import backwave_django as backwave
 from testproject.shop.gateway import outage
 from testproject.shop.generate_orders import CSV_PATH
-from testproject.shop.jobs import charge, export_orders, write_report
-from testproject.shop.models import Customer
+from testproject.shop.jobs import charge, export_orders, send_receipt, ship, write_report
+from testproject.shop.models import Customer, Order
 from testproject.shop.order_file import read_orders
 from testproject.shop.orders import take_in
 
@@ -19,6 +19,18 @@ def await_approval() -> None:
     """Take in an order that is large enough to need an approval."""
     for lines in read_orders(CSV_PATH.with_name("large_order.csv")):
         take_in(lines)
+
+
+def fulfil_order() -> None:
+    """Charge the newest order, ship its lines side by side, and send its receipt, as a workflow."""
+    order = Order.objects.latest("pk")
+    with backwave.workflow(f"fulfil {order.number}") as flow:
+        paid = flow.add(charge.s(order.pk), name="charge")
+        shipped = [
+            flow.add(ship.s(line.pk), after=paid, name=f"ship line {number}")
+            for number, line in enumerate(order.lines.all(), start=1)
+        ]
+        flow.add(send_receipt.s(order.pk), after=shipped, name="send receipt")
 
 
 def schedule_export() -> None:
@@ -36,13 +48,15 @@ def reach_limit() -> None:
 def suffer_outage() -> None:
     """Take in orders while the gateway is down, until their charges have used all attempts.
 
-    A pump must be running. The gateway is back when this returns, so a requeue succeeds.
+    The last order also gets a workflow, which fails at its charge. A pump must be running. The
+    gateway is back when this returns, so a requeue succeeds.
     """
     with outage():
         orders = [
             take_in([replace(line, order=f"L-{number:05}") for line in lines])
             for number, lines in enumerate(read_orders(CSV_PATH)[:ORDERS_IN_OUTAGE], start=1)
         ]
+        fulfil_order()
         for order in filter(None, orders):
             for job in backwave.find_jobs(type=charge.wire_name, about=f"shop.order:{order.pk}"):
                 job.wait(WAIT_SECONDS)

@@ -77,7 +77,7 @@ def test_demo_refuses_to_keep_a_private_server(tmp_path):
 
 @pytest.mark.vendor("sqlite")
 @pytest.mark.timeout(400)
-def test_served_demo_has_its_four_scenes_and_each_can_be_acted_on(tmp_path):
+def test_served_demo_has_its_five_scenes_and_each_can_be_acted_on(tmp_path):
     place = tmp_path / "demo"
     environ = {"SHOP_VAR_DIR": str(place), "DATABASE_URL": f"sqlite:///{place}/db.sqlite3"}
 
@@ -100,15 +100,19 @@ def test_served_demo_has_its_four_scenes_and_each_can_be_acted_on(tmp_path):
             for address in set(re.findall(r"http://\S+[\w/]", tour)):
                 with urlopen(address, timeout=60) as page:  # noqa: S310 - the demo's own server
                     assert "login" in page.url
-            assert count("error='GatewayDown', state='dead_lettered'") == 25
+            flow = shell("from backwave_django.models import *; print(Workflow.objects.get().pk)")
+            status = f"print(backwave.WorkflowHandle('{flow}').status)"
+            assert shell(status) == "failed"
+            assert count("error='GatewayDown', state='dead_lettered'") == 26
             shell("[job.requeue(actor='a') for job in backwave.find_jobs(error='GatewayDown')]")
             (approval,) = shell(
                 "print(*(job.id for job in backwave.find_jobs(type='shop.approve_and_ship')))"
             ).split()
             shell(f"backwave.JobHandle('{approval}').send('approval', True)")
             assert shell(f"print(backwave.JobHandle('{approval}').wait(90).output)") == "2"
-            # The first 5 orders, the 25 of the outage, and the large one.
-            until(lambda: count("type='shop.charge', state='succeeded'") == 31, seconds=90)
+            # The first 5 orders, the 25 of the outage, the large one, and the workflow's charge.
+            until(lambda: count("type='shop.charge', state='succeeded'") == 32, seconds=90)
+            until(lambda: shell(status) == "succeeded", seconds=90)
             until(lambda: count("type='shop.export_orders', state='succeeded'"), seconds=90)
             waiting = "backwave.find_jobs(limit_key='customer-reports:1', state='scheduled')[0]"
             until(lambda: shell(f"print({waiting}.explain()[0].code)") == "limit", seconds=90)

@@ -31,6 +31,8 @@ The gateway is back, and a pump is running. Try these in the admin:
    {address}schedule/
 4. One customer has asked for 1,000 reports, and gets 2 at a time. Raise their limit.
    {address}limit/
+5. An order's workflow has stopped at its charge. See its steps continue after the requeue.
+   {address}workflow/
 """
 
 
@@ -60,7 +62,7 @@ class Command(BaseCommand):
         parser.add_argument(
             "--serve",
             action="store_true",
-            help="serve the admin with an outage, an approval, a schedule and a limit",
+            help="serve the admin with an outage, a workflow, an approval, a schedule and a limit",
         )
         parser.add_argument(
             "--port", type=int, default=8000, help="the admin's port (default: 8000)"

@@ -1,4 +1,4 @@
-"""``set_scenes``: give the demo's admin an outage, an approval, a schedule and a limit."""
+"""``set_scenes``: give the demo's admin an outage, a workflow, an approval and more."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from testproject.shop.children import interrupt_on_signals
 class Command(BaseCommand):
     """Set each scene of ``scenes``."""
 
-    help = "Stage an outage, an approval, a schedule and a limit. A pump must be running."
+    help = "Stage an outage, a workflow, an approval, a schedule and a limit. Needs a running pump."
 
     def handle(self, *_args: Any, **_options: Any) -> None:
         """Set the scenes. The outage is first, because its orders bring the customers."""
