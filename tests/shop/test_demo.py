@@ -16,6 +16,10 @@ pytestmark = pytest.mark.long
 
 MANAGE = Path(__file__).resolve().parents[2] / "testproject" / "manage.py"
 SECONDS = 150
+WORKFLOW_STATUS = (
+    "from backwave_django.models import Workflow; "
+    "print(backwave.WorkflowHandle(Workflow.objects.get().pk).status)"
+)
 
 
 def demo(tmp_path, *arguments):
@@ -100,9 +104,7 @@ def test_served_demo_has_its_five_scenes_and_each_can_be_acted_on(tmp_path):
             for address in set(re.findall(r"http://\S+[\w/]", tour)):
                 with urlopen(address, timeout=60) as page:  # noqa: S310 - the demo's own server
                     assert "login" in page.url
-            flow = shell("from backwave_django.models import *; print(Workflow.objects.get().pk)")
-            status = f"print(backwave.WorkflowHandle('{flow}').status)"
-            assert shell(status) == "failed"
+            assert shell(WORKFLOW_STATUS) == "failed"
             assert count("error='GatewayDown', state='dead_lettered'") == 26
             shell("[job.requeue(actor='a') for job in backwave.find_jobs(error='GatewayDown')]")
             (approval,) = shell(
@@ -112,7 +114,7 @@ def test_served_demo_has_its_five_scenes_and_each_can_be_acted_on(tmp_path):
             assert shell(f"print(backwave.JobHandle('{approval}').wait(90).output)") == "2"
             # The first 5 orders, the 25 of the outage, the large one, and the workflow's charge.
             until(lambda: count("type='shop.charge', state='succeeded'") == 32, seconds=90)
-            until(lambda: shell(status) == "succeeded", seconds=90)
+            until(lambda: shell(WORKFLOW_STATUS) == "succeeded", seconds=90)
             until(lambda: count("type='shop.export_orders', state='succeeded'"), seconds=90)
             waiting = "backwave.find_jobs(limit_key='customer-reports:1', state='scheduled')[0]"
             until(lambda: shell(f"print({waiting}.explain()[0].code)") == "limit", seconds=90)
