@@ -338,9 +338,11 @@ class JobConditions:
         for name in _INDEXED:
             if name in self.texts:
                 return Segment(columns=(), condition=self._only({name}, None))
-        if self.texts.get("type", "*").endswith("*"):
+        name = self.texts.get("type", "*")
+        if name.endswith("*"):
             return None
-        return Segment(columns=("id",), condition=self._only({"type"}, None))
+        # Given an equality, the planner may walk the primary key past the jobs of all other types.
+        return Segment(columns=("wire_name", "id"), condition=Q(wire_name__range=(name, name)))
 
     def _only(self, names: Collection[str], state: JobState | None) -> Q:
         texts = {name: text for name, text in self.texts.items() if name in names}

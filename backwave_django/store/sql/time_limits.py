@@ -29,30 +29,33 @@ class StatementTimeout(Exception):
 
 @contextmanager
 def by_timeout(connection: BaseDatabaseWrapper, *, seconds: float) -> Iterator[None]:
-    """Limit PostgreSQL's statements in the block to ``seconds``. Raises ``StatementTimeout``."""
+    """Limit PostgreSQL's statements in the block to ``seconds``. Raises ``StatementTimeout``.
+
+    JIT is off, because compiling a statement with many subqueries takes longer than running it.
+    """
     is_nested = not connection.get_autocommit()
     try:
         with transaction.atomic(using=connection.alias):
-            before = _swap_timeout(connection, f"{int(seconds * 1000)}ms")
+            before = _swap_settings(connection, f"{int(seconds * 1000)}ms", "off")
             yield
             # A caller's own transaction continues after this with the limit that it had.
             if is_nested:
-                _swap_timeout(connection, before)
+                _swap_settings(connection, *before)
     except OperationalError as error:
         if getattr(error.__cause__, "sqlstate", None) != _QUERY_CANCELED:
             raise
         raise StatementTimeout(seconds) from error
 
 
-def _swap_timeout(connection: BaseDatabaseWrapper, value: str) -> str:
+def _swap_settings(connection: BaseDatabaseWrapper, timeout: str, jit: str) -> tuple[str, str]:
     with connection.cursor() as cursor:
         cursor.execute(
-            "SELECT current_setting('statement_timeout'), "
-            "set_config('statement_timeout', %s, true)",
-            [value],
+            "SELECT current_setting('statement_timeout'), current_setting('jit'), "
+            "set_config('statement_timeout', %s, true), set_config('jit', %s, true)",
+            [timeout, jit],
         )
-        before: str = cursor.fetchone()[0]
-        return before
+        before = cursor.fetchone()
+        return before[0], before[1]
 
 
 @contextmanager

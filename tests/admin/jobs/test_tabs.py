@@ -3,9 +3,11 @@
 from datetime import timedelta
 
 import pytest
+from django.db import connection
 from django.utils import timezone
 
 from backwave_django.models import Job
+from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.labels import state_label
 from backwave_django.monitor.stats import counts
 from tests.admin.conftest import VIEW, text_of
@@ -59,7 +61,7 @@ def test_counts_follow_the_filters(person, query):
 
 
 def test_count_that_stops_early_is_a_minimum_and_never_zero(person, monkeypatch):
-    monkeypatch.setattr(counts, "CAP", 2)
+    monkeypatch.setattr("backwave_django.monitor.jobs.matches.REACH", 2)
     for state in ("succeeded", "cancelled"):
         JobFactory.create(state=state, wire_name="mail.old", terminal_at=T0 - timedelta(1))
         JobFactory.create_batch(3, state=state)
@@ -122,3 +124,12 @@ def test_searches_for_a_text_do_not_repeat_themselves(admin_client):
     queries = ("state=succeeded", "q=INV-7", "search=INV-7")
     pages = (text_of(admin_client.get(f"{LIST}?{query}")) for query in queries)
     assert ["data-bw-manual" in page for page in pages] == [False, True, True]
+
+
+@pytest.mark.vendor("postgresql")
+def test_pages_read_without_jit_and_leave_the_callers_setting_alone():
+    with connection.cursor() as cursor:
+        cursor.execute("SET LOCAL jit = on")
+        with statement_timeout():
+            assert cursor.execute("SHOW jit").fetchone() == ("off",)
+        assert cursor.execute("SHOW jit").fetchone() == ("on",)
