@@ -318,6 +318,21 @@ def _explain_unfinished(chosen: JobSelection) -> Iterator[str]:
         yield _("Jobs that have not ended are not included. To delete them, cancel them first.")
 
 
+def _explain_schedules(chosen: JobSelection) -> Iterator[str]:
+    """Yield a warning about the schedules that would bring a customer's deleted data back."""
+    names = [] if chosen.selection is None else monitor.schedules_about(chosen.selection.wanted)
+    if not names:
+        return
+    text = ngettext(
+        "%(count)s schedule also matches, and will enqueue more jobs. Delete it separately.",
+        "%(count)s schedules also match, and will enqueue more jobs. Delete them separately.",
+        len(names),
+    )
+    yield _format_count(text, len(names))
+    if chosen.sees_schedules:
+        yield _("Matching schedules: %(names)s") % {"names": ", ".join(names[:MAX_LISTED])}
+
+
 def _explain_running(chosen: JobSelection) -> Iterator[str]:
     running = chosen.among(frozenset({JobState.LEASED}))
     if running:
@@ -468,6 +483,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         "delete",
         lambda number: ngettext("Deleted %(count)s job.", "Deleted %(count)s jobs.", number),
         _explain_unfinished,
+        _explain_schedules,
         permission="delete_job",
         label=gettext_lazy("Delete job"),
         plural=gettext_lazy("Delete jobs"),

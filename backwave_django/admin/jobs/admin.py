@@ -314,8 +314,11 @@ class JobAdmin(ActingAdmin):
 
 
 def _visibility(request: HttpRequest) -> dict[str, bool]:
-    sees_queues = has_perm(request, "view_queue")
-    return {"sees_queues": sees_queues, "sees_arguments": sees_sensitive(request)}
+    return {
+        "sees_queues": has_perm(request, "view_queue"),
+        "sees_arguments": sees_sensitive(request),
+        "sees_schedules": has_perm(request, "view_schedule"),
+    }
 
 
 def _with_note(text: str, note: str) -> SafeString:

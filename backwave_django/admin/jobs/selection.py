@@ -60,7 +60,8 @@ class JobSelection(Struct, frozen=True, dict=True):
     ``selection`` is set if the user chose all jobs that match the conditions ``by``. These are
     counted up to ``MAX_AT_ONCE + 1``. ``back`` is the URL of the list that the jobs were chosen
     from, and ``hidden`` holds the form fields that select them again. ``sees_queues`` is true if
-    the user may see who paused a queue, and why, and ``sees_arguments`` if they may see arguments.
+    the user may see who paused a queue, and why. ``sees_arguments`` and ``sees_schedules`` say
+    whether they may see those.
     """
 
     jobs: Sequence[Job]
@@ -71,6 +72,7 @@ class JobSelection(Struct, frozen=True, dict=True):
     by: Mapping[str, str] = field(default_factory=dict)
     sees_queues: bool = False
     sees_arguments: bool = False
+    sees_schedules: bool = False
 
     @classmethod
     def of(cls, jobs: Sequence[Job], **options: Any) -> JobSelection:

@@ -445,7 +445,7 @@ class Selection:
             jobs = of_tenant(Job.objects.using(get_config().database).only(*_READ))
         chosen = states if wanted.state is None else {wanted.state} & set(states)
         known = Q(created_at__lte=wanted.now) & ~Q(terminal_at__gt=wanted.now)
-        self.now = wanted.now
+        self.wanted, self.now = wanted, wanted.now
         self._sieve = wanted.sieve()
         self._parts = [
             (

@@ -20,6 +20,7 @@ from tests.support.factories import (
     OutcomeFactory,
     PumpFactory,
     QueueFactory,
+    ScheduleFactory,
 )
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db]
@@ -260,3 +261,15 @@ def test_cost_of_the_page_does_not_grow_with_the_selection(person):
         jobs_read = [each["sql"] for each in captured if 'FROM "backwave_job"' in each["sql"]]
         assert all("LIMIT" in sql and "OFFSET" not in sql for sql in jobs_read)
     assert counts[0] == counts[1] <= 18
+
+
+@pytest.mark.parametrize("sees_schedules", [False, True])
+def test_delete_warns_of_a_schedule_that_matches_too(person, sees_schedules):
+    many(1, state="succeeded", about="shop.customer:42")
+    ScheduleFactory.create(name="monthly:42", about="shop.customer:42")
+    ScheduleFactory.create(name="monthly:43", about="shop.customer:43")
+    client = person("view_job", "delete_job", *["view_schedule"] * sees_schedules)
+    sent = {"action": "delete", "everything": "1"}
+    page = text_of(client.post(f"{LIST}?about=shop.customer:42", sent))
+    assert "1 schedule also matches" in page
+    assert ("monthly:42" in page, "monthly:43" in page) == (sees_schedules, False)
