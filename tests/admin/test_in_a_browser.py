@@ -74,7 +74,8 @@ def failed(**values):
 @pytest.mark.long
 def test_pages_keep_to_a_strict_policy_fit_a_phone_and_keep_nobody_out(page, live_server):
     flow = WorkflowFactory.create()
-    failure = failed(wire_name="mail.campaign", workflow=flow.pk)
+    payload = f'{{"args": [], "kwargs": {{"text": "{"long " * 4_000}"}}}}'
+    failure = failed(wire_name="mail.campaign", workflow=flow.pk, payload=payload)
     DependencyFactory.create(
         parent=failure, child=JobFactory.create(state="cancelled", workflow=flow.pk), settled=True
     )

@@ -172,7 +172,8 @@ def assert_cheap(captured, maximum=22):
     for sql in (each for each in statements if "backwave_job" in each):
         assert " OFFSET " not in sql
         assert "DISTINCT" not in sql.replace("SELECT DISTINCT e.child_id AS one", "")
-        assert sql.lower().count("count(") == sql.count("LIMIT 10001"), "a count that is not capped"
+        caps = sql.count("LIMIT 10001") + sql.count("LIMIT 5001) AS tested")
+        assert sql.lower().count("count(") == caps, "a count that is not capped"
         assert "LIMIT" in sql or '"backwave_job"."id" =' in sql or '"id" IN (' in sql
 
 

@@ -15,7 +15,7 @@ from django_tenants.utils import schema_context
 
 import backwave_django as backwave
 from backwave_django import JobHandle, WorkflowHandle, admin, celery, operations, views
-from backwave_django.models import Checkpoint, Job, Workflow
+from backwave_django.models import Checkpoint, Job, Schedule, Workflow
 from backwave_django.tasks import BackwaveBackend
 from backwave_django.testing import Harness
 from tests.processes.tenants import tasks
@@ -133,6 +133,8 @@ WAYS = {
     "operations.count_dependents": act("count_dependents", ["parent"]),
     "operations.find_parts": act("find_parts", ["gathering"]),
     "operations.find_repeats": act("find_repeats", ["repeat"]),
+    "operations.find_outdated": act("find_outdated", ["outdated"]),
+    "operations.find_overlaps": act("find_overlaps", ["outdated"]),
     "operations.end_wait": act("end_wait", "waiting", None),
     "operations.send_event": act("send_event", "waiting", "go", 1),
     "operations.read_input": act("read_input", "later"),
@@ -213,12 +215,18 @@ def enqueue_all(harness):
         "waiting": waiting.enqueue().id,
         "gathering": gathering.enqueue().id,
         "repeat": reset.options(unique="again").enqueue(SECRET).id,
+        "outdated": reset.options(unique="index").enqueue(SECRET).id,
         "failed": failed.id,
         "parent": Job.objects.get(workflow=failed.id, state="scheduled").pk,
         "live": backwave.chain(child.options(delay=3600).s("x")).enqueue().id,
     }
     harness.run_until_idle()
     tasks.plain.options(unique="again").enqueue("again").wait(5)
+    reset.options(unique="index").enqueue(SECRET).wait(5)
+    Job.objects.filter(unique_key="index").update(if_duplicate="debounce")
+    backwave.save_schedule("yearly", "0 0 1 1 *", job=child.s("x"), no_overlap=True)
+    of_schedule = Job.objects.filter(pk__in=[ids["outdated"], ids["later"]])
+    of_schedule.update(schedule=Schedule.objects.get(no_overlap=True).name)
     operations.store_input(ids["later"], [SECRET], now=harness.now)
     return ids
 
