@@ -180,7 +180,8 @@ OTHERS = {
     "operations": "target_states actor_for dependents_of left_out tally redact_conditions pause "
     "resume set_limit limit_queue rate_queue limit_key rate_key open_queue drain pause_schedule "
     "resume_schedule trigger_schedule save_schedule delete_schedule acknowledge_failure "
-    "run_job_type purge purge_steps acknowledge_schedule lift_hold adopt pause_all resume_all",
+    "run_job_type purge purge_steps acknowledge_schedule lift_hold adopt pause_all resume_all "
+    "pause_job_type resume_job_type",
     "": "runpumps backwave_enqueue backwave_import_beat backwave_limit backwave_pause "
     "backwave_resume backwave_sync_schedules backwave_window backwave_preflight "
     "backwave_manifest backwave_adopt",
