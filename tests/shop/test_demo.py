@@ -18,7 +18,7 @@ MANAGE = Path(__file__).resolve().parents[2] / "testproject" / "manage.py"
 SECONDS = 150
 WORKFLOW_STATUS = (
     "from backwave_django.models import Workflow; "
-    "print(backwave.WorkflowHandle(Workflow.objects.get().pk).status)"
+    "print(backwave.WorkflowHandle(Workflow.objects.get(name__startswith='fulfil').pk).status)"
 )
 
 
