@@ -114,6 +114,13 @@ def test_timed_pause_ends_and_never_shortens_another():
         assert harness.advance(hours=2) == 1
 
 
+def test_requeue_warns_that_the_job_would_wait(person):
+    job = JobFactory.create(wire_name=NAME, state="dead_lettered")
+    run("backwave_pause", "--type", NAME)
+    page = person(*VIEW, "requeue_job").get(reverse("admin:backwave_job_requeue", args=[job.pk]))
+    assert f"Job type {NAME} is paused." in text_of(page)
+
+
 def test_misspelt_type_is_refused():
     with pytest.raises(CommandError, match=f"Did you mean '{NAME}'"):
         run("backwave_pause", "--type", "pauses.exprot")

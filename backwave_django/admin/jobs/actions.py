@@ -240,8 +240,12 @@ def _already_done(name: str, chosen: JobSelection, options: Mapping[str, Any], n
 
 
 def _explain_blocked(chosen: JobSelection) -> Iterator[str]:
-    """Yield a warning for each queue of the chosen jobs that is paused or has no pump."""
+    """Yield a warning for each paused type or queue of the chosen jobs, and for missing pumps."""
     clock = monitor.database_clock() if chosen.selection is None else chosen.selection.now
+    names = {kind.wire_name for kind in chosen.kinds}
+    for name, pause in monitor.paused_types(clock=clock).items():
+        if name in names:
+            yield monitor.paused_text(pause, clock=clock, details=chosen.sees_queues)
     for view in monitor.queue_views(clock=clock, names=chosen.queues()):
         if view.paused and view.switches is not None:
             yield monitor.paused_text(view.switches, clock=view.clock, details=chosen.sees_queues)
