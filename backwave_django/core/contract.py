@@ -334,7 +334,8 @@ class Store(Protocol):
 
         - One call takes at most ``limit`` queued parents and ``limit`` jobs, earliest deadlines
           first.
-        - A parent's entry in ``SettleQueue`` stays until that parent has ended.
+        - A parent's entry in ``SettleQueue`` stays until that parent has ended. In a long queue,
+          it may take several calls to find an old entry.
         - Each dependency on an ended parent lowers its child's ``pending_parents`` exactly once.
         - A deleted parent counts as not succeeded. The store finds it without an entry.
         - One transaction resolves at most 1,000 dependencies, in this and every other method. The

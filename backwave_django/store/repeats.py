@@ -22,8 +22,9 @@ class _Job(NamedTuple):
 _SELECT: Final = """SELECT DISTINCT j.id, j.wire_name, j.if_duplicate, j.key_has_succeeded,
   {text:%s.tags} AS tags FROM """
 # An older job counts if it was requeued and succeeded later, unless it had older arguments.
+# IS TRUE hides the indexes of ended jobs, which look empty to a planner with old statistics.
 _SUCCESSES: Final = """ {job} s{index:backwave_job_unique_last}
-WHERE s.unique_key = j.unique_key AND s.state = 'succeeded'
+WHERE s.unique_key = j.unique_key AND (s.state = 'succeeded') IS TRUE
   AND COALESCE(s.if_duplicate, '') <> 'wait' AND (s.id > j.id
     OR (s.run > 1 OR s.terminal_at > j.terminal_at)
     AND s.terminal_at >= j.created_at AND COALESCE(j.if_duplicate, '') <> 'debounce')"""

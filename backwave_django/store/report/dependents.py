@@ -115,31 +115,29 @@ _QUEUE_ALL: Final = """
 INSERT INTO {settle} (parent_id) SELECT o.id FROM {ids:parents}
 WHERE NOT EXISTS (SELECT 1 FROM {settle} s WHERE s.parent_id = o.id {skip_locked:s})
 """
-_AND_OPEN: Final = """
-AND (SELECT d.id FROM {dependency} d WHERE d.parent_id = o.id AND {open:d} LIMIT 1) IS NOT NULL
-"""
 _QUEUED: Final = in_turn(
     "SELECT id FROM {settle} WHERE parent_id {any:parents}",
     lock_found("settle", columns=", t.parent_id"),
     rows=Queued,
 )
+_ADD_ROWS: Final = "INSERT INTO {settle} (parent_id) SELECT o.id FROM {ids:parents}"
+_ADD: Final = Statement(_ADD_ROWS)
 
 
-def _queue_where(condition: str) -> Statement[Any]:
-    insert = Statement(
-        "INSERT INTO {settle} (parent_id) SELECT o.id FROM {ids:parents} WHERE {true}" + condition  # noqa: S608 - constants
-    )
-
-    def in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:
-        kept = {row.parent_id for row in _QUEUED(executor, parameters)}
-        executor.execute(insert, {"parents": [p for p in parameters["parents"] if p not in kept]})
-        return []
-
-    return in_parts(_QUEUE_ALL + condition, stepwise=in_steps)
+def _queue_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:
+    kept = {row.parent_id for row in _QUEUED(executor, parameters)}
+    executor.execute(_ADD, {"parents": [p for p in parameters["parents"] if p not in kept]})
+    return []
 
 
-_QUEUE: Final = _queue_where("")
-_QUEUE_OPEN: Final = _queue_where(_AND_OPEN)
+_QUEUE: Final = in_parts(_QUEUE_ALL, stepwise=_queue_in_steps)
+# Each gets a new row even if it has an old one, because sweeps find new rows first.
+_QUEUE_OPEN: Final = in_parts(
+    _ADD_ROWS  # noqa: S608 - constants
+    + """
+WHERE (SELECT d.id FROM {dependency} d WHERE d.parent_id = o.id AND {open:d} LIMIT 1) IS NOT NULL
+"""
+)
 _CANCEL: Final = in_parts(
     """
 UPDATE {job} SET state = 'cancelled', cause = %(cause)s, terminal_at = %(now)s, unique_live = NULL
@@ -179,11 +177,11 @@ def settle_dependents(
 
 
 # A row that is locked by an open transaction that links a child is left to the sweep.
+_FREE_ROWS: Final = "SELECT s.id FROM {settle} s WHERE s.id {any:rows} {skip_locked:s}"
 _LEAVE: Final = Statement(
-    """
-DELETE FROM {settle} WHERE id IN (SELECT s.id FROM {settle} s WHERE s.id {any:rows}
-  {skip_locked:s})
-""",
+    # With IN, PostgreSQL may run the subquery again for each row of the table.
+    f"DELETE FROM {{settle}} WHERE id = ANY(ARRAY({_FREE_ROWS}))",  # noqa: S608 - constants
+    without_lateral=f"DELETE FROM {{settle}} WHERE id IN ({_FREE_ROWS})",  # noqa: S608 - constants
     stepwise=in_turn(lock_found("settle", among="rows"), delete_found("settle")),
 )
 

@@ -40,9 +40,6 @@ class Executor(ABC):
     def transaction(self) -> AbstractContextManager[None]:
         """Open a transaction, or a savepoint if a transaction is already open."""
 
-    def relax(self) -> None:  # noqa: B027 - most need nothing
-        """Restore the default query planner settings for this transaction, if any were changed."""
-
     def limit_lock_wait(self, seconds: float | None) -> None:  # noqa: B027 - most need nothing
         """Limit waits for locks that jobs may hold to ``seconds``; ``None`` ends the limit.
 

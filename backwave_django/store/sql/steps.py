@@ -93,16 +93,18 @@ def delete_found(table: str) -> str:
     return f"{{delete:{table} found}}"
 
 
-def delete_where(table: str, condition: str, *, still: str = "") -> Statement[Any]:
+def delete_where(table: str, condition: str, *, still: str = "", index: str = "") -> Statement[Any]:
     """Return a DELETE of the rows that meet ``condition``.
 
     On MySQL, it selects the IDs first, so that it locks only the rows that it deletes. ``still`` is
     the part of the condition that others may change meanwhile, with the table called ``t``.
+    ``index`` names MySQL's index for a long list, for which old statistics make it scan the table.
     """
-    rows = f"FROM {{{table}}} WHERE {condition}"
+    hint = f"{{index:{index}}}" if index else ""
     lock = [lock_found(table, still=f"AND {still}")] if still else []
-    steps = in_turn("SELECT id " + rows, *lock, delete_found(table))
-    return Statement("DELETE " + rows, stepwise=steps)
+    select = f"SELECT id FROM {{{table}}}{hint} WHERE {condition}"  # noqa: S608 - constants
+    steps = in_turn(select, *lock, delete_found(table))
+    return Statement(f"DELETE FROM {{{table}}} WHERE {condition}", stepwise=steps)  # noqa: S608 - constants
 
 
 def for_each(name: str, text: str, rows: type[Any], *, fields: tuple[str, ...] = ()) -> Steps:

@@ -29,7 +29,7 @@ class PendingSweeps(NamedTuple):
 
     - ``lapsed``: a lease has expired.
     - ``orphaned``, ``jobless``: a leased job has no lease, or a lease has no job.
-    - ``left_over``: a parent has ended, and its children are still to be updated.
+    - ``last_queued``: the highest ID in the settle queue, or ``None`` if that is empty.
     - ``linked``: a job waits for another.
     - ``late``: a scheduled job is past its deadline.
     - ``scheduled``: an active schedule exists that was not saved at run time.
@@ -41,7 +41,7 @@ class PendingSweeps(NamedTuple):
     lapsed: bool
     orphaned: bool
     jobless: bool
-    left_over: bool
+    last_queued: int | None
     linked: bool
     late: bool
     scheduled: bool
@@ -57,8 +57,7 @@ SELECT EXISTS (SELECT 1 FROM {lease} l WHERE l.expires_at <= COALESCE({instant:n
     AND NOT EXISTS (SELECT 1 FROM {lease} l WHERE l.job_id = j.id)) AS orphaned,
   EXISTS (SELECT 1 FROM {lease} l
     WHERE (SELECT j.id FROM {job} j WHERE j.id = l.job_id) IS NULL) AS jobless,
-  EXISTS (SELECT 1 FROM {settle} s WHERE COALESCE((SELECT p.state IN {terminal} FROM {job} p
-    WHERE p.id = s.parent_id), {true})) AS left_over,
+  (SELECT s.id FROM {settle} s ORDER BY s.id DESC LIMIT 1) AS last_queued,
   EXISTS (SELECT 1 FROM {dependency} d WHERE {open:d}) AS linked,
   EXISTS (SELECT 1 FROM {job} j{index:backwave_job_deadline}
     WHERE j.state = 'scheduled' AND j.deadline IS NOT NULL

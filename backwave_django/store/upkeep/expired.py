@@ -37,22 +37,20 @@ class _Lease(NamedTuple):
     queue: str
 
 
-_COLUMNS: Final = """
-SELECT l.id, l.job_id, l.acquired_at, l.retry, l.queue
-FROM {lease} l
-"""
+_COLUMNS: Final = "SELECT l.id, l.job_id, l.acquired_at, l.retry, l.queue FROM {lease} l"
 _OF_PUMPS: Final = Statement(
-    _COLUMNS + "WHERE l.pump_id {any:pumps} ORDER BY l.expires_at, l.job_id", _Lease
+    _COLUMNS + " WHERE l.pump_id {any:pumps} ORDER BY l.expires_at, l.job_id", _Lease
 )
-LAPSED: Final = Statement(
+_LAPSED: Final = (
     _COLUMNS  # noqa: S608 - constants
-    + """
+    + """{index:backwave_lease_expires}
 WHERE l.expires_at <= %(now)s AND NOT EXISTS (
   SELECT 1 FROM {spared} WHERE s.pump = l.pump_id AND l.expires_at > s.until)
-ORDER BY l.expires_at, l.job_id LIMIT %(limit)s
-""",
-    _Lease,
+"""
 )
+LAPSED: Final = Statement(_LAPSED + "ORDER BY l.expires_at, l.job_id LIMIT %(limit)s", _Lease)
+# The index has only this order. For any other, each batch of a backlog would sort all of it.
+_MORE_LAPSED: Final = Statement(_LAPSED + "ORDER BY l.expires_at LIMIT %(limit)s", _Lease)
 
 
 class _Lost(NamedTuple):
@@ -85,7 +83,12 @@ ORDER BY j.id LIMIT %(limit)s
 ORPHANS: Final = Statement(
     _ORPHANS + "{skip_locked:j}",
     _Orphan,
-    stepwise=in_turn(_ORPHANS, lock_found("job", columns=", t.spent"), rows=_Orphan),
+    stepwise=in_turn(
+        # With old statistics, MariaDB would read all jobs in the order of their IDs.
+        _ORPHANS.replace("{job} j", "{job} j{index:backwave_job_ended}"),
+        lock_found("job", columns=", t.spent"),
+        rows=_Orphan,
+    ),
 )
 
 
@@ -162,7 +165,7 @@ def expire_leases(session: Session, *, limit: int, now: datetime) -> SweepAnswer
     backlog, count = session.memory(_Backlog), 0
     # The check for work reads all leases, so it is not repeated for each batch of a backlog.
     if backlog.remains and not session.exact:
-        lapsed = _find_lapsed(session, limit=limit, now=now)
+        lapsed = _find_lapsed(session, _MORE_LAPSED, limit=limit, now=now)
         count, clock = _end_lapsed(session, lapsed, fence=Fence(lapsed_by=now), now=now)
         if count == limit:
             return SweepAnswer(count=count, full=True, clock=clock)
@@ -178,19 +181,21 @@ def _check_and_expire(session: Session, *, limit: int, now: datetime) -> SweepAn
         announce_any(session)  # The leases of deleted jobs have freed places under limits.
     if not (seen.lapsed or seen.orphaned):
         return SweepAnswer(count=deleted, full=deleted >= limit, clock=seen.clock)
-    lapsed = _find_lapsed(session, limit=limit, now=now)
+    lapsed = _find_lapsed(session, LAPSED, limit=limit, now=now)
     count, clock = _end_lapsed(session, lapsed, fence=Fence(lapsed_by=now), now=now)
     if seen.orphaned and len(lapsed) < limit:
         count += _put_back(session, limit=limit - len(lapsed), now=now)
     return SweepAnswer(count=count + deleted, full=limit in {count, deleted}, clock=clock)
 
 
-def _find_lapsed(session: Session, *, limit: int, now: datetime) -> list[_Lease]:
+def _find_lapsed(
+    session: Session, query: Statement[_Lease], *, limit: int, now: datetime
+) -> list[_Lease]:
     running = running_pumps(session, now=now)
     # A running pump may still renew its leases, for one further duration.
     spared = [now - pump.lease_duration for pump in running]
     parameters = {"now": now, "pumps": [pump.id for pump in running], "untils": spared}
-    return session.executor.fetch(LAPSED, {**parameters, "limit": limit})
+    return session.executor.fetch(query, {**parameters, "limit": limit})
 
 
 def _end(

@@ -2,8 +2,11 @@
 
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
+from itertools import chain
 from typing import Final, NamedTuple
 from uuid import UUID
+
+from msgspec import Struct, field
 
 from backwave_django.core.bounds import KEEP_ENDED_FOR, PURGE_BATCH, PURGE_INTERVAL
 from backwave_django.core.contract import SweepAnswer
@@ -57,14 +60,15 @@ UNION ALL SELECT 'dead_pumps', '', min(p.seen_at), {clock} FROM {pump} p
 OLDEST: Final = Statement(
     f"""
 WITH RECURSIVE ended(state, queue) AS (
-  SELECT s.state, (SELECT min(j.queue) FROM {{job}} j
-    WHERE j.state = s.state AND j.state IN {{terminal}})
+  SELECT s.state, (SELECT j.queue FROM {{job}} j {{in_index_order}}
+    WHERE j.state = s.state AND j.state IN {{terminal}} ORDER BY j.queue LIMIT 1)
   FROM ({" UNION ALL ".join(f"SELECT '{state}' AS state" for state in TERMINAL_STATES)}) s
   UNION ALL
-  SELECT e.state, (SELECT min(j.queue) FROM {{job}} j
-    WHERE j.state = e.state AND j.state IN {{terminal}} AND j.queue > e.queue)
+  SELECT e.state, (SELECT j.queue FROM {{job}} j {{in_index_order}}
+    WHERE j.state = e.state AND j.state IN {{terminal}} AND j.queue > e.queue
+    ORDER BY j.queue LIMIT 1)
   FROM ended e WHERE e.queue IS NOT NULL)
-SELECT e.state AS kind, e.queue, (SELECT j.terminal_at FROM {{job}} j
+SELECT e.state AS kind, e.queue, (SELECT j.terminal_at FROM {{job}} j {{in_index_order}}
   WHERE j.state = e.state AND j.state IN {{terminal}} AND j.queue >= e.queue AND j.queue <= e.queue
   ORDER BY j.queue, j.terminal_at LIMIT 1) AS at, {{clock}} AS clock
 FROM ended e WHERE e.queue IS NOT NULL
@@ -95,7 +99,7 @@ CHILDREN_HAVE_ENDED: Final = """(SELECT 1 FROM {dependency} d WHERE d.parent_id 
 """
 _OLD: Final = (
     """
-SELECT j.terminal_at, j.id, j.workflow FROM {job} j{index:backwave_job_retention}
+SELECT j.terminal_at, j.id, j.workflow FROM {job} j{index:backwave_job_retention} {in_index_order}
 WHERE j.state = %(state)s AND j.state IN {terminal} AND j.queue = %(queue)s
   AND j.terminal_at < %(horizon)s AND (j.kept_until IS NULL OR j.kept_until <= %(now)s) AND """
     + CHILDREN_HAVE_ENDED
@@ -105,7 +109,7 @@ _IN_ORDER: Final = "ORDER BY j.terminal_at, j.id LIMIT %(limit)s"
 OLD: Final = Statement(_OLD + _IN_ORDER, _Past)
 _MORE_OLD: Final = Statement(_OLD + _AFTER + _IN_ORDER, _Past)
 _UNFINISHED: Final = Statement(
-    "SELECT DISTINCT w.workflow AS id FROM {job} w"
+    "SELECT DISTINCT w.workflow AS id FROM {job} w{index:backwave_job_workflow}"
     " WHERE w.workflow {any:flows} AND w.state NOT IN {terminal}",
     Id,
 )
@@ -130,50 +134,84 @@ _LOCK: Final = Statement(
 class _Need(NamedTuple):
     """A reason to keep a job or workflow (``needed``): the job ``id`` may still run and need it."""
 
-    needed: UUID
     id: UUID
     state: str
     queue: str
     ended_at: datetime | None
+    needed: UUID
+
+
+def _select_needs(select: str, *, job: str, where: str, by: str, index: str) -> Statement[_Need]:
+    """Return a SELECT that finds rows ``by`` a column, and their ``job`` by its key, as ``j``.
+
+    ``index`` is the index on that column. PostgreSQL takes no hints, so the query asks for its
+    order. With a plain join, a plan that was made for small tables would read all jobs.
+    """
+    start = f"SELECT j.id, j.state, j.queue, j.terminal_at AS ended_at, {select}"
+    lookup = f"CROSS JOIN LATERAL (SELECT * FROM {{job}} WHERE id = {job} LIMIT 1) j"  # noqa: S608 - constants
+    join = f"{{join_in_order}} {{job}} j{{index:PRIMARY}} ON j.id = {job} WHERE {where}"
+    return Statement(
+        f"{start} {lookup} {{in_index_order}} WHERE {where} ORDER BY {by}",
+        _Need,
+        without_lateral=f"{start} {join}",
+        stepwise=f"{start}{{index:{index}}} {join}",
+    )
 
 
 # A job needs its parents and parts, the dependents that it cancelled, and its workflow.
-_NEEDS: Final = Statement(
-    """
-SELECT d.parent_id AS needed, j.id, j.state, j.queue, j.terminal_at AS ended_at
-FROM {dependency} d {join_in_order} {job} j{index:PRIMARY} ON j.id = d.child_id
-WHERE d.parent_id {any:ids} AND COALESCE(d.kind, '') <> 'line'
-UNION ALL SELECT d.child_id, j.id, j.state, j.queue, j.terminal_at
-FROM {dependency} d {join_in_order} {job} j{index:PRIMARY} ON j.id = d.parent_id
-WHERE d.child_id {any:ids} AND d.mode = 'on_success' AND j.state <> 'succeeded'
-  AND (SELECT c.cause FROM {job} c WHERE c.id = d.child_id) = 'parent'
-UNION ALL SELECT j.workflow, j.id, j.state, j.queue, j.terminal_at FROM {job} j
-WHERE j.workflow {any:ids} AND j.state <> 'succeeded'
-""",
-    _Need,
+_NEEDS: Final = (
+    _select_needs(
+        "d.parent_id AS needed FROM {dependency} d",
+        job="d.child_id",
+        where="d.parent_id {any:ids} AND COALESCE(d.kind, '') <> 'line'",
+        by="d.parent_id",
+        index="backwave_dependency_edge",
+    ),
+    _select_needs(
+        "d.child_id AS needed FROM {dependency} d",
+        job="d.parent_id",
+        where="d.child_id {any:ids} AND d.mode = 'on_success' AND j.state <> 'succeeded'"
+        " AND (SELECT c.cause FROM {job} c WHERE c.id = d.child_id) = 'parent'",
+        by="d.child_id",
+        index="backwave_dependency_child",
+    ),
+    Statement(
+        "SELECT j.id, j.state, j.queue, j.terminal_at AS ended_at, j.workflow AS needed"
+        " FROM {job} j{index:backwave_job_workflow}"
+        " WHERE j.workflow {any:ids} AND j.state <> 'succeeded'",
+        _Need,
+    ),
 )
-_BY_HANDLES: Final = Statement(
-    "SELECT c.value AS needed, j.id, j.state, j.queue, j.terminal_at AS ended_at FROM {checkpoint}"
-    " c {join_in_order} {job} j{index:PRIMARY} ON j.id = c.job_id WHERE c.name {any:names}",
-    _Need,
+_BY_HANDLES: Final = _select_needs(
+    "c.value AS needed FROM {checkpoint} c",
+    job="c.job_id",
+    where="c.name {any:names}",
+    by="c.name",
+    index="backwave_checkpoint_by_name",
 )
 #: Without this bound, an endless chain would keep all its jobs.
 GENERATIONS: Final = 100
 _KEEP: Final = Statement("UPDATE {job} SET kept_until = %(until)s WHERE id {any:jobs}")
 # While a later success with the same tags stays, a busy key need not be searched. See ``LAST``.
-_SAME: Final = """
+# IS TRUE hides the indexes of ended jobs, which look empty to a planner with old statistics.
+_KEYS: Final = """
 SELECT j.id FROM (SELECT DISTINCT s.unique_key FROM {job} s{index:PRIMARY}
-  WHERE s.id {any:jobs} AND s.state = 'succeeded' AND s.unique_key IS NOT NULL
+  WHERE s.id {any:jobs} AND (s.state = 'succeeded' AND s.unique_key IS NOT NULL) IS TRUE
     AND COALESCE(s.if_duplicate, '') <> 'wait' AND (SELECT n.tags = s.tags
     FROM {job} n{index:backwave_job_unique_last} WHERE n.unique_key = s.unique_key
-      AND n.state = 'succeeded' AND n.terminal_at > s.terminal_at
+      AND (n.state = 'succeeded' AND n.terminal_at > s.terminal_at) IS TRUE
       AND COALESCE(n.if_duplicate, '') <> 'wait'
     ORDER BY n.unique_key DESC, n.id DESC LIMIT 1) IS NOT TRUE) k
-{join_in_order} {job} j{index:backwave_job_unique_last} ON j.unique_key = k.unique_key
-WHERE j.state <> 'succeeded' AND j.key_has_succeeded IS NULL
 """
-_RANGE: Final = _SAME.replace("= s.unique_key", ">= s.unique_key AND n.unique_key <= s.unique_key")
-_OF_SAME_KEYS: Final = Statement(_RANGE, Id, without_lateral=_SAME)
+_UNMARKED: Final = (
+    "j.unique_key = k.unique_key AND j.state <> 'succeeded' AND j.key_has_succeeded IS NULL"
+)
+_OF_EACH_KEY: Final = (
+    f"CROSS JOIN LATERAL (SELECT j.id FROM {{job}} j WHERE {_UNMARKED} OFFSET 0) j"  # noqa: S608 - constants
+)
+_JOINED: Final = "{join_in_order} {job} j{index:backwave_job_unique_last} ON " + _UNMARKED
+_RANGE: Final = _KEYS.replace("= s.unique_key", ">= s.unique_key AND n.unique_key <= s.unique_key")
+_OF_SAME_KEYS: Final = Statement(_RANGE + _OF_EACH_KEY, Id, without_lateral=_KEYS + _JOINED)
 _UNLOCKED: Final = Statement(
     "SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} {skip_locked:j}", Id
 )
@@ -186,17 +224,27 @@ SELECT s.id FROM {job} s{index:PRIMARY} WHERE s.id {any:jobs}
 )
 _MARK: Final = Statement("UPDATE {job} SET key_has_succeeded = {true} WHERE id {any:jobs}")
 
+_EDGES_TO: Final = delete_where(
+    "dependency", "child_id {any:jobs}", index="backwave_dependency_child"
+)
 _DELETE_WITH_RELATED: Final = (
-    delete_where("outcome", "job_id {any:jobs}"),
-    delete_where("checkpoint", "job_id {any:jobs}"),
-    delete_where("dependency", "parent_id {any:jobs}"),
-    delete_where("dependency", "child_id {any:jobs}"),
-    delete_where("settle", "parent_id {any:jobs}"),
+    delete_where("outcome", "job_id {any:jobs}", index="backwave_outcome_run"),
+    delete_where("checkpoint", "job_id {any:jobs}", index="backwave_checkpoint_name"),
+    delete_where("dependency", "parent_id {any:jobs}", index="backwave_dependency_edge"),
+    # The order keeps PostgreSQL from searching the whole index of parents for these children.
+    Statement(
+        "DELETE FROM {dependency} WHERE id = ANY(ARRAY(SELECT d.id FROM {dependency} d"
+        " {in_index_order} WHERE d.child_id {any:jobs} ORDER BY d.child_id))",
+        without_lateral=_EDGES_TO.text,
+        stepwise=_EDGES_TO.steps,
+    ),
+    delete_where("settle", "parent_id {any:jobs}", index="backwave_settle_parent"),
     Statement("{delete:job jobs}"),
 )
 _WORKFLOWS: Final = delete_where(
     "workflow",
-    "id {any:flows} AND NOT EXISTS (SELECT 1 FROM {job} j WHERE j.workflow = {workflow}.id)",
+    """id {any:flows} AND (SELECT 1 FROM {job} j{index:backwave_job_workflow}
+  WHERE j.workflow = {workflow}.id LIMIT 1) IS NULL""",
 )
 _OLD_ACTIONS: Final = (
     f" SELECT a.id FROM {{action}} a WHERE a.at < %(horizon)s ORDER BY a.at LIMIT {PURGE_BATCH}"  # noqa: S608 - a constant
@@ -242,9 +290,9 @@ _BY_KEY: Final = tuple(
 # As long as jobs fail like that, people want to know since when.
 _FAILURES: Final = delete_where(
     "failure",
-    """last_at < %(horizon)s AND NOT EXISTS (
+    """last_at < %(horizon)s AND (
   SELECT 1 FROM {job} j{index:backwave_job_failing} WHERE j.wire_name = {failure}.wire_name
-    AND j.fingerprint = {failure}.fingerprint AND j.state IN {may_fail})""",
+    AND j.fingerprint = {failure}.fingerprint AND j.state IN {may_fail} LIMIT 1) IS NULL""",
     still="t.last_at < %(horizon)s",
 )
 
@@ -313,10 +361,7 @@ def _forget_failures(session: Session, *, now: datetime) -> None:
 
 def _purge_jobs(session: Session, old: list[_Old], *, limit: int, now: datetime) -> tuple[int, int]:
     """Delete old jobs. Return how many went, and how many stay a day because others need them."""
-    found: list[_Past] = []
-    for each in old:
-        found += _find_old(session, each, limit=limit, now=now)
-    chosen = [job.id for job in sorted(found)[:limit]]
+    chosen = _choose_jobs(session, old, limit=limit, now=now)
     if not chosen:
         return 0, 0
     locked = session.executor.fetch(_LOCK, {"jobs": chosen})
@@ -326,13 +371,43 @@ def _purge_jobs(session: Session, old: list[_Old], *, limit: int, now: datetime)
     return delete_jobs(session, unneeded, may_wait=False), len(kept)
 
 
-def _find_old(session: Session, old: _Old, *, limit: int, now: datetime) -> list[_Past]:
-    """Return at least the oldest ``limit`` jobs whose children and workflows have ended, if any."""
+class _Backlog(Struct):
+    """When the oldest job that could go had ended, by state and queue, as of the last full batch.
+
+    Older jobs have to stay, so the next batch need not pass them again. ``None`` means all jobs.
+    """
+
+    starts: dict[tuple[str, str], datetime | None] = field(default_factory=dict)
+
+
+def _choose_jobs(session: Session, old: list[_Old], *, limit: int, now: datetime) -> list[UUID]:
+    """Return the oldest ``limit`` jobs whose children and workflows have ended."""
+    backlog = _Backlog() if session.exact else session.memory(_Backlog)
+    starts, backlog.starts = backlog.starts, {}
+    found: dict[tuple[str, str], list[_Past]] = {}
+    for each in old:
+        key = (each.kind, each.queue)
+        since = starts.get(key)
+        is_done = key in starts and since is None
+        found[key] = [] if is_done else _find_old(session, each, since=since, limit=limit, now=now)
+    chosen = [job.id for job in sorted(chain(*found.values()))[:limit]]
+    if len(chosen) == limit:
+        backlog.starts = {key: jobs[0].terminal_at if jobs else None for key, jobs in found.items()}
+    elif starts:  # The backlog ends here, unless jobs that had to stay are free by now.
+        return _choose_jobs(session, old, limit=limit, now=now)
+    return chosen
+
+
+def _find_old(
+    session: Session, old: _Old, *, since: datetime | None, limit: int, now: datetime
+) -> list[_Past]:
+    """Return at least the oldest ``limit`` jobs of one state and queue that may go, if any."""
     parameters = {"state": old.kind, "queue": old.queue, "horizon": old.horizon}
     parameters |= {"limit": limit, "now": now}
     found: list[_Past] = []
     checked, unfinished = set[UUID | None](), set[UUID]()
-    page = session.executor.fetch(OLD, parameters)
+    first = {"at": since, "id": UUID(int=0)}
+    page = session.executor.fetch(OLD if since is None else _MORE_OLD, parameters | first)
     while True:
         workflows = {job.workflow for job in page} - checked
         checked |= workflows
@@ -359,12 +434,14 @@ def _find_needed(session: Session, jobs: Sequence[EndedJob], *, now: datetime) -
     needed, seen, rows = set[UUID](), set[UUID](), list[_Need]()
     left, fetch = {key for job in jobs for key in job if key}, session.executor.fetch
     for _ in range(GENERATIONS):
+        if not left:
+            break
         seen |= left
-        held = fetch(_BY_HANDLES, {"names": [f"{HANDLE_PREFIX}{x}" for x in left]}) if left else ()
+        held = fetch(_BY_HANDLES, {"names": [f"{HANDLE_PREFIX}{x}" for x in left]})
         found = [row._replace(needed=UUID(str(row.needed))) for row in held]
-        found += fetch(_NEEDS, {"ids": sorted(left)}) if left else ()
+        found += [row for each in _NEEDS for row in fetch(each, {"ids": sorted(left)})]
         rows += found
-        for _key, job_id, state, queue, at in found:
+        for job_id, state, queue, at, _key in found:
             horizon = at and session.settings.retention.horizon(state, queue=queue, now=now)
             if at is None or (state != "succeeded" and at >= (horizon or at)):
                 needed.add(job_id)

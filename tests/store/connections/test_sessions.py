@@ -42,17 +42,6 @@ def test_session_is_set_up_for_the_hot_statements(open_store: OpenStore) -> None
 
 
 @pytest.mark.vendor("postgresql")
-def test_sweeps_plan_as_the_server_is_set_up(open_store: OpenStore) -> None:
-    executor = open_store().executor
-    with executor.transaction():
-        executor.relax()
-        relaxed = settings_of(executor)
-    assert (relaxed["enable_seqscan"], relaxed["enable_bitmapscan"]) == ("on", "on")
-    assert relaxed["lock_timeout"] == "8000"
-    assert settings_of(executor) == EXPECTED
-
-
-@pytest.mark.vendor("postgresql")
 def test_connection_notices_a_dead_server_within_a_sixth_of_the_lease(
     open_store: OpenStore,
 ) -> None:

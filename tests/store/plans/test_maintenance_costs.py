@@ -5,16 +5,31 @@ from datetime import timedelta
 import pytest
 from django.db import connection
 
+from backwave_django.core.bounds import SWEEP_BATCH
 from backwave_django.jobs.ids import new_id
-from backwave_django.models import Job, Lease
+from backwave_django.models import Job, Lease, SettleQueue
+from backwave_django.store.report.dependents import settle_dependents
 from backwave_django.store.sql.statements import Statement
-from tests.support.builders import T0
-from tests.support.factories import JobFactory, LeaseFactory
+from tests.store.plans import maintenance
+from tests.support.builders import PUMP, T0
+from tests.support.factories import DependencyFactory, JobFactory, LeaseFactory
 
 pytestmark = pytest.mark.django_db(transaction=True)
 postgres = pytest.mark.vendor("postgresql")
 
 LATER = T0 + timedelta(days=365)
+#: The buffers on PostgreSQL, or rows on MySQL, that each unit of maintenance may read.
+BUDGETS = {
+    "heartbeat": 400,
+    "start of a pump": 100,
+    "lease of a dead pump": 80,
+    "expired lease": 60,
+    "settled parent or late job": 160,
+    "purged job": 120,
+    "run of a schedule": 50,
+    "idle round of sweeps": 5_000,
+    "job kept past its retention": 20,
+}
 ROWS_READ = Statement(
     "SELECT sum(seq_tup_read + idx_tup_fetch)::int FROM pg_stat_xact_user_tables"
     " WHERE relname IN ('backwave_job', 'backwave_lease')"
@@ -60,7 +75,9 @@ def test_purge_looks_past_the_jobs_of_an_unfinished_workflow(open_store):
 @pytest.mark.ci
 def test_a_batch_of_expired_leases_does_not_read_the_whole_backlog(open_store):
     jobs = Job.objects.bulk_create(JobFactory.build_batch(600, state="leased", run=1))
-    Lease.objects.bulk_create(LeaseFactory.build(job=job, expires_at=T0) for job in jobs)
+    Lease.objects.bulk_create(
+        LeaseFactory.build(job=job, pump_id=PUMP, expires_at=T0) for job in jobs
+    )
     store = open_store()
     store.exact = False
     store.expire_leases(limit=10, now=LATER)
@@ -68,3 +85,79 @@ def test_a_batch_of_expired_leases_does_not_read_the_whole_backlog(open_store):
     while store.expire_leases(limit=250, now=LATER).full:
         pass
     assert not Lease.objects.exists()
+
+
+@pytest.mark.vendor("mysql")
+@pytest.mark.long
+def test_mysql_does_not_sort_the_whole_backlog_for_a_batch_of_expired_leases(open_store):
+    jobs = Job.objects.bulk_create(JobFactory.build_batch(600, state="leased", run=1))
+    Lease.objects.bulk_create(
+        LeaseFactory.build(job=job, pump_id=PUMP, expires_at=T0) for job in jobs
+    )
+    store = open_store()
+    store.exact = False
+    store.expire_leases(limit=10, now=LATER)
+    meter = maintenance.Meter(store)
+    expired = store.expire_leases(limit=10, now=LATER).count
+    assert meter.take(expired).per_unit < BUDGETS["expired lease"]
+
+
+def test_each_batch_of_a_purge_starts_after_the_jobs_that_must_stay(open_store):
+    unfinished = new_id()
+    ended(25, workflow=unfinished, terminal_at=T0 - timedelta(days=1))
+    last = JobFactory.create(workflow=unfinished)
+    ended(25)
+    store = open_store()
+    store.exact = False
+    assert store.purge(limit=10, now=LATER).count == 10
+    last.delete()
+    assert store.purge(limit=10, now=LATER).count == 10
+    assert Job.objects.filter(workflow=unfinished).count() == 25
+    # The backlog does not end before it has looked at them again.
+    assert [store.purge(limit=10, now=LATER).count for _ in range(4)] == [10, 10, 10, 0]
+
+
+@pytest.fixture
+def swept(open_store):
+    """A store that has swept a settle queue of three pages, whose parent has not ended."""
+    parent = JobFactory.create()
+    SettleQueue.objects.bulk_create(
+        SettleQueue(parent_id=parent.pk) for _ in range(3 * SWEEP_BATCH)
+    )
+    store = open_store()
+    store.exact = False
+    assert store.settle(limit=SWEEP_BATCH, now=T0).count == 0
+    return store
+
+
+def test_the_next_sweep_finds_children_that_were_left_over_behind_a_long_queue(swept):
+    edge = DependencyFactory.create(parent__state="succeeded")
+    SettleQueue.objects.filter(pk=SettleQueue.objects.order_by("pk")[SWEEP_BATCH + 9].pk).update(
+        parent_id=edge.parent_id
+    )
+    with swept.executor.transaction():
+        settle_dependents(swept, [edge.parent_id], now=T0, bound=0)
+    assert swept.settle(limit=SWEEP_BATCH, now=T0).count == 1
+    assert Job.objects.get(pk=edge.child_id).state == "scheduled"
+
+
+@pytest.mark.parametrize("page", [0, 1, 2])
+def test_sweeps_find_an_old_row_whose_parent_has_ended_within_one_walk(swept, page):
+    edge = DependencyFactory.create(parent__state="succeeded")
+    row = SettleQueue.objects.order_by("pk")[page * SWEEP_BATCH + 9]
+    SettleQueue.objects.filter(pk=row.pk).update(parent_id=edge.parent_id)
+    assert sum(swept.settle(limit=SWEEP_BATCH, now=T0).count for _ in range(2)) == 1
+    assert Job.objects.get(pk=edge.child_id).state == "scheduled"
+
+
+@pytest.mark.long
+@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.parametrize("statistics", maintenance.STATISTICS)
+def test_no_step_of_maintenance_walks_over_a_large_table(statistics):
+    costs = maintenance.measure(40_000, statistics=statistics, workflow_size=200, scale=4)
+    over = {
+        step: (cost.per_unit, cost.reads.most_common(2))
+        for step, cost in costs.items()
+        if not 0 < cost.per_unit < BUDGETS[step]
+    }
+    assert over == {}
