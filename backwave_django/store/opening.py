@@ -209,5 +209,6 @@ def open_pump_store(
         application_name=application_name,
         lease_duration=lease_duration,
         pooler=config.is_pooled,
+        is_named_direct=config.direct_database == using,
     )
     return _open(executor, settings, hints=config.hints)

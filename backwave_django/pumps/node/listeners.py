@@ -37,8 +37,6 @@ PROBE_SECONDS: Final = 5.0
 #: How long a process whose pumps all rest leaves a notification unread. Each listener wakes for
 #: each job, and would otherwise take the machine's cores from the pump that claims the job.
 REST_SECONDS: Final = 0.01
-#: On a busy pooler, a client may get the same session again by chance.
-_SESSION_CHECKS: Final = 20
 #: After a network outage, TCP retries slowly, which delays new notifications. So a listener
 #: reconnects early.
 _FAST_KEEPALIVES: Final = {
@@ -185,22 +183,14 @@ class PostgresListener:
         return connection
 
     def _require_session_mode(self, connection: psycopg.Connection[Any]) -> None:
-        """Raise ``_SharedSession`` unless a pooler keeps this connection's session for it alone.
-
-        A client cannot ask a pooler for its mode, so the project must name the connection as
-        direct. A second client then checks that statement: if it gets the same session, or makes
-        the first one move, the pooler shares sessions.
-        """
-        from backwave_django.store.backends.postgresql.connection import server_pid  # noqa: PLC0415
+        """Raise ``_SharedSession`` unless the connection is rightly named as direct."""
+        from backwave_django.store.backends.postgresql.connection import keeps_session  # noqa: PLC0415
 
         if not self._is_named_direct:
             raise _SharedSession
-        own = server_pid(connection)
         with _connect(self._direct, url=self._url) as other:
-            for _ in range(_SESSION_CHECKS):
-                with other.transaction():
-                    if server_pid(other) == own or server_pid(connection) != own:
-                        raise _SharedSession
+            if not keeps_session(connection, other=other):
+                raise _SharedSession
 
     def _send_probe(self) -> bool:
         """Send a test ``NOTIFY`` the way that enqueues do. Return whether it could be sent."""

@@ -99,6 +99,12 @@ class Database(Operations):
 
     @abstractmethod
     def open_pump(
-        self, using: str, *, application_name: str, lease_duration: timedelta, pooler: bool
+        self,
+        using: str,
+        *,
+        application_name: str,
+        lease_duration: timedelta,
+        pooler: bool,
+        is_named_direct: bool = False,
     ) -> Executor:
         """Return a pump's own connection. Nothing is opened before its first statement."""

@@ -12,10 +12,17 @@ from tests.support.waiting import until
 POOL_SIZE = 4
 
 
+def supports_prepared_statements(program: str) -> bool:
+    """Return whether a PgBouncer is 1.21 or later."""
+    version = subprocess.check_output([program, "--version"], text=True).split()[1]
+    return tuple(map(int, version.split(".")[:2])) >= (1, 21)
+
+
 class PgBouncer:
     """Pools transactions in front of the server of ``url``, as long as it is entered.
 
     ``mode`` is ``transaction`` or ``session``. ``settings`` are further lines of its configuration.
+    With ``prepares``, it keeps track of its clients' prepared statements.
     """
 
     def __init__(
@@ -25,11 +32,14 @@ class PgBouncer:
         url: str,
         directory: Path,
         mode: str = "transaction",
+        prepares: bool = False,
         settings: str = "",
     ) -> None:
         self._program = program
         self._mode = mode
         self._settings = settings
+        if prepares or supports_prepared_statements(program):  # Its default depends on the version.
+            self._settings += f"\nmax_prepared_statements = {200 if prepares else 0}"
         self._parts = urlsplit(url)
         self._directory = directory
         self._process: subprocess.Popen[bytes] | None = None
@@ -77,7 +87,7 @@ class PgBouncer:
         trace: TracebackType | None,
     ) -> None:
         if self._process is not None:
-            self._process.terminate()
+            self._process.kill()  # Since 1.23, SIGTERM waits for its clients.
             self._process.wait(10)
 
     def _answers(self) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
@@ -15,6 +15,7 @@ from msgspec import json
 from psycopg.pq import Format
 from psycopg.rows import tuple_row
 
+from backwave_django.logs import SafeLogger
 from backwave_django.store.sql.connecting import connect_as_django, log_fallback
 from backwave_django.store.sql.executor import OwnConnection, Query, R
 from backwave_django.store.sql.statements import Dialect, Statement
@@ -23,6 +24,7 @@ from backwave_django.store.sql.values import Values
 if TYPE_CHECKING:
     from psycopg.abc import PQGen
 
+logger = SafeLogger("backwave.pump")
 
 #: The claim and report statements must never scan the backlog. They are planned once for each
 #: connection, because planning takes longer than a small batch. Their plans must therefore not
@@ -41,15 +43,14 @@ ENDS_WHEN_CUT: Final = {
     "tcp_keepalives_count": "3",
     "tcp_user_timeout": "30000",
 }
-_RELAX: Final = (
-    "SELECT set_config(s.name, s.reset_val, true) FROM pg_settings s WHERE s.name = ANY($1)"
-)
 _MAX_STATEMENTS: Final = 400
 _SHORTEST_WAIT_MS: Final = 100
 _LONGEST_WAIT_MS: Final = 2**31 - 1
 _HAS_TRANSACTION_TIMEOUT: Final = 170_000
 #: A healthy server cancels a statement before its client gives up, and reports why.
 _SERVERS_SHARE: Final = 0.8
+#: On a busy pooler, a client may get the same session again by chance.
+_SESSION_CHECKS: Final = 20
 _FULL_POOL: Final = (
     "the pooler may have no free connection, and then leases expire and jobs run twice: make its "
     "pool larger than the number of jobs that run at the same time, or connect pumps directly"
@@ -99,10 +100,28 @@ def is_behind_pooler(connection: psycopg.Connection[Any]) -> bool:
     The server tells a new client its process ID, with which the client can cancel statements. A
     pooler has not chosen a server session at that time, so it has to make an ID up.
     """
-    return server_pid(connection) != connection.info.backend_pid
+    return _server_pid(connection) != connection.info.backend_pid
 
 
-def server_pid(connection: psycopg.Connection[Any]) -> int:
+def keeps_session(connection: psycopg.Connection[Any], *, other: psycopg.Connection[Any]) -> bool:
+    """Return whether a pooler seems to keep the session of ``connection`` for it alone.
+
+    A client cannot ask a pooler for its mode, so this only checks what the project has stated. A
+    pooler that shares sessions makes one of the two clients move, or gives both the same session.
+    """
+    own, others = _server_pid(connection), _server_pid(other)
+    for _ in range(_SESSION_CHECKS):
+        with other.transaction():
+            if (_server_pid(other), _server_pid(connection)) != (others, own):
+                return False
+        # Taking turns alone, both could keep their sessions, whichever one a pooler hands out
+        # first: the one that was released last, or the one that has waited longest.
+        if {_server_pid(connection), _server_pid(connection)} != {own}:
+            return False
+    return own != others
+
+
+def _server_pid(connection: psycopg.Connection[Any]) -> int:
     """Return the ID of the server process that runs the connection's statements at the moment."""
     ((pid,),) = _cursor(connection).execute("SELECT pg_backend_pid()")
     return int(pid)
@@ -131,7 +150,8 @@ class PostgresPump(OwnConnection):
     It uses prepared statements, binary values and the ``PLANNER`` settings. Behind a pooler, other
     clients may get the same server session. The pump then prepares nothing, and makes its settings
     for one transaction at a time. Each new connection checks for a pooler, unless ``pooler`` says
-    that there is one.
+    that there is one. With ``is_named_direct``, the project states that any pooler is in session
+    mode, which needs no such care.
     """
 
     # A claim must count the leases that exist now, whatever level the database is set to.
@@ -145,11 +165,13 @@ class PostgresPump(OwnConnection):
         application_name: str,
         lease_duration: timedelta,
         pooler: bool = False,
+        is_named_direct: bool = False,
     ) -> None:
         super().__init__(using, database)
         self._application_name = application_name
         self._max_wait_ms = max(int(lease_duration.total_seconds() * 1000 / 6), _SHORTEST_WAIT_MS)
         self._expects_pooler = pooler
+        self._is_named_direct = is_named_direct
         self._pooler = pooler
         self._connection: psycopg.Connection[Any] | None = None
         self._cursor: psycopg.Cursor[Any] | None = None
@@ -166,11 +188,6 @@ class PostgresPump(OwnConnection):
             if self._pooler and text == self.begin:  # This is when a pooler assigns a session.
                 raise ServerSilent(f"{error}; {_FULL_POOL}") from None
             raise
-
-    def relax(self) -> None:
-        """Restore the query planner's default settings until the transaction ends."""
-        # RESET knows no LOCAL, and this is one statement where SET would be one for each.
-        self._open().execute(_RELAX, [list(PLANNER)])
 
     def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
         """Run one statement and return its rows."""
@@ -253,7 +270,7 @@ class PostgresPump(OwnConnection):
             self._connection = connection = self._connect()
             cursor = _cursor(connection)
             try:
-                self._pooler = self._expects_pooler or is_behind_pooler(connection)
+                self._pooler = self._expects_pooler or self._may_share_session(connection)
                 if not self._pooler:
                     connection.prepare_threshold = 0
                     connection.prepared_max = _MAX_STATEMENTS
@@ -263,6 +280,25 @@ class PostgresPump(OwnConnection):
                 raise
             self._cursor = cursor
         return self._cursor
+
+    def _may_share_session(self, connection: psycopg.Connection[Any]) -> bool:
+        """Return whether an unexpected pooler may pass the session on, and warn if that is new."""
+        if not is_behind_pooler(connection):
+            return False
+        if self._is_named_direct:
+            # A full pool has no second session, and then the statement cannot be checked.
+            with suppress(psycopg.OperationalError), closing(self._connect()) as other:
+                if keeps_session(connection, other=other):
+                    return False
+        if not self._pooler:
+            logger.warning(
+                "DATABASES[%r] is behind a pooler that may share sessions, so this pump prepares "
+                'no statements: in session mode, set BACKWAVE["DIRECT_DATABASE"] to %r; in '
+                'transaction mode, set "DISABLE_SERVER_SIDE_CURSORS": True there',
+                self.using,
+                self.using,
+            )
+        return True
 
     def _connect(self) -> psycopg.Connection[Any]:
         seconds = max(self._max_wait_ms // 1000, 1)

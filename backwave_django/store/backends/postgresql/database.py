@@ -111,7 +111,13 @@ class PostgreSQL(Database):
         return _DJANGOS_VALUES
 
     def open_pump(
-        self, using: str, *, application_name: str, lease_duration: timedelta, pooler: bool
+        self,
+        using: str,
+        *,
+        application_name: str,
+        lease_duration: timedelta,
+        pooler: bool,
+        is_named_direct: bool = False,
     ) -> Executor:
         """Return a pump's own connection. ``pooler`` is true behind a transaction pooler."""
         # This import is late, because a project on SQLite has no psycopg.
@@ -123,6 +129,7 @@ class PostgreSQL(Database):
             application_name=application_name,
             lease_duration=lease_duration,
             pooler=pooler,
+            is_named_direct=is_named_direct,
         )
 
     def lock_gathers(self, executor: Executor) -> None:
