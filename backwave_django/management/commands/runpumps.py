@@ -43,6 +43,7 @@ from backwave_django.pumps.identity import memory_bytes
 from backwave_django.pumps.limitations import IS_LINUX, SERVER_TAG
 from backwave_django.pumps.node.connection_limits import warn_of_connection_limit
 from backwave_django.pumps.node.node import Node
+from backwave_django.pumps.node.notifications import listening
 from backwave_django.pumps.node.old_pumps import warn_of_old_pumps
 from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED, warn_of_due_jobs
 from backwave_django.pumps.node.sqlite_guard import refuse_other_pumps
@@ -255,7 +256,7 @@ class Command(BaseCommand):
                 is_replacing = runner.is_replacing if isinstance(runner, Supervisor) else bool
                 answers = probes.Probes(pids=runner.pids, pumps=pumps, is_replacing=is_replacing)
                 stack.enter_context(probes.serving(answers, options["http_bind"]))
-            _check_for_alerts(runner, config, stack)
+            _work_for_children(runner, plan, config, stack)
             code = runner.run(ends_process=self._is_whole_process())
             if plan.stop != StopRule() and code == DRAINED and not runner.is_draining:
                 warn_of_due_jobs(plan, using=config.database)
@@ -378,10 +379,14 @@ class Command(BaseCommand):
             raise SystemExit(code)
 
 
-def _check_for_alerts(runner: object, config: Config, stack: ExitStack) -> None:
-    """In a supervisor, check for alerts until ``stack`` closes. Other runners do so themselves."""
-    if config.alerts is not None and isinstance(runner, Supervisor):
+def _work_for_children(runner: object, plan: NodePlan, config: Config, stack: ExitStack) -> None:
+    """In a supervisor, check for alerts and listen for a prefork pool, until ``stack`` closes."""
+    if not isinstance(runner, Supervisor):
+        return
+    if config.alerts is not None:
         stack.enter_context(checking())
+    if config.hints and plan.prefork is not None:
+        stack.enter_context(listening(config, runner.wake))
 
 
 def _serve_own_processes(descriptor: int, *, attempt: Sequence[int] | None) -> None:

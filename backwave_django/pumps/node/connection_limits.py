@@ -11,13 +11,14 @@ logger = SafeLogger("backwave.pump")
 def warn_of_connection_limit(plan: NodePlan, config: Config, *, processes: int) -> None:
     """Log a warning if ``processes`` that run ``plan`` may need all that PostgreSQL allows."""
     limit = None if config.is_pooled else find_connection_limit()
-    idle = processes * (sum(group.pumps for group in plan.groups) + config.hints)
+    listeners = config.hints * (processes if plan.prefork is None else 1)
+    idle = processes * sum(group.pumps for group in plan.groups) + listeners
     busy = idle + processes * plan.slots
     if limit is not None and busy >= limit.connections:
         logger.warning(
             "these pumps keep %d database connections open, and up to %d while jobs run, but %s "
-            "allows %d, so your site may be unable to connect: raise that limit, run fewer "
-            'processes or slots, or set "HINTS": False to save one in each process',
+            "allows %d, so your site may be unable to connect: raise that limit, or run fewer "
+            "processes or slots",
             idle,
             busy,
             limit.name,

@@ -164,7 +164,8 @@ class Node:
     def _start_threads(self, stack: ExitStack) -> None:
         """Start the enabled threads for notifications and alerts. They end with ``stack``."""
         if self._config.hints:
-            stack.enter_context(forwarding_hints(self._config, self.pumps))
+            listens = self._plan.prefork is None  # A pool's main process listens for it.
+            stack.enter_context(forwarding_hints(self._config, self.pumps, listens=listens))
         if self._config.alerts is not None and self._plan.checks_alerts:
             stack.enter_context(checking())
 

@@ -2,7 +2,8 @@
 
 Correctness does not depend on them: if all are lost, pumps poll. A notification arrives in one of
 three ways: from this process, without the database; from other processes through PostgreSQL's
-NOTIFY, on a dedicated connection; or, on SQLite, by watching the file's version.
+NOTIFY, on a dedicated connection; or, on SQLite, by watching the file's version. Celery's prefork
+pool has a process for each slot, so only its main process listens, and passes notifications on.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -27,18 +28,36 @@ _JOIN_SECONDS: Final = 2.0
 
 
 @contextmanager
-def forwarding_hints(config: Config, pumps: Sequence[Pump]) -> Iterator[None]:
-    """Put wake-up notifications into the inboxes of the right ``pumps`` while the block runs."""
-    tell, listener = partial(_forward, pumps), _listener(config, pumps)
+def forwarding_hints(config: Config, pumps: Sequence[Pump], *, listens: bool) -> Iterator[None]:
+    """Put wake-up notifications into the inboxes of the right ``pumps`` while the block runs.
+
+    Without ``listens``, those of other processes must arrive through this process's ``hub``.
+    """
+
+    def is_resting() -> bool:
+        return all(pump.driver is not None and pump.driver.resting for pump in pumps)
+
+    tell = partial(_forward, pumps)
     with ExitStack() as stack:
-        if listener is not None:
+        if listens:
+            stack.enter_context(listening(config, tell, is_resting=is_resting))
+        stack.callback(hub.subscribe(tell))
+        yield
+
+
+@contextmanager
+def listening(
+    config: Config, tell: Callable[[Hint], None], *, is_resting: Callable[[], bool] = bool
+) -> Iterator[None]:
+    """Call ``tell`` on a thread with the notifications of other processes, while the block runs."""
+    with ExitStack() as stack:
+        if (listener := _listener(config, is_resting=is_resting)) is not None:
             thread = Thread(
                 target=_listen, args=(listener, tell), name="backwave-hints", daemon=True
             )
             thread.start()
             stack.callback(thread.join, _JOIN_SECONDS)
             stack.callback(listener.close)
-        stack.callback(hub.subscribe(tell))
         yield
 
 
@@ -65,7 +84,9 @@ def _listen(listener: FileWatch | PostgresListener, tell: Callable[[Hint], None]
         connections.close_all()
 
 
-def _listener(config: Config, pumps: Sequence[Pump]) -> FileWatch | PostgresListener | None:
+def _listener(
+    config: Config, *, is_resting: Callable[[], bool]
+) -> FileWatch | PostgresListener | None:
     database = database_of(config.database)
     if database.notify is None:
         return FileWatch.of(using=config.database) if database.has_one_writer else None
@@ -75,5 +96,5 @@ def _listener(config: Config, pumps: Sequence[Pump]) -> FileWatch | PostgresList
         using=config.database,
         direct=config.direct_database,
         url=None if config.direct_database else config.direct_url,
-        is_resting=lambda: all(pump.driver is not None and pump.driver.resting for pump in pumps),
+        is_resting=is_resting,
     )

@@ -42,9 +42,10 @@ class _WaitLogger:
             self._silent_until = now + _SILENCE_SECONDS
         logger.warning(
             "jobs are waiting, because database %r refuses more connections; allow %d for this "
-            "process, or run fewer processes, or lower POOL_SIZE: %s",
+            "process, or run fewer processes%s: %s",
             alias,
             slots,
+            ", or lower POOL_SIZE" if slots > 1 else "",
             " ".join(str(error).split()),
         )
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import socket
@@ -16,14 +17,15 @@ from django.utils.autoreload import get_child_arguments
 
 from backwave_django.pumps.own_process.protocol import Channel
 from backwave_django.pumps.supervisor.forking import Fork, Template
+from backwave_django.store.hints import Hint, hub
 
 #: The hidden option that gives a child the file descriptor that closes when its parent ends.
 CHILD_OPTION: Final = "--child-of"
 _KILL_SECONDS: Final = 1.0
 _LISTEN_SECONDS: Final = 0.2
 _TURNS_PER_QUESTION: Final = 10
-#: The requests of a parent to its child.
-_DRAIN, _END_WHEN_IDLE = b"d", b"i"
+#: The requests of a parent to its child. A notification is a line with a JSON object.
+_DRAIN, _END_WHEN_IDLE, _HINT = b"d", b"i", b"{"
 
 
 class Child:
@@ -83,6 +85,11 @@ class Child:
     def end_when_idle(self) -> None:
         """Ask the child process to end once it is idle, even before it has run ``--max-jobs``."""
         self._ask(_END_WHEN_IDLE)
+
+    def wake(self, hint: Hint) -> None:
+        """Pass a wake-up notification on, or drop it if the child has not read many before it."""
+        with suppress(ValueError):  # it has ended, and the socket is closed
+            Channel(self._socket).try_send(**hint._asdict())
 
     def _ask(self, request: bytes) -> None:
         with suppress(OSError):  # it has ended, and the socket may be closed
@@ -182,14 +189,19 @@ class ParentProcess:
     ) -> None:
         """Call ``drain`` or ``end_when_idle`` on the parent's request, and ``drain`` if it dies.
 
+        The parent's wake-up notifications go to this process's pumps.
+
         With ``dies_with_parent``, its death kills this process and the programs that it started.
         """
 
         def watch() -> None:
             asked = b""
-            with suppress(ConnectionResetError):
-                while (asked := self._socket.recv(1)) == _END_WHEN_IDLE:
-                    end_when_idle()
+            with suppress(ConnectionResetError), self._socket.makefile("rb") as requests:
+                while (asked := requests.read(1)) in {_END_WHEN_IDLE, _HINT}:
+                    if asked == _HINT:
+                        hub.publish(Hint(**json.loads(asked + requests.readline())))
+                    else:
+                        end_when_idle()
             if asked != _DRAIN:
                 sys.stderr.write("backwave: the parent process has died, shutting down\n")
             drain()

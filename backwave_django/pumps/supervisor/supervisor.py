@@ -29,6 +29,7 @@ from backwave_django.pumps.node.systemd import ServiceManager
 from backwave_django.pumps.plans import NodePlan, drain_seconds
 from backwave_django.pumps.supervisor.children import Child, end_all
 from backwave_django.pumps.supervisor.forking import Template
+from backwave_django.store.hints import Hint
 
 logger = SafeLogger("backwave.pump")
 
@@ -148,6 +149,12 @@ class Supervisor:
     def pids(self) -> tuple[int, ...]:
         """Return the ids of the running processes. Safe from any thread."""
         return tuple(child.pid for child in self._running_children())
+
+    def wake(self, hint: Hint) -> None:
+        """Pass a wake-up notification on to the children that it concerns. Safe from any thread."""
+        if hint.queue is None or any(hint.queue in group.queues for group in self._plan.groups):
+            for child in self._running_children():
+                child.wake(hint)
 
     def is_replacing(self) -> bool:
         """Return whether a missing process is only being replaced. Safe from any thread."""
