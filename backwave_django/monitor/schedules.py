@@ -15,6 +15,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from backwave_django.conf import get_config
+from backwave_django.core.bounds import ALL_QUEUES
 from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.states import TERMINAL, JobState
 from backwave_django.core.lifecycle.workflows import BEAT_TYPE, FAILURES
@@ -27,7 +28,7 @@ from backwave_django.core.schedules.schedule import (
 from backwave_django.core.schedules.transitions import differences
 from backwave_django.jobs.ids import task_id_of
 from backwave_django.jobs.schedules import follow_job_type, schedules
-from backwave_django.models import Job, Schedule
+from backwave_django.models import Job, Queue, Schedule
 from backwave_django.monitor.labels import state_label
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
@@ -147,7 +148,8 @@ class ScheduleView(NamedTuple):
     """One schedule with its status. ``problem`` and ``drift`` are empty if nothing is wrong.
 
     ``runs`` are its last runs, newest first. ``drift`` names the options in which the stored
-    schedule differs from the code of this process.
+    schedule differs from the code of this process. A schedule is also paused, without being
+    disabled itself, while ``backwave_pause --all`` lasts.
     """
 
     schedule: Schedule
@@ -193,15 +195,19 @@ _ENQUEUING: Final = frozenset(
 )
 
 
-def schedule_views(*, clock: datetime, begin: str = "") -> Sequence[ScheduleView]:
+def schedule_views(
+    *, clock: datetime, begin: str = "", all_paused: bool | None = None
+) -> Sequence[ScheduleView]:
     """Return schedules by name, in a bounded number of bounded statements.
 
     Schedules with a problem come first, and retired ones last. If there are too many, this returns
     the first by name, the next to be due, and some with each problem. With ``begin``, it returns
-    the schedules from that name on instead.
+    the schedules from that name on instead. A caller that knows whether everything is paused can
+    pass ``all_paused``, which saves a query.
     """
     if begin:
-        return _views(_rows().filter(name__gte=begin).order_by("name")[:MAX_FURTHER], clock=clock)
+        page = _rows().filter(name__gte=begin).order_by("name")[:MAX_FURTHER]
+        return _views(page, clock=clock, all_paused=all_paused)
     first = sorted(_rows().raw(_FIRST, [MAX_SCHEDULES]), key=lambda row: (row.shape, row.name))
     rows = first[: sum(not row.shape for row in first) + MAX_FURTHER]
     if len(rows) < len(first) or len(first) == MAX_SCHEDULES:
@@ -211,7 +217,7 @@ def schedule_views(*, clock: datetime, begin: str = "") -> Sequence[ScheduleView
         rows += active.filter(next_at__isnull=False).order_by("next_at")[:MAX_FURTHER]
         missed = _rows().filter(missed_at__isnull=False, retired_at=None)
         rows += missed.order_by("-missed_at")[:MAX_FURTHER]
-    views = _views(sorted(set(rows), key=lambda row: row.name), clock=clock)
+    views = _views(sorted(set(rows), key=lambda row: row.name), clock=clock, all_paused=all_paused)
     return sorted(views, key=lambda view: _SORT_ORDER.get(view.standing, -bool(view.missed_at)))
 
 
@@ -276,7 +282,9 @@ def _rows() -> QuerySet[Schedule]:
     return Schedule.objects.using(get_config().database)
 
 
-def _views(rows: Iterable[Schedule], *, clock: datetime) -> list[ScheduleView]:
+def _views(
+    rows: Iterable[Schedule], *, clock: datetime, all_paused: bool | None = None
+) -> list[ScheduleView]:
     found = list(rows)
     runs = dict(last_runs([row.pk for row in found])) if found else {}
     runs |= _with_tasks(
@@ -285,7 +293,17 @@ def _views(rows: Iterable[Schedule], *, clock: datetime) -> list[ScheduleView]:
     declared: dict[str, ScheduleSpec] = {}
     with suppress(UsageError):  # A system check reports it.
         declared = {spec.name: spec for spec in schedules.specs()}
-    return [_view(row, runs=runs.get(row.pk, ()), declared=declared, clock=clock) for row in found]
+    if all_paused is None:
+        all_paused = bool(found) and _are_all_paused(clock)
+    return [
+        _view(row, runs=runs.get(row.pk, ()), declared=declared, all_paused=all_paused, clock=clock)
+        for row in found
+    ]
+
+
+def _are_all_paused(clock: datetime) -> bool:
+    pause = Queue.objects.using(get_config().database).filter(pk=ALL_QUEUES, paused=True)
+    return pause.exclude(paused_until__lte=clock).exists()
 
 
 def _view(
@@ -293,6 +311,7 @@ def _view(
     *,
     runs: tuple[Run, ...],
     declared: Mapping[str, ScheduleSpec],
+    all_paused: bool,
     clock: datetime,
 ) -> ScheduleView:
     rule, broken = _describe_rule(row)
@@ -302,6 +321,8 @@ def _view(
         spec = follow_job_type(to_schedule_row(row)).spec
         row.queue, row.priority, row.limit_key = spec.queue, spec.priority, spec.limit_key
     standing = _find_status(row, problem=problem, clock=clock)
+    if all_paused and standing in _ENQUEUING:
+        standing = ScheduleStatus.PAUSED
     if standing is ScheduleStatus.ACTIVE and is_failing(runs):
         standing = ScheduleStatus.FAILING
     return ScheduleView(

@@ -86,9 +86,7 @@ ACTIONS: Final[tuple[Action[monitor.ScheduleView], ...]] = (
             "The schedule enqueues no jobs until you resume it. Jobs that it has already enqueued "
             "are not affected."
         ),
-        applies_to=lambda view: (
-            view.standing not in {monitor.ScheduleStatus.PAUSED, monitor.ScheduleStatus.RETIRED}
-        ),
+        applies_to=lambda view: view.schedule.enabled and view.schedule.retired_at is None,
         reason_required=True,
         run=_make_runner(operations.pause_schedule, gettext_lazy("Paused schedule %(schedule)s.")),
     ),
@@ -100,7 +98,7 @@ ACTIONS: Final[tuple[Action[monitor.ScheduleView], ...]] = (
             "The schedule continues with its next run. Runs that were skipped during the pause do "
             "not run later."
         ),
-        applies_to=lambda view: view.standing is monitor.ScheduleStatus.PAUSED,
+        applies_to=lambda view: not view.schedule.enabled and view.schedule.retired_at is None,
         reason_required=True,
         run=_make_runner(
             operations.resume_schedule, gettext_lazy("Resumed schedule %(schedule)s.")

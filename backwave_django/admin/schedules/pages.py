@@ -17,7 +17,7 @@ from backwave_django.core.cron import zone_of
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.keys import own_keys
 from backwave_django.core.schedules.schedule import SkipReason
-from backwave_django.monitor import ScheduleView
+from backwave_django.monitor import ScheduleView, remedies
 from backwave_django.monitor.formats import format_number
 
 _ICONS: Final = {
@@ -90,6 +90,9 @@ def page_context(view: ScheduleView, *, clock: datetime, sees_arguments: bool) -
 def _notes(view: ScheduleView) -> Iterator[str]:
     if view.problem:
         yield view.problem
+    if view.standing is monitor.ScheduleStatus.PAUSED and view.schedule.enabled:
+        text = _("All queues and schedules are paused. To resume them, run: %(command)s")
+        yield text % {"command": remedies.command("backwave_resume") + " --all"}
     if view.standing is monitor.ScheduleStatus.OVERDUE:
         yield _("The last run did not start. Start a pump that knows this job type.")
     if view.standing is monitor.ScheduleStatus.FAILING:

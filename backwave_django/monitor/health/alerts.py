@@ -73,10 +73,11 @@ class AlertInputs(NamedTuple):
 def read_alert_inputs(*, clock: datetime) -> AlertInputs:
     """Read the queues, pumps and schedules, and the job types that fail."""
     pumps = pump_views(clock=clock)
+    queues = queue_views(clock=clock, pumps=pumps)
     return AlertInputs(
-        queues=queue_views(clock=clock, pumps=pumps),
+        queues=queues,
         pumps=pumps,
-        schedules=schedule_views(clock=clock),
+        schedules=schedule_views(clock=clock, all_paused=any(each.pause_of_all for each in queues)),
         failing=failure_groups(now=clock),
     )
 

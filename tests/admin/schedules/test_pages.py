@@ -5,6 +5,7 @@ from datetime import timedelta
 
 import pytest
 from django.contrib.admin.utils import quote
+from django.core.management import call_command
 from django.db import connection
 from django.test import Client
 from django.test.utils import CaptureQueriesContext
@@ -398,3 +399,16 @@ def test_without_open_job_types_the_form_says_what_to_do(person, monkeypatch):
     monkeypatch.setattr("backwave_django.admin.schedules.forms.registry.all", tuple)
     text = text_of(person(*VIEW, "add_schedule").get(ADD))
     assert "schedulable=True" in text
+
+
+def test_while_everything_is_paused_a_schedule_is_paused_and_not_overdue(admin_client):
+    planned(next_at=timezone.now() - timedelta(hours=1))
+    call_command("backwave_pause", "--all")
+    for address in (LIST, url("change", "nightly")):
+        text = text_of(admin_client.get(address))
+        assert "backwave_resume --all" in text
+        assert "overdue" not in text
+    # Only the schedule's own pause can be changed here.
+    assert ("Pause schedule" in text, "Resume schedule" in text) == (True, False)
+    call_command("backwave_resume", "--all")
+    assert "overdue" in text_of(admin_client.get(LIST))
