@@ -60,11 +60,18 @@ def test_pumps_run_inside_the_lifespan_of_the_application():
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.vendor("postgresql", "mysql")  # SQLite takes only one pump if a job type is atomic
-def test_old_pumps_are_warned_of(settings, caplog):
+def test_pumps_from_before_1_0_are_warned_of(caplog):
+    f.PumpFactory(version="0.1.0", seen_at=timezone.now())
+    lifespan(get_asgi_application(), [])
+    assert "has a version before 1.0" in caplog.text
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.vendor("postgresql", "mysql")
+def test_pumps_without_strict_rates_are_warned_of(settings, caplog):
     settings.BACKWAVE = {"LIMITS": {"default": {"RATE": "9/day", "STRICT": True}}}
     f.PumpFactory(version="0.1.0", enforces_strict_rates=False, seen_at=timezone.now())
     lifespan(get_asgi_application(), [])
-    assert "has a version before 1.0" in caplog.text
     assert "too old to enforce strict rates" in caplog.text
 
 

@@ -74,11 +74,11 @@ def test_second_run_in_one_process_leaves_the_jobs_of_the_first_alone():
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(
-    ("version", "silent_hours", "warns"),
-    [("0.1.0.post20261220+gab0cb6a", 0, True), ("0.1.0", 1, False), ("1.0.0", 0, False)],
+    ("version", "silent_minutes", "warns"),
+    [("0.1.0.post20261220+gab0cb6a", 0, True), ("0.1.0", 2, False), ("1.0.0", 0, False)],
 )
-def test_running_pump_from_before_1_0_is_warned_of(caplog, version, silent_hours, warns):
-    f.PumpFactory(version=version, seen_at=timezone.now() - timedelta(hours=silent_hours))
+def test_running_pump_from_before_1_0_is_warned_of(caplog, version, silent_minutes, warns):
+    f.PumpFactory(version=version, seen_at=timezone.now() - timedelta(minutes=silent_minutes))
     with suppress(CommandError):  # SQLite refuses a second pump: types of other tests are atomic.
         call_command("runpumps", "--dry-run")
     assert ("has a version before 1.0" in caplog.text) is warns
