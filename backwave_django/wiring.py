@@ -153,8 +153,10 @@ def _sync_schedules(
     ``flush`` also sends ``post_migrate``, without ``stdout``. The creation of a tenant sends it
     too, and is ignored, because its web process may have older code than the schedules.
     """
+    from backwave_django.monitor.health.migrations import find_unapplied  # noqa: PLC0415
+
     is_ours = using == get_config().database and carried.private_schema() is None
-    if not is_ours or monitor.find_unapplied(connections[using]):
+    if not is_ours or find_unapplied(connections[using]):
         return
     from backwave_django.store.declared_schedules import sync_schedules  # noqa: PLC0415
 

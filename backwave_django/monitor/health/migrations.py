@@ -26,4 +26,6 @@ def find_unapplied(connection: BaseDatabaseWrapper) -> list[str]:
         if "backwave_job" in tables:
             return []
     names = (module.name for module in iter_modules(import_module(package).__path__))
-    return sorted(name for name in names if name[0].isdigit() and (_APP, name) not in applied)
+    # When Django applies a squashed migration, it also records those that it replaces.
+    originals = (name for name in names if name[0].isdigit() and "_squashed_" not in name)
+    return sorted(name for name in originals if (_APP, name) not in applied)
