@@ -24,7 +24,7 @@ from uuid import UUID
 from django.db import transaction
 from django.db.models import F, QuerySet
 
-from backwave_django.compat.deprecation import old_input_function
+from backwave_django.compat.deprecation import warn
 from backwave_django.compat.limits import old_setter
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
@@ -441,8 +441,22 @@ limit_queue = old_setter(set_limit, "limit_queue")
 rate_queue = old_setter(set_limit, "rate_queue")
 limit_key = old_setter(set_limit, "limit_key")
 rate_key = old_setter(set_limit, "rate_key")
-store_input = old_input_function("store_input")
-read_input = old_input_function("read_input")
+
+
+def _old_input_function(name: str) -> Callable[..., Any]:
+    """Return a deprecated function that calls ``name`` in ``store.inputs``."""
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        from backwave_django.store import inputs  # noqa: PLC0415 - not needed at startup
+
+        warn(f"operations.{name}()", "keep large values in your own models")
+        return getattr(inputs, name)(*args, **kwargs)
+
+    return call
+
+
+store_input = _old_input_function("store_input")
+read_input = _old_input_function("read_input")
 
 
 def open_queue(queue: str, window: str | None, *, actor: Actor, now: datetime) -> None:

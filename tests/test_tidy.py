@@ -1,6 +1,7 @@
 """The house rules that no linter checks."""
 
 import ast
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -71,6 +72,12 @@ def test_migrations_import_nothing_of_ours_but_their_own_helpers():
         if module.split(".")[0] in {"", *FOLDERS} and ".migrations._" not in module
     ]
     assert ours == []
+
+
+def test_package_hides_no_import_of_its_own_from_the_import_contracts():
+    by_name = re.compile(r"(import_module|import_string|__import__)\(\s*f?\"backwave_django")
+    hiding = [path for path in sources("backwave_django") if by_name.search(path.read_text())]
+    assert hiding == []
 
 
 def imported(path: Path) -> Iterator[str]:

@@ -6,7 +6,6 @@ import sys
 import warnings
 from collections.abc import Callable
 from functools import wraps
-from importlib import import_module
 from typing import Any, ParamSpec, TypeVar
 
 P = ParamSpec("P")
@@ -34,16 +33,6 @@ def old_attribute(old: str, instead: str, read: Callable[[Any], object]) -> Any:
         return read(instance)
 
     return property(get, doc=describe(old, instead))
-
-
-def old_input_function(name: str) -> Callable[..., Any]:
-    """Return a deprecated function of ``operations`` that calls ``name`` in ``store.inputs``."""
-
-    def call(*args: Any, **kwargs: Any) -> Any:
-        warn(f"operations.{name}()", "keep large values in your own models")
-        return getattr(import_module("backwave_django.store.inputs"), name)(*args, **kwargs)
-
-    return call
 
 
 def old_keyword(old: str, *, new: str) -> Callable[[Callable[P, R]], Callable[P, R]]:
