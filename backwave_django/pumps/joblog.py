@@ -25,6 +25,7 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.core.texts import make_storable
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.runtime.libraries import is_library_file, package_of
 from backwave_django.pumps.reporting.attempt_log import FIELDS, fields_of
 from backwave_django.pumps.reporting.tracebacks import cut
 
@@ -84,8 +85,8 @@ class JobLog:
         """
         if logger.disabled or logger.manager.disable >= logging.INFO or _has_level(logger):
             return False
-        package, job_type = logger.name.partition(".")[0], registry.declared(self._job.wire_name)
-        is_the_jobs = job_type is not None and job_type.module.partition(".")[0] == package
+        package, job_type = package_of(logger.name), registry.declared(self._job.wire_name)
+        is_the_jobs = job_type is not None and package_of(job_type.module) == package
         return is_the_jobs or not _is_library(package)
 
     def fields(self) -> Mapping[str, object]:
@@ -111,7 +112,7 @@ def _has_level(logger: logging.Logger) -> bool:
 def _is_library(package: str) -> bool:
     file = getattr(sys.modules.get(package), "__file__", None)
     places = [file] if file else getattr(sys.modules.get(package), "__path__", ())
-    installed = any("site-packages" in each or "dist-packages" in each for each in places)
+    installed = any(map(is_library_file, places))
     return installed or package in sys.stdlib_module_names or package == "backwave"
 
 

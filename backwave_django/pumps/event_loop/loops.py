@@ -17,8 +17,9 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
 from django.db import connections
 
+from backwave_django.jobs.runtime.libraries import is_library_file
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.event_loop.task_groups import LIBRARY_PATHS, AttemptTasks, make_task
+from backwave_django.pumps.event_loop.task_groups import AttemptTasks, make_task
 
 if TYPE_CHECKING:
     _Attempts = Sequence[tuple[AttemptTasks, Callable[[], Coroutine[Any, Any, None]]]]
@@ -202,5 +203,5 @@ def _place(stack: Sequence[FrameSummary]) -> FrameSummary | None:
     """Return the innermost frame of the project's code, or of a library if there is none."""
     begin = max((i for i, frame in enumerate(stack) if frame.filename == __file__), default=-1)
     inside = [f for f in stack[begin + 1 :] if not f.filename.startswith(_ASYNCIO_PATHS)]
-    own = [frame for frame in inside if not frame.filename.startswith(LIBRARY_PATHS)]
+    own = [frame for frame in inside if not is_library_file(frame.filename)]
     return next(reversed(own or inside), None)

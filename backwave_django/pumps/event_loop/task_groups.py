@@ -3,13 +3,13 @@
 import asyncio
 import logging
 import sys
-import sysconfig
 from contextvars import Context, ContextVar, copy_context
 from typing import Any, Final
 
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.runtime.libraries import is_library_file, package_of
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.reporting.attempt_log import fields_of
 
@@ -17,8 +17,6 @@ logger = SafeLogger("backwave.job")
 
 #: How long to wait for the tasks that a job function has left behind.
 _STRAY_SECONDS: Final = 2.0
-#: The paths of the standard library and of installed packages.
-LIBRARY_PATHS: Final = tuple(sysconfig.get_paths()[key] for key in ("stdlib", "purelib", "platlib"))
 
 
 class AttemptTasks:
@@ -118,14 +116,10 @@ def make_task(
 def _is_started_by_library(job: LeasedJob) -> bool:
     """Return whether an installed library, not the job's package, is creating an asyncio task."""
     frame = sys._getframe(2)  # noqa: SLF001 - documented
-    while frame.f_back is not None and _package_of(frame.f_globals.get("__name__")) == "asyncio":
+    while frame.f_back is not None and package_of(frame.f_globals.get("__name__")) == "asyncio":
         frame = frame.f_back
-    if not frame.f_code.co_filename.startswith(LIBRARY_PATHS):
+    if not is_library_file(frame.f_code.co_filename):
         return False
     job_type = registry.declared(job.wire_name)
-    own = (_package_of(__name__), job_type and _package_of(job_type.module))
-    return _package_of(frame.f_globals.get("__name__")) not in own
-
-
-def _package_of(module: object) -> str:
-    return str(module).partition(".")[0]
+    own = (package_of(__name__), job_type and package_of(job_type.module))
+    return package_of(frame.f_globals.get("__name__")) not in own

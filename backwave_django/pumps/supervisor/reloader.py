@@ -16,9 +16,9 @@ from django.utils.autoreload import (
     iter_all_python_module_files,
 )
 
+from backwave_django.jobs.runtime.libraries import is_library_file
 from backwave_django.jobs.validators import JOB_MODULES
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.event_loop.task_groups import LIBRARY_PATHS
 from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED, StopSignals, code_of
 from backwave_django.pumps.supervisor.children import Child, end_all
 
@@ -33,7 +33,7 @@ def snapshot() -> dict[Path, float]:
     A child that cannot start may have failed in a module that this process has never imported.
     """
     paths = set(iter_all_python_module_files())
-    folders = {path.parent for path in paths if not str(path).startswith(LIBRARY_PATHS)}
+    folders = {path.parent for path in paths if not is_library_file(str(path))}
     paths.update(path for folder in folders for path in folder.glob("*.py"))
     found = dict.fromkeys(_job_modules(), 0.0)
     for path in paths.union(found):

@@ -7,16 +7,17 @@ Whatever is not recognised counts as working, which costs time but no correctnes
 from __future__ import annotations
 
 import asyncio
-import sysconfig
+import sys
 from collections.abc import Collection, Set
 from types import FrameType
 from typing import Any, Final, TypeAlias
 
 from django.apps import apps
 
+from backwave_django.jobs.runtime.libraries import is_library_file, package_of
+
 Task: TypeAlias = "asyncio.Task[Any]"
 
-_LIBRARY_PATHS: Final = tuple(sysconfig.get_paths()[key] for key in ("purelib", "platlib"))
 #: The modules of asyncio whose coroutines wait for other tasks, except for ``sleep``.
 _BETWEEN_TASKS: Final = frozenset(
     {"asyncio.tasks", "asyncio.taskgroups", "asyncio.locks", "asyncio.queues"}
@@ -42,7 +43,7 @@ def waits_for_tasks(task: Task, tasks: Set[Task]) -> bool:
         if inner is None or _module(inner) not in _BETWEEN_TASKS or inner.f_code.co_name == "sleep":
             return False
         # Libraries use events and queues to wait for their sockets.
-        callers = [frame for frame in frames if not _module(frame).startswith("asyncio.")]
+        callers = [frame for frame in frames if not _is_standard_library(frame)]
         if callers and _is_library(callers[-1]):
             return False
         awaited = inner.f_locals.get("fs", ())
@@ -90,7 +91,10 @@ def _module(frame: FrameType) -> str:
     return str(frame.f_globals.get("__name__"))
 
 
+def _is_standard_library(frame: FrameType) -> bool:
+    return package_of(_module(frame)) in sys.stdlib_module_names
+
+
 def _is_library(frame: FrameType) -> bool:
-    is_installed = frame.f_code.co_filename.startswith(_LIBRARY_PATHS)
-    package = _module(frame).partition(".")[0]
-    return is_installed and all(a.name.partition(".")[0] != package for a in apps.get_app_configs())
+    own = (package_of(app.name) for app in apps.get_app_configs())
+    return is_library_file(frame.f_code.co_filename) and package_of(_module(frame)) not in own
