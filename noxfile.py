@@ -55,6 +55,12 @@ DATABASES = ["sqlite", "postgresql", "mariadb"]
 #: Tests with real processes mostly wait, so two of them can share a core.
 WORKERS = f"-n{min(2 * (os.cpu_count() or 2), 6)}"
 STORE = ("tests/conformance", "tests/store")
+#: What is tried before its release, each with the packages that leave the lock file for that.
+PRERELEASES = {
+    "python": (),
+    "django": ("Django", "asgiref"),
+    "celery": ("celery", "kombu", "billiard", "amqp", "vine"),
+}
 
 nox.options.default_venv_backend = "none"
 nox.options.tags = ["first", "ci"]
@@ -73,7 +79,7 @@ class Step:
         """Install the project, with the locked version of all that ``requirements`` do not name."""
         if python is None:
             self.session.skip("this Python is not installed, and micromamba is missing")
-        named = "|".join(re.split(r"[\[=]", each)[0] for each in requirements) or "none"
+        named = "|".join(re.split(r"[\[=>]", each)[0] for each in requirements) or "none"
         lock = self.home / "lock.txt"
         lock.write_text(re.sub(rf"(?im)^({named})(-binary)?==.*", "", LOCK.read_text()))
         uv, venv = (sys.executable, "-m", "uv", "-q"), self.home / "venv"
@@ -154,6 +160,15 @@ def oldest_python() -> str:
 def newest_python() -> str:
     """Return the newest supported Python that this machine can get."""
     return next(filter(None, map(machine.find_python, reversed(PYTHONS))), sys.executable)
+
+
+def next_python() -> str:
+    """Return the first Python that is not supported yet, as a path or as a version for uv."""
+    version = f"3.{int(PYTHONS[-1].removeprefix('3.')) + 1}"
+    try:
+        return machine.find_python(version) or version
+    except RuntimeError:  # conda-forge gets a Python late, while uv also downloads alphas.
+        return version
 
 
 def oldest_dependencies() -> list[str]:
@@ -284,6 +299,24 @@ def versions(session: nox.Session, version: str, django: str) -> None:
     with step_of(session) as step:
         step.install(machine.find_python(version), f"Django=={django}.*")
         step.test(*session.posargs or ("--tier", "everyday", "--tier", "ci"))
+
+
+@nox.session(tags=["matrix"])
+@nox.parametrize("of", list(PRERELEASES), ids=list(PRERELEASES))
+def prereleases(session: nox.Session, of: str) -> None:
+    """Run the everyday tier with the next Python, or the newest prerelease of Django or Celery."""
+    with step_of(session) as step:
+        # A bound that is itself a prerelease admits prereleases. As an override, it also lifts the
+        # upper bounds that we and our other dependencies declare.
+        requirements = [f"{name}>=0a0" for name in PRERELEASES[of]]
+        overrides = step.home / "overrides.txt"
+        overrides.write_text("\n".join(requirements))
+        step.environ["UV_OVERRIDE"] = str(overrides)
+        python = next_python() if of == "python" else newest_python()
+        step.install(python, *requirements, extras="test")
+        step.run("python", "--version")
+        step.run("python", "-m", "pip", "freeze")
+        step.test(*session.posargs)
 
 
 @nox.session(tags=["matrix"])
