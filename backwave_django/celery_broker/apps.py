@@ -6,6 +6,7 @@ from fnmatch import fnmatchcase
 from typing import Any, Final, NoReturn
 
 from celery import _state
+from celery.app import app_or_default
 from kombu.utils.functional import maybe_list
 from msgspec import Struct
 
@@ -27,14 +28,14 @@ def is_ours(url: object) -> bool:
 
 def our_apps() -> list[Any]:
     """Return the Celery apps whose broker is Backwave, the current app first."""
-    current = _state.get_current_app()
+    current = app_or_default()
     apps = sorted(_state._get_active_apps(), key=lambda app: app is not current)  # noqa: SLF001 - no public list
     return [app for app in apps if is_ours(app.conf.broker_write_url)]
 
 
 def main_app() -> Any:
     """Return the first Celery app whose broker is Backwave, or else Celery's current app."""
-    return next(iter(our_apps()), None) or _state.get_current_app()
+    return next(iter(our_apps()), None) or app_or_default()
 
 
 def setting_name(app: Any, name: str) -> str:

@@ -13,7 +13,6 @@ from typing import Any, Final
 from celery import exceptions, maybe_signature, states
 from celery.backends.base import KeyValueStoreBackend
 from celery.result import GroupResult, allow_join_result
-from celery.utils.functional import _regen
 from kombu.utils.encoding import ensure_bytes
 
 from backwave_django.celery_broker.apps import NoRedis
@@ -131,7 +130,7 @@ class Backend(KeyValueStoreBackend):
 
     def apply_chord(self, header_result_args: Any, *_args: Any, **_options: Any) -> None:
         """Save a chord's header if it has nested groups, because its body gets nested lists."""
-        if not isinstance(header_result_args[1], _regen):  # a generator must stay unread
+        if type(header_result_args[1]) in {list, tuple}:  # Celery's lazy list must stay unread.
             header = self.app.GroupResult(*header_result_args)
             if any(isinstance(each, GroupResult) for each in header.results):
                 header.save(backend=self)

@@ -78,7 +78,7 @@ def _continuing(
 
     ctx = current()
     assert ctx is not None, "an observer has a context"
-    step, request._on_reject = Step(ctx, request), on_reject  # noqa: SLF001 - as a worker does
+    step, request.on_reject = Step(ctx, request), on_reject
     token = current_step.set(step)
     try:
         end(request, event)

@@ -12,8 +12,7 @@ from functools import partial, wraps
 from typing import Any, Final
 
 from celery import signals, states
-from celery._state import pop_current_task, push_current_task
-from celery.app import trace
+from celery.app import pop_current_task, push_current_task, trace
 from celery.worker.request import Request
 from django.db import Error as DatabaseError
 from django.utils import timezone

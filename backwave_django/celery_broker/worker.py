@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from celery import VERSION, signals
 from celery.app.log import TaskFormatter
+from celery.fixups.django import DjangoFixup
 from celery.result import denied_join_result
 from celery.utils import sysinfo
 from celery.utils.imports import symbol_by_name
@@ -51,7 +52,7 @@ def import_tasks(app: Any) -> None:
     """Import the modules of an app's tasks, as its worker would."""
     # Celery's support for Django would set it up again, and close connections around each task.
     for fixup in app._fixups:  # noqa: SLF001 - no public list
-        if hasattr(fixup, "_worker_fixup"):
+        if isinstance(fixup, DjangoFixup):
             fixup.worker_fixup = SimpleNamespace(validate_models=bool, install=bool)
     app.loader.import_default_modules()
     app.finalize()

@@ -14,6 +14,7 @@ from django.db import connections
 from django.db.utils import Error as DatabaseError
 
 from backwave_django.alerting import checking
+from backwave_django.compat import private_apis
 from backwave_django.compat.health_file import HealthFile
 from backwave_django.conf import Config, GroupSettings
 from backwave_django.core.driver.events import DeadPumpsFound, LostJobsFound
@@ -111,6 +112,7 @@ class Node:
 
         With ``ends_process``, later signals are ignored, because the caller exits with this code.
         """
+        private_apis.log_missing()
         keep_log_lines()
         close_with_threads()
         if self._plan.finds_dead_pumps:

@@ -1,4 +1,4 @@
-"""Each private interface that Backwave uses: a test fails with its name when a release changes it.
+"""How the private interfaces that connections rely on behave. ``tests/compat/`` has the others.
 
 The second half takes interfaces away, and shows that Backwave then takes the safe way.
 """

@@ -24,6 +24,7 @@ from typing import Any, Final, TypeVar, cast
 from asgiref.sync import sync_to_async
 from msgspec import Struct
 
+from backwave_django.compat import private_apis
 from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.checkpoints import MARK_PREFIXES, WAITING, Checkpoint, Mark
 from backwave_django.core.signals import CancelReason
@@ -238,6 +239,7 @@ class Conductor:
 
     async def _conduct(self) -> None:
         """Resume suspended steps in order until none is left. Raises if the attempt must end."""
+        private_apis.require(private_apis.TASK_STATE)
         pause = _FIRST_PAUSE_SECONDS
         while self._parked:
             working = await self._settle()

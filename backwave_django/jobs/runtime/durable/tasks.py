@@ -1,14 +1,15 @@
 """Tells whether an attempt's asyncio tasks are working, or only waiting for each other.
 
-asyncio has no public way to tell. Its tasks have had the attributes used here since Python 3.4.
-Whatever is not recognised counts as working, which costs time but no correctness.
+asyncio has no public way to tell, so this reads the private attributes in
+``private_apis.TASK_STATE``. Without them, a waiting task looks like a working one, so callers
+require them first. Only ``next_timeout`` has a fallback.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Collection, Set
+from collections.abc import Collection, Iterator, Set
 from types import FrameType
 from typing import Any, Final, TypeAlias
 
@@ -26,7 +27,7 @@ _BETWEEN_TASKS: Final = frozenset(
 
 def blocker_of(task: Task) -> asyncio.Future[Any] | None:
     """Return the future that a task is suspended on, or ``None`` if the task is ready to run."""
-    future: asyncio.Future[Any] | None = getattr(task, "_fut_waiter", None)
+    future: asyncio.Future[Any] | None = task._fut_waiter  # type: ignore[attr-defined]  # noqa: SLF001 - no public API
     return None if future is None or future.done() else future
 
 
@@ -57,15 +58,24 @@ def is_on_thread(task: Task) -> bool:
 
 def is_awaited(task: Task) -> bool:
     """Return whether anything awaits ``task``, other than a callback that drops it from a set."""
-    callbacks = getattr(task, "_callbacks", None) or ()
+    callbacks = task._callbacks or ()  # noqa: SLF001 - no public API
     return any(getattr(callback, "__name__", "") != "discard" for callback, _context in callbacks)
 
 
 def next_timeout(tasks: Collection[Task]) -> float | None:
-    """Return the seconds until the next asyncio timeout around any of ``tasks``, or ``None``."""
+    """Return the seconds until the next asyncio timeout around any of ``tasks``, or ``None``.
+
+    The result is also ``None`` if the event loop does not show its timers, as with uvloop.
+    """
+    try:
+        return min(_timeouts(tasks), default=None)
+    except AttributeError:
+        return None
+
+
+def _timeouts(tasks: Collection[Task]) -> Iterator[float]:
     loop, blockers = asyncio.get_running_loop(), {blocker_of(task) for task in tasks}
-    times = []
-    for timer in getattr(loop, "_scheduled", ()):
+    for timer in loop._scheduled:  # type: ignore[attr-defined]  # noqa: SLF001 - no public API
         callback, arguments = timer._callback, timer._args  # noqa: SLF001 - asyncio has no API
         owner = getattr(callback, "__self__", None)
         if isinstance(owner, asyncio.Timeout):
@@ -74,8 +84,7 @@ def next_timeout(tasks: Collection[Task]) -> float | None:
             is_timeout = getattr(callback, "__name__", "") == "_release_waiter"
             is_ours = is_timeout and arguments[0] in blockers
         if is_ours:
-            times.append(timer.when() - loop.time())
-    return min(times, default=None)
+            yield timer.when() - loop.time()
 
 
 def _frames_of(task: Task) -> list[FrameType]:

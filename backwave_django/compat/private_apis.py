@@ -1,0 +1,256 @@
+"""The private names of other libraries that Backwave uses, and its process-wide patches.
+
+A library may change these in any release. So a node looks for each of them when it starts, and logs
+what a missing one means. Code that has no fallback either fails with an ``AttributeError`` that
+names it, or calls ``require`` if its failure would be misleading.
+
+``tests/compat/`` tests each entry, and fails if the source uses a name that is not listed. Names
+that a library documents despite their underscore, such as a model's ``_meta``, are left out. A few
+without an underscore are listed because they are undocumented.
+"""
+
+import inspect
+import sys
+from collections.abc import Iterator
+from functools import cache
+from typing import Final
+
+import django
+from msgspec import Struct
+
+from backwave_django.core.errors import ConfigurationError
+from backwave_django.logs import warn_once
+
+
+class Api(Struct, frozen=True):
+    """An attribute of another library. ``owner`` is ``module`` or ``module:name``."""
+
+    owner: str
+    name: str
+    #: What happens if the library no longer has it.
+    consequence: str
+    #: The first version of Django that has it.
+    since_django: tuple[int, int] = (0, 0)
+
+    def __str__(self) -> str:
+        return f"{self.owner.replace(':', '.')}.{self.name}"
+
+    def is_missing(self) -> bool:
+        """Return whether this process has loaded the owner's module, and the name is not there."""
+        module, _, inner = self.owner.partition(":")
+        if (owner := sys.modules.get(module)) is None or self.since_django > django.VERSION[:2]:
+            return False
+        return not has_name(getattr(owner, inner, None) if inner else owner, self.name)
+
+
+def _apis(consequence: str, *paths: str) -> Iterator[Api]:
+    for path in paths:
+        owner, _, name = path.rpartition(".")
+        yield Api(owner, name, consequence)
+
+
+#: These tell whether the tasks of an async job are working, or only waiting for each other.
+TASK_STATE: Final = tuple(
+    _apis(
+        "async jobs cannot run durable steps concurrently",
+        "asyncio:Task._fut_waiter",
+        "asyncio:Task._callbacks",
+        "asyncio.tasks:_GatheringFuture._children",
+    )
+)
+
+PRIVATE_NAMES: Final = (
+    # The standard library
+    *TASK_STATE,
+    *_apis(
+        "an asyncio timeout around a durable wait is ignored instead of refused",
+        "asyncio:BaseEventLoop._scheduled",
+        "asyncio:TimerHandle._callback",
+        "asyncio:TimerHandle._args",
+        "asyncio:Timeout._task",
+        "asyncio.tasks._release_waiter",
+    ),
+    *_apis("mail with MIME attachments cannot be enqueued", "email.message:Message._payload"),
+    *_apis(
+        "importing an unknown name from backwave_django gives no advice",
+        "importlib._bootstrap._handle_fromlist",
+    ),
+    *_apis(
+        "forked processes may keep the connections of Celery's result backend",
+        "multiprocessing.util._run_after_forkers",
+    ),
+    *_apis(
+        "an HTTPError may not be saved with a remembered call",
+        "tempfile:_TemporaryFileWrapper._closer",
+    ),
+    *_apis(
+        "jobs in a web process cannot use thread pools while it exits", "threading._register_atexit"
+    ),
+    # Django and asgiref
+    *_apis(
+        "the transaction of a TestCase counts as one of the project's",
+        "django.db.transaction:Atomic._from_testcase",
+    ),
+    *_apis("ctx.chunks() fails for querysets", "django.db.models:QuerySet._iterable_class"),
+    *_apis(
+        "any thread may use an async job's connection",
+        "django.db.backends.base.base:BaseDatabaseWrapper._thread_ident",
+    ),
+    *_apis(
+        "runpumps behaves as it does under call_command()",
+        "django.core.management:BaseCommand._called_from_command_line",
+    ),
+    Api(
+        "django.core.mail:EmailMessage",
+        "_connection",
+        "mail that names its own connection may not be stored",
+        since_django=(6, 1),
+    ),
+    *_apis(
+        "mail cannot be enqueued for the SMTP backend",
+        "django.core.mail.backends.smtp:EmailBackend._send",
+    ),
+    *_apis(
+        "the results of Django's tasks have no return value",
+        "django.tasks.base:TaskResult._return_value",
+        "django_tasks.base:TaskResult._return_value",
+    ),
+    *_apis(
+        "async jobs use ThreadSensitiveContext(executor)",
+        "asgiref.sync:SyncToAsync.context_to_thread_executor",
+        "asgiref.sync:SyncToAsync.thread_sensitive_context",
+    ),
+    # PostgreSQL
+    *_apis(
+        "each attempt opens new connections",
+        "django.db.backends.postgresql.base:DatabaseWrapper._configure_connection",
+        "psycopg:Connection._autocommit",
+        "psycopg:Connection._begin_statement",
+        "psycopg:Connection._notice_handlers",
+        "psycopg.generators.execute",
+    ),
+    *_apis("only TCP notices a server that hangs", "psycopg:Connection.wait"),
+    # Celery and Kombu
+    *_apis(
+        "Celery's tasks cannot be loaded",
+        "celery._state._get_active_apps",
+        "celery.app.base:Celery._fixups",
+        "celery.app.task:Task._get_exec_options",
+    ),
+    *_apis(
+        "Celery's tasks that are revoked or lost get no result",
+        "celery.worker.request:Request._announce_revoked",
+        "celery.worker.request:Request._context",
+    ),
+    *_apis(
+        "the backwave:// result backend does not work",
+        "celery.backends.base:Backend._call_task_errbacks",
+        "celery.backends.base:Backend._ensure_not_eager",
+        "celery.backends.base:Backend._get_result_meta",
+        "celery.backends.base:KeyValueStoreBackend._store_result",
+        "celery.result:AsyncResult._maybe_set_cache",
+    ),
+    *_apis(
+        "the backwave:// broker does not work",
+        "kombu.transport.virtual:Channel._delete",
+        "kombu.transport.virtual:Channel._get",
+        "kombu.transport.virtual:Channel._inplace_augment_message",
+        "kombu.transport.virtual:Channel._lookup",
+        "kombu.transport.virtual:Channel._purge",
+        "kombu.transport.virtual:Channel._size",
+        "kombu.transport.virtual:Transport._deliver",
+    ),
+    # Optional integrations
+    *_apis(
+        "Anymail checks a message only when it is sent",
+        "anymail.backends.base:AnymailBaseBackend._send",
+    ),
+)
+
+#: What Backwave replaces for the whole process. Objects that it creates itself are not listed.
+PATCHES: Final = (
+    # In pumps and the test harness
+    *_apis(
+        "attempts do not keep INFO lines",
+        "logging:Logger.isEnabledFor",
+        "logging:Logger.handle",
+    ),
+    *_apis("each attempt opens new connections", "django.db:connections.create_connection"),
+    # While the test harness is open
+    *_apis("the test harness cannot set the time", "django.utils.timezone.datetime"),
+    # While ``migrate`` runs
+    *_apis(
+        "Backwave's migrations are not applied first",
+        "django.db.migrations.graph:MigrationGraph.leaf_nodes",
+    ),
+    # With django-tenants
+    *_apis(
+        "on_commit callbacks may run in another tenant",
+        "django.db.backends.base.base:BaseDatabaseWrapper.on_commit",
+        "django.db.backends.base.base:BaseDatabaseWrapper.run_and_clear_commit_hooks",
+    ),
+    *_apis(
+        "jobs may see the content types of another tenant",
+        "django.contrib.contenttypes.models:ContentTypeManager._cache",
+    ),
+    # With Celery
+    *_apis("the arguments of Celery's tasks may appear in logs", "celery.app.amqp.saferepr"),
+    *_apis("a chord may read its results from a replica", "django.db:router.routers"),
+    *_apis(
+        "Celery's commands do not set Django up, and celery worker is not refused",
+        "click:Command.callback",
+    ),
+    *_apis("Celery sets Django up a second time", "celery.fixups.django:DjangoFixup.worker_fixup"),
+    *_apis(
+        "Celery's tasks cannot run",
+        "celery.app.task:Task.run",
+        "celery.app.task:Task.__call__",
+        "celery.app.task:Task.on_replace",
+        "celery.app.task:Task.signature_from_request",
+    ),
+    *_apis(
+        "Celery's results cannot be stored or read",
+        "celery.backends.base:BaseBackend.get_task_meta",
+        "celery.backends.base:BaseBackend.iter_native",
+        "celery.backends.base:BaseBackend.mark_as_done",
+        "celery.backends.base:BaseBackend.mark_as_failure",
+        "celery.backends.base:BaseBackend.mark_as_retry",
+        "celery.backends.base:BaseBackend.on_chord_part_return",
+        "celery.backends.base:BaseBackend.store_result",
+        "celery.backends.base:BaseBackend.wait_for_pending",
+    ),
+)
+
+
+def has_name(owner: object, name: str) -> bool:
+    """Return whether ``owner`` has an attribute, or is a class whose methods use one of that name.
+
+    The second case finds the attributes of instances without creating one.
+    """
+    if hasattr(owner, name):
+        return True
+    members = (each for base in getattr(owner, "__mro__", ()) for each in vars(base).values())
+    methods = (inspect.unwrap(each) for each in members if inspect.isfunction(each))
+    return any(name in each.__code__.co_names for each in methods if inspect.isfunction(each))
+
+
+@cache
+def find_missing(apis: tuple[Api, ...]) -> tuple[str, ...]:
+    """Return a message for each of ``apis`` that is missing from a library that is loaded."""
+    return tuple(
+        f"{api} has changed, so {api.consequence}; upgrade Backwave"
+        for api in apis
+        if api.is_missing()
+    )
+
+
+def log_missing() -> None:
+    """Log a warning, once per process, for each private name or patched name that is missing."""
+    for message in find_missing(PRIVATE_NAMES + PATCHES):
+        warn_once("%s", message, logger="backwave.pump")
+
+
+def require(apis: tuple[Api, ...]) -> None:
+    """Raise ``ConfigurationError`` if one of ``apis`` is missing."""
+    if messages := find_missing(apis):
+        raise ConfigurationError(messages[0])

@@ -1,0 +1,1 @@
+"""Our uses of the private APIs of other libraries."""
