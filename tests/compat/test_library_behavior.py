@@ -141,7 +141,7 @@ def app():
     # Celery's own fixup for Django would connect signals that outlive the test.
     options = {"fixups": {lambda _app: "fixup"}, "set_as_current": False}
     with Celery(broker="memory://", backend="cache+memory://", **options) as app:
-        app.task(work, name="work", queue="slow", shared=False)
+        app.task(work, name="work", time_limit=60, shared=False)
         yield app
 
 
@@ -150,8 +150,8 @@ def test_celery_lists_its_apps_and_their_fixups(app):
     assert app._fixups == ["fixup"]
 
 
-def test_celery_exec_options_have_the_queue_of_a_task(app):
-    assert app.tasks["work"]._get_exec_options()["queue"] == "slow"
+def test_celery_exec_options_have_the_time_limit_of_a_task(app):
+    assert app.tasks["work"]._get_exec_options()["time_limit"] == 60
 
 
 def test_celery_describes_arguments_with_saferepr_of_amqp(app, monkeypatch):
@@ -212,3 +212,13 @@ def test_kombu_lookup_finds_the_queues_of_a_routing_key():
         channel.exchange_declare("orders")
         channel.queue_bind("slow", "orders", "key")
         assert list(channel._lookup("orders", "key")) == ["slow"]
+
+
+def test_kombu_queue_delete_calls_delete():
+    with Connection("memory://") as broker:
+        channel = broker.channel()
+        channel.exchange_declare("bills")
+        channel.queue_bind("unpaid", "bills", "key")
+        channel._delete = Mock()
+        channel.queue_delete("unpaid")
+        assert channel._delete.call_args.args[0] == "unpaid"
