@@ -4,6 +4,7 @@ import re
 
 import django
 import pytest
+from pytest_django.live_server_helper import LiveServer
 
 from tests.admin_tour.pages import url
 from tests.support.browser import browser
@@ -44,7 +45,10 @@ def test_each_script_and_style_sheet_has_the_nonce(admin_client):
 
 
 @pytest.mark.django_db(transaction=True)
-def test_live_updates_and_select_all_work(live_server, admin_client, need_program, tmp_path):
+def test_live_updates_and_select_all_work(admin_client, need_program, tmp_path, request):
+    # The shared server has loaded its middleware without the policy.
+    live_server = LiveServer("localhost")
+    request.addfinalizer(live_server.stop)
     JobFactory.create_batch(2)
     with browser(need_program("chromium"), tmp_path) as page:
         page.log_in(admin_client.cookies, live_server.url)

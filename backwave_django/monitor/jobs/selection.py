@@ -8,6 +8,7 @@ import json
 import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
 from itertools import chain, islice
@@ -17,6 +18,7 @@ from time import monotonic  # noqa: TID251 - A search has a time limit.
 from typing import Any, Final, NamedTuple, TypeVar
 from uuid import UUID
 
+from django.db import connections, transaction
 from django.db.models import BooleanField, Func, OuterRef, Q, QuerySet, Subquery, TextField, Value
 from django.db.models.expressions import RawSQL
 from django.db.models.fields.json import KeyTextTransform
@@ -358,8 +360,8 @@ class JobConditions:
         if not (about and tenants) or tenants.private_schema() or not tenants.has_own_rows(about):
             return []
         jobs = Job.objects.using(get_config().database).filter(self.narrow_to(self.state))
-        found = jobs.values_list("tags", flat=True).distinct().iterator()
-        return sorted({_label(tenant_in(tags)) for tags in found})
+        with _streamed(jobs.values_list("tags", flat=True).distinct()) as found:
+            return sorted({_label(tenant_in(tags)) for tags in found})
 
     def _instant(self, name: str) -> datetime | None:
         text = self.texts.get(name)
@@ -551,9 +553,20 @@ def schedules_about(wanted: JobConditions) -> list[str]:
         return []
     personal = JobConditions(texts, wanted.now)
     rows = of_tenant(Schedule.objects.using(get_config().database).filter(personal.narrow_to(None)))
-    found = rows.order_by("name").values_list("name", "payload").iterator()
     sieve = personal.sieve()
-    return [name for name, payload in found if sieve is None or sieve.finds_in(payload)]
+    with _streamed(rows.order_by("name").values_list("name", "payload")) as found:
+        return [name for name, payload in found if sieve is None or sieve.finds_in(payload)]
+
+
+@contextmanager
+def _streamed(rows: QuerySet[Any, Any]) -> Iterator[Iterator[Any]]:
+    """Yield an iterator over many rows.
+
+    Outside a transaction, PostgreSQL's cursor would stay in a session that a pooler passes on.
+    """
+    is_postgresql = connections[rows.db].vendor == "postgresql"
+    with transaction.atomic(using=rows.db) if is_postgresql else nullcontext():
+        yield rows.iterator()
 
 
 def find_jobs(conditions: Mapping[str, str], *, now: datetime) -> list[UUID]:

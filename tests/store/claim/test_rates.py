@@ -71,10 +71,15 @@ def test_rate_is_never_exceeded_by_eight_claimers(open_store: OpenStore, kind: s
     lock, starts = threading.Lock(), list[tuple[datetime, int]]()
     began = time.perf_counter()
 
+    def clock() -> datetime:
+        return T0 + timedelta(seconds=time.perf_counter() - began)
+
     def work(number: int) -> None:
+        # A claim that has waited for a lock reads the database's clock, which must be this one.
+        stores[number].fixed_clock = clock
         request = claim_request(pump_id=uid(number + 1), limit=5)
         for _ in range(40):
-            now = T0 + timedelta(seconds=time.perf_counter() - began)
+            now = clock()
             jobs = stores[number].claim(request, now=now).jobs
             if jobs:
                 with lock:

@@ -42,6 +42,7 @@ COMMANDS = (
     "backwave_cancel --state scheduled",
     "backwave_requeue --state cancelled",
     "backwave_delete --state succeeded --dry-run",
+    "backwave_delete --search customer --dry-run",
     "backwave_purge",
 )
 #: What a site and its operators do. It needs a running pump.
