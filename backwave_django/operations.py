@@ -414,6 +414,8 @@ def _read_job_names(text: str) -> list[str]:
     if not name or len(name) > bounds.MAX_WIRE_NAME_CHARS:
         hint = f"must be a job's name, with 1 to {bounds.MAX_WIRE_NAME_CHARS} characters"
         raise InvalidOption("name", text, hint)
+    if name.endswith("*"):
+        raise InvalidOption("name", text, "must name one job type, not a prefix")
     return registry.names_of(name)
 
 

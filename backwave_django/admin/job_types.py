@@ -71,8 +71,10 @@ def _resume(view: monitor.TypeView, _values: Mapping[str, Any], **by: Any) -> Ac
     return ActionMessage(_("Resumed job type %(type)s.") % {"type": view.name})
 
 
-def _warn_of_old_pumps(_view: monitor.TypeView) -> Iterator[str]:
-    return monitor.old_pump_warnings(monitor.pump_views(clock=monitor.database_clock(), gone=False))
+def _pause_warnings(view: monitor.TypeView) -> Iterator[str]:
+    pumps = monitor.pump_views(clock=monitor.database_clock(), gone=False)
+    yield from monitor.old_pump_warnings(pumps)
+    yield from monitor.pile_up_warnings(view.name)
 
 
 PAUSE: Final[Action[monitor.TypeView]] = Action(
@@ -85,7 +87,7 @@ PAUSE: Final[Action[monitor.TypeView]] = Action(
         "your code can still enqueue jobs."
     ),
     applies_to=lambda view: view.pause is None,
-    warnings=_warn_of_old_pumps,
+    warnings=_pause_warnings,
     form=PauseForm,
     reason_required=True,
     run=_pause,
@@ -94,7 +96,7 @@ RESUME: Final[Action[monitor.TypeView]] = Action(
     name="resume",
     permission="pause_jobtype",
     label=gettext_lazy("Resume job type"),
-    effect=gettext_lazy("Jobs of this type start again immediately, the oldest first."),
+    effect=gettext_lazy("Jobs of this type start again immediately, in their usual order."),
     applies_to=lambda view: view.pause is not None,
     reason_required=True,
     run=_resume,
@@ -171,21 +173,26 @@ class JobTypeAdmin(OnePageAdmin, ActingAdmin):
 
 
 def _pause_notes(view: monitor.TypeView, *, clock: datetime) -> list[str]:
-    return [] if view.pause is None else [monitor.paused_text(view.pause, clock=clock)]
+    if view.pause is None:
+        return []
+    return [
+        " ".join([monitor.paused_text(view.pause, clock=clock), *monitor.held_job_notes(view.name)])
+    ]
 
 
 def _description(view: monitor.TypeView) -> list[str]:
     known = view.declared
     if known is None:
         return [_("Only other processes know this job type.")]
-    text = inspect.getdoc(known) or ""
+    text = inspect.getdoc(known)
     queue = _("Jobs of this type go to queue %(queue)s.") % {"queue": known.queue}
     overridden = [
         _('%(option)s is %(value)s. Set by BACKWAVE["JOB_OPTIONS"]["%(key)s"], over the code.')
         % {"option": option, "value": _format_option(known.option(option)), "key": key}
         for option, key in known.set_by.items()
     ]
-    return [*text.split("\n\n")[:1], queue, *overridden]
+    summary = text.split("\n\n")[:1] if text else []
+    return [*summary, queue, *overridden]
 
 
 def _format_option(value: object) -> str:

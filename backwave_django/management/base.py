@@ -17,6 +17,7 @@ from backwave_django.core.actions import Actor
 from backwave_django.core.bounds import MAX_ACTOR_CHARS
 from backwave_django.core.errors import InvalidOption, StoreError
 from backwave_django.core.texts import printable, same_word, trim
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.ids import read_id
 from backwave_django.management.terminal import TerminalCommand
 from backwave_django.store.sql.faults import translate_errors
@@ -144,6 +145,8 @@ def queue_from(command: BaseCommand, options: dict[str, Any], *, undo: bool = Fa
     if found := same_word(name, in_use):
         return found
     problem = f"No group, job type or waiting job has the queue {name!r}."
+    if "type" in options and registry.declared(name) is not None:
+        raise CommandError(f"{problem} For the job type of that name, pass --type {name}.")
     for near in get_close_matches(name, in_use, n=1, cutoff=0.8):
         otherwise = "" if undo else " If not, pass --new-queue."
         raise CommandError(f"{problem} Did you mean {near!r}?{otherwise}")
@@ -151,20 +154,23 @@ def queue_from(command: BaseCommand, options: dict[str, Any], *, undo: bool = Fa
     return name
 
 
-def job_type_from(command: BaseCommand, text: str) -> str:
-    """Return the name of the job type that a user means. Raises ``CommandError`` for a typo."""
+def job_type_from(text: str) -> str:
+    """Return the name of the job type that a user means. Raises ``CommandError`` if none has it."""
     clock, name = monitor.database_clock(), trim(text)
-    if not name or monitor.type_view(name, clock=clock) is not None:
-        return name
     known = monitor.known_wire_names(monitor.pump_views(clock=clock, gone=False))
     known.update(monitor.paused_types(clock=clock))
+    if name.endswith("*"):
+        matching = ", ".join(sorted(each for each in known if each.startswith(name[:-1])))
+        raise CommandError(f"Name one job type at a time. {name!r} matches: {matching or 'none'}.")
+    if monitor.type_view(name, clock=clock) is not None:
+        return name
     if found := same_word(name, known):
         return found
-    problem = f"No code, pump or stored job has the job type {name!r}."
-    for near in get_close_matches(name, known, n=1, cutoff=0.8):
-        raise CommandError(f"{problem} Did you mean {near!r}?")
-    command.stderr.write(problem)
-    return name
+    if name and registry.resolve(name) is not None:
+        return name
+    near = get_close_matches(name, known, n=1, cutoff=0.5)
+    advice = f"Did you mean {near[0]!r}?" if near else "The Job types page lists the names."
+    raise CommandError(f"No code, pump or stored job has the job type {name!r}. {advice}")
 
 
 def print_alerts(command: BaseCommand, alerts: Sequence[monitor.Alert]) -> None:

@@ -46,14 +46,17 @@ class Migration(migrations.Migration):
             name="ParkedJob",
             fields=[
                 ("id", models.UUIDField(primary_key=True, serialize=False)),
-                ("wire_name", models.CharField(max_length=200)),
+                ("pause", models.CharField(max_length=200)),
+                ("priority", models.SmallIntegerField()),
                 ("due_at", models.DateTimeField()),
                 ("parked_until", models.DateTimeField()),
             ],
             options={
                 "default_permissions": (),
                 "indexes": [
-                    models.Index(fields=["wire_name", "due_at"], name="backwave_parked_order")
+                    models.Index(
+                        fields=["pause", "priority", "due_at"], name="backwave_parked_order"
+                    )
                 ],
             },
         ),

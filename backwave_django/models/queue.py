@@ -56,16 +56,22 @@ class JobTypePause(models.Model):
 
 
 class ParkedJob(models.Model):
-    """The real ``due_at`` of the job ``id``, which a pause has postponed to ``parked_until``."""
+    """The real ``due_at`` of the job ``id``, which is postponed to ``parked_until``.
+
+    ``pause`` is the name of the ``JobTypePause`` that has postponed it.
+    """
 
     id = models.UUIDField(primary_key=True)
-    wire_name = models.CharField(max_length=200)
+    pause = models.CharField(max_length=200)
+    priority = models.SmallIntegerField()
     due_at = models.DateTimeField()
     parked_until = models.DateTimeField()
 
     class Meta:
         default_permissions = ()
-        indexes = [models.Index(name="backwave_parked_order", fields=["wire_name", "due_at"])]
+        indexes = [
+            models.Index(name="backwave_parked_order", fields=["pause", "priority", "due_at"])
+        ]
 
     def __str__(self) -> str:
         return str(self.pk)

@@ -50,7 +50,13 @@ from backwave_django.monitor.jobs.details import (
     jobs_about,
     read_job,
 )
-from backwave_django.monitor.jobs.explain import blocking_reasons, explain, paused_text, why
+from backwave_django.monitor.jobs.explain import (
+    blocking_reasons,
+    explain,
+    held_job_notes,
+    paused_text,
+    why,
+)
 from backwave_django.monitor.jobs.records import (
     DatabaseAncestors,
     progress_of,
@@ -99,6 +105,7 @@ from backwave_django.monitor.schedules import (
     ScheduleStatus,
     ScheduleView,
     next_runs,
+    pile_up_warnings,
     schedule_view,
     schedule_views,
 )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 from itertools import islice
 from typing import NamedTuple
@@ -22,6 +22,7 @@ from backwave_django.monitor.limits import (
 )
 from backwave_django.monitor.pumps import PumpView, pump_views
 from backwave_django.monitor.stats.counts import NOTHING, LaneCounts, lane_counts
+from backwave_django.monitor.type_pauses import paused_types
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import SkipScan
@@ -145,19 +146,26 @@ def queue_views(
     clock: datetime,
     names: Sequence[str] | None = None,
     pumps: Sequence[PumpView] | None = None,
+    paused: Collection[str] | None = None,
 ) -> Sequence[QueueView]:
     """Return the queues in ``names``, or by default those of ``queue_names``.
 
-    A caller that has read the pumps can pass ``pumps`` to save a query.
+    A caller that has read the ``pumps`` or the ``paused`` job types can pass them to save a query.
     """
     found = pump_views(clock=clock) if pumps is None else pumps
     pumps = [view for view in found if view.claims]
-    if names is None:
-        names = sorted(queue_names(pumps))[:MAX_QUEUES]
     config = get_config()
-    switches = Queue.objects.using(config.database).in_bulk([*names, ALL_QUEUES])
+    rows = Queue.objects.using(config.database)
+    if names is None:
+        switches = {row.name: row for row in rows.order_by("pk")[: MAX_QUEUES + 1]}
+        names = sorted(_names_besides(switches, pumps))[:MAX_QUEUES]
+        if len(switches) > MAX_QUEUES:
+            switches = rows.in_bulk([*names, ALL_QUEUES])
+    else:
+        switches = rows.in_bulk([*names, ALL_QUEUES])
+    paused = paused_types(clock=clock) if paused is None else paused
     of_all = switches.get(ALL_QUEUES)
-    counts = lane_counts(names, now=clock)
+    counts = lane_counts(names, paused_types=paused, now=clock)
     limits = limit_views([queue_key(name) for name in names], clock=clock, job_types={})
     windows = declared_limits().windows
     return [
@@ -181,8 +189,12 @@ def queue_names(pumps: Sequence[PumpView] | None = None) -> set[str]:
     if pumps is None:
         pumps = pump_views(clock=database_clock(), gone=False)
     switched = Queue.objects.using(get_config().database).values_list("pk", flat=True)
-    known = known_queues(pumps) | limited_queues()
-    return known | set(switched.exclude(pk=ALL_QUEUES)[:MAX_QUEUES]) | _queues_with_jobs()
+    return _names_besides(switched[: MAX_QUEUES + 1], pumps)
+
+
+def _names_besides(switched: Iterable[str], pumps: Sequence[PumpView]) -> set[str]:
+    """Return the ``switched`` queues, which have a ``Queue`` row, and all other known ones."""
+    return {*switched, *known_queues(pumps), *limited_queues(), *_queues_with_jobs()} - {ALL_QUEUES}
 
 
 def worst_first(views: Iterable[QueueView]) -> list[QueueView]:

@@ -362,3 +362,18 @@ def _drift(row: Schedule, declared: Mapping[str, ScheduleSpec]) -> tuple[str, ..
     if spec is None:
         return () if row.retired_at is not None else ("no longer declared",)
     return tuple(differences(to_schedule_row(row), spec))
+
+
+def pile_up_warnings(wire_name: str) -> Iterator[str]:
+    """Yield a warning if a schedule would keep enqueueing jobs of a type during its pause."""
+    using = get_config().database
+    unsaved = Schedule.objects.using(using).filter(shape="", wire_name=wire_name)
+    for row in (*unsaved, *saved_samples(using=using)):
+        is_active = row.enabled and row.retired_at is None
+        if row.wire_name == wire_name and is_active and not row.no_overlap:
+            text = _(
+                "Schedules of this type, such as %(schedule)s, keep enqueueing jobs. All of them "
+                "run when the pause ends, unless you pause those schedules too."
+            )
+            yield text % {"schedule": row.name}
+            return

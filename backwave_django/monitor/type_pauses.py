@@ -7,15 +7,17 @@ from django.db.models import Q
 from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.models.queue import JobTypePause
 from backwave_django.monitor.pumps import PumpView, pumps_before_1_1
 
 
 def paused_types(*, clock: datetime) -> dict[str, JobTypePause]:
-    """Return the pauses that had not ended at ``clock``, by job name."""
-    pauses = JobTypePause.objects.using(get_config().database).order_by("name")
-    active = pauses.filter(Q(paused_until=None) | Q(paused_until__gt=clock))
-    return {pause.name: pause for pause in active}
+    """Return the pauses that had not ended at ``clock``, by each name and alias of their type."""
+    rows = JobTypePause.objects.using(get_config().database).order_by("name")
+    pauses = list(rows.filter(Q(paused_until=None) | Q(paused_until__gt=clock)))
+    by_alias = {alias: pause for pause in pauses for alias in registry.names_of(pause.name)}
+    return by_alias | {pause.name: pause for pause in pauses}
 
 
 def old_pump_warnings(pumps: Iterable[PumpView]) -> Iterator[str]:

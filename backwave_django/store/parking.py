@@ -45,21 +45,23 @@ _LOCK_DUE_JOBS: Final = Statement(
     Id,
 )
 _PARKED_BEFORE: Final = Statement("SELECT p.id FROM {parked} p WHERE p.id {any:jobs}", Id)
-_EXTEND: Final = Statement("UPDATE {parked} SET parked_until = %(until)s WHERE id {any:jobs}")
+_EXTEND: Final = Statement(
+    "UPDATE {parked} SET pause = %(name)s, parked_until = %(until)s WHERE id {any:jobs}"
+)
 _SAVE_DUE_TIMES: Final = Statement(
     """
-INSERT INTO {parked} (id, wire_name, due_at, parked_until)
-SELECT j.id, j.wire_name, j.due_at, {instant:until} FROM {job} j{index:PRIMARY}
-WHERE j.id {any:jobs}
+INSERT INTO {parked} (id, pause, priority, due_at, parked_until)
+SELECT j.id, %(name)s, j.priority, j.due_at, {instant:until}
+FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs}
 """
 )
 _POSTPONE: Final = Statement(
     "UPDATE {job}{index:PRIMARY} SET due_at = %(until)s WHERE id {any:jobs}"
 )
-_OLDEST_PARKED: Final = Statement(
+_FIRST_PARKED: Final = Statement(
     """
 SELECT p.id FROM {parked} p {in_index_order}
-WHERE p.wire_name = %(name)s ORDER BY p.due_at LIMIT %(limit)s
+WHERE p.pause = %(name)s ORDER BY p.priority, p.due_at LIMIT %(limit)s
 """,
     Id,
 )
@@ -81,7 +83,7 @@ def lock_pause(session: Session, name: str) -> Pause:
 
 
 def park(session: Session, name: str, job_ids: Sequence[UUID], *, now: datetime) -> None:
-    """Park these due jobs of the type ``name``, if it is still paused. Locked jobs are skipped."""
+    """Park due jobs under the pause ``name``, if it has not ended. Locked jobs are skipped."""
     executor = session.executor
     with executor.transaction():
         pause = lock_pause(session, name)
@@ -93,14 +95,14 @@ def park(session: Session, name: str, job_ids: Sequence[UUID], *, now: datetime)
         # A parked job is due again if the pause was extended, or if an operator chose "Run now".
         parked_before = _select_ids(session, _PARKED_BEFORE, locked)
         if parked_before:
-            executor.execute(_EXTEND, {"jobs": parked_before, "until": until})
+            executor.execute(_EXTEND, {"jobs": parked_before, "name": name, "until": until})
         if new := list(set(locked).difference(parked_before)):
-            executor.execute(_SAVE_DUE_TIMES, {"jobs": new, "until": until})
+            executor.execute(_SAVE_DUE_TIMES, {"jobs": new, "name": name, "until": until})
         executor.execute(_POSTPONE, {"jobs": locked, "until": until})
 
 
 def restore(session: Session, name: str, *, now: datetime) -> bool:
-    """Restore the oldest parked jobs of a type whose pause has ended.
+    """Restore some parked jobs of a pause that has ended, in the order in which they start.
 
     Return whether another call would restore more. Locked jobs are left for a later call.
     """
@@ -108,7 +110,7 @@ def restore(session: Session, name: str, *, now: datetime) -> bool:
     with executor.transaction():
         if lock_pause(session, name).is_active(now=now):
             return False
-        parked = [row.id for row in executor.fetch(_OLDEST_PARKED, {"name": name, "limit": BATCH})]
+        parked = [row.id for row in executor.fetch(_FIRST_PARKED, {"name": name, "limit": BATCH})]
         locked = _select_ids(session, _LOCK_JOBS, parked)
         skipped = set(_select_ids(session, _EXISTING, list(set(parked).difference(locked))))
         if locked:

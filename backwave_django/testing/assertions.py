@@ -40,6 +40,13 @@ class NamedCall(NamedTuple):
         """Return whether ``found`` has this job type and all expected arguments."""
         return not any(self.distance(found))
 
+    def matches_as_text(self, found: NamedCall) -> bool:
+        """Return whether ``found`` would match if types did not count, as with 1 and "1"."""
+        expected, stored = (
+            call._replace(arguments=_as_text(call.arguments)) for call in (self, found)
+        )
+        return expected.matches(stored)
+
 
 def expected_call(wire_name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> NamedCall:
     """Return the call that a test expects. Raises ``TypeError`` if the job cannot take it."""
@@ -91,6 +98,15 @@ def _name_call(job_type: AnyJobType, args: Sequence[Any], kwargs: Mapping[str, A
     arguments = {**dict(zip(names, args, strict=False)), **more, **kwargs}
     defaults = {each.name: each.default for each in listed if each.default is not each.empty}
     return NamedCall(job_type.wire_name, arguments, defaults, job_type.secret)
+
+
+def _as_text(value: Any) -> Any:
+    """Return ``value`` with each number, UUID or other simple value in it as a string."""
+    if isinstance(value, dict):
+        return {str(key): _as_text(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_as_text(item) for item in value]
+    return str(value.pk if isinstance(value, Model) else value)
 
 
 def _is_same(wanted: Any, found: Any) -> bool:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.enqueue import BoundOptions
@@ -39,6 +40,10 @@ logger = SafeLogger("backwave")
 _EARLIER_CALLBACKS: Final = (
     "does not run on_commit callbacks from before it was opened: open it before the code that "
     "enqueues, or use captureOnCommitCallbacks"
+)
+_STILL_DUE: Final = (
+    "has not run, but it is due: call run_until_idle() first, or use assert_enqueued() if a "
+    "limit or a paused queue should hold it back"
 )
 _ALREADY_RAN: Final = (
     "was enqueued, and is not waiting only because it has run: use assert_never_ran(), or "
@@ -213,7 +218,9 @@ class Harness:
         calls = list(read_calls(self.enqueued()).values())
         if job is not None or args or kwargs:
             wanted = _expected(job, args, kwargs)
-            calls = list(filter(wanted.matches, calls))
+            waiting, calls = calls, list(filter(wanted.matches, calls))
+            if not calls:
+                _warn_of_other_types(wanted, waiting)
             if not calls and any(map(wanted.matches, self._runs_of_type(wanted).values())):
                 warnings.warn(f"{wanted} {_ALREADY_RAN}", stacklevel=2)
         if calls:
@@ -236,11 +243,20 @@ class Harness:
         raise AssertionError(f"{wanted} has not run. Nearest jobs that have:{shown}")
 
     def assert_never_ran(self, job: Any, /, *args: Any, **kwargs: Any) -> None:
-        """Assert that this harness has run no job that ``assert_ran`` would accept."""
+        """Assert that this harness has run no job that ``assert_ran`` would accept.
+
+        Warns if such a job is due, because the test may have forgotten to run it.
+        """
         wanted = _expected(job, args, kwargs)
-        if calls := list(filter(wanted.matches, self._runs_of_type(wanted).values())):
+        runs = self._runs_of_type(wanted).values()
+        if calls := list(filter(wanted.matches, runs)):
             shown = "".join(f"\n  {call}" for call in calls[:5])
             raise AssertionError(f"Expected no such job to run, but {len(calls):,} did:{shown}")
+        _warn_of_other_types(wanted, runs)
+        waiting = (each for each in self.enqueued() if each.state == JobState.SCHEDULED)
+        due = read_calls(each for each in waiting if each.due_at <= self.now)
+        if any(map(wanted.matches, due.values())):
+            warnings.warn(f"{wanted} {_STILL_DUE}", stacklevel=2)
 
     def _runs_of_type(self, wanted: NamedCall) -> dict[JobHandle, NamedCall]:
         self._check_open()
@@ -325,6 +341,13 @@ def _arguments_of(job: Any) -> tuple[Sequence[Any], Mapping[str, Any]] | None:
     if isinstance(job, dict) and hasattr(job, "apply_async"):  # a signature of Celery
         return job["args"], job["kwargs"]
     return (job.args, job.kwargs) if isinstance(job, Signature) else None
+
+
+def _warn_of_other_types(wanted: NamedCall, calls: Iterable[NamedCall]) -> None:
+    """Warn if a negative assertion holds only because its arguments have other types."""
+    if similar := next(filter(wanted.matches_as_text, calls), None):
+        text = f"{wanted} differs from {similar} only in the types of its arguments"
+        warnings.warn(text, stacklevel=3)
 
 
 def _expected(job: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> NamedCall:

@@ -11,10 +11,12 @@ from django.utils import timezone
 import backwave_django as backwave
 from backwave_django import monitor, operations
 from backwave_django.models import Job, OperatorAction
+from backwave_django.models.queue import JobTypePause
+from backwave_django.store import default_store
 from backwave_django.testing import Harness
 from tests.admin.conftest import VIEW, confirm, text_of, told
 from tests.support.builders import ACTOR
-from tests.support.factories import FailureGroupFactory, JobFactory, PumpFactory
+from tests.support.factories import FailureGroupFactory, JobFactory, PumpFactory, ScheduleFactory
 
 pytestmark = pytest.mark.django_db
 
@@ -119,12 +121,54 @@ def test_requeue_warns_that_the_job_would_wait(person):
     run("backwave_pause", "--type", NAME)
     page = person(*VIEW, "requeue_job").get(reverse("admin:backwave_job_requeue", args=[job.pk]))
     assert f"Job type {NAME} is paused." in text_of(page)
+    assert f"Job type {NAME} is paused." in run("backwave_requeue", str(job.pk))
 
 
-def test_misspelt_type_is_refused():
-    with pytest.raises(CommandError, match=f"Did you mean '{NAME}'"):
-        run("backwave_pause", "--type", "pauses.exprot")
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["--type", "pauses.exprot"], f"Did you mean '{NAME}'"),
+        (["--type", "xyz"], "No code, pump or stored job has the job type 'xyz'"),
+        (["--type", "pauses.*"], f"matches: {NAME}, pauses.mail"),
+        ([NAME], f"pass --type {NAME}"),
+    ],
+)
+def test_name_that_would_pause_nothing_is_refused(arguments, message):
+    with pytest.raises(CommandError, match=message):
+        run("backwave_pause", *arguments)
     assert not OperatorAction.objects.exists()
+
+
+def test_pause_follows_a_type_that_a_deploy_renames():
+    with Harness() as harness:
+        default_store().pause_job_type(
+            "pauses.old_export", until=None, actor=ACTOR, now=harness.now
+        )
+        export.enqueue()
+        assert harness.run_until_idle() == 0
+        assert "1 job is waiting for the pause to end." in run("backwave_status")
+        run("backwave_resume", "--type", NAME)
+        assert harness.run_until_idle() == 1
+
+
+def test_job_that_waits_for_a_paused_one_names_the_pause():
+    child = mail.options(after=export.enqueue()).enqueue()
+    run("backwave_pause", "--type", NAME)
+    assert f"Job type {NAME} is paused." in run("backwave_why", str(child.id))
+
+
+def test_pause_warns_of_a_schedule_whose_jobs_would_pile_up(person):
+    ScheduleFactory.create(name="hourly-export", wire_name=NAME)
+    warning = "such as hourly-export, keep enqueueing jobs"
+    assert warning in text_of(person(*OPERATOR).get(PAUSE))
+    assert warning in run("backwave_pause", "--type", NAME)
+
+
+def test_queue_needs_no_pump_for_paused_jobs():
+    export.enqueue()
+    assert "unserved" in [alert.code for alert in alerts()]
+    run("backwave_pause", "--type", NAME)
+    assert [alert.code for alert in alerts()] == ["paused_type"]
 
 
 def test_jobs_that_a_pause_has_held_raise_no_alarm_during_it_or_just_after_it(settings):
@@ -138,6 +182,8 @@ def test_jobs_that_a_pause_has_held_raise_no_alarm_during_it_or_just_after_it(se
     assert [(alert.code, alert.severe) for alert in alerts()] == [("paused_type", False)]
     run("backwave_resume", "--type", NAME)
     assert alerts() == ()
+    JobTypePause.objects.update(paused_until=now - timedelta(minutes=2))
+    assert "backlog" in [alert.code for alert in alerts()]
 
 
 def test_pump_that_ignores_the_pause_is_named(person):

@@ -3,6 +3,7 @@
 import pytest
 
 import backwave_django as backwave
+from backwave_django.core.bounds import UNTIL_RESUMED
 from backwave_django.core.lifecycle.states import Cause
 from backwave_django.jobs.framework import TaskResultStatus
 from tests.support.factories import (
@@ -66,6 +67,10 @@ def test_between_attempts_a_task_is_ready_and_has_errors():
     assert (result.started_at, result.last_attempted_at) == (T0 - 10 * SECOND,) * 2
     assert classes(result) == ["TimeoutError"]
     assert result.task.run_after is None
+
+
+def test_task_that_a_pause_has_postponed_has_no_run_after():
+    assert read(JobFactory.create(due_at=UNTIL_RESUMED, **ADD)).task.run_after is None
 
 
 def test_a_running_task_counts_the_attempt_that_runs():

@@ -122,9 +122,20 @@ def test_not_enqueued_warns_if_the_job_has_run(harness):
     assert caught[0].filename == __file__
 
 
+def test_negative_assertions_warn_of_arguments_that_differ_only_in_type(harness):
+    send.enqueue([1])
+    with pytest.warns(UserWarning, match="only in the types") as caught:
+        harness.assert_not_enqueued(send, ["1"])
+    assert caught[0].filename == __file__
+    harness.run_until_idle()
+    with pytest.warns(UserWarning, match="only in the types"):
+        harness.assert_never_ran(send, ["1"])
+
+
 def test_jobs_that_ran_are_known_after_they_are_deleted(harness):
     handle = parent.enqueue()
-    harness.assert_never_ran(parent)
+    with pytest.warns(UserWarning, match="has not run, but it is due"):
+        harness.assert_never_ran(parent)
     harness.run_until_idle()
     assert harness.assert_ran(parent) == handle
     harness.assert_ran(send.s("ada")).delete(actor="maria", reason="request 881")

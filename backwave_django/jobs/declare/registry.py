@@ -182,10 +182,7 @@ class Registry:
     def names_of(self, wire_name: str) -> list[str]:
         """Return the current name and the aliases of the job type that has this name or alias."""
         job_type = self.declared(wire_name)
-        if job_type is None:
-            return [wire_name]
-        aliases = {name for name, found in self._iter_by_name() if found is job_type}
-        return [job_type.wire_name, *sorted(aliases - {job_type.wire_name})]
+        return [wire_name] if job_type is None else [job_type.wire_name, *job_type.aliases]
 
     def retry_table(self, default: Retry) -> RetryTable:
         """Return the retry policy of each wire name and alias, with ``default`` for all others."""

@@ -9,6 +9,7 @@ from dataclasses import asdict, fields
 from datetime import datetime
 from typing import Any, Final, ParamSpec, TypeVar
 
+from backwave_django.core.bounds import UNTIL_RESUMED
 from backwave_django.core.lifecycle.outcomes import SPENDING, Failure, OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.framework import (
@@ -188,7 +189,7 @@ def _result(
 
 def _as_enqueued(task: Task[..., Any], record: JobRecord, *, backend: str) -> Task[..., Any]:
     # A retry changes the due time, so only a job that never started still has the requested one.
-    delayed = record.run == 0 and record.due_at != record.created_at
+    delayed = record.run == 0 and record.due_at not in {record.created_at, UNTIL_RESUMED}
     return copy_unvalidated(
         task,
         backend=backend,

@@ -70,11 +70,12 @@ class Command(DatabaseCommand):
     def _pause_job_type(
         self, options: dict[str, Any], *, until: datetime | None, now: datetime
     ) -> str:
-        name = job_type_from(self, options["type"])
+        name = job_type_from(options["type"])
         if not operations.pause_job_type(name, until=until, actor=actor_from(options), now=now):
             longer = monitor.paused_text(monitor.paused_types(clock=now)[name], clock=now)
             raise CommandError(f"{longer} To shorten this pause, resume the job type first.")
-        for warning in monitor.old_pump_warnings(monitor.pump_views(clock=now, gone=False)):
+        pumps = monitor.pump_views(clock=now, gone=False)
+        for warning in (*monitor.old_pump_warnings(pumps), *monitor.pile_up_warnings(name)):
             self.stderr.write(warning)
         return f"job type {name}"
 

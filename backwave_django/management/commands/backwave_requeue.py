@@ -3,6 +3,7 @@
 from argparse import ArgumentParser
 from typing import Any
 
+from backwave_django import monitor
 from backwave_django.management.base import DatabaseCommand
 from backwave_django.management.selection import act, add_job_arguments
 
@@ -40,4 +41,8 @@ class Command(DatabaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         """Requeue the selected jobs, and print the results."""
         names = ("from_beginning", "from_step", "repeat_succeeded")
+        clock = monitor.database_clock()
+        for pause in dict.fromkeys(monitor.paused_types(clock=clock).values()):
+            text = monitor.paused_text(pause, clock=clock, details=False)
+            self.stderr.write(f"{text} Its jobs do not start, even if you requeue them.")
         act(self, "requeue", options, **{name: options[name] for name in names})

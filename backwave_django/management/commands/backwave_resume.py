@@ -36,7 +36,7 @@ class Command(DatabaseCommand):
             self.stdout.write("Resumed all queues and schedules, except those paused by name.")
             return
         if options["type"] is not None:
-            name = job_type_from(self, options["type"])
+            name = job_type_from(options["type"])
             was_paused = operations.resume_job_type(name, actor=actor_from(options), now=now)
             self.stdout.write(
                 f"Resumed job type {name}." if was_paused else f"Job type {name} is not paused."

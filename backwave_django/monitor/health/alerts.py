@@ -1,7 +1,7 @@
 """Problems that need an operator, each with what to do about it."""
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
@@ -15,6 +15,7 @@ from backwave_django.core.texts import shell_word
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.ports import Alert
 from backwave_django.models import Lease
+from backwave_django.models.queue import JobTypePause
 from backwave_django.monitor import remedies
 from backwave_django.monitor.database import is_read_only
 from backwave_django.monitor.failures import FailureRow, failure_groups
@@ -27,7 +28,7 @@ from backwave_django.monitor.health.stalls import (
     unroutable_alerts,
 )
 from backwave_django.monitor.health.standstill import Movement, max_wait_of
-from backwave_django.monitor.jobs.explain import paused_text
+from backwave_django.monitor.jobs.explain import held_job_notes, paused_text
 from backwave_django.monitor.limits import find_strict_key, unreadable
 from backwave_django.monitor.pumps import (
     GroupHealth,
@@ -66,19 +67,21 @@ class AlertInputs(NamedTuple):
     pumps: Sequence[PumpView]
     schedules: Sequence[ScheduleView]
     failing: Sequence[FailureRow]
+    paused_types: Mapping[str, JobTypePause]
     #: Whether the reader may see job types. If not, alerts that are about queues leave them out.
     names_jobs: bool = True
 
 
 def read_alert_inputs(*, clock: datetime) -> AlertInputs:
     """Read the queues, pumps and schedules, and the job types that fail."""
-    pumps = pump_views(clock=clock)
-    queues = queue_views(clock=clock, pumps=pumps)
+    pumps, paused = pump_views(clock=clock), paused_types(clock=clock)
+    queues = queue_views(clock=clock, pumps=pumps, paused=paused)
     return AlertInputs(
         queues=queues,
         pumps=pumps,
         schedules=schedule_views(clock=clock, all_paused=any(each.pause_of_all for each in queues)),
         failing=failure_groups(now=clock),
+        paused_types=paused,
     )
 
 
@@ -89,6 +92,8 @@ def alerts(*, clock: datetime, seen: AlertInputs | None = None) -> tuple[Alert, 
     """
     seen = seen or read_alert_inputs(clock=clock)
     failing = [row for row in seen.failing if not row.is_acknowledged]
+    # The alert about a pause replaces the promise that the type's jobs are being retried.
+    failing = [row for row in failing if row.dead or row.wire_name not in seen.paused_types]
     found = [*_work_alerts(seen, clock, sums_up=True), *_failure_alerts(failing, clock)]
     return tuple(sorted(found, key=rank))
 
@@ -116,15 +121,19 @@ def _work_alerts(seen: AlertInputs, clock: datetime, *, sums_up: bool) -> list[A
     """Return all alerts except those about failed jobs. The health check depends on these."""
     queues = [seen.queues] if sums_up else [[view] for view in seen.queues]
     movement = Movement(seen.queues, seen.pumps, clock=clock)
+    # A schedule with no_overlap skips its runs while its type is paused, which is no fault.
+    running_schedules = [
+        view for view in seen.schedules if view.schedule.wire_name not in seen.paused_types
+    ]
     found = [
         *dying_alerts(seen.pumps, clock),
         *_lost_pump_alerts(seen.pumps, clock),
         *(alert for some in queues for alert in _queue_alerts(some, seen.pumps, movement)),
-        *stall_alerts(movement, seen.schedules, seen.pumps, clock),
+        *stall_alerts(movement, running_schedules, seen.pumps, clock),
         *unroutable_alerts(clock),
         *_limit_alerts(),
         *_old_pump_alerts(seen.pumps),
-        *_paused_type_alerts(seen.pumps, clock),
+        *_paused_type_alerts(seen, clock),
         *_pump_alerts(seen.pumps, clock),
         *_lease_alerts(clock),
         *_schedule_alerts(seen.schedules, seen.pumps, clock),
@@ -231,13 +240,12 @@ def _limit_alerts() -> Iterator[Alert]:
         yield new_alert("unreadable", text, _("Set a valid value: %(command)s") % words)
 
 
-def _paused_type_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
-    pauses = paused_types(clock=clock)
-    for name, pause in pauses.items():
-        current_name = registry.names_of(name)[0]
-        if name != current_name and current_name in pauses:
-            continue
-        text = " ".join([paused_text(pause, clock=clock), *old_pump_warnings(pumps)])
+def _paused_type_alerts(seen: AlertInputs, clock: datetime) -> Iterator[Alert]:
+    for name, pause in seen.paused_types.items():
+        if name != registry.names_of(name)[0]:
+            continue  # an alias
+        notes = (*held_job_notes(name), *old_pump_warnings(seen.pumps))
+        text = " ".join([paused_text(pause, clock=clock), *notes])
         command = remedies.command("backwave_resume") + f" --type {shell_word(name)}"
         remedy = _("Resume it when its jobs can run again: %(command)s") % {"command": command}
         yield new_alert("paused_type", text, remedy, ("job_type", name))

@@ -26,6 +26,7 @@ from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.windows import Window, stored_window
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import AttemptCount, Checkpoint, Job, Lease, OperatorAction
+from backwave_django.models.queue import JobTypePause
 from backwave_django.monitor.limits import LimitView, limit_views
 from backwave_django.monitor.pumps import ENDED, PumpView
 from backwave_django.monitor.queues import QueueView
@@ -109,7 +110,7 @@ def _lanes_of(queues: int) -> Statement[_Lane]:
         f" (SELECT queue, limit_key, wire_name, due_at, created_at FROM {{job}}{{index:{index}}}"
         f" WHERE state = 'scheduled' AND limit_key IS {null} AND queue = %(queue{number})s"
         f" AND due_at <= %(now)s ORDER BY {order}priority, due_at LIMIT {CAP}) AS due"
-        " WHERE (wire_name {any:paused}) IS NOT TRUE"
+        f" WHERE (wire_name {{any:paused{number}}}) IS NOT TRUE"
         f" GROUP BY queue, limit_key ORDER BY min(due_at) LIMIT {_MAX_KEYS}) AS lanes"
         for number in range(queues)
         for index, null, order in (
@@ -180,8 +181,10 @@ class Movement:
         """Yield each queue with its due jobs, grouped by limit key, and each group's limits."""
         if not views:
             return
-        names = {f"queue{number}": view.name for number, view in enumerate(views)}
-        parameters = {"now": self._clock, "paused": self._recently_paused, **names}
+        parameters: dict[str, object] = {"now": self._clock}
+        for number, view in enumerate(views):
+            parameters[f"queue{number}"] = view.name
+            parameters[f"paused{number}"] = self._recently_paused(view)
         found = default_store().executor.fetch(_lanes_of(len(views)), parameters)
         types = {key: lane.wire_name for lane in found for key in own_keys(lane.limit_key)}
         limits: Mapping[str, LimitView] = {}
@@ -365,10 +368,15 @@ class Movement:
     def _since(self) -> datetime:
         return self._clock - max([PATIENCE, *get_config().max_wait.values()]) - PERIOD
 
+    def _recently_paused(self, view: QueueView) -> list[str]:
+        """Return the job types whose jobs in a queue may have waited for long due to a pause."""
+        since = self._clock - (max_wait_of(view.name) or PATIENCE)
+        pauses = self._type_pauses.items()
+        return [name for name, pause in pauses if (pause.paused_until or self._clock) > since]
+
     @cached_property
-    def _recently_paused(self) -> list[str]:
-        """The job types whose jobs may have been due for long because of a pause."""
-        return list(paused_types(clock=self._since))
+    def _type_pauses(self) -> Mapping[str, JobTypePause]:
+        return paused_types(clock=self._since)
 
     @cached_property
     def _last_periods(self) -> Mapping[str, datetime]:

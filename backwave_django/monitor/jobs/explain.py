@@ -26,7 +26,7 @@ from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.jobs.ports import Reason
 from backwave_django.jobs.validators import is_found
 from backwave_django.models import Dependency, Job, Lease, Outcome, Pump, Queue
-from backwave_django.models.queue import JobTypePause
+from backwave_django.models.queue import JobTypePause, ParkedJob
 from backwave_django.monitor import remedies
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.formats import format_duration, format_instant, format_number
@@ -45,6 +45,7 @@ from backwave_django.monitor.limits import (
 )
 from backwave_django.monitor.pumps import ENDED, PumpView, pump_of, pump_views
 from backwave_django.monitor.queues import is_paused
+from backwave_django.monitor.stats.counts import CAP, Capped
 from backwave_django.monitor.type_pauses import paused_types
 from backwave_django.store import default_store
 from backwave_django.store.backends import database_of
@@ -134,7 +135,7 @@ def iter_reasons(job: Job, clock: datetime, around: ClaimContext | None = None) 
         yield from _explain_ended(job)
         return
     if state is JobState.AWAITING:
-        yield from _explain_awaiting(job)
+        yield from _explain_awaiting(job, clock, around or ClaimContext([job], clock=clock))
         return
     if state is JobState.LEASED:
         yield from _explain_running(job, clock)
@@ -280,9 +281,8 @@ def _explain_scheduled(job: Job, clock: datetime, around: ClaimContext) -> Itera
         text = _("The deadline passed %(time)s. The next sweep ends the job.")
         yield Reason("deadline", text % {"time": format_instant(job.deadline, now=clock)})
     pause = around.paused_types.get(job.wire_name)
-    if pause is not None:
-        yield Reason("paused", paused_text(pause, clock=clock, details=around.pauses))
-    elif job.due_at == UNTIL_RESUMED:
+    yield from _type_pause_reasons([job], clock, around)
+    if pause is None and job.due_at == UNTIL_RESUMED:
         text = _("The job's type has been resumed. A pump is about to make the job due again.")
         yield Reason("paused", text)
     if job.due_at > clock and job.due_at not in {UNTIL_RESUMED, pause and pause.paused_until}:
@@ -366,6 +366,19 @@ def paused_text(pause: Queue | JobTypePause, *, clock: datetime, details: bool =
         end = format_instant(pause.paused_until, now=clock)
         sentences.append(_("The pause ends %(end)s.") % {"end": end})
     return " ".join(sentences)
+
+
+def held_job_notes(name: str) -> Iterator[str]:
+    """Yield a sentence on how many jobs would be due without the pause of the type ``name``."""
+    is_waiting = Exists(Job.objects.filter(pk=OuterRef("pk"), state=JobState.SCHEDULED))
+    parked = ParkedJob.objects.using(get_config().database)
+    if number := parked.filter(is_waiting, pause__in=registry.names_of(name))[: CAP + 1].count():
+        text = ngettext(
+            "%(count)s job is waiting for the pause to end.",
+            "%(count)s jobs are waiting for the pause to end.",
+            number,
+        )
+        yield text % {"count": Capped(min(number, CAP), more=number > CAP)}
 
 
 def _limit_reasons(view: LimitView, clock: datetime, around: ClaimContext) -> Iterator[Reason]:
@@ -463,13 +476,14 @@ def _turns(job: Job, clock: datetime) -> Iterator[Reason]:
         yield Reason("share", text % {"share": job.share, "queue": job.queue}, blocks=False)
 
 
-def _explain_awaiting(job: Job) -> Iterator[Reason]:
+def _explain_awaiting(job: Job, clock: datetime, around: ClaimContext) -> Iterator[Reason]:
     edges = Dependency.objects.using(get_config().database).filter(child_id=job.pk, settled=False)
     parents = {edge.parent_id: edge for edge in edges[: MAX_PARENTS + 1]}
     states = Job.objects.using(get_config().database).filter(pk__in=parents)
     names = {parent.pk: parent for parent in states.only("id", "wire_name", "state")}
     if any(edge.kind == "line" for edge in parents.values()):
         yield from _explain_line(job, before=next(iter(parents)))
+        yield from _type_pause_reasons([job, *names.values()], clock, around)
         return
     for wait in waits_of(job) if parents else ():
         text = ngettext(
@@ -489,10 +503,20 @@ def _explain_awaiting(job: Job) -> Iterator[Reason]:
             words |= {"type": parent.wire_name, "state": parent.get_state_display()}
             text = _("The job is waiting for parent %(type)s %(parent)s (%(state)s).")
         yield Reason("parent", text % words)
+    yield from _type_pause_reasons([job, *names.values()], clock, around)
     if len(parents) > MAX_PARENTS:
         yield Reason("parent", _("The job has more parents than are listed here."))
     if not parents:
         yield Reason("unsettled", _("All parents have ended. The next sweep updates this job."))
+
+
+def _type_pause_reasons(
+    jobs: Iterable[Job], clock: datetime, around: ClaimContext
+) -> Iterator[Reason]:
+    """Yield a reason for each paused type among ``jobs``."""
+    for name in dict.fromkeys(job.wire_name for job in jobs):
+        if pause := around.paused_types.get(name):
+            yield Reason("paused", paused_text(pause, clock=clock, details=around.pauses))
 
 
 def _explain_line(job: Job, *, before: UUID) -> Iterator[Reason]:

@@ -3,7 +3,7 @@
 Each count walks one index and stops at ``CAP``, so that it costs the same on any table.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple
 
@@ -79,26 +79,31 @@ _STATES: Final = Statement(
 )
 
 
-def _of_queue(than: str) -> tuple[str, str]:
-    """Return SQL for a queue's jobs with ``due_at <than> now``: without and with a limit key."""
-    first, second = (
-        f"{_SCHEDULED}{half} AND queue = s.value AND due_at {than} %(now)s" for half in _HALVES
-    )
+def _of_queue(condition: str) -> tuple[str, str]:
+    """Return SQL for a queue's jobs that meet ``condition``: without and with a limit key."""
+    first, second = (f"{_SCHEDULED}{half} AND queue = s.value AND {condition}" for half in _HALVES)
     return first, second
 
 
-_OF_LANE: Final = f"""
-SELECT s.value AS name, {" + ".join(map(_count, _of_queue("<=")))} AS due,
-  {" + ".join(map(_count, _of_queue(">")))} AS later,
+def _counts_by_queue(is_due: str) -> Statement[_Lane]:
+    plain, keyed = _of_queue(is_due)
+    select = f"""
+SELECT s.value AS name, {_count(plain)} + {_count(keyed)} AS due,
+  {" + ".join(map(_count, _of_queue("due_at > %(now)s")))} AS later,
   {_count("SELECT id FROM {lease} WHERE queue = s.value")} AS running,
-  (SELECT min(due_at) FROM ({_of_queue("<=")[0]} LIMIT {CAP + 1}) AS due) AS oldest_due,
-  (SELECT min(due_at) FROM ({_of_queue("<=")[1]} LIMIT {CAP + 1}) AS due) AS oldest_keyed_due
+  (SELECT min(due_at) FROM ({plain} LIMIT {CAP + 1}) AS due) AS oldest_due,
+  (SELECT min(due_at) FROM ({keyed} LIMIT {CAP + 1}) AS due) AS oldest_keyed_due
 """  # noqa: S608 - constants
-_LANES: Final = Statement(
-    _OF_LANE + "FROM {texts:queues}",
-    _Lane,
-    stepwise=for_each("queues", _OF_LANE.replace("s.value", "%(value)s"), _Lane),
-)
+    return Statement(
+        select + "FROM {texts:queues}",
+        _Lane,
+        stepwise=for_each("queues", select.replace("s.value", "%(value)s"), _Lane),
+    )
+
+
+_LANES: Final = _counts_by_queue("due_at <= %(now)s")
+# This form has to read the jobs' rows, where the first one needs only their indexes.
+_UNPAUSED_LANES: Final = _counts_by_queue("due_at <= %(now)s AND NOT wire_name {any:paused}")
 
 
 class _Timings(NamedTuple):
@@ -172,11 +177,17 @@ def job_counts() -> dict[JobState, Capped]:
     return dict(zip(JobState, map(_count_capped, counts), strict=True))
 
 
-def lane_counts(queues: Sequence[str], *, now: datetime) -> Mapping[str, LaneCounts]:
-    """Return the counts of due, later and running jobs in each of ``queues``, in one statement."""
+def lane_counts(
+    queues: Sequence[str], *, paused_types: Collection[str] = (), now: datetime
+) -> Mapping[str, LaneCounts]:
+    """Return the counts of due, later and running jobs in each of ``queues``, in one statement.
+
+    Jobs of the ``paused_types`` do not count as due.
+    """
     if not queues:
         return {}
-    lanes = default_store().executor.fetch(_LANES, {"queues": list(queues), "now": now})
+    parameters = {"queues": list(queues), "paused": list(paused_types), "now": now}
+    lanes = default_store().executor.fetch(_UNPAUSED_LANES if paused_types else _LANES, parameters)
     return {
         lane.name: LaneCounts(
             _count_capped(lane.due),

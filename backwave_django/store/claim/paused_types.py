@@ -6,6 +6,7 @@ page of each level's due jobs, from where the last claim stopped, and parks the 
 
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
+from itertools import count
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -13,7 +14,9 @@ from msgspec import Struct, field
 
 from backwave_django.core.claim.tables import Level
 from backwave_django.core.limits.subqueues import START
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.store.parking import BATCH, SELECT_PAUSES, Pause, park, restore
+from backwave_django.store.sql.pauses import give_way
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -23,6 +26,8 @@ _READ_EVERY: Final = timedelta(seconds=1)
 #: committed late. Each page adds to the wait, so that long scans take a fixed share of the time.
 _RESCAN_AFTER: Final = timedelta(seconds=10)
 _RESCAN_AFTER_PER_PAGE: Final = timedelta(milliseconds=200)
+#: One claim restores this many batches. Until then the jobs are in no count, and take no turns.
+_RESTORED_BATCHES: Final = 10
 
 #: SQL that is true if a claim has to deal with pauses.
 ANY_UNFINISHED: Final = "EXISTS (SELECT 1 FROM {type_pause} u WHERE u.is_finished = {false})"
@@ -83,13 +88,19 @@ class _Scan(Struct):
 class PausedTypes(Struct):
     """The names of the paused job types as a connection last read them, and its scans for jobs."""
 
-    names: list[str] = field(default_factory=list)
+    #: Each name and alias of a paused type, with the name of its pause.
+    pauses: dict[str, str] = field(default_factory=dict)
     scans: dict[tuple[str, int, bool], _Scan] = field(default_factory=dict)
 
-    def update(self, names: list[str]) -> None:
-        """Remember the names, and start all scans again if they have changed."""
-        if names != self.names:
-            self.names, self.scans = names, {}
+    @property
+    def names(self) -> list[str]:
+        """The job names that claims must skip."""
+        return list(self.pauses)
+
+    def update(self, pauses: dict[str, str]) -> None:
+        """Remember the pauses, and start all scans again if they have changed."""
+        if pauses != self.pauses:
+            self.pauses, self.scans = pauses, {}
 
 
 class Parking(NamedTuple):
@@ -106,8 +117,10 @@ class Parking(NamedTuple):
 def read_pauses(session: Session, *, any_unfinished: bool, now: datetime) -> list[Pause]:
     """Return the unfinished pauses, and remember which types the connection's claims must skip."""
     pauses = session.executor.fetch(_UNFINISHED, {}) if any_unfinished else []
-    names = sorted(pause.name for pause in pauses if pause.is_active(now=now))
-    session.memory(PausedTypes).update(names)
+    active = sorted(pause.name for pause in pauses if pause.is_active(now=now))
+    # A deploy may have renamed the type since it was paused.
+    by_alias = {alias: name for name in active for alias in registry.names_of(name)}
+    session.memory(PausedTypes).update(by_alias | {name: name for name in active})
     return pauses
 
 
@@ -115,8 +128,10 @@ def restore_resumed(session: Session, pauses: Sequence[Pause], *, now: datetime)
     """Restore some jobs of each pause that has ended. Return whether there was such a pause."""
     ended = [pause.name for pause in pauses if not pause.is_active(now=now)]
     for name in ended:
-        while restore(session, name, now=now) and session.exact:
-            pass
+        for _batch in count() if session.exact else range(_RESTORED_BATCHES):
+            if not restore(session, name, now=now):
+                break
+            give_way(session)
     return bool(ended)
 
 
@@ -124,19 +139,19 @@ def park_paused(session: Session, levels: Sequence[Level], *, now: datetime) -> 
     """Park the paused jobs in the next page of each level."""
     memory = session.memory(PausedTypes)
     has_more, crowded = False, set()
-    for level, is_keyed in _due_kinds(levels) if memory.names else ():
+    for level, is_keyed in _due_kinds(levels) if memory.pauses else ():
         key = (level.queue, level.priority, is_keyed)
         scan = memory.scans.setdefault(key, _Scan())
         if session.exact or (scan.expires_at and scan.expires_at <= now):
             scan = memory.scans[key] = _Scan()
         elif scan.caught_up_at and abs(now - scan.caught_up_at) < _READ_EVERY:
             continue
-        count = _park_page(session, level, scan, is_keyed=is_keyed, now=now)
+        parked = _park_page(session, level, scan, is_keyed=is_keyed, now=now)
         while session.exact and not scan.caught_up_at:
-            count = _park_page(session, level, scan, is_keyed=is_keyed, now=now)
+            parked = _park_page(session, level, scan, is_keyed=is_keyed, now=now)
         if not scan.caught_up_at:
             has_more = True
-            if is_keyed and count > BATCH // 2:
+            if is_keyed and parked > BATCH // 2:
                 crowded.add((level.queue, level.priority))
     return Parking(has_more, frozenset(crowded))
 
@@ -162,10 +177,10 @@ def _park_page(
         "now": now,
     }
     page = session.executor.fetch(KEYED_PAGE if is_keyed else PLAIN_PAGE, parameters)
-    count = 0
-    for name in session.memory(PausedTypes).names:
+    parked = 0
+    for name, pause in session.memory(PausedTypes).pauses.items():
         if job_ids := [job.id for job in page if job.wire_name == name]:
-            park(session, name, job_ids, now=now)
-            count += len(job_ids)
+            park(session, pause, job_ids, now=now)
+            parked += len(job_ids)
     scan.advance(page, now=now)
-    return count
+    return parked

@@ -102,6 +102,16 @@ def test_resumed_jobs_start_in_their_old_order(store):
     assert started == list(range(11, 0, -1))
 
 
+@pytest.mark.usefixtures("small_batches")
+def test_resumed_job_with_a_higher_priority_starts_first(store):
+    enqueue(range(1, 101), wire_name=BROKEN)
+    enqueue([101], wire_name=BROKEN, priority=100)
+    pause()
+    assert drain(store) == []
+    resume()
+    assert store.claim(claim_request(), now=NOW + MINUTE).jobs[0].job_id.int == 101
+
+
 def test_pump_on_the_fast_path_obeys_a_pause_at_its_next_claim(store):
     enqueue(range(1, 31), wire_name=BROKEN)
     enqueue([40])
