@@ -21,7 +21,7 @@ MAX_NAMED: Final = 20
 _OPTIONS: Final = {name: f"--{name.replace('_', '-')}" for name in monitor.CONDITIONS}
 _HELP: Final = {
     "state": "The state, such as dead-lettered, scheduled or cancelled.",
-    "timing": "Scheduled jobs that are due, delayed or retrying.",
+    "timing": "Scheduled jobs that are due, delayed, retrying, or paused with their type.",
     "type": "The job type, or a prefix such as mail.* for several.",
     "queue": "The queue of the jobs.",
     "error": "The exception that the last attempt raised: SMTPServerDisconnected",
@@ -106,6 +106,11 @@ def _select(
         selection = monitor.Selection(wanted, states=states)
     except InvalidOption as error:
         raise CommandError(f"{_OPTIONS[error.option]}={error.value}: {error.hint}") from None
+    if texts.get("timing") not in {None, "paused"} and monitor.paused_types(clock=wanted.now):
+        command.stderr.write(
+            "The jobs that a paused job type holds back count as delayed or retrying, not as due. "
+            "To select only those, pass --timing paused."
+        )
     if selection.tenant_note:
         command.stderr.write(selection.tenant_note)
     return wanted, selection

@@ -21,7 +21,7 @@ _WORD: Final = re.compile(r"[^\W\d_]+|\d+")
 _SECRET: Final = re.compile(
     r"""(?x)
     pass(?:w|phrase|code) | secret(?!ar) | token(?!i[sz]) | credential | cookie | signature
-    | authori[sz]ation | auth(?!or) | private | jwt
+    | authori[sz]ation | auth(?!or) | private | jwt | \bt?otp\b
     | (?:pass|pwd|keys?)\b | key(?:data|file|pair|store) | (?:api|access)key
     """
 )
@@ -33,8 +33,17 @@ _HARMLESS: Final = re.compile(
     | bypass | compass | hockey | monkey | turkey
     )\b"""
 )
+_NAME: Final = re.compile(r"[\w-]{1,100}")
+#: A named value inside a string: in JSON, in the query of a URL, or as the password of a URL.
+_IN_TEXT: Final = re.compile(
+    r"""(?x)
+    (?P<json>"(?P<key>[\w-]{1,100})":\s?") (?:[^"\\]|\\.)+
+    | (?P<query>[?&](?P<parameter>[\w-]{1,100})=) [^&\s"'\#]+
+    | (?P<user>://[^\s"/:@]{0,100}:) [^\s"/@]+ (?=@)
+    """
+)
 #: Each name that ``_SECRET`` matches contains one of these.
-_STEMS: Final = "pass|pwd|secret|token|credential|cookie|signature|auth|private|jwt|key"
+_STEMS: Final = "pass|pwd|secret|token|credential|cookie|signature|auth|private|jwt|key|otp"
 
 
 def is_secret(name: object) -> bool:
@@ -56,10 +65,13 @@ def _words(name: str) -> str:
     return " ".join(_WORD.findall(_CAMEL_CASE.sub(" ", name))).lower()
 
 
-def secret_stems() -> str:
-    """Return a regex for the database that matches a part of every masked name, in lower case."""
+def may_be_masked() -> str:
+    """Return a regex for the database that matches all JSON in which something is masked."""
     listed = (max(_words(name).split(), key=len) for name in get_config().masks.hide)
-    return "|".join([_STEMS, *listed])
+    stem = f"({'|'.join([_STEMS, *listed])})"
+    in_name, in_pair = rf'{stem}[^"\\]*\\?":', rf'\["[^"]*{stem}[^"]*",'
+    in_url = rf'[?&][^"=&]*{stem}[^"=&]*=|://[^"/]*:[^"/]*@'
+    return f"{in_name}|{in_pair}|{in_url}"
 
 
 def kwargsrepr_of(call: Any) -> str | None:
@@ -78,20 +90,58 @@ def kwargsrepr_of(call: Any) -> str | None:
 
 
 def mask_secrets(value: object) -> object:
-    """Return a copy of a value in which items with a secret-looking key are masked."""
+    """Return a copy of a value in which everything with a secret-looking name is masked.
+
+    The names are those in dictionaries, in lists of pairs such as HTTP headers, and in strings that
+    contain JSON or a URL. The password of a URL is masked too.
+    """
     if isinstance(value, dict):
-        return {key: MASK if is_secret(key) else mask_secrets(item) for key, item in value.items()}
+        return {key: _mask_named(key, item) for key, item in value.items()}
+    if pairs := _as_pairs(value):
+        return [[name, _mask_named(name, item)] for name, item in pairs]
     if isinstance(value, list | tuple):
         return [mask_secrets(item) for item in value]
-    return value
+    return _IN_TEXT.sub(_mask_match, value) if isinstance(value, str) else value
+
+
+def _mask_named(name: object, value: object) -> object:
+    return MASK if is_secret(name) else mask_secrets(value)
+
+
+def _as_pairs(value: object) -> list[Any]:
+    """Return ``value`` if it is a list of names with their values, otherwise an empty list."""
+
+    def is_pair(item: object) -> bool:
+        match item:
+            case [str(name), _]:
+                return _NAME.fullmatch(name) is not None
+            case _:
+                return False
+
+    return list(value) if isinstance(value, list | tuple) and all(map(is_pair, value)) else []
+
+
+def _name_in(match: re.Match[str]) -> str:
+    return match["key"] or match["parameter"] or "password"
+
+
+def _mask_match(match: re.Match[str]) -> str:
+    before = match["json"] or match["query"] or match["user"]
+    if is_secret(_name_in(match)):
+        return before + MASK
+    return (
+        before + _IN_TEXT.sub(_mask_match, match[0][len(before) :]) if match["json"] else match[0]
+    )
 
 
 def masked_names(value: object) -> Iterator[str]:
-    """Yield the keys in a value whose items pages do not show, at any depth."""
-    if isinstance(value, dict):
-        for key, item in value.items():
-            is_masked = is_secret(key) or isinstance(item, Secret)
-            yield from [key] if is_masked else masked_names(item)
+    """Yield the names in a value whose items pages do not show, at any depth."""
+    if named := (list(value.items()) if isinstance(value, dict) else _as_pairs(value)):
+        for name, item in named:
+            is_masked = is_secret(name) or isinstance(item, Secret)
+            yield from [name] if is_masked else masked_names(item)
     elif isinstance(value, list | tuple):
         for item in value:
             yield from masked_names(item)
+    elif isinstance(value, str):
+        yield from filter(is_secret, map(_name_in, _IN_TEXT.finditer(value)))

@@ -183,8 +183,13 @@ class Harness:
     def enqueued(self, job: Any = None) -> list[ports.JobRecord]:
         """Return the waiting jobs, soonest first. ``job`` selects a job type or a call."""
         self._commit()
-        if job is None or _arguments_of(job) is None:
-            return list_waiting_jobs(None if job is None else _wire_name(job), using=self._using)
+        if job is None:
+            return list_waiting_jobs(None, using=self._using)
+        if _arguments_of(job) is None:
+            records = list_waiting_jobs(_wire_name(job), using=self._using)
+            if not records and registry.find(_name_of(job)) is None:
+                warnings.warn(f"no job type has the name {job!r}", stacklevel=2)
+            return records
         wanted = _expected(job, (), {})
         records = list_waiting_jobs(wanted.wire_name, using=self._using)
         ids = {handle.id for handle, call in read_calls(records).items() if wanted.matches(call)}

@@ -151,6 +151,19 @@ def test_pause_follows_a_type_that_a_deploy_renames():
         assert harness.run_until_idle() == 1
 
 
+def test_backlog_of_a_paused_type_can_be_cancelled_without_its_future_jobs(person):
+    with Harness() as harness:
+        held, future = export.enqueue(), export.options(delay=3600).enqueue()
+        run("backwave_pause", "--type", NAME)
+        harness.run_until_idle()
+        assert "pass --timing paused" in run("backwave_cancel", "--timing=due", "--dry-run")
+        jobs = reverse("admin:backwave_job_changelist")
+        assert str(held.id) in text_of(person().get(jobs, {"timing": "paused"}))
+        run("backwave_cancel", "--timing=paused")
+        assert (held.refresh().state, future.refresh().state) == ("cancelled", "scheduled")
+        assert f"{NAME} is still paused" in run("backwave_resume", "--all")
+
+
 def test_job_that_waits_for_a_paused_one_names_the_pause():
     child = mail.options(after=export.enqueue()).enqueue()
     run("backwave_pause", "--type", NAME)

@@ -132,6 +132,11 @@ def test_negative_assertions_warn_of_arguments_that_differ_only_in_type(harness)
         harness.assert_never_ran(send, ["1"])
 
 
+def test_enqueued_warns_of_a_misspelt_name(harness):
+    with pytest.warns(UserWarning, match="no job type has the name 'asserted.sned'"):
+        assert harness.enqueued("asserted.sned") == []
+
+
 def test_jobs_that_ran_are_known_after_they_are_deleted(harness):
     handle = parent.enqueue()
     with pytest.warns(UserWarning, match="has not run, but it is due"):

@@ -55,7 +55,7 @@ def is_cut(shown: str) -> bool:
 def start_of(start: str) -> str:
     """Return the start of an encoded value, which cannot be decoded, up to its first secret."""
     secrets = (name.end() for name in _NAME.finditer(start) if is_secret(name[1]))
-    return f"{start[: next(secrets, None)]}…"
+    return f"{mask_secrets(start[: next(secrets, None)])}…"
 
 
 def preview_of(payload: str | None) -> str:

@@ -34,6 +34,8 @@ class Command(DatabaseCommand):
         if options["all"]:
             operations.resume_all(actor=actor_from(options), now=now)
             self.stdout.write("Resumed all queues and schedules, except those paused by name.")
+            for pause in dict.fromkeys(monitor.paused_types(clock=now).values()):
+                self.stderr.write(f"Job type {pause.name} is still paused. Resume it with --type.")
             return
         if options["type"] is not None:
             name = job_type_from(options["type"])

@@ -24,7 +24,7 @@ from backwave_django.jobs.ids import as_id
 from backwave_django.jobs.payload.codec import decode, decode_call
 from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.models import Job
-from backwave_django.monitor.masks import kwargsrepr_of, mask_secrets, masked_names, secret_stems
+from backwave_django.monitor.masks import kwargsrepr_of, mask_secrets, masked_names, may_be_masked
 from backwave_django.monitor.messages import code_of, failed_attempts, fold, last_error, raised_in
 
 MAX_CHARS: Final = 500
@@ -50,6 +50,9 @@ _CHAR: Final = r"[^\W\u2e80-\U0010ffff]"
 #: ``ORD-41b`` or ``X-ORD-41``. JSON's line breaks are edges too, and so is the end of a date.
 _START: Final = rf"(?:(?<!{_CHAR})(?<!{_CHAR}-)(?<!\d\.)|(?<=\\[nrt]))"
 _END: Final = rf"(?:(?!-?{_CHAR}|\.\d)|(?=T\d\d:))"
+#: The start of a mail address. In JSON, the ``n`` of a line break is no part of it.
+_ADDRESS_START: Final = rf"(?:(?<!{_CHAR})(?<![.+-])(?!(?<=[^\\]\\)[nrt])|(?<=\\[nrt]))"
+_DIGITS_IN_TIME: Final = 2
 #: The start of a UUID or a hash, which people search for by its first characters.
 _LONG_ID: Final = r"(?=[0-9a-f]{8}(?:-[0-9a-f]{4}-[0-9a-f-]{22}|[0-9a-f]{16}))"
 #: The differences that a search ignores: kinds of quotes, blanks and separators.
@@ -98,7 +101,7 @@ class Sieve:
             return jobs
         whole = Concat("error_class", Value(": "), "message", "traceback", output_field=TextField())
         # JSON stores these words as they are. Each may be in the job's values or in its error.
-        words = sorted(re.split(r"""[\s"'\\=:,…{}[\]\x00-\x1f]+""", self._text), key=len)[-3:]
+        words = sorted(re.split(r"""[\s"'\\=:,@…{}[\]\x00-\x1f]+""", self._text), key=len)[-3:]
         has_words = Q()
         for pattern in map(_in_any_case, words):
             errors = failed_attempts().alias(whole=whole).filter(whole__regex=pattern)
@@ -113,7 +116,7 @@ class Sieve:
         ).alias(both=Concat("start", "returned", output_field=TextField()))
         is_long = ~Q(start=Left("payload", _SHORT))
         is_long |= Q(output__isnull=False) & ~Q(returned=Left("output", _SHORT))
-        is_opaque = Q(both__regex=rf'(?i)({secret_stems()})[^"\\]*":|{_ENCODED}')
+        is_opaque = Q(both__regex=f"(?i){may_be_masked()}|{_ENCODED}")
         return jobs.filter(is_long | is_opaque | has_words | (self._named or Q()))
 
     def accepts(self, job: Any) -> bool:
@@ -211,10 +214,13 @@ def _pattern(text: str) -> str:
         in_list = r"(?:\[(?:[^\]]*?,\s*)?)?"
         return rf"{_START}{name}{_QUOTE}?\s?[=:]\s?{in_list}(?:{whole}|{_QUOTE}?{_id_start(value)})"
     if text.isdecimal():  # 41 finds the number of INV-0041, but no part of a time or a price.
-        whole = rf"(?<!\d:)(?:[^\W\d]|-)*0*{text}(?!:\d){_END}"
+        whole = rf"(?:[^\W\d]|-)*0*{text}{_END}"
+        if len(text) <= _DIGITS_IN_TIME:
+            whole = rf"(?<!\d:){whole}(?!:\d)"
         return f"{_START}(?:{whole}|{_id_start(text)})"
     if re.fullmatch(r"[\w.+-]+@[\w-]+\.[\w.-]+", text):
-        return rf"(?<![\w.+-]){re.escape(text)}(?![\w-]|\.\w)"
+        address = re.escape(text).replace("@", "(?:@|%40)")
+        return rf"{_ADDRESS_START}{address}(?!{_CHAR}|-|\.{_CHAR})"
     start = _START if re.match(r"(?=\w)\S*\d", text) else ""
     end = _END if re.search(r"\d\S*(?<=\w)$", text) else ""
     return f"{start}(?:{_loose(text)}{end}|{_id_start(text)})"
@@ -259,5 +265,7 @@ def _result(output: str | None) -> tuple[str, set[str]]:
 
 
 def _without_secrets(*values: object) -> tuple[str, set[str]]:
-    shown = json.dumps(mask_secrets(values), ensure_ascii=False, default=str)[1:-1]
-    return shown.replace(f'"{MASK}"', '""'), set(masked_names(values))
+    shown = json.dumps(list(map(mask_secrets, values)), ensure_ascii=False, default=str)[1:-1]
+    return shown.replace(f'"{MASK}"', '""'), {
+        name for value in values for name in masked_names(value)
+    }

@@ -19,7 +19,17 @@ from typing import Any, Final, NamedTuple, TypeVar
 from uuid import UUID
 
 from django.db import connections, transaction
-from django.db.models import BooleanField, Func, OuterRef, Q, QuerySet, Subquery, TextField, Value
+from django.db.models import (
+    BooleanField,
+    Exists,
+    Func,
+    OuterRef,
+    Q,
+    QuerySet,
+    Subquery,
+    TextField,
+    Value,
+)
 from django.db.models.expressions import RawSQL
 from django.db.models.fields.json import KeyTextTransform
 from django.db.models.functions import Cast, Coalesce, Collate, Left
@@ -40,6 +50,7 @@ from backwave_django.jobs.tags import CARRIED
 from backwave_django.logs import warn_once
 from backwave_django.models import Dependency, FormerPump, Job, Lease, Outcome, Pump, Schedule
 from backwave_django.models.choices import FAILING_STATES, STATE_CHOICES, TERMINAL_STATES
+from backwave_django.models.queue import ParkedJob
 from backwave_django.monitor.database import TIMEOUT_SECONDS, connection, statement_timeout
 from backwave_django.monitor.formats import read_instant, read_time
 from backwave_django.monitor.jobs.checkpoints import saved_progress
@@ -169,11 +180,12 @@ def _tag(text: str) -> Q:
 
 
 def _timing(text: str, *, now: datetime) -> Q:
-    """Match the scheduled jobs that ``text`` names: "due", "delayed" or "retrying"."""
+    """Match the scheduled jobs that ``text`` names: "due", "delayed", "retrying" or "paused"."""
     found = {
         "due": Q(due_at__lte=now),
         "delayed": Q(due_at__gt=now, fingerprint__isnull=True),
         "retrying": MAY_FAIL & Q(due_at__gt=now, fingerprint__isnull=False),
+        "paused": Q(Exists(ParkedJob.objects.filter(pk=OuterRef("pk")))),
     }
     if text not in found:
         raise InvalidOption(TIMING, text, f"must be one of {', '.join(found)}")

@@ -172,3 +172,30 @@ def test_confirmation_shows_the_search_and_the_arguments_that_the_user_may_see(p
     assert page.count("to=&quot;&lt;Acme&gt;&quot;") == 2
     assert "hunter2" not in page
     assert "Acme" not in text_of(person(*VIEW, "cancel_job").post(LIST, sent))
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "postgres://shop:hunter2@db.example/visible",
+        "https://db.example/visible?token=hunter2&page=1",
+        '{"password": "hunter2", "user": "visible"}',
+        '{"url": "redis://:hunter2@db.example/visible"}',
+        [["Accept", "visible"], ["Authorization", "hunter2"]],
+        {"otp": "hunter2", "user": "visible"},
+    ],
+    ids=str,
+)
+def test_secret_inside_a_value_is_masked_and_the_rest_is_found(value):
+    job = JobFactory.create(payload=encode_call((), {"target": value}))
+    shown = values_of(job.payload)
+    assert "hunter2" not in shown + preview_of(job.payload)
+    (line,) = (line.strip(" ,") for line in shown.splitlines() if "visible" in line)
+    for term, jobs in (("visible", [job.pk]), (line, [job.pk]), ("hunter2", [])):
+        assert list(monitor.find_jobs({"search": term}, now=timezone.now())) == jobs
+
+
+def test_two_positional_arguments_are_no_name_and_value():
+    job = JobFactory.create(payload=encode_call(("password_reset", "ann@example.com"), {}))
+    assert "ann@example.com" in values_of(job.payload)
+    assert list(monitor.find_jobs({"search": "ann@example.com"}, now=timezone.now())) == [job.pk]
