@@ -17,12 +17,12 @@ from datetime import datetime, timedelta
 from typing import Any, Final, NoReturn
 
 from django.conf import settings
-from django.db import transaction
 
 import backwave_django as backwave
 from backwave_django.core.durations import MAX_DURATION, as_delay
 from backwave_django.core.lifecycle.retries import MAX_ATTEMPTS
 from backwave_django.jobs import ports
+from backwave_django.jobs.enqueue.enqueue import call_on_commit
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import encode
 from backwave_django.jobs.runtime.injection import parameters_of
@@ -270,7 +270,7 @@ class Task(_NotSupported):
     def delay_on_commit(self, *args: Any, **kwargs: Any) -> None:
         """Enqueue one job when the open transaction commits."""
         if getattr(settings, "CELERY_TASK_ALWAYS_EAGER", False):
-            transaction.on_commit(functools.partial(self.delay, *args, **kwargs))
+            call_on_commit(functools.partial(self.delay, *args, **kwargs))
         else:  # The job is made now, because the tenant may be another at the commit.
             self._bound({}).on_commit(*args, **kwargs)
 

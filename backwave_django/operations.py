@@ -63,6 +63,7 @@ from backwave_django.models import (
     Schedule,
 )
 from backwave_django.store import default_store
+from backwave_django.store.pooled import returns_connection
 from backwave_django.store.sql.pauses import give_way
 
 if TYPE_CHECKING:
@@ -111,11 +112,13 @@ logger = SafeLogger("backwave.job")
 _FOREIGN: Final = "%s %s was not changed, because it is not this tenant's: use the public schema"
 
 
+@returns_connection
 def cancel(job_ids: Iterable[UUID], *, actor: Actor, now: datetime) -> tuple[ActionAnswer, ...]:
     """Cancel waiting jobs and request running jobs to stop. One answer per job, in order."""
     return tuple(on_jobs("cancel", dict.fromkeys(job_ids), actor=actor, now=now))
 
 
+@returns_connection
 def requeue(
     job_ids: Iterable[UUID],
     *,
@@ -142,6 +145,7 @@ def requeue(
     return tuple(on_jobs("requeue", dict.fromkeys(job_ids), actor=actor, now=now, **start))
 
 
+@returns_connection
 def end_wait(job_id: UUID, name: str | None, *, actor: Actor, now: datetime) -> ActionAnswer:
     """End a job's snooze, or time out its wait for an event. Without ``name``, its only wait."""
     store = _store_for(actor)
@@ -151,11 +155,13 @@ def end_wait(job_id: UUID, name: str | None, *, actor: Actor, now: datetime) -> 
     return store.end_wait(job_id, name, actor=actor, now=now)
 
 
+@returns_connection
 def find_parts(job_ids: Iterable[UUID]) -> list[UUID]:
     """Find the unfinished ``ctx.gather`` jobs, at any depth, that only ``job_ids`` wait for."""
     return default_store().find_parts(_own(job_ids))
 
 
+@returns_connection
 def send_event(
     job_id: UUID, name: str, value: object, *, actor: Actor | None, now: datetime
 ) -> ActionAnswer:
@@ -168,21 +174,25 @@ def send_event(
     return default_store().send_event(job_id, check_wait_name(name), text, actor=actor, now=now)
 
 
+@returns_connection
 def count_dependents(job_ids: Iterable[UUID]) -> int:
     """Return how many dependent jobs a requeue of ``job_ids`` would include. Changes nothing."""
     return default_store().count_dependents(_own(job_ids))
 
 
+@returns_connection
 def find_repeats(job_ids: Iterable[UUID]) -> set[UUID]:
     """Return the jobs whose unique key has since succeeded in another job. Changes nothing."""
     return {x for batch in _batches(job_ids) for x in default_store().find_repeats(_own(batch))}
 
 
+@returns_connection
 def find_outdated(job_ids: Iterable[UUID]) -> set[UUID]:
     """Return the debounced jobs whose key has a failed job with newer arguments."""
     return {x for batch in _batches(job_ids) for x in default_store().find_outdated(_own(batch))}
 
 
+@returns_connection
 def find_overlaps(job_ids: Iterable[UUID]) -> set[UUID]:
     """Return the jobs that, once requeued, may overlap others of a schedule with ``no_overlap``."""
     jobs = Job.objects.using(get_config().database).exclude(state=JobState.SUCCEEDED.value)
@@ -197,6 +207,7 @@ def find_overlaps(job_ids: Iterable[UUID]) -> set[UUID]:
     return {job_id for job_id, name in chosen.items() if counts[name] > 1}
 
 
+@returns_connection
 def left_out(answers: Iterable[ActionAnswer]) -> set[UUID]:
     """Return the jobs that a requeue skipped because their unique key has succeeded since."""
     every = (each for answer in answers for each in (answer, *answer.dependents))
@@ -221,11 +232,13 @@ def _in_tenant(
     return tuple(answers.get(job_id) or _gone(job_id) for job_id in batch)
 
 
+@returns_connection
 def run_now(job_ids: Iterable[UUID], *, actor: Actor, now: datetime) -> tuple[ActionAnswer, ...]:
     """Make scheduled jobs due now."""
     return tuple(on_jobs("run_now", dict.fromkeys(job_ids), actor=actor, now=now))
 
 
+@returns_connection
 def on_jobs(
     action: str,
     job_ids: Iterable[UUID],
@@ -342,26 +355,30 @@ def _log(action: str, kind: str, actor: Actor, **fields: Any) -> OperatorAction:
     return OperatorAction.objects.using(get_config().database).create(**who | row | fields)
 
 
+@returns_connection
 def pause(queue: str, *, until: datetime | None = None, actor: Actor, now: datetime) -> None:
     """Pause ``queue`` until the time ``until``, or until it is resumed."""
     _pause(_read_queue(queue), until=until, actor=actor, now=now)
 
 
+@returns_connection
 def pause_all(*, until: datetime | None = None, actor: Actor, now: datetime) -> None:
     """Pause all queues and schedules, including those that appear later."""
     _pause(bounds.ALL_QUEUES, until=until, actor=actor, now=now)
 
 
+@returns_connection
 def resume_all(*, actor: Actor, now: datetime) -> None:
     """End the pause of ``pause_all``. Queues and schedules with a pause of their own keep it."""
     _store_for(actor).resume(bounds.ALL_QUEUES, actor=actor, now=now)
 
 
+@returns_connection
 def adopt(*, actor: Actor, now: datetime) -> str | None:
     """Give the database to this process's ``ENVIRONMENT``, and pause everything.
 
     Returns the environment that it belonged to. If that was this one or none, the result is
-    ``None`` and nothing changes.
+    ``None`` and nothing changes. Raises ``ConfigurationError`` if its pumps may still be running.
     """
     return _store_for(actor).adopt(get_config().environment, actor=actor, now=now)
 
@@ -377,12 +394,14 @@ def _read_end(until: datetime | None, *, now: datetime) -> datetime | None:
     return until
 
 
+@returns_connection
 def resume(queue: str, *, actor: Actor, now: datetime) -> None:
     """Resume a paused queue."""
     queue = _read_queue(queue, stored=Queue.objects.filter(pk=queue, paused=True))
     _store_for(actor).resume(queue, actor=actor, now=now)
 
 
+@returns_connection
 def pause_job_type(
     name: str, *, until: datetime | None = None, actor: Actor, now: datetime
 ) -> bool:
@@ -399,6 +418,7 @@ def pause_job_type(
     return any(changed)
 
 
+@returns_connection
 def resume_job_type(name: str, *, actor: Actor, now: datetime) -> bool:
     """Resume the job type ``name`` and its aliases. Returns false if it was not paused."""
     store = _store_for(actor)
@@ -419,6 +439,7 @@ def _read_job_names(text: str) -> list[str]:
     return registry.names_of(name)
 
 
+@returns_connection
 def set_limit(key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChange]) -> None:
     """Limit how many jobs run at the same time (``number``), start in a period (``rate``), or both.
 
@@ -434,6 +455,7 @@ def set_limit(key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChan
     _store_for(actor).set_limit(key, actor=actor, now=now, **change)
 
 
+@returns_connection
 def lift_hold(key: str, *, actor: Actor, now: datetime) -> bool:
     """End the hold on a limit key, so that its jobs can start. Return whether it was on hold."""
     return _store_for(actor).lift_hold(_read_key(key, undo=True), actor=actor, now=now)
@@ -461,6 +483,7 @@ store_input = _old_input_function("store_input")
 read_input = _old_input_function("read_input")
 
 
+@returns_connection
 def open_queue(queue: str, window: str | None, *, actor: Actor, now: datetime) -> None:
     """Set the hours in which ``queue`` is open: a window, or ``always``.
 
@@ -471,41 +494,49 @@ def open_queue(queue: str, window: str | None, *, actor: Actor, now: datetime) -
     _store_for(actor).set_window(queue, window, actor=actor, now=now)
 
 
+@returns_connection
 def drain(pump_id: UUID, *, actor: Actor, now: datetime) -> bool:
     """Request a pump to shut down gracefully; return false when it is not running."""
     return _store_for(actor).request_drain(pump_id, actor=actor, now=now)
 
 
+@returns_connection
 def pause_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Pause a schedule until it is resumed."""
     return _store_for(actor).pause_schedule(name, actor=actor, now=now)
 
 
+@returns_connection
 def resume_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Resume a paused schedule from now on."""
     return _store_for(actor).resume_schedule(name, actor=actor, now=now)
 
 
+@returns_connection
 def trigger_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Enqueue one job of a schedule, due now. The next runs do not change."""
     return _store_for(actor).trigger_schedule(name, actor=actor, now=now)
 
 
+@returns_connection
 def acknowledge_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """End the alert about a run that a schedule has skipped."""
     return _store_for(actor).acknowledge_schedule(name, actor=actor, now=now)
 
 
+@returns_connection
 def save_schedule(spec: ScheduleSpec, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Create or change a schedule that code does not declare."""
     return _store_for(actor).save_schedule(spec, actor=actor, now=now)
 
 
+@returns_connection
 def delete_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Delete a schedule that code does not declare, or that is retired. Its jobs remain."""
     return _store_for(actor).delete_schedule(name, actor=actor, now=now)
 
 
+@returns_connection
 def acknowledge_failure(key: str, *, actor: Actor, now: datetime) -> bool:
     """Acknowledge a failure. Return false if the failure no longer exists.
 
@@ -524,6 +555,7 @@ def acknowledge_failure(key: str, *, actor: Actor, now: datetime) -> bool:
     return True
 
 
+@returns_connection
 def run_job_type(
     wire_name: str, args: Sequence[Any], kwargs: Mapping[str, Any], *, actor: Actor, now: datetime
 ) -> UUID:
@@ -540,11 +572,13 @@ def run_job_type(
     return job_id
 
 
+@returns_connection
 def purge(*, now: datetime) -> int:
     """Delete all rows past their retention, in batches, and return their number."""
     return sum(purge_steps(now=now))
 
 
+@returns_connection
 def purge_steps(*, now: datetime) -> Iterator[int]:
     """Purge lazily, one batch at a time, and yield the number of rows of each."""
     store = default_store()
@@ -555,11 +589,13 @@ def purge_steps(*, now: datetime) -> Iterator[int]:
             return
 
 
+@returns_connection
 def cancel_workflow(workflow_id: UUID, *, actor: Actor, now: datetime) -> WorkflowAnswer:
     """Cancel the waiting jobs of a workflow and request its running jobs to stop."""
     return _on_workflow(_store_for(actor).cancel_workflow, workflow_id, actor=actor, now=now)
 
 
+@returns_connection
 def retry_workflow(
     workflow_id: UUID,
     *,
@@ -573,6 +609,7 @@ def retry_workflow(
     return _on_workflow(retry, workflow_id, repeat_succeeded=repeat_succeeded, actor=actor, now=now)
 
 
+@returns_connection
 def restart_workflow(
     workflow_id: UUID, *, repeat_succeeded: bool = False, actor: Actor, now: datetime
 ) -> WorkflowAnswer:

@@ -24,7 +24,7 @@ from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError, StoreError
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.limitations import find_monkey_patches
+from backwave_django.pumps.limitations import connections_needed, find_monkey_patches, pool_capacity
 
 if TYPE_CHECKING:
     from backwave_django.pumps.node.node import Node
@@ -160,6 +160,7 @@ class _Pumps:
         if library := find_monkey_patches():  # The server applies them, so no check sees them.
             text = "with the monkey patches of %s, a timeout may do nothing or freeze this process"
             logger.warning(text, library)
+        self._warn_of_small_pools()
         try:
             while self._wait_for_database() and (code := self._run_node()):
                 logger.error("the pumps of this web process have ended with code %d", code)
@@ -168,6 +169,18 @@ class _Pumps:
             logger.exception("the pumps of this web process could not start")
         finally:
             connections.close_all()
+
+    def _warn_of_small_pools(self) -> None:
+        groups = [self._config.groups[group.name] for group in self._plan.groups]
+        needed = sum(connections_needed(group, registry.all()) for group in groups)
+        for alias, database in connections.settings.items():
+            size = pool_capacity(database)
+            if size is not None and size <= needed:
+                text = (
+                    'the pool of DATABASES["%s"] holds %d connections, and jobs may use %d, which '
+                    'leaves none for requests: raise its "max_size", or lower POOL_SIZE'
+                )
+                logger.warning(text, alias, size, needed)
 
     def _run_node(self) -> int:
         from backwave_django.pumps.node.node import Node  # noqa: PLC0415

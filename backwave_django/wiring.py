@@ -72,7 +72,7 @@ def _build_ports() -> ports.Ports:
 
     return ports.Ports(
         store=lambda: returning(default_store()),
-        operations=returning(operations),
+        operations=operations,
         monitor=returning(monitor),
     )
 

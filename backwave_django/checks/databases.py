@@ -7,18 +7,18 @@ from typing import Any, Final
 from django.apps import apps
 from django.core import checks
 from django.db import connections, router
+from django.db.models import ForeignKey
 from django.utils.module_loading import import_string
 from django.utils.version import get_version_tuple
 
 from backwave_django import conf
 from backwave_django.checks.settings import Messages, config_check
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.pumps.limitations import SERVER_TAG
+from backwave_django.pumps.limitations import SERVER_TAG, connections_needed, pool_capacity
 
 VENDORS: Final = ("postgresql", "mysql", "sqlite")
-#: The first SQLite with RETURNING, and the default size of psycopg_pool.
+#: The first SQLite with RETURNING.
 OLDEST_SQLITE = (3, 35)
-DEFAULT_POOL_SIZE = 4
 #: The first psycopg with raw cursors.
 OLDEST_PSYCOPG = (3, 2)
 
@@ -188,15 +188,11 @@ def _pooler_warnings(config: conf.Config, values: Mapping[str, Any]) -> Messages
 
 
 def _pool_warnings(alias: str, values: Mapping[str, Any], config: conf.Config) -> Messages:
-    pool = values["OPTIONS"].get("pool")
-    if not pool:
+    size = pool_capacity(values)
+    if size is None:
         return
-    options = pool if isinstance(pool, dict) else {}
-    size = options.get("max_size") or options.get("min_size", DEFAULT_POOL_SIZE)
     for group in config.groups.values():
-        kinds = {each.is_async for each in registry.all() if each.queue in group.queues}
-        slots = min(group.pool_size, group.async_threads) if kinds == {True} else group.pool_size
-        needed = slots * group.pumps
+        needed = connections_needed(group, registry.all())
         if needed > size:
             yield checks.Warning(
                 f'DATABASES["{alias}"]["OPTIONS"]["pool"] holds {size} connections, but group '
@@ -204,6 +200,27 @@ def _pool_warnings(alias: str, values: Mapping[str, Any], config: conf.Config) -
                 hint=f'Set "max_size" to {needed} or more there, or lower POOL_SIZE.',
                 id="backwave.W005",
             )
+
+
+@checks.register(checks.Tags.models)
+def check_foreign_keys(**_kwargs: object) -> list[checks.CheckMessage]:
+    """Report foreign keys of the project that keep Backwave from deleting its rows."""
+    ours = set(apps.get_app_config("backwave").get_models())
+    return [
+        checks.Warning(
+            f"This field has a database constraint on {field.related_model.__name__}, so Backwave "
+            "cannot delete the rows that it refers to, whatever on_delete says.",
+            hint="Set db_constraint=False and on_delete=models.DO_NOTHING, store the ID in a "
+            "UUIDField, or link the job to your row with about=.",
+            obj=field,
+            id="backwave.W081",
+        )
+        for model in apps.get_models(include_auto_created=True)
+        if model not in ours
+        for field in model._meta.local_fields  # noqa: SLF001 - Django's API
+        if isinstance(field, ForeignKey) and field.related_model in ours
+        if field.db_constraint  # type: ignore[attr-defined]  # The stubs lack it.
+    ]
 
 
 @config_check

@@ -11,7 +11,6 @@ from django.db import DEFAULT_DB_ALIAS, connections
 
 from backwave_django.conf import queues
 from backwave_django.core.bounds import (
-    MAX_ENVIRONMENT_CHARS,
     MAX_GROUP_CHARS,
     MAX_OWNER_CHARS,
     MAX_QUEUE_CHARS,
@@ -157,13 +156,6 @@ class Config(StoreSettings, JobDefaults):
         check="E026",
         meaning="The alias in `DATABASES` that reaches the same database past a "
         "[transaction pooler](../how-to/operate/pgbouncer.md). Pumps listen there for new jobs.",
-    )
-    environment: str | None = setting(
-        optional(text(maximum=MAX_ENVIRONMENT_CHARS)),
-        None,
-        check="E081",
-        meaning='The name of this environment, such as `"production"`. The database remembers it, '
-        "and pumps with another name or none [refuse to start](../how-to/operate/backups.md).",
     )
     groups: Mapping[str, GroupSettings] = setting(
         NestedByName(GroupSettings, named=text(maximum=MAX_GROUP_CHARS), example='{"default": {}}'),

@@ -3,10 +3,11 @@
 from dataclasses import dataclass
 from datetime import timedelta
 
+from backwave_django.core.bounds import MAX_ENVIRONMENT_CHARS
 from backwave_django.core.lifecycle.observers import NOBODY, Observers
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.core.settings.fields import Nested, Section, setting
-from backwave_django.core.settings.validators import duration
+from backwave_django.core.settings.validators import duration, optional, text
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -25,5 +26,12 @@ class StoreSettings(Section):
         Retention(),
         check="E020",
         meaning="How long ended jobs and records are kept. `None` keeps everything.",
+    )
+    environment: str | None = setting(
+        optional(text(maximum=MAX_ENVIRONMENT_CHARS)),
+        None,
+        check="E081",
+        meaning='The name of this environment, such as `"production"`. The database remembers it, '
+        "and pumps with another name or none [refuse to start](../how-to/operate/backups.md).",
     )
     observers: Observers = NOBODY

@@ -1,5 +1,7 @@
 """Escaping of command output, so that stored texts can neither move the cursor nor forge a line."""
 
+import os
+import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -39,6 +41,16 @@ class TerminalCommand(BaseCommand):
         # Django sets these attributes in several places, depending on the options.
         wrap = {"stdout": _Output, "style": _Style}.get(name)
         super().__setattr__(name, value if wrap is None else wrap(value))
+
+    def run_from_argv(self, argv: list[str]) -> None:
+        """Run the command, and exit quietly if the reader of its output, such as ``head``, does."""
+        try:
+            super().run_from_argv(argv)
+            sys.stdout.flush()
+        except BrokenPipeError:
+            # Python flushes the output again when it exits.
+            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+            sys.exit(1)
 
     def execute(self, *args: Any, **options: Any) -> Any:
         """Run the command, and escape control characters in the text of a ``CommandError``."""

@@ -17,6 +17,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from backwave_django.conf import get_config
 from backwave_django.core.errors import StoreError
 from backwave_django.store import default_store, load_database
+from backwave_django.store.pooled import returns_connection
 from backwave_django.store.sql.time_limits import StatementTimeout
 
 T = TypeVar("T")
@@ -160,6 +161,7 @@ def _ask(question: str) -> bool:
         return any(answer for (answer,) in cursor.fetchall())
 
 
+@returns_connection
 def database_clock() -> datetime:
     """Return the current time of the jobs' database."""
     return default_store().clock()

@@ -1,9 +1,18 @@
-"""The limits of pumps on some systems. System checks read them without loading a pump."""
+"""The limits that systems and pools put on pumps. Checks read them without loading a pump."""
+
+from __future__ import annotations
 
 import os
 import sys
-from typing import Final
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Final
 
+if TYPE_CHECKING:
+    from backwave_django.core.groups import GroupSettings
+    from backwave_django.jobs.declare.registry import AnyJobType
+
+#: The default of psycopg_pool.
+_DEFAULT_POOL_SIZE: Final = 4
 CAN_ISOLATE: Final = os.name == "posix"
 #: Only Linux is forked, and only there is memory limited.
 IS_LINUX: Final = sys.platform.startswith("linux")
@@ -21,3 +30,20 @@ def find_monkey_patches() -> str | None:
     if gevent is not None and gevent.is_module_patched("threading"):
         return "gevent"
     return "eventlet" if eventlet is not None and eventlet.is_monkey_patched("thread") else None
+
+
+def pool_capacity(database: Mapping[str, Any]) -> int | None:
+    """Return the size of the pool of an entry of ``DATABASES``, or ``None`` if it has no pool."""
+    pool = database["OPTIONS"].get("pool")
+    if not pool:
+        return None
+    options = pool if isinstance(pool, dict) else {}
+    size: int = options.get("max_size") or options.get("min_size", _DEFAULT_POOL_SIZE)
+    return size
+
+
+def connections_needed(group: GroupSettings, job_types: Iterable[AnyJobType]) -> int:
+    """Return how many connections the jobs of ``group`` may use at once in one process."""
+    kinds = {each.is_async for each in job_types if each.queue in group.queues}
+    slots = min(group.pool_size, group.async_threads) if kinds == {True} else group.pool_size
+    return slots * group.pumps

@@ -5,18 +5,22 @@ from typing import Final
 
 from backwave_django.core.actions import Actor
 from backwave_django.core.bounds import ALL_QUEUES
-from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.durations import in_words
+from backwave_django.core.errors import ConfigurationError, StoreUnavailable
 from backwave_django.store.operators.audit import audited
 from backwave_django.store.operators.queues import pause
+from backwave_django.store.pumps import running_pumps
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
-_READ: Final = Statement("SELECT e.name FROM {environment} e WHERE e.id = 1")
+_READ: Final = Statement(
+    "SELECT (SELECT e.name FROM {environment} e WHERE e.id = 1), {environment_is_loaded}"
+)
 _REMEMBER: Final = Statement(
     "INSERT INTO {environment} (id, name) VALUES (1, %(name)s) {or_nothing:id}"
 )
 _FORGET: Final = Statement("DELETE FROM {environment}")
-# These pumps run elsewhere. Or, if the environment was only renamed, they must now stop.
+# These rows were copied. Their pumps run elsewhere.
 _DISMISS_PUMPS: Final = Statement(
     "UPDATE {pump} SET drain_requested = {true}, health = 'stopped', stopped_at = %(now)s"
     " WHERE stopped_at IS NULL"
@@ -26,7 +30,8 @@ _DISMISS_PUMPS: Final = Statement(
 def check_environment(session: Session, name: str | None, *, remember: bool = False) -> None:
     """Raise ``ConfigurationError`` if the database belongs to another environment than ``name``.
 
-    With ``remember``, a database that belongs to none belongs to ``name`` from now on.
+    With ``remember``, a database that belongs to none belongs to ``name`` from now on. Raises
+    ``StoreUnavailable`` while a restore has yet to load the name.
     """
     owner = _read(session)
     if owner is None and name is not None and remember:
@@ -43,11 +48,16 @@ def check_environment(session: Session, name: str | None, *, remember: bool = Fa
 
 
 def adopt(session: Session, name: str | None, *, actor: Actor, now: datetime) -> str | None:
-    """Take the database over from another environment, if any, and return that one's name."""
+    """Take the database over from another environment, if any, and return that one's name.
+
+    Raises ``ConfigurationError`` while a pump counts as running. In a copy, no heartbeat arrives,
+    so that ends one lease duration after the dump was taken.
+    """
     with audited(session, actor, now) as audit:
         owner = _read(session)
         if owner in {None, name}:
             return None
+        _refuse_running_pumps(session, owner, now=now)
         pause(session, ALL_QUEUES, until=None, actor=actor, now=now)
         session.executor.execute(_DISMISS_PUMPS, {"now": now})
         session.executor.execute(_FORGET, {})
@@ -56,5 +66,21 @@ def adopt(session: Session, name: str | None, *, actor: Actor, now: datetime) ->
     return owner
 
 
+def _refuse_running_pumps(session: Session, owner: str | None, *, now: datetime) -> None:
+    if pumps := running_pumps(session, now=now):
+        wait = in_words(max(pump.lease_duration for pump in pumps))
+        raise ConfigurationError(
+            f"Pumps of the environment {owner!r} have sent heartbeats within the last {wait}, so "
+            "this may be its live database.",
+            f"If it is a fresh copy, try again in {wait}. To rename the environment, stop its "
+            "pumps first.",
+        )
+
+
 def _read(session: Session) -> str | None:
-    return next((name for (name,) in session.executor.fetch(_READ, {})), None)
+    ((name, is_loaded),) = session.executor.fetch(_READ, {})
+    if not is_loaded:
+        raise StoreUnavailable(
+            "the table backwave_environment has no primary key, so a restore has not finished"
+        )
+    return None if name is None else str(name)

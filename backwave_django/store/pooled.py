@@ -14,6 +14,8 @@ from typing import Any, ParamSpec, TypeVar, cast
 
 from django.db import connections
 
+from backwave_django.conf import get_config
+
 P = ParamSpec("P")
 T = TypeVar("T")
 
@@ -42,6 +44,16 @@ def returning_connection(call: Callable[P, T], *, using: str) -> Callable[P, T]:
             yield from cast("Iterator[object]", call(*args, **kwargs))
 
     return generator if isgeneratorfunction(call) else function
+
+
+def returns_connection(call: Callable[P, T]) -> Callable[P, T]:
+    """Decorate a public function with ``returning_connection``, for the database of the jobs."""
+
+    @wraps(call)
+    def function(*args: P.args, **kwargs: P.kwargs) -> T:
+        return returning_connection(call, using=get_config().database)(*args, **kwargs)
+
+    return function
 
 
 @contextmanager

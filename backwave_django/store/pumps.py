@@ -77,6 +77,18 @@ _RECENT: Final = Statement(
 )
 
 
+class _Span(NamedTuple):
+    first_at: datetime | None
+    last_at: datetime | None
+
+
+_SEEN_AFTER_LEASES: Final = Statement(
+    "SELECT min(p.seen_at) AS first_at, max(p.seen_at) AS last_at FROM {pump} p"
+    " WHERE p.seen_at > (SELECT max(l.expires_at) FROM {lease} l) AND p.id <> %(pump)s",
+    _Span,
+)
+
+
 class RunningPump(NamedTuple):
     """A pump that was seen within its lease duration and has not stopped."""
 
@@ -124,6 +136,12 @@ def retire(
 def find_predecessors(session: Session, *, pump_id: UUID, since: datetime) -> list[Predecessor]:
     """Return the times of the other pumps, running or not, that were seen after ``since``."""
     return session.executor.fetch(_RECENT, {"pump": pump_id, "since": since})
+
+
+def measure_lease_silence(session: Session, *, pump_id: UUID) -> timedelta:
+    """Return for how long other pumps have been seen since the last of all leases expired."""
+    ((first_at, last_at),) = session.executor.fetch(_SEEN_AFTER_LEASES, {"pump": pump_id})
+    return last_at - first_at if first_at and last_at else timedelta(0)
 
 
 def running_pumps(session: Session, *, now: datetime) -> list[RunningPump]:

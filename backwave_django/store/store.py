@@ -55,6 +55,7 @@ class DatabaseStore(Session):
     # Beside the contract:
     retry_unroutable = translate_errors(unroutable.retry_unroutable)
     find_predecessors = translate_errors(pumps.find_predecessors)
+    measure_lease_silence = translate_errors(pumps.measure_lease_silence)
     check_environment = translate_errors(environment.check_environment)
     adopt = translate_errors(environment.adopt)
     add_attempts = translate_errors(attempt_counts.add_attempts)

@@ -42,9 +42,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 from django.core import mail
 from django.db import connection, transaction
+from django.utils import timezone
 from site_settings import app, progress
 
 import backwave_django as backwave
+from backwave_django import monitor, operations
 from backwave_django.models import Job
 
 @backwave.job("native")
@@ -57,6 +59,9 @@ def flow():
 
 calls = {
     "delay": progress.delay,
+    "on_commit": native.on_commit,
+    "operation": lambda: operations.purge(now=monitor.database_clock()),
+    "lazy operation": lambda: list(operations.purge_steps(now=timezone.now())),
     "countdown": lambda: progress.apply_async(countdown=5),
     "result": lambda: progress.delay().state,
     "revoke": lambda: progress.delay().revoke(),

@@ -5,7 +5,7 @@ import threading
 
 import pytest
 from django.core.asgi import get_asgi_application
-from django.db import connection
+from django.db import connection, connections
 from django.db.migrations.recorder import MigrationRecorder
 from django.utils import timezone
 
@@ -22,6 +22,20 @@ def test_requests_are_served_although_pumps_cannot_start(settings, caplog):
     assert application({"PATH_INFO": "/orders"}, None) == ["/orders"]
     until(lambda: "pumps of this web process could not start" in caplog.text)
     assert "nowhere.to_be_found" in caplog.text
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize(("size", "warns"), [(20, True), (21, False)])
+def test_a_pool_that_leaves_requests_no_connection_is_warned_about(
+    settings, monkeypatch, caplog, size, warns
+):
+    settings.BACKWAVE = {"MIDDLEWARE": ["nowhere.to_be_found"]}
+    pooled = {**connection.settings_dict, "OPTIONS": {"pool": {"max_size": size}}}
+    pooled["ENGINE"] = "django.db.backends.dummy"
+    monkeypatch.setitem(connections.settings, "site", pooled)
+    with_pumps(lambda *_: [])({}, None)
+    until(lambda: "pumps of this web process could not start" in caplog.text)
+    assert ("leaves none for requests" in caplog.text) is warns
 
 
 def lifespan(application, events):

@@ -4,6 +4,10 @@ A pump recovers expired leases only after the database has been reachable for a 
 and it purges once a minute. A process that is recycled every few seconds never gets that far by
 itself. But each heartbeat and each stop in the table of pumps proves that the database took a write
 at that time. An outage that can expire a live pump's leases leaves a gap in those times.
+
+Pumps that cron starts leave such gaps too. So there is a second proof: all leases had expired, two
+pumps then wrote more than a heartbeat interval apart, and still nobody has renewed or taken one.
+After an outage, the first write comes when the database is back, so the grace period remains.
 """
 
 from collections.abc import Sequence
@@ -34,15 +38,22 @@ def take_over(
     *,
     started_at: datetime,
     heartbeat_interval: timedelta,
+    lease_silence: timedelta = timedelta(0),
     now: datetime,
 ) -> Registered:
-    """Return what a pump that has started at ``started_at`` learns from the rows of ``others``."""
+    """Return what a pump that has started at ``started_at`` learns from the rows of ``others``.
+
+    ``lease_silence`` is the time between the first and the last pump that was seen after all leases
+    had expired.
+    """
     writes = [at for each in others for at in (each.seen_at, each.stopped_at) if at and at < now]
     since = now
     for at in sorted(writes, reverse=True):
         if since - at > heartbeat_interval * 1.25:
             break
         since = at
+    if lease_silence >= heartbeat_interval * 1.5:
+        since = min(since, now - lease_silence)
     earlier = {_period(each.started_at) for each in others if each.started_at < started_at}
     return Registered(
         # A write has the time at which it was sent. It may have waited for the end of an outage.

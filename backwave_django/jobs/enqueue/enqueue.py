@@ -193,7 +193,7 @@ class BoundOptions(Generic[P, R]):
             (answer,) = _insert([replace(job, parents=self._options.parents())])
             set_enqueued(handle, answer)
 
-        transaction.on_commit(insert_now)
+        call_on_commit(insert_now)
         return handle
 
     def _new_numbered_job(self, number: int, call: object, now: Callable[[], datetime]) -> NewJob:
@@ -331,3 +331,16 @@ def _about(target: _Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) ->
     call = target.parameters.for_function(target.about, args, kwargs)
     subject = target.about(*call.args, **call.kwargs)
     return None if subject is None else about_text(subject)
+
+
+def call_on_commit(callback: Callable[[], object]) -> None:
+    """Call ``callback`` as ``transaction.on_commit`` does, but open no connection for that.
+
+    Django would open one to find that there is no transaction. A thread outside a request would
+    never return it to the pool.
+    """
+    connection = connections[DEFAULT_DB_ALIAS]
+    if connection.connection is None and not connection.in_atomic_block:
+        callback()
+    else:
+        transaction.on_commit(callback)

@@ -3,7 +3,12 @@
 from argparse import ArgumentParser
 from typing import Any
 
+from django.core.management.base import CommandError
+from django.db import connections
+
 from backwave_django import monitor, operations
+from backwave_django.conf import get_config
+from backwave_django.core.errors import ConfigurationError
 from backwave_django.management.base import DatabaseCommand, actor_from, add_actor_arguments
 
 
@@ -21,7 +26,12 @@ class Command(DatabaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Adopt the database, and print the next step."""
-        owner = operations.adopt(actor=actor_from(options), now=monitor.database_clock())
+        database = _describe_database()
+        try:
+            owner = operations.adopt(actor=actor_from(options), now=monitor.database_clock())
+        except ConfigurationError as error:
+            reason = " ".join(str(error).split())
+            raise CommandError(f"Did not adopt the database {database}. {reason}") from error
         if owner is None:
             self.stdout.write(
                 "The database belongs to no other environment, so nothing was changed. To pause "
@@ -29,6 +39,13 @@ class Command(DatabaseCommand):
             )
         else:
             self.stdout.write(
-                f"Adopted the database of {owner!r}, and paused all queues and schedules. Review "
-                "or cancel the copied jobs, then run: manage.py backwave_resume --all"
+                f"Adopted the database {database} from {owner!r}, and paused all queues and "
+                "schedules. Review or cancel the copied jobs, then run: "
+                "manage.py backwave_resume --all"
             )
+
+
+def _describe_database() -> str:
+    values = connections[get_config().database].settings_dict
+    name = repr(str(values["NAME"]))
+    return f"{name} on {values['HOST']}" if values["HOST"] else name

@@ -21,9 +21,11 @@ _SHORTEST_SECONDS: Final = 0.1
 _FAILED: Final = (e.AttemptFailed, e.AttemptOutputRefused)
 _MAINTENANCE: Final[Mapping[type[c.StoreCommand], str]] = {
     c.ExpireLeases: "recover expired leases",
+    c.Dispose: "recover the jobs of dead pumps",
     c.Settle: "update deadlines and dependent jobs",
     c.Purge: "purge old jobs",
     c.LoadDueSchedules: "read the due schedules",
+    c.LoadSchedules: "read the edited schedules",
     c.EnqueueRuns: "enqueue scheduled runs",
 }
 

@@ -53,6 +53,9 @@ class PumpStore(Store, Protocol):
     def find_predecessors(self, *, pump_id: UUID, since: datetime) -> list[Predecessor]:
         """Return the times of the other pumps that were seen after ``since``."""
 
+    def measure_lease_silence(self, *, pump_id: UUID) -> timedelta:
+        """Return for how long other pumps have been seen since the last of all leases expired."""
+
     def check_environment(self, name: str | None, *, remember: bool) -> None:
         """Raise ``ConfigurationError`` if the database belongs to another environment."""
 
@@ -122,7 +125,11 @@ class StoreClient:
         since = now - look_back(heartbeat_interval)
         others = self.store.find_predecessors(pump_id=info.id, since=since)
         return take_over(
-            others, started_at=info.started_at, heartbeat_interval=heartbeat_interval, now=now
+            others,
+            started_at=info.started_at,
+            heartbeat_interval=heartbeat_interval,
+            lease_silence=self.store.measure_lease_silence(pump_id=info.id),
+            now=now,
         )
 
     def register(self) -> None:
@@ -326,7 +333,10 @@ class StoreClient:
         self._vitals.clock_moved(self._clock.now() - before)
 
     def _fault(self, commands: tuple[c.StoreCommand, ...], error: Exception) -> e.StoreFaulted:
-        fatal = not isinstance(error, StoreUnavailable)
+        # Maintenance backs off instead. If the tables are broken, the next heartbeat fails too.
+        fatal = not (
+            isinstance(error, StoreUnavailable) or isinstance(commands[0], c.UpkeepCommand)
+        )
         if not fatal:
             self.store.drop()
         self._vitals.note_fault(commands, str(error))

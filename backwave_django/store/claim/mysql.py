@@ -7,6 +7,7 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.store.claim.fast_path import known_subqueues
 from backwave_django.store.claim.paused_types import read_pauses
 from backwave_django.store.claim.survey import SERVED
+from backwave_django.store.sql.own_environment import own_environment
 from backwave_django.store.sql.session import Session
 
 
@@ -17,7 +18,8 @@ def claim_known(
     subqueues = known_subqueues(session, request, now=now)
     if not subqueues:
         return None
-    served = SERVED(session.executor, {"queues": list(request.queues), "now": now})
+    parameters = {"queues": list(request.queues), "now": now, **own_environment(session)}
+    served = SERVED(session.executor, parameters)
     if not served or any(row.limited or row.is_keyed for row in served):
         return None
     read_pauses(session, any_unfinished=served[0].any_type_pause, now=now)

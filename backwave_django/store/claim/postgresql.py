@@ -19,6 +19,7 @@ from backwave_django.store.claim.paused_types import NO_UNKNOWN_PAUSE, PausedTyp
 from backwave_django.store.report.postgresql import read_applied, report_query
 from backwave_django.store.report.unroutable import LeftToOthers
 from backwave_django.store.sql.executor import Query
+from backwave_django.store.sql.own_environment import IS_OWN, own_environment
 from backwave_django.store.sql.pause_of_all import unless_all_paused
 from backwave_django.store.sql.rows import ANY_LEASE, Applied
 from backwave_django.store.sql.session import Session
@@ -43,6 +44,7 @@ level AS MATERIALIZED (  -- those that no operator holds back by now
   WHERE (q.name IS NULL OR (q."window" IS NULL
       AND (NOT q.paused OR q.paused_until <= %(now)s)))
     AND NOT_ALL_PAUSED AND NO_UNKNOWN_PAUSE
+    AND IS_OWN
     AND (SELECT c.key FROM {limit} c WHERE c.key = {key_of:l.queue}) IS NULL
     -- None at all if a keyed job has become due, which only a search can put in order.
     AND NOT EXISTS (SELECT FROM asked a CROSS JOIN LATERAL (
@@ -94,7 +96,9 @@ WITH pick AS MATERIALIZED (
         AND (t.state = 'scheduled' AND t.queue = s.queue AND t.limit_key = s.key
           AND t.due_at <= %(now)s AND (t.deadline IS NULL OR t.deadline > %(now)s)) IS TRUE
       FOR UPDATE SKIP LOCKED) keyed
-    LIMIT s.wanted)) j LIMIT %(size)s),
+    LIMIT s.wanted)) j
+  WHERE IS_OWN
+  LIMIT %(size)s),
 """
 _LEASE: Final = """
 claimed AS (  -- the numbers that govern an attempt are the job's own, its type's, or the group's
@@ -120,8 +124,8 @@ SELECT lease_id, id AS job_id, wire_name, queue, run, spent, payload, payload_ve
   priority, lost, crashed, at_most_once, ord, clock_timestamp() AS clock
 FROM claimed ORDER BY ord, due_at, id
 """
-CLAIM: Final = Statement(_PICK_UNLIMITED + _LEASE, ClaimedRow)
-LEASE: Final = Statement(_PICK_COUNTED + _LEASE, ClaimedRow)
+CLAIM: Final = Statement(_PICK_UNLIMITED.replace("IS_OWN", IS_OWN) + _LEASE, ClaimedRow)
+LEASE: Final = Statement(_PICK_COUNTED.replace("IS_OWN", IS_OWN) + _LEASE, ClaimedRow)
 
 
 def claim_known(
@@ -235,6 +239,7 @@ def _lease_parameters(
     """Return the parameters for leasing jobs. Empty ones are NULL, which needs no parsing."""
     own = request.retries.own
     return {
+        **own_environment(session),
         "size": limit,
         "others": session.memory(LeftToOthers).by(request.pump_id, now=now) or None,
         "paused": session.memory(PausedTypes).names or None,

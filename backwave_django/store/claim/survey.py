@@ -15,6 +15,7 @@ from backwave_django.core.limits.windows import UnreadableWindow, stored_window
 from backwave_django.logs import SafeLogger
 from backwave_django.store.claim.paused_types import ANY_UNFINISHED, read_pauses, restore_resumed
 from backwave_django.store.sql.executor import Executor
+from backwave_django.store.sql.own_environment import IS_OWN, own_environment
 from backwave_django.store.sql.pause_of_all import unless_all_paused
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
@@ -53,8 +54,9 @@ _PLAIN: Final = (
 )
 _KEYED: Final = "{job} j{index:backwave_job_claim_due} {in_index_order} WHERE {by_due_time:j}"
 
-_IS_NOT_PAUSED: Final = (
+_MAY_START: Final = (
     f"(q.name IS NULL OR NOT q.paused OR q.paused_until <= %(now)s)\n    AND {unless_all_paused()}"
+    f"\n    AND {IS_OWN}"
 )
 #: On MySQL, one row for each queue. ``is_keyed`` says whether it has keyed jobs.
 SERVED: Final = for_each(
@@ -71,8 +73,8 @@ SELECT s.value AS name,
   NULL AS priority, NULL AS last_due, NULL AS next_due, ANY_TYPE_PAUSE AS any_type_pause,
   {clock} AS clock, {clock} AS began
 FROM (SELECT %(value)s AS value) s LEFT JOIN {queue} q ON q.name = %(value)s
-WHERE IS_NOT_PAUSED
-""".replace("IS_NOT_PAUSED", _IS_NOT_PAUSED).replace("ANY_TYPE_PAUSE", ANY_UNFINISHED),
+WHERE MAY_START
+""".replace("MAY_START", _MAY_START).replace("ANY_TYPE_PAUSE", ANY_UNFINISHED),
     _Row,
 )
 
@@ -146,11 +148,11 @@ WITH RECURSIVE served(name, limited, hours) AS (
       OR EXISTS (SELECT 1 FROM {limit} c WHERE c.key = {key_of:s.value}),
     q."window"
   FROM {texts:queues} LEFT JOIN {queue} q ON q.name = s.value
-  WHERE IS_NOT_PAUSED),LEVELS
+  WHERE MAY_START),LEVELS
 SELECT served.name, served.limited, served.hours, l.is_keyed, l.priority, l.last_due, l.next_due,
   ANY_TYPE_PAUSE AS any_type_pause, {clock} AS clock, COALESCE({now}, {clock}) AS began
 FROM served LEFT JOIN (SELECT * FROM plain UNION ALL SELECT * FROM keyed) l ON l.queue = served.name
-""".replace("IS_NOT_PAUSED", _IS_NOT_PAUSED)
+""".replace("MAY_START", _MAY_START)
     .replace("ANY_TYPE_PAUSE", ANY_UNFINISHED)
     .replace("LEVELS", f"{_PLAIN_CTES},{_KEYED_CTES}"),
     _Row,
@@ -165,7 +167,7 @@ def survey(
 
     This also reads which job types are paused, and restores some jobs of those that were resumed.
     """
-    parameters = {"queues": list(queues), "now": now}
+    parameters = {"queues": list(queues), "now": now, **own_environment(session)}
     rows = session.executor.fetch(SURVEY, parameters)
     pauses = read_pauses(session, any_unfinished=bool(rows and rows[0].any_type_pause), now=now)
     if restore_resumed(session, pauses, now=now):

@@ -79,6 +79,7 @@ _MYSQL_TRANSIENT: Final = frozenset(
 )
 #: The last one is any failed check of MariaDB, which also tests JSON that way.
 _MYSQL_DATA: Final = frozenset({1264, 1292, 1300, 1366, 1406, 3140, 3141, 3157, 4025})
+_MYSQL_REFERENCED: Final = frozenset({1217, 1451})
 _MYSQL_UNMIGRATED: Final = frozenset({1054, 1146, 1176})
 #: Faults that the driver raises as ``OperationalError``, like any number that it does not know.
 _MYSQL_FAULTS: Final = frozenset(
@@ -194,6 +195,14 @@ def is_duplicate(error: BaseException) -> bool:
     if isinstance(origin, sqlite3.Error):
         return getattr(origin, "sqlite_errorcode", None) == sqlite3.SQLITE_CONSTRAINT_UNIQUE
     return sqlstate(origin) == "23505" or _number(origin) == _MYSQL_DUPLICATE
+
+
+def is_still_referenced(error: BaseException) -> bool:
+    """Return whether ``error`` means that a foreign key forbids deleting a row."""
+    origin = _origin(error)
+    if isinstance(origin, sqlite3.Error):
+        return getattr(origin, "sqlite_errorcode", None) == sqlite3.SQLITE_CONSTRAINT_FOREIGNKEY
+    return sqlstate(origin) == "23503" or _number(origin) in _MYSQL_REFERENCED
 
 
 def is_deadlock(error: BaseException) -> bool:

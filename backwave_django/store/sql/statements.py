@@ -125,6 +125,8 @@ class Dialect:
     #: Locks a limit ``key`` for this transaction, or raises a lock timeout after a moment.
     wait_for_limit: ClassVar[Statement[Any] | None] = None
 
+    #: SQL that is false while a restore has yet to fill the table of the environment.
+    environment_is_loaded: ClassVar[str] = "1 = 1"
     #: Forbids writing in the rest of a transaction. Empty where there is no such statement.
     read_only: ClassVar[str] = ""
     #: Lets a transaction see what others commit meanwhile, whatever the project or the server sets.
@@ -241,7 +243,8 @@ class Statement(Generic[R_co]):
 def read(text: str, database: Dialect) -> Reading:
     """Fill in the placeholders of an SQL text for ``database``."""
     plain = _COMMENT.sub("", text)
-    named = plain.format_map({**_TABLES, **_SETS, **database.words}).strip()
+    loaded = {"environment_is_loaded": database.environment_is_loaded}
+    named = plain.format_map({**_TABLES, **_SETS, **loaded, **database.words}).strip()
     named = named.replace('"', database.quote)
     numbers = _Numbers()
     numbered = (named % numbers).encode()

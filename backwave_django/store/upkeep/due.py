@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct, field
 
+from backwave_django.store.sql.own_environment import IS_OWN, own_environment
 from backwave_django.store.sql.pause_of_all import unless_all_paused
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
@@ -63,11 +64,11 @@ SELECT EXISTS (SELECT 1 FROM {lease} l WHERE l.expires_at <= COALESCE({instant:n
     WHERE j.state = 'scheduled' AND j.deadline IS NOT NULL
     AND j.deadline <= COALESCE({instant:now}, {now})) AS late,
   (SELECT s.name FROM {schedule} s WHERE s.shape = '' AND s.enabled AND s.retired_at IS NULL
-    AND NOT_ALL_PAUSED ORDER BY s.name LIMIT 1) IS NOT NULL AS scheduled,
+    AND MAY_START ORDER BY s.name LIMIT 1) IS NOT NULL AS scheduled,
   (SELECT s.next_at FROM {schedule} s WHERE s.enabled = {true} AND s.retired_at IS NULL
-    AND s.next_at IS NOT NULL AND NOT_ALL_PAUSED ORDER BY s.next_at LIMIT 1) AS first_run,
+    AND s.next_at IS NOT NULL AND MAY_START ORDER BY s.next_at LIMIT 1) AS first_run,
   {clock} AS clock
-""".replace("NOT_ALL_PAUSED", unless_all_paused("COALESCE({instant:now}, {now})")),
+""".replace("MAY_START", unless_all_paused("COALESCE({instant:now}, {now})") + f" AND {IS_OWN}"),
     PendingSweeps,
 )
 
@@ -91,7 +92,8 @@ def find_due_sweeps(
     session: Session, *, by: Sweep | None = None, now: datetime | None
 ) -> PendingSweeps:
     """Query which sweeps have work at ``now``, which defaults to the database's time."""
-    (seen,) = session.executor.fetch(_LOOK, {"now": session.present() if now is None else now})
+    parameters = {"now": session.present() if now is None else now, **own_environment(session)}
+    (seen,) = session.executor.fetch(_LOOK, parameters)
     seen = seen._replace(clock=session.clock_of(seen.clock))
     last = session.memory(DueSweeps)
     last.pending, last.at, last.unused = seen, now or seen.clock, set(Sweep) - {by}

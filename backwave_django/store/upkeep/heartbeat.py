@@ -13,6 +13,7 @@ from msgspec.structs import asdict
 
 from backwave_django.core.lifecycle.leases import Beat, BeatAnswer, LeaseHealth, Progress, Renewal
 from backwave_django.core.texts import make_storable
+from backwave_django.store.sql.own_environment import IS_FOREIGN, own_environment
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
 from backwave_django.store.sql.steps import in_turn
@@ -68,13 +69,15 @@ WHERE""",
 OWNED: Final = Statement(
     "SELECT l.id, l.cancel_requested FROM {lease} l WHERE l.pump_id = %(pump)s", _Owned
 )
+# A pump shuts down when the database gets another name, because it could claim no more jobs.
 NEWS: Final = Statement(
     """
-SELECT (SELECT p.drain_requested FROM {pump} p WHERE p.id = %(pump)s) AS drain_requested,
+SELECT (SELECT p.drain_requested OR IS_FOREIGN
+    FROM {pump} p WHERE p.id = %(pump)s) AS drain_requested,
   (SELECT count(*) FROM {pump} o JOIN {pump} p ON p.id = %(pump)s AND o.id <> p.id
     WHERE o.seen_at > %(since)s AND o.health = 'healthy' AND o.queues = p.queues) AS peers,
   {clock} AS clock
-""",
+""".replace("IS_FOREIGN", IS_FOREIGN),
     _News,
 )
 _PROGRESS: Final = _unless_locked(
@@ -99,7 +102,7 @@ def heartbeat(session: Session, beat: Beat, *, now: datetime) -> BeatAnswer:
     """Renew the listed leases and exchange status; see ``Store.heartbeat``."""
     if not beat.renews:
         return _exchange_news(session, beat, now=now)
-    parameters = _parameters(beat, now=now)
+    parameters = _parameters(beat, now=now) | own_environment(session)
     renewed, _seen, owned, (news,) = session.executor.fetch_all(
         (RENEW, parameters), (SEEN, parameters), (OWNED, parameters), (NEWS, parameters)
     )
@@ -121,7 +124,7 @@ def _exchange_news(session: Session, beat: Beat, *, now: datetime) -> BeatAnswer
     """Answer a heartbeat that renews nothing: read stop requests, and store progress and logs."""
     executor, pump = session.executor, {"pump": beat.pump_id}
     requests = dict(executor.fetch(OWNED, pump))
-    (news,) = executor.fetch(NEWS, {**pump, "since": now})
+    (news,) = executor.fetch(NEWS, {**pump, "since": now, **own_environment(session)})
     reports = _reports(beat, among=requests.keys() & beat.leases, now=now)
     return BeatAnswer(
         renewals=tuple(

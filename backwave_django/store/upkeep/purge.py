@@ -16,6 +16,7 @@ from backwave_django.models.choices import TERMINAL_STATES
 from backwave_django.store.repeats import find_repeats
 from backwave_django.store.report.attempt_counts import forget_attempts
 from backwave_django.store.sql.executor import Executor
+from backwave_django.store.sql.faults import database_errors, is_still_referenced
 from backwave_django.store.sql.pauses import give_way
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
@@ -329,17 +330,54 @@ def purge(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
     old, clock = past_retention(session.executor, session.settings.retention, now=now)
     if not old:
         return SweepAnswer(count=0, full=False, clock=session.clock_of(clock))
+    count, full = _purge_around_references(session, old, limit=limit, now=now)
+    if full:
+        give_way(session)
+    return SweepAnswer(count=count, full=full, clock=session.clock())
+
+
+class _BatchSize(Struct):
+    """The size of the next batch, while foreign keys keep it below the caller's limit."""
+
+    reduced: int | None = None
+
+
+def _purge_around_references(
+    session: Session, old: list[_Old], *, limit: int, now: datetime
+) -> tuple[int, bool]:
+    """Purge one batch. Return how many jobs went, and whether the batch was full.
+
+    A foreign key of the project may refuse the commit, without saying for which jobs. The batch is
+    then halved until it succeeds or has a single job, which stays for a day.
+    """
+    batch = session.memory(_BatchSize)
+    size, is_referenced = min(batch.reduced or limit, limit), False
+    while True:
+        try:
+            count, kept = _purge_batch(session, old, limit=size, keep=is_referenced, now=now)
+        except database_errors() as error:
+            if is_referenced or not is_still_referenced(error):
+                raise
+            size, is_referenced = max(size // 2, 1), size == 1
+        else:
+            full = count + kept == size
+            batch.reduced = (size if is_referenced else 2 * size) if full and size < limit else None
+            return count, full
+
+
+def _purge_batch(
+    session: Session, old: list[_Old], *, limit: int, keep: bool, now: datetime
+) -> tuple[int, int]:
+    """Delete old jobs and records in one transaction. With ``keep``, the jobs stay for a day."""
     with session.executor.transaction():
         jobs = [each for each in old if each.kind not in _RECORDS]
-        count, kept = _purge_jobs(session, jobs, limit=limit, now=now)
+        counts = _purge_jobs(session, jobs, limit=limit, keep=keep, now=now)
         for each in old:
             if each.kind == "dead_pumps":
                 _keep_names(session, before=each.horizon, now=now)
             if each.kind in _RECORDS:
                 session.executor.execute(_RECORDS[each.kind], {"horizon": each.horizon})
-    if full := count + kept == limit:
-        give_way(session)
-    return SweepAnswer(count=count, full=full, clock=session.clock())
+    return counts
 
 
 def _keep_names(session: Session, *, before: datetime, now: datetime) -> None:
@@ -359,16 +397,31 @@ def _forget_failures(session: Session, *, now: datetime) -> None:
         session.executor.execute(_FAILURES, {"horizon": min(horizon, latest)})
 
 
-def _purge_jobs(session: Session, old: list[_Old], *, limit: int, now: datetime) -> tuple[int, int]:
+def _purge_jobs(
+    session: Session, old: list[_Old], *, limit: int, keep: bool, now: datetime
+) -> tuple[int, int]:
     """Delete old jobs. Return how many went, and how many stay a day because others need them."""
-    chosen = _choose_jobs(session, old, limit=limit, now=now)
+    backlog = _Backlog() if session.exact else session.memory(_Backlog)
+    chosen = _choose_jobs(session, old, backlog, limit=limit, now=now)
     if not chosen:
         return 0, 0
     locked = session.executor.fetch(_LOCK, {"jobs": chosen})
-    if kept := _find_needed(session, locked, now=now):
+    needed = _find_needed(session, locked, backlog.findings.is_needed, now=now)
+    if kept := {job.id for job in locked} if keep else needed:
         session.executor.execute(_KEEP, {"jobs": sorted(kept), "until": now + timedelta(days=1)})
     unneeded = [job for job in locked if job.id not in kept]
     return delete_jobs(session, unneeded, may_wait=False), len(kept)
+
+
+class _Findings(Struct):
+    """What earlier batches have found out about workflows, and about jobs that others wait for.
+
+    Without it, each batch of a large workflow would read the whole workflow again.
+    """
+
+    until: datetime | None = None
+    finished_workflows: set[UUID] = field(default_factory=set)
+    is_needed: dict[UUID, bool] = field(default_factory=dict)
 
 
 class _Backlog(Struct):
@@ -378,40 +431,56 @@ class _Backlog(Struct):
     """
 
     starts: dict[tuple[str, str], datetime | None] = field(default_factory=dict)
+    findings: _Findings = field(default_factory=_Findings)
 
 
-def _choose_jobs(session: Session, old: list[_Old], *, limit: int, now: datetime) -> list[UUID]:
+def _choose_jobs(
+    session: Session, old: list[_Old], backlog: _Backlog, *, limit: int, now: datetime
+) -> list[UUID]:
     """Return the oldest ``limit`` jobs whose children and workflows have ended."""
-    backlog = _Backlog() if session.exact else session.memory(_Backlog)
     starts, backlog.starts = backlog.starts, {}
+    if not starts or now >= (backlog.findings.until or now):
+        backlog.findings = _Findings(until=now + PURGE_INTERVAL)
+    finished = backlog.findings.finished_workflows
     found: dict[tuple[str, str], list[_Past]] = {}
     for each in old:
         key = (each.kind, each.queue)
         since = starts.get(key)
         is_done = key in starts and since is None
-        found[key] = [] if is_done else _find_old(session, each, since=since, limit=limit, now=now)
+        found[key] = (
+            [] if is_done else _find_old(session, each, finished, since=since, limit=limit, now=now)
+        )
     chosen = [job.id for job in sorted(chain(*found.values()))[:limit]]
     if len(chosen) == limit:
         backlog.starts = {key: jobs[0].terminal_at if jobs else None for key, jobs in found.items()}
     elif starts:  # The backlog ends here, unless jobs that had to stay are free by now.
-        return _choose_jobs(session, old, limit=limit, now=now)
+        return _choose_jobs(session, old, backlog, limit=limit, now=now)
     return chosen
 
 
 def _find_old(
-    session: Session, old: _Old, *, since: datetime | None, limit: int, now: datetime
+    session: Session,
+    old: _Old,
+    finished: set[UUID],
+    *,
+    since: datetime | None,
+    limit: int,
+    now: datetime,
 ) -> list[_Past]:
-    """Return at least the oldest ``limit`` jobs of one state and queue that may go, if any."""
+    """Return at least the oldest ``limit`` jobs of one state and queue that may go, if any.
+
+    The workflows in ``finished`` are not read again, and newly found ones are added to it.
+    """
     parameters = {"state": old.kind, "queue": old.queue, "horizon": old.horizon}
     parameters |= {"limit": limit, "now": now}
     found: list[_Past] = []
-    checked, unfinished = set[UUID | None](), set[UUID]()
+    unfinished = set[UUID]()
     first = {"at": since, "id": UUID(int=0)}
     page = session.executor.fetch(OLD if since is None else _MORE_OLD, parameters | first)
     while True:
-        workflows = {job.workflow for job in page} - checked
-        checked |= workflows
+        workflows = {job.workflow for job in page if job.workflow} - finished - unfinished
         unfinished |= find_unfinished(session, workflows)
+        finished |= workflows - unfinished
         found += [job for job in page if job.workflow not in unfinished]
         if not page or len(page) < limit or len(found) >= limit:
             return found
@@ -429,14 +498,23 @@ def find_unfinished(session: Session, workflows: Iterable[UUID | None]) -> set[U
     return {row.id for row in rows}
 
 
-def _find_needed(session: Session, jobs: Sequence[EndedJob], *, now: datetime) -> set[UUID]:
-    """Return the ``jobs`` that an unfinished or requeueable job still needs."""
+def _find_needed(
+    session: Session, jobs: Sequence[EndedJob], known: dict[UUID, bool], *, now: datetime
+) -> set[UUID]:
+    """Return the ``jobs`` that an unfinished or requeueable job still needs.
+
+    ``known`` says for workflows and other jobs whether they are needed. New findings are added.
+    """
     needed, seen, rows = set[UUID](), set[UUID](), list[_Need]()
+    own = {job.id for job in jobs}
     left, fetch = {key for job in jobs for key in job if key}, session.executor.fetch
     for _ in range(GENERATIONS):
+        seen |= left
+        settled = (left - own) & known.keys()
+        needed |= {key for key in settled if known[key]}
+        left -= settled
         if not left:
             break
-        seen |= left
         held = fetch(_BY_HANDLES, {"names": [f"{HANDLE_PREFIX}{x}" for x in left]})
         found = [row._replace(needed=UUID(str(row.needed))) for row in held]
         found += [row for each in _NEEDS for row in fetch(each, {"ids": sorted(left)})]
@@ -448,6 +526,8 @@ def _find_needed(session: Session, jobs: Sequence[EndedJob], *, now: datetime) -
         left = {row.id for row in found} - seen - needed
     for _ in range(GENERATIONS if needed else 0):
         needed |= {row.needed for row in rows if row.id in needed}
+    if not left:  # A search that was cut short says nothing about its last generations.
+        known.update({key: key in needed for key in seen - own})
     return {job.id for job in jobs if not needed.isdisjoint(job)}
 
 

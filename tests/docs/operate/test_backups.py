@@ -10,7 +10,7 @@ from pathlib import Path
 import psycopg
 import pytest
 from django.core.management import call_command
-from django.db import connection
+from django.db import connection, transaction
 from django.utils import timezone
 
 import backwave_django as backwave
@@ -121,14 +121,14 @@ def test_resuming_everything_keeps_the_pause_of_one_queue():
 @pytest.mark.django_db
 def test_copied_jobs_can_be_reviewed_and_discarded(settings):
     Environment.objects.create(id=1, name="production")
+    settings.BACKWAVE = {"ENVIRONMENT": "staging"}
     with Harness() as harness:
         note.options(after=note.enqueue(1)).enqueue(2)
-        pump = PumpFactory.create(seen_at=timezone.now())
+        pump = PumpFactory.create(seen_at=timezone.now() - timedelta(hours=1))
         running = JobFactory.create(state="leased", run=1, wire_name=note.wire_name)
         LeaseFactory.create(
             job=running, pump_id=pump.pk, expires_at=timezone.now() + timedelta(minutes=1)
         )
-        settings.BACKWAVE = {"ENVIRONMENT": "staging"}
         manage(GUIDE.command("backwave_adopt"))
         assert "paused" in manage(GUIDE.command("backwave_status"))
         assert "1 job" in manage(GUIDE.command("--dry-run"))
@@ -145,6 +145,7 @@ def test_copied_jobs_can_be_reviewed_and_discarded(settings):
 def test_a_running_pump_halts_when_a_copy_is_restored_under_it(caplog):
     with RunningNode(HEARTBEAT_INTERVAL=0.05, LEASE_DURATION=60):
         until(Pump.objects.exists)
-        Environment.objects.create(id=1, name="production")
-        Pump.objects.all().delete()
+        with transaction.atomic():
+            Environment.objects.create(id=1, name="production")
+            Pump.objects.all().delete()
         until(lambda: "halted: The database belongs to" in caplog.text)

@@ -295,11 +295,11 @@ def test_a_halted_pump_starts_again_and_works_once_its_database_is_right(tmp_pat
 
     with RunningNode() as running:
         until(lambda: all(pump.vitals.is_well() for pump in running.node.pumps))
-        rename("backwave_settlequeue", "elsewhere")
+        rename("backwave_lease", "elsewhere")
         try:
             until(lambda: Pump.objects.filter(health="halted").exists())
         finally:
-            rename("elsewhere", "backwave_settlequeue")
+            rename("elsewhere", "backwave_lease")
         handle = note.enqueue(1)
         until(lambda: handle.refresh().state == "succeeded")
     assert running.code == DRAINED

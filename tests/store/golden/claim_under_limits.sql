@@ -26,7 +26,9 @@ WITH pick AS MATERIALIZED (
         AND (t.state = 'scheduled' AND t.queue = s.queue AND t.limit_key = s.key
           AND t.due_at <= %(now)s AND (t.deadline IS NULL OR t.deadline > %(now)s)) IS TRUE
       FOR UPDATE SKIP LOCKED) keyed
-    LIMIT s.wanted)) j LIMIT %(size)s),
+    LIMIT s.wanted)) j
+  WHERE NOT EXISTS (SELECT 1 FROM "backwave_environment" e WHERE e.id = 1 AND e.name <> %(environment)s) AND EXISTS (SELECT FROM pg_index i WHERE i.indrelid = 'backwave_environment'::regclass AND i.indisprimary)
+  LIMIT %(size)s),
 
 claimed AS (
   UPDATE "backwave_job" j SET state = 'leased', run = LEAST(j.run, 2147483646) + 1,

@@ -7,7 +7,7 @@ from django.db import connection
 
 from backwave_django.core.bounds import SWEEP_BATCH
 from backwave_django.jobs.ids import new_id
-from backwave_django.models import Job, Lease, SettleQueue
+from backwave_django.models import Dependency, Job, Lease, SettleQueue
 from backwave_django.store.report.dependents import settle_dependents
 from backwave_django.store.sql.statements import Statement
 from tests.store.plans import maintenance
@@ -59,6 +59,25 @@ def test_purge_reads_a_workflow_once_and_not_for_each_of_its_jobs(open_store, ha
     store = open_store()
     assert rows_read(store, lambda: store.purge(limit=300, now=LATER)) < 15 * 600
     assert Job.objects.count() == 301
+
+
+@postgres
+@pytest.mark.ci
+@pytest.mark.parametrize("has_join", [False, True])
+def test_later_batches_of_a_purge_do_not_read_the_workflow_again(open_store, has_join):
+    workflow = new_id()
+    ended(1_000, workflow=workflow, terminal_at=T0 - timedelta(days=1))
+    if has_join:
+        parents = list(Job.objects.all())
+        join = JobFactory.create(state="succeeded", workflow=workflow)
+        Dependency.objects.bulk_create(
+            DependencyFactory.build(parent=parent, child=join, settled=True) for parent in parents
+        )
+    store = open_store()
+    store.exact = False
+    store.purge(limit=10, now=LATER)
+    assert rows_read(store, lambda: store.purge(limit=10, now=LATER)) < 500
+    assert Job.objects.count() == 980 + has_join
 
 
 def test_purge_looks_past_the_jobs_of_an_unfinished_workflow(open_store):

@@ -233,7 +233,7 @@ def test_heartbeat_that_was_planned_over_empty_tables_reads_by_keys(store: PumpS
 
 @postgres
 def test_survey_steps_from_level_to_level(backlog: PumpStore) -> None:
-    found = plan(backlog, SURVEY, {"queues": ["default"], "now": T0})
+    found = plan(backlog, SURVEY, {"queues": ["default"], "now": T0, "environment": ""})
     assert walks(found) == []
     assert indexes(found) == {"backwave_job_claim", "backwave_job_claim_due"}
 

@@ -64,6 +64,10 @@ class PostgreSQL(Database):
         "policy": Word("substring(? FROM '^([0-9]{1,5}(;[0-9.e+-]+){4})')"),
     }
     has_lateral = True
+    environment_is_loaded = (
+        "EXISTS (SELECT FROM pg_index i"
+        " WHERE i.indrelid = 'backwave_environment'::regclass AND i.indisprimary)"
+    )
     has_now = True
     notify = Statement("SELECT pg_notify(%(channel)s, %(payload)s)")
     wait_for_limit = Statement(
