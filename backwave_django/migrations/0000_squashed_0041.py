@@ -1020,7 +1020,7 @@ UNUSED = [
 def finish_tables(apps, editor):
     """Do what the replaced migrations do in Python, as far as an empty database needs it."""
     storage.set_parameters(apps, editor)
-    cheaper_checks._reword(apps, editor)
+    cheaper_checks.shorten_checks(apps, editor)
     fit(apps, editor)
     several_limits.stop_old_pumps(apps, editor)
 

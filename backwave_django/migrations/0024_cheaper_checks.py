@@ -12,7 +12,7 @@ _CHECKS = {
 }
 
 
-def _reword(apps, schema_editor):
+def shorten_checks(apps, schema_editor):
     if schema_editor.connection.vendor != "postgresql":
         return
     table = schema_editor.quote_name(apps.get_model("backwave", "Job")._meta.db_table)
@@ -33,5 +33,5 @@ class Migration(migrations.Migration):
     dependencies = [("backwave", "0023_indexes_of_jobs")]
 
     operations = [
-        migrations.RunPython(_reword, migrations.RunPython.noop, hints={"model_name": "job"})
+        migrations.RunPython(shorten_checks, migrations.RunPython.noop, hints={"model_name": "job"})
     ]
