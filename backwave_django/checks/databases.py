@@ -191,6 +191,13 @@ def _pool_warnings(alias: str, values: Mapping[str, Any], config: conf.Config) -
     size = pool_capacity(values)
     if size is None:
         return
+    if not values.get("CONN_HEALTH_CHECKS"):
+        yield checks.Warning(
+            f'DATABASES["{alias}"] has a pool that does not check its connections. After a restart '
+            "of the database, jobs get dead connections and fail.",
+            hint='Set "CONN_HEALTH_CHECKS": True there.',
+            id="backwave.W082",
+        )
     for group in config.groups.values():
         needed = connections_needed(group, registry.all())
         if needed > size:

@@ -16,8 +16,7 @@ class Migration(migrations.Migration):
         migrations.CreateModel(
             name="Environment",
             fields=[
-                ("id", models.SmallIntegerField(primary_key=True, serialize=False)),
-                ("name", models.CharField(max_length=100)),
+                ("name", models.CharField(max_length=100, primary_key=True, serialize=False)),
             ],
             options={"default_permissions": ()},
         ),

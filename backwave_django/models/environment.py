@@ -4,13 +4,14 @@ from django.db import models
 
 
 class Environment(models.Model):
-    """The ``ENVIRONMENT`` setting of the pumps that may use this database. It has at most one row.
+    """The ``ENVIRONMENT`` setting of the pumps that may use this database.
 
-    The row is part of each dump, so the pumps of another environment can recognize a copy.
+    The row is part of each dump, so the pumps of another environment can recognize a copy. A
+    dump that is loaded into another environment's database adds a second row, which stops all
+    pumps.
     """
 
-    id = models.SmallIntegerField(primary_key=True)
-    name = models.CharField(max_length=100)
+    name = models.CharField(max_length=100, primary_key=True)
 
     class Meta:
         default_permissions = ()

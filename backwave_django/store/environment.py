@@ -7,18 +7,22 @@ from backwave_django.core.actions import Actor
 from backwave_django.core.bounds import ALL_QUEUES
 from backwave_django.core.durations import in_words
 from backwave_django.core.errors import ConfigurationError, StoreUnavailable
+from backwave_django.logs import SafeLogger
 from backwave_django.store.operators.audit import audited
 from backwave_django.store.operators.queues import pause
 from backwave_django.store.pumps import running_pumps
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
+logger = SafeLogger("backwave.store")
+
 _READ: Final = Statement(
-    "SELECT (SELECT e.name FROM {environment} e WHERE e.id = 1), {environment_is_loaded}"
+    """
+SELECT COALESCE((SELECT min(e.name) FROM {environment} e WHERE e.name <> %(name)s),
+  (SELECT min(e.name) FROM {environment} e)), {environment_is_loaded}
+"""
 )
-_REMEMBER: Final = Statement(
-    "INSERT INTO {environment} (id, name) VALUES (1, %(name)s) {or_nothing:id}"
-)
+_REMEMBER: Final = Statement("INSERT INTO {environment} (name) VALUES (%(name)s) {or_nothing:name}")
 _FORGET: Final = Statement("DELETE FROM {environment}")
 # These rows were copied. Their pumps run elsewhere.
 _DISMISS_PUMPS: Final = Statement(
@@ -33,10 +37,11 @@ def check_environment(session: Session, name: str | None, *, remember: bool = Fa
     With ``remember``, a database that belongs to none belongs to ``name`` from now on. Raises
     ``StoreUnavailable`` while a restore has yet to load the name.
     """
-    owner = _read(session)
+    owner = _read_owner(session, name)
     if owner is None and name is not None and remember:
         session.executor.execute(_REMEMBER, {"name": name})
-        owner = _read(session)  # Another environment may have been faster.
+        logger.warning("this database now belongs to the environment %r", name)
+        owner = _read_owner(session, name)  # Another environment may have been faster.
     if owner not in {None, name}:
         ours = "is not set" if name is None else f"is {name!r}"
         raise ConfigurationError(
@@ -54,7 +59,7 @@ def adopt(session: Session, name: str | None, *, actor: Actor, now: datetime) ->
     so that ends one lease duration after the dump was taken.
     """
     with audited(session, actor, now) as audit:
-        owner = _read(session)
+        owner = _read_owner(session, name)
         if owner in {None, name}:
             return None
         _refuse_running_pumps(session, owner, now=now)
@@ -77,10 +82,11 @@ def _refuse_running_pumps(session: Session, owner: str | None, *, now: datetime)
         )
 
 
-def _read(session: Session) -> str | None:
-    ((name, is_loaded),) = session.executor.fetch(_READ, {})
+def _read_owner(session: Session, name: str | None) -> str | None:
+    """Return the database's environment. If it has several, return one that is not ``name``."""
+    ((owner, is_loaded),) = session.executor.fetch(_READ, {"name": name or ""})
     if not is_loaded:
         raise StoreUnavailable(
             "the table backwave_environment has no primary key, so a restore has not finished"
         )
-    return None if name is None else str(name)
+    return None if owner is None else str(owner)

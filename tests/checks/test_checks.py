@@ -202,7 +202,12 @@ def test_database_without_statements_is_an_error(databases):
 
 def test_pool_that_is_smaller_than_the_group_is_warned_about(databases):
     pool = {"min_size": 1, "max_size": 3}
-    databases(ENGINE="django.db.backends.postgresql", NAME="x", OPTIONS={"pool": pool})
+    databases(
+        ENGINE="django.db.backends.postgresql",
+        NAME="x",
+        CONN_HEALTH_CHECKS=True,
+        OPTIONS={"pool": pool},
+    )
     with override_settings(BACKWAVE={"GROUPS": {"a": {"POOL_SIZE": 4, "PUMPS": 2}, "b": {}}}):
         small, other = check_databases()
     assert (small.id, other.id) == ("backwave.W005", "backwave.W005")
@@ -212,7 +217,12 @@ def test_pool_that_is_smaller_than_the_group_is_warned_about(databases):
 
 
 def test_pool_that_is_large_enough_is_clean(databases):
-    databases(ENGINE="django.db.backends.postgresql", NAME="x", OPTIONS={"pool": {"max_size": 20}})
+    databases(
+        ENGINE="django.db.backends.postgresql",
+        NAME="x",
+        CONN_HEALTH_CHECKS=True,
+        OPTIONS={"pool": {"max_size": 20}},
+    )
     with override_settings(BACKWAVE={}):
         assert check_databases() == []
 
@@ -221,16 +231,32 @@ def test_pool_needs_room_for_the_calls_of_async_jobs_alone(databases, job_types)
     async def body() -> None: ...
 
     job_types.add(JobType(body, Declaration(wire_name="shop.ask", queue="llm")))
-    databases(ENGINE="django.db.backends.postgresql", NAME="x", OPTIONS={"pool": {"max_size": 20}})
+    databases(
+        ENGINE="django.db.backends.postgresql",
+        NAME="x",
+        CONN_HEALTH_CHECKS=True,
+        OPTIONS={"pool": {"max_size": 20}},
+    )
     groups = {"llm": {"QUEUES": ["llm"], "POOL_SIZE": 1000}}
     with override_settings(BACKWAVE={"GROUPS": groups}):
         assert check_databases() == []
 
 
 def test_pool_with_its_own_default_is_warned_about(databases):
-    databases(ENGINE="django.db.backends.postgresql", NAME="x", OPTIONS={"pool": True})
+    databases(
+        ENGINE="django.db.backends.postgresql",
+        NAME="x",
+        CONN_HEALTH_CHECKS=True,
+        OPTIONS={"pool": True},
+    )
     with override_settings(BACKWAVE={}):
         assert ids(check_databases()) == ["backwave.W005"]
+
+
+def test_pool_without_health_checks_is_warned_about(databases):
+    databases(ENGINE="django.db.backends.postgresql", NAME="x", OPTIONS={"pool": {"max_size": 20}})
+    with override_settings(BACKWAVE={}):
+        assert ids(check_databases()) == ["backwave.W082"]
 
 
 POOLED = {

@@ -25,6 +25,7 @@ from backwave_django.core.actions import Actor
 from backwave_django.core.lifecycle.leases import Beat
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job, Lease, Limit, Pump, Queue, Schedule
+from backwave_django.models.environment import Environment
 from backwave_django.monitor.health import doctor
 from backwave_django.monitor.health.findings import FINDINGS
 from backwave_django.pumps.identity import this_process
@@ -428,6 +429,16 @@ def test_resuming_everything_lets_jobs_run():
     call_command("backwave_pause", "--all")
     follow(alert("paused_all").remedy)
     follow(alert("unserved").remedy)
+    assert_finished()
+
+
+@follows("alert environment")
+def test_adopting_a_copy_lets_jobs_run():
+    step.enqueue()
+    Environment.objects.create(name="production")
+    follow(alert("environment").remedy)
+    follow(alert("paused_all").remedy)
+    run_pumps()
     assert_finished()
 
 

@@ -29,7 +29,7 @@ def half_restored(transactional_db):
     with connection.cursor() as cursor:
         cursor.execute(f"ALTER TABLE {table} DROP CONSTRAINT {table}_pkey")
         yield
-        cursor.execute(f"ALTER TABLE {table} ADD PRIMARY KEY (id)")
+        cursor.execute(f"ALTER TABLE {table} ADD PRIMARY KEY (name)")
 
 
 @pytest.fixture
@@ -56,7 +56,7 @@ def assert_nothing_starts(store):
 
 @pytest.mark.parametrize("staging", [None, "staging"], indirect=True)
 def test_nothing_starts_in_the_database_of_another_environment(staging):
-    Environment.objects.create(id=1, name="production")
+    Environment.objects.create(name="production")
     assert_nothing_starts(staging)
 
 
@@ -74,18 +74,30 @@ def test_no_pump_registers_in_a_half_restored_database(half_restored, store, nam
     assert not Environment.objects.exists()
 
 
-def test_a_running_pump_shuts_down_when_the_database_gets_another_name():
+def test_a_running_pump_shuts_down_when_the_database_gets_another_name(caplog):
     with RunningNode(HEARTBEAT_INTERVAL=0.05, LEASE_DURATION=60):
         until(Pump.objects.exists)
         with transaction.atomic():
-            Environment.objects.create(id=1, name="production")
+            Environment.objects.create(name="production")
             note.enqueue(1)
         until(Pump.objects.filter(health="stopped").exists)
+        until(lambda: "shutting down this process: The database belongs to" in caplog.text)
     assert Job.objects.get().state == "scheduled"
 
 
+@pytest.mark.parametrize("staging", ["staging"], indirect=True)
+def test_a_dump_that_is_loaded_into_a_named_database_is_foreign(staging, settings):
+    settings.BACKWAVE = {"ENVIRONMENT": "staging"}
+    Environment.objects.bulk_create([Environment(name="staging"), Environment(name="test")])
+    assert_nothing_starts(staging)
+    with pytest.raises(CommandError, match="belongs to the environment 'test'"):
+        call_command("backwave_preflight")
+    call_command("backwave_adopt")
+    assert Environment.objects.get().name == "staging"
+
+
 def test_a_database_is_adopted_only_after_its_heartbeats_have_ended():
-    Environment.objects.create(id=1, name="production")
+    Environment.objects.create(name="production")
     PumpFactory.create(seen_at=timezone.now(), lease_seconds=60)
     with pytest.raises(CommandError, match=r"'production'.*try again in 1 min") as refusal:
         call_command("backwave_adopt")

@@ -33,16 +33,15 @@ class Command(DatabaseCommand):
             reason = " ".join(str(error).split())
             raise CommandError(f"Did not adopt the database {database}. {reason}") from error
         if owner is None:
-            self.stdout.write(
-                "The database belongs to no other environment, so nothing was changed. To pause "
-                "its jobs, run: manage.py backwave_pause --all"
+            raise CommandError(
+                f"The database {database} belongs to no other environment, so nothing was paused. "
+                "If it is a copy, run: manage.py backwave_pause --all"
             )
-        else:
-            self.stdout.write(
-                f"Adopted the database {database} from {owner!r}, and paused all queues and "
-                "schedules. Review or cancel the copied jobs, then run: "
-                "manage.py backwave_resume --all"
-            )
+        self.stdout.write(
+            f"Adopted the database {database} from {owner!r}, and paused all queues and "
+            "schedules. Review or cancel the copied jobs, then run: "
+            "manage.py backwave_resume --all"
+        )
 
 
 def _describe_database() -> str:

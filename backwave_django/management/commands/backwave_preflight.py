@@ -12,6 +12,7 @@ from backwave_django.jobs.declare import manifest
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.management.base import DatabaseCommand
 from backwave_django.management.manifests import FILE, print_changes, read_manifest
+from backwave_django.monitor.health.environment import environment_alerts
 from backwave_django.monitor.health.preflight import limits_that_gain_a_rate
 
 
@@ -41,6 +42,8 @@ class Command(DatabaseCommand):
         if options["manifest"] is not None:
             self._compare(Path(options["manifest"]))
             return
+        for alert in environment_alerts():
+            raise CommandError(f"{alert.text} {alert.remedy}")
         for key in limits_that_gain_a_rate():
             self.stdout.write(
                 f"An operator's limit of {key} has no rate, so a rate in the code will apply to it."

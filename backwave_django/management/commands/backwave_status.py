@@ -17,6 +17,7 @@ from backwave_django.conf import get_config
 from backwave_django.management.base import DatabaseCommand, print_alerts
 from backwave_django.management.terminal import Verbatim
 from backwave_django.monitor.database import read_in_time
+from backwave_django.monitor.health.environment import environment_alerts
 from backwave_django.monitor.limits import hold_text
 from backwave_django.store.sql.time_limits import StatementTimeout
 
@@ -69,7 +70,7 @@ class Command(DatabaseCommand):
             status = monitor.status(clock=clock)
             self.stdout.write(Verbatim(json.dumps(status, indent=2)))
             return bool(status["healthy"])
-        alerts = monitor.alerts(clock=clock)
+        alerts = (*environment_alerts(), *monitor.alerts(clock=clock))
         queues, pumps = monitor.queue_views(clock=clock), monitor.pump_views(clock=clock)
         print_alerts(self, alerts)
         self.stdout.write(f"{'queue':<24}{'running':>9}{'due':>9}{'later':>9}{'pumps':>7}")

@@ -21,6 +21,7 @@ from backwave_django.monitor.database import (
 )
 from backwave_django.monitor.formats import format_duration
 from backwave_django.monitor.health.alerts import alerts
+from backwave_django.monitor.health.environment import environment_alerts
 from backwave_django.monitor.health.findings import new_alert
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.health.preflight import find_stranded
@@ -47,6 +48,7 @@ def examine(*, node_clock: datetime) -> tuple[Alert, ...]:
     clock = database_clock()
     return (
         *_settings(),
+        *environment_alerts(),
         *_clock_alerts(clock, node_clock),
         *_standby_alerts(),
         *_snapshot_alerts(),

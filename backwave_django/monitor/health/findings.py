@@ -61,6 +61,7 @@ FINDINGS: Final = {
     # The admin never shows the following ones. They are from ``ALERTS`` and the doctor.
     "database": Finding(_FAILS),
     "migration": Finding(_FAILS),
+    "environment": Finding(_FAILS),
     "clock": Finding(_WARNS),
     "snapshot": Finding(_WARNS),
     "standby": Finding(_WARNS),

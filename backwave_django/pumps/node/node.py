@@ -16,8 +16,9 @@ from django.db.utils import Error as DatabaseError
 from backwave_django.alerting import checking
 from backwave_django.compat import private_apis
 from backwave_django.compat.health_file import HealthFile
-from backwave_django.conf import Config, GroupSettings
+from backwave_django.conf import Config, GroupSettings, get_config
 from backwave_django.core.driver.events import DeadPumpsFound, LostJobsFound
+from backwave_django.core.errors import ConfigurationError, StoreError
 from backwave_django.jobs.declare.registry import Notice, registry
 from backwave_django.jobs.runtime import services
 from backwave_django.logs import SafeLogger
@@ -49,6 +50,7 @@ from backwave_django.pumps.sessions.async_connections import AsyncAttemptConnect
 from backwave_django.pumps.sessions.connections import AttemptConnections
 from backwave_django.pumps.sessions.pool import Sessions
 from backwave_django.pumps.sessions.threads import close_with_threads
+from backwave_django.store import default_store
 from backwave_django.store.declared_schedules import sync_at_start
 from backwave_django.store.opening import open_pump_store, with_observers
 
@@ -226,7 +228,11 @@ class Node:
         if self._shutdown.asked:
             return
         if any(pump.driver is not None and pump.driver.draining for pump in self.pumps):
-            logger.info("an operator has shut down a pump, shutting down this process")
+            if problem := _find_environment_problem():
+                logger.error("shutting down this process: %s", problem)
+                self._gave_up = True  # A replacement would be refused.
+            else:
+                logger.info("an operator has shut down a pump, shutting down this process")
             self.drain()
         elif any(pump.has_worked for pump in self.pumps):  # A replacement would be just as large.
             self._check_memory()
@@ -376,3 +382,18 @@ class _AfterEachAttempt(AttemptObserver):
 def _sync_schedules_at_start(store: PumpStore, now: datetime) -> None:
     """Create the declared schedules that are missing from the database."""
     sync_at_start(store, only_missing=not settings.DEBUG, now=now)
+
+
+def _find_environment_problem() -> str | None:
+    """Return why pumps of this process may not use the database, or ``None``."""
+    config = get_config()
+    try:
+        default_store().check_environment(config.environment)
+    except ConfigurationError as error:
+        return str(error)
+    except StoreError:
+        logger.debug("could not read the database's environment", exc_info=True)
+    finally:
+        if not connections[config.database].in_atomic_block:
+            connections[config.database].close()
+    return None

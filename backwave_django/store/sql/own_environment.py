@@ -11,9 +11,7 @@ from typing import Final
 from backwave_django.store.sql.session import Session
 
 #: The database belongs to another environment than the parameter ``environment``.
-IS_FOREIGN: Final = (
-    "EXISTS (SELECT 1 FROM {environment} e WHERE e.id = 1 AND e.name <> %(environment)s)"
-)
+IS_FOREIGN: Final = "EXISTS (SELECT 1 FROM {environment} e WHERE e.name <> %(environment)s)"
 #: The database belongs to this environment, or it is certain that it belongs to none.
 IS_OWN: Final = f"NOT {IS_FOREIGN} AND {{environment_is_loaded}}"
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import psycopg
 import pytest
-from django.core.management import call_command
+from django.core.management import CommandError, call_command
 from django.db import connection, transaction
 from django.utils import timezone
 
@@ -120,7 +120,7 @@ def test_resuming_everything_keeps_the_pause_of_one_queue():
 
 @pytest.mark.django_db
 def test_copied_jobs_can_be_reviewed_and_discarded(settings):
-    Environment.objects.create(id=1, name="production")
+    Environment.objects.create(name="production")
     settings.BACKWAVE = {"ENVIRONMENT": "staging"}
     with Harness() as harness:
         note.options(after=note.enqueue(1)).enqueue(2)
@@ -138,7 +138,8 @@ def test_copied_jobs_can_be_reviewed_and_discarded(settings):
         manage(GUIDE.command("backwave_resume"))
         harness.advance(seconds=200)
     assert list(Job.objects.values_list("state", flat=True)) == ["cancelled"] * 3
-    assert "nothing was changed" in manage(GUIDE.command("backwave_adopt"))
+    with pytest.raises(CommandError, match="nothing was paused"):
+        call_command("backwave_adopt")
 
 
 @pytest.mark.django_db(transaction=True)
@@ -146,6 +147,6 @@ def test_a_running_pump_halts_when_a_copy_is_restored_under_it(caplog):
     with RunningNode(HEARTBEAT_INTERVAL=0.05, LEASE_DURATION=60):
         until(Pump.objects.exists)
         with transaction.atomic():
-            Environment.objects.create(id=1, name="production")
+            Environment.objects.create(name="production")
             Pump.objects.all().delete()
         until(lambda: "halted: The database belongs to" in caplog.text)

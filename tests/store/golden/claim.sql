@@ -9,7 +9,7 @@ level AS MATERIALIZED (
     AND NOT EXISTS (SELECT 1 FROM "backwave_queue" a WHERE a.name = '' AND a.paused AND (a.paused_until IS NULL OR a.paused_until > %(now)s)) AND NOT EXISTS (SELECT FROM "backwave_jobtypepause" u WHERE u.is_finished = false
       AND (u.paused_until IS NULL OR u.paused_until > %(now)s)
       AND (u.name = ANY (%(paused)s::text[])) IS NOT TRUE)
-    AND NOT EXISTS (SELECT 1 FROM "backwave_environment" e WHERE e.id = 1 AND e.name <> %(environment)s) AND EXISTS (SELECT FROM pg_index i WHERE i.indrelid = 'backwave_environment'::regclass AND i.indisprimary)
+    AND NOT EXISTS (SELECT 1 FROM "backwave_environment" e WHERE e.name <> %(environment)s) AND EXISTS (SELECT FROM pg_index i WHERE i.indrelid = 'backwave_environment'::regclass AND i.indisprimary)
     AND (SELECT c.key FROM "backwave_limit" c WHERE c.key = ('queue:' || l.queue)) IS NULL
     AND NOT EXISTS (SELECT FROM asked a CROSS JOIN LATERAL (
       SELECT FROM "backwave_job" k CROSS JOIN generate_series(1, (SELECT 1)) AS one_row

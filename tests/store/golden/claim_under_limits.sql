@@ -27,7 +27,7 @@ WITH pick AS MATERIALIZED (
           AND t.due_at <= %(now)s AND (t.deadline IS NULL OR t.deadline > %(now)s)) IS TRUE
       FOR UPDATE SKIP LOCKED) keyed
     LIMIT s.wanted)) j
-  WHERE NOT EXISTS (SELECT 1 FROM "backwave_environment" e WHERE e.id = 1 AND e.name <> %(environment)s) AND EXISTS (SELECT FROM pg_index i WHERE i.indrelid = 'backwave_environment'::regclass AND i.indisprimary)
+  WHERE NOT EXISTS (SELECT 1 FROM "backwave_environment" e WHERE e.name <> %(environment)s) AND EXISTS (SELECT FROM pg_index i WHERE i.indrelid = 'backwave_environment'::regclass AND i.indisprimary)
   LIMIT %(size)s),
 
 claimed AS (

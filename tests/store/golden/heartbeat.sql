@@ -10,7 +10,7 @@ WHERE id = %(pump)s AND id IN (
   SELECT p.id FROM "backwave_pump" p WHERE p.id = %(pump)s FOR UPDATE OF p SKIP LOCKED)
 RETURNING id;
 SELECT l.id, l.cancel_requested FROM "backwave_lease" l WHERE l.pump_id = %(pump)s;
-SELECT (SELECT p.drain_requested OR EXISTS (SELECT 1 FROM "backwave_environment" e WHERE e.id = 1 AND e.name <> %(environment)s)
+SELECT (SELECT p.drain_requested OR EXISTS (SELECT 1 FROM "backwave_environment" e WHERE e.name <> %(environment)s)
     FROM "backwave_pump" p WHERE p.id = %(pump)s) AS drain_requested,
   (SELECT count(*) FROM "backwave_pump" o JOIN "backwave_pump" p ON p.id = %(pump)s AND o.id <> p.id
     WHERE o.seen_at > %(since)s AND o.health = 'healthy' AND o.queues = p.queues) AS peers,

@@ -5,7 +5,7 @@ WITH RECURSIVE served(name, limited, hours) AS (
   FROM unnest(%(queues)s::text[]) AS s(value) LEFT JOIN "backwave_queue" q ON q.name = s.value
   WHERE (q.name IS NULL OR NOT q.paused OR q.paused_until <= %(now)s)
     AND NOT EXISTS (SELECT 1 FROM "backwave_queue" a WHERE a.name = '' AND a.paused AND (a.paused_until IS NULL OR a.paused_until > %(now)s))
-    AND NOT EXISTS (SELECT 1 FROM "backwave_environment" e WHERE e.id = 1 AND e.name <> %(environment)s) AND EXISTS (SELECT FROM pg_index i WHERE i.indrelid = 'backwave_environment'::regclass AND i.indisprimary)),
+    AND NOT EXISTS (SELECT 1 FROM "backwave_environment" e WHERE e.name <> %(environment)s) AND EXISTS (SELECT FROM pg_index i WHERE i.indrelid = 'backwave_environment'::regclass AND i.indisprimary)),
 plain_priority(queue, priority) AS (
   SELECT served.name, (SELECT j.priority FROM "backwave_job" j WHERE j.state = 'scheduled' AND j.limit_key IS NULL
     AND j.queue = served.name ORDER BY j.priority DESC LIMIT 1) FROM served

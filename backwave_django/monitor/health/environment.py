@@ -1,0 +1,26 @@
+"""The check for a database that belongs to another environment."""
+
+from collections.abc import Iterator
+
+from django.utils.translation import gettext as _
+
+from backwave_django.conf import get_config
+from backwave_django.core.errors import ConfigurationError
+from backwave_django.jobs.ports import Alert
+from backwave_django.monitor import remedies
+from backwave_django.monitor.database import connection
+from backwave_django.monitor.health.findings import new_alert
+from backwave_django.monitor.health.migrations import find_unapplied
+from backwave_django.store import default_store
+
+
+def environment_alerts() -> Iterator[Alert]:
+    """Yield an alert if pumps with this process's ``ENVIRONMENT`` would refuse the database."""
+    if "0040_environment" in find_unapplied(connection()):
+        return
+    try:
+        default_store().check_environment(get_config().environment)
+    except ConfigurationError as error:
+        remedy = _("Correct the setting. Or, if this is a copy, adopt it: %(command)s")
+        remedy %= {"command": remedies.command("backwave_adopt")}
+        yield new_alert("environment", error.problem, remedy)
