@@ -24,7 +24,7 @@ from uuid import UUID
 from django.db import transaction
 from django.db.models import F, QuerySet
 
-from backwave_django.compat.deprecation import warn
+from backwave_django.compat import deprecation
 from backwave_django.compat.limits import old_setter
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
@@ -473,7 +473,7 @@ def _old_input_function(name: str) -> Callable[..., Any]:
     def call(*args: Any, **kwargs: Any) -> Any:
         from backwave_django.store import inputs  # noqa: PLC0415 - not needed at startup
 
-        warn(f"operations.{name}()", "keep large values in your own models")
+        deprecation.warn(f"operations.{name}()", "keep large values in your own models")
         return getattr(inputs, name)(*args, **kwargs)
 
     return call

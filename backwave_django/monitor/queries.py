@@ -95,6 +95,7 @@ from backwave_django.monitor.queues import (
     known_queues,
     known_wire_names,
     queue_names,
+    queue_pauses,
     queue_view,
     queue_views,
     queues_in_use,

@@ -141,6 +141,13 @@ def is_paused(queue: Queue, *, now: datetime) -> bool:
     return queue.paused and (queue.paused_until is None or queue.paused_until > now)
 
 
+def queue_pauses(names: Sequence[str], *, clock: datetime) -> dict[str, Queue]:
+    """Return, for each of these queues that is paused, its own pause or that of all queues."""
+    rows = Queue.objects.using(get_config().database).filter(pk__in=[*names, ALL_QUEUES])
+    pauses = {row.name: row for row in rows if is_paused(row, now=clock)}
+    return {name: pause for name in names if (pause := pauses.get(name) or pauses.get(ALL_QUEUES))}
+
+
 def queue_views(
     *,
     clock: datetime,

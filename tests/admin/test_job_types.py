@@ -76,7 +76,7 @@ def test_list_shows_the_most_failures_first_and_how_long_runs_took(person):
     count(5, name="ever", period=ALL_TIME)
     client = person(VIEW)
     rows = client.get(LIST).context["rows"]
-    figures = {view.name: astuple(runs) for view, _url, runs, _chart in rows}
+    figures = {view.name: astuple(runs) for view, _url, runs, _chart, _buttons in rows}
     assert next(iter(figures)) == "elsewhere"
     assert figures["elsewhere"] == ("4", "75 %", True, ("1.7 s", "2.9 s"), ("6.7 ms", "6.2 s"))
     assert figures["tests.admin.export"][:4] == ("900", "0 %", False, ("200 ms", "290 ms"))
@@ -95,7 +95,7 @@ def test_list_takes_the_same_statements_for_any_number_of_types_and_shows_the_wo
         with CaptureQueriesContext(connection) as captured:
             client.get(LIST)
         counts.append(len(captured))
-    assert counts[0] == counts[1] <= 6
+    assert counts[0] == counts[1] <= 7
     monkeypatch.setattr(job_types, "MAX_SHOWN", 30)
     response = client.get(LIST)
     assert len(response.context["rows"]) == 30

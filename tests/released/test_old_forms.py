@@ -75,7 +75,7 @@ def test_wrong_value_of_an_old_setting_is_refused(given):
 @pytest.mark.vendor("postgresql")
 def test_pumps_listen_on_the_direct_url(configure, database_url):
     config = configure(POOLER="transaction", DIRECT_URL=f"{database_url}?options=-c%20my.way%3D1")
-    listener = _listener(config, pumps=())
+    listener = _listener(config, is_resting=lambda: False)
     with listener._connect() as listening:
         assert listening.execute("SHOW my.way").fetchone() == ("1",)
     listener.close()

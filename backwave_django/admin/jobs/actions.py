@@ -246,11 +246,13 @@ def _explain_blocked(chosen: JobSelection) -> Iterator[str]:
     for name, pause in monitor.paused_types(clock=clock).items():
         if name in names:
             yield monitor.paused_text(pause, clock=clock, details=chosen.sees_queues)
-    for view in monitor.queue_views(clock=clock, names=chosen.queues()):
-        if view.paused and view.switches is not None:
-            yield monitor.paused_text(view.switches, clock=view.clock, details=chosen.sees_queues)
-        elif not view.pumps:
-            yield _("No running pump serves queue %(queue)s.") % {"queue": view.name}
+    pauses = monitor.queue_pauses(chosen.queues(), clock=clock)
+    pumps = monitor.pump_views(clock=clock, gone=False)
+    for queue in chosen.queues():
+        if queue in pauses:
+            yield monitor.paused_text(pauses[queue], clock=clock, details=chosen.sees_queues)
+        elif not any(pump.serves(queue) for pump in pumps):
+            yield _("No running pump serves queue %(queue)s.") % {"queue": queue}
 
 
 def _explain_messages(chosen: JobSelection) -> Iterator[str]:

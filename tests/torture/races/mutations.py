@@ -185,7 +185,12 @@ MUTATIONS = (
     Mutation(
         "a parent is not queued beside a row that another is about to remove",
         checks.edge_left_over_by_two_is_settled_all_the_same,
-        (_QUEUED_ROWS_ARE_TRUSTED,),
+        (
+            Swap(
+                r"(WHERE d\.parent_id = o\.id AND NOT d\.settled LIMIT 1\) IS NOT NULL)",
+                r"\1 AND o.id NOT IN (SELECT parent_id FROM backwave_settlequeue)",
+            ),
+        ),
     ),
     Mutation(
         "a parent is not queued beside a row that another may take",
