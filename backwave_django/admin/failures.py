@@ -1,4 +1,4 @@
-"""The page of failures: each error with its jobs, its first occurrence and its actions."""
+"""The Failures page: each error with its jobs, its first occurrence and its actions."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ from backwave_django.monitor.formats import format_distance, format_number
 #: The maximum number of failures on the page.
 MAX_SHOWN: Final = 50
 #: The maximum number of characters that the page shows of a message.
-_MAX_CHARS: Final = 400
+_MAX_MESSAGE_CHARS: Final = 400
 #: The height of the highest bar, as the template draws them.
-_HEIGHT: Final = 24
+_MAX_BAR_HEIGHT: Final = 24
 
 
 class FailureBar(Struct, frozen=True):
@@ -46,7 +46,7 @@ class FailureBar(Struct, frozen=True):
 
 
 class MessageRow(Struct, frozen=True):
-    """One error message on the admin's failures page, with its job count and its actions."""
+    """One error message on the Failures page, with its job count and its actions."""
 
     number: str
     text: str
@@ -55,7 +55,7 @@ class MessageRow(Struct, frozen=True):
 
 
 class FailureListRow(Struct, frozen=True):
-    """One row of the admin's failures page: the jobs of a type that failed in the same way."""
+    """One row of the Failures page: the jobs of a type that failed in the same way."""
 
     row: monitor.FailureRow
     first_seen: object
@@ -87,8 +87,10 @@ class ErrorGroup(Struct, frozen=True):
     failures: Sequence[FailureListRow]
 
 
-def _acknowledge(row: monitor.FailureRow, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
-    if not operations.acknowledge_failure(row.key, **by):
+def _acknowledge_failure(
+    row: monitor.FailureRow, _values: Mapping[str, Any], **actor_and_now: Any
+) -> ActionMessage:
+    if not operations.acknowledge_failure(row.key, **actor_and_now):
         return unchanged(_("the failure no longer exists"))
     return ActionMessage(_("Acknowledged the failure of %(type)s.") % {"type": row.wire_name})
 
@@ -102,7 +104,7 @@ ACKNOWLEDGE: Final[Action[monitor.FailureRow]] = Action(
         "failure stops and comes back, the page says so."
     ),
     applies_to=lambda row: not row.is_acknowledged,
-    run=_acknowledge,
+    run=_acknowledge_failure,
 )
 
 
@@ -114,8 +116,8 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return the template context: the failures with the most jobs, grouped by exception."""
-        found = monitor.failure_groups(now=clock)
-        rows = sorted(found, key=lambda row: row.is_acknowledged)[:MAX_SHOWN]
+        all_failures = monitor.failure_groups(now=clock)
+        rows = sorted(all_failures, key=lambda row: row.is_acknowledged)[:MAX_SHOWN]
         trials = monitor.failure_trials(rows)
         messages = monitor.failure_messages(rows) if rows and sees_sensitive(request) else {}
         samples = monitor.failure_samples(messages)
@@ -124,11 +126,13 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         for row in rows:
             extras = messages.get(row.key, ()), samples.get(row.key), trials.get(row.key)
             errors.setdefault(row.error, []).append(
-                self._to_row(request, row, *extras, is_paused=row.wire_name in paused, clock=clock)
+                self._build_list_row(
+                    request, row, *extras, is_paused=row.wire_name in paused, clock=clock
+                )
             )
         return {
-            "errors": [_group(error, shown) for error, shown in errors.items()],
-            "left_out": len(found) - len(rows),
+            "errors": [_build_error_group(error, list_rows) for error, list_rows in errors.items()],
+            "left_out": len(all_failures) - len(rows),
             "sees_jobs": has_perm(request, "view_job"),
             "sees_texts": sees_sensitive(request),
         }
@@ -142,13 +146,13 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
     def about(self, target: monitor.FailureRow, *, clock: datetime) -> About:
         """Describe a failure for the confirmation page: its error and its number of jobs."""
         row = FailureGroup(pk=target.key, wire_name=target.wire_name, error_class=target.error)
-        return About(row, [target.error, " · ".join(_counts(target))])
+        return About(row, [target.error, " · ".join(_describe_job_counts(target))])
 
     def row_url(self, key: object) -> str:
         """Return the URL of a failure's anchor on the page."""
         return f"{self.url('changelist')}#failure-{key}"
 
-    def _to_row(
+    def _build_list_row(
         self,
         request: HttpRequest,
         row: monitor.FailureRow,
@@ -160,46 +164,50 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         clock: datetime,
     ) -> FailureListRow:
         query = urlencode({"type": row.wire_name, "fingerprint": row.fingerprint})
-        name = FailureGroup(pk=row.key, wire_name=row.wire_name, error_class=row.error)
-        url, shown = (
+        group = FailureGroup(pk=row.key, wire_name=row.wire_name, error_class=row.error)
+        url, shown_messages = (
             f"{self.url('changelist', model='job')}?{query}",
             messages[: monitor.MAX_MESSAGES],
         )
-        others = max(row.total.number - sum(each.number for each in shown), 0)
+        other_job_count = max(
+            row.total.number - sum(message.number for message in shown_messages), 0
+        )
         return FailureListRow(
             messages=[
                 MessageRow(
-                    number=format_number(each.number),
-                    text=_cut(each.text) or _("No message"),
-                    jobs_url=f"{url}&message={each.code}",
-                    job_actions=_job_actions(request, each)
-                    if row.total.number > each.number
+                    number=format_number(message.number),
+                    text=_truncate_message(message.text) or _("No message"),
+                    jobs_url=f"{url}&message={message.code}",
+                    job_actions=_permitted_bulk_actions(request, message)
+                    if row.total.number > message.number
                     else (),
                 )
-                for each in shown
+                for message in shown_messages
             ],
-            others=monitor.Capped(others, row.total.more),
+            others=monitor.Capped(other_job_count, row.total.more),
             row=row,
             first_seen=cells.instant(row.first_at, now=clock),
             last_seen=cells.instant(row.last_at, now=clock),
             back=cells.instant(row.back_at, now=clock),
             acknowledged=cells.instant(row.acknowledged_at, now=clock),
-            bars=_bars(row.hours),
+            bars=_build_hourly_bars(row.hours),
             jobs_url=url,
-            trial="" if trial is None else _trial_text(trial, clock=clock),
+            trial="" if trial is None else _describe_trial_requeue(trial, clock=clock),
             rest=None if trial is None else trial.rest,
             sample_url="" if sample is None else self.url("change", sample.job_id, model="job"),
             sample="" if sample is None else excerpt(sample),
             causes=() if sample is None else sample.causes,
-            job_actions=_job_actions(request, row),
+            job_actions=_permitted_bulk_actions(request, row),
             buttons=[
-                *self._type_buttons(request, RESUME if is_paused else PAUSE, row.wire_name),
-                *self.buttons(request, row, name),
+                *self._job_type_buttons(request, RESUME if is_paused else PAUSE, row.wire_name),
+                *self.buttons(request, row, group),
             ],
             is_paused=is_paused,
         )
 
-    def _type_buttons(self, request: HttpRequest, action: Action[Any], name: str) -> list[Button]:
+    def _job_type_buttons(
+        self, request: HttpRequest, action: Action[Any], name: str
+    ) -> list[Button]:
         """Return the button of an action on the job type ``name``, if the user may take it."""
         if not (has_perm(request, "view_jobtype") and has_perm(request, action.permission)):
             return []
@@ -208,17 +216,20 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
 
 
 def excerpt(sample: monitor.Sample) -> str:
-    """Return the last frames and the error of the traceback, or the message if it has no frames."""
+    """Return the last frames of a traceback and its error.
+
+    If the traceback has no frames, this returns the error message.
+    """
     lines = (sample.traceback or "").rstrip().splitlines()
     frames = [number for number, line in enumerate(lines) if line.startswith('  File "')]
     if not frames:
-        return _cut(sample.message or "")
+        return _truncate_message(sample.message or "")
     start = frames[-2:][0]
     end = next((n for n in range(frames[-1], len(lines)) if lines[n][:1].strip()), len(lines))
-    return "\n".join([*lines[start:end], _cut("\n".join(lines[end:]))])
+    return "\n".join([*lines[start:end], _truncate_message("\n".join(lines[end:]))])
 
 
-def _trial_text(trial: monitor.Trial, *, clock: datetime) -> str:
+def _describe_trial_requeue(trial: monitor.Trial, *, clock: datetime) -> str:
     text = ngettext(
         "%(who)s requeued %(number)d job %(span)s ago: %(succeeded)d succeeded, %(failed)d failed "
         "again, %(waiting)d not run yet.",
@@ -226,52 +237,52 @@ def _trial_text(trial: monitor.Trial, *, clock: datetime) -> str:
         "again, %(waiting)d not run yet.",
         trial.number,
     )
-    words = {
+    params = {
         **trial._asdict(),
         "who": trial.actor_name,
         "span": format_distance(clock - trial.at),
     }
-    return text % {**words, "number": trial.number}
+    return text % {**params, "number": trial.number}
 
 
-def _cut(text: str) -> str:
-    return text if len(text) <= _MAX_CHARS else f"{text[:_MAX_CHARS]}…"
+def _truncate_message(text: str) -> str:
+    return text if len(text) <= _MAX_MESSAGE_CHARS else f"{text[:_MAX_MESSAGE_CHARS]}…"
 
 
-def _job_actions(
+def _permitted_bulk_actions(
     request: HttpRequest, row: monitor.FailureRow | monitor.FailureMessage
 ) -> list[Action[Any]]:
     """Return the bulk actions (requeue, cancel) that the user may take on a failure's jobs."""
-    wanted = {"requeue": row.dead, "cancel": row.retrying}
+    job_counts = {"requeue": row.dead, "cancel": row.retrying}
     return [
         action
         for action in JOB_ACTIONS
-        if wanted.get(action.name)
+        if job_counts.get(action.name)
         and has_perm(request, "view_job")
         and has_perm(request, action.permission)
     ]
 
 
-def _counts(row: monitor.FailureRow) -> Iterator[str]:
+def _describe_job_counts(row: monitor.FailureRow) -> Iterator[str]:
     if row.dead:
         yield _("%(count)s failed for good") % {"count": row.dead}
     if row.retrying:
         yield _("%(count)s being retried") % {"count": row.retrying}
 
 
-def _group(error: str, failures: Sequence[FailureListRow]) -> ErrorGroup:
+def _build_error_group(error: str, failures: Sequence[FailureListRow]) -> ErrorGroup:
     module, _dot, name = error.rpartition(".")
-    number = sum(each.row.total.number for each in failures)
-    more = any(each.row.total.more for each in failures)
+    number = sum(failure.row.total.number for failure in failures)
+    more = any(failure.row.total.more for failure in failures)
     return ErrorGroup(name, module, monitor.Capped(number, more=more), failures)
 
 
-def _bars(hours: Sequence[int]) -> list[FailureBar]:
+def _build_hourly_bars(hours: Sequence[int]) -> list[FailureBar]:
     """Return a bar for each hour in which jobs failed, the last hour at the right."""
     maximum = max(hours)
     bars = []
     for age, number in enumerate(hours):
         if number:
-            height = max(2, round(_HEIGHT * number / maximum))
-            bars.append(FailureBar((len(hours) - 1 - age) * 5, _HEIGHT - height, height))
+            height = max(2, round(_MAX_BAR_HEIGHT * number / maximum))
+            bars.append(FailureBar((len(hours) - 1 - age) * 5, _MAX_BAR_HEIGHT - height, height))
     return bars

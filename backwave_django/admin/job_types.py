@@ -35,11 +35,11 @@ from backwave_django.models import JobType
 MAX_SHOWN: Final = 200
 
 
-def _run(view: monitor.TypeView, values: Mapping[str, Any], **by: Any) -> ActionMessage:
+def _run(view: monitor.TypeView, values: Mapping[str, Any], **actor_and_now: Any) -> ActionMessage:
     if view.runnable is None:
         return unchanged(_("this job type cannot be run here: its code needs schedulable=True"))
     call = call_of(view.runnable, values)
-    job_id = operations.run_job_type(view.name, call.args, call.kwargs, **by)
+    job_id = operations.run_job_type(view.name, call.args, call.kwargs, **actor_and_now)
     return ActionMessage(
         _("Enqueued a job of type %(type)s.") % {"type": view.name}, key=str(job_id)
     )
@@ -65,8 +65,10 @@ def _pause(
     return ActionMessage(_("Paused job type %(type)s.") % {"type": view.name})
 
 
-def _resume(view: monitor.TypeView, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
-    if not operations.resume_job_type(view.name, **by):
+def _resume_job_type(
+    view: monitor.TypeView, _values: Mapping[str, Any], **actor_and_now: Any
+) -> ActionMessage:
+    if not operations.resume_job_type(view.name, **actor_and_now):
         return unchanged(_("the job type is not paused"))
     return ActionMessage(_("Resumed job type %(type)s.") % {"type": view.name})
 
@@ -99,7 +101,7 @@ RESUME: Final[Action[monitor.TypeView]] = Action(
     effect=gettext_lazy("Jobs of this type start again immediately, in their usual order."),
     applies_to=lambda view: view.pause is not None,
     reason_required=True,
-    run=_resume,
+    run=_resume_job_type,
 )
 
 
@@ -110,7 +112,10 @@ class JobTypeAdmin(OnePageAdmin, ActingAdmin):
     kind = "job_type"
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
-        """Return a row for each job type. Paused types and failing types come first."""
+        """Return a row for each job type.
+
+        Paused types and failing types come first.
+        """
         from backwave_django.admin.display import charts, history  # noqa: PLC0415
 
         span = history.chosen_span(request)
@@ -142,9 +147,13 @@ class JobTypeAdmin(OnePageAdmin, ActingAdmin):
         return monitor.type_view(key, clock=clock, span=history.chosen_span(request))
 
     def about(self, target: monitor.TypeView, *, clock: datetime) -> About:
-        """Describe a job type for the confirmation page: its docstring's summary and its queue."""
+        """Describe a job type for the confirmation page.
+
+        The description has the summary of its docstring and its queue.
+        """
         return About(
-            JobType(pk=target.name), [*_description(target), *_pause_notes(target, clock=clock)]
+            JobType(pk=target.name),
+            [*_describe_job_type(target), *_describe_pause(target, clock=clock)],
         )
 
     def details(
@@ -154,14 +163,14 @@ class JobTypeAdmin(OnePageAdmin, ActingAdmin):
         from backwave_django.admin.display import history  # noqa: PLC0415
 
         query = urlencode({"type": target.name})
-        jobs = f"{self.url('changelist', model='job')}?{query}"
+        jobs_url = f"{self.url('changelist', model='job')}?{query}"
         return {
             "title": target.name,
-            "description": _description(target),
-            "pause_notes": _pause_notes(target, clock=clock),
+            "description": _describe_job_type(target),
+            "pause_notes": _describe_pause(target, clock=clock),
             **history.context(target.history),
             "buttons": self.buttons(request, target, JobType(pk=target.name)),
-            "jobs_url": jobs if has_perm(request, "view_job") else "",
+            "jobs_url": jobs_url if has_perm(request, "view_job") else "",
             "back": self.url("changelist"),
         }
 
@@ -172,7 +181,7 @@ class JobTypeAdmin(OnePageAdmin, ActingAdmin):
         return super().url_after(request, key)
 
 
-def _pause_notes(view: monitor.TypeView, *, clock: datetime) -> list[str]:
+def _describe_pause(view: monitor.TypeView, *, clock: datetime) -> list[str]:
     if view.pause is None:
         return []
     return [
@@ -180,18 +189,18 @@ def _pause_notes(view: monitor.TypeView, *, clock: datetime) -> list[str]:
     ]
 
 
-def _description(view: monitor.TypeView) -> list[str]:
-    known = view.declared
-    if known is None:
+def _describe_job_type(view: monitor.TypeView) -> list[str]:
+    job_type = view.declared
+    if job_type is None:
         return [_("Only other processes know this job type.")]
-    text = inspect.getdoc(known)
-    queue = _("Jobs of this type go to queue %(queue)s.") % {"queue": known.queue}
+    docstring = inspect.getdoc(job_type)
+    queue = _("Jobs of this type go to queue %(queue)s.") % {"queue": job_type.queue}
     overridden = [
         _('%(option)s is %(value)s. Set by BACKWAVE["JOB_OPTIONS"]["%(key)s"], over the code.')
-        % {"option": option, "value": _format_option(known.option(option)), "key": key}
-        for option, key in known.set_by.items()
+        % {"option": option, "value": _format_option(job_type.option(option)), "key": key}
+        for option, key in job_type.set_by.items()
     ]
-    summary = text.split("\n\n")[:1] if text else []
+    summary = docstring.split("\n\n")[:1] if docstring else []
     return [*summary, queue, *overridden]
 
 

@@ -1,4 +1,4 @@
-"""The page of limits, and the actions that set one and lift a hold."""
+"""The Limits page, and the actions that set one and lift a hold."""
 
 from __future__ import annotations
 
@@ -79,9 +79,9 @@ class LimitForm(ActionForm):
         """Return the initial values: the operator's limit, not the one from code or settings."""
         if target is None:
             return {}
-        number, rate = _read_operator_limit(_key_of(target))
-        shown = replace(rate, strict=False) if is_strict(rate) else rate
-        return {"number": number, "rate": shown or ""}
+        number, rate = _read_operator_limit(_get_limit_key(target))
+        shown_rate = replace(rate, strict=False) if is_strict(rate) else rate
+        return {"number": number, "rate": shown_rate or ""}
 
 
 class KeyLimitForm(LimitForm):
@@ -98,7 +98,7 @@ class KeyLimitForm(LimitForm):
     field_order = ("key",)
 
 
-def _key_of(target: Limited) -> str:
+def _get_limit_key(target: Limited) -> str:
     return target.key if isinstance(target, monitor.LimitView) else target.limit.key
 
 
@@ -107,24 +107,24 @@ def _read_operator_limit(key: str) -> Cap:
     return UNLIMITED if row is None else Cap(row.limit, stored_rate(row.rate))
 
 
-def _change(key: str, values: Mapping[str, Any], **by: Any) -> bool:
-    """Set a limit; return whether that changed anything."""
+def _change(key: str, values: Mapping[str, Any], **actor_and_now: Any) -> bool:
+    """Set a limit from the values of a form, and return whether that changed anything."""
     change: CapChange = {"number": values["number"], "rate": values["rate"].strip() or None}
     if values["strict"] is not None:
         change["strict"] = values["strict"]
     before = _read_operator_limit(key)
     if changed_cap(before, change) == before:
-        effective = monitor.limit_views([key], clock=by["now"])[key].cap
+        effective = monitor.limit_views([key], clock=actor_and_now["now"])[key].cap
         # A rate may be strict because of one that it overrides. ``set_limit`` explains that.
         if not (values["strict"] is False and is_strict(effective.rate)):
             return False
-    operations.set_limit(key, **change, **by)
+    operations.set_limit(key, **change, **actor_and_now)
     return True
 
 
-def _set(target: Limited, values: Mapping[str, Any], **by: Any) -> ActionMessage:
-    key = _key_of(target)
-    if not _change(key, values, **by):
+def _set_limit(target: Limited, values: Mapping[str, Any], **actor_and_now: Any) -> ActionMessage:
+    key = _get_limit_key(target)
+    if not _change(key, values, **actor_and_now):
         return unchanged(_("this limit is already set"))
     queue = queue_of(key)
     if queue is None:
@@ -132,19 +132,21 @@ def _set(target: Limited, values: Mapping[str, Any], **by: Any) -> ActionMessage
     return ActionMessage(_("Changed the limit of queue %(queue)s.") % {"queue": queue})
 
 
-def _add(_nothing: None, values: Mapping[str, Any], **by: Any) -> ActionMessage:
+def _add(_target: None, values: Mapping[str, Any], **actor_and_now: Any) -> ActionMessage:
     key = monitor.read_limit_key(values["key"])
     if queue_of(key) is not None:
         raise InvalidOption("key", key, _("set the limit of a queue on the page of all queues"))
     if _read_operator_limit(key) != UNLIMITED:
         raise InvalidOption("key", key, _("this key has a limit. Change it from the list"))
-    if not _change(key, values, **by):
+    if not _change(key, values, **actor_and_now):
         raise InvalidOption("number", None, _("enter a concurrency limit, a rate limit or both"))
     return ActionMessage(_("Set the limit of %(key)s.") % {"key": key}, key=key)
 
 
-def _lift(target: monitor.LimitView, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
-    if not operations.lift_hold(target.key, **by):
+def _lift_hold(
+    target: monitor.LimitView, _values: Mapping[str, Any], **actor_and_now: Any
+) -> ActionMessage:
+    if not operations.lift_hold(target.key, **actor_and_now):
         return unchanged(_("this key is not on hold"))
     return ActionMessage(_("Lifted the hold of key %(key)s.") % {"key": target.key})
 
@@ -154,14 +156,14 @@ def _make_set_action(name: str, permission: str) -> Action[Any]:
         name=name,
         permission=permission,
         label=gettext_lazy("Set limit"),
-        effect=_EFFECT,
+        effect=_SET_LIMIT_EFFECT,
         form=LimitForm,
         reason_required=True,
-        run=_set,
+        run=_set_limit,
     )
 
 
-_EFFECT: Final = gettext_lazy(
+_SET_LIMIT_EFFECT: Final = gettext_lazy(
     "The limit applies to new starts. Running jobs continue. An empty field means: as set in "
     "BACKWAVE, in code or by a pattern."
 )
@@ -171,7 +173,7 @@ ADD: Final[Action[None]] = Action(
     name="add",
     permission="set_limit",
     label=gettext_lazy("Add limit"),
-    effect=_EFFECT,
+    effect=_SET_LIMIT_EFFECT,
     form=KeyLimitForm,
     reason_required=True,
     run=_add,
@@ -183,7 +185,7 @@ LIFT: Final[Action[monitor.LimitView]] = Action(
     effect=gettext_lazy("Jobs with this key can start again. Each job keeps its own due time."),
     applies_to=lambda target: target.hold is not None,
     reason_required=True,
-    run=_lift,
+    run=_lift_hold,
 )
 
 
@@ -195,29 +197,32 @@ class LimitAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
     kind = "limit_key"
 
     def get_urls(self) -> list[URLPattern]:
-        """Return the URL patterns, with a redirect from the old address of the form."""
-        view = self.admin_site.admin_view(self._redirect_old_address)
+        """Return the URL patterns, with a redirect from the form's old URL."""
+        view = self.admin_site.admin_view(self._redirect_old_url)
         return [path("set/", view, name="backwave_limit_set"), *super().get_urls()]
 
-    def _redirect_old_address(self, request: HttpRequest) -> HttpResponse:
+    def _redirect_old_url(self, request: HttpRequest) -> HttpResponse:
         warn("The admin's address limit/set/?key=KEY", "use limit/KEY/set/")
         key = request.GET.get("key")
         return redirect(self.url(SET.name, key) if key else self.url("add"))
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return the template context: all limits, or those that start with the search term."""
-        beginning = request.GET.get("q", "").strip()
-        limits = monitor.known_limits(beginning.removesuffix("*"), clock=clock)
+        prefix = request.GET.get("q", "").strip()
+        limits = monitor.known_limits(prefix.removesuffix("*"), clock=clock)
         return {
             "limits": [self._row(request, view) for view in limits],
-            "beginning": beginning,
+            "beginning": prefix,
             "add_url": self.url("add") if self.has_add_permission(request) else "",
         }
 
     def get_target(
         self, request: HttpRequest, key: str, *, clock: datetime
     ) -> monitor.LimitView | None:
-        """Return the limit of a limit key, or ``None`` for a queue, which has its own action."""
+        """Return the limit of a limit key.
+
+        Returns ``None`` for the key of a queue, because queues have their own action.
+        """
         return monitor.limit_views([key], clock=clock)[key] if queue_of(key) is None else None
 
     def about(self, target: monitor.LimitView, *, clock: datetime) -> About:
@@ -230,7 +235,9 @@ class LimitAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         from backwave_django.monitor.limits import unknown_key_notes  # noqa: PLC0415
 
         queue = queue_of(view.key)
-        starts = [at for at in (view.next_start, view.hold and view.hold.until) if at]
+        starts = [
+            start_at for start_at in (view.next_start, view.hold and view.hold.until) if start_at
+        ]
         return {
             "view": view,
             "name": view.key if queue is None else _("Queue %(queue)s") % {"queue": queue},

@@ -55,18 +55,18 @@ class BackwaveJobsAdminMixin:
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
     ) -> HttpResponse:
         """Render the row's change form with a section that lists the jobs about that row."""
-        form = super().render_change_form  # type: ignore[misc]  # of the ModelAdmin beside this
-        response: HttpResponse = form(request, context, *args, **kwargs)
+        render_form = super().render_change_form  # type: ignore[misc]  # of the ModelAdmin beside this
+        response: HttpResponse = render_form(request, context, *args, **kwargs)
         row = context.get("original")
-        sees = has_perm(request, "view_job") and self.admin_site.is_registered(Job)
-        if row is None or not sees or not isinstance(response, TemplateResponse):
+        may_see_jobs = has_perm(request, "view_job") and self.admin_site.is_registered(Job)
+        if row is None or not may_see_jobs or not isinstance(response, TemplateResponse):
             return response
         try:
-            text = about_text(row)
+            reference = about_text(row)
         except InvalidOption:  # its key is too long for any job to be about it
             return response
         page = response.resolve_template(response.template_name)
-        section = _section(self.admin_site, text, pauses=has_perm(request, "view_queue"))
+        section = _section(self.admin_site, reference, pauses=has_perm(request, "view_queue"))
         response.context_data = {
             **(response.context_data or {}),
             "backwave": {"page": page, **section},
@@ -75,34 +75,37 @@ class BackwaveJobsAdminMixin:
         return response
 
 
-def _section(site: admin.AdminSite, text: str, *, pauses: bool) -> dict[str, Any]:
+def _section(site: admin.AdminSite, reference: str, *, pauses: bool) -> dict[str, Any]:
     clock = monitor.database_clock()
-    found: Sequence[monitor.JobAbout] | None = None
+    related_jobs: Sequence[monitor.JobAbout] | None = None
     with suppress(StatementTimeout), statement_timeout():
-        found = monitor.jobs_about(text, clock=clock, pauses=pauses)
-    every = reverse(f"admin:{APP}_job_changelist", current_app=site.name)
+        related_jobs = monitor.jobs_about(reference, clock=clock, pauses=pauses)
+    changelist_url = reverse(f"admin:{APP}_job_changelist", current_app=site.name)
     return {
-        "timed_out": found is None,
-        "jobs": [_row(site, each, clock) for each in found or ()],
-        "every": f"{every}?{urlencode({'about': text})}",
-        "live": any(each.job.terminal_at is None for each in found or ()),
+        "timed_out": related_jobs is None,
+        "jobs": [_row(site, related_job, clock) for related_job in related_jobs or ()],
+        "every": f"{changelist_url}?{urlencode({'about': reference})}",
+        "live": any(related_job.job.terminal_at is None for related_job in related_jobs or ()),
     }
 
 
-def _row(site: admin.AdminSite, each: monitor.JobAbout, clock: datetime) -> Row:
-    job = each.job
+def _row(site: admin.AdminSite, related_job: monitor.JobAbout, clock: datetime) -> Row:
+    job = related_job.job
     return Row(
         name=job.wire_name,
         url=reverse(f"admin:{APP}_job_change", args=[job.pk], current_app=site.name),
         badge=cells.job_badge(job),
         when=cells.instant(job.terminal_at or job.created_at, now=clock),
-        reason=each.reason,
+        reason=related_job.reason,
     )
 
 
-def subject_url(site: admin.AdminSite, request: HttpRequest, text: str) -> str:
-    """Return the admin URL of a row such as ``shop.order:42``, or ``""`` if it is not viewable."""
-    label, _colon, key = text.partition(":")
+def subject_url(site: admin.AdminSite, request: HttpRequest, reference: str) -> str:
+    """Return the admin URL of an object such as ``shop.order:42``.
+
+    Returns ``""`` if the user cannot view it in this admin site.
+    """
+    label, _colon, key = reference.partition(":")
     if not key:
         return ""
     try:

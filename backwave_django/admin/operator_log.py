@@ -1,4 +1,4 @@
-"""The read-only pages of the operator log."""
+"""The read-only pages of the audit log."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The overview page: alerts with their actions, and current activity."""
+"""The dashboard: alerts with their actions, and current activity."""
 
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
@@ -28,9 +28,9 @@ from backwave_django.store.sql.time_limits import StatementTimeout
 #: The number of alerts that are visible without a click.
 MAX_ALERTS: Final = 5
 #: How long jobs are due before their queue gets a note, if ``MAX_WAIT`` is not set.
-_NOTABLE_WAIT: Final = timedelta(minutes=5)
+_DEFAULT_BACKLOG_AGE: Final = timedelta(minutes=5)
 #: The permission to see each part of the page.
-_VIEW: Final = {
+_VIEW_PERMISSIONS: Final = {
     "jobs": "view_job",
     "queue": "view_queue",
     "pump": "view_pump",
@@ -40,7 +40,10 @@ _VIEW: Final = {
 
 
 class Link(Struct, frozen=True):
-    """A link under an alert. With ``action``, it is a button that acts on the jobs at ``url``."""
+    """A link under an alert.
+
+    With ``action``, it is a button that acts on the jobs at ``url``.
+    """
 
     label: str
     url: str
@@ -48,7 +51,10 @@ class Link(Struct, frozen=True):
 
 
 class AlertRow(Struct, frozen=True):
-    """One alert on the page. ``headline`` is its first sentence, and ``text`` is the rest."""
+    """One alert on the page.
+
+    ``headline`` is its first sentence, and ``text`` is the rest.
+    """
 
     headline: str
     text: str
@@ -60,7 +66,10 @@ class AlertRow(Struct, frozen=True):
 
 
 class Tile(Struct, frozen=True):
-    """A box with one number on the overview. ``url`` is empty if the user may not follow it."""
+    """A box with one number on the dashboard.
+
+    ``url`` is empty if the user may not follow it.
+    """
 
     label: str
     number: object
@@ -70,25 +79,33 @@ class Tile(Struct, frozen=True):
 
 
 def panel(request: HttpRequest) -> dict[str, Any]:
-    """Return the overview's template context. It reads nothing for a user without permissions."""
-    sees = {kind: has_perm(request, permission) for kind, permission in _VIEW.items()}
-    sees["log"] = has_perm(request, "view_operatoraction")
-    if not any(sees.values()):
+    """Return the dashboard's template context.
+
+    For a user without permissions, this reads nothing from the database.
+    """
+    visible_sections = {
+        kind: has_perm(request, permission) for kind, permission in _VIEW_PERMISSIONS.items()
+    }
+    visible_sections["log"] = has_perm(request, "view_operatoraction")
+    if not any(visible_sections.values()):
         return {"sees": {}}
     try:
         with statement_timeout():
-            found = monitor.overview(
+            overview = monitor.overview(
                 clock=monitor.database_clock(),
                 span=history.chosen_span(request, default="1h"),
                 sensitive=sees_sensitive(request),
-                names_jobs=sees["jobs"],
+                names_jobs=visible_sections["jobs"],
             )
     except StatementTimeout:
-        return {"sees": sees, "timed_out": True}
-    return {"sees": sees, **_Panel(request, found, sees).context()}
+        return {"sees": visible_sections, "timed_out": True}
+    return {
+        "sees": visible_sections,
+        **_DashboardBuilder(request, overview, visible_sections).context(),
+    }
 
 
-def _has_ended_jobs(alert: Alert) -> bool:
+def _is_about_failed_jobs(alert: Alert) -> bool:
     return FINDINGS[alert.code].severity is Severity.HARMS
 
 
@@ -99,42 +116,46 @@ def _hidden_alerts_row(alerts: Sequence[Alert]) -> AlertRow:
         len(alerts),
     )
     advice = _("Ask somebody with more permissions to look at this page.")
-    bad = any(alert.severe for alert in alerts)
-    return AlertRow(text % {"count": len(alerts)}, advice, remedy="", bad=bad, links=())
+    is_severe = any(alert.severe for alert in alerts)
+    return AlertRow(text % {"count": len(alerts)}, advice, remedy="", bad=is_severe, links=())
 
 
-class _Panel:
-    def __init__(self, request: HttpRequest, found: Overview, sees: dict[str, bool]) -> None:
+class _DashboardBuilder:
+    def __init__(
+        self, request: HttpRequest, overview: Overview, visible_sections: dict[str, bool]
+    ) -> None:
         self._request = request
-        self._found = found
-        self._sees = sees
+        self._found = overview
+        self._visible_sections = visible_sections
 
     def context(self) -> dict[str, Any]:
-        found, clock = self._found, self._found.clock
-        rows = [self._alert(alert) for alert in found.alerts if self._may_see(alert)]
-        if hidden := [alert for alert in found.alerts if not self._may_see(alert)]:
+        overview, clock = self._found, self._found.clock
+        rows = [
+            self._build_alert_row(alert) for alert in overview.alerts if self._may_see_alert(alert)
+        ]
+        if hidden := [alert for alert in overview.alerts if not self._may_see_alert(alert)]:
             rows.append(_hidden_alerts_row(hidden))
-        rows += self._waiting_queues()
-        marks = [mark for mark in found.marks if self._sees[mark.source]]
-        causes = self._url("failuregroup", "changelist")
+        rows += self._backlog_alert_rows()
+        marks = [mark for mark in overview.marks if self._visible_sections[mark.source]]
+        failures_url = self._url("failuregroup", "changelist")
         return {
-            "found": found,
+            "found": overview,
             "alerts": rows[:MAX_ALERTS],
             "more_alerts": rows[MAX_ALERTS:],
-            "tiles": list(self._tiles()),
-            **history.context(found.activity, marks),
+            "tiles": list(self._build_tiles()),
+            **history.context(overview.activity, marks),
             "failures": [
-                (row, f"{causes}#failure-{row.key}", cells.instant(row.last_at, now=clock))
-                for row in found.failures
-                if self._sees["failures"]
+                (row, f"{failures_url}#failure-{row.key}", cells.instant(row.last_at, now=clock))
+                for row in overview.failures
+                if self._visible_sections["failures"]
             ],
             "queues": [
                 (
                     view,
-                    self._jobs(queue=view.name),
+                    self._job_list_url(queue=view.name),
                     cells.instant(view.counts.oldest_due, now=clock),
                 )
-                for view in found.queues
+                for view in overview.queues
             ],
             "running": [
                 (
@@ -142,7 +163,7 @@ class _Panel:
                     self._url("job", "change", lease.job_id),
                     monitor.format_duration(clock - lease.acquired_at),
                 )
-                for lease in found.running
+                for lease in overview.running
             ],
             "schedules": [
                 (
@@ -151,18 +172,18 @@ class _Panel:
                     cells.instant(view.next_at, now=clock),
                     runs_chart(view.runs),
                 )
-                for view in found.schedules
+                for view in overview.schedules
             ],
-            "actions": [(cells.instant(entry.at, now=clock), entry) for entry in found.actions],
+            "actions": [(cells.instant(entry.at, now=clock), entry) for entry in overview.actions],
         }
 
-    def _may_see(self, alert: Alert) -> bool:
+    def _may_see_alert(self, alert: Alert) -> bool:
         audience = FINDINGS[alert.code].audience
         return all(has_perm(self._request, f"view_{model}") for model in audience)
 
-    def _alert(self, alert: Alert) -> AlertRow:
+    def _build_alert_row(self, alert: Alert) -> AlertRow:
         headline, stop, text = alert.text.partition(". ")
-        links = tuple(self._links(alert))
+        links = tuple(self._alert_links(alert))
         # These remedies only repeat their buttons.
         has_button = alert.code in {"failing", "paused"} and any(
             link.action or alert.code == "paused" for link in links[:1]
@@ -171,19 +192,24 @@ class _Panel:
             headline=headline + stop.rstrip(),
             text=text,
             remedy="" if has_button else alert.remedy,
-            bad=alert.severe or _has_ended_jobs(alert),
+            bad=alert.severe or _is_about_failed_jobs(alert),
             links=links,
             key=f"{alert.code} {alert.about}",
         )
 
-    def _waiting_queues(self) -> Iterator[AlertRow]:
-        """Yield a note for each queue that has no alert, but whose jobs have been due for long."""
-        found, text = self._found, _("Jobs in queue %(queue)s have been due for %(span)s.")
-        named = {alert.about for alert in found.alerts}
-        for view in found.queues if self._sees["queue"] else ():
-            waited = found.clock - (view.counts.oldest_due or found.clock)
-            is_quiet = view.opens_at or not view.pumps or ("queue", view.name) in named
-            if is_quiet or waited <= (max_wait_of(view.name) or _NOTABLE_WAIT):
+    def _backlog_alert_rows(self) -> Iterator[AlertRow]:
+        """Yield a note for each queue with a backlog.
+
+        These are the queues that have no alert, but whose jobs have been due for a long time.
+        """
+        overview, text = self._found, _("Jobs in queue %(queue)s have been due for %(span)s.")
+        alerted_subjects = {alert.about for alert in overview.alerts}
+        for view in overview.queues if self._visible_sections["queue"] else ():
+            waited = overview.clock - (view.counts.oldest_due or overview.clock)
+            is_explained = (
+                view.opens_at or not view.pumps or ("queue", view.name) in alerted_subjects
+            )
+            if is_explained or waited <= (max_wait_of(view.name) or _DEFAULT_BACKLOG_AGE):
                 continue
             cause = _("Its pumps have free slots. The page of each job says what it waits for.")
             if view.is_full:
@@ -192,15 +218,15 @@ class _Panel:
             links = tuple(self._queue_links("starved" if view.is_full else "", view.name))
             yield AlertRow(headline, cause, "", bad=False, links=links, key=f"due {view.name}")
 
-    def _links(self, alert: Alert) -> Iterator[Link]:
+    def _alert_links(self, alert: Alert) -> Iterator[Link]:
         """Yield the links of an alert, the most useful one first."""
         kind, key = alert.about or ("", "")
         if kind == "jobs":
             jobs = f"{self._url('job', 'changelist')}?{key}"
-            if _has_ended_jobs(alert) and has_perm(self._request, "requeue_job"):
+            if _is_about_failed_jobs(alert) and has_perm(self._request, "requeue_job"):
                 yield Link(_("Requeue jobs…"), jobs, action="requeue")
             yield Link(_("Show jobs"), jobs)
-            if self._sees["failures"]:
+            if self._visible_sections["failures"]:
                 yield Link(_("Show error messages"), self._url("failuregroup", "changelist"))
         elif kind == "queue":
             yield from self._queue_links(alert.code, key)
@@ -214,7 +240,7 @@ class _Panel:
     def _paused_type_links(self, name: str) -> Iterator[Link]:
         if has_perm(self._request, "pause_jobtype"):
             yield Link(_("Resume job type…"), self._url("jobtype", "resume", name))
-        if jobs := self._jobs(state="scheduled", type=name):
+        if jobs := self._job_list_url(state="scheduled", type=name):
             yield Link(_("Show jobs"), jobs)
 
     def _schedule_links(self, code: str, name: str) -> Iterator[Link]:
@@ -231,7 +257,7 @@ class _Panel:
             yield Link(_("Resume queue…"), self._url("queue", "resume", queue))
         if not queue:
             yield Link(_("Show queues"), self._url("queue", "changelist"))
-        elif jobs := self._jobs(state="scheduled", queue=queue):
+        elif jobs := self._job_list_url(state="scheduled", queue=queue):
             if (
                 code == "unserved"
                 and group_for(queue) is None
@@ -239,44 +265,52 @@ class _Panel:
             ):
                 yield Link(_("Change queue…"), jobs, action="move")
             if code in {"hung", "starved"}:
-                yield Link(_("Show running jobs"), self._jobs(state="leased"))
+                yield Link(_("Show running jobs"), self._job_list_url(state="leased"))
             yield Link(_("Show jobs"), jobs)
 
-    def _tiles(self) -> Iterator[Tile]:
-        found = self._found
-        slots = sum(view.pump.pool_size for view in found.pumps)
-        since = found.activity.total.at.isoformat()
-        dead = found.counts[JobState.DEAD_LETTERED]
+    def _build_tiles(self) -> Iterator[Tile]:
+        overview = self._found
+        slots = sum(view.pump.pool_size for view in overview.pumps)
+        since = overview.activity.total.at.isoformat()
+        dead = overview.counts[JobState.DEAD_LETTERED]
         yield Tile(
             _("Running"),
-            found.counts[JobState.LEASED],
+            overview.counts[JobState.LEASED],
             _("of %(count)s slots") % {"count": format_number(slots)},
-            self._jobs(state="leased"),
+            self._job_list_url(state="leased"),
         )
-        oldest = found.oldest_due
-        waiting = "" if oldest is None else monitor.format_duration(found.clock - oldest)
+        oldest = overview.oldest_due
+        waiting = "" if oldest is None else monitor.format_duration(overview.clock - oldest)
         yield Tile(
             _("Due"),
-            found.due,
+            overview.due,
             _("oldest: %(span)s") % {"span": waiting} if waiting else "",
-            self._jobs(state="scheduled", timing="due"),
+            self._job_list_url(state="scheduled", timing="due"),
         )
         yield Tile(
             _("Succeeded"),
-            format_number(found.activity.total.succeeded),
-            found.activity.span.label,
-            self._jobs(state="succeeded", since=since),
+            format_number(overview.activity.total.succeeded),
+            overview.activity.span.label,
+            self._job_list_url(state="succeeded", since=since),
         )
         yield Tile(
-            _("Dead-lettered"), dead, _("in all"), self._jobs(state="dead_lettered"), bad=bool(dead)
+            _("Dead-lettered"),
+            dead,
+            _("in all"),
+            self._job_list_url(state="dead_lettered"),
+            bad=bool(dead),
         )
-        pumps = self._url("pump", "changelist") if self._sees["pump"] else ""
-        lacking = bool(found.due) and not found.pumps and any(each.severe for each in found.alerts)
-        yield Tile(_("Pumps"), len(found.pumps), _("running"), pumps, bad=lacking)
+        pumps = self._url("pump", "changelist") if self._visible_sections["pump"] else ""
+        lacks_pumps = (
+            bool(overview.due)
+            and not overview.pumps
+            and any(alert.severe for alert in overview.alerts)
+        )
+        yield Tile(_("Pumps"), len(overview.pumps), _("running"), pumps, bad=lacks_pumps)
 
-    def _jobs(self, **conditions: str) -> str:
+    def _job_list_url(self, **conditions: str) -> str:
         """Return the URL of the filtered job list, or ``""`` if the user may not see it."""
-        if not self._sees["jobs"]:
+        if not self._visible_sections["jobs"]:
             return ""
         return f"{self._url('job', 'changelist')}?{urlencode(conditions)}"
 

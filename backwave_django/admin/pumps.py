@@ -1,4 +1,4 @@
-"""The page of pumps, and the action that shuts one down gracefully."""
+"""The Pumps page, and the action that shuts one down gracefully."""
 
 from __future__ import annotations
 
@@ -20,8 +20,10 @@ from backwave_django.jobs.ids import as_id
 from backwave_django.monitor.formats import format_number
 
 
-def _drain(view: monitor.PumpView, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
-    if not operations.drain(view.pump.pk, **by):
+def _drain_pump(
+    view: monitor.PumpView, _values: Mapping[str, Any], **actor_and_now: Any
+) -> ActionMessage:
+    if not operations.drain(view.pump.pk, **actor_and_now):
         return unchanged(_("the pump has stopped"))
     text = _("Asked pump %(pump)s to shut down. The shutdown begins at its next heartbeat.")
     return ActionMessage(text % {"pump": view.pump})
@@ -37,7 +39,7 @@ DRAIN: Final[Action[monitor.PumpView]] = Action(
     ),
     applies_to=lambda view: view.claims,
     reason_required=True,
-    run=_drain,
+    run=_drain_pump,
 )
 
 
@@ -48,7 +50,10 @@ class PumpAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
     kind = "pump"
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
-        """Return the template context with a row for each pump. Pumps that take jobs are first."""
+        """Return the template context with a row for each pump.
+
+        Pumps that take jobs are first.
+        """
         views = sorted(monitor.pump_views(clock=clock), key=lambda view: not view.claims)
         if not sees_sensitive(request):
             monitor.hide_problems(views)

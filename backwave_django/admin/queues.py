@@ -1,4 +1,4 @@
-"""The page of queues, and its actions: pause, resume, limit and set a window."""
+"""The Queues page, and its actions: pause, resume, limit and set a window."""
 
 from __future__ import annotations
 
@@ -51,13 +51,17 @@ def _pause(
     return ActionMessage(_("Paused queue %(queue)s.") % {"queue": queue.name})
 
 
-def _resume(queue: monitor.QueueView, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
-    operations.resume(queue.name, **by)
+def _resume_queue(
+    queue: monitor.QueueView, _values: Mapping[str, Any], **actor_and_now: Any
+) -> ActionMessage:
+    operations.resume(queue.name, **actor_and_now)
     return ActionMessage(_("Resumed queue %(queue)s.") % {"queue": queue.name})
 
 
-def _open(queue: monitor.QueueView, values: Mapping[str, Any], **by: Any) -> ActionMessage:
-    operations.open_queue(queue.name, values["window"].strip() or None, **by)
+def _open(
+    queue: monitor.QueueView, values: Mapping[str, Any], **actor_and_now: Any
+) -> ActionMessage:
+    operations.open_queue(queue.name, values["window"].strip() or None, **actor_and_now)
     return ActionMessage(_("Changed the window of queue %(queue)s.") % {"queue": queue.name})
 
 
@@ -82,7 +86,7 @@ ACTIONS: Final[tuple[Action[monitor.QueueView], ...]] = (
         effect=gettext_lazy("Jobs of this queue start again immediately."),
         applies_to=lambda queue: queue.has_own_pause,
         reason_required=True,
-        run=_resume,
+        run=_resume_queue,
     ),
     SET_FOR_QUEUE,
     Action(
@@ -111,20 +115,20 @@ class QueueAdmin(OnePageAdmin, ActingAdmin):
         from backwave_django.admin.display.charts import attempts_chart  # noqa: PLC0415
 
         views = monitor.worst_first(monitor.queue_views(clock=clock))
-        hour = monitor.histories(monitor.SPANS["1h"], clock=clock, by="queue")
+        last_hour = monitor.histories(monitor.SPANS["1h"], clock=clock, by="queue")
         rows = [
             (
                 view,
-                attempts_chart(hour[view.name]),
+                attempts_chart(last_hour[view.name]),
                 self.url("change", view.name),
-                _notes(view),
+                _describe_queue_restrictions(view),
                 cells.instant(view.counts.oldest_due, now=clock),
                 self.buttons(request, view, Queue(pk=view.name)),
             )
             for view in views
         ]
         waiting = monitor.waiting_shares([view.name for view in views], now=clock)
-        shares = [(each, cells.instant(each.due_at, now=clock)) for each in waiting]
+        shares = [(share, cells.instant(share.due_at, now=clock)) for share in waiting]
         return {
             "queues": rows,
             "shares": shares,
@@ -146,24 +150,26 @@ class QueueAdmin(OnePageAdmin, ActingAdmin):
         """Return the template context of a queue's page: its state and its charts."""
         from backwave_django.admin.display import history  # noqa: PLC0415
 
-        found = monitor.history(history.chosen_span(request), clock=clock, queue=target.name)
-        jobs = f"{self.url('changelist', model='job')}?{urlencode({'queue': target.name})}"
+        queue_history = monitor.history(
+            history.chosen_span(request), clock=clock, queue=target.name
+        )
+        jobs_url = f"{self.url('changelist', model='job')}?{urlencode({'queue': target.name})}"
         return {
             "title": target.name,
             "description": self.about(target, clock=clock).facts,
-            **history.context(found),
+            **history.context(queue_history),
             "buttons": self.buttons(request, target, Queue(pk=target.name)),
-            "jobs_url": jobs if has_perm(request, "view_job") else "",
+            "jobs_url": jobs_url if has_perm(request, "view_job") else "",
             "back": self.url("changelist"),
         }
 
     def about(self, target: monitor.QueueView, *, clock: datetime) -> About:
         """Describe a queue for the confirmation page: job counts, pause, window and limits."""
         counts = _("%(due)s due, %(running)s running") % target.counts._asdict()
-        return About(Queue(pk=target.name), [counts, *_notes(target)])
+        return About(Queue(pk=target.name), [counts, *_describe_queue_restrictions(target)])
 
 
-def _notes(view: monitor.QueueView) -> list[str]:
+def _describe_queue_restrictions(view: monitor.QueueView) -> list[str]:
     clock, notes = view.clock, []
     if view.pause_of_all is not None:
         notes.append(monitor.paused_text(view.pause_of_all, clock=clock))

@@ -26,22 +26,25 @@ from backwave_django.jobs.payload.documents import read_json
 Parameter = inspect.Parameter
 
 #: What a field returns for JSON's ``null``, because ``None`` stands for an empty field.
-_NULL: Final = object()
+_JSON_NULL: Final = object()
 
 
 class JsonField(forms.CharField):
-    """A form field for JSON. Unlike Django's, it does not treat ``[]``, ``{}`` or null as empty."""
+    """A form field for JSON.
+
+    Unlike Django's, it does not treat ``[]``, ``{}`` or null as empty.
+    """
 
     def clean(self, value: Any) -> Any:
         """Return the value of the JSON, or ``None`` for an empty field."""
         text = super().clean(value)
         try:
-            found = read_json(text, option="") if text else None
+            parsed = read_json(text, option="") if text else None
         except InvalidOption as error:
             raise forms.ValidationError(
                 _("This is %(problem)s.") % {"problem": error.hint}
             ) from None
-        return _NULL if text and found is None else found
+        return _JSON_NULL if text and parsed is None else parsed
 
 
 class _DurationField(forms.DurationField):
@@ -55,10 +58,10 @@ class _DurationField(forms.DurationField):
 
 
 #: The prefix that separates the fields of arguments from the field of the reason.
-_PREFIX: Final = "argument-"
+_ARGUMENT_FIELD_PREFIX: Final = "argument-"
 #: Only named parameters can have a field.
-_UNNAMED: Final = frozenset({Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD})
-_FIELDS: Final[Mapping[object, Callable[..., forms.Field]]] = {
+_VARIADIC_KINDS: Final = frozenset({Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD})
+_FIELD_CLASS_BY_TYPE: Final[Mapping[object, Callable[..., forms.Field]]] = {
     str: forms.CharField,
     int: forms.IntegerField,
     float: forms.FloatField,
@@ -69,7 +72,7 @@ _FIELDS: Final[Mapping[object, Callable[..., forms.Field]]] = {
     time: forms.TimeField,
     timedelta: _DurationField,
 }
-_EXAMPLES: Final[Mapping[object, str]] = {
+_EXAMPLE_BY_TYPE: Final[Mapping[object, str]] = {
     date: "2027-03-01",
     datetime: "2027-03-01 14:30",
     time: "14:30",
@@ -83,20 +86,23 @@ class RunForm(ActionForm):
     For an empty field, the job gets the parameter's default, or ``None`` if there is no default.
     """
 
-    def __init__(self, data: Any, *, target: monitor.TypeView, **about: Any) -> None:
-        super().__init__(data, target=target, **about)
+    def __init__(self, data: Any, *, target: monitor.TypeView, **kwargs: Any) -> None:
+        super().__init__(data, target=target, **kwargs)
         if target.runnable is not None:
             self._job_type = target.runnable
             reason = self.fields.pop("reason")
-            self.fields |= {_PREFIX + name: each for name, each in _fields(target.runnable).items()}
+            self.fields |= {
+                _ARGUMENT_FIELD_PREFIX + name: field
+                for name, field in _fields(target.runnable).items()
+            }
             self.fields["reason"] = reason
 
     def clean(self) -> None:
         """Check the value of each JSON field against the type of its job parameter."""
         for name, field in self.fields.items():
             value = self.cleaned_data.get(name)
-            if isinstance(field, JsonField) and value is not None and value is not _NULL:
-                key = name.removeprefix(_PREFIX)
+            if isinstance(field, JsonField) and value is not None and value is not _JSON_NULL:
+                key = name.removeprefix(_ARGUMENT_FIELD_PREFIX)
                 try:
                     self.cleaned_data[name] = typed_arguments(self._job_type, {key: value})[key]
                 except forms.ValidationError as error:
@@ -105,22 +111,24 @@ class RunForm(ActionForm):
     def field_of(self, error: UsageError) -> str:
         """Return the name of the form field whose argument caused ``error``, or ``""``."""
         if isinstance(error, UnserializableValue):
-            names = (name.removeprefix(_PREFIX) for name in self.fields)
-            return next((_PREFIX + name for name in names if repr(name) in error.path), "")
+            names = (name.removeprefix(_ARGUMENT_FIELD_PREFIX) for name in self.fields)
+            return next(
+                (_ARGUMENT_FIELD_PREFIX + name for name in names if repr(name) in error.path), ""
+            )
         return super().field_of(error)
 
 
 def call_of(job_type: JobType[..., Any], values: Mapping[str, Any]) -> inspect.BoundArguments:
     """Return the values of a ``RunForm`` as arguments for the job function."""
     signature = job_type.parameters.signature
-    given = {
-        name: None if value is _NULL else value
+    arguments = {
+        name: None if value is _JSON_NULL else value
         for name, parameter in signature.parameters.items()
-        if parameter.kind not in _UNNAMED
-        for value in [values[_PREFIX + name]]
+        if parameter.kind not in _VARIADIC_KINDS
+        for value in [values[_ARGUMENT_FIELD_PREFIX + name]]
         if value is not None or parameter.default is Parameter.empty
     }
-    return inspect.BoundArguments(signature, given)
+    return inspect.BoundArguments(signature, arguments)
 
 
 def typed_arguments(job_type: JobType[..., Any], arguments: Any) -> Any:
@@ -129,88 +137,96 @@ def typed_arguments(job_type: JobType[..., Any], arguments: Any) -> Any:
     Raises ``ValidationError`` for a value that is not of its type. Whether the function takes these
     arguments at all is checked later.
     """
-    names = getattr(inspect.unwrap(job_type), "__globals__", {})
+    namespace = getattr(inspect.unwrap(job_type), "__globals__", {})
     parameters = job_type.parameters.signature.parameters
 
-    def typed(name: str, value: object) -> object:
+    def convert(name: str, value: object) -> object:
         parameter = parameters.get(name)
-        if parameter is None or parameter.kind in _UNNAMED or value is parameter.default:
+        if parameter is None or parameter.kind in _VARIADIC_KINDS or value is parameter.default:
             return value
-        kind, may_be_none = _kind_of(parameter, names)
+        annotation, may_be_none = _resolve_parameter_type(parameter, namespace)
         try:
-            return None if value is None and may_be_none else _convert_argument(value, kind)
+            return None if value is None and may_be_none else _convert_argument(value, annotation)
         except (forms.ValidationError, InvalidOption):
             message = _("The argument %(name)s must be of type %(kind)s.")
-            words = {"name": name, "kind": inspect.formatannotation(kind)}
-            raise forms.ValidationError(message, params=words) from None
+            params = {"name": name, "kind": inspect.formatannotation(annotation)}
+            raise forms.ValidationError(message, params=params) from None
 
     if isinstance(arguments, list):
         named = zip_longest(job_type.parameters.ordered[: len(arguments)], arguments, fillvalue="")
-        return [typed(name, value) for name, value in named]
+        return [convert(name, value) for name, value in named]
     if isinstance(arguments, dict):
-        return {name: typed(name, value) for name, value in arguments.items()}
+        return {name: convert(name, value) for name, value in arguments.items()}
     return arguments
 
 
-def _convert_argument(value: Any, kind: Any) -> object:
-    origin, inner = get_origin(kind) or kind, get_args(kind)
+def _convert_argument(value: Any, annotation: Any) -> object:
+    origin, type_args = get_origin(annotation) or annotation, get_args(annotation)
     if origin is bool:
         return flag(str(value), "")
     if origin is list and isinstance(value, list):
-        return [_convert_argument(item, inner[0]) for item in value] if inner else value
-    if type(value) is origin or (origin is Literal and value in inner):
+        return [_convert_argument(item, type_args[0]) for item in value] if type_args else value
+    if type(value) is origin or (origin is Literal and value in type_args):
         return value
-    if origin in _FIELDS and isinstance(value, str | int | float):
-        return _FIELDS[origin]().clean(str(value))
-    if origin in {*_FIELDS, list, dict, Literal}:
+    if origin in _FIELD_CLASS_BY_TYPE and isinstance(value, str | int | float):
+        return _FIELD_CLASS_BY_TYPE[origin]().clean(str(value))
+    if origin in {*_FIELD_CLASS_BY_TYPE, list, dict, Literal}:
         raise forms.ValidationError("")
     return value  # JSON has no form for the other types, so only the job function can judge
 
 
 def _fields(job_type: JobType[..., Any]) -> dict[str, forms.Field]:
-    names = getattr(inspect.unwrap(job_type), "__globals__", {})
+    namespace = getattr(inspect.unwrap(job_type), "__globals__", {})
     parameters = job_type.parameters.signature.parameters.values()
     return {
-        parameter.name: _field(parameter, *_kind_of(parameter, names))
+        parameter.name: _build_argument_field(
+            parameter, *_resolve_parameter_type(parameter, namespace)
+        )
         for parameter in parameters
-        if parameter.kind not in _UNNAMED
+        if parameter.kind not in _VARIADIC_KINDS
     }
 
 
-def _kind_of(parameter: Parameter, names: dict[str, Any]) -> tuple[object, bool]:
+def _resolve_parameter_type(parameter: Parameter, namespace: dict[str, Any]) -> tuple[object, bool]:
     """Return the type of an argument, if one is known, and whether it may be ``None``."""
-    alone = SimpleNamespace(__annotations__={"it": parameter.annotation})
+    holder = SimpleNamespace(__annotations__={"it": parameter.annotation})
     try:
-        kind = get_type_hints(alone, globalns=names)["it"]
+        annotation = get_type_hints(holder, globalns=namespace)["it"]
     except Exception:  # a name that only type checkers know, or something that is not a type
         return None, False
-    if get_origin(kind) not in {Union, UnionType}:
-        return kind, False
-    others = [each for each in get_args(kind) if each is not NoneType]
-    return others[0] if len(others) == 1 else None, len(others) < len(get_args(kind))
+    if get_origin(annotation) not in {Union, UnionType}:
+        return annotation, False
+    non_none_types = [member for member in get_args(annotation) if member is not NoneType]
+    return non_none_types[0] if len(non_none_types) == 1 else None, len(non_none_types) < len(
+        get_args(annotation)
+    )
 
 
-def _field(parameter: Parameter, kind: object, may_be_none: bool) -> forms.Field:  # noqa: FBT001
+def _build_argument_field(
+    parameter: Parameter,
+    annotation: object,
+    may_be_none: bool,  # noqa: FBT001
+) -> forms.Field:
     has_default = parameter.default is not Parameter.empty
     options: dict[str, Any] = {
         "label": capfirst(parameter.name.replace("_", " ")),
         "required": not (has_default or may_be_none),
         "initial": parameter.default if has_default else None,
     }
-    if get_origin(kind) is Literal:
-        values = {str(value): value for value in get_args(kind)}
+    if get_origin(annotation) is Literal:
+        values = {str(value): value for value in get_args(annotation)}
         choices = [("", "-"), *((text, text) for text in values)]
         return forms.TypedChoiceField(
             choices=choices, coerce=values.__getitem__, empty_value=None, **options
         )
-    if kind is bool and not may_be_none:
+    if annotation is bool and not may_be_none:
         return forms.BooleanField(**{**options, "required": False})
-    if kind in _EXAMPLES:
-        options["help_text"] = _("For example: %(value)s") % {"value": _EXAMPLES[kind]}
-    if kind is str and not options["required"]:
+    if annotation in _EXAMPLE_BY_TYPE:
+        options["help_text"] = _("For example: %(value)s") % {"value": _EXAMPLE_BY_TYPE[annotation]}
+    if annotation is str and not options["required"]:
         return forms.CharField(empty_value=None, **options)
-    if kind in _FIELDS:
-        return _FIELDS[kind](**options)
+    if annotation in _FIELD_CLASS_BY_TYPE:
+        return _FIELD_CLASS_BY_TYPE[annotation](**options)
     options["help_text"] = _('JSON: "text", 42, [1, 2] or {"name": "value"}')
     widget = forms.Textarea(attrs={"rows": 3, "cols": 60})
     return JsonField(widget=widget, **{**options, "initial": None})

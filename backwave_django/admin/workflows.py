@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from backwave_django.admin.display.graph import NodeGroup, Picture
 
 LIVE: Final = frozenset({WorkflowStatus.RUNNING, WorkflowStatus.FAILING})
-_FAILED: Final = frozenset({WorkflowStatus.FAILED, WorkflowStatus.FAILING})
+_FAILURE_STATUSES: Final = frozenset({WorkflowStatus.FAILED, WorkflowStatus.FAILING})
 
 
 class RestartForm(ActionForm):
@@ -68,21 +68,26 @@ class RetryForm(RestartForm):
     )
 
 
-def _make_runner(
-    operation: Callable[..., WorkflowAnswer], done: Plural
+def _make_action_handler(
+    operation: Callable[..., WorkflowAnswer], success_text: Plural
 ) -> Callable[..., ActionMessage]:
-    """Wrap an ``operation`` on a workflow as an admin action's function that reports ``done``."""
+    """Wrap a workflow operation as the handler of an admin action.
 
-    def run(found: monitor.WorkflowDetail, values: Mapping[str, Any], **by: Any) -> ActionMessage:
+    ``success_text`` returns the message for the number of jobs that were changed.
+    """
+
+    def run(
+        detail: monitor.WorkflowDetail, values: Mapping[str, Any], **actor_and_now: Any
+    ) -> ActionMessage:
         options = {name: value for name, value in values.items() if name != "reason"}
-        answer = operation(found.record.id, **options, **by)
-        if answer.jobs:
-            text = done(len(answer.jobs)) % {"count": len(answer.jobs)}
-            text += f" {capfirst(answer.detail)}." if answer.detail else ""
-            return ActionMessage(text, key=str(answer.restarted_as or ""))
-        if answer.result is ActionResult.GONE:
+        response = operation(detail.record.id, **options, **actor_and_now)
+        if response.jobs:
+            text = success_text(len(response.jobs)) % {"count": len(response.jobs)}
+            text += f" {capfirst(response.detail)}." if response.detail else ""
+            return ActionMessage(text, key=str(response.restarted_as or ""))
+        if response.result is ActionResult.GONE:
             return unchanged(_("the workflow no longer exists"))
-        return unchanged(answer.detail)
+        return unchanged(response.detail)
 
     return run
 
@@ -95,10 +100,10 @@ ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
         effect=gettext_lazy(
             "The jobs run again with all attempts available, and wait for each other as before."
         ),
-        applies_to=lambda found: found.status in _FAILED or found.stranded,
+        applies_to=lambda found: found.status in _FAILURE_STATUSES or found.stranded,
         form=RetryForm,
         reason_required=True,
-        run=_make_runner(
+        run=_make_action_handler(
             operations.retry_workflow,
             lambda number: ngettext("Requeued %(count)d job.", "Requeued %(count)d jobs.", number),
         ),
@@ -113,7 +118,7 @@ ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
         applies_to=lambda found: found.status not in LIVE,
         form=RestartForm,
         reason_required=True,
-        run=_make_runner(
+        run=_make_action_handler(
             operations.restart_workflow,
             lambda number: ngettext("Enqueued %(count)d job.", "Enqueued %(count)d jobs.", number),
         ),
@@ -127,7 +132,7 @@ ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
         ),
         applies_to=lambda found: found.status in LIVE,
         reason_required=True,
-        run=_make_runner(
+        run=_make_action_handler(
             operations.cancel_workflow,
             lambda number: ngettext(
                 "Cancelled %(count)d job, or asked it to stop.",
@@ -163,8 +168,8 @@ class WorkflowAdmin(ActingAdmin):
         term = search_term.strip()
         if not term:
             return queryset, False
-        wanted = as_id(term)
-        return (queryset.none() if wanted is None else queryset.filter(pk=wanted)), False
+        workflow_id = as_id(term)
+        return (queryset.none() if workflow_id is None else queryset.filter(pk=workflow_id)), False
 
     def get_target(
         self, request: HttpRequest, key: str, *, clock: datetime
@@ -175,31 +180,33 @@ class WorkflowAdmin(ActingAdmin):
 
     def about(self, target: monitor.WorkflowDetail, *, clock: datetime) -> About:
         """Describe a workflow for the confirmation page: its number of jobs in each state."""
-        return About(_row(target), [_badges(target.record.counts)])
+        return About(_row(target), [_format_state_counts(target.record.counts)])
 
     def details(
         self, request: HttpRequest, target: monitor.WorkflowDetail, *, clock: datetime
     ) -> dict[str, Any]:
-        """Return the context of a workflow's page: its picture, its jobs and its failures."""
+        """Return the context of a workflow's page: its diagram, its jobs and its failures."""
         record, sees_log = target.record, has_perm(request, "view_operatoraction")
         graph = monitor.workflow_graph(record.id, record.steps, messages=sees_sensitive(request))
         return {
-            "picture": self._picture(graph, request) if graph.edges else None,
-            "failures": [(each, self._job_url(request, each.node.id)) for each in graph.failures],
+            "picture": self._draw_diagram(graph, request) if graph.edges else None,
+            "failures": [(item, self._job_url(request, item.node.id)) for item in graph.failures],
             "title": record.name,
             "detail": target,
             "record": record,
             "status": monitor.status_label(target.status),
             "live": target.status in LIVE,
-            "counts": _badges(record.counts),
+            "counts": _format_state_counts(record.counts),
             "begun": cells.instant(record.created_at, now=clock),
-            "members": [(each, cells.state_badge(each.job.state)) for each in target.members],
+            "members": [(item, cells.state_badge(item.job.state)) for item in target.members],
             "sees_jobs": has_perm(request, "view_job"),
-            "log": [(cells.instant(e.at, now=clock), e) for e in target.actions if sees_log],
+            "log": [
+                (cells.instant(entry.at, now=clock), entry) for entry in target.actions if sees_log
+            ],
             "buttons": self.buttons(request, target, _row(target)),
         }
 
-    def _picture(self, graph: monitor.WorkflowGraph, request: HttpRequest) -> Picture:
+    def _draw_diagram(self, graph: monitor.WorkflowGraph, request: HttpRequest) -> Picture:
         from backwave_django.admin.display.graph import draw  # noqa: PLC0415
 
         def url(node_group: NodeGroup) -> str:
@@ -214,12 +221,12 @@ class WorkflowAdmin(ActingAdmin):
     @admin.display(description=gettext_lazy("status"))
     def status(self, workflow: Workflow) -> str:
         """Return the status that follows from the states of the workflow's jobs."""
-        return monitor.status_label(status_of(_counts(workflow)))
+        return monitor.status_label(status_of(_get_job_counts(workflow)))
 
     @admin.display(description=gettext_lazy("jobs"))
     def jobs(self, workflow: Workflow) -> SafeString | str:
         """Return how many of the workflow's jobs are in each state."""
-        return _badges(_counts(workflow)) or cells.NOTHING
+        return _format_state_counts(_get_job_counts(workflow)) or cells.NOTHING
 
     @admin.display(description=gettext_lazy("started"))
     def begun(self, workflow: Workflow) -> SafeString | str:
@@ -227,15 +234,15 @@ class WorkflowAdmin(ActingAdmin):
         return cells.instant(workflow.created_at)
 
 
-def _row(found: monitor.WorkflowDetail) -> Workflow:
-    return Workflow(pk=found.record.id, name=found.record.name)
+def _row(detail: monitor.WorkflowDetail) -> Workflow:
+    return Workflow(pk=detail.record.id, name=detail.record.name)
 
 
-def _counts(workflow: Workflow) -> Mapping[JobState, int]:
+def _get_job_counts(workflow: Workflow) -> Mapping[JobState, int]:
     counts: Mapping[JobState, int] = getattr(workflow, "counts", {})
     return counts
 
 
-def _badges(counts: Mapping[JobState, int]) -> SafeString:
-    shown = ((cells.state_badge(state), format_number(count)) for state, count in counts.items())
-    return format_html_join(" ", "{} {}", shown)
+def _format_state_counts(counts: Mapping[JobState, int]) -> SafeString:
+    badges = ((cells.state_badge(state), format_number(count)) for state, count in counts.items())
+    return format_html_join(" ", "{} {}", badges)

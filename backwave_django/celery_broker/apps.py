@@ -52,14 +52,20 @@ def queue_name(app: Any, name: str) -> str:
 
 
 class NoRedis:
-    """A ``client`` attribute that raises ``AttributeError`` to explain that there is no Redis."""
+    """A descriptor for ``client`` that explains that there is no Redis.
+
+    Reading it raises ``AttributeError``.
+    """
 
     def __get__(self, _instance: object, _owner: type) -> NoReturn:
         raise AttributeError(NO_REDIS)
 
 
 class BrokerOptions(Struct, frozen=True, kw_only=True):
-    """Backwave's options in Celery's ``broker_transport_options``. Unset choices are ``None``."""
+    """Backwave's options in Celery's ``broker_transport_options``.
+
+    Unset choices are ``None``.
+    """
 
     priorities: str | None
     pool: str | None
@@ -86,6 +92,13 @@ class BrokerOptions(Struct, frozen=True, kw_only=True):
 
 
 def guess_priorities(app: Any) -> str:
-    """Return ``"high_first"`` if the queues look like RabbitMQ's, and otherwise ``"low_first"``."""
+    """Guess which broker's priority order the project expects.
+
+    Returns ``"high_first"`` if the queues look like RabbitMQ's, and otherwise ``"low_first"``.
+    """
     arguments = (queue.queue_arguments or {} for queue in app.amqp.queues.values())
-    return "high_first" if any("x-max-priority" in each for each in arguments) else "low_first"
+    return (
+        "high_first"
+        if any("x-max-priority" in queue_arguments for queue_arguments in arguments)
+        else "low_first"
+    )

@@ -29,7 +29,10 @@ _FIRST_POLL_SECONDS: Final = 0.01
 
 
 class Backend(KeyValueStoreBackend):
-    """Stores Celery's results in the jobs' database. A chord's last member enqueues its body."""
+    """Stores Celery's results in the jobs' database.
+
+    A chord's last member enqueues its body.
+    """
 
     client = NoRedis()
     is_backwave = True
@@ -49,13 +52,18 @@ class Backend(KeyValueStoreBackend):
     def mget(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """Return the value of each key, or ``None``."""
         names = [shorten(key) for key in keys]
-        found = reconnecting(partial(tables.read, names))
-        return [found.get(name) for name in names]
+        stored = reconnecting(partial(tables.read, names))
+        return [stored.get(name) for name in names]
 
     def set(self, key: bytes, value: bytes | str, state: str | None = None) -> None:
-        """Store a result under ``key``. The result of a successful task is never overwritten."""
-        own = self.app.conf.get("result_failure_expires") if state == states.FAILURE else None
-        seconds = self.expires if own is None else self.prepare_expires(own)
+        """Store a result under ``key``.
+
+        The result of a successful task is never overwritten.
+        """
+        failure_expires = (
+            self.app.conf.get("result_failure_expires") if state == states.FAILURE else None
+        )
+        seconds = self.expires if failure_expires is None else self.prepare_expires(failure_expires)
         name, data, is_final = shorten(key), ensure_bytes(value), state == states.SUCCESS
         keep_for = timedelta(seconds=float(seconds)) if seconds else None
         if not (is_final and leave_to_pump(name, data, keep_for=keep_for)):
@@ -99,40 +107,49 @@ class Backend(KeyValueStoreBackend):
         on_interval: Callable[[], object] | None = None,
         **_options: Any,
     ) -> Iterator[tuple[str, Any]]:
-        """Yield the results of tasks as they end. Polls often at first, then every ``interval``."""
-        seen: dict[str, bytes | None] = dict.fromkeys(task_ids)
-        began, pause, never = time.perf_counter(), _FIRST_POLL_SECONDS, threading.Event()
+        """Yield the results of tasks as they end.
+
+        Polls often at first, then every ``interval``.
+        """
+        last_values: dict[str, bytes | None] = dict.fromkeys(task_ids)
+        started_at, delay, never_set = time.perf_counter(), _FIRST_POLL_SECONDS, threading.Event()
         while True:
-            yield from self._poll(seen, on_message)
-            if not seen:
+            yield from self._poll_results_once(last_values, on_message)
+            if not last_values:
                 return
             if on_interval:
                 on_interval()
-            left = pause if timeout is None else began + timeout - time.perf_counter()
-            if left <= 0:
+            remaining = delay if timeout is None else started_at + timeout - time.perf_counter()
+            if remaining <= 0:
                 raise exceptions.TimeoutError("The operation timed out.")
-            never.wait(min(pause, left))
-            pause = min(pause * 1.5, interval or 0.5)
+            never_set.wait(min(delay, remaining))
+            delay = min(delay * 1.5, interval or 0.5)
 
-    def _poll(
-        self, seen: dict[str, bytes | None], on_message: Callable[[Any], object] | None
+    def _poll_results_once(
+        self, last_values: dict[str, bytes | None], on_message: Callable[[Any], object] | None
     ) -> Iterator[tuple[str, Any]]:
-        """Read the tasks in ``seen`` once. Yield and remove each that has ended, with its meta."""
-        values = self.mget([self.get_key_for_task(task_id) for task_id in seen])
-        for task_id, value in zip(tuple(seen), values, strict=True):
-            if value is not None and value != seen[task_id]:
-                seen[task_id], meta = value, self.decode_result(value)
+        """Read the results of the tasks in ``last_values`` once.
+
+        Each task that has ended is removed, and yielded with its metadata.
+        """
+        values = self.mget([self.get_key_for_task(task_id) for task_id in last_values])
+        for task_id, value in zip(tuple(last_values), values, strict=True):
+            if value is not None and value != last_values[task_id]:
+                last_values[task_id], meta = value, self.decode_result(value)
                 if on_message is not None:
                     on_message(meta)
                 if meta["status"] in states.READY_STATES:
-                    del seen[task_id]
+                    del last_values[task_id]
                     yield task_id, meta
 
     def apply_chord(self, header_result_args: Any, *_args: Any, **_options: Any) -> None:
-        """Save a chord's header if it has nested groups, because its body gets nested lists."""
+        """Save a chord's header if it has nested groups.
+
+        The body of such a chord gets nested lists.
+        """
         if type(header_result_args[1]) in {list, tuple}:  # Celery's lazy list must stay unread.
             header = self.app.GroupResult(*header_result_args)
-            if any(isinstance(each, GroupResult) for each in header.results):
+            if any(isinstance(member, GroupResult) for member in header.results):
                 header.save(backend=self)
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
@@ -144,7 +161,10 @@ class Backend(KeyValueStoreBackend):
         here(partial(tables.grow_chord, shorten(group_id)))
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_options: Any) -> None:
-        """Record that a chord's member ended. After the last, enqueue or fail the chord's body."""
+        """Record that a chord's member ended.
+
+        After the last, enqueue or fail the chord's body.
+        """
         if not (request.group and request.id):
             return
         part = tables.Part(
@@ -156,12 +176,12 @@ class Backend(KeyValueStoreBackend):
         with tables.transaction():
             values = tables.add_part(shorten(request.group), part)
             if values is not None:
-                self._end_chord(request, values)
+                self._finish_chord(request, values)
 
-    def _end_chord(self, request: Any, values: list[bytes]) -> None:
+    def _finish_chord(self, request: Any, values: list[bytes]) -> None:
         body = maybe_signature(request.chord, app=self.app)
         try:
-            results = [self._result_of(value) for value in values]
+            results = [self._decode_member_result(value) for value in values]
             if (header := self.restore_group(request.group, cache=False)) is not None:
                 with allow_join_result():
                     results = header.join_native(timeout=self.app.conf.result_chord_join_timeout)
@@ -169,11 +189,13 @@ class Backend(KeyValueStoreBackend):
                 body.delay(results)
         except Exception as error:
             logger.warning("chord %s failed: %s", request.group, type(error).__name__)
-            is_members = isinstance(error, exceptions.ChordError)
-            reason = error if is_members else exceptions.ChordError(f"Callback error: {error!r}")
+            is_member_error = isinstance(error, exceptions.ChordError)
+            reason = (
+                error if is_member_error else exceptions.ChordError(f"Callback error: {error!r}")
+            )
             self.chord_error_from_stack(body, reason)
 
-    def _result_of(self, value: bytes) -> Any:
+    def _decode_member_result(self, value: bytes) -> Any:
         task_id, state, result = self.decode(value)
         if state in states.PROPAGATE_STATES:
             error = self.exception_to_python(result)

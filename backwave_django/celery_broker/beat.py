@@ -27,41 +27,53 @@ from backwave_django.store import celery_results as tables
 _DEFAULT_SCHEDULER: Final = "celery.beat:PersistentScheduler"
 #: The same scheduler under another name. A project that names any keeps its ``celery beat``.
 _NAMED_SCHEDULER: Final = "celery.beat.PersistentScheduler"
-_WEEK: Final = 7
-_CLEANUP: Final = "celery.backend_cleanup"
+_DAYS_PER_WEEK: Final = 7
+_BACKEND_CLEANUP_TASK: Final = "celery.backend_cleanup"
 
 
 def entries_of(app: Any) -> dict[str, Any]:
-    """Return the ``beat_schedule`` entries that pumps run: none if ``beat_scheduler`` is set."""
+    """Return the ``beat_schedule`` entries that pumps run.
+
+    There are none if the project sets ``beat_scheduler``.
+    """
     if app.conf.beat_scheduler != _DEFAULT_SCHEDULER:
         return {}
     entries = dict(app.conf.beat_schedule)
     # Beat adds this entry itself. A project without entries has run no beat, and kept its results.
-    if entries and app.conf.result_expires and _needs_cleanup(app):
-        entries.setdefault(_CLEANUP, {"task": _CLEANUP, "schedule": rules.crontab("0", "4")})
+    if entries and app.conf.result_expires and _backend_needs_cleanup(app):
+        entries.setdefault(
+            _BACKEND_CLEANUP_TASK,
+            {"task": _BACKEND_CLEANUP_TASK, "schedule": rules.crontab("0", "4")},
+        )
     return entries
 
 
-def _needs_cleanup(app: Any) -> bool:
+def _backend_needs_cleanup(app: Any) -> bool:
     # Only the class, because the app would keep a backend that is made now.
     backend, _url = backends.by_url(app.backend_cls or app.conf.result_backend, app.loader)
     return backend is not DisabledBackend and not backend.supports_autoexpire
 
 
-def _zone(rule: Any, app: Any) -> Any:
-    """Return the time zone of a beat rule: the app's, or before Celery 5.7 its ``nowfun``'s."""
+def _get_rule_timezone(rule: Any, app: Any) -> Any:
+    """Return the time zone of a beat rule.
+
+    That is the app's time zone. Before Celery 5.7, a rule's ``nowfun`` can set another.
+    """
     if getattr(rule, "nowfun", None) is None or celery.VERSION >= (5, 7):
         return app.timezone
     return rule.nowfun().tzinfo or app.timezone
 
 
-class _Publisher(beat.Scheduler):
+class _BeatEntryPublisher(beat.Scheduler):
     """Publishes an entry through ``apply_entry``, which monitoring libraries wrap."""
 
     _error: Exception | None = None
 
     def publish(self, entry: Any) -> None:
-        """Publish the entry's task. Raises the error that ``apply_entry`` only logs."""
+        """Publish the entry's task.
+
+        Raises the error that ``apply_entry`` only logs.
+        """
         self.apply_entry(entry)
         if self._error is not None:
             raise self._error
@@ -78,13 +90,15 @@ def publish_entry(name: str) -> None:
     """Publish the task of an entry in Celery's beat_schedule."""
     ctx = current()
     assert ctx is not None, "a job function has a context"
-    app = next((each for each in our_apps() if name in entries_of(each)), None)
+    app = next((candidate for candidate in our_apps() if name in entries_of(candidate)), None)
     if app is None:
         raise GiveUp(f"beat_schedule has no entry {name!r}: run migrate to remove its schedule")
     fields = entries_of(app)[name]
     # Beat adds a header to the options.
-    options = {key: copy.copy(each) for key, each in (fields.get("options") or {}).items()}
-    # By this ID, the page Schedules finds the task's job.
+    options = {
+        key: copy.copy(candidate) for key, candidate in (fields.get("options") or {}).items()
+    }
+    # By this ID, the Schedules page finds the task's job.
     options.setdefault("task_id", task_id_of(ctx.job_id))
     # Beat sends on time, but this job may have waited for a free slot.
     waited = max((ports.get_ports().now() - ctx.leased.created_at).total_seconds(), 0)
@@ -94,23 +108,26 @@ def publish_entry(name: str) -> None:
             options[key] = seconds - waited
     entry = beat.ScheduleEntry(**{**fields, "name": name, "options": options, "app": app})
     # Celery needs both days to match and cron either, so the schedule has only one of them.
-    zone = _zone(entry.schedule, app)
-    weekday = (ctx.scheduled_for or ctx.due_at).astimezone(zone).isoweekday() % _WEEK
-    is_by_hand = ctx.scheduled_for is None
-    if is_by_hand or weekday in getattr(entry.schedule, "day_of_week", [weekday]):
+    zone = _get_rule_timezone(entry.schedule, app)
+    weekday = (ctx.scheduled_for or ctx.due_at).astimezone(zone).isoweekday() % _DAYS_PER_WEEK
+    is_manual_run = ctx.scheduled_for is None
+    if is_manual_run or weekday in getattr(entry.schedule, "day_of_week", [weekday]):
         with tables.transaction():
             if tables.mark(end_mark(ctx.job_id)):
-                _Publisher(app, lazy=True).publish(entry)
+                _BeatEntryPublisher(app, lazy=True).publish(entry)
 
 
 def declare_schedules(app: Any, publisher: JobType[..., Any]) -> Iterator[tuple[str, str]]:
-    """Declare a schedule for each beat entry. Yield the name and problem of each that fails."""
+    """Declare a schedule for each beat entry.
+
+    Yields the name and the problem of each entry that cannot be declared.
+    """
     has_zone = app.conf.timezone or app.conf.enable_utc
     for name, entry in entries_of(app).items():
         try:
             queue = routed_queue(app, entry["task"], dict(entry.get("options") or {}))
             rule = rules.maybe_schedule(entry["schedule"], entry.get("relative", False), app=app)
-            cron = _cron(rule) if type(rule) is rules.crontab else None
+            cron = _format_cron_expression(rule) if type(rule) is rules.crontab else None
             if cron is None and (type(rule) is not rules.schedule or rule.relative):
                 raise InvalidOption("schedule", rule, "must be a crontab or a plain interval")
             declared = describe_schedule(
@@ -118,7 +135,7 @@ def declare_schedules(app: Any, publisher: JobType[..., Any]) -> Iterator[tuple[
                 cron,
                 job=publisher.options(queue=queue).s(name),
                 every=None if cron else rule.run_every,
-                timezone=str(_zone(rule, app)) if has_zone or rule.nowfun else None,
+                timezone=str(_get_rule_timezone(rule, app)) if has_zone or rule.nowfun else None,
                 catch_up="coalesce",
             )
             schedules.add(declared)
@@ -128,22 +145,22 @@ def declare_schedules(app: Any, publisher: JobType[..., Any]) -> Iterator[tuple[
             yield name, str(error)
 
 
-def _cron(rule: Any) -> str:
-    days = _field(rule.day_of_month, range(1, 32))
+def _format_cron_expression(rule: Any) -> str:
+    days = _format_cron_field(rule.day_of_month, range(1, 32))
     return " ".join(
         (
-            _field(rule.minute, range(60)),
-            _field(rule.hour, range(24)),
+            _format_cron_field(rule.minute, range(60)),
+            _format_cron_field(rule.hour, range(24)),
             days,
-            _field(rule.month_of_year, range(1, 13)),
-            _field(rule.day_of_week, range(_WEEK)) if days == "*" else "*",
+            _format_cron_field(rule.month_of_year, range(1, 13)),
+            _format_cron_field(rule.day_of_week, range(_DAYS_PER_WEEK)) if days == "*" else "*",
         )
     )
 
 
-def _field(values: set[int], every: range) -> str:
-    for step in range(1, len(every) // 2 + 1):
-        if values == set(every[::step]):
+def _format_cron_field(values: set[int], all_values: range) -> str:
+    for step in range(1, len(all_values) // 2 + 1):
+        if values == set(all_values[::step]):
             return "*" if step == 1 else f"*/{step}"
     return ",".join(map(str, sorted(values)))
 

@@ -1,6 +1,6 @@
 """Delivers the remote control commands that a project declares with ``@control_command``.
 
-A command is a row in the sender's transaction. Each worker's main process looks for new rows, and
+A command is a row in the sender's transaction. Each worker's main process polls for new rows, and
 runs each once. Like Celery's, a worker that starts later does not get it.
 """
 
@@ -30,8 +30,8 @@ from backwave_django.store import celery_results as tables
 logger: Final = SafeLogger("backwave")
 
 #: The names have no punctuation, so that each collation sorts them between these two.
-_FIRST, _LAST = "command0", "command1"
-_KEPT_FOR: Final = timedelta(hours=1)
+_COMMAND_KEYS_START, _COMMAND_KEYS_END = "command0", "command1"
+_COMMAND_TTL: Final = timedelta(hours=1)
 _LOOK_SECONDS: Final = 1.0
 
 
@@ -45,16 +45,19 @@ def is_own(method: str) -> bool:
     )
 
 
-def broadcast(sent: Message, command: dict[str, Any]) -> None:
-    """Store a control command for all workers. Raises ``UsageError`` if it asks for replies."""
+def broadcast(message: Message, command: dict[str, Any]) -> None:
+    """Store a control command for all workers.
+
+    Raises ``UsageError`` if it asks for replies.
+    """
     if "reply_to" in command:
         raise UsageError(
             f"backwave:// has no replies to your own command {command['method']!r}: "
             "send it with reply=False"
         )
-    body = [sent.body, sent.content_type, sent.content_encoding]
-    name = f"{_FIRST}{time.time_ns():020}{secrets.token_hex(8)}"
-    tables.write(name, kombu_json.dumps(body).encode(), is_final=True, keep_for=_KEPT_FOR)
+    body = [message.body, message.content_type, message.content_encoding]
+    name = f"{_COMMAND_KEYS_START}{time.time_ns():020}{secrets.token_hex(8)}"
+    tables.write(name, kombu_json.dumps(body).encode(), is_final=True, keep_for=_COMMAND_TTL)
 
 
 @contextmanager
@@ -63,13 +66,16 @@ def listening(app: Any) -> Iterator[None]:
     if not any(map(is_own, tuple(control.Panel.data))):
         yield
         return
-    seen, has_ended = set(tables.names_between(_FIRST, _LAST)), threading.Event()
+    handled_keys, has_ended = (
+        set(tables.names_between(_COMMAND_KEYS_START, _COMMAND_KEYS_END)),
+        threading.Event(),
+    )
 
     def listen() -> None:
         while not has_ended.wait(_LOOK_SECONDS):
             try:
-                _run_new(app, seen)
-            except Exception:  # The project's handler has failed, or the database is away.
+                _run_new_commands(app, handled_keys)
+            except Exception:  # The project's handler has failed, or the database is down.
                 logger.exception("remote control command failed")
                 connections.close_all()
         connections.close_all()
@@ -83,12 +89,14 @@ def listening(app: Any) -> Iterator[None]:
         thread.join(_LOOK_SECONDS)
 
 
-def _run_new(app: Any, seen: set[str]) -> None:
-    names = tables.names_between(_FIRST, _LAST)
-    seen.intersection_update(names)
+def _run_new_commands(app: Any, handled_keys: set[str]) -> None:
+    names = tables.names_between(_COMMAND_KEYS_START, _COMMAND_KEYS_END)
+    handled_keys.intersection_update(names)
     accepted = serialization.prepare_accept_content(app.conf.accept_content)
-    for name, value in sorted(tables.read([each for each in names if each not in seen]).items()):
-        seen.add(name)
+    for name, value in sorted(
+        tables.read([key for key in names if key not in handled_keys]).items()
+    ):
+        handled_keys.add(name)
         command = serialization.loads(*kombu_json.loads(value), accept=accepted)
         if is_for(HOSTNAME, command):
             state = AttributeDict(app=app, hostname=HOSTNAME, consumer=None)

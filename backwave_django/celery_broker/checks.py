@@ -36,10 +36,17 @@ from backwave_django.store.backends import behind
 
 #: The tracer is not a public interface, so each of these versions is tested.
 TESTED: Final = ((5, 5), (5, 6), (5, 7))
-#: Pumps ignore the settings in ``_IGNORED``, except ``_OBEYED``, and ``_OF_PREFORK`` in that pool.
-_IGNORED: Final = r"worker_.*|beat_.*remote_control.*|task_send_sent_event|broker_transport"
-_OBEYED: Final = r"worker_(deduplicate_successful_tasks|disable_rate_limits|hijack_root_logger)"
-_OF_PREFORK: Final = r"worker_(concurrency|max_(tasks|memory)_per_child|redirect_stdouts(_level)?)"
+#: Pumps ignore the settings in ``_IGNORED_SETTINGS_PATTERN``. The exceptions are those in
+#: ``_SUPPORTED_SETTINGS_PATTERN`` and, with the prefork pool, in ``_PREFORK_SETTINGS_PATTERN``.
+_IGNORED_SETTINGS_PATTERN: Final = (
+    r"worker_.*|beat_.*remote_control.*|task_send_sent_event|broker_transport"
+)
+_SUPPORTED_SETTINGS_PATTERN: Final = (
+    r"worker_(deduplicate_successful_tasks|disable_rate_limits|hijack_root_logger)"
+)
+_PREFORK_SETTINGS_PATTERN: Final = (
+    r"worker_(concurrency|max_(tasks|memory)_per_child|redirect_stdouts(_level)?)"
+)
 _SENT_BY_PREFORK: Final = ("after_setup_logger", "after_setup_task_logger")
 _UNSENT: Final = (
     *("setup_logging", "heartbeat_sent"),
@@ -50,14 +57,19 @@ _UNSENT: Final = (
 def find_problems() -> list[CheckMessage]:
     """Return the system check messages for all Celery apps that use Backwave."""
     registry.load()
-    jobs = [each for each in registry.all() if isinstance(each, CeleryJob)]
-    found = list(_of_project())
+    jobs = [job_type for job_type in registry.all() if isinstance(job_type, CeleryJob)]
+    messages = list(_check_project())
     for app in our_apps():
-        found += [*_errors(app), *_warnings(app, jobs), *_of_beat(app), *_of_names(app)]
-    return found
+        messages += [
+            *_errors(app),
+            *_check_risky_settings(app, jobs),
+            *_check_external_beat_scheduler(app),
+            *_check_outside_transaction_names(app),
+        ]
+    return messages
 
 
-def _of_names(app: Any) -> Iterator[CheckMessage]:
+def _check_outside_transaction_names(app: Any) -> Iterator[CheckMessage]:
     for name in maybe_list(app.conf.broker_transport_options.get("outside_transaction") or ()):
         if isinstance(name, str) and not matches(name, app.tasks):
             yield Warning(
@@ -67,8 +79,11 @@ def _of_names(app: Any) -> Iterator[CheckMessage]:
             )
 
 
-def _of_unread_url(app: Any) -> CheckMessage:
-    """Return the message for a ``CELERY_BROKER_URL`` of ours that ``app`` does not use."""
+def _describe_unused_broker_url(app: Any) -> CheckMessage:
+    """Return the check message for a ``backwave://`` broker URL that ``app`` does not use.
+
+    The URL is that of the ``CELERY_BROKER_URL`` setting.
+    """
     name = setting_name(app, "broker_url")
     hint = None
     # Without an app of the project, Celery makes one of this name.
@@ -92,10 +107,10 @@ def _of_unread_url(app: Any) -> CheckMessage:
     )
 
 
-def _of_project() -> Iterator[CheckMessage]:
+def _check_project() -> Iterator[CheckMessage]:
     has_apps = bool(our_apps())
     if is_ours(getattr(settings, "CELERY_BROKER_URL", None)) and not has_apps:
-        yield _of_unread_url(celery.current_app)
+        yield _describe_unused_broker_url(celery.current_app)
     names = [name for name, _version in registry.known()]
     for key in get_config().job_options:
         if has_apps and key.startswith(PREFIX) and not matches(key, names):
@@ -142,9 +157,11 @@ def _errors(app: Any) -> Iterator[CheckMessage]:
         )
 
 
-def _warnings(app: Any, jobs: list[CeleryJob]) -> Iterator[CheckMessage]:
+def _check_risky_settings(app: Any, jobs: list[CeleryJob]) -> Iterator[CheckMessage]:
     options = setting_name(app, "broker_transport_options")
-    if ignored := ", ".join([*_ignored(app), *_ignored_of_beat(app), *_ignored_of_tasks(jobs)]):
+    if ignored := ", ".join(
+        [*_ignored_worker_features(app), *_ignored_beat_features(app), *_ignored_task_options(jobs)]
+    ):
         yield Warning(
             f"Pumps ignore these parts of your Celery setup: {ignored}.",
             hint="Remove them. The guide Come from Celery lists what replaces them.",
@@ -164,7 +181,9 @@ def _warnings(app: Any, jobs: list[CeleryJob]) -> Iterator[CheckMessage]:
             hint='Use the serializer "json", and remove "pickle" from accept_content.',
             id="backwave.W042",
         )
-    has_priorities = app.conf.task_default_priority or any(each.task.priority for each in jobs)
+    has_priorities = app.conf.task_default_priority or any(
+        job_type.task.priority for job_type in jobs
+    )
     if has_priorities and "priorities" not in app.conf.broker_transport_options:
         yield Warning(
             "Celery's tasks have priorities, whose order depended on the former broker.",
@@ -175,9 +194,15 @@ def _warnings(app: Any, jobs: list[CeleryJob]) -> Iterator[CheckMessage]:
 
 
 def _ignored_settings(app: Any, *, is_prefork: bool) -> Iterator[str]:
-    obeyed = f"{_OBEYED}|{_OF_PREFORK}" if is_prefork else _OBEYED
+    supported = (
+        f"{_SUPPORTED_SETTINGS_PATTERN}|{_PREFORK_SETTINGS_PATTERN}"
+        if is_prefork
+        else _SUPPORTED_SETTINGS_PATTERN
+    )
     for name, default in DEFAULTS.items():
-        is_ignored = re.fullmatch(_IGNORED, name) and not re.fullmatch(obeyed, name)
+        is_ignored = re.fullmatch(_IGNORED_SETTINGS_PATTERN, name) and not re.fullmatch(
+            supported, name
+        )
         if is_ignored and app.conf.get(name) != default:
             yield name
     if not is_ours(app.conf.broker_read_url):
@@ -186,7 +211,7 @@ def _ignored_settings(app: Any, *, is_prefork: bool) -> Iterator[str]:
         yield "result_chord_expires"
 
 
-def _ignored(app: Any) -> Iterator[str]:
+def _ignored_worker_features(app: Any) -> Iterator[str]:
     is_prefork = app.conf.broker_transport_options.get("pool") == "prefork"
     yield from _ignored_settings(app, is_prefork=is_prefork)
     for name in sorted(app.conf.broker_transport_options.keys() - set(OPTIONS)):
@@ -199,7 +224,7 @@ def _ignored(app: Any) -> Iterator[str]:
             yield f"start() of boot step {step.__name__}"
 
 
-def _ignored_of_beat(app: Any) -> Iterator[str]:
+def _ignored_beat_features(app: Any) -> Iterator[str]:
     if beat.entries_of(app):
         if app.conf.beat_cron_starting_deadline is not None:
             yield "beat_cron_starting_deadline"
@@ -207,7 +232,7 @@ def _ignored_of_beat(app: Any) -> Iterator[str]:
             yield "receivers of beat_init"
 
 
-def _ignored_of_tasks(jobs: list[CeleryJob]) -> Iterator[str]:
+def _ignored_task_options(jobs: list[CeleryJob]) -> Iterator[str]:
     for job in jobs:
         if job.task.Strategy != celery.Task.Strategy:
             yield f"Strategy of {job.task.name}"
@@ -215,9 +240,9 @@ def _ignored_of_tasks(jobs: list[CeleryJob]) -> Iterator[str]:
             yield f"{option} in JOB_OPTIONS for {job.task.name}"
 
 
-def _of_beat(app: Any) -> Iterator[CheckMessage]:
-    has_own = bool(app.conf.beat_schedule) and not beat.entries_of(app)
-    if has_own or apps.is_installed("django_celery_beat"):
+def _check_external_beat_scheduler(app: Any) -> Iterator[CheckMessage]:
+    has_custom_scheduler = bool(app.conf.beat_schedule) and not beat.entries_of(app)
+    if has_custom_scheduler or apps.is_installed("django_celery_beat"):
         yield Info(
             "Pumps do not run the schedules of your own scheduler or of django-celery-beat.",
             hint="Keep celery beat running, and name its scheduler in "

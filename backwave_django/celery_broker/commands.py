@@ -23,21 +23,21 @@ from backwave_django.celery_broker.apps import is_ours
 
 __all__ = ["inspect"]
 
-_REFUSED: Final = {
+_UNSUPPORTED_COMMANDS: Final = {
     worker: "celery worker cannot consume from backwave://. Run: python manage.py runpumps",
     events: "backwave:// has no events. Use the admin, or run: python manage.py backwave_status",
 }
 
 
-def _adapt(command: Any) -> None:
+def _patch_cli_command(command: Any) -> None:
     callback = command.callback
 
     @wraps(callback)
     def run(*args: object, **kwargs: object) -> object:
         conf = click.get_current_context().obj.app.conf
-        if command in _REFUSED:
+        if command in _UNSUPPORTED_COMMANDS:
             if is_ours(conf.broker_read_url):
-                raise click.ClickException(_REFUSED[command])
+                raise click.ClickException(_UNSUPPORTED_COMMANDS[command])
         elif is_ours(conf.broker_write_url) or is_ours(conf.result_backend):
             django.setup()
         return callback(*args, **kwargs)
@@ -45,5 +45,5 @@ def _adapt(command: Any) -> None:
     command.callback = run
 
 
-for _command in (call, control, inspect, purge, result, status, workers, *_REFUSED):
-    _adapt(_command)
+for _command in (call, control, inspect, purge, result, status, workers, *_UNSUPPORTED_COMMANDS):
+    _patch_cli_command(_command)

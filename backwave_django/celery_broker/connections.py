@@ -22,7 +22,7 @@ from backwave_django.store.sql.faults import is_transient
 T = TypeVar("T")
 
 _RETRY_SECONDS: Final = 0.5
-_MIGRATE: Final = (
+_MISSING_TABLES_MESSAGE: Final = (
     "backwave:// has no tables yet: run manage.py migrate; if this error stops that command, run "
     "it once with CELERY_RESULT_BACKEND=cache+memory:// in the environment"
 )
@@ -34,16 +34,22 @@ def jobs_connection() -> BaseDatabaseWrapper:
 
 
 def is_autocommit_off() -> bool:
-    """Return whether autocommit is off outside ``atomic()``. Opens no database connection."""
+    """Return whether autocommit is off outside ``atomic()``.
+
+    Opens no database connection.
+    """
     using = get_config().database
-    for each in connections.all(initialized_only=True):
-        if each.alias == using and each.connection is not None:
-            return not (each.autocommit or each.in_atomic_block)
+    for connection in connections.all(initialized_only=True):
+        if connection.alias == using and connection.connection is not None:
+            return not (connection.autocommit or connection.in_atomic_block)
     return False
 
 
 def lacks_table(name: str) -> bool:
-    """Return whether the table ``name`` is missing. Always false inside a transaction."""
+    """Return whether the table ``name`` is missing.
+
+    Always false inside a transaction.
+    """
     connection = jobs_connection()
     return not (connection.in_atomic_block or name in connection.introspection.table_names())
 
@@ -59,7 +65,7 @@ def here(call: Callable[[], T]) -> T:
     If the call takes a connection from Django's pool, it returns it.
     """
     if runs_event_loop():
-        return _on_thread(call)
+        return _call_on_new_thread(call)
     return returning_connection(call, using=get_config().database)()
 
 
@@ -77,10 +83,10 @@ def reconnecting(call: Callable[[], T]) -> T:
             ctx = current()
             may_wait = ctx is not None and timedelta(0) < ctx.lease_left < timedelta.max
             in_transaction = jobs_connection().in_atomic_block or is_autocommit_off()
-            is_fault = not (in_transaction or is_transient(error))
-            if is_fault and here(lambda: lacks_table("backwave_celeryvalue")):
-                raise type(error)(_MIGRATE) from error
-            if in_transaction or is_fault or (has_tried and not may_wait):
+            is_permanent = not (in_transaction or is_transient(error))
+            if is_permanent and here(lambda: lacks_table("backwave_celeryvalue")):
+                raise type(error)(_MISSING_TABLES_MESSAGE) from error
+            if in_transaction or is_permanent or (has_tried and not may_wait):
                 raise
         here(lambda: jobs_connection().close())
         if has_tried and ctx is not None:
@@ -89,14 +95,17 @@ def reconnecting(call: Callable[[], T]) -> T:
 
 
 def outside_transaction(call: Callable[[], T]) -> T:
-    """Run ``call`` outside the caller's transaction, except on SQLite and in a test ``Harness``."""
+    """Run ``call`` outside the caller's transaction.
+
+    On SQLite and in a test ``Harness``, it runs inside the transaction instead.
+    """
     is_possible = not (in_harness() or database_of(get_config().database).has_one_writer)
     is_inside = jobs_connection().in_atomic_block or is_autocommit_off()
     if not (is_possible and is_inside):
         return here(call)
-    second = _second_connection()
+    second = _get_second_connection()
     if second is None:
-        return _on_thread(call)
+        return _call_on_new_thread(call)
     first, connections[second.alias] = jobs_connection(), second
     try:
         return here(call)
@@ -104,7 +113,7 @@ def outside_transaction(call: Callable[[], T]) -> T:
         connections[second.alias] = first
 
 
-def _second_connection() -> BaseDatabaseWrapper | None:
+def _get_second_connection() -> BaseDatabaseWrapper | None:
     """Return the running attempt's second connection to the jobs' database, if it may have one.
 
     The end of an attempt releases all connections of its thread. Nothing would close one that is
@@ -115,14 +124,16 @@ def _second_connection() -> BaseDatabaseWrapper | None:
     from backwave_django.pumps.sessions.connections import this_thread  # noqa: PLC0415
 
     first = jobs_connection()
-    own = [loan.wrapper for loan in this_thread.lent if loan.wrapper.alias == first.alias]
-    if first not in own:
+    thread_connections = [
+        loan.wrapper for loan in this_thread.lent if loan.wrapper.alias == first.alias
+    ]
+    if first not in thread_connections:
         return None
-    others = [each for each in own if each is not first]
+    others = [connection for connection in thread_connections if connection is not first]
     return others[0] if others else connections.create_connection(first.alias)
 
 
-def _on_thread(call: Callable[[], T]) -> T:
+def _call_on_new_thread(call: Callable[[], T]) -> T:
     def call_and_close() -> T:
         try:
             return call()

@@ -1,4 +1,7 @@
-"""Celery's remote control, answered from the tables. The pumps of one host count as one worker."""
+"""Serves Celery's remote control commands from the tables.
+
+The pumps of one host count as one worker.
+"""
 
 from __future__ import annotations
 
@@ -40,26 +43,29 @@ from backwave_django.store import celery_results as tables
 
 _ACTOR: Final = Actor(name="celery", source="code")
 #: A pool that replaces its processes still answers for this long after the last one has ended.
-_REPLACED_WITHIN: Final = timedelta(seconds=3)
+_PROCESS_REPLACEMENT_GRACE: Final = timedelta(seconds=3)
 
 
 def answer(command: dict[str, Any]) -> list[dict[str, Any]]:
-    """Run a Celery control command, and return each worker's reply. Raises ``UsageError``."""
+    """Run a Celery control command, and return each worker's reply.
+
+    Raises ``UsageError``.
+    """
     method = command["method"]
-    if method in _ACTIONS:
-        done = {"ok": _ACTIONS[method](**command["arguments"])}
-        return [{name: done} for name in _workers(command)] if "reply_to" in command else []
-    if method not in _QUESTIONS:
+    if method in _CONTROL_HANDLERS:
+        reply = {"ok": _CONTROL_HANDLERS[method](**command["arguments"])}
+        return [{name: reply} for name in _workers(command)] if "reply_to" in command else []
+    if method not in _INSPECT_HANDLERS:
         raise UsageError(
             f"backwave:// does not support the remote control command {method!r}: use the admin, "
-            f"or one of {', '.join([*_ACTIONS, *_QUESTIONS])}"
+            f"or one of {', '.join([*_CONTROL_HANDLERS, *_INSPECT_HANDLERS])}"
         )
-    ask, arguments = _QUESTIONS[method], command["arguments"]
+    inspect, arguments = _INSPECT_HANDLERS[method], command["arguments"]
     if method == "active" and arguments.get("safe"):
-        ask = partial(_active, is_safe=True)
+        inspect = partial(_inspect_active, is_safe=True)
     elif method == "query_task":
-        ask = partial(_query_task, ids=maybe_list(arguments.get("ids")) or ())
-    return [{name: ask(pumps)} for name, pumps in _workers(command).items()]
+        inspect = partial(_inspect_query_task, ids=maybe_list(arguments.get("ids")) or ())
+    return [{name: inspect(pumps)} for name, pumps in _workers(command).items()]
 
 
 def purge(queue: str) -> int:
@@ -71,7 +77,10 @@ def purge(queue: str) -> int:
 
 
 def count_due(queue: str) -> int:
-    """Return how many tasks are due in a queue. As on Redis, delayed tasks do not count."""
+    """Return how many tasks are due in a queue.
+
+    As on Redis, delayed tasks do not count.
+    """
     try:
         return tables.count_due(PREFIX, queue_name(main_app(), queue), now=ports.get_ports().now())
     except DatabaseError:
@@ -85,14 +94,14 @@ def _cancel(job_id: UUID) -> None:
         operations.cancel([job_id], actor=_ACTOR, now=ports.get_ports().now())
 
 
-def _number_of(signal: str | int | None) -> int:
+def _parse_signal_number(signal: str | int | None) -> int:
     try:
         return int(Signals(platforms.signals.signum(signal or "TERM")))
     except (AttributeError, TypeError, ValueError) as error:
         raise InvalidOption("signal", signal, 'must be a signal, such as "SIGTERM"') from error
 
 
-def _terminate(job_id: UUID, signal: int) -> None:
+def _terminate_job(job_id: UUID, signal: int) -> None:
     """Cancel a running job, and store the ``signal`` that its Celery task is to receive."""
     # The ID tells a repeated request from the one before.
     value = f"{signal} {new_id()}".encode()
@@ -101,54 +110,70 @@ def _terminate(job_id: UUID, signal: int) -> None:
 
 
 def _workers(command: dict[str, Any]) -> dict[str, list[PumpView]]:
-    """Return the running pumps that a Celery control command addresses, by ``celery@host``."""
-    found: dict[str, list[PumpView]] = {}
+    """Return the running pumps that a Celery control command addresses.
+
+    They are grouped by worker name: ``celery@host``.
+    """
+    workers: dict[str, list[PumpView]] = {}
     now, pool = ports.get_ports().now(), prefork_of(main_app())
     views = pump_views(clock=now)
     for view in views:
         if view.pulse not in ENDED:
-            found.setdefault(f"celery@{view.pump.hostname}", []).append(view)
+            workers.setdefault(f"celery@{view.pump.hostname}", []).append(view)
     for view in views if pool and (pool.max_jobs or pool.max_memory) else ():
-        if view.pump.stopped_at and now - view.pump.stopped_at < _REPLACED_WITHIN:
-            found.setdefault(f"celery@{view.pump.hostname}", [view])
-    return {name: views for name, views in found.items() if is_for(name, command)}
+        if view.pump.stopped_at and now - view.pump.stopped_at < _PROCESS_REPLACEMENT_GRACE:
+            workers.setdefault(f"celery@{view.pump.hostname}", [view])
+    return {name: views for name, views in workers.items() if is_for(name, command)}
 
 
-def _revoke(task_id: Any, *, terminate: bool = False, signal: Any = None, **_: object) -> str:
-    """Cancel the jobs of these Celery task IDs, and record the IDs, to stop a later job too."""
-    backend, task_ids, signal = main_app().backend, maybe_list(task_id) or [], _number_of(signal)
+def _revoke_task_ids(
+    task_id: Any, *, terminate: bool = False, signal: Any = None, **_: object
+) -> str:
+    """Cancel the jobs of these Celery task IDs.
+
+    The IDs are also recorded, so that a job that arrives later is stopped too.
+    """
+    backend, task_ids, signal = (
+        main_app().backend,
+        maybe_list(task_id) or [],
+        _parse_signal_number(signal),
+    )
     # All revocations share this row, so no transaction of the caller may keep it locked.
-    hint = partial(tables.write, is_final=False, keep_for=tables.REMEMBERED_FOR)
-    outside_transaction(partial(hint, ANY_REVOCATION, b""))
-    for each in task_ids:
-        tables.mark(revocation(each))
-        tables.mark(revocation(each, is_past=True))
-        jobs = tables.unfinished(PREFIX, shorten(each))
+    write_marker = partial(tables.write, is_final=False, keep_for=tables.REMEMBERED_FOR)
+    outside_transaction(partial(write_marker, ANY_REVOCATION, b""))
+    for revoked_id in task_ids:
+        tables.mark(revocation(revoked_id))
+        tables.mark(revocation(revoked_id, is_past=True))
+        jobs = tables.unfinished(PREFIX, shorten(revoked_id))
         for job_id, state in jobs:
             if state != JobState.LEASED:
                 _cancel(job_id)
             elif terminate:
-                _terminate(job_id, signal)
+                _terminate_job(job_id, signal)
         is_waiting = all(state != JobState.LEASED for _job_id, state in jobs)
         has_results = not isinstance(backend, DisabledBackend)
-        if is_waiting and has_results and backend.get_state(each) in {states.PENDING, states.RETRY}:
-            backend.mark_as_revoked(each, reason="revoked")
+        if (
+            is_waiting
+            and has_results
+            and backend.get_state(revoked_id) in {states.PENDING, states.RETRY}
+        ):
+            backend.mark_as_revoked(revoked_id, reason="revoked")
     return f"tasks {set(task_ids)} flagged as revoked"
 
 
-def _revoke_stamps(
+def _revoke_by_stamped_headers(
     headers: Any, *, terminate: bool = False, signal: Any = None, **_: object
 ) -> str:
     if isinstance(headers, list):
-        headers = dict(each.split("=", 1) for each in headers)
-    marks, signal = set(stamp_revocations(headers)), _number_of(signal)
+        headers = dict(pair.split("=", 1) for pair in headers)
+    marks, signal = set(stamp_revocations(headers)), _parse_signal_number(signal)
     for mark in marks:
         tables.mark(mark)
     if not terminate:
         return f"headers {headers} flagged as revoked, but not terminated"
     for job_id, message, _pump_id, _began_at in _running():
         if not marks.isdisjoint(message.stamp_marks()):
-            _terminate(job_id, signal)
+            _terminate_job(job_id, signal)
     return f"headers {headers} revoked"
 
 
@@ -161,8 +186,8 @@ def _running() -> Iterator[tuple[UUID, Message, UUID, datetime]]:
             yield job_id, message, pump_id, began_at
 
 
-def _active(pumps: list[PumpView], *, is_safe: bool = False) -> list[dict[str, Any]]:
-    by_id, found = {each.pump.pk: each.pump for each in pumps}, []
+def _inspect_active(pumps: list[PumpView], *, is_safe: bool = False) -> list[dict[str, Any]]:
+    by_id, tasks = {view.pump.pk: view.pump for view in pumps}, []
     for _job_id, message, pump_id, began_at in _running():
         if pump_id in by_id:
             headers = message.headers
@@ -170,7 +195,7 @@ def _active(pumps: list[PumpView], *, is_safe: bool = False) -> list[dict[str, A
             if message.content_type == "application/json" and not is_safe:
                 args, kwargs, _embed = message.delivered(["json"]).payload
             delivery = {"priority": message.properties.get("priority"), "redelivered": False}
-            found.append(
+            tasks.append(
                 {"id": headers["id"], "name": headers["task"], "type": headers["task"]}
                 | {
                     "args": args,
@@ -180,49 +205,49 @@ def _active(pumps: list[PumpView], *, is_safe: bool = False) -> list[dict[str, A
                 | {"time_start": began_at.timestamp(), "worker_pid": by_id[pump_id].pid}
                 | {"hostname": f"celery@{by_id[pump_id].hostname}", "acknowledged": True}
             )
-    return found
+    return tasks
 
 
-def _query_task(pumps: list[PumpView], *, ids: Collection[str] = ()) -> dict[str, Any]:
-    return {each["id"]: ["active", each] for each in _active(pumps) if each["id"] in ids}
+def _inspect_query_task(pumps: list[PumpView], *, ids: Collection[str] = ()) -> dict[str, Any]:
+    return {task["id"]: ["active", task] for task in _inspect_active(pumps) if task["id"] in ids}
 
 
-def _active_queues(pumps: list[PumpView]) -> list[dict[str, Any]]:
+def _inspect_active_queues(pumps: list[PumpView]) -> list[dict[str, Any]]:
     default = main_app().conf.task_default_queue
-    queues = {default if name == "default" else name for each in pumps for name in each.pump.queues}
+    queues = {default if name == "default" else name for view in pumps for name in view.pump.queues}
     declared = main_app().amqp.queues
-    found = (declared.get(name) or declared.new_missing(name) for name in sorted(queues))
-    return [queue.as_dict(recurse=True) for queue in found]
+    active_queues = (declared.get(name) or declared.new_missing(name) for name in sorted(queues))
+    return [queue.as_dict(recurse=True) for queue in active_queues]
 
 
-def _registered(pumps: list[PumpView]) -> list[str]:
-    names = {name for each in pumps for name in each.pump.wire_names if name.startswith(PREFIX)}
-    return sorted(each[len(PREFIX) :] for each in names if not each.startswith(f"{PREFIX}celery."))
+def _inspect_registered(pumps: list[PumpView]) -> list[str]:
+    names = {name for item in pumps for name in item.pump.wire_names if name.startswith(PREFIX)}
+    return sorted(item[len(PREFIX) :] for item in names if not item.startswith(f"{PREFIX}celery."))
 
 
-def _stats(pumps: list[PumpView]) -> dict[str, Any]:
-    oldest = min((each.pump for each in pumps), key=lambda pump: pump.started_at)
+def _inspect_stats(pumps: list[PumpView]) -> dict[str, Any]:
+    oldest = min((view.pump for view in pumps), key=lambda pump: pump.started_at)
     return {
         "pid": oldest.pid,
         "uptime": round((ports.get_ports().now() - oldest.started_at).total_seconds()),
         "prefetch_count": 0,
         "pool": {
-            "max-concurrency": sum(each.pump.pool_size for each in pumps),
-            "processes": sorted({each.pump.pid for each in pumps}),
+            "max-concurrency": sum(view.pump.pool_size for view in pumps),
+            "processes": sorted({view.pump.pid for view in pumps}),
         },
     }
 
 
-_ACTIONS: Final[Mapping[str, Callable[..., str]]] = {
-    "revoke": _revoke,
-    "revoke_by_stamped_headers": _revoke_stamps,
+_CONTROL_HANDLERS: Final[Mapping[str, Callable[..., str]]] = {
+    "revoke": _revoke_task_ids,
+    "revoke_by_stamped_headers": _revoke_by_stamped_headers,
 }
-_QUESTIONS: Final[Mapping[str, Callable[[list[PumpView]], object]]] = {
+_INSPECT_HANDLERS: Final[Mapping[str, Callable[[list[PumpView]], object]]] = {
     "ping": lambda _pumps: {"ok": "pong"},
-    "active": _active,
-    "active_queues": _active_queues,
-    "query_task": _query_task,
-    "registered": _registered,
+    "active": _inspect_active,
+    "active_queues": _inspect_active_queues,
+    "query_task": _inspect_query_task,
+    "registered": _inspect_registered,
     "reserved": lambda _pumps: [],  # Jobs wait in the database until a slot is free.
-    "stats": _stats,
+    "stats": _inspect_stats,
 }

@@ -35,7 +35,7 @@ from backwave_django.jobs.runtime.context import current
 from backwave_django.store import celery_results as tables
 
 #: The errors that end a process of Celery's pool.
-_EXITS: Final = {"SystemExit", "KeyboardInterrupt"}
+_PROCESS_EXIT_ERRORS: Final = {"SystemExit", "KeyboardInterrupt"}
 
 
 def settle(event: OutcomeEvent) -> None:
@@ -57,23 +57,34 @@ def settle(event: OutcomeEvent) -> None:
     except Exception as error:  # Its body is refused, so only the headers say what it was.
         task.backend.mark_as_failure(message.headers.get("id", str(event.job_id)), error)
         return
-    end = (_time_out if event.cause is Cause.TIMED_OUT else _fail) if is_known else _unknown
+    report = (
+        (_time_out if event.cause is Cause.TIMED_OUT else _report_failure)
+        if is_known
+        else _report_unregistered_task
+    )
     if event.state is JobState.CANCELLED or event.cause is Cause.EXPIRED:
-        end = _revoke
+        report = _report_revoked
     headers = {"id": request.id, "task": task.name} | message.headers | {"retries": retries}
-    _continuing(end, request, event, replace(message, headers=headers))
+    _report_and_enqueue_follow_ups(report, request, event, replace(message, headers=headers))
 
 
-def _continuing(
-    end: Callable[[Any, OutcomeEvent], None], request: Any, event: OutcomeEvent, message: Message
+def _report_and_enqueue_follow_ups(
+    report: Callable[[Any, OutcomeEvent], None], request: Any, event: OutcomeEvent, message: Message
 ) -> None:
-    """Call ``end`` to tell Celery how a task ended. If Celery retries it, enqueue one new job."""
+    """Call ``report`` to tell Celery how a task ended.
+
+    If Celery retries the task, this enqueues one new job.
+    """
 
     def on_reject(_logger: object, _errors: object, requeue: bool) -> None:  # noqa: FBT001 - Celery's
         if requeue:
-            again = replace(message, delivery_info=message.delivery_info | {"redelivered": True})
+            redelivery = replace(
+                message, delivery_info=message.delivery_info | {"redelivered": True}
+            )
             publish(
-                again, event.queue, BrokerOptions.read(request.app.conf.broker_transport_options)
+                redelivery,
+                event.queue,
+                BrokerOptions.read(request.app.conf.broker_transport_options),
             )
 
     ctx = current()
@@ -81,7 +92,7 @@ def _continuing(
     step, request.on_reject = Step(ctx, request), on_reject
     token = current_step.set(step)
     try:
-        end(request, event)
+        report(request, event)
     finally:
         current_step.reset(token)
         if step.held:
@@ -90,43 +101,49 @@ def _continuing(
                     insert_jobs([job for job, _message in step.held])
 
 
-def _revoke(request: Any, event: OutcomeEvent) -> None:
+def _report_revoked(request: Any, event: OutcomeEvent) -> None:
     is_expired = event.cause is Cause.EXPIRED
     is_terminated = event.cause is Cause.OPERATOR and event.run is not None
     reason = "expired" if is_expired else "terminated" if is_terminated else "revoked"
-    signum = _signal_of(event) if is_terminated else None
+    signum = _read_termination_signal(event) if is_terminated else None
     request._announce_revoked(reason, is_terminated, signum, is_expired)  # noqa: SLF001 - as a worker does
     tables.delete(revocation(request.id))  # Without this, nobody could requeue the job.
     if is_terminated:
-        request.on_failure(_info(exceptions.Terminated(signum)))
+        request.on_failure(_make_exception_info(exceptions.Terminated(signum)))
 
 
-def _signal_of(event: OutcomeEvent) -> int:
-    """Return the signal that has terminated a task: as in Celery, an enum member if it has one."""
+def _read_termination_signal(event: OutcomeEvent) -> int:
+    """Return the signal that terminated a task.
+
+    As in Celery, it is an enum member if there is one for its number.
+    """
     name = termination(event.job_id)
-    asked = tables.read([name]).get(name)
-    number = signal.SIGTERM if asked is None else int(asked.split()[0])
-    return next((each for each in signal.Signals if each == number), number)
+    stored = tables.read([name]).get(name)
+    number = signal.SIGTERM if stored is None else int(stored.split()[0])
+    return next((member for member in signal.Signals if member == number), number)
 
 
-def _unknown(request: Any, _event: OutcomeEvent) -> None:
+def _report_unregistered_task(request: Any, _event: OutcomeEvent) -> None:
     error = exceptions.NotRegistered(request.type)
     request.task.backend.mark_as_failure(request.id, error, request=request._context)  # noqa: SLF001 - as a worker does
 
 
 def _time_out(request: Any, _event: OutcomeEvent) -> None:
     seconds = request.time_limits[0] or request.task.time_limit
-    info = _info(error := exceptions.TimeLimitExceeded(seconds))
+    info = _make_exception_info(error := exceptions.TimeLimitExceeded(seconds))
     # In a worker, both calls store the failure, and so the errbacks are called twice.
     request.on_failure(info, return_ok=True)
     request.on_timeout(False, seconds)  # noqa: FBT003 - Celery's
     is_requeued = request.task.acks_late and not request.task.acks_on_failure_or_timeout
     if VERSION < (5, 7) and not is_requeued:  # Later versions send the signal in on_timeout.
-        _announce_failure(request, error, info)
+        _send_task_failure_signal(request, error, info)
 
 
-def _fail(request: Any, event: OutcomeEvent) -> None:
-    """Report a task's failure to Celery. A lost task with ``acks_late`` is not sent again."""
+def _report_failure(request: Any, event: OutcomeEvent) -> None:
+    """Report a task's failure to Celery.
+
+    A lost task with ``acks_late`` is not sent again.
+    """
     is_lost = event.cause in {Cause.INTERRUPTED, Cause.LAPSED, Cause.CRASHED}
     task, backend = request.task, request.task.backend
     has_results = not isinstance(backend, DisabledBackend)
@@ -137,24 +154,24 @@ def _fail(request: Any, event: OutcomeEvent) -> None:
         return  # Only the job's outcome was lost.
     text = f"{event.error_class}: {event.message}" if event.error_class else f"job {event.cause}"
     error: Exception = BackwaveError(text)
-    if is_lost or event.error_class in _EXITS:
+    if is_lost or event.error_class in _PROCESS_EXIT_ERRORS:
         error = exceptions.WorkerLostError(f"Worker exited prematurely: job {event.job_id}.")
     if (is_lost and task.acks_late) or state == states.SUCCESS:  # A worker might go on forever.
         context = request._context  # noqa: SLF001 - as a worker does
         backend.mark_as_failure(request.id, error, None, context, request.store_errors)
-        _announce_failure(request, error, _info(error))
+        _send_task_failure_signal(request, error, _make_exception_info(error))
     else:
-        request.on_failure(_info(error))
+        request.on_failure(_make_exception_info(error))
 
 
-def _announce_failure(request: Any, error: Exception, info: Any) -> None:
-    about = {"task_id": request.id, "args": request.args, "kwargs": request.kwargs}
+def _send_task_failure_signal(request: Any, error: Exception, info: Any) -> None:
+    task_details = {"task_id": request.id, "args": request.args, "kwargs": request.kwargs}
     signals.task_failure.send(
-        sender=request.task, exception=error, traceback=info.traceback, einfo=info, **about
+        sender=request.task, exception=error, traceback=info.traceback, einfo=info, **task_details
     )
 
 
-def _info(error: Exception) -> Any:
+def _make_exception_info(error: Exception) -> Any:
     try:
         raise error  # noqa: TRY301 - Celery needs a traceback.
     except Exception:

@@ -23,18 +23,21 @@ from backwave_django.jobs.runtime.context import current
 from backwave_django.jobs.runtime.injection import parameters_of
 from backwave_django.jobs.runtime.parameters import Call
 
-_SECONDS_OF_A_DAY: Final = 86_400
+_SECONDS_PER_DAY: Final = 86_400
 
 
 class CeleryJob(JobType[..., Any]):
     """The job type that runs one Celery task."""
 
     def __init__(self, task: Any) -> None:
-        super().__init__(_function(task), _declaration(task))
+        super().__init__(_make_job_function(task), _build_task_declaration(task))
         self.task: Final = task
 
     def decode(self, payload: str, version: int) -> Call:  # noqa: ARG002 - messages have none
-        """Return a call with the job's Celery message. Celery itself checks the arguments."""
+        """Return a call with the job's Celery message.
+
+        Celery itself checks the arguments.
+        """
         return Call((Message.from_payload(payload),), {})
 
     def _time_limit(self, payload: Callable[[], str]) -> timedelta | None:
@@ -45,7 +48,10 @@ class CeleryJob(JobType[..., Any]):
         return timedelta(seconds=soft or self.task.soft_time_limit or 0) or None
 
     def retries(self, kind: type[BaseException]) -> bool:  # noqa: ARG002 - as for any job type
-        """Return false, because Celery has already stored the failure and called the errbacks."""
+        """Return false for any exception.
+
+        Celery has already stored the failure and called the errbacks.
+        """
         return False
 
 
@@ -59,24 +65,27 @@ def job_type_of(task_name: str) -> CeleryJob | None:
     task = next((app.tasks[task_name] for app in our_apps() if task_name in app.tasks), None)
     if task is None:
         return None
-    made = CeleryJob(task)
-    registry.add(made)
-    _by_task[task_name] = made
-    return made
+    job_type = CeleryJob(task)
+    registry.add(job_type)
+    _by_task[task_name] = job_type
+    return job_type
 
 
 def routed_queue(app: Any, task_name: str, options: dict[str, Any]) -> str:
-    """Return the queue to which Celery routes a task, or ``default`` if that needs arguments."""
+    """Return the queue to which Celery routes a task.
+
+    Returns ``default`` if the router needs the task's arguments.
+    """
     task = app.tasks.get(task_name)
-    own = {} if task is None else task._get_exec_options()  # noqa: SLF001 - as apply_async does
+    task_options = {} if task is None else task._get_exec_options()  # noqa: SLF001 - as apply_async does
     try:
-        queue = app.amqp.router.route(own | options, task_name, (), {}, task)["queue"]
+        queue = app.amqp.router.route(task_options | options, task_name, (), {}, task)["queue"]
     except Exception:  # A project's router may need the arguments.
         return "default"
     return queue_name(app, queue.name)
 
 
-def _function(task: Any) -> Callable[..., Any]:
+def _make_job_function(task: Any) -> Callable[..., Any]:
     """Return a job function that runs ``task``, with the task's name and parameters."""
     tracer = Tracer(task)
 
@@ -85,14 +94,14 @@ def _function(task: Any) -> Callable[..., Any]:
         assert ctx is not None, "a job function has a context"
         return tracer.run(message, ctx)
 
-    kind = type(task)
-    run.__module__, run.__doc__ = kind.__module__, kind.__doc__
-    run.__name__ = run.__qualname__ = kind.__name__
+    task_class = type(task)
+    run.__module__, run.__doc__ = task_class.__module__, task_class.__doc__
+    run.__name__ = run.__qualname__ = task_class.__name__
     vars(run).update(__wrapped__=task.run, __signature__=inspect.Signature(parameters_of(task.run)))
     return run
 
 
-def _declaration(task: Any) -> Declaration:
+def _build_task_declaration(task: Any) -> Declaration:
     name, retries = wire_name_of(task.name), task.max_retries
     # Further retries get a new job.
     attempts = retries + 1 if type(retries) is int and retries >= 0 else 1000
@@ -106,15 +115,15 @@ def _declaration(task: Any) -> Declaration:
         at_most_once=not task.acks_late,
         timeout=task.time_limit or None,
         timeout_mode="raise",
-        limit=_rate_limit(task, name),
+        limit=_convert_rate_limit(task, name),
         schedulable=not task.name.startswith("celery."),
     )
 
 
-def _rate_limit(task: Any, key: str) -> Limit | None:
+def _convert_rate_limit(task: Any, key: str) -> Limit | None:
     per_second = 0 if task.app.conf.worker_disable_rate_limits else rate(task.rate_limit)
     if not per_second:
         return None
     # In lowest terms, because Celery spreads the starts evenly: "10/m" is one in 6 seconds.
-    starts = Fraction(per_second).limit_denominator(366 * _SECONDS_OF_A_DAY)
+    starts = Fraction(per_second).limit_denominator(366 * _SECONDS_PER_DAY)
     return Limit(key, rate=f"{starts.numerator}/{starts.denominator} seconds")

@@ -28,25 +28,25 @@ T = TypeVar("T")
 
 def until_terminated(call: Callable[[], T], ctx: JobContext) -> T:
     """Return the result of ``call``, but interrupt it if the job of ``ctx`` is cancelled."""
-    signals, termination = ctx.signals, _Termination(ctx.job_id)
-    others = signals.interrupt
+    signals, terminator = ctx.signals, _TaskTerminator(ctx.job_id)
+    previous_handler = signals.interrupt
 
     def interrupt(reason: CancelReason) -> None:
         if reason is CancelReason.OPERATOR:
-            termination.begin()
-        elif others is not None:
-            others(reason)
+            terminator.begin()
+        elif previous_handler is not None:
+            previous_handler(reason)
 
     signals.interrupt = interrupt
     if signals.cancel_reason is CancelReason.OPERATOR:
         raise Cancelled
     try:
-        return termination.guard.run(call)
+        return terminator.guard.run(call)
     finally:
-        termination.is_over = True
+        terminator.is_over = True
 
 
-class _Termination:
+class _TaskTerminator:
     """Interrupts a running task as ``revoke(terminate=True)`` does in a Celery worker."""
 
     def __init__(self, job_id: UUID) -> None:
@@ -57,27 +57,37 @@ class _Termination:
         self.is_over = False
 
     def begin(self) -> None:
-        """Start to terminate the Celery task. Never blocks, as the pump's thread calls this."""
+        """Start to terminate the Celery task.
+
+        This never blocks, because the pump's thread calls it.
+        """
         if in_harness():
             self._signals.cancel(CancelReason.TIMEOUT)
         else:
-            threading.Thread(target=self._follow, name="backwave-terminate", daemon=True).start()
+            threading.Thread(
+                target=self._forward_revoke_signals, name="backwave-terminate", daemon=True
+            ).start()
 
-    def _follow(self) -> None:
-        """Poll for ``revoke`` signals and send each to the task, as SIGKILL may follow SIGTERM."""
-        name, sent, pause = termination(self._job_id), None, threading.Event()
+    def _forward_revoke_signals(self) -> None:
+        """Poll for the signals that ``revoke`` requests, and send each to the task.
+
+        It keeps polling, because SIGKILL may follow SIGTERM.
+        """
+        name, sent, never_set = termination(self._job_id), None, threading.Event()
         while not self.is_over:
-            asked = sent or b"%d" % signal.SIGTERM
+            requested = sent or b"%d" % signal.SIGTERM
             with suppress(DatabaseError):
-                asked = tables.read([name]).get(name, asked)
+                requested = tables.read([name]).get(name, requested)
             connections.close_all()
-            if asked != sent and not self.is_over:
-                self._send(int(asked.split()[0]))
-            sent = asked
-            pause.wait(1.0)
+            if requested != sent and not self.is_over:
+                self._send(int(requested.split()[0]))
+            sent = requested
+            never_set.wait(1.0)
 
     def _send(self, number: int) -> None:
-        if self._is_on_main_thread and (number == signal.SIGKILL or _is_handled(number)):
+        if self._is_on_main_thread and (
+            number == signal.SIGKILL or _has_project_signal_handler(number)
+        ):
             signal.pthread_kill(threading.main_thread().ident or 0, number)
             return
         if number == getattr(signal, "SIGUSR1", None):
@@ -85,7 +95,7 @@ class _Termination:
         self._signals.cancel(CancelReason.TIMEOUT)
 
 
-def _is_handled(number: int) -> bool:
+def _has_project_signal_handler(number: int) -> bool:
     """Return whether the project has set a handler for a signal."""
     handler = signal.getsignal(number)
     return callable(handler) and not str(getattr(handler, "__module__", "")).startswith("backwave_")
@@ -97,18 +107,24 @@ def within_soft_limit(call: Callable[[], T], seconds: float, announce: Callable[
     Only a signal interrupts a call into C, and only the main thread of a process gets signals.
     """
     if threading.current_thread() is threading.main_thread() and hasattr(signal, "SIGUSR1"):
-        return _by_signal(call, seconds, announce)
-    own = Signals()
-    timer = threading.Timer(seconds, _ring, [announce, partial(own.cancel, CancelReason.TIMEOUT)])
+        return _run_with_sigusr1_limit(call, seconds, announce)
+    stop_signals = Signals()
+    timer = threading.Timer(
+        seconds,
+        _announce_and_interrupt,
+        [announce, partial(stop_signals.cancel, CancelReason.TIMEOUT)],
+    )
     timer.daemon = True
     timer.start()
     try:
-        return Interruption(own, SoftTimeLimitExceeded).run(call)
+        return Interruption(stop_signals, SoftTimeLimitExceeded).run(call)
     finally:
         timer.cancel()
 
 
-def _ring(announce: Callable[[], object], interrupt: Callable[[], object]) -> None:
+def _announce_and_interrupt(
+    announce: Callable[[], object], interrupt: Callable[[], object]
+) -> None:
     try:
         announce()
     finally:
@@ -116,15 +132,17 @@ def _ring(announce: Callable[[], object], interrupt: Callable[[], object]) -> No
         connections.close_all()
 
 
-def _by_signal(call: Callable[[], T], seconds: float, announce: Callable[[], object]) -> T:
+def _run_with_sigusr1_limit(
+    call: Callable[[], T], seconds: float, announce: Callable[[], object]
+) -> T:
     """Enforce a soft limit with SIGUSR1, as Celery does, because tasks may use SIGALRM."""
 
     def exceed(*_: object) -> NoReturn:
         raise SoftTimeLimitExceeded
 
     interrupt = partial(signal.pthread_kill, threading.get_ident(), signal.SIGUSR1)
-    timer = threading.Timer(seconds, _ring, [announce, interrupt])
-    before = signal.signal(signal.SIGUSR1, exceed)
+    timer = threading.Timer(seconds, _announce_and_interrupt, [announce, interrupt])
+    previous_handler = signal.signal(signal.SIGUSR1, exceed)
     timer.start()
     try:
         return call()
@@ -132,4 +150,4 @@ def _by_signal(call: Callable[[], T], seconds: float, announce: Callable[[], obj
         signal.signal(signal.SIGUSR1, lambda *_: None)
         timer.cancel()
         timer.join()
-        signal.signal(signal.SIGUSR1, before)
+        signal.signal(signal.SIGUSR1, previous_handler)

@@ -34,37 +34,40 @@ HOSTNAME: Final = f"celery@{socket.gethostname()}"
 #: The mark that some task ID has been revoked lately.
 ANY_REVOCATION: Final = "revocations"
 #: The headers that each retry changes, and that the next attempt of the same job can do without.
-_OF_ONE_TRY: Final = {"retries", "eta", "origin", "parent_id", "argsrepr", "kwargsrepr"}
+_PER_ATTEMPT_HEADERS: Final = {"retries", "eta", "origin", "parent_id", "argsrepr", "kwargsrepr"}
 #: The other headers of Celery's protocol. All further ones come from the project or its libraries.
-_OF_PROTOCOL: Final = {
+_PROTOCOL_HEADERS: Final = {
     *("lang", "task", "id", "root_id", "group", "group_index", "shadow", "expires", "timelimit"),
     *("ignore_result", "replaced_task_nesting", "stamped_headers", "stamps", "compression"),
 }
 
 
-class _Shown(str):
+class _DefaultArgsRepr(str):
     """A ``str`` subclass that marks Celery's default ``argsrepr``, as opposed to a custom one."""
 
     __slots__ = ()
 
 
-class _Mask(str):
+class _CustomArgsRepr(str):
     """A ``str`` subclass that marks a custom ``argsrepr``, which is meant to hide the arguments."""
 
 
 def default_repr(*args: Any, **kwargs: Any) -> str:
-    """Return Celery's ``saferepr`` as a ``str`` subclass, to tell it from a custom ``argsrepr``."""
-    return _Shown(saferepr(*args, **kwargs))
+    """Return Celery's ``saferepr``, marked as the default representation.
+
+    The ``str`` subclass distinguishes it from a custom ``argsrepr``.
+    """
+    return _DefaultArgsRepr(saferepr(*args, **kwargs))
 
 
 def wire_name_of(task_name: str) -> str:
-    """Return the wire name of a task, with any invalid characters escaped."""
-    text = re.sub(r"[^A-Za-z0-9_.-]", lambda found: f":{ord(found[0]):x}:", task_name)
-    return shorten(PREFIX + text, maximum=MAX_WIRE_NAME_CHARS)
+    """Return the job name of a task, with any invalid characters escaped."""
+    escaped = re.sub(r"[^A-Za-z0-9_.-]", lambda match: f":{ord(match[0]):x}:", task_name)
+    return shorten(PREFIX + escaped, maximum=MAX_WIRE_NAME_CHARS)
 
 
 def shorten(name: object, *, maximum: int = MAX_ABOUT_CHARS) -> str:
-    """Return ``name`` as text of at most ``maximum`` characters, using a hash if necessary."""
+    """Return ``name`` as a string of at most ``maximum`` characters, using a hash if necessary."""
     text = name.decode(errors="surrogateescape") if isinstance(name, bytes) else str(name)
     if len(text) <= maximum and is_storable(text):
         return text
@@ -92,10 +95,15 @@ def retry_headers(job_id: object) -> str:
 
 def stamp_revocations(stamps: dict[str, Any]) -> list[str]:
     """Return a key for each Celery stamp, under which a revocation by that stamp is stored."""
-    listed = {
-        key: each if isinstance(each, list | tuple) else [each] for key, each in stamps.items()
+    values_by_stamp = {
+        key: value if isinstance(value, list | tuple) else [value] for key, value in stamps.items()
     }
-    pairs = ([key, each] for key in listed for each in listed[key] if each is not None)
+    pairs = (
+        [key, value]
+        for key in values_by_stamp
+        for value in values_by_stamp[key]
+        if value is not None
+    )
     return [shorten(f"stamp:{kombu_json.dumps(pair, sort_keys=True)}") for pair in pairs]
 
 
@@ -113,14 +121,20 @@ class Message(Struct, frozen=True, kw_only=True):
         return f"<message of {self.headers.get('task')}>"
 
     def to_payload(self, names: Sequence[str]) -> str:
-        """Return the payload of the job. ``names`` are the task's positional parameters."""
+        """Return the payload of the job.
+
+        ``names`` are the task's positional parameters.
+        """
         envelope = {name: getattr(self, name) for name in self.__struct_fields__ if name != "body"}
-        parts = self._plain_body()
-        hides_args, hides_kwargs = self._hides("argsrepr"), self._hides("kwargsrepr")
+        parts = self._decode_json_body()
+        hides_args, hides_kwargs = (
+            self._has_custom_repr("argsrepr"),
+            self._has_custom_repr("kwargsrepr"),
+        )
         # Pages and reports treat the mask as any secret. The values are in the message.
         mask, is_hidden = Secret(""), hides_args or hides_kwargs
         if is_hidden:
-            envelope["masks"] = list(filter(self._hides, ("argsrepr", "kwargsrepr")))
+            envelope["masks"] = list(filter(self._has_custom_repr, ("argsrepr", "kwargsrepr")))
         if parts is not None:
             args, kwargs, embed = parts
             args = [mask] * len(args) if hides_args else args
@@ -137,17 +151,27 @@ class Message(Struct, frozen=True, kw_only=True):
         text = kombu_json.dumps(envelope | {"body": self.body})
         return encode_call([mask] if is_hidden else (), {}, message=text)
 
-    def _hides(self, header: str) -> bool:
-        """Return whether ``header`` (``argsrepr`` or ``kwargsrepr``) is custom, to hide values."""
-        return not isinstance(self.headers.get(header), _Shown | None)
+    def _has_custom_repr(self, header: str) -> bool:
+        """Return whether a header has a custom value, which is meant to hide arguments.
+
+        ``header`` is ``argsrepr`` or ``kwargsrepr``.
+        """
+        return not isinstance(self.headers.get(header), _DefaultArgsRepr | None)
 
     def with_masks_of(self, earlier: dict[str, Any]) -> Message:
         """Return this message with the custom ``argsrepr`` that its ``earlier`` headers had."""
-        lost = {k: v for k, v in earlier.items() if isinstance(v, _Mask) and not self._hides(k)}
-        return replace(self, headers=self.headers | lost)
+        custom_reprs = {
+            k: v
+            for k, v in earlier.items()
+            if isinstance(v, _CustomArgsRepr) and not self._has_custom_repr(k)
+        }
+        return replace(self, headers=self.headers | custom_reprs)
 
-    def _plain_body(self) -> Any:
-        """Return the body as (args, kwargs, embed), or ``None`` if JSON would not round-trip it."""
+    def _decode_json_body(self) -> Any:
+        """Return the body as ``(args, kwargs, embed)``.
+
+        Returns ``None`` if the body would not survive a round trip through JSON.
+        """
         if self.content_type != "application/json" or not isinstance(self.body, str):
             return None
         parts = json.loads(self.body)
@@ -168,7 +192,9 @@ class Message(Struct, frozen=True, kw_only=True):
             headers, masks = envelope["headers"], envelope.get("masks", ())
             for key in ("argsrepr", "kwargsrepr"):
                 if headers.get(key) is not None:  # A requeue stores the message again.
-                    headers[key] = (_Mask if key in masks else _Shown)(headers[key])
+                    headers[key] = (_CustomArgsRepr if key in masks else _DefaultArgsRepr)(
+                        headers[key]
+                    )
             if "embed" in envelope:
                 envelope["body"] = f"{json.dumps([args, kwargs])[:-1]}, {envelope.pop('embed')}]"
             return cls(**{name: envelope[name] for name in cls.__struct_fields__})
@@ -176,7 +202,10 @@ class Message(Struct, frozen=True, kw_only=True):
             raise UndecodablePayload(f"not a message of Celery: {error!r}") from error
 
     def delivered(self, accept: Sequence[str] | None, **headers: object) -> Any:
-        """Return the message as Kombu delivers it. Its ``payload`` decodes the body."""
+        """Return the message as Kombu delivers it.
+
+        Its ``payload`` decodes the body.
+        """
         return kombu.Message(
             body=self.body,
             content_type=self.content_type,
@@ -188,22 +217,30 @@ class Message(Struct, frozen=True, kw_only=True):
         )
 
     def request(self, task: Any, job_id: object, **headers: object) -> Any:
-        """Return Celery's ``Request`` for this message. Raises if its body cannot be decoded."""
+        """Return Celery's ``Request`` for this message.
+
+        Raises if its body cannot be decoded.
+        """
         defaults = {"id": str(job_id), "task": task.name}
         message = self.delivered(task.app.conf.accept_content, **defaults | self.headers | headers)
         body = self.body if self.content_type is None else message.payload
-        kind = symbol_by_name(task.Request)
-        request = kind(message, app=task.app, task=task, hostname=HOSTNAME, body=body, decoded=True)
+        request_class = symbol_by_name(task.Request)
+        request = request_class(
+            message, app=task.app, task=task, hostname=HOSTNAME, body=body, decoded=True
+        )
         request.request_dict.update(body[2] or {}, is_eager=False)
         return request
 
     def instant(self, header: str, app: Any) -> datetime | None:
-        """Return the header ``eta`` or ``expires``. A naive time is in the app's time zone."""
+        """Return the header ``eta`` or ``expires``.
+
+        A naive time is in the app's time zone.
+        """
         text = self.headers.get(header)
         if text is None:
             return None
-        found: datetime = maybe_make_aware(datetime.fromisoformat(text), app.timezone)
-        return found
+        moment: datetime = maybe_make_aware(datetime.fromisoformat(text), app.timezone)
+        return moment
 
     def stamp_marks(self) -> list[str]:
         """Return the keys under which a revocation by one of this message's stamps is stored."""
@@ -211,7 +248,7 @@ class Message(Struct, frozen=True, kw_only=True):
 
     def custom_headers(self) -> dict[str, Any]:
         """Return the headers that are not part of Celery's protocol."""
-        names = self.headers.keys() - _OF_PROTOCOL - _OF_ONE_TRY
+        names = self.headers.keys() - _PROTOCOL_HEADERS - _PER_ATTEMPT_HEADERS
         return {name: self.headers[name] for name in names}
 
     def with_custom_headers(self, custom: dict[str, Any]) -> Message:
@@ -224,6 +261,6 @@ class Message(Struct, frozen=True, kw_only=True):
         return self._lasting() == retry._lasting()
 
     def _lasting(self) -> tuple[object, ...]:
-        headers = {key: each for key, each in self.headers.items() if each not in (None, [], {})}
-        kept = {key: headers[key] for key in headers.keys() & _OF_PROTOCOL}
-        return kept, self.body, self.delivery_info, self.properties.get("priority")
+        headers = {key: value for key, value in self.headers.items() if value not in (None, [], {})}
+        protocol_headers = {key: headers[key] for key in headers.keys() & _PROTOCOL_HEADERS}
+        return protocol_headers, self.body, self.delivery_info, self.properties.get("priority")

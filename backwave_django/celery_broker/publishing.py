@@ -33,7 +33,7 @@ from backwave_django.jobs.runtime.context import current
 from backwave_django.logs import warn_once
 
 
-class _Encoded:
+class _PreEncodedJobType:
     """A job type whose ``encode`` returns a fixed payload."""
 
     def __init__(self, job_type: JobType[..., Any], payload: str) -> None:
@@ -48,17 +48,22 @@ class _Encoded:
 
 
 def publish(message: Message, queue: str, options: BrokerOptions) -> None:
-    """Enqueue a job for a Celery message, in the caller's transaction unless configured not to."""
+    """Enqueue a job for a Celery message.
+
+    The job joins the caller's transaction, unless the ``outside_transaction`` option matches it.
+    """
     name = message.headers["task"]
-    found = job_type_of(name)
-    if found is None:
+    job_type = job_type_of(name)
+    if job_type is None:
         registry.load()  # Without its module, the job would not count against its rate limit.
-        found = job_type_of(name)
-    app = main_app() if found is None else found.task.app
+        job_type = job_type_of(name)
+    app = main_app() if job_type is None else job_type.task.app
     step = current_step.get()
     if step is not None and (step.request.id, step.request.type) == (message.headers["id"], name):
         message = message.with_masks_of(step.request.request_dict)
-    job = _new_job(found or _elsewhere(name), message, queue_name(app, queue), app, options)
+    job = _build_job_from_message(
+        job_type or _make_placeholder_job_type(name), message, queue_name(app, queue), app, options
+    )
     if step is not None and step.holds(job, message):
         return
     adopt(app.backend)
@@ -71,19 +76,22 @@ def publish(message: Message, queue: str, options: BrokerOptions) -> None:
             if step is not None:
                 step.last_sent = job.id
                 if step.awaits_hook and step.postponed is not None:  # A rollback may follow.
-                    step.postponed.append(partial(_insert_if_undone, job))
+                    step.postponed.append(partial(_reinsert_if_rolled_back, job))
             note_publication(message.headers["id"])
     except StoreUnavailable as error:  # Callers of Celery catch this class.
         raise OperationalError(str(error)) from error
 
 
-def _insert_if_undone(job: NewJob) -> None:
+def _reinsert_if_rolled_back(job: NewJob) -> None:
     if not exists(job.id):
         _insert(job)
 
 
 def _insert(job: NewJob) -> None:
-    """Insert a job. Like Celery, connect again if the connection was lost while it was idle."""
+    """Insert a job.
+
+    Like Celery, connect again if the connection was lost while it was idle.
+    """
     try:
         insert_jobs([job])
     except StoreUnavailable:
@@ -91,30 +99,33 @@ def _insert(job: NewJob) -> None:
         if connection.connection is None or not connection.autocommit or connection.is_usable():
             raise
         connection.close()
-        if not exists(job.id):  # Maybe only the answer was lost.
+        if not exists(job.id):  # Maybe only the response was lost.
             insert_jobs([job])
 
 
-def _elsewhere(task_name: str) -> JobType[..., Any]:
+def _make_placeholder_job_type(task_name: str) -> JobType[..., Any]:
     """Return a placeholder job type for a Celery task whose code only other processes have."""
-    return JobType(_any_call, Declaration(wire_name=wire_name_of(task_name)))
+    return JobType(_placeholder_function, Declaration(wire_name=wire_name_of(task_name)))
 
 
-def _any_call(*_args: object, **_kwargs: object) -> None:
-    """Do nothing. This stands in for a task that this process lacks, and is never called."""
+def _placeholder_function(*_args: object, **_kwargs: object) -> None:
+    """Do nothing.
+
+    This stands in for a task that this process lacks, and is never called.
+    """
 
 
-def _new_job(
+def _build_job_from_message(
     job_type: JobType[..., Any], message: Message, queue: str, app: Any, options: BrokerOptions
 ) -> NewJob:
     # Options that only repeat the task's own are not set, so that JOB_OPTIONS can override them.
     limit, declared = (message.headers.get("timelimit") or [None])[0], job_type.in_code.timeout
-    is_own_limit = limit and (declared is None or limit != declared.total_seconds())
-    target: Any = _Encoded(job_type, message.to_payload(job_type.parameters.ordered))
+    overrides_timeout = limit and (declared is None or limit != declared.total_seconds())
+    target: Any = _PreEncodedJobType(job_type, message.to_payload(job_type.parameters.ordered))
     bound: BoundOptions[..., Any] = BoundOptions(target).options(
         queue=None if queue == job_type.in_code.queue else queue,
         priority=_priority(message, app, options),
-        timeout=limit if is_own_limit else None,
+        timeout=limit if overrides_timeout else None,
         about=shorten(message.headers["id"]),
     )
     args, kwargs = (), {}
@@ -123,16 +134,18 @@ def _new_job(
     job, ctx = bound.new_job(args, kwargs), current()
     if ctx is not None and ctx.leased.wire_name == BEAT_TYPE:
         job = replace(job, schedule=ctx.leased.schedule)
-    due_at, deadline = (_on_our_clock(message.instant(each, app)) for each in ("eta", "expires"))
+    due_at, deadline = (
+        _shift_to_virtual_clock(message.instant(header, app)) for header in ("eta", "expires")
+    )
     # Not as options, which refuse a deadline before the due time. Celery revokes such a task.
     return replace(job, due_at=due_at, deadline=deadline) if due_at or deadline else job
 
 
-def _on_our_clock(instant: datetime | None) -> datetime | None:
+def _shift_to_virtual_clock(real_time: datetime | None) -> datetime | None:
     """Shift a real time from Celery to the virtual clock, if a test ``Harness`` is open."""
-    if instant is None or not in_harness():
-        return instant
-    return ports.get_ports().now() + (instant - timezone.now())
+    if real_time is None or not in_harness():
+        return real_time
+    return ports.get_ports().now() + (real_time - timezone.now())
 
 
 def _priority(message: Message, app: Any, options: BrokerOptions) -> int | None:

@@ -28,34 +28,39 @@ from backwave_django.pumps.joblog import current_log
 from backwave_django.store.report.celery_values import Success
 
 #: How much virtual time a harness lets pass for a ``get()`` without a timeout.
-_WITHOUT_TIMEOUT: Final = timedelta(days=1)
+_DEFAULT_VIRTUAL_WAIT: Final = timedelta(days=1)
 #: How long a transaction may keep asking for the state of a task that it has published.
 _POLLING_SECONDS: Final = 5.0
-_LOOKS: Final = 10
+_MAX_PENDING_POLLS: Final = 10
 #: A task stores a larger result itself, so that it does not delay the pump.
-_MAX_LEFT: Final = 10_000
+_MAX_DEFERRED_RESULT_BYTES: Final = 10_000
 #: Whether storing its result is the last thing that the running task does.
-_is_last: Final = ContextVar("backwave_celery_is_last", default=False)
-_UNSEEN: Final = (
+_is_storing_final_result: Final = ContextVar("backwave_celery_is_last", default=False)
+_WAIT_IN_TRANSACTION_MESSAGE: Final = (
     "cannot wait for a task in the transaction that published tasks: pumps see "
     "them only after the commit; wait after it, or use transaction.non_atomic_requests"
 )
 
 
 def adopt(backend: Any) -> None:
-    """Patch a Celery result backend, once, to respect Backwave's transactions and ``Harness``."""
+    """Patch a Celery result backend to respect Backwave's transactions and ``Harness``.
+
+    A second call changes nothing.
+    """
     if "mark_as_done" not in vars(backend):
-        backend.mark_as_done = partial(_mark_as_done, backend.mark_as_done)
+        backend.mark_as_done = partial(_mark_as_done_with_follow_ups, backend.mark_as_done)
         for name in ("mark_as_done", "mark_as_failure", "mark_as_retry"):
-            setattr(backend, name, partial(_mark, getattr(backend, name)))
+            setattr(backend, name, partial(_mark_now_or_after_hooks, getattr(backend, name)))
         backend.store_result = partial(_store_result, backend, backend.store_result)
         if not isinstance(backend, DisabledBackend):
-            backend.wait_for_pending = partial(_wait, backend.wait_for_pending)
-            backend.get_task_meta = partial(_poll, backend.get_task_meta)
-            backend.iter_native = partial(_wait, backend.iter_native)
+            backend.wait_for_pending = partial(_wait_for_result, backend.wait_for_pending)
+            backend.get_task_meta = partial(
+                _get_task_meta_or_detect_deadlock, backend.get_task_meta
+            )
+            backend.iter_native = partial(_wait_for_result, backend.iter_native)
 
 
-class _Published:
+class _UncommittedTasks:
     """The Celery tasks sent in the open transaction, kept as an ``on_commit`` callback."""
 
     def __init__(self) -> None:
@@ -70,50 +75,64 @@ def note_publication(task_id: str) -> None:
     """Remember that the open transaction sent this task, to detect a wait that cannot end."""
     connection = jobs_connection()
     if connection.in_atomic_block:
-        if (published := _published()) is None:
-            connection.on_commit(published := _Published())
+        if (published := _get_uncommitted_tasks()) is None:
+            connection.on_commit(published := _UncommittedTasks())
         published.asked_at[task_id] = []
 
 
-def _published() -> _Published | None:
+def _get_uncommitted_tasks() -> _UncommittedTasks | None:
     callbacks = (entry[1] for entry in jobs_connection().run_on_commit)
-    return next((each for each in callbacks if isinstance(each, _Published)), None)
+    return next(
+        (callback for callback in callbacks if isinstance(callback, _UncommittedTasks)), None
+    )
 
 
-def _poll(original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any) -> Any:
-    """Read a task's state. Raise if the transaction that sent the task keeps polling for it."""
-    meta, published = original(task_id, *args, **kwargs), _published()
-    times = None if published is None or in_harness() else published.asked_at.get(task_id)
-    if times is not None and meta["status"] == states.PENDING:
-        times.append(time.perf_counter())
-        if len(times) > _LOOKS and times[-1] - times[0] > _POLLING_SECONDS:
-            raise InsideTransaction(_UNSEEN)
+def _get_task_meta_or_detect_deadlock(
+    original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any
+) -> Any:
+    """Read a task's state.
+
+    Raises ``InsideTransaction`` if the transaction that sent the task keeps polling for it.
+    """
+    meta, published = original(task_id, *args, **kwargs), _get_uncommitted_tasks()
+    polled_at = None if published is None or in_harness() else published.asked_at.get(task_id)
+    if polled_at is not None and meta["status"] == states.PENDING:
+        polled_at.append(time.perf_counter())
+        if len(polled_at) > _MAX_PENDING_POLLS and polled_at[-1] - polled_at[0] > _POLLING_SECONDS:
+            raise InsideTransaction(_WAIT_IN_TRANSACTION_MESSAGE)
     return meta
 
 
-def _mark(original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any) -> Any:
-    """Call a backend's ``mark_as_*`` method, but later if a task hook has a transaction open."""
+def _mark_now_or_after_hooks(
+    original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any
+) -> Any:
+    """Call one of a backend's ``mark_as_*`` methods.
+
+    The call is postponed if a task hook has a transaction open.
+    """
     call, step = partial(original, task_id, *args, **kwargs), step_of(task_id)
     if step is None or step.postponed is None or not (step.awaits_hook or is_autocommit_off()):
         return call()
     return step.postponed.append(call)
 
 
-def _mark_as_done(original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any) -> None:
+def _mark_as_done_with_follow_ups(
+    original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any
+) -> None:
     call, step = partial(original, task_id, *args, **kwargs), step_of(task_id)
     if step is not None and step.has_returned and step.has_next_steps:
         step.end(call)
-    elif step is not None and step.has_returned and not _has_hooks(step.request):
-        token = _is_last.set(True)
+    elif step is not None and step.has_returned and not _has_success_hooks(step.request):
+        token = _is_storing_final_result.set(True)
         try:
             call()
         finally:
-            _is_last.reset(token)
+            _is_storing_final_result.reset(token)
     else:
         call()
 
 
-def _has_hooks(request: Any) -> bool:
+def _has_success_hooks(request: Any) -> bool:
     """Return whether code of the project runs after a success, and may read the result."""
     task = request.task
     return bool(
@@ -132,7 +151,12 @@ def leave_to_pump(name: str, value: bytes, *, keep_for: timedelta | None) -> boo
     short task does.
     """
     log = current_log.get(None)
-    if not _is_last.get() or log is None or log.board.results is None or len(value) > _MAX_LEFT:
+    if (
+        not _is_storing_final_result.get()
+        or log is None
+        or log.board.results is None
+        or len(value) > _MAX_DEFERRED_RESULT_BYTES
+    ):
         return False
     expires_at = None if keep_for is None else timezone.now() + keep_for
     log.board.results.append(Success(name, value, expires_at, log.lease_id))
@@ -148,7 +172,10 @@ def _store_result(
     *args: Any,
     **kwargs: Any,
 ) -> Any:
-    """Store a task's state. A custom state is committed at once, and shown as job progress."""
+    """Store a task's state.
+
+    A custom state is committed at once, and shown as job progress.
+    """
     call, step = partial(original, task_id, result, state, *args, **kwargs), step_of(task_id)
     if step is None or state in states.READY_STATES | {states.RETRY}:
         return call()
@@ -167,24 +194,31 @@ def _number(value: Any) -> int | None:
         return None
 
 
-def _wait(
+def _wait_for_result(
     original: Callable[..., Any], result: Any, timeout: Any = None, *args: Any, **kwargs: Any
 ) -> Any:
-    """Wait for a Celery result; a test ``Harness`` runs jobs first. Raises if it can never come."""
+    """Wait for a Celery result.
+
+    A test ``Harness`` runs jobs first. Raises an error if the result can never arrive.
+    """
     advance = ports.get_ports().advance
-    if advance is not None and not _has_ended(result):
-        patience = _WITHOUT_TIMEOUT if timeout is None else timedelta(seconds=timeout)
-        advance(patience, partial(_has_ended, result))
-        if not _has_ended(result):
+    if advance is not None and not _is_result_ready(result):
+        max_wait = _DEFAULT_VIRTUAL_WAIT if timeout is None else timedelta(seconds=timeout)
+        advance(max_wait, partial(_is_result_ready, result))
+        if not _is_result_ready(result):
             raise exceptions.TimeoutError("The operation timed out.")
-    elif advance is None and _published() is not None and not _has_ended(result):
-        raise InsideTransaction(_UNSEEN)
-    elif advance is None and _reads_snapshot(result.backend) and not _has_ended(result):
+    elif advance is None and _get_uncommitted_tasks() is not None and not _is_result_ready(result):
+        raise InsideTransaction(_WAIT_IN_TRANSACTION_MESSAGE)
+    elif (
+        advance is None
+        and _is_in_snapshot_transaction(result.backend)
+        and not _is_result_ready(result)
+    ):
         warn_once("get() waits in a transaction that never sees a later result: wait outside it")
     return original(result, timeout, *args, **kwargs)
 
 
-def _reads_snapshot(backend: Any) -> bool:
+def _is_in_snapshot_transaction(backend: Any) -> bool:
     """Return whether the open transaction cannot see results that are stored later."""
     connection = jobs_connection()
     is_in_database = hasattr(backend, "is_backwave") or hasattr(backend, "TaskModel")
@@ -198,7 +232,7 @@ def _reads_snapshot(backend: Any) -> bool:
         return cursor.fetchone()[0] in {"repeatable read", "serializable"}
 
 
-def _has_ended(result: Any) -> bool:
+def _is_result_ready(result: Any) -> bool:
     """Return whether ``get()`` on this Celery result would return or raise without waiting."""
     parent = result.parent
     while parent is not None and not parent.failed():

@@ -40,16 +40,18 @@ def install() -> None:
     """Hook Celery into Backwave: let the registry find its tasks, and observe how they end."""
     amqp.saferepr = default_repr  # A message does not say who has written its argsrepr.
     signals.beat_init.connect(beat.refuse_second_beat)
-    settle = _own_job_type(ends.settle, "backwave.celery_end")
-    registry.built_in[settle.wire_name] = settle
-    observers.add(DeclaredObserver(REQUEUEABLE, (f"{PREFIX}*",), settle, _is_unseen))
+    observer_job_type = _make_internal_job_type(ends.settle, "backwave.celery_end")
+    registry.built_in[observer_job_type.wire_name] = observer_job_type
+    observers.add(
+        DeclaredObserver(REQUEUEABLE, (f"{PREFIX}*",), observer_job_type, _is_unreported_to_celery)
+    )
     tasks = registry.source = Tasks()
     registry.finders["celery"] = tasks.find
     if router.routers:
-        router.routers = [_OwnResults(), *router.routers]
+        router.routers = [_PrimaryResultsRouter(), *router.routers]
 
 
-class _OwnResults:
+class _PrimaryResultsRouter:
     """A database router that reads django-celery-results from the primary while a task ends.
 
     The last member of a chord reads all results, and its own is not committed yet.
@@ -63,13 +65,13 @@ class _OwnResults:
         return router.db_for_write(model, **hints) if is_result else None
 
 
-def _own_job_type(function: Callable[..., None], name: str) -> JobType[..., Any]:
-    served = {"default"} if problems() else get_config().queues
-    queue = "default" if "default" in served else min(served)
+def _make_internal_job_type(function: Callable[..., None], name: str) -> JobType[..., Any]:
+    served_queues = {"default"} if problems() else get_config().queues
+    queue = "default" if "default" in served_queues else min(served_queues)
     return JobType(function, Declaration(wire_name=name, queue=queue, priority=MAX_PRIORITY))
 
 
-def _is_unseen(event: OutcomeEvent) -> bool:
+def _is_unreported_to_celery(event: OutcomeEvent) -> bool:
     return event.run is None or event.tags.get(HANDLED) != event.run
 
 
@@ -83,44 +85,49 @@ class Tasks:
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
-        self._has_begun = False
+        self._has_started_loading = False
         self._is_loaded = False
         #: The name and problem of each task or entry of ``beat_schedule`` that could not be taken.
         self.refused: list[tuple[str, str]] = []
 
     def load(self) -> None:
-        """Import and declare all tasks and schedules, once. Raises what their modules raise."""
+        """Import and declare all tasks and schedules, once.
+
+        Raises what their modules raise.
+        """
         if self._is_loaded:
             return
         with self._lock:
-            if self._has_begun:
+            if self._has_started_loading:
                 return
-            self._has_begun = True  # A module that is imported here may ask for job types.
+            self._has_started_loading = (
+                True  # A module that is imported here may ask for job types.
+            )
             try:
                 for app in our_apps():
                     worker.import_tasks(app)
             except BaseException:
-                self._has_begun = False
+                self._has_started_loading = False
                 raise
             for app in our_apps():
-                self._declare(app)
+                self._declare_tasks_and_schedules(app)
             if our_apps():
-                purge = _own_job_type(_purge, "backwave.celery_purge")
+                purge = _make_internal_job_type(_purge, "backwave.celery_purge")
                 registry.add(purge)
                 # Any process may get here late, or in a tenant, which ``add_schedule`` objects to.
                 call = purge.options(priority=0).s()
-                when: dict[str, Any] = {"every": "1 hour", "timezone": None, "catch_up": "skip"}
-                schedules.add(describe_schedule(purge.wire_name, None, job=call, **when))
+                timing: dict[str, Any] = {"every": "1 hour", "timezone": None, "catch_up": "skip"}
+                schedules.add(describe_schedule(purge.wire_name, None, job=call, **timing))
             self._is_loaded = True
 
-    def _declare(self, app: Any) -> None:
+    def _declare_tasks_and_schedules(self, app: Any) -> None:
         for name in tuple(app.tasks):
             try:
                 job_type_of(name)
             except (UsageError, ValueError, KeyError) as error:  # Celery's, for a bad rate limit
                 self.refused.append((name, str(error)))
         if beat.entries_of(app):
-            publisher = _own_job_type(beat.publish_entry, BEAT_TYPE)
+            publisher = _make_internal_job_type(beat.publish_entry, BEAT_TYPE)
             registry.add(publisher)
             self.refused += beat.declare_schedules(app, publisher)
 
@@ -129,15 +136,17 @@ class Tasks:
         if not apps.ready:
             return None
         self.load()
-        names = (each for app in our_apps() for each in tuple(app.tasks))
-        found = next((each for each in names if name in {each, wire_name_of(each)}), None)
-        return None if found is None else job_type_of(found)
+        names = (task_name for app in our_apps() for task_name in tuple(app.tasks))
+        matching_name = next(
+            (task_name for task_name in names if name in {task_name, wire_name_of(task_name)}), None
+        )
+        return None if matching_name is None else job_type_of(matching_name)
 
     def queues(self) -> set[str]:
         """Return the queues that ``task_queues`` and ``beat_schedule`` name."""
         self.load()
-        named = {queue_name(app, name) for app in our_apps() for name in app.amqp.queues}
-        return named | {
+        queue_names = {queue_name(app, name) for app in our_apps() for name in app.amqp.queues}
+        return queue_names | {
             routed_queue(app, entry.get("task", ""), dict(entry.get("options") or {}))
             for app in our_apps()
             for entry in app.conf.beat_schedule.values()
@@ -155,7 +164,10 @@ class Tasks:
         return next(filter(None, map(worker.prefork_of, our_apps())), None)
 
     def running(self, *, is_main: bool, runs_tasks: bool) -> AbstractContextManager[Notice]:
-        """Return a context manager that sends Celery's signals for this process's start and end."""
+        """Return a context manager for the lifetime of this process.
+
+        It sends Celery's signals for the start and the end of a worker.
+        """
         self.load()
         apps = our_apps()
         if not apps:

@@ -40,8 +40,8 @@ from backwave_django.store import celery_results as tables
 
 T = TypeVar("T")
 
-_DJANGO_DB: Final = "django_celery_results"
-_UNCOMMITTED: Final = (
+_DJANGO_RESULTS_APP: Final = "django_celery_results"
+_UNCOMMITTED_TASKS_MESSAGE: Final = (
     "the task has sent tasks with autocommit off, and has not committed them: "
     "call transaction.commit() before it returns"
 )
@@ -65,11 +65,14 @@ def end_mark(job_id: UUID) -> str:
 
 def has_next_steps(request: Any) -> bool:
     """Return whether a chain, a chord or a callback follows this Celery request."""
-    return any(request.request_dict.get(each) for each in ("chain", "chord", "callbacks"))
+    return any(request.request_dict.get(key) for key in ("chain", "chord", "callbacks"))
 
 
 class Step:
-    """One attempt of a Celery task, with the outgoing messages that it delays until it ends."""
+    """One attempt of a Celery task.
+
+    It holds back some outgoing messages until the attempt ends.
+    """
 
     def __init__(self, ctx: JobContext, request: Any) -> None:
         self.ctx: Final = ctx
@@ -88,12 +91,12 @@ class Step:
         #: The calls of the result backend that wait for the hooks. ``None`` outside the tracer.
         self.postponed: list[Callable[[], object]] | None = None
         #: ``last_sent``, if the task has succeeded and left its commit to a hook.
-        self._uncommitted: UUID | None = None
+        self._uncommitted_job_id: UUID | None = None
         #: Whether the function has ended in a transaction that a hook began, and may roll back.
         self.awaits_hook = False
-        self._blocks = len(jobs_connection().atomic_blocks)
+        self._initial_atomic_depth = len(jobs_connection().atomic_blocks)
         if self.has_next_steps:
-            _count_members_once(request.task.backend)
+            _patch_chord_counting(request.task.backend)
 
     def without_open_transaction(self, call: Callable[[], object]) -> object:
         """Call the task. If it leaves autocommit off, close its connection, as Celery does.
@@ -101,24 +104,24 @@ class Step:
         Otherwise, nothing would commit the result and the next steps. Raises
         ``TransactionManagementError`` if closing rolls back a task that this task has sent.
         """
-        if is_autocommit_off() or len(jobs_connection().atomic_blocks) > self._blocks:
+        if is_autocommit_off() or len(jobs_connection().atomic_blocks) > self._initial_atomic_depth:
             try:  # A hook has begun a transaction, so another one ends it.
                 value = call()
             finally:
                 self.awaits_hook = True
             if is_autocommit_off() and exists(self.last_sent):
-                self._uncommitted = self.last_sent
+                self._uncommitted_job_id = self.last_sent
             return value
-        sent = None
+        sent_job_id = None
         try:
             value = call()
             if is_autocommit_off() and exists(self.last_sent):
-                sent = self.last_sent
+                sent_job_id = self.last_sent
         finally:
             if is_autocommit_off():
                 jobs_connection().close()
-        if sent is not None and not exists(sent):
-            raise TransactionManagementError(_UNCOMMITTED)
+        if sent_job_id is not None and not exists(sent_job_id):
+            raise TransactionManagementError(_UNCOMMITTED_TASKS_MESSAGE)
         return value
 
     def after_hooks(self, trace: Callable[[], T]) -> T:
@@ -137,14 +140,17 @@ class Step:
         # The project may turn autocommit off for each new connection.
         if calls and not jobs_connection().in_atomic_block:
             reconnecting(lambda: jobs_connection().set_autocommit(True))
-        if self._uncommitted is not None and not exists(self._uncommitted):
-            raise TransactionManagementError(_UNCOMMITTED)
+        if self._uncommitted_job_id is not None and not exists(self._uncommitted_job_id):
+            raise TransactionManagementError(_UNCOMMITTED_TASKS_MESSAGE)
         for call in calls:
             call()
         return traced
 
     def holds(self, job: NewJob, message: Message) -> bool:
-        """Delay a retry or follow-up message until the task ends. Return whether it was delayed."""
+        """Delay a retry or follow-up message until the task ends.
+
+        Return whether it was delayed.
+        """
         is_retry = message.headers["id"] == self.request.id
         is_held = not self.is_ending and (is_retry or (self.has_returned and self.has_next_steps))
         if is_held:
@@ -187,35 +193,42 @@ def step_of(task_id: object) -> Step | None:
     return step if step is not None and step.request.id == task_id else None
 
 
-def _count_members_once(backend: Any) -> None:
+def _patch_chord_counting(backend: Any) -> None:
     model = getattr(backend, "TaskModel", None)
-    is_django_db = model is not None and model.__module__.startswith(f"{_DJANGO_DB}.")
+    is_django_db = model is not None and model.__module__.startswith(f"{_DJANGO_RESULTS_APP}.")
     if is_django_db and "on_chord_part_return" not in vars(backend):
         backend.on_chord_part_return = partial(_count, backend, backend.on_chord_part_return)
 
 
 def _count(
-    backend: Any, original: Callable[..., object], request: Any, state: str, *args: Any, **more: Any
+    backend: Any,
+    original: Callable[..., object],
+    request: Any,
+    state: str,
+    *args: Any,
+    **kwargs: Any,
 ) -> None:
     """Count a finished chord member for the ``django-db`` backend, once even after a requeue.
 
     After a failure, this keeps a copy of the chord's header, because the backend deletes it.
     """
     name = shorten(f"header:{request.group}")
-    kept = tables.read([name]).get(name)
-    if kept is None and state == states.SUCCESS:
-        original(request, state, *args, **more)
+    saved_header = tables.read([name]).get(name)
+    if saved_header is None and state == states.SUCCESS:
+        original(request, state, *args, **kwargs)
         return
-    model = apps.get_model(_DJANGO_DB, "ChordCounter")
+    model = apps.get_model(_DJANGO_RESULTS_APP, "ChordCounter")
     using = router.db_for_write(model)
     with tables.transaction(), atomic(using):
         counters = model.objects.using(using).select_for_update()
         counter = counters.filter(group_id=request.group).first()
         # A chord that is sent again has the same IDs, but a new counter.
-        header = kept if counter is None else f"{counter.pk} {counter.sub_tasks}".encode()
+        header = saved_header if counter is None else f"{counter.pk} {counter.sub_tasks}".encode()
         if header is None:
             return
-        if counter is None or header != kept:  # Without a counter, members take turns at this row.
+        if (
+            counter is None or header != saved_header
+        ):  # Without a counter, members serialize on this row.
             tables.write(name, header, is_final=False, keep_for=tables.REMEMBERED_FOR)
         number, _space, members = header.decode().partition(" ")
         chord = f"{request.group}:{number}"
@@ -228,8 +241,8 @@ def _count(
             counter.delete()
         results = model(group_id=request.group, sub_tasks=members).group_result(backend.app)
         is_ready = results.ready()
-        end = "succeeded" if is_ready and results.successful() else "failed"
-        is_due = is_ready and tables.mark(shorten(f"{end}:{chord}"))
+        outcome = "succeeded" if is_ready and results.successful() else "failed"
+        is_due = is_ready and tables.mark(shorten(f"{outcome}:{chord}"))
     if is_due:
-        trigger = symbol_by_name(f"{_DJANGO_DB}.backends.database:trigger_callback")
+        trigger = symbol_by_name(f"{_DJANGO_RESULTS_APP}.backends.database:trigger_callback")
         trigger(backend.app, maybe_signature(request.chord, app=backend.app), results)

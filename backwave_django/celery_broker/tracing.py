@@ -40,67 +40,82 @@ from backwave_django.store import celery_results as tables
 
 #: The tag with the run whose failure Celery has seen, so that the observer leaves it alone.
 HANDLED: Final = "celery.handled"
-_building: Final = threading.Lock()
+_build_lock: Final = threading.Lock()
 
 
 class Tracer:
-    """Runs the jobs of one Celery task through Celery's tracer. Worker threads share it."""
+    """Runs the jobs of one Celery task through Celery's tracer.
+
+    Worker threads share it.
+    """
 
     def __init__(self, task: Any) -> None:
         self._task = task
         self._run: object = None
         self._trace: Any = None
         #: When the database last had no revoked task IDs.
-        self._unrevoked_at: datetime | None = None
+        self._no_revocations_at: datetime | None = None
 
     def run(self, message: Message, ctx: JobContext) -> str | None:
-        """Run a message's task. Return ``None``, or a note such as "retried as job <id>"."""
+        """Run a message's task.
+
+        Return ``None``, or a note such as "retried as job <id>".
+        """
         task = self._task
         key = retry_headers(ctx.job_id)
         stored = reconnecting(partial(tables.read, [key])) if ctx.attempt > 1 else {}
         if stored:
             message = message.with_custom_headers(kombu_json.loads(stored[key]))
-        request = message.request(task, ctx.job_id, **_headers_of_retry(message, ctx))
+        request = message.request(task, ctx.job_id, **_build_retry_headers(message, ctx))
         request.delivery_info["redelivered"] |= ctx.lease_token > ctx.attempt - ctx.leased.crashed
-        marks = self._marks(message, request.id, ctx)
-        if end_mark(ctx.job_id) in marks:
+        markers = self._read_stop_markers(message, request.id, ctx)
+        if end_mark(ctx.job_id) in markers:
             return "an earlier attempt has finished the task"
-        if marks:
+        if markers:
             raise Cancelled("revoked")
         adopt(task.backend)
         step = Step(ctx, request)
         token = current_step.set(step)
         try:
             info = step.after_hooks(partial(self._run_tracer, request))
-            _retry_here(step, message, info)
+            _retry_in_same_job(step, message, info)
             if stored:
                 with suppress(DatabaseError):  # They also expire.
                     tables.delete(key)
-            return _conclude(step, info)
+            return _finish_attempt(step, info)
         finally:
             current_step.reset(token)
 
-    def _marks(self, message: Message, task_id: str, ctx: JobContext) -> set[str]:
+    def _read_stop_markers(self, message: Message, task_id: str, ctx: JobContext) -> set[str]:
         """Return the stored keys that mark this task as revoked or as already ended.
 
         Most jobs of a backlog need no query, because a revocation cancels the jobs that it finds.
         """
         job, stamps = ctx.leased, message.stamp_marks()
-        is_older = self._unrevoked_at is not None and job.created_at < self._unrevoked_at
+        is_older = self._no_revocations_at is not None and job.created_at < self._no_revocations_at
         if is_older and job.run == 1 and not stamps:
             return set()
         now = job.expires_at - ctx.lease_left  # by the database's clock, or a little earlier
-        past = revocation(task_id, is_past=True)
-        names = [ANY_REVOCATION, past, end_mark(ctx.job_id), revocation(task_id), *stamps]
-        found = set(reconnecting(partial(tables.read, names)))
-        self._unrevoked_at = None if ANY_REVOCATION in found else now
-        marks = found - {ANY_REVOCATION, past}
-        if past in found and not marks and job.run == 1:
+        past_revocation_key = revocation(task_id, is_past=True)
+        names = [
+            ANY_REVOCATION,
+            past_revocation_key,
+            end_mark(ctx.job_id),
+            revocation(task_id),
+            *stamps,
+        ]
+        stored_keys = set(reconnecting(partial(tables.read, names)))
+        self._no_revocations_at = None if ANY_REVOCATION in stored_keys else now
+        markers = stored_keys - {ANY_REVOCATION, past_revocation_key}
+        if past_revocation_key in stored_keys and not markers and job.run == 1:
             warn_once("%s runs with a revoked ID: a revocation stops only one job", job.wire_name)
-        return marks
+        return markers
 
     def _run_tracer(self, request: Any) -> Any:
-        """Run the task and its hooks. Return Celery's ``TraceInfo``, or ``None`` for a success."""
+        """Run the task and its hooks.
+
+        Return Celery's ``TraceInfo``, or ``None`` for a success.
+        """
         if signals.task_received.receivers:
             signals.task_received.send(sender=Worker(request.app), request=request)
         # For Celery's own class, the hooks of a success only count what a worker shows.
@@ -118,33 +133,33 @@ class Tracer:
 
     def _build(self) -> None:
         task = self._task
-        with _building:
+        with _build_lock:
             if task.run is not self._run:
                 trace.setup_worker_optimizations(main_app(), HOSTNAME)
-                task.run = _guarded(task, task.run)
+                task.run = _wrap_task_function(task, task.run)
                 if self._trace is None:
-                    task.on_replace = partial(_replace_later, task, task.on_replace)
+                    task.on_replace = partial(_defer_task_replacement, task, task.on_replace)
                     task.signature_from_request = partial(
-                        _note_headers, task.signature_from_request
+                        _detect_changed_retry_headers, task.signature_from_request
                     )
                     if trace.task_has_custom(task, "__call__"):  # The tracer then calls that.
-                        type(task).__call__ = _guarded(task, type(task).__call__)
+                        type(task).__call__ = _wrap_task_function(task, type(task).__call__)
                 self._trace = trace.build_tracer(task.name, task, hostname=HOSTNAME, app=task.app)
                 self._run = task.run  # Monitoring libraries wrap it while the tracer is built.
 
 
-def _headers_of_retry(message: Message, ctx: JobContext) -> dict[str, object]:
-    headers, more = message.headers, ctx.attempt - ctx.leased.crashed - 1
-    if more <= 0:
+def _build_retry_headers(message: Message, ctx: JobContext) -> dict[str, object]:
+    headers, extra_retries = message.headers, ctx.attempt - ctx.leased.crashed - 1
+    if extra_retries <= 0:
         return {}
     return {
-        "retries": (headers.get("retries") or 0) + more,
+        "retries": (headers.get("retries") or 0) + extra_retries,
         "eta": ctx.due_at.isoformat(),
         "parent_id": headers.get("parent_id") or headers.get("id"),
     }
 
 
-def _guarded(task: Any, run: Callable[..., Any]) -> Callable[..., Any]:
+def _wrap_task_function(task: Any, run: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap a Celery task's function to apply time limits to it alone, and record its return.
 
     If a ``__call__`` and the ``run`` inside it are both wrapped, only the outer wrapper acts.
@@ -156,7 +171,7 @@ def _guarded(task: Any, run: Callable[..., Any]) -> Callable[..., Any]:
         if step is None or step.has_begun or step.request.task is not task:
             return run(*args, **kwargs)
         step.has_begun = True
-        call = partial(_in_one_process, partial(run, *args, **kwargs))
+        call = partial(_call_and_exit_if_forked, partial(run, *args, **kwargs))
         seconds = step.request.time_limits[1] or task.soft_time_limit
         if seconds and not in_harness():
             announce = partial(step.request.on_timeout, True, seconds)  # noqa: FBT003 - Celery's
@@ -173,8 +188,11 @@ def _guarded(task: Any, run: Callable[..., Any]) -> Callable[..., Any]:
     return guarded
 
 
-def _in_one_process(call: Callable[[], Any]) -> Any:
-    """Call a task's function. A child that it forks exits on return, so it stores no result."""
+def _call_and_exit_if_forked(call: Callable[[], Any]) -> Any:
+    """Call a task's function.
+
+    A child that it forks exits on return, so it stores no result.
+    """
     process = os.getpid()
     try:
         return call()
@@ -182,7 +200,7 @@ def _in_one_process(call: Callable[[], Any]) -> Any:
         end_if_forked(process)
 
 
-def _replace_later(task: Any, on_replace: Callable[[Any], Any], signature: Any) -> Any:
+def _defer_task_replacement(task: Any, on_replace: Callable[[Any], Any], signature: Any) -> Any:
     """Call ``on_replace``, but publish the task's replacement only at the end of the attempt."""
     request = task.request
     step = step_of(request.id)
@@ -205,17 +223,22 @@ def _replace_later(task: Any, on_replace: Callable[[Any], Any], signature: Any) 
         del signature.delay
 
 
-def _note_headers(make_signature: Callable[..., Any], *args: Any, **options: Any) -> Any:
+def _detect_changed_retry_headers(
+    make_signature: Callable[..., Any], *args: Any, **options: Any
+) -> Any:
     """Call ``signature_from_request`` for a retry, and note whether it is given new headers."""
     step = current_step.get()
     if step is not None:
-        given, received = options.get("headers") or {}, step.request.request_dict
-        step.changes_headers |= any(received.get(name) != given[name] for name in given)
+        new_headers, received = options.get("headers") or {}, step.request.request_dict
+        step.changes_headers |= any(received.get(name) != new_headers[name] for name in new_headers)
     return make_signature(*args, **options)
 
 
-def _conclude(step: Step, info: Any) -> str | None:
-    """End a Celery attempt: send its delayed messages, then raise its error or return a note."""
+def _finish_attempt(step: Step, info: Any) -> str | None:
+    """Finish an attempt of a Celery task.
+
+    This sends its delayed messages, and then raises its error or returns a note.
+    """
     ctx, state = step.ctx, states.SUCCESS if info is None else info.state
     if state == states.REJECTED and info.retval.requeue:
         raise Snooze(0) from info.retval
@@ -232,7 +255,7 @@ def _conclude(step: Step, info: Any) -> str | None:
     return note
 
 
-def _retry_here(step: Step, message: Message, info: Any) -> None:
+def _retry_in_same_job(step: Step, message: Message, info: Any) -> None:
     """Raise ``RetryAfter`` if the task retries, and another attempt of this job can do that.
 
     Instrumentation gives each message new headers, such as a trace context or a timestamp. These
@@ -254,6 +277,6 @@ def _retry_here(step: Step, message: Message, info: Any) -> None:
         keep_for = delay + tables.REMEMBERED_FOR
         reconnecting(partial(tables.write, key, value, is_final=False, keep_for=keep_for))
     text = "" if cause is None else f"{type(cause).__name__}: {cause}"
-    again = RetryAfter(delay, text)
-    again._is_logged = True  # noqa: SLF001 - not for the authors of jobs
-    raise again from (cause if isinstance(cause, BaseException) else None)
+    retry_after = RetryAfter(delay, text)
+    retry_after._is_logged = True  # noqa: SLF001 - not for the authors of jobs
+    raise retry_after from (cause if isinstance(cause, BaseException) else None)

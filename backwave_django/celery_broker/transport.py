@@ -1,4 +1,7 @@
-"""The Kombu transport ``backwave://``. It only publishes, because pumps claim jobs themselves."""
+"""The Kombu transport ``backwave://``.
+
+It only publishes, because pumps claim jobs themselves.
+"""
 
 from __future__ import annotations
 
@@ -20,12 +23,12 @@ from backwave_django.celery_broker.messages import Message
 from backwave_django.celery_broker.publishing import publish
 from backwave_django.core.errors import UsageError
 
-_MAILBOX: Final = ".pidbox"
+_CONTROL_EXCHANGE_SUFFIX: Final = ".pidbox"
 #: The replies to remote control by queue. Celery reads them on another channel than it asks on.
-_replies: Final[dict[str, deque[dict[str, Any]]]] = {}
+_control_replies: Final[dict[str, deque[dict[str, Any]]]] = {}
 
 
-def _is_json(value: object) -> bool:
+def _is_json_serializable(value: object) -> bool:
     """Return whether Kombu can write ``value`` as JSON, as it would for Redis."""
     if isinstance(value, str | int | float | None):
         return True
@@ -36,7 +39,7 @@ def _is_json(value: object) -> bool:
     return True
 
 
-class _Lengths:
+class _LlenOnlyRedisClient:
     """A stand-in for a Redis client that has only ``llen``, to count waiting tasks."""
 
     def llen(self, name: str) -> int:
@@ -48,26 +51,33 @@ class _Lengths:
 
 
 class Channel(virtual.Channel):
-    """Turns the messages of tasks into jobs, answers remote control, and refuses all else."""
+    """The Kombu channel for ``backwave://``.
+
+    It turns task messages into jobs, responds to remote control commands, and refuses all other
+    messages.
+    """
 
     @property
-    def client(self) -> _Lengths:
-        """A fake Redis client with only ``llen``. It is opt-in, as code takes it to mean Redis."""
+    def client(self) -> _LlenOnlyRedisClient:
+        """A fake Redis client that has only ``llen``.
+
+        It is opt-in, because code takes a ``client`` to mean that the broker is Redis.
+        """
         if not self._options.llen:
             raise AttributeError(NO_REDIS)
-        return _Lengths()
+        return _LlenOnlyRedisClient()
 
     @cached_property
     def _options(self) -> BrokerOptions:
         return BrokerOptions.read(self.connection.client.transport_options)
 
     def basic_publish(self, message: Any, exchange: str, routing_key: str, **_: object) -> None:
-        """Enqueue a task's message as a job, or answer a command of remote control."""
+        """Enqueue a task's message as a job, or respond to a remote control command."""
         # Celery passes on each option that it does not know. AMQP drops those that are objects.
-        given = message["properties"].items()
-        properties = {key: each for key, each in given if _is_json(each)}
+        all_properties = message["properties"].items()
+        properties = {key: value for key, value in all_properties if _is_json_serializable(value)}
         del properties["delivery_info"]
-        sent = Message(
+        broker_message = Message(
             headers=message["headers"],
             properties=properties,
             delivery_info={"exchange": exchange, "routing_key": routing_key},
@@ -75,48 +85,55 @@ class Channel(virtual.Channel):
             content_encoding=message["content-encoding"],
             body=message["body"],
         )
-        if {"task", "id"} <= sent.headers.keys():
-            for queue in self._queues(exchange, routing_key) if exchange else [routing_key]:
-                publish(sent, queue, self._options)
-        elif exchange.endswith(_MAILBOX):
-            self._answer(sent)
+        if {"task", "id"} <= broker_message.headers.keys():
+            for queue in (
+                self._route_to_queues(exchange, routing_key) if exchange else [routing_key]
+            ):
+                publish(broker_message, queue, self._options)
+        elif exchange.endswith(_CONTROL_EXCHANGE_SUFFIX):
+            self._answer(broker_message)
         elif exchange != main_app().conf.event_exchange:  # A check says that events are dropped.
             raise UsageError("backwave:// takes only the messages of tasks, in task_protocol 2")
 
-    def _queues(self, exchange: str, routing_key: str) -> list[str]:
+    def _route_to_queues(self, exchange: str, routing_key: str) -> list[str]:
         """Declare the queues, as a worker would, and return those that a routing key leads to."""
         for queue in tuple(main_app().amqp.queues.values()):
             queue(self).declare()
         if self.typeof(exchange).type == "fanout":
             raise UsageError(f"backwave:// cannot broadcast a task to all workers: {exchange!r}")
-        found = sorted(self._lookup(exchange, routing_key))
-        if not found:
+        queue_names = sorted(self._lookup(exchange, routing_key))
+        if not queue_names:
             raise UsageError(f"no queue is bound to exchange {exchange!r} by {routing_key!r}")
-        return found
+        return queue_names
 
-    def _answer(self, sent: Message) -> None:
-        command = sent.delivered([str(sent.content_type)]).payload
+    def _answer(self, broker_message: Message) -> None:
+        command = broker_message.delivered([str(broker_message.content_type)]).payload
         if here(partial(broadcasts.is_own, command["method"])):
-            here(partial(broadcasts.broadcast, sent, command))
+            here(partial(broadcasts.broadcast, broker_message, command))
             return
         replies = here(partial(control.answer, command))
-        serializer = serialization.registry.type_to_name[sent.content_type]
+        serializer = serialization.registry.type_to_name[broker_message.content_type]
         for reply in replies:
             content_type, encoding, body = serialization.dumps(reply, serializer)
             headers = {"ticket": command["ticket"]}
             message = self.prepare_message(body, None, content_type, encoding, headers)
-            to = command["reply_to"]
-            self._inplace_augment_message(message, to["exchange"], to["routing_key"])
-            _replies.setdefault(f"{to['routing_key']}.{to['exchange']}", deque()).append(message)
+            reply_to = command["reply_to"]
+            self._inplace_augment_message(message, reply_to["exchange"], reply_to["routing_key"])
+            _control_replies.setdefault(
+                f"{reply_to['routing_key']}.{reply_to['exchange']}", deque()
+            ).append(message)
 
     def basic_consume(self, queue: str, *args: Any, **kwargs: Any) -> None:
-        """Listen for replies to remote control. Raises ``UsageError`` for any other queue."""
+        """Listen for replies to remote control.
+
+        Raises ``UsageError`` for any other queue.
+        """
         if ".reply." not in queue:
             raise UsageError("nothing can consume from backwave://: run manage.py runpumps")
         super().basic_consume(queue, *args, **kwargs)
 
     def queue_declare(self, queue: str = "", passive: bool = False, **kwargs: Any) -> Any:  # noqa: FBT001, FBT002 - Kombu's
-        """Declare a queue, and answer how many tasks are due in it."""
+        """Declare a queue, and return how many tasks are due in it."""
         # Kombu declares queues before it publishes, with this argument, and needs no count then.
         count = 0 if "nowait" in kwargs and not passive else self._size(queue)
         return queue_declare_ok_t(queue or f"amq.gen-{uuid()}", count, 0)
@@ -125,15 +142,15 @@ class Channel(virtual.Channel):
         return here(partial(control.count_due, queue))
 
     def _get(self, queue: str, timeout: float | None = None) -> dict[str, Any]:  # noqa: ARG002 - Kombu's
-        if not _replies.get(queue):
+        if not _control_replies.get(queue):
             raise Empty
-        return _replies[queue].popleft()
+        return _control_replies[queue].popleft()
 
     def _purge(self, queue: str) -> int:
         return here(partial(control.purge, queue))
 
     def _delete(self, queue: str, *_args: object, **_kwargs: object) -> None:
-        _replies.pop(queue, None)
+        _control_replies.pop(queue, None)
 
 
 class Transport(virtual.Transport):

@@ -31,9 +31,9 @@ from backwave_django.jobs.declare.registry import Notice, Prefork
 from backwave_django.logs import FALLBACK_HANDLER
 
 #: The sender of the signals of a pool's process.
-_PROCESS: Final = HOSTNAME if VERSION >= (5, 7) else None
+_POOL_PROCESS_SENDER: Final = HOSTNAME if VERSION >= (5, 7) else None
 #: The file descriptor, because ``sys.stderr`` may lead to a logger.
-_STDERR: Final = 2
+_STDERR_FD: Final = 2
 
 
 class Worker:
@@ -70,7 +70,7 @@ def prepare(app: Any) -> Worker:
     signals.celeryd_init.send(sender=HOSTNAME, instance=worker, conf=app.conf, options={})
     app.loader.init_worker()
     signals.worker_init.send(sender=worker)
-    if _owns_logging(app):
+    if _should_set_up_logging(app):
         _set_up_logging(app)
     # Steps connect receivers when they are made, and Celery holds receivers weakly.
     worker.steps = [step(worker) for step in boot_steps(app)]
@@ -78,7 +78,7 @@ def prepare(app: Any) -> Worker:
     return worker
 
 
-def _owns_logging(app: Any) -> bool:
+def _should_set_up_logging(app: Any) -> bool:
     return prefork_of(app) is not None and not signals.setup_logging.receivers
 
 
@@ -87,25 +87,29 @@ def _set_up_logging(app: Any) -> None:
 
     As in Celery, a receiver finds a handler on the logger that it is given.
     """
-    root, base, of_tasks = map(logging.getLogger, (None, "celery", "celery.task"))
-    level, conf = base.getEffectiveLevel(), app.conf
+    root, celery_logger, task_logger = map(logging.getLogger, (None, "celery", "celery.task"))
+    level, conf = celery_logger.getEffectiveLevel(), app.conf
     log_format, task_format = conf.worker_log_format, conf.worker_task_log_format
     if signals.after_setup_logger.receivers and not _has_handler(root):
         _add_handler(root, log_format)
-        ours = logging.getLogger("backwave")  # Its lines now reach the root logger's handler.
-        ours.handlers = [each for each in ours.handlers if each.name != FALLBACK_HANDLER]
-    if not (_has_handler(root) or _has_handler(base)):
-        _add_handler(base, log_format).setLevel(level)
-    if signals.after_setup_task_logger.receivers and not _has_handler(of_tasks):
-        _add_handler(of_tasks, task_format)
-        of_tasks.propagate = False
-    about = {"sender": None, "loglevel": level, "logfile": None, "colorize": False}
-    signals.after_setup_logger.send(logger=root, format=log_format, **about)
-    signals.after_setup_task_logger.send(logger=of_tasks, format=task_format, **about)
+        backwave_logger = logging.getLogger(
+            "backwave"
+        )  # Its lines now reach the root logger's handler.
+        backwave_logger.handlers = [
+            handler for handler in backwave_logger.handlers if handler.name != FALLBACK_HANDLER
+        ]
+    if not (_has_handler(root) or _has_handler(celery_logger)):
+        _add_handler(celery_logger, log_format).setLevel(level)
+    if signals.after_setup_task_logger.receivers and not _has_handler(task_logger):
+        _add_handler(task_logger, task_format)
+        task_logger.propagate = False
+    signal_kwargs = {"sender": None, "loglevel": level, "logfile": None, "colorize": False}
+    signals.after_setup_logger.send(logger=root, format=log_format, **signal_kwargs)
+    signals.after_setup_task_logger.send(logger=task_logger, format=task_format, **signal_kwargs)
 
 
 def _has_handler(logger: logging.Logger) -> bool:
-    return not all(isinstance(each, logging.NullHandler) for each in logger.handlers)
+    return not all(isinstance(handler, logging.NullHandler) for handler in logger.handlers)
 
 
 def _add_handler(logger: logging.Logger, log_format: str) -> logging.Handler:
@@ -120,7 +124,7 @@ def _print_stacks_on_sigusr1(stack: ExitStack) -> None:
     """Print the stacks of all threads on SIGUSR1 until ``stack`` closes, as Celery does."""
     number = getattr(signal, "SIGUSR1", None)
     if number and current_thread() is main_thread() and signal.getsignal(number) is signal.SIG_DFL:
-        signal.signal(number, lambda *_: faulthandler.dump_traceback(_STDERR))
+        signal.signal(number, lambda *_: faulthandler.dump_traceback(_STDERR_FD))
         stack.callback(signal.signal, number, signal.SIG_DFL)
 
 
@@ -128,14 +132,21 @@ def _redirect_output(app: Any, stack: ExitStack) -> None:
     """Send stdout and stderr to Celery's logger, if that is enabled, until ``stack`` closes."""
     logger = logging.getLogger("celery.redirected")
     level = mlevel(app.conf.worker_redirect_stdouts_level)
-    if app.conf.worker_redirect_stdouts and _owns_logging(app) and logger.isEnabledFor(level):
+    if (
+        app.conf.worker_redirect_stdouts
+        and _should_set_up_logging(app)
+        and logger.isEnabledFor(level)
+    ):
         proxy = LoggingProxy(logger, level)
         stack.enter_context(redirect_stdout(proxy))
         stack.enter_context(redirect_stderr(proxy))
 
 
 def prefork_of(app: Any) -> Prefork | None:
-    """Return the app's prefork pool settings, or ``None`` for threads. Raises ``InvalidOption``."""
+    """Return the app's prefork pool settings, or ``None`` for threads.
+
+    Raises ``InvalidOption``.
+    """
     if BrokerOptions.read(app.conf.broker_transport_options).pool != "prefork":
         return None
     is_auto = VERSION >= (5, 7) and sysinfo.is_auto_concurrency(app.conf.worker_concurrency)
@@ -148,7 +159,10 @@ def prefork_of(app: Any) -> Prefork | None:
 
 
 def _number(app: Any, setting: str) -> int:
-    """Return a Celery setting as a whole number, 0 if it is not set. Raises ``InvalidOption``."""
+    """Return a Celery setting as an integer, or 0 if it is not set.
+
+    Raises ``InvalidOption``.
+    """
     with suppress(TypeError, ValueError, OverflowError):
         if (number := int(app.conf[setting] or 0)) >= 0:
             return number
@@ -156,16 +170,19 @@ def _number(app: Any, setting: str) -> int:
 
 
 @contextmanager
-def _surroundings(app: Any, *, is_main: bool, runs_tasks: bool) -> Iterator[None]:
-    """Act like a Celery worker in the block: take control commands, deny ``get()``, log prints."""
+def _emulate_celery_worker(app: Any, *, is_main: bool, runs_tasks: bool) -> Iterator[None]:
+    """Behave like a Celery worker for the duration of the block.
+
+    The process receives control commands, denies ``get()`` in tasks, and logs what tasks print.
+    """
     with ExitStack() as stack:
         if is_main:
             stack.enter_context(broadcasts.listening(app))
             _print_stacks_on_sigusr1(stack)
         # With one slot, a task that waits for another may wait forever. Celery refuses.
         # The refusal is for all threads, so not where a program runs pumps on the side.
-        is_alone = not is_main or (runs_tasks and current_thread() is main_thread())
-        if is_alone and prefork_of(app) is not None:
+        owns_process = not is_main or (runs_tasks and current_thread() is main_thread())
+        if owns_process and prefork_of(app) is not None:
             stack.enter_context(denied_join_result())
         if runs_tasks:
             _redirect_output(app, stack)
@@ -188,15 +205,17 @@ def running(app: Any, *, is_main: bool, runs_tasks: bool) -> Iterator[Notice]:
 
     if runs_tasks:
         app.loader.init_worker_process()
-        signals.worker_process_init.send(sender=_PROCESS)
+        signals.worker_process_init.send(sender=_POOL_PROCESS_SENDER)
     if is_main:
         signals.worker_ready.send(sender=worker)
     try:
-        with _surroundings(app, is_main=is_main, runs_tasks=runs_tasks):
+        with _emulate_celery_worker(app, is_main=is_main, runs_tasks=runs_tasks):
             yield announce_shutdown
     finally:
         announce_shutdown()
         if runs_tasks:
-            signals.worker_process_shutdown.send(sender=_PROCESS, pid=os.getpid(), exitcode=0)
+            signals.worker_process_shutdown.send(
+                sender=_POOL_PROCESS_SENDER, pid=os.getpid(), exitcode=0
+            )
         if is_main:
             signals.worker_shutdown.send(sender=worker)

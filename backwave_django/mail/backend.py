@@ -76,17 +76,17 @@ class EmailBackend(BaseEmailBackend):
 
     def send_messages(self, email_messages: Sequence[mail.EmailMessage]) -> int:
         """Enqueue the messages that have recipients, and return their number."""
-        if directly.get() or _is_logging():
+        if directly.get() or _is_called_by_log_handler():
             return self._send_now(email_messages)
-        addressed = [each for each in email_messages if each.recipients()]
-        messages = [fields_of(each) for each in addressed]
-        real = None
+        addressed = [message for message in email_messages if message.recipients()]
+        messages = [fields_of(message) for message in addressed]
+        delivery_backend = None
         with suppress(Exception):  # Only the pumps may have the settings that it needs.
-            real = sender(self.using)
-        for each in addressed:
-            smtp.check_addresses(real, each)
+            delivery_backend = sender(self.using)
+        for message in addressed:
+            smtp.check_addresses(delivery_backend, message)
             if not self.fail_silently:  # With it, Anymail raises nothing.
-                providers.check_payload(real, each)
+                providers.check_payload(delivery_backend, message)
         try:
             returning_connection(self._enqueue_all, using=get_config().database)(messages)
         except (StoreError, DatabaseError):
@@ -110,22 +110,28 @@ class EmailBackend(BaseEmailBackend):
                 self._enqueue(fields)
 
     def _enqueue(self, fields: dict[str, Any]) -> None:
-        text = encode(fields, where="the mail", limit=2 * MAX_MAIL_BYTES)
+        encoded = encode(fields, where="the mail", limit=2 * MAX_MAIL_BYTES)
         enqueue = send_mail.options(queue=self.queue).enqueue
-        if len(text) <= _PART_CHARS:
-            more = {} if suits_old_pumps(fields, text) else {"packed": True}
-            enqueue(self.using, hidden(fields), **more)
+        if len(encoded) <= _PART_CHARS:
+            extra_kwargs = {} if suits_old_pumps(fields, encoded) else {"packed": True}
+            enqueue(self.using, hidden(fields), **extra_kwargs)
             return
-        starts = range(0, len(text), _PART_CHARS)
-        parts = [encode(hidden(text[at : at + _PART_CHARS]), where="the mail") for at in starts]
+        starts = range(0, len(encoded), _PART_CHARS)
+        parts = [
+            encode(hidden(encoded[start : start + _PART_CHARS]), where="the mail")
+            for start in starts
+        ]
         summary = str([fields[name] for name in ("to", "cc", "bcc", "subject")])[:_PART_CHARS]
         # The number is encrypted too, so that a pump without the key leaves the job to another.
         handle = enqueue(self.using, hidden(len(parts)), packed=hidden(summary))
         inputs.store_input(handle.id, parts, now=ports.get_ports().now())
 
 
-def _is_logging() -> bool:
-    """Return whether a logging handler is the caller. Its mail as a job could fail in a loop."""
+def _is_called_by_log_handler() -> bool:
+    """Return whether a logging handler is the caller.
+
+    Its mail as a job could fail in a loop.
+    """
     frame = currentframe()
     while frame is not None:
         if frame.f_code.co_name == "emit" and isinstance(
@@ -137,22 +143,25 @@ def _is_logging() -> bool:
 
 
 def sender(using: str | None) -> BaseEmailBackend:
-    """Return the backend that delivers mail. Raises ``ConfigurationError`` if it is Backwave's."""
-    found: BaseEmailBackend
+    """Return the backend that delivers mail.
+
+    Raises ``ConfigurationError`` if it is Backwave's.
+    """
+    backend: BaseEmailBackend
     if django.VERSION >= (6, 1) and hasattr(settings, "MAILERS"):
-        found = mail.mailers[using or "default"]
-        if using is None and isinstance(found, EmailBackend) and found.using:
-            found = mail.mailers[found.using]  # The job is older than the setting.
+        backend = mail.mailers[using or "default"]
+        if using is None and isinstance(backend, EmailBackend) and backend.using:
+            backend = mail.mailers[backend.using]  # The job is older than the setting.
     else:
-        found = mail.get_connection(get_config().mail.backend)
-    if isinstance(found, EmailBackend):
+        backend = mail.get_connection(get_config().mail.backend)
+    if isinstance(backend, EmailBackend):
         raise ConfigurationError(
             "Backwave's email backend is set to send mail through itself.",
             'Name another backend: with MAILERS as "using", otherwise in BACKWAVE["MAIL"].',
         )
-    if isinstance(found, SMTPBackend) and getattr(found, "timeout", None) is None:
-        found.timeout = smtp.TIMEOUT_SECONDS
-    return found
+    if isinstance(backend, SMTPBackend) and getattr(backend, "timeout", None) is None:
+        backend.timeout = smtp.TIMEOUT_SECONDS
+    return backend
 
 
 @job(MAIL_TYPE)
@@ -173,12 +182,12 @@ def send_mail(using: str | None, message: dict[str, Any] | int, *, packed: objec
             raise GiveUp("the stored parts of this mail were deleted")
         fields = decode("".join(decrypt(decode(part)) for part in parts))
     # An earlier release stored no date.
-    built = message_of({"date": format_datetime(instant_of(ctx.job_id)), **fields})
+    email_message = message_of({"date": format_datetime(instant_of(ctx.job_id)), **fields})
     replies = Replies(ctx)
     backend = sender(using)
     deliver = smtp.deliver if isinstance(backend, SMTPBackend) else providers.deliver
-    with without_addresses(built.recipients()):
-        sent = deliver(backend, built, replies)
+    with without_addresses(email_message.recipients()):
+        sent = deliver(backend, email_message, replies)
     if sent == 0:
         raise OSError(f"{type(backend).__module__} did not send the mail")
     replies.conclude()

@@ -1,4 +1,7 @@
-"""Converts messages to storable fields and back. API backends need the fields, not MIME."""
+"""Converts messages to storable fields and back.
+
+API backends need the fields, not MIME.
+"""
 
 import email
 import email.policy
@@ -21,12 +24,25 @@ from backwave_django.logs import warn_once
 from backwave_django.mail.values import KIND, pack, unpack
 
 MAX_MAIL_BYTES: Final = 25 * 2**20
-_ADDRESSED: Final = ("subject", "from_email", "to", "cc", "bcc", "reply_to")
-_FIELDS: Final = {*_ADDRESSED, "body", "alternatives", "attachments", "extra_headers"}
+_HEADER_ATTRIBUTES: Final = ("subject", "from_email", "to", "cc", "bcc", "reply_to")
+_STANDARD_ATTRIBUTES: Final = {
+    *_HEADER_ATTRIBUTES,
+    "body",
+    "alternatives",
+    "attachments",
+    "extra_headers",
+}
 #: These belong to one call of ``send()``. Djoser adds ``request``.
-_NO_CONTENT: Final = {"connection", "_connection", "anymail_status", "request", "_stamps", "_lost"}
-_DJANGOS: Final = frozenset(dir(EmailMultiAlternatives))
-_ANYMAILS: Final = {
+_TRANSIENT_ATTRIBUTES: Final = {
+    "connection",
+    "_connection",
+    "anymail_status",
+    "request",
+    "_stamps",
+    "_lost",
+}
+_DJANGO_ATTRIBUTES: Final = frozenset(dir(EmailMultiAlternatives))
+_ANYMAIL_ATTRIBUTES: Final = {
     *("envelope_sender", "esp_extra", "metadata", "send_at", "tags", "template_id"),
     *("merge_data", "merge_global_data", "merge_headers", "merge_metadata"),
     *("track_clicks", "track_opens"),
@@ -34,17 +50,20 @@ _ANYMAILS: Final = {
 
 
 class StoredMessage(EmailMessage):
-    """A message that a job sends. It has the same ``Date`` and ``Message-ID`` in each attempt."""
+    """A message that a job sends.
+
+    It has the same ``Date`` and ``Message-ID`` in each attempt.
+    """
 
     _stamps: dict[str, str]
 
     def message(self, **options: Any) -> Any:
         """Return the MIME message."""
-        built = super().message(**options)
+        mime_message = super().message(**options)
         for name, value in self._stamps.items():
             if name.lower() not in map(str.lower, self.extra_headers):
-                built.replace_header(name, value)
-        return built
+                mime_message.replace_header(name, value)
+        return mime_message
 
     def __getattr__(self, name: str) -> Any:
         """Raise ``GiveUp`` if a backend reads an attribute that the job could not store."""
@@ -63,33 +82,38 @@ def fields_of(message: EmailMessage) -> dict[str, Any]:
     Raises ``InvalidOption``, ``PayloadTooLarge``, ``UnserializableValue``, and what Django raises
     for a bad header.
     """
-    if name := _own_rendering(type(message)):
+    if name := _find_overridden_render_method(type(message)):
         hint = f"overrides {name}(), which a job cannot call: send it with another backend"
         raise InvalidOption("message", type(message).__qualname__, hint)
-    given = [list(each) for each in getattr(message, "alternatives", None) or ()]
+    alternatives = [list(item) for item in getattr(message, "alternatives", None) or ()]
     contents = {
         "body": pack(message.body, where="message.body"),
-        "alternatives": pack(given, where="message.alternatives"),
-        "attachments": [_attachment(each) for each in message.attachments],
+        "alternatives": pack(alternatives, where="message.alternatives"),
+        "attachments": [_serialize_attachment(item) for item in message.attachments],
     }
     if (size := _size(contents)) > MAX_MAIL_BYTES:
         raise PayloadTooLarge("the mail", size, MAX_MAIL_BYTES)
     rendered = copy(message)
     rendered.body = message.body or ""  # Anymail takes None.
-    built = rendered.message()
+    mime_message = rendered.message()
     return {
-        "id": str(built["Message-ID"]),
-        "date": str(built["Date"]),
-        **{name: _header(getattr(message, name), name) for name in _ADDRESSED},
-        "headers": {str(name): _header(each, name) for name, each in message.extra_headers.items()},
+        "id": str(mime_message["Message-ID"]),
+        "date": str(mime_message["Date"]),
+        **{name: _serialize_header(getattr(message, name), name) for name in _HEADER_ATTRIBUTES},
+        "headers": {
+            str(name): _serialize_header(item, name) for name, item in message.extra_headers.items()
+        },
         **contents,
-        "is_plain": bool(given) and not isinstance(message, EmailMultiAlternatives),
-        **_other_attributes(message),
+        "is_plain": bool(alternatives) and not isinstance(message, EmailMultiAlternatives),
+        **_serialize_extra_attributes(message),
     }
 
 
 def suits_old_pumps(fields: dict[str, Any], text: str) -> bool:
-    """Return whether older pumps build the same mail from ``fields``, whose JSON is ``text``."""
+    """Return whether pumps of earlier releases build the same mail from ``fields``.
+
+    ``text`` is the JSON of ``fields``.
+    """
     has_none = any(fields[name] is None for name in ("from_email", "reply_to", "body"))
     return not (KIND in text or has_none or fields["is_plain"])
 
@@ -99,26 +123,30 @@ def message_of(fields: dict[str, Any]) -> StoredMessage:
     message = StoredMessage() if fields.get("is_plain") else StoredAlternatives()
     # The constructor and attach() would put defaults in the place of None.
     vars(message).update(
-        {name: unpack(fields[name]) for name in _ADDRESSED},
+        {name: unpack(fields[name]) for name in _HEADER_ATTRIBUTES},
         **unpack(fields["more"]),
         body=_content(fields["body"]),
         extra_headers=unpack(fields["headers"]),
         alternatives=[
-            EmailAlternative(_content(text), kind) for text, kind in fields["alternatives"]
+            EmailAlternative(_content(text), mimetype) for text, mimetype in fields["alternatives"]
         ],
-        attachments=[_attached(*each) for each in fields["attachments"]],
+        attachments=[_deserialize_attachment(*item) for item in fields["attachments"]],
         _stamps={"Message-ID": fields["id"], "Date": fields["date"]},
         _lost=fields.get("lost", ()),
     )
     return message
 
 
-def _own_rendering(kind: type) -> str | None:
+def _find_overridden_render_method(message_class: type) -> str | None:
     """Return the name of a rendering method that this email class overrides, or ``None``."""
-    for name in _DJANGOS:
+    for name in _DJANGO_ATTRIBUTES:
         renders = name in {"message", "recipients"} or (name[0] == "_" and name[1] != "_")
-        own = getattr(kind, name, None)
-        if renders and callable(own) and own.__module__ not in {EmailMessage.__module__, __name__}:
+        method = getattr(message_class, name, None)
+        if (
+            renders
+            and callable(method)
+            and method.__module__ not in {EmailMessage.__module__, __name__}
+        ):
             return name
     return None
 
@@ -129,42 +157,47 @@ def _size(value: object) -> int:
     return len(value) if isinstance(value, str | bytes) else 0
 
 
-def _header(value: object, name: object) -> Any:
-    """Return a header's value in a storable form. An object such as ``Address`` becomes text."""
+def _serialize_header(value: object, name: object) -> Any:
+    """Return a header's value in a storable form.
+
+    An object such as ``Address`` becomes a string.
+    """
     if isinstance(value, list):
-        return [_header(each, name) for each in value]
+        return [_serialize_header(item, name) for item in value]
     try:
         return pack(value, where=f"header {name}")
     except UnserializableValue:
-        # A member of an enumeration has two texts, and Anymail's UNSET, a class, has none.
+        # A member of an enumeration has two string forms, and Anymail's UNSET, a class, has none.
         if isinstance(value, str | type):
             raise
         return pack(str(value), where=f"header {name}")
 
 
-def _attachment(attachment: Any) -> list[Any]:
+def _serialize_attachment(attachment: Any) -> list[Any]:
     where = "message.attachments"
     if isinstance(attachment, Message):
         return [pack(attachment, where=where)]
-    name, content, kind = attachment
+    name, content, mimetype = attachment
     if not isinstance(content, EmailMessage):
         content = pack(content, where=where)
-    elif _own_rendering(type(content)):
+    elif _find_overridden_render_method(type(content)):
         content = pack(content.message(), where=where)
     else:
         content = {KIND: "message", "value": fields_of(content)}
-    return [content, _header(name, "filename"), pack(kind, where=where)]
+    return [content, _serialize_header(name, "filename"), pack(mimetype, where=where)]
 
 
-def _attached(content: Any, *described: Any) -> Any:
-    if described:
-        return EmailAttachment(unpack(described[0]), _content(content), described[1])
+def _deserialize_attachment(content: Any, *name_and_mimetype: Any) -> Any:
+    if name_and_mimetype:
+        return EmailAttachment(
+            unpack(name_and_mimetype[0]), _content(content), name_and_mimetype[1]
+        )
     if not isinstance(content, bytes):
         return unpack(content)
     # An earlier release stored the bytes of a MIME part.
     if django.VERSION >= (6, 0):
-        kind: Any = MIMEPart
-        return email.message_from_bytes(content, kind, policy=email.policy.default)
+        part_class: Any = MIMEPart
+        return email.message_from_bytes(content, part_class, policy=email.policy.default)
     part = MIMEBase("application", "octet-stream")  # Django 5.2 takes only this class.
     vars(part).update(vars(email.message_from_bytes(content)))
     return part
@@ -178,41 +211,45 @@ def _content(stored: Any) -> Any:
     return unpack(stored)
 
 
-def _other_attributes(message: EmailMessage) -> dict[str, Any]:
+def _serialize_extra_attributes(message: EmailMessage) -> dict[str, Any]:
     """Return an email's extra attributes under "more", and unstorable ones' names under "lost".
 
     Raises ``UnserializableValue`` for an attribute that Django or Anymail reads.
     """
-    more: dict[str, object] = {}
-    lost = []
-    unset = getattr(sys.modules.get("anymail.utils"), "UNSET", more)
-    for name in sorted(set(dir(message)) - _FIELDS - _NO_CONTENT):
+    extra: dict[str, object] = {}
+    unstorable = []
+    unset = getattr(sys.modules.get("anymail.utils"), "UNSET", extra)
+    for name in sorted(set(dir(message)) - _STANDARD_ATTRIBUTES - _TRANSIENT_ATTRIBUTES):
         static = getattr_static(message, name, None)
-        is_known = name in _DJANGOS or name in _ANYMAILS
-        is_code = name not in vars(message) and hasattr(type(static), "__get__")
-        if name.startswith("__") or (name in _DJANGOS and is_code and isroutine(static)):
+        is_known = name in _DJANGO_ATTRIBUTES or name in _ANYMAIL_ATTRIBUTES
+        is_descriptor = name not in vars(message) and hasattr(type(static), "__get__")
+        if name.startswith("__") or (
+            name in _DJANGO_ATTRIBUTES and is_descriptor and isroutine(static)
+        ):
             continue
-        if is_code and not is_known:  # A property may do anything, so it is not called.
-            lost.append(name)
+        if is_descriptor and not is_known:  # A property may do anything, so it is not called.
+            unstorable.append(name)
             continue
         value = getattr(message, name, unset)
-        if value is unset or (name in _DJANGOS and value == getattr(EmailMultiAlternatives, name)):
+        if value is unset or (
+            name in _DJANGO_ATTRIBUTES and value == getattr(EmailMultiAlternatives, name)
+        ):
             continue
         try:
-            more[name] = pack(
-                _aware(value) if name == "send_at" else value, where=f"message.{name}"
+            extra[name] = pack(
+                _make_send_at_aware(value) if name == "send_at" else value, where=f"message.{name}"
             )
         except UnserializableValue:
             if is_known:
                 raise
-            lost.append(name)
+            unstorable.append(name)
             if not name.startswith("_"):
                 text = "sending mail without %s.%s, because jobs cannot store its value"
                 warn_once(text, type(message).__qualname__, name, logger="backwave")
-    return {"more": more, "lost": lost}
+    return {"more": extra, "lost": unstorable}
 
 
-def _aware(send_at: object) -> object:
+def _make_send_at_aware(send_at: object) -> object:
     """Make a naive ``send_at`` aware now, because the job will run in another time zone."""
     if isinstance(send_at, date) and not isinstance(send_at, datetime):
         send_at = datetime.combine(send_at, time())

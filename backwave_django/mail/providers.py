@@ -14,28 +14,36 @@ from backwave_django.mail.replies import Replies, Reply
 logger = SafeLogger("backwave")
 
 #: Anymail's errors about the message itself, which each attempt would meet again.
-_FAULTS: Final = ("AnymailInvalidAddress", "AnymailSerializationError", "AnymailUnsupportedFeature")
-_BAD_REQUESTS: Final = {
+_PERMANENT_ANYMAIL_ERRORS: Final = (
+    "AnymailInvalidAddress",
+    "AnymailSerializationError",
+    "AnymailUnsupportedFeature",
+)
+_PERMANENT_HTTP_STATUSES: Final = {
     HTTPStatus.BAD_REQUEST,
     HTTPStatus.REQUEST_ENTITY_TOO_LARGE,
     HTTPStatus.UNPROCESSABLE_ENTITY,
 }
-_REFUSED: Final = {"invalid", "rejected"}
-#: How the codes of Amazon SES for a permanent refusal begin. It answers HTTP 400 for a pause too.
-_SES_REFUSALS: Final = (
+_REFUSED_STATUSES: Final = {"invalid", "rejected"}
+#: The prefixes of Amazon SES's error codes for a permanent refusal. The HTTP status is not enough,
+#: because SES also responds with 400 while sending is paused.
+_SES_PERMANENT_CODE_PREFIXES: Final = (
     "messagerejected",
     "badrequest",
     "invalidparameter",
     "mailfrom",
     "accountsuspended",
 )
-_FOR_GOOD: Final = "the mail was refused permanently"
+_PERMANENT_REFUSAL_MESSAGE: Final = "the mail was refused permanently"
 
 
 def check_payload(backend: Any, message: EmailMessage) -> None:
-    """Let Anymail validate a message at enqueue, unless a hook or subclass may still change it."""
+    """Let Anymail validate a message when it is enqueued.
+
+    This is skipped if a hook or a subclass may still change the message.
+    """
     methods = (getattr(backend, name, None) for name in ("send_messages", "_send"))
-    if not all(getattr(each, "__module__", "").startswith("anymail.") for each in methods):
+    if not all(getattr(method, "__module__", "").startswith("anymail.") for method in methods):
         return
     if not sys.modules["anymail.signals"].pre_send.has_listeners(type(backend)):
         payload = backend.build_message_payload(message, backend.send_defaults)
@@ -44,7 +52,10 @@ def check_payload(backend: Any, message: EmailMessage) -> None:
 
 
 def deliver(backend: Any, message: EmailMessage, replies: Replies) -> int:
-    """Send a mail through ``backend``, unless it is sent already. Return 0 if that failed."""
+    """Send a mail through ``backend``, unless it is sent already.
+
+    Return 0 if that failed.
+    """
     if not replies.having("sent"):
         return _send(backend, message, replies)
     if replies.having("waiting"):
@@ -56,11 +67,11 @@ def _send(backend: Any, message: EmailMessage, replies: Replies) -> int:
     try:
         sent: int = backend.send_messages([message])
     except Exception as error:
-        if not (answered := _replies_in(backend, message)):
-            if reason := _why_final(error, message):
+        if not (statuses := _read_recipient_statuses(backend, message)):
+            if reason := _reason_not_to_retry(error, message):
                 raise GiveUp(f"{reason}: {type(error).__name__}") from error
             raise
-        if any(each.state == "sent" for each in answered.values()):
+        if any(reply.state == "sent" for reply in statuses.values()):
             logger.exception("a receiver of Anymail's post_send failed after the mail was sent")
         sent = 1
     status = vars(message).get("anymail_status")
@@ -68,27 +79,39 @@ def _send(backend: Any, message: EmailMessage, replies: Replies) -> int:
         raise Cancelled("a receiver of Anymail's pre_send cancelled the mail")
     if sent and status is not None and status.esp_response is not None and not status.recipients:
         raise GiveUp("the provider accepted no recipient")
-    replies.add(_replies_in(backend, message), is_complete=sent != 0)
+    replies.add(_read_recipient_statuses(backend, message), is_complete=sent != 0)
     return sent
 
 
-def _replies_in(backend: Any, message: EmailMessage) -> dict[str, Reply]:
-    """Return Anymail's result for each address. A retry goes to all recipients or to none."""
-    answer: Any = vars(message).get("anymail_status")
-    found = {key: str(each.status) for key, each in getattr(answer, "recipients", {}).items()}
-    unsent = {*_REFUSED, "failed"}
-    if "unknown" in found.values() and _means_unsent(backend, answer.esp_response):
+def _read_recipient_statuses(backend: Any, message: EmailMessage) -> dict[str, Reply]:
+    """Return Anymail's result for each address.
+
+    A retry goes to all recipients or to none.
+    """
+    anymail_status: Any = vars(message).get("anymail_status")
+    statuses = {
+        key: str(recipient.status)
+        for key, recipient in getattr(anymail_status, "recipients", {}).items()
+    }
+    unsent = {*_REFUSED_STATUSES, "failed"}
+    if "unknown" in statuses.values() and _is_unknown_status_unsent(
+        backend, anymail_status.esp_response
+    ):
         unsent.add("unknown")
-    is_sent = not set(found.values()) <= unsent
+    is_sent = not set(statuses.values()) <= unsent
     # Mailjet and Postmark give their reasons with HTTP 400 and 422, and Anymail raises nothing.
-    refused = unsent if is_sent or _http_status(message) in _BAD_REQUESTS else unsent - {"failed"}
+    refused = (
+        unsent
+        if is_sent or _http_status(message) in _PERMANENT_HTTP_STATUSES
+        else unsent - {"failed"}
+    )
     return {
         address: Reply("refused" if status in refused else "sent" if is_sent else "waiting", status)
-        for address, status in found.items()
+        for address, status in statuses.items()
     }
 
 
-def _means_unsent(backend: Any, response: Any) -> bool:
+def _is_unknown_status_unsent(backend: Any, response: Any) -> bool:
     """Return whether Anymail's status "unknown" means "not sent" for this provider's response."""
     name = getattr(backend, "esp_name", None)
     if name != "SparkPost":
@@ -106,19 +129,29 @@ def _http_status(message: EmailMessage) -> int | None:
     return HTTPStatus.OK if is_from_ses else getattr(response, "status_code", None)
 
 
-def _why_final(error: Exception, message: EmailMessage) -> str | None:
+def _reason_not_to_retry(error: Exception, message: EmailMessage) -> str | None:
     """Return why a retry after this error is useless or harmful, or ``None`` if it may help."""
     anymail = sys.modules.get("anymail.exceptions")
     if anymail is None or not isinstance(error, anymail.AnymailError):
-        return _FOR_GOOD if smtp.is_permanent(error) else None  # It may wrap an SMTP backend.
-    if isinstance(answer := error.response, dict):  # Amazon SES
-        first, *_ = answer.get("BulkEmailEntryResults") or [{}]
-        code = first.get("Status") or answer.get("Error", {}).get("Code", "")
-        return _FOR_GOOD if code.replace("_", "").lower().startswith(_SES_REFUSALS) else None
-    is_fault = isinstance(error, tuple(getattr(anymail, name) for name in _FAULTS))
-    is_unfit = type(error.__cause__).__name__ == "ParamValidationError"  # of Amazon's client
-    if is_fault or is_unfit or error.status_code in _BAD_REQUESTS:
-        return _FOR_GOOD
+        return (
+            _PERMANENT_REFUSAL_MESSAGE if smtp.is_permanent(error) else None
+        )  # It may wrap an SMTP backend.
+    if isinstance(response := error.response, dict):  # Amazon SES
+        first, *_ = response.get("BulkEmailEntryResults") or [{}]
+        code = first.get("Status") or response.get("Error", {}).get("Code", "")
+        return (
+            _PERMANENT_REFUSAL_MESSAGE
+            if code.replace("_", "").lower().startswith(_SES_PERMANENT_CODE_PREFIXES)
+            else None
+        )
+    is_message_error = isinstance(
+        error, tuple(getattr(anymail, name) for name in _PERMANENT_ANYMAIL_ERRORS)
+    )
+    has_invalid_parameters = (
+        type(error.__cause__).__name__ == "ParamValidationError"
+    )  # of Amazon's client
+    if is_message_error or has_invalid_parameters or error.status_code in _PERMANENT_HTTP_STATUSES:
+        return _PERMANENT_REFUSAL_MESSAGE
     if _http_status(message) in range(HTTPStatus.OK, HTTPStatus.MULTIPLE_CHOICES):
         return "the provider took the request, and may have sent the mail to some recipients"
     return None

@@ -20,10 +20,10 @@ from backwave_django.store import inputs
 logger = SafeLogger("backwave")
 
 #: The output names at most this many recipients of each kind, so that it stays within its limit.
-_MAX_SHOWN: Final = 100
-_REPLY_CHARS: Final = 200
-_ADDRESS: Final = r"\S{1,256}@\S+"
-_LABEL: Final = "replies "
+_MAX_RECIPIENTS_IN_OUTPUT: Final = 100
+_MAX_REPLY_CHARS: Final = 200
+_EMAIL_ADDRESS_PATTERN: Final = r"\S{1,256}@\S+"
+_STORED_REPLIES_LABEL: Final = "replies "
 
 
 class NotDelivered(BackwaveError, OSError):
@@ -47,14 +47,17 @@ def hidden(value: object) -> Any:
 
 @contextmanager
 def without_addresses(recipients: Collection[object]) -> Iterator[None]:
-    """If ``SECRET_KEYS`` is set, mask email addresses in the block's errors, which get stored."""
+    """Mask email addresses in the block's exceptions, if ``SECRET_KEYS`` is set.
+
+    Those exceptions are stored with the job.
+    """
     try:
         yield
     except Exception as error:
         causes = filter(None, (error, error.__cause__ or error.__context__))
-        text = "\n".join(f"{type(each).__name__}: {each}" for each in causes)
-        names = [re.escape(str(each)) for each in recipients]
-        masked, count = re.subn("|".join([*names, _ADDRESS]), "<address>", text)
+        text = "\n".join(f"{type(item).__name__}: {item}" for item in causes)
+        names = [re.escape(str(item)) for item in recipients]
+        masked, count = re.subn("|".join([*names, _EMAIL_ADDRESS_PATTERN]), "<address>", text)
         if count and get_config().secret_keys:
             raise (GiveUp if isinstance(error, GiveUp) else NotDelivered)(masked) from None
         raise
@@ -64,24 +67,32 @@ class Replies:
     """The mail server's last reply for each recipient, across all attempts of a mail's job.
 
     They are not checkpoints: a mail that was sent stays sent, even if its attempt has lost the
-    lease, or the job is requeued from the beginning. Addresses and texts appear only in the job's
+    lease, or the job is requeued from the beginning. Addresses and replies appear only in the job's
     output, never in the log of the process.
     """
 
     def __init__(self, ctx: JobContext) -> None:
-        stored = inputs.read_input(ctx.job_id, label=_LABEL) if ctx.lease_token > 1 else []
+        stored = (
+            inputs.read_input(ctx.job_id, label=_STORED_REPLIES_LABEL)
+            if ctx.lease_token > 1
+            else []
+        )
         self._ctx = ctx
-        self._saves = 0
-        self._last = {
-            address: Reply(*reply) for each in stored for address, *reply in decrypt(decode(each))
+        self._save_count = 0
+        self._latest_by_address = {
+            address: Reply(*reply) for entry in stored for address, *reply in decrypt(decode(entry))
         }
         if ctx.attempt == 1 and (refused := self.having("refused")):
             # An operator has requeued the job, and may have removed the cause.
-            self.add({key: each._replace(state="waiting") for key, each in refused.items()})
+            self.add({key: entry._replace(state="waiting") for key, entry in refused.items()})
 
     def having(self, *states: str) -> dict[str, Reply]:
         """Return the replies in these states, by address."""
-        return {address: each for address, each in self._last.items() if each.state in states}
+        return {
+            address: reply
+            for address, reply in self._latest_by_address.items()
+            if reply.state in states
+        }
 
     def add(self, replies: Mapping[str, Reply], *, is_complete: bool = False) -> None:
         """Record the server's replies, and save them unless the job is about to succeed.
@@ -90,47 +101,53 @@ class Replies:
         old replies are dropped, because the backend may spell their addresses differently now, or
         not report them.
         """
-        self._last = {**(self.having("sent", "refused") if is_complete else self._last), **replies}
-        self._show()
+        self._latest_by_address = {
+            **(self.having("sent", "refused") if is_complete else self._latest_by_address),
+            **replies,
+        }
+        self._update_job_output()
         succeeds = is_complete and not (self.having("waiting") or self._ctx.cancelled)
         if replies and not succeeds:
-            self._saves += 1
-            rows = hidden([[address, *each] for address, each in replies.items()])
+            self._save_count += 1
+            rows = hidden([[address, *reply] for address, reply in replies.items()])
             inputs.store_input(
                 self._ctx.job_id,
                 [encode(rows, where="the replies", limit=2 * MAX_MAIL_BYTES)],
-                label=f"{_LABEL}{self._ctx.lease_token:09} {self._saves:09} ",
+                label=f"{_STORED_REPLIES_LABEL}{self._ctx.lease_token:09} {self._save_count:09} ",
                 now=ports.get_ports().now(),
             )
 
     def conclude(self) -> None:
-        """Raise ``NotDelivered`` if a recipient needs a retry, or ``GiveUp`` if all refused."""
+        """Raise an exception unless the job may succeed.
+
+        Raises ``NotDelivered`` if a recipient needs a retry, or ``GiveUp`` if all were refused.
+        """
         if self.having("waiting"):
-            raise NotDelivered(self._summary("waiting", "did not accept the mail yet"))
+            raise NotDelivered(self._summarize_state("waiting", "did not accept the mail yet"))
         if self.having("refused"):
-            summary = self._summary("refused", "refused the mail permanently")
+            summary = self._summarize_state("refused", "refused the mail permanently")
             if not self.having("sent"):
                 raise GiveUp(summary)
             logger.warning("job %s: %s", self._ctx.job_id, summary)
 
-    def _summary(self, state: str, verb: str) -> str:
-        found = self.having(state)
-        codes = ", ".join(sorted({str(each.code) for each in found.values()}))
-        whom = f"{len(found)} of {len(self._last)} recipients"
-        return f"the server {verb} for {whom} ({codes}): see the job's output"
+    def _summarize_state(self, state: str, verb: str) -> str:
+        matching = self.having(state)
+        codes = ", ".join(sorted({str(reply.code) for reply in matching.values()}))
+        recipient_count = f"{len(matching)} of {len(self._latest_by_address)} recipients"
+        return f"the server {verb} for {recipient_count} ({codes}): see the job's output"
 
-    def _show(self) -> None:
-        shown = {
+    def _update_job_output(self) -> None:
+        lines_by_state = {
             state: [
-                f"{_cut(address)}: {each.code} {_cut(each.text)}".strip()
-                for address, each in list(found.items())[:_MAX_SHOWN]
+                f"{_truncate(address)}: {reply.code} {_truncate(reply.text)}".strip()
+                for address, reply in list(matching.items())[:_MAX_RECIPIENTS_IN_OUTPUT]
             ]
             for state in ("waiting", "refused")
-            if (found := self.having(state))
+            if (matching := self.having(state))
         }
-        if shown or self._ctx.output:
-            self._ctx.output = hidden({"sent": len(self.having("sent")), **shown})
+        if lines_by_state or self._ctx.output:
+            self._ctx.output = hidden({"sent": len(self.having("sent")), **lines_by_state})
 
 
-def _cut(text: str) -> str:
-    return make_storable(text)[:_REPLY_CHARS]
+def _truncate(text: str) -> str:
+    return make_storable(text)[:_MAX_REPLY_CHARS]

@@ -23,32 +23,35 @@ from backwave_django.jobs.payload.codec import encode
 KIND: Final = "backwave.kind"
 _MAX_DEPTH: Final = 50
 #: Django and Anymail treat each of these in another way. Subclasses come before their bases.
-_PARTS: Final[dict[str, Any]] = {
+_MIME_PART_CLASSES: Final[dict[str, Any]] = {
     each.__name__: each for each in (MIMEBase, EmailMessage, MIMEPart, Message)
 }
 
 
 def pack(value: object, *, where: str, depth: int = 0) -> Any:
-    """Return ``value`` in a storable form. Raises ``UnserializableValue``, naming ``where``."""
+    """Return ``value`` in a storable form.
+
+    Raises ``UnserializableValue``, naming ``where``.
+    """
     if depth > _MAX_DEPTH:
         raise UnserializableValue(where, "it is nested too deeply, or contains itself")
 
-    def inner(each: object, step: object = "") -> Any:
-        return pack(each, where=f"{where}[{step!r}]", depth=depth + 1)
+    def serialize_nested(item: object, step: object = "") -> Any:
+        return pack(item, where=f"{where}[{step!r}]", depth=depth + 1)
 
     if isinstance(value, Message):
-        return {KIND: "part", "value": inner(_take_apart(value))}
+        return {KIND: "part", "value": serialize_nested(_serialize_mime_part(value))}
     if isinstance(value, Mapping):
         if all(type(key) is str and key != KIND and is_storable(key) for key in value):
-            return {key: inner(each, key) for key, each in value.items()}
-        return {KIND: "dict", "value": [inner(pair, pair[0]) for pair in value.items()]}
+            return {key: serialize_nested(item, key) for key, item in value.items()}
+        return {KIND: "dict", "value": [serialize_nested(pair, pair[0]) for pair in value.items()]}
     if isinstance(value, list | tuple | AbstractSet | ValuesView):
-        items = [inner(each, index) for index, each in enumerate(value)]
+        items = [serialize_nested(item, index) for index, item in enumerate(value)]
         return tuple(items) if isinstance(value, tuple) else items
-    return _pack_single(value, where=where)
+    return _serialize_scalar(value, where=where)
 
 
-def _pack_single(value: object, *, where: str) -> Any:
+def _serialize_scalar(value: object, *, where: str) -> Any:
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
     if isinstance(value, Promise):
@@ -71,22 +74,22 @@ def unpack(value: Any) -> Any:
     if not isinstance(value, dict):
         return value
     if KIND not in value:
-        return {key: unpack(each) for key, each in value.items()}
-    inner = unpack(value["value"])
+        return {key: unpack(item) for key, item in value.items()}
+    content = unpack(value["value"])
     if value[KIND] == "text":
-        return inner.decode(errors="surrogatepass")
-    return dict(inner) if value[KIND] == "dict" else _put_together(**inner)
+        return content.decode(errors="surrogatepass")
+    return dict(content) if value[KIND] == "dict" else _deserialize_mime_part(**content)
 
 
-def _take_apart(part: Message) -> dict[str, object]:
+def _serialize_mime_part(part: Message) -> dict[str, object]:
     """Return a MIME part as plain values, since writing it as bytes would alter it."""
     headers: Any = part.raw_items()
     return {
-        "kind": next(name for name, kind in _PARTS.items() if isinstance(part, kind)),
+        "kind": next(name for name, kind in _MIME_PART_CLASSES.items() if isinstance(part, kind)),
         "is_modern": isinstance(part.policy, email.policy.EmailPolicy),
         "headers": [
-            (name, each.encode() if isinstance(each, Header) else each, hasattr(each, "name"))
-            for name, each in headers
+            (name, item.encode() if isinstance(item, Header) else item, hasattr(item, "name"))
+            for name, item in headers
         ],
         "payload": vars(part)["_payload"],  # get_payload() replaces bytes that are not ASCII.
         "around": (part.preamble, part.epilogue),
@@ -94,7 +97,7 @@ def _take_apart(part: Message) -> dict[str, object]:
     }
 
 
-def _put_together(
+def _deserialize_mime_part(
     *,
     kind: str,
     is_modern: bool,
@@ -104,7 +107,7 @@ def _put_together(
     default_type: str,
 ) -> Message:
     policy: Any = email.policy.default if is_modern else email.policy.compat32
-    part: Message = object.__new__(_PARTS[kind])  # MIMEBase() would add headers.
+    part: Message = object.__new__(_MIME_PART_CLASSES[kind])  # MIMEBase() would add headers.
     Message.__init__(part, policy)
     for name, text, is_parsed in headers:
         part.set_raw(name, policy.header_factory(name, text) if is_parsed else text)

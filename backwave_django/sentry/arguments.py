@@ -22,16 +22,19 @@ from backwave_django.telemetry.sentry import is_celery_task
 #: Sentry refuses a whole event if it is too large.
 _MAX_PAYLOAD_CHARS: Final = 16_000
 #: The parts of an event in which the job's code may have quoted a secret.
-_FREE_TEXT: Final = ("message", "logentry", "breadcrumbs", "extra")
+_FREE_TEXT_EVENT_KEYS: Final = ("message", "logentry", "breadcrumbs", "extra")
 
 
 def process_event(job: LeasedJob, event: Any, _hint: object) -> Any:
-    """Return ``event`` with the job's arguments if the SDK may send them, and without secrets."""
+    """Add the job's arguments to ``event``, and remove its secrets.
+
+    The arguments are added only if the SDK may send them.
+    """
     if event.get("type") == "transaction":
         return event
     arguments, secrets = _read_arguments(job)
-    is_wanted = _may_send_arguments() and not is_celery_task(job.wire_name)
-    if is_wanted and len(job.payload) <= _MAX_PAYLOAD_CHARS:
+    should_attach = _may_send_arguments() and not is_celery_task(job.wire_name)
+    if should_attach and len(job.payload) <= _MAX_PAYLOAD_CHARS:
         event.setdefault("extra", {})["arguments"] = arguments
     if secrets or SECRET_TAG in job.payload:
         _remove_secrets(event, secrets)
@@ -52,7 +55,7 @@ def _read_arguments(job: LeasedJob) -> tuple[dict[str, object], list[object]]:
         return {}, []
     job_type = registry.declared(job.wire_name)
     names = dict(enumerate(job_type.parameters.ordered if job_type else ()))
-    arguments = {names.get(index, str(index)): each for index, each in enumerate(args)} | kwargs
+    arguments = {names.get(index, str(index)): item for index, item in enumerate(args)} | kwargs
     # A job that was enqueued before an argument became secret holds it unencrypted.
     declared = job_type.secret if job_type else ()
     secrets = {
@@ -65,7 +68,7 @@ def _read_arguments(job: LeasedJob) -> tuple[dict[str, object], list[object]]:
 
 def _remove_secrets(event: Any, secrets: Sequence[object]) -> None:
     """Remove all local variables from an event, and mask the secrets wherever it quotes them."""
-    texts = sorted(set(_texts_in(secrets)) - {""}, key=len, reverse=True)
+    secret_strings = sorted(set(_iter_secret_strings(secrets)) - {""}, key=len, reverse=True)
     if event.keys().isdisjoint({"exception", "stacktrace"}):
         # Otherwise ``attach_stacktrace`` would add the current stack, after all processors.
         event.setdefault("threads", {"values": []})
@@ -74,22 +77,22 @@ def _remove_secrets(event: Any, secrets: Sequence[object]) -> None:
         for frame in (owner.get("stacktrace") or {}).get("frames", ()):
             frame.pop("vars", None)
     for exception in exceptions:
-        exception["value"] = _masked(exception.get("value"), texts)
-    for key in event.keys() & _FREE_TEXT:
-        event[key] = _masked(event[key], texts)
+        exception["value"] = _mask_strings(exception.get("value"), secret_strings)
+    for key in event.keys() & _FREE_TEXT_EVENT_KEYS:
+        event[key] = _mask_strings(event[key], secret_strings)
 
 
-def _texts_in(value: object) -> Iterator[str]:
+def _iter_secret_strings(value: object) -> Iterator[str]:
     """Yield the strings and numbers in a secret value, as a message would quote them."""
     match value:
         case Secret():
             with suppress(NoKey):  # The job's code has not seen it either.
-                yield from _texts_in(decrypt(value))
+                yield from _iter_secret_strings(decrypt(value))
         case dict():
-            yield from _texts_in(list(value.values()))
+            yield from _iter_secret_strings(list(value.values()))
         case list() | tuple() | set() | frozenset():
-            for each in value:
-                yield from _texts_in(each)
+            for item in value:
+                yield from _iter_secret_strings(item)
         case str() | bytes():
             yield repr(value).removeprefix("b")[1:-1]
             yield value if isinstance(value, str) else value.decode(errors="replace")
@@ -99,15 +102,16 @@ def _texts_in(value: object) -> Iterator[str]:
             yield str(value)
 
 
-def _masked(value: object, texts: Sequence[str]) -> object:
-    """Return ``value`` with each of ``texts`` replaced by asterisks, at any depth."""
+def _mask_strings(value: object, secret_strings: Sequence[str]) -> object:
+    """Return ``value`` with each of ``secret_strings`` replaced by asterisks, at any depth."""
     if isinstance(value, dict):
         return {
-            key: each if key == "timestamp" else _masked(each, texts) for key, each in value.items()
+            key: item if key == "timestamp" else _mask_strings(item, secret_strings)
+            for key, item in value.items()
         }
     if isinstance(value, list | tuple):
-        return [_masked(each, texts) for each in value]
-    masked = shown = value if isinstance(value, str) else repr(value)
-    for text in texts:
+        return [_mask_strings(item, secret_strings) for item in value]
+    masked = original = value if isinstance(value, str) else repr(value)
+    for text in secret_strings:
         masked = masked.replace(text, MASK)
-    return value if masked == shown else masked
+    return value if masked == original else masked

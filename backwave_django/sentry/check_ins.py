@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 _MAX_SLUG_CHARS: Final = 50
 #: Sentry's integration for Celery monitors ``beat_schedule``, if the project asks for that.
-_CELERY_SCHEDULES: Final = "backwave.celery_"
+_CELERY_JOB_NAME_PREFIX: Final = "backwave.celery_"
 
 
 def check_in(job: LeasedJob | Ended, status: Literal["in_progress", "ok", "error"]) -> None:
@@ -32,18 +32,18 @@ def check_in(job: LeasedJob | Ended, status: Literal["in_progress", "ok", "error
     if job.scheduled_for is None or not get_config().sentry.monitor_schedules:
         return
     name = job.schedule
-    if name is None or not schedules.has(name) or job.wire_name.startswith(_CELERY_SCHEDULES):
+    if name is None or not schedules.has(name) or job.wire_name.startswith(_CELERY_JOB_NAME_PREFIX):
         return
     rule = next(spec.rule for spec in schedules.specs() if spec.name == name)
-    config = _monitor_config(rule)
+    config = _build_monitor_config(rule)
     if config is None:
         text = "schedule %r sends no check-ins, because Sentry needs an interval of whole minutes"
         warn_once(text, name)
         return
-    capture_checkin(_slug(name), job.job_id.hex, status, monitor_config=config)
+    capture_checkin(_make_monitor_slug(name), job.job_id.hex, status, monitor_config=config)
 
 
-def _monitor_config(rule: Rule) -> MonitorConfig | None:
+def _build_monitor_config(rule: Rule) -> MonitorConfig | None:
     if rule.cron is not None:
         return {"schedule": {"type": "crontab", "value": rule.cron}, "timezone": rule.timezone}
     minutes, seconds = divmod(rule.every_seconds or 0, 60)
@@ -52,8 +52,11 @@ def _monitor_config(rule: Rule) -> MonitorConfig | None:
     return {"schedule": {"type": "interval", "value": int(minutes), "unit": "minute"}}
 
 
-def _slug(name: str) -> str:
-    """Return a monitor's slug. Names that would lose letters get a hash, to stay distinct."""
+def _make_monitor_slug(name: str) -> str:
+    """Return a monitor's slug.
+
+    Names that would lose letters get a hash, to stay distinct.
+    """
     slug = re.sub(r"[^a-z0-9_]+", "-", name.lower()).strip("-_")
     if slug and name.isascii() and len(slug) <= _MAX_SLUG_CHARS:
         return slug

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from sentry_sdk.types import Event, Hint
 
 #: What to report for the causes that may have no exception.
-_FAILURES: Final = {
+_FAILURE_BY_CAUSE: Final = {
     Cause.INTERRUPTED: Failure(
         "backwave_django.JobInterrupted", "the job was interrupted, and must not start twice"
     ),
@@ -46,18 +46,20 @@ def is_reported(wire_name: str, *, is_final: bool) -> bool:
 def capture_exception(error: BaseException, *, is_final: bool) -> None:
     """Send the exception of an attempt: as an error, or as a warning if the job is retried."""
 
-    def describe(event: Event, _hint: Hint) -> Event:
+    def set_level_and_mechanism(event: Event, _hint: Hint) -> Event:
         outermost = event["exception"]["values"][-1]
-        outermost["mechanism"] = (outermost.get("mechanism") or {}) | _mechanism(is_final=is_final)
+        outermost["mechanism"] = (outermost.get("mechanism") or {}) | _exception_mechanism(
+            is_final=is_final
+        )
         event["level"] = "error" if is_final else "warning"
         return event
 
     with sentry_sdk.new_scope() as scope:
-        scope.add_event_processor(describe)
+        scope.add_event_processor(set_level_and_mechanism)
         sentry_sdk.capture_exception(error)
 
 
-def _mechanism(*, is_final: bool) -> dict[str, object]:
+def _exception_mechanism(*, is_final: bool) -> dict[str, object]:
     return {"type": "backwave", "handled": not is_final}
 
 
@@ -68,7 +70,7 @@ def capture_failure(failure: Failure, *, wire_name: str, is_final: bool) -> None
         "module": module or None,
         "type": name,
         "value": failure.message,
-        "mechanism": _mechanism(is_final=is_final),
+        "mechanism": _exception_mechanism(is_final=is_final),
     }
     event: Event = {
         "level": "error" if is_final else "warning",
@@ -83,10 +85,15 @@ def capture_failure(failure: Failure, *, wire_name: str, is_final: bool) -> None
 
 @logging_errors()
 def report_end(job: Ended) -> None:
-    """Report a job that the store has dead-lettered or quarantined on its own. Raises nothing."""
+    """Report a job that the store has dead-lettered or quarantined on its own.
+
+    Raises nothing.
+    """
     if not is_reported(job.wire_name, is_final=True):
         return
-    failure = _FAILURES.get(job.cause) or Failure(job.error_class or job.cause, job.message or "")
+    failure = _FAILURE_BY_CAUSE.get(job.cause) or Failure(
+        job.error_class or job.cause, job.message or ""
+    )
     with sentry_sdk.isolation_scope() as scope:
         scope.clear_breadcrumbs()
         continue_trace(job.trace)
@@ -98,10 +105,10 @@ def report_end(job: Ended) -> None:
 @cache
 def drop_duplicate_log_events() -> None:
     """Keep Sentry's logging integration from reporting a failure for a second time."""
-    sentry_sdk.get_global_scope().add_event_processor(_unless_duplicate)
+    sentry_sdk.get_global_scope().add_event_processor(_drop_duplicate_event)
 
 
-def _unless_duplicate(event: Event, hint: Hint) -> Event | None:
+def _drop_duplicate_event(event: Event, hint: Hint) -> Event | None:
     record = hint.get("log_record")
     is_final = getattr(record, IS_FINAL_FAILURE, None)
     if is_final is None or not telemetry.reports_to_sentry():

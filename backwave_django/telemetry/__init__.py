@@ -19,12 +19,12 @@ from backwave_django.core.lifecycle.job import Enqueued, LeasedJob, NewJob
 
 Insert: TypeAlias = Callable[[Sequence[NewJob]], tuple[Enqueued, ...]]
 
-_PROVIDERS: Final = (
+_OTEL_PROVIDER_GETTERS: Final = (
     ("opentelemetry.trace", "get_tracer_provider"),
     ("opentelemetry._logs", "get_logger_provider"),
     ("opentelemetry.metrics", "get_meter_provider"),
 )
-_FLUSH_SECONDS: Final = 2.0
+_FLUSH_TIMEOUT_SECONDS: Final = 2.0
 
 
 def has_sentry() -> bool:
@@ -39,7 +39,10 @@ def reports_to_sentry() -> bool:
 
 
 def send(jobs: Sequence[NewJob], insert: Insert) -> tuple[Enqueued, ...]:
-    """Call ``insert(jobs)`` in a span and return its result. Each job stores the span's context."""
+    """Call ``insert(jobs)`` in a span and return its result.
+
+    Each job stores the span's context.
+    """
     if "sentry_sdk" in sys.modules and reports_to_sentry():
         from backwave_django.telemetry import sentry  # noqa: PLC0415
 
@@ -52,7 +55,10 @@ def send(jobs: Sequence[NewJob], insert: Insert) -> tuple[Enqueued, ...]:
 
 
 def add_creation_span(job: NewJob) -> NewJob:
-    """Return a schedule's new job with the trace context of a new span. Raises nothing."""
+    """Return a schedule's new job with the trace context of a new span.
+
+    Raises nothing.
+    """
     if "opentelemetry.trace" not in sys.modules:
         return job
     from backwave_django.telemetry import opentelemetry  # noqa: PLC0415
@@ -76,14 +82,21 @@ def unsampled() -> AbstractContextManager[None]:
 
 
 def flush() -> None:
-    """Wait up to 2 s until events, spans, logs and metrics are sent, before ``os._exit()``."""
-    providers = [getattr(api, get)() for name, get in _PROVIDERS if (api := sys.modules.get(name))]
-    exports = [each.force_flush for each in providers if hasattr(each, "force_flush")]
+    """Wait up to 2 seconds for pending events, spans, logs and metrics to be sent.
+
+    Call this before ``os._exit()``.
+    """
+    providers = [
+        getattr(api, getter)()
+        for name, getter in _OTEL_PROVIDER_GETTERS
+        if (api := sys.modules.get(name))
+    ]
+    exports = [provider.force_flush for provider in providers if hasattr(provider, "force_flush")]
     if sdk := sys.modules.get("sentry_sdk"):
-        exports.append(partial(sdk.flush, timeout=_FLUSH_SECONDS))
-    # On threads, because OpenTelemetry ignores its timeout while a collector does not answer.
+        exports.append(partial(sdk.flush, timeout=_FLUSH_TIMEOUT_SECONDS))
+    # On threads, because OpenTelemetry ignores its timeout while a collector does not respond.
     threads = [threading.Thread(target=export, daemon=True) for export in exports]
-    ends_at = time.perf_counter() + _FLUSH_SECONDS
+    ends_at = time.perf_counter() + _FLUSH_TIMEOUT_SECONDS
     with suppress(RuntimeError):  # a job has left no memory for a thread
         for thread in threads:
             thread.start()

@@ -23,9 +23,9 @@ if TYPE_CHECKING:
 
 logger = SafeLogger("backwave.job")
 
-_SCHEMA: Final = "https://opentelemetry.io/schemas/1.45.0"
-_HEADER: Final = "traceparent"
-_QUEUE: Final = "messaging.destination.name"
+_SCHEMA_URL: Final = "https://opentelemetry.io/schemas/1.45.0"
+_TRACEPARENT_HEADER: Final = "traceparent"
+_QUEUE_ATTRIBUTE: Final = "messaging.destination.name"
 
 # OpenTelemetry is imported inside functions: it is optional, and takes a while to load.
 
@@ -36,55 +36,66 @@ def get_tracer() -> Tracer | None:
     if api is None:
         return None  # any setup of it imports this module
     provider = api.get_tracer_provider()
-    return None if isinstance(provider, api.ProxyTracerProvider) else _tracer_of(provider)
+    return None if isinstance(provider, api.ProxyTracerProvider) else _get_cached_tracer(provider)
 
 
 @lru_cache(maxsize=1)
-def _tracer_of(provider: TracerProvider) -> Tracer:
-    return provider.get_tracer("backwave_django", schema_url=_SCHEMA)
+def _get_cached_tracer(provider: TracerProvider) -> Tracer:
+    return provider.get_tracer("backwave_django", schema_url=_SCHEMA_URL)
 
 
 def send(
     jobs: Sequence[NewJob], insert: Callable[[Sequence[NewJob]], tuple[Enqueued, ...]]
 ) -> tuple[Enqueued, ...]:
-    """Call ``insert(jobs)`` in a span and return its result. Each job stores the span's context."""
+    """Call ``insert(jobs)`` in a span and return its result.
+
+    Each job stores the span's context.
+    """
     tracer = get_tracer()
     if tracer is None:
         return insert(jobs)
     from opentelemetry.trace import SpanKind  # noqa: PLC0415
 
-    given = attributes("send", jobs)
-    queue = given.get(_QUEUE)
+    initial_attributes = attributes("send", jobs)
+    queue = initial_attributes.get(_QUEUE_ATTRIBUTE)
     with tracer.start_as_current_span(
         f"send {queue}" if queue else "send",
         kind=SpanKind.PRODUCER,
-        attributes=given,
+        attributes=initial_attributes,
         record_exception=False,
         set_status_on_exception=False,
     ) as span:
         trace = current()
         try:
-            answers = insert([replace(job, trace=trace) for job in jobs])
+            results = insert([replace(job, trace=trace) for job in jobs])
         except BaseException as error:
             mark_failed(span, type(error).__qualname__)
             raise
-        if len(answers) == 1:  # which may be an earlier job with the same unique key
-            span.set_attribute("messaging.message.id", str(answers[0].id))
-        return answers
+        if len(results) == 1:  # which may be an earlier job with the same unique key
+            span.set_attribute("messaging.message.id", str(results[0].id))
+        return results
 
 
 def add_creation_span(job: NewJob) -> NewJob:
-    """Return a schedule's new job with the trace context of a new span. Raises nothing."""
+    """Return a schedule's new job with the trace context of a new span.
+
+    Raises nothing.
+    """
     tracer = get_tracer()
     if tracer is None:
         return job
     from opentelemetry.trace import SpanKind  # noqa: PLC0415
 
-    given = attributes("create", [job])
-    given |= {"messaging.message.id": str(job.id), "backwave.schedule": job.schedule or ""}
+    initial_attributes = attributes("create", [job])
+    initial_attributes |= {
+        "messaging.message.id": str(job.id),
+        "backwave.schedule": job.schedule or "",
+    }
     try:
         name = f"create {job.queue}"
-        with tracer.start_as_current_span(name, kind=SpanKind.PRODUCER, attributes=given):
+        with tracer.start_as_current_span(
+            name, kind=SpanKind.PRODUCER, attributes=initial_attributes
+        ):
             return replace(job, trace=current())
     except Exception:  # a project's sampler must not halt a pump
         logger.exception("could not trace a job of schedule %s", job.schedule)
@@ -93,22 +104,25 @@ def add_creation_span(job: NewJob) -> NewJob:
 
 def attributes(operation: str, jobs: Sequence[NewJob | LeasedJob]) -> dict[str, str | int]:
     """Return the initial attributes of a span about ``jobs``."""
-    found: dict[str, str | int] = {
+    values: dict[str, str | int] = {
         "messaging.system": "backwave",
         "messaging.operation.name": operation,
         "messaging.operation.type": operation,
     }
     if len(jobs) > 1:
-        found["messaging.batch.message_count"] = len(jobs)
+        values["messaging.batch.message_count"] = len(jobs)
     if len({job.queue for job in jobs}) == 1:
-        found[_QUEUE] = jobs[0].queue
+        values[_QUEUE_ATTRIBUTE] = jobs[0].queue
     if len({job.wire_name for job in jobs}) == 1:
-        found["backwave.job.type"] = jobs[0].wire_name
-    return found
+        values["backwave.job.type"] = jobs[0].wire_name
+    return values
 
 
 def mark_failed(span: Span, error: str) -> None:
-    """Mark a span as failed. ``error`` is the kind of error, such as a class, not a message."""
+    """Mark a span as failed.
+
+    ``error`` is the kind of error, such as a class, not a message.
+    """
     from opentelemetry.trace import StatusCode  # noqa: PLC0415
 
     span.set_attribute("error.type", error)
@@ -121,15 +135,15 @@ def current() -> str | None:
 
     carrier: dict[str, str] = {}
     tracecontext.TraceContextTextMapPropagator().inject(carrier)
-    return carrier.get(_HEADER)
+    return carrier.get(_TRACEPARENT_HEADER)
 
 
-def context_of(span: str | None) -> Context:
+def context_of(traceparent: str | None) -> Context:
     """Return the context for a ``traceparent`` header, or an empty context if it is invalid."""
     from opentelemetry.context import Context  # noqa: PLC0415
     from opentelemetry.trace.propagation import tracecontext  # noqa: PLC0415
 
-    carrier = {_HEADER: span or ""}
+    carrier = {_TRACEPARENT_HEADER: traceparent or ""}
     return tracecontext.TraceContextTextMapPropagator().extract(carrier, Context())
 
 

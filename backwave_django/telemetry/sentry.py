@@ -23,8 +23,8 @@ logger = SafeLogger("backwave.job")
 
 Attributes: TypeAlias = Mapping[str, str | int | float]
 
-_ORIGIN: Final = "auto.queue.backwave"
-_UNSAMPLED: Final = {"sentry-trace": f"{'1' * 32}-{'1' * 16}-0"}
+_SPAN_ORIGIN: Final = "auto.queue.backwave"
+_UNSAMPLED_TRACE_HEADERS: Final = {"sentry-trace": f"{'1' * 32}-{'1' * 16}-0"}
 #: The types of the installed version describe only one of the two APIs.
 _sdk: Final[Any] = sentry_sdk
 
@@ -43,7 +43,7 @@ def is_celery_task(wire_name: str) -> bool:
     return wire_name.startswith("celery:")
 
 
-def _is_streaming() -> bool:
+def _uses_span_streaming() -> bool:
     if not hasattr(_sdk, "start_transaction"):
         return True
     options = _sdk.get_client().options
@@ -61,14 +61,14 @@ class Span:
 
     def set(self, attributes: Attributes) -> None:
         """Add attributes to the span."""
-        setter = self._span.set_attribute if _is_streaming() else self._span.set_data
+        setter = self._span.set_attribute if _uses_span_streaming() else self._span.set_data
         for key, value in attributes.items():
             setter(key, value)
 
     def end(self, *, has_failed: bool) -> None:
         """End the span, and its transaction if it has started one."""
         for span in filter(None, (self._span, self._transaction)):
-            if _is_streaming():
+            if _uses_span_streaming():
                 span.status = "error" if has_failed else "ok"
             else:
                 span.set_status("internal_error" if has_failed else "ok")
@@ -77,36 +77,47 @@ class Span:
 
 def continue_trace(stored: str | None) -> None:
     """Put the current scopes into the trace that a job has stored, or else into a new trace."""
-    continue_from = _sdk.traces.continue_trace if _is_streaming() else _sdk.continue_trace
+    continue_from = _sdk.traces.continue_trace if _uses_span_streaming() else _sdk.continue_trace
     continue_from(sentry_headers(stored))
 
 
 def start_root_span(name: str, *, op: str, stored: str | None, attributes: Attributes) -> Span:
     """Start this process's outermost span in the trace that a job has stored, or in a new one."""
     headers = sentry_headers(stored)
-    if _is_streaming():
+    if _uses_span_streaming():
         _sdk.traces.continue_trace(headers)
-        given = {"sentry.op": op, "sentry.origin": _ORIGIN, "sentry.segment.name.source": "task"}
+        span_attributes = {
+            "sentry.op": op,
+            "sentry.origin": _SPAN_ORIGIN,
+            "sentry.segment.name.source": "task",
+        }
         return Span(
-            _sdk.traces.start_span(name=name, attributes={**given, **attributes}, parent_span=None)
+            _sdk.traces.start_span(
+                name=name, attributes={**span_attributes, **attributes}, parent_span=None
+            )
         )
-    continued = _sdk.continue_trace(headers, "queue.task.backwave", name, "task", _ORIGIN)
+    continued = _sdk.continue_trace(headers, "queue.task.backwave", name, "task", _SPAN_ORIGIN)
     transaction = _sdk.start_transaction(continued).__enter__()
-    span = Span(transaction.start_child(op=op, name=name, origin=_ORIGIN), transaction=transaction)
+    span = Span(
+        transaction.start_child(op=op, name=name, origin=_SPAN_ORIGIN), transaction=transaction
+    )
     span.set(attributes)
     return span
 
 
 def _start_child_span(name: str, *, op: str, attributes: Attributes) -> Span | None:
-    """Start a child of the current span. Return ``None`` if there is no current span."""
-    if _is_streaming():
+    """Start a child of the current span.
+
+    Return ``None`` if there is no current span.
+    """
+    if _uses_span_streaming():
         if _sdk.traces.get_current_span() is None:
             return None
-        given = {"sentry.op": op, "sentry.origin": _ORIGIN, **attributes}
-        return Span(_sdk.traces.start_span(name=name, attributes=given))
+        span_attributes = {"sentry.op": op, "sentry.origin": _SPAN_ORIGIN, **attributes}
+        return Span(_sdk.traces.start_span(name=name, attributes=span_attributes))
     if _sdk.get_current_span() is None:
         return None
-    span = Span(_sdk.start_span(op=op, name=name, origin=_ORIGIN))
+    span = Span(_sdk.start_span(op=op, name=name, origin=_SPAN_ORIGIN))
     span.set(attributes)
     return span
 
@@ -121,15 +132,15 @@ def current_context(traceparent: str | None) -> str | None:
 
 def attributes_of(jobs: Sequence[NewJob | LeasedJob]) -> dict[str, str | int | float]:
     """Return the attributes that Sentry's queue monitoring reads of producers and consumers."""
-    found: dict[str, str | int | float] = {
+    attributes: dict[str, str | int | float] = {
         "messaging.system": "backwave",
         "messaging.message.body.size": sum(len(job.payload.encode()) for job in jobs),
     }
     if len(jobs) > 1:
-        found["messaging.batch.message_count"] = len(jobs)
+        attributes["messaging.batch.message_count"] = len(jobs)
     if len({job.queue for job in jobs}) == 1:
-        found["messaging.destination.name"] = jobs[0].queue
-    return found
+        attributes["messaging.destination.name"] = jobs[0].queue
+    return attributes
 
 
 def send(
@@ -140,7 +151,7 @@ def send(
     Outside any span, the jobs store nothing. They would otherwise all join the one trace that the
     SDK gives a whole process, and share its sampling decision.
     """
-    names, span, answers = {job.wire_name for job in jobs}, None, None
+    names, span, results = {job.wire_name for job in jobs}, None, None
     with logging_errors():
         if not all(map(is_celery_task, names)):
             name = jobs[0].wire_name if len(names) == 1 else "several job types"
@@ -149,14 +160,14 @@ def send(
             stored = {trace: current_context(trace) for trace in {job.trace for job in jobs}}
             jobs = [replace(job, trace=stored[job.trace]) for job in jobs]
     try:
-        answers = insert(jobs)
-        return answers
+        results = insert(jobs)
+        return results
     finally:
         if span is not None:
             with logging_errors():
-                if answers is not None and len(answers) == 1:
-                    span.set({"messaging.message.id": str(answers[0].id)})
-                span.end(has_failed=answers is None)
+                if results is not None and len(results) == 1:
+                    span.set({"messaging.message.id": str(results[0].id)})
+                span.end(has_failed=results is None)
 
 
 @contextmanager
@@ -174,5 +185,5 @@ def unsampled() -> Iterator[None]:
 @logging_errors()
 def stop_sampling() -> None:
     """Put the current scope into a trace that is not sampled, until something starts another."""
-    if _is_streaming():
-        _sdk.get_current_scope().generate_propagation_context(_UNSAMPLED)
+    if _uses_span_streaming():
+        _sdk.get_current_scope().generate_propagation_context(_UNSAMPLED_TRACE_HEADERS)

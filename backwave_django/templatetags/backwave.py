@@ -20,7 +20,7 @@ def backwave_overview(context: RequestContext) -> dict[str, Any]:
     # Django imports this module at its start, also in projects without the admin.
     from backwave_django.admin.overview import panel  # noqa: PLC0415
 
-    return {**panel(context["request"]), "csp_nonce": _nonce(context)}
+    return {**panel(context["request"]), "csp_nonce": _get_csp_nonce(context)}
 
 
 @register.simple_tag(takes_context=True)
@@ -36,7 +36,7 @@ def backwave_styles(context: Context) -> str:
 @register.simple_tag(takes_context=True)
 def backwave_nonce(context: Context) -> str:
     """Return the ``nonce`` attribute for a Content Security Policy, or ``""`` without a nonce."""
-    nonce = _nonce(context)
+    nonce = _get_csp_nonce(context)
     return "" if nonce is None else format_html(' nonce="{}"', nonce)
 
 
@@ -47,6 +47,6 @@ def backwave_media(context: Context, media: Media) -> str:
     return mark_safe(html)  # noqa: S308 - Both parts are escaped.
 
 
-def _nonce(context: Context) -> object:
+def _get_csp_nonce(context: Context) -> object:
     """Return the nonce of Django's ``csp`` context processor or of django-csp, or ``None``."""
     return context.get("csp_nonce", getattr(context.get("request"), "csp_nonce", None))

@@ -10,7 +10,7 @@ from unittest import mock
 from django.utils import timezone
 
 
-class _LikeDatetime(type):
+class _FakeDatetimeMeta(type):
     """The metaclass of a stand-in for ``datetime``, so that ``isinstance`` accepts real ones."""
 
     def __instancecheck__(cls, instance: object) -> bool:
@@ -39,7 +39,7 @@ class VirtualClock:
             return local if tz else local.replace(tzinfo=None)
 
         # The function itself stays, because fields and other modules hold references to it.
-        stand_in = _LikeDatetime("datetime", (datetime,), {"now": staticmethod(now)})
+        stand_in = _FakeDatetimeMeta("datetime", (datetime,), {"now": staticmethod(now)})
         return mock.patch.object(timezone, "datetime", stand_in)
 
     def move_to(self, instant: datetime) -> None:
@@ -51,7 +51,10 @@ class VirtualClock:
         return (self._now - self._start).total_seconds()
 
     def observe(self, database_clock: datetime, *, sent_at: float, received_at: float) -> bool:
-        """Return whether the database's reported time equals the virtual time. Changes nothing."""
+        """Return whether the database's reported time equals the virtual time.
+
+        Changes nothing.
+        """
         return database_clock == self._now and sent_at <= received_at
 
     def adopt(self, database_clock: datetime, *, sent_at: float, received_at: float) -> None:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper
 
 
-class _Once:
+class _RunOnceCallback:
     """A callback that runs once, although ``captureOnCommitCallbacks`` may call it too."""
 
     def __init__(self, function: Callable[[], object]) -> None:
@@ -36,25 +36,34 @@ class CommitHooks:
     """Runs ``on_commit`` callbacks inside a ``TestCase``, whose transaction never commits."""
 
     def __init__(self) -> None:
-        self._wrappers: list[BaseDatabaseWrapper] = []
+        self._connections: list[BaseDatabaseWrapper] = []
 
     def open(self) -> None:
         """Intercept ``on_commit`` on each connection that is inside a test's transaction."""
-        self._wrappers = [each for each in connections.all() if _is_only_in_test(each)]
-        for wrapper in self._wrappers:
-            vars(wrapper)["on_commit"] = partial(_register, wrapper.on_commit)
+        self._connections = [
+            connection
+            for connection in connections.all()
+            if _is_only_in_testcase_transaction(connection)
+        ]
+        for wrapper in self._connections:
+            vars(wrapper)["on_commit"] = partial(_register_run_once_callback, wrapper.on_commit)
 
     def close(self) -> None:
         """Stop intercepting ``on_commit``."""
-        for wrapper in self._wrappers:
+        for wrapper in self._connections:
             vars(wrapper).pop("on_commit", None)
 
     def run(self) -> Iterator[Exception]:
-        """Run the pending ``on_commit`` callbacks. Yield their exceptions, unless ``robust``."""
-        for wrapper in filter(_is_only_in_test, self._wrappers):
+        """Run the pending ``on_commit`` callbacks.
+
+        Yield their exceptions, unless ``robust``.
+        """
+        for wrapper in filter(_is_only_in_testcase_transaction, self._connections):
             # Django has removed those of savepoints that were rolled back. Callbacks may add more.
-            while waiting := [each for each in wrapper.run_on_commit if _is_waiting(each[1])]:
-                for _savepoints, callback, is_robust in waiting:
+            while pending := [
+                entry for entry in wrapper.run_on_commit if _is_pending_callback(entry[1])
+            ]:
+                for _savepoints, callback, is_robust in pending:
                     try:
                         callback()
                     except Exception as error:
@@ -64,9 +73,9 @@ class CommitHooks:
     def count_earlier(self) -> int:
         """Count the project's ``on_commit`` callbacks from before the ``Harness`` was opened."""
         return sum(
-            not isinstance(callback, _Once)
+            not isinstance(callback, _RunOnceCallback)
             and not str(getattr(callback, "__module__", "")).startswith("backwave_django.store.")
-            for wrapper in self._wrappers
+            for wrapper in self._connections
             for _savepoints, callback, _is_robust in wrapper.run_on_commit
         )
 
@@ -76,30 +85,34 @@ def refusing_bare_locks(wrapper: BaseDatabaseWrapper) -> Iterator[None]:
     """Refuse ``select_for_update`` if only the test's transaction is open, as production would."""
     for_update_sql = wrapper.ops.for_update_sql
 
-    def checked(*args: Any, **kwargs: Any) -> str:
-        if _is_only_in_test(wrapper):
+    def checked_for_update_sql(*args: Any, **kwargs: Any) -> str:
+        if _is_only_in_testcase_transaction(wrapper):
             raise TransactionManagementError(
                 "select_for_update cannot be used outside of a transaction, and a pump opens "
                 "none: put transaction.atomic() around it, or declare the job with atomic=True"
             )
         return for_update_sql(*args, **kwargs)
 
-    vars(wrapper.ops)["for_update_sql"] = checked
+    vars(wrapper.ops)["for_update_sql"] = checked_for_update_sql
     try:
         yield
     finally:
         del vars(wrapper.ops)["for_update_sql"]
 
 
-def _register(on_commit: Callable[..., None], func: Any, robust: bool = False) -> None:  # noqa: FBT001, FBT002 - Django's signature
-    on_commit(_Once(func) if callable(func) else func, robust)
+def _register_run_once_callback(
+    on_commit: Callable[..., None],
+    func: Any,
+    robust: bool = False,  # noqa: FBT001, FBT002 - Django's signature
+) -> None:
+    on_commit(_RunOnceCallback(func) if callable(func) else func, robust)
 
 
-def _is_waiting(callback: object) -> bool:
-    return isinstance(callback, _Once) and not callback.has_run
+def _is_pending_callback(callback: object) -> bool:
+    return isinstance(callback, _RunOnceCallback) and not callback.has_run
 
 
-def _is_only_in_test(wrapper: BaseDatabaseWrapper) -> bool:
+def _is_only_in_testcase_transaction(wrapper: BaseDatabaseWrapper) -> bool:
     """Return whether the only open transactions are those of a ``TestCase``."""
     blocks = wrapper.atomic_blocks
     return bool(blocks) and all(getattr(block, "_from_testcase", False) for block in blocks)

@@ -18,8 +18,11 @@ if TYPE_CHECKING:
 
 
 @cache
-def _event_loop(_process: int) -> EventLoop:
-    """Return the event loop that each ``Harness`` uses, shared as async clients outlive tests."""
+def _get_shared_event_loop(_process: int) -> EventLoop:
+    """Return the event loop that every ``Harness`` of this process uses.
+
+    It is shared, because async clients outlive tests.
+    """
     return EventLoop("harness-loop")
 
 
@@ -40,7 +43,9 @@ class CallingThread:
             self._events.put([await attempts.arun(assignment)])
 
         assignment.is_task = True
-        _event_loop(os.getpid()).begin([(AttemptTasks(assignment.job, pump=None), attempt)])
+        _get_shared_event_loop(os.getpid()).begin(
+            [(AttemptTasks(assignment.job, pump=None), attempt)]
+        )
         while isinstance(message := self._events.get(), SyncCallExecutor):
             message.run()
             if message.has_more():
@@ -52,7 +57,10 @@ class CallingThread:
         self._events.put(sync_calls)
 
     def replace(self, sync_calls: SyncCallExecutor) -> None:
-        """Do nothing. A pump would replace a stuck thread, but tests have no timeouts."""
+        """Do nothing.
+
+        A pump would replace a stuck thread, but tests have no timeouts.
+        """
 
     def arrive(self) -> None:
         """Do nothing when an attempt takes the thread, as it uses the test's connections."""

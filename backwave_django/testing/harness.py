@@ -37,15 +37,15 @@ from backwave_django.testing.turns import Round, Run, groups_for
 
 logger = SafeLogger("backwave")
 
-_EARLIER_CALLBACKS: Final = (
+_EARLIER_CALLBACKS_HINT: Final = (
     "does not run on_commit callbacks from before it was opened: open it before the code that "
     "enqueues, or use captureOnCommitCallbacks"
 )
-_STILL_DUE: Final = (
+_STILL_DUE_WARNING: Final = (
     "has not run, but it is due: call run_until_idle() first, or use assert_enqueued() if a "
     "limit or a paused queue should hold it back"
 )
-_ALREADY_RAN: Final = (
+_ALREADY_RAN_WARNING: Final = (
     "was enqueued, and is not waiting only because it has run: use assert_never_ran(), or "
     "`assert not harness.enqueued(job)` to check only the waiting jobs"
 )
@@ -102,7 +102,7 @@ class Harness:
         self.schedules = schedules
         self._hooks = CommitHooks()
         self._attempts = InlineAttempts(clock=self._clock, store=self._store, hooks=self._hooks)
-        self._exits: ExitStack | None = None
+        self._exit_stack: ExitStack | None = None
         self._is_running = False
         self._has_run = False
 
@@ -112,15 +112,15 @@ class Harness:
             if self._virtual_now:
                 exits.enter_context(self._clock.as_timezone_now())
             exits.callback(
-                ports.wire, ports.wire(replace(ports.get_ports(), advance=self._advance))
+                ports.wire, ports.wire(replace(ports.get_ports(), advance=self._advance_until))
             )
             self._hooks.open()
             exits.callback(self._hooks.close)
-            self._exits = exits.pop_all()
+            self._exit_stack = exits.pop_all()
         return self
 
     def __exit__(self, *_: object) -> None:
-        exits, self._exits = self._exits, None
+        exits, self._exit_stack = self._exit_stack, None
         if exits is not None:
             exits.close()
 
@@ -138,7 +138,9 @@ class Harness:
     def schedules(self, chosen: Iterable[Any] | bool) -> None:
         if isinstance(chosen, str) or not isinstance(chosen, Iterable | bool):
             raise TypeError(f"schedules={chosen!r}: pass a list of names or job types, or False")
-        self._store.chosen = None if chosen is True else frozenset(map(_wire_name, chosen or ()))
+        self._store.chosen = (
+            None if chosen is True else frozenset(map(_wire_name_ignoring_arguments, chosen or ()))
+        )
 
     def run_until_idle(self) -> int:
         """Run all jobs that are due now, and return the number of attempts.
@@ -146,10 +148,10 @@ class Harness:
         This includes jobs that these jobs enqueue, if they are due now too. Raises ``RuntimeError``
         if jobs enqueue each other without end, and the first exception of a job function.
         """
-        self._commit()
-        done = self._round(self._attempts.run)
-        if not (done or self._has_run) and self._hooks.count_earlier():
-            logger.warning("the harness found no job, and %s", _EARLIER_CALLBACKS)
+        self._run_commit_callbacks()
+        attempt_count = self._run_due_jobs(self._attempts.run)
+        if not (attempt_count or self._has_run) and self._hooks.count_earlier():
+            logger.warning("the harness found no job, and %s", _EARLIER_CALLBACKS_HINT)
         self._has_run = True
         errors, lost_writes = self._attempts.take_errors(), self._attempts.take_lost_writes()
         if errors and self.raises:
@@ -157,7 +159,7 @@ class Harness:
             raise errors[0]
         if lost_writes is not None:
             raise lost_writes
-        return done
+        return attempt_count
 
     def advance(self, delta: timedelta | None = None, **spans: float) -> int:
         """Move time forward, run all jobs that become due, and return the number of attempts.
@@ -169,30 +171,30 @@ class Harness:
         step = timedelta(**spans) + (delta or timedelta(0))
         if step < timedelta(0):
             raise ValueError(f"advance({step}): time only moves forward")
-        return self._advance(step, lambda: False)
+        return self._advance_until(step, lambda: False)
 
-    def _advance(self, step: timedelta, is_enough: Callable[[], bool]) -> int:
+    def _advance_until(self, step: timedelta, should_stop: Callable[[], bool]) -> int:
         target = self.now + step
-        done = self.run_until_idle()
-        while self.now < target and not is_enough():
+        attempt_count = self.run_until_idle()
+        while self.now < target and not should_stop():
             instant = next_instant(after=self.now, using=self._using, schedules=self._store.chosen)
             self._clock.move_to(min(instant or target, target))
-            done += self.run_until_idle()
-        return done
+            attempt_count += self.run_until_idle()
+        return attempt_count
 
     def enqueued(self, job: Any = None) -> list[ports.JobRecord]:
         """Return the waiting jobs, soonest first. ``job`` selects a job type or a call."""
-        self._commit()
+        self._run_commit_callbacks()
         if job is None:
             return list_waiting_jobs(None, using=self._using)
-        if _arguments_of(job) is None:
-            records = list_waiting_jobs(_wire_name(job), using=self._using)
-            if not records and registry.find(_name_of(job)) is None:
+        if _get_signature_arguments(job) is None:
+            records = list_waiting_jobs(_wire_name_ignoring_arguments(job), using=self._using)
+            if not records and registry.find(_resolve_wire_name(job)) is None:
                 warnings.warn(f"no job type has the name {job!r}", stacklevel=2)
             return records
-        wanted = _expected(job, (), {})
-        records = list_waiting_jobs(wanted.wire_name, using=self._using)
-        ids = {handle.id for handle, call in read_calls(records).items() if wanted.matches(call)}
+        expected = _build_expected_call(job, (), {})
+        records = list_waiting_jobs(expected.wire_name, using=self._using)
+        ids = {handle.id for handle, call in read_calls(records).items() if expected.matches(call)}
         return [record for record in records if record.id in ids]
 
     def assert_enqueued(self, job: Any, /, *args: Any, **kwargs: Any) -> JobHandle:
@@ -202,17 +204,17 @@ class Harness:
         call such as ``mail.s("ada")``. A model instance stands for its primary key. A failure shows
         the nearest jobs, without secrets.
         """
-        wanted = _expected(job, args, kwargs)
+        expected = _build_expected_call(job, args, kwargs)
         calls = read_calls(self.enqueued())
-        nearest = sorted(calls, key=lambda handle: wanted.distance(calls[handle]))[:5]
-        if nearest and wanted.matches(calls[nearest[0]]):
+        nearest = sorted(calls, key=lambda handle: expected.distance(calls[handle]))[:5]
+        if nearest and expected.matches(calls[nearest[0]]):
             return nearest[0]
-        shown = "".join(f"\n  {calls[handle]}" for handle in nearest) or " none"
-        error = AssertionError(f"{wanted} is not enqueued. Nearest waiting jobs:{shown}")
+        listing = "".join(f"\n  {calls[handle]}" for handle in nearest) or " none"
+        error = AssertionError(f"{expected} is not enqueued. Nearest waiting jobs:{listing}")
         if not nearest:
             error.add_note("Jobs that have run are no longer waiting, so assert before they run.")
         if self._hooks.count_earlier():
-            error.add_note(f"Note that the harness {_EARLIER_CALLBACKS}.")
+            error.add_note(f"Note that the harness {_EARLIER_CALLBACKS_HINT}.")
         raise error
 
     def assert_not_enqueued(self, job: Any = None, /, *args: Any, **kwargs: Any) -> None:
@@ -222,56 +224,58 @@ class Harness:
         """
         calls = list(read_calls(self.enqueued()).values())
         if job is not None or args or kwargs:
-            wanted = _expected(job, args, kwargs)
-            waiting, calls = calls, list(filter(wanted.matches, calls))
+            expected = _build_expected_call(job, args, kwargs)
+            waiting, calls = calls, list(filter(expected.matches, calls))
             if not calls:
-                _warn_of_other_types(wanted, waiting)
-            if not calls and any(map(wanted.matches, self._runs_of_type(wanted).values())):
-                warnings.warn(f"{wanted} {_ALREADY_RAN}", stacklevel=2)
+                _warn_if_only_argument_types_differ(expected, waiting)
+            if not calls and any(
+                map(expected.matches, self._executed_calls_of_type(expected).values())
+            ):
+                warnings.warn(f"{expected} {_ALREADY_RAN_WARNING}", stacklevel=2)
         if calls:
-            shown = "".join(f"\n  {call}" for call in calls[:5])
-            raise AssertionError(f"Expected no such job, but found {len(calls):,}:{shown}")
+            listing = "".join(f"\n  {call}" for call in calls[:5])
+            raise AssertionError(f"Expected no such job, but found {len(calls):,}:{listing}")
         if self._hooks.count_earlier():
-            logger.warning("the harness found no job, and %s", _EARLIER_CALLBACKS)
+            logger.warning("the harness found no job, and %s", _EARLIER_CALLBACKS_HINT)
 
     def assert_ran(self, job: Any, /, *args: Any, **kwargs: Any) -> JobHandle:
         """Assert that this harness has run such a job, with any result, and return the first one.
 
         The arguments are those of ``assert_enqueued``.
         """
-        wanted = _expected(job, args, kwargs)
-        calls = self._runs_of_type(wanted)
-        nearest = sorted(calls, key=lambda handle: wanted.distance(calls[handle]))[:5]
-        if nearest and wanted.matches(calls[nearest[0]]):
+        expected = _build_expected_call(job, args, kwargs)
+        calls = self._executed_calls_of_type(expected)
+        nearest = sorted(calls, key=lambda handle: expected.distance(calls[handle]))[:5]
+        if nearest and expected.matches(calls[nearest[0]]):
             return nearest[0]
-        shown = "".join(f"\n  {calls[handle]}" for handle in nearest) or " none"
-        raise AssertionError(f"{wanted} has not run. Nearest jobs that have:{shown}")
+        listing = "".join(f"\n  {calls[handle]}" for handle in nearest) or " none"
+        raise AssertionError(f"{expected} has not run. Nearest jobs that have:{listing}")
 
     def assert_never_ran(self, job: Any, /, *args: Any, **kwargs: Any) -> None:
         """Assert that this harness has run no job that ``assert_ran`` would accept.
 
         Warns if such a job is due, because the test may have forgotten to run it.
         """
-        wanted = _expected(job, args, kwargs)
-        runs = self._runs_of_type(wanted).values()
-        if calls := list(filter(wanted.matches, runs)):
-            shown = "".join(f"\n  {call}" for call in calls[:5])
-            raise AssertionError(f"Expected no such job to run, but {len(calls):,} did:{shown}")
-        _warn_of_other_types(wanted, runs)
-        waiting = (each for each in self.enqueued() if each.state == JobState.SCHEDULED)
-        due = read_calls(each for each in waiting if each.due_at <= self.now)
-        if any(map(wanted.matches, due.values())):
-            warnings.warn(f"{wanted} {_STILL_DUE}", stacklevel=2)
+        expected = _build_expected_call(job, args, kwargs)
+        runs = self._executed_calls_of_type(expected).values()
+        if calls := list(filter(expected.matches, runs)):
+            listing = "".join(f"\n  {call}" for call in calls[:5])
+            raise AssertionError(f"Expected no such job to run, but {len(calls):,} did:{listing}")
+        _warn_if_only_argument_types_differ(expected, runs)
+        waiting = (record for record in self.enqueued() if record.state == JobState.SCHEDULED)
+        due = read_calls(record for record in waiting if record.due_at <= self.now)
+        if any(map(expected.matches, due.values())):
+            warnings.warn(f"{expected} {_STILL_DUE_WARNING}", stacklevel=2)
 
-    def _runs_of_type(self, wanted: NamedCall) -> dict[JobHandle, NamedCall]:
+    def _executed_calls_of_type(self, expected: NamedCall) -> dict[JobHandle, NamedCall]:
         self._check_open()
-        return calls_of_type(self._attempts.ran.values(), wanted)
+        return calls_of_type(self._attempts.ran.values(), expected)
 
     def fail_next(self, job: Any, error: BaseException | type[BaseException] | None = None) -> None:
         """Make the next attempt of ``job``, a job type or wire name, fail with ``error``."""
         self._check_open()
         error = error() if isinstance(error, type) else error
-        self._attempts.failures[_wire_name(job)].append(
+        self._attempts.failures[_wire_name_ignoring_arguments(job)].append(
             error or RuntimeError("planned by the test")
         )
 
@@ -285,7 +289,7 @@ class Harness:
         self._check_open()
         if after < 1:
             raise ValueError(f"after={after}: must be 1 or more")
-        self._attempts.stops[_wire_name(job)].append(after)
+        self._attempts.stops[_wire_name_ignoring_arguments(job)].append(after)
 
     def crash_pump(self) -> int:
         """Simulate a pump that claims all due jobs and dies. Return the number of these jobs.
@@ -293,16 +297,16 @@ class Harness:
         To run them again, ``advance`` by more than ``LEASE_DURATION``. The crash does not use up an
         attempt.
         """
-        self._commit()
-        return self._round(_die)
+        self._run_commit_callbacks()
+        return self._run_due_jobs(_simulate_pump_crash)
 
-    def _commit(self) -> None:
+    def _run_commit_callbacks(self) -> None:
         """Run the ``on_commit`` callbacks of the test, which may enqueue jobs."""
         self._check_open()
         for error in () if self._is_running else self._hooks.run():
             raise error
 
-    def _round(self, run: Run) -> int:
+    def _run_due_jobs(self, run: Run) -> int:
         if self._is_running:
             raise RuntimeError(
                 "a job waits for another job, but a harness runs one job at a time; "
@@ -314,67 +318,85 @@ class Harness:
             self._store.restart_later_schedules()
         self._is_running = True
         try:
-            done = 0
+            attempt_count = 0
             while True:
-                before, groups = done, groups_for(queues_in_use(using=self._using))
+                previous_count, groups = attempt_count, groups_for(queues_in_use(using=self._using))
                 for group in groups:
-                    done = Round(
+                    attempt_count = Round(
                         store=self._store,
                         clock=self._clock,
                         group=group,
-                        attempts=done,
+                        attempts=attempt_count,
                         run=run,
                         progress=self._attempts.progress,
                     ).run()
                 # A job of one group may have enqueued a job for another.
-                if done == before or len(groups) == 1 or run is _die:
-                    return done
+                if (
+                    attempt_count == previous_count
+                    or len(groups) == 1
+                    or run is _simulate_pump_crash
+                ):
+                    return attempt_count
         finally:
             self._is_running = False
 
     def _check_open(self) -> None:
-        if self._exits is None:
+        if self._exit_stack is None:
             raise RuntimeError("the harness is not open: use `with Harness() as harness:`")
 
 
-def _die(_job: LeasedJob, _pump_id: UUID) -> None:
+def _simulate_pump_crash(_job: LeasedJob, _pump_id: UUID) -> None:
     """Run no job and return ``None``, to simulate a pump that dies after its claim."""
 
 
-def _arguments_of(job: Any) -> tuple[Sequence[Any], Mapping[str, Any]] | None:
+def _get_signature_arguments(job: Any) -> tuple[Sequence[Any], Mapping[str, Any]] | None:
     """Return the arguments of a call such as ``mail.s("ada")``, or ``None`` for a job type."""
-    if isinstance(job, dict) and hasattr(job, "apply_async"):  # a signature of Celery
+    if isinstance(job, dict) and hasattr(job, "apply_async"):  # a Celery signature
         return job["args"], job["kwargs"]
     return (job.args, job.kwargs) if isinstance(job, Signature) else None
 
 
-def _warn_of_other_types(wanted: NamedCall, calls: Iterable[NamedCall]) -> None:
+def _warn_if_only_argument_types_differ(expected: NamedCall, calls: Iterable[NamedCall]) -> None:
     """Warn if a negative assertion holds only because its arguments have other types."""
-    if similar := next(filter(wanted.matches_as_text, calls), None):
-        text = f"{wanted} differs from {similar} only in the types of its arguments"
+    if similar := next(filter(expected.matches_as_text, calls), None):
+        text = f"{expected} differs from {similar} only in the types of its arguments"
         warnings.warn(text, stacklevel=3)
 
 
-def _expected(job: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> NamedCall:
-    """Return the call that an assertion describes. Warns of options, which it does not compare."""
+def _build_expected_call(job: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> NamedCall:
+    """Return the call that an assertion describes.
+
+    Warns of options, which it does not compare.
+    """
     caller = job.caller if isinstance(job, Signature) else job
     if isinstance(caller, BoundOptions) and caller._options != NO_OPTIONS:  # noqa: SLF001 - not public
         text = "the harness does not compare options: check the `record` of the job's handle"
         warnings.warn(text, stacklevel=3)
-    own_args, own_kwargs = _arguments_of(job) or ((), {})
-    return expected_call(_name_of(job), (*own_args, *args), {**own_kwargs, **kwargs})
+    signature_args, signature_kwargs = _get_signature_arguments(job) or ((), {})
+    return expected_call(
+        _resolve_wire_name(job), (*signature_args, *args), {**signature_kwargs, **kwargs}
+    )
 
 
-def _wire_name(job: Any) -> str:
-    """Return the wire name for a method that takes a whole job type. Warns of ignored arguments."""
-    if any(_arguments_of(job) or ()):
-        text = f"this applies to all jobs of {_name_of(job)}: pass the job type without arguments"
+def _wire_name_ignoring_arguments(job: Any) -> str:
+    """Return the job name for a method that takes a whole job type.
+
+    Warns of ignored arguments.
+    """
+    if any(_get_signature_arguments(job) or ()):
+        text = (
+            f"this applies to all jobs of {_resolve_wire_name(job)}: "
+            "pass the job type without arguments"
+        )
         warnings.warn(text, stacklevel=3)
-    return _name_of(job)
+    return _resolve_wire_name(job)
 
 
-def _name_of(job: Any) -> str:
-    """Return the wire name of a job type, task or call. A wire name is returned as it is."""
-    if hasattr(job, "apply_async"):  # a task of Celery
+def _resolve_wire_name(job: Any) -> str:
+    """Return the job name of a job type, task or call.
+
+    A job name is returned as it is.
+    """
+    if hasattr(job, "apply_async"):  # a Celery task
         job = registry.get(job.name)
     return job if isinstance(job, str) else str(as_job(job).wire_name)

@@ -50,10 +50,10 @@ if TYPE_CHECKING:
 
 #: A job function that waits more often polls for something that cannot happen.
 MAX_WAITS: Final = 100_000
-_NOT_WRITES: Final = ("SELECT", "SAVEPOINT", "RELEASE", "ROLLBACK")
+_NON_WRITING_SQL_PREFIXES: Final = ("SELECT", "SAVEPOINT", "RELEASE", "ROLLBACK")
 
 
-class _Errors(AttemptLogger):
+class _ErrorCollectingLogger(AttemptLogger):
     """Keeps the exceptions of job functions for the test, and logs them as a pump does."""
 
     def __init__(self) -> None:
@@ -77,27 +77,30 @@ class _Errors(AttemptLogger):
         """Do nothing, so that the exception keeps its frames for a debugger."""
 
 
-class _VirtualSignals(Signals):
-    """The stop signals of a job in a test, where ``ctx.wait`` moves virtual time, not sleeps."""
+class _VirtualTimeSignals(Signals):
+    """The stop signals of a job in a test.
+
+    ``ctx.wait`` advances virtual time instead of sleeping.
+    """
 
     def __init__(self, pass_time: Callable[[timedelta], None]) -> None:
         super().__init__()
-        self._pass_time = pass_time
-        self._waits = 0
+        self._advance_time = pass_time
+        self._wait_count = 0
         self._waited = 0.0
 
     def wait(self, seconds: float) -> str:
         reason = super().wait(0)
         if reason:
             return reason
-        self._waits += 1
-        if self._waits > MAX_WAITS:
+        self._wait_count += 1
+        if self._wait_count > MAX_WAITS:
             raise RuntimeError(
                 f"the job function has waited {MAX_WAITS:,} times: in a harness, nothing else "
                 "happens meanwhile; to wait for other jobs, use ctx.gather"
             )
         self._waited += seconds
-        self._pass_time(timedelta(seconds=seconds))
+        self._advance_time(timedelta(seconds=seconds))
         return ""
 
     async def asleep(self, seconds: float) -> str:
@@ -106,8 +109,11 @@ class _VirtualSignals(Signals):
         return self.wait(max(0.0, until - self._waited))
 
 
-class _Assignment(Assignment, kw_only=True):
-    """A test's attempt that gets a shutdown request after it has saved ``saves_left`` times."""
+class _StoppableAssignment(Assignment, kw_only=True):
+    """An attempt in a test that can get a planned shutdown request.
+
+    The request arrives after the attempt has saved ``saves_left`` times.
+    """
 
     saves_left: int | None
 
@@ -126,7 +132,7 @@ class InlineAttempts:
         self._clock = clock
         self._hooks = hooks
         self._thread = CallingThread()
-        self._errors = _Errors()
+        self._errors = _ErrorCollectingLogger()
         self.progress = ProgressBoard()
         self._attempts = AttemptRunner(
             clock=clock,
@@ -140,13 +146,13 @@ class InlineAttempts:
             activity=self._errors,
             new_sync_calls=self._thread.new_sync_calls,
         )
-        #: By wire name, the errors with which the next attempts fail instead of running.
+        #: By job name, the errors with which the next attempts fail instead of running.
         self.failures: dict[str, list[BaseException]] = defaultdict(list)
-        #: By wire name, after how many saves a shutdown begins in each of the next attempts.
+        #: By job name, after how many saves a shutdown begins in each of the next attempts.
         self.stops: dict[str, list[int]] = defaultdict(list)
         #: Each job that has had an attempt. Retention may have deleted its row since.
         self.ran: dict[UUID, LeasedJob] = {}
-        self._lost_writes: Exception | None = None
+        self._lost_writes_error: Exception | None = None
 
     def take_errors(self) -> list[BaseException]:
         """Return the exceptions that job functions have raised since the last call."""
@@ -155,11 +161,14 @@ class InlineAttempts:
 
     def take_lost_writes(self) -> Exception | None:
         """Return and clear the error for a job whose writes a broken test transaction lost."""
-        error, self._lost_writes = self._lost_writes, None
+        error, self._lost_writes_error = self._lost_writes_error, None
         return error
 
     def run(self, job: LeasedJob, pump_id: UUID) -> tuple[e.Event, ...]:
-        """Run one attempt, and return its events for the pump. The last is how it ended."""
+        """Run one attempt, and return its events for the pump.
+
+        The last is how it ended.
+        """
         self.ran[job.job_id] = job
         tenants = load_tenants()
         # A pump does not inherit the tenant of the test or its last request.
@@ -167,18 +176,18 @@ class InlineAttempts:
             return self._run(job, pump_id)
 
     def _run(self, job: LeasedJob, pump_id: UUID) -> tuple[e.Event, ...]:
-        planned = self.failures.get(job.wire_name)
-        if planned:
-            return (self._failed(job, planned.pop(0)),)
-        told: list[e.Event] = []
+        planned_errors = self.failures.get(job.wire_name)
+        if planned_errors:
+            return (self._build_failure_event(job, planned_errors.pop(0)),)
+        events: list[e.Event] = []
         stops = self.stops.get(job.wire_name)
-        assignment = _Assignment(
-            job, pump_id=pump_id, tell=told.append, saves_left=stops.pop(0) if stops else None
+        assignment = _StoppableAssignment(
+            job, pump_id=pump_id, tell=events.append, saves_left=stops.pop(0) if stops else None
         )
-        assignment.signals = _VirtualSignals(partial(self._pass_time, assignment))
-        self._pass_time(assignment, timedelta(0))  # jobs of the same claim may have waited
-        inside = [wrapper for wrapper in connections.all() if wrapper.in_atomic_block]
-        savepoints = [_Savepoint(wrapper) for wrapper in inside]
+        assignment.signals = _VirtualTimeSignals(partial(self._advance_time, assignment))
+        self._advance_time(assignment, timedelta(0))  # jobs of the same claim may have waited
+        in_transaction = [wrapper for wrapper in connections.all() if wrapper.in_atomic_block]
+        savepoints = [_AttemptSavepoint(wrapper) for wrapper in in_transaction]
         with ExitStack() as stack:
             for savepoint in savepoints:
                 stack.enter_context(savepoint.wrapper.execute_wrapper(savepoint))
@@ -186,21 +195,21 @@ class InlineAttempts:
             ended = copy_context().run(self._run_attempt, assignment)
         for savepoint in savepoints:
             if not savepoint.end() and savepoint.has_writes:
-                self._lost_writes = TransactionManagementError(
+                self._lost_writes_error = TransactionManagementError(
                     f"a database error in {job.wire_name} broke the test's transaction: the job's "
                     "earlier writes are lost here, but a pump would keep them; put "
                     "transaction.atomic() around the statement, or use TransactionTestCase"
                 )
         raised = self._errors.raised
-        for error in self._run_hooks(job):
+        for error in self._run_commit_callbacks(job):
             raised.append(error)
             if isinstance(ended, e.AttemptSucceeded):  # Its function would have raised this.
-                ended = self._failed(job, error)
+                ended = self._build_failure_event(job, error)
         if raised and isinstance(raised[-1], KeyboardInterrupt):
             raise raised.pop()
-        return (*told, ended)
+        return (*events, ended)
 
-    def _run_hooks(self, job: LeasedJob) -> list[Exception]:
+    def _run_commit_callbacks(self, job: LeasedJob) -> list[Exception]:
         """Run an attempt's ``on_commit`` callbacks, and return the exceptions that they raised.
 
         The job's ``CARRY`` values, such as its tenant, apply while the callbacks run.
@@ -223,12 +232,12 @@ class InlineAttempts:
             return self._thread.run(self._attempts, assignment)
         return self._attempts.run(assignment)
 
-    def _pass_time(self, assignment: Assignment, duration: timedelta) -> None:
+    def _advance_time(self, assignment: Assignment, duration: timedelta) -> None:
         """Move the time, and renew the lease as heartbeats would."""
         self._clock.move_to(self._clock.now() + duration)
         assignment.renewed_until = self._clock.now() + harness_group().lease_duration
 
-    def _failed(self, job: LeasedJob, error: BaseException) -> e.AttemptFailed:
+    def _build_failure_event(self, job: LeasedJob, error: BaseException) -> e.AttemptFailed:
         now = self._clock.now()
         decision = decide(error, job=job, job_type=registry.find(job.wire_name), now=now)
         return make_failure_event(
@@ -236,8 +245,11 @@ class InlineAttempts:
         )
 
 
-class _Savepoint:
-    """A savepoint around one attempt in a test's transaction. It notes whether the job writes."""
+class _AttemptSavepoint:
+    """A savepoint around one attempt in a test's transaction.
+
+    It notes whether the job writes.
+    """
 
     def __init__(self, wrapper: BaseDatabaseWrapper) -> None:
         savepoint = wrapper.savepoint()
@@ -248,7 +260,7 @@ class _Savepoint:
 
     def __call__(self, execute: Callable[..., object], sql: object, *rest: Any) -> object:
         result = execute(sql, *rest)
-        self.has_writes |= not str(sql).lstrip().upper().startswith(_NOT_WRITES)
+        self.has_writes |= not str(sql).lstrip().upper().startswith(_NON_WRITING_SQL_PREFIXES)
         return result
 
     def end(self) -> bool:

@@ -1,4 +1,7 @@
-"""A pytest fixture. Load it with ``pytest_plugins = ["backwave_django.testing.plugin"]``."""
+"""A pytest fixture.
+
+Load it with ``pytest_plugins = ["backwave_django.testing.plugin"]``.
+"""
 
 from __future__ import annotations
 

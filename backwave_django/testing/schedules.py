@@ -11,11 +11,11 @@ from backwave_django.monitor.next_due import first_schedule_names, has_schedule
 from backwave_django.store.schedules.rows import read_schedules, select_active, update_schedules
 from backwave_django.store.store import DatabaseStore
 
-_CHOSEN: Final = select_active(
+_SELECT_CHOSEN_SCHEDULES: Final = select_active(
     "(s.name {any:chosen} OR s.wire_name {any:chosen}) AND (s.shape = '' OR s.next_at <= %(now)s)"
     " ORDER BY s.next_at, s.name"
 )
-_LATER: Final = select_active("s.created_at > %(now)s")
+_SELECT_SCHEDULES_CREATED_LATER: Final = select_active("s.created_at > %(now)s")
 
 
 class HarnessStore(DatabaseStore):
@@ -28,7 +28,11 @@ class HarnessStore(DatabaseStore):
         """Return the schedules that a pump should examine now, among those the test has chosen."""
         if self.chosen is None:
             return super().load_due_schedules(query, now=now)
-        rows = read_schedules(self, _CHOSEN, chosen=[*self.chosen], now=now) if self.chosen else ()
+        rows = (
+            read_schedules(self, _SELECT_CHOSEN_SCHEDULES, chosen=[*self.chosen], now=now)
+            if self.chosen
+            else ()
+        )
         return SchedulesAnswer(schedules=tuple(rows), full=False, clock=self.clock())
 
     def check_chosen(self) -> None:
@@ -42,5 +46,5 @@ class HarnessStore(DatabaseStore):
     def restart_later_schedules(self) -> None:
         """Restart the schedules created after the virtual time, so that they count from it."""
         now = self.clock()
-        later = read_schedules(self, _LATER, now=now)
+        later = read_schedules(self, _SELECT_SCHEDULES_CREATED_LATER, now=now)
         update_schedules(self, [restart(replace(row, created_at=now), now=now) for row in later])

@@ -1,4 +1,4 @@
-"""One round of a pump without threads, which runs everything that is due at one virtual time."""
+"""A pump without threads, which runs everything that is due at one virtual time."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from backwave_django.testing.clock import VirtualClock
 
 Run: TypeAlias = "Callable[[LeasedJob, UUID], tuple[e.Event, ...] | None]"
-_Step: TypeAlias = "c.Command | Turn | e.Event"
+_PendingItem: TypeAlias = "c.Command | Turn | e.Event"
 
 #: More attempts than this without virtual time moving mean that a job enqueues itself forever.
 MAX_ATTEMPTS_AT_ONCE = 10_000
@@ -46,13 +46,16 @@ def harness_group() -> GroupSettings:
 
 def groups_for(queues: tuple[str, ...]) -> list[GroupSettings]:
     """Return one worker group for each different ``RETRY`` that these queues have."""
-    usual = harness_group()
-    groups = (usual, *get_config().groups.values())
+    default_group = harness_group()
+    groups = (default_group, *get_config().groups.values())
     by_retry: dict[Retry, list[str]] = {}
     for queue in queues:
-        group = next((group for group in groups if queue in group.queues), usual)
+        group = next((group for group in groups if queue in group.queues), default_group)
         by_retry.setdefault(group.retry, []).append(queue)
-    return [replace(usual, retry=retry, queues=tuple(own)) for retry, own in by_retry.items()]
+    return [
+        replace(default_group, retry=retry, queues=tuple(queue_names))
+        for retry, queue_names in by_retry.items()
+    ]
 
 
 class Round:
@@ -92,9 +95,9 @@ class Round:
         self._clock = clock
         self._run = run
         self._pump_id = info.id
-        self._pending: deque[_Step] = deque()
-        self._attempts = attempts
-        self._dead = False
+        self._pending: deque[_PendingItem] = deque()
+        self._attempt_count = attempts
+        self._has_crashed = False
 
     def run(self) -> int:
         """Run all due jobs, and return the running total of attempts, earlier rounds included."""
@@ -105,52 +108,54 @@ class Round:
         self._handle(e.InboxEmpty())
         while self._has_work():
             self._handle(e.InboxEmpty())
-        if not self._dead:
+        if not self._has_crashed:
             self._client.retire(problem="")
-        return self._attempts
+        return self._attempt_count
 
     def _has_work(self) -> bool:
         wake_at = self._driver.wake_at
-        return not self._dead and wake_at is not None and wake_at <= self._clock.now()
+        return not self._has_crashed and wake_at is not None and wake_at <= self._clock.now()
 
     def _handle(self, event: e.Event) -> None:
         self._pending.append(event)
-        while self._pending and not self._dead:
-            self._perform(self._pending.popleft())
+        while self._pending and not self._has_crashed:
+            self._process_item(self._pending.popleft())
 
-    def _perform(self, step: _Step) -> None:
-        match step:
+    def _process_item(self, item: _PendingItem) -> None:
+        match item:
             case Turn():
-                first, second = self._client.turn(step)
+                first, second = self._client.turn(item)
                 if second is not None:
                     self._pending.appendleft(second)
                 self._pending.appendleft(first)
             case c.Execute(jobs=jobs):
-                self._execute(jobs)
+                self._execute_jobs(jobs)
             case c.Halt(reason=problem) | e.StoreFaulted(problem=problem):
                 raise RuntimeError(f"the harness's pump cannot continue: {problem}")
             case c.SignalStopping() | c.SignalCancel() | c.Abandon() | c.ReplaceSlot() | c.Exit():
-                raise AssertionError(f"{step}: no body runs while the driver is asked")
+                raise AssertionError(f"{item}: no body runs while the driver is asked")
             case _:
-                self._pending.extendleft(reversed(self._answers(step)))
+                self._pending.extendleft(reversed(self._dispatch_to_store_or_driver(item)))
 
-    def _answers(self, step: c.StoreCommand | e.Event) -> Sequence[_Step]:
-        if isinstance(step, c.StoreCommand):
-            return (self._client.ask(step),)
-        return merge_turns(self._driver.step(step, now=self._clock.now()))
+    def _dispatch_to_store_or_driver(
+        self, item: c.StoreCommand | e.Event
+    ) -> Sequence[_PendingItem]:
+        if isinstance(item, c.StoreCommand):
+            return (self._client.ask(item),)
+        return merge_turns(self._driver.step(item, now=self._clock.now()))
 
-    def _execute(self, jobs: tuple[LeasedJob, ...]) -> None:
-        ended: list[_Step] = []
+    def _execute_jobs(self, jobs: tuple[LeasedJob, ...]) -> None:
+        ended: list[_PendingItem] = []
         for job in jobs:
-            self._attempts += 1
-            if self._attempts > MAX_ATTEMPTS_AT_ONCE:
+            self._attempt_count += 1
+            if self._attempt_count > MAX_ATTEMPTS_AT_ONCE:
                 raise RuntimeError(
                     f"over {MAX_ATTEMPTS_AT_ONCE:,} attempts and still no end: "
                     "a job enqueues itself, or a job of a schedule waits until its next run"
                 )
             events = self._run(job, self._pump_id)
             if events is None:
-                self._dead = True
+                self._has_crashed = True
             else:
                 ended += events
         self._pending.extend(ended)

@@ -45,16 +45,19 @@ Plural: TypeAlias = "Callable[[int], str]"
 
 
 class ActionMessage(Struct, frozen=True):
-    """The message that reports an admin action's result. ``key`` can name the row to show next."""
+    """The message that reports an admin action's result.
+
+    ``key`` can name the row to show next.
+    """
 
     text: str
     changed: bool = True
     key: str = ""
 
 
-def unchanged(why: object) -> ActionMessage:
-    """Return the message for an admin action that changed nothing, with the reason ``why``."""
-    return ActionMessage(_("Nothing was changed: %(why)s.") % {"why": why}, changed=False)
+def unchanged(reason: object) -> ActionMessage:
+    """Return the message for an admin action that changed nothing, with the reason ``reason``."""
+    return ActionMessage(_("Nothing was changed: %(why)s.") % {"why": reason}, changed=False)
 
 
 class About(Struct, frozen=True):
@@ -136,10 +139,10 @@ class Button(Struct, frozen=True):
     destructive: bool
 
 
-#: The form field with the ID that the operator log had reached when the confirmation page was
+#: The form field with the ID that the audit log had reached when the confirmation page was
 #: shown. A POST without this field only shows that page.
 SEEN: Final = "seen"
-_CHANGED: Final = [result for result in ActionResult if result.changed]
+_RESULTS_THAT_CHANGED: Final = [result for result in ActionResult if result.changed]
 
 
 def _log(**conditions: Any) -> QuerySet[OperatorAction]:
@@ -147,23 +150,32 @@ def _log(**conditions: Any) -> QuerySet[OperatorAction]:
     return log.filter(**conditions).order_by("-pk")
 
 
-def newest_entry(**about: str) -> int:
-    """Return the ID of the newest operator log entry with the field values ``about``, or 0."""
-    return _log(**about).values_list("pk", flat=True).first() or 0
+def newest_entry(**field_values: str) -> int:
+    """Return the ID of the newest audit log entry with these field values.
+
+    Returns 0 if there is no such entry.
+    """
+    return _log(**field_values).values_list("pk", flat=True).first() or 0
 
 
 class ActingAdmin(ReadOnlyAdmin):
-    """A read-only ``ModelAdmin`` with action buttons on its rows, each with a confirmation page."""
+    """A read-only ``ModelAdmin`` with action buttons on its rows.
+
+    Each action has a confirmation page.
+    """
 
     #: The actions on one row, in the order of its buttons.
     row_actions: tuple[Action[Any], ...] = ()
     #: The action that adds a row, if users can add one.
     adds: Action[None] | None = None
-    #: The ``target_kind`` of these rows in the operator log.
+    #: The ``target_kind`` of these rows in the audit log.
     kind: str
 
     def get_target(self, request: HttpRequest, key: str, *, clock: datetime) -> Any:
-        """Return the object that the row ``key``'s page and actions work on, or ``None``."""
+        """Return the object that the page and the actions of the row ``key`` work on.
+
+        Returns ``None`` if there is no such row.
+        """
         raise NotImplementedError("Subclasses must implement get_target().")
 
     def about(self, target: Any, *, clock: datetime) -> About:
@@ -197,7 +209,10 @@ class ActingAdmin(ReadOnlyAdmin):
         return self.adds is not None and self.has_action_permission(request, self.adds)
 
     def buttons(self, request: HttpRequest, target: Any, row: Model) -> list[Button]:
-        """Return a button for each action that the user may take and that applies to the row."""
+        """Return the action buttons for a row.
+
+        There is one for each action that applies to the row and that the user may take.
+        """
         return [
             Button(action.label, self.url(action.name, row.pk), str(row), action.destructive)
             for action in self.row_actions
@@ -209,11 +224,14 @@ class ActingAdmin(ReadOnlyAdmin):
         if not self.has_action_permission(request, action):
             raise PermissionDenied
         key = unquote(object_id)
-        newest, clock = newest_entry(target_kind=self.kind, target=key), monitor.database_clock()
+        newest_log_id, clock = (
+            newest_entry(target_kind=self.kind, target=key),
+            monitor.database_clock(),
+        )
         target = self.get_target(request, key, clock=clock)
         if target is None:
             return self.missing(request, key)
-        return self.ask(request, action, target, newest=newest, now=clock)
+        return self.ask(request, action, target, newest=newest_log_id, now=clock)
 
     def change_view(
         self,
@@ -229,9 +247,9 @@ class ActingAdmin(ReadOnlyAdmin):
         target = self.get_target(request, unquote(object_id), clock=clock)
         if target is None:
             return self.missing(request, unquote(object_id))
-        history = self.url("history", unquote(object_id))
+        history_url = self.url("history", unquote(object_id))
         context = {
-            "history_url": history if has_perm(request, "view_operatoraction") else "",
+            "history_url": history_url if has_perm(request, "view_operatoraction") else "",
             **self.details(request, target, clock=clock),
             **(extra_context or {}),
         }
@@ -246,23 +264,28 @@ class ActingAdmin(ReadOnlyAdmin):
         """Show the form for a new row, or add the row after the confirmation."""
         if self.adds is None or not self.has_action_permission(request, self.adds):
             raise PermissionDenied
-        newest = newest_entry()
-        return self.ask(request, self.adds, None, newest=newest, now=monitor.database_clock())
+        newest_log_id = newest_entry()
+        return self.ask(
+            request, self.adds, None, newest=newest_log_id, now=monitor.database_clock()
+        )
 
     def history_view(
         self, request: HttpRequest, object_id: str, extra_context: dict[str, Any] | None = None
     ) -> HttpResponse:
-        """Redirect to the operator log, which also has the actions from outside the admin."""
+        """Redirect to the audit log.
+
+        Unlike Django's history, it also has the actions that were taken outside the admin.
+        """
         if not self.has_view_permission(request):
             raise PermissionDenied
-        log = self.url("changelist", model="operatoraction")
-        return HttpResponseRedirect(f"{log}?{urlencode({'q': unquote(object_id)})}")
+        log_url = self.url("changelist", model="operatoraction")
+        return HttpResponseRedirect(f"{log_url}?{urlencode({'q': unquote(object_id)})}")
 
     def missing(self, request: HttpRequest, key: str) -> HttpResponse:
         """Report that the row does not exist, and redirect to the list."""
         text = _("The %(name)s %(key)s does not exist: deleted, rolled back or never saved.")
-        words = {"name": self.opts.verbose_name, "key": key}
-        self.message_user(request, text % words, messages.WARNING)
+        params = {"name": self.opts.verbose_name, "key": key}
+        self.message_user(request, text % params, messages.WARNING)
         return HttpResponseRedirect(self.url("changelist"))
 
     def ask(
@@ -276,10 +299,10 @@ class ActingAdmin(ReadOnlyAdmin):
     ) -> HttpResponse:
         """Show the confirmation page, or run the confirmed action and report the result.
 
-        An action without a target adds a row. ``newest`` is the ID of the operator log's newest
+        An action without a target adds a row. ``newest`` is the ID of the audit log's newest
         entry from before the target was read.
         """
-        about = About() if target is None else self.about(target, clock=now)
+        description = About() if target is None else self.about(target, clock=now)
         is_confirmed = request.POST.get(SEEN, "").isdecimal()
         form = action.form(request.POST if is_confirmed else None, target=target, request=request)
         form.fields["reason"].required = action.reason_required
@@ -287,22 +310,24 @@ class ActingAdmin(ReadOnlyAdmin):
             actor = operations.actor_for(request.user, reason=form.cleaned_data["reason"])
             run = partial(action.run, target, form.cleaned_data, actor=actor, now=now)
             try:
-                if target is not None and about.row is None:
+                if target is not None and description.row is None:
                     message = run()  # many rows: the operation skips those that have changed
                 else:
-                    message = self._run_on_row(request, run, about.row, actor=actor, now=now)
+                    message = self._run_unless_row_changed(
+                        request, run, description.row, actor=actor, now=now
+                    )
             except UsageError as error:
                 form.refuse(error)
             else:
-                return self._report(request, action, message, about)
-        row = about.row
-        several = target is not None and row is None
-        label = action.plural if several else action.label
+                return self._report(request, action, message, description)
+        row = description.row
+        is_bulk_action = target is not None and row is None
+        label = action.plural if is_bulk_action else action.label
         context = {
             "title": label if row is None else f"{label}: {row}",
             "label": label,
             "action": action,
-            "about": about,
+            "about": description,
             "applies": action.applies_to(target),
             "warnings": tuple(action.warnings(target)),
             "command": action.command(target),
@@ -310,11 +335,12 @@ class ActingAdmin(ReadOnlyAdmin):
             "media": self.media + form.media,
             "seen": newest,
             "list_url": self.url("changelist"),
-            "back": about.back or (self.url("changelist") if row is None else self.row_url(row.pk)),
+            "back": description.back
+            or (self.url("changelist") if row is None else self.row_url(row.pk)),
         }
         return self.page(request, "ask", context)
 
-    def _run_on_row(
+    def _run_unless_row_changed(
         self,
         request: HttpRequest,
         run: Callable[[], ActionMessage],
@@ -323,37 +349,47 @@ class ActingAdmin(ReadOnlyAdmin):
         actor: Actor,
         now: datetime,
     ) -> ActionMessage:
-        """Run an action on a row. Roll it back if someone else acted since the form was shown."""
+        """Run an action on a row.
+
+        Roll it back if someone else acted since the form was shown.
+        """
         alias = get_config().database
         with transaction.atomic(using=alias):
             message = run()
             key = message.key if row is None else str(row.pk)
             # The row is locked by now, so an earlier action has committed and is in the log.
-            later = _log(target_kind=self.kind, target=key, pk__gt=int(request.POST[SEEN]))
-            changes = later.filter(result__in=_CHANGED).exclude(at=now, actor_name=actor.name)
-            other = changes.first() if message.changed else None
-            if other is None:
+            later_entries = _log(target_kind=self.kind, target=key, pk__gt=int(request.POST[SEEN]))
+            changes = later_entries.filter(result__in=_RESULTS_THAT_CHANGED).exclude(
+                at=now, actor_name=actor.name
+            )
+            earlier_action = changes.first() if message.changed else None
+            if earlier_action is None:
                 return message
             transaction.set_rollback(True, using=alias)
-        words = {
-            "who": other.actor_name if has_perm(request, "view_operatoraction") else _("Somebody"),
-            "action": other.action,
-            "span": monitor.format_duration(abs(now - other.at)),
+        params = {
+            "who": earlier_action.actor_name
+            if has_perm(request, "view_operatoraction")
+            else _("Somebody"),
+            "action": earlier_action.action,
+            "span": monitor.format_duration(abs(now - earlier_action.at)),
         }
         text = _("%(who)s was faster (%(action)s, %(span)s ago). You changed nothing.")
-        return ActionMessage(text % words, changed=False)
+        return ActionMessage(text % params, changed=False)
 
     def _report(
-        self, request: HttpRequest, action: Action[Any], message: ActionMessage, about: About
+        self, request: HttpRequest, action: Action[Any], message: ActionMessage, description: About
     ) -> HttpResponse:
         level = messages.SUCCESS if message.changed else messages.WARNING
         self.message_user(request, message.text, level)
-        key = message.key if about.row is None else str(about.row.pk)
+        key = message.key if description.row is None else str(description.row.pk)
         if message.changed and key:
-            self.log_change(request, about.row or self.model(pk=key), str(action.label))
-        return HttpResponseRedirect(about.back or self.url_after(request, message.key or key))
+            self.log_change(request, description.row or self.model(pk=key), str(action.label))
+        return HttpResponseRedirect(description.back or self.url_after(request, message.key or key))
 
     def url_after(self, request: HttpRequest, key: str) -> str:
-        """Return where to go after an action: the row ``key``, or the list if it was deleted."""
+        """Return the URL to redirect to after an action.
+
+        That is the page of the row ``key``, or the list if the row was deleted.
+        """
         exists = key and self.get_target(request, key, clock=monitor.database_clock()) is not None
         return self.row_url(key) if exists else self.url("changelist")

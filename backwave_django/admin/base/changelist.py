@@ -1,4 +1,7 @@
-"""The lists of the admin. They read pages by key, without COUNT, OFFSET or DISTINCT."""
+"""The lists of the admin.
+
+They read pages by key, without COUNT, OFFSET or DISTINCT.
+"""
 
 import re
 from collections.abc import Iterable, Sequence
@@ -23,18 +26,24 @@ BEFORE: Final = "before"
 SIZE: Final = "per"
 #: The ID of a log entry about many jobs. The log then lists the entry of each job.
 PART_OF: Final = "part_of"
-_HEAD: Final = re.compile("^<th")
+_HEADER_CELL_START: Final = re.compile("^<th")
 SIZES: Final = (50, 100, 200)
 
 
 def _mark_row_header(cell: str) -> SafeString:
-    """Mark a row's header cell for screen readers, and an empty cell so that phones hide it."""
-    cell = _HEAD.sub('<th scope="row"', cell, count=1)
+    """Add accessibility and layout markup to a table cell.
+
+    A row's header cell is marked for screen readers, and an empty cell so that phones hide it.
+    """
+    cell = _HEADER_CELL_START.sub('<th scope="row"', cell, count=1)
     return mark_safe(cell.replace('">-</td>', ' bw-nothing">-</td>'))  # noqa: S308 - Django escaped it
 
 
 class KeysetChangeList(ChangeList):
-    """An admin list with "newer" and "older" links (keyset pagination) instead of numbers."""
+    """An admin list with keyset pagination.
+
+    It has "newer" and "older" links instead of page numbers.
+    """
 
     #: The query parameters that this list handles itself. They are not lookups.
     own_params: tuple[str, ...] = (AFTER, BEFORE, SIZE)
@@ -42,17 +51,20 @@ class KeysetChangeList(ChangeList):
     page: Page
 
     def segments(self) -> Sequence[Segment]:
-        """Return the sort order of the list, as one or more ``Segment``. Default: newest first."""
+        """Return the sort order of the list, as one or more ``Segment``.
+
+        Default: newest first.
+        """
         return (Segment(columns=("id",), descending=True),)
 
-    def read(self, **place: Cursor | None) -> Page:
+    def read(self, **cursors: Cursor | None) -> Page:
         """Return the page ``after`` or ``before`` a cursor, or the first page."""
-        return read_page(self.queryset, self.segments(), size=self.page_size, **place)
+        return read_page(self.queryset, self.segments(), size=self.page_size, **cursors)
 
     def get_filters_params(self, params: Any = None) -> dict[str, Any]:
         """Return the query parameters, except those that this list handles itself."""
-        found: dict[str, Any] = super().get_filters_params(params)
-        return {key: value for key, value in found.items() if key not in self.own_params}
+        all_params: dict[str, Any] = super().get_filters_params(params)
+        return {key: value for key, value in all_params.items() if key not in self.own_params}
 
     def get_ordering(self, request: HttpRequest, queryset: QuerySet[Any]) -> list[str | Combinable]:
         """Return no ordering for Django, because ``segments()`` decides the order."""
@@ -60,7 +72,7 @@ class KeysetChangeList(ChangeList):
 
     def get_results(self, request: HttpRequest) -> None:
         """Read one page and set the attributes that Django's templates use."""
-        self.page_size = self._page_size()
+        self.page_size = self._read_page_size()
         try:
             with statement_timeout():
                 self.page = self.read(after=self._cursor(AFTER), before=self._cursor(BEFORE))
@@ -77,9 +89,12 @@ class KeysetChangeList(ChangeList):
         self.paginator = Paginator(self.page.rows, self.page_size)
 
     def get_query_string(self, new_params: Any = None, remove: Iterable[str] | None = None) -> str:
-        """Return this list's URL with changes. Without a new cursor, it shows the first page."""
-        text: str = super().get_query_string(new_params, [*(remove or ()), AFTER, BEFORE])
-        return text
+        """Return this list's URL with changes.
+
+        Without a new cursor, it shows the first page.
+        """
+        query_string: str = super().get_query_string(new_params, [*(remove or ()), AFTER, BEFORE])
+        return query_string
 
     @property
     def headers(self) -> list[Any]:
@@ -108,30 +123,40 @@ class KeysetChangeList(ChangeList):
             (size, self.get_query_string({SIZE: size}), size == self.page_size) for size in SIZES
         ]
 
-    def _page_size(self) -> int:
-        asked = self.params.get(SIZE, "")
-        return int(asked) if asked in map(str, SIZES) else self.list_per_page
+    def _read_page_size(self) -> int:
+        requested = self.params.get(SIZE, "")
+        return int(requested) if requested in map(str, SIZES) else self.list_per_page
 
     def _cursor(self, parameter: str) -> Cursor | None:
-        text = self.params.get(parameter)
-        if not text:
+        encoded = self.params.get(parameter)
+        if not encoded:
             return None
-        return Cursor.decode(text, model=self.model, segments=self.segments())
+        return Cursor.decode(encoded, model=self.model, segments=self.segments())
 
 
 class LogChangeList(KeysetChangeList):
-    """The operator log, newest first. An action on many jobs appears as one summary entry."""
+    """The audit log, newest first.
+
+    An action on many jobs appears as one summary entry.
+    """
 
     own_params = (*KeysetChangeList.own_params, PART_OF)
 
     def get_queryset(
         self, request: HttpRequest, exclude_parameters: list[str | None] | None = None
     ) -> QuerySet[OperatorAction]:
-        """Return the entries. A bulk action's per-job entries need a search or ``?part_of=``."""
+        """Return the audit log entries to list.
+
+        The per-job entries of a bulk action appear only in a search or with ``?part_of=``.
+        """
         rows: QuerySet[OperatorAction] = super().get_queryset(request, exclude_parameters)
-        whole = self.params.get(PART_OF, "")
-        if whole:
-            return rows.filter(part_of=int(whole)) if whole.isdecimal() else rows.none()
+        bulk_entry_id = self.params.get(PART_OF, "")
+        if bulk_entry_id:
+            return (
+                rows.filter(part_of=int(bulk_entry_id))
+                if bulk_entry_id.isdecimal()
+                else rows.none()
+            )
         return rows if self.query.strip() else rows.filter(part_of__isnull=True)
 
 

@@ -1,4 +1,7 @@
-"""The base classes of the admin pages. No user can edit rows here, not even a superuser."""
+"""The base classes of the admin pages.
+
+No user can edit rows here, not even a superuser.
+"""
 
 from __future__ import annotations
 
@@ -22,19 +25,19 @@ from backwave_django.admin.base.permissions import APP, is_in_tenant
 from backwave_django.conf import get_config
 
 
-def _guarded(view: Callable[..., HttpResponse]) -> Callable[..., HttpResponse]:
+def _reject_tenants_and_nul_urls(view: Callable[..., HttpResponse]) -> Callable[..., HttpResponse]:
     """Make a view respond with 404 in a tenant, and for a URL that contains a NUL character.
 
-    No stored text contains NUL, and PostgreSQL raises an error for a query that does.
+    No stored string contains NUL, and PostgreSQL raises an error for a query that does.
     """
 
     @wraps(view)
-    def checked(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
+    def checked_view(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         if is_in_tenant() or "\0" in url_decoded(request.get_full_path()):
             raise Http404
         return view(request, *args, **kwargs)
 
-    return checked
+    return checked_view
 
 
 class ReadOnlyAdmin(admin.ModelAdmin):
@@ -48,10 +51,13 @@ class ReadOnlyAdmin(admin.ModelAdmin):
 
     @property
     def urls(self) -> list[URLPattern]:
-        """The URL patterns of these pages, with Django's own. In a tenant, they answer 404."""
+        """The URL patterns of these pages, including Django's own.
+
+        In a tenant, they respond with 404.
+        """
         patterns: list[URLPattern] = self.get_urls()
         for pattern in patterns:
-            pattern.callback = _guarded(pattern.callback)
+            pattern.callback = _reject_tenants_and_nul_urls(pattern.callback)
         return patterns
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
@@ -61,11 +67,17 @@ class ReadOnlyAdmin(admin.ModelAdmin):
         return rows.none() if is_in_tenant() else rows
 
     def has_module_permission(self, request: HttpRequest) -> bool:
-        """Return whether the site's index lists these pages. It never does in a tenant."""
+        """Return whether the site's index lists these pages.
+
+        It never does in a tenant.
+        """
         return not is_in_tenant() and super().has_module_permission(request)
 
     def has_view_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
-        """Return whether the user may see the rows. In a tenant, nobody may see them."""
+        """Return whether the user may see the rows.
+
+        In a tenant, nobody may see them.
+        """
         return not is_in_tenant() and super().has_view_permission(request, obj)
 
     def has_add_permission(self, request: HttpRequest) -> bool:
@@ -85,7 +97,9 @@ class ReadOnlyAdmin(admin.ModelAdmin):
 
         The parameters of the list's own filters are not lookups.
         """
-        return lookup in {getattr(each, "parameter_name", None) for each in self.list_filter}
+        return lookup in {
+            getattr(list_filter, "parameter_name", None) for list_filter in self.list_filter
+        }
 
     def changelist_view(
         self, request: HttpRequest, extra_context: dict[str, Any] | None = None
@@ -99,24 +113,30 @@ class ReadOnlyAdmin(admin.ModelAdmin):
     def history_view(
         self, request: HttpRequest, object_id: str, extra_context: dict[str, Any] | None = None
     ) -> HttpResponse:
-        """Show a row's history. Check the permission first, to hide whether the row exists."""
+        """Show a row's history.
+
+        Check the permission first, to hide whether the row exists.
+        """
         if not self.has_view_permission(request):
             raise PermissionDenied
         return super().history_view(request, object_id, extra_context)
 
     def page(self, request: HttpRequest, template: str, context: dict[str, Any]) -> HttpResponse:
         """Render one of Backwave's templates with the context of the admin site."""
-        shown = {
+        full_context = {
             **self.admin_site.each_context(request),
             "opts": self.opts,
             "media": self.media,
             **context,
         }
         request.current_app = self.admin_site.name
-        return TemplateResponse(request, f"admin/backwave/{template}.html", shown)
+        return TemplateResponse(request, f"admin/backwave/{template}.html", full_context)
 
     def url(self, page: str, *keys: object, model: str = "") -> str:
-        """Return the URL of a page on this site, for this model unless ``model`` names another."""
+        """Return the URL of a page on this admin site.
+
+        The page belongs to this model, unless ``model`` names another.
+        """
         name = f"admin:{APP}_{model or self.opts.model_name}_{page}"
         # No URL pattern accepts an empty key. With a space instead, the page reports "not found".
         args = [quote(str(key)) or " " for key in keys]

@@ -13,8 +13,8 @@ from backwave_django.admin.base.actions import ActionForm
 from backwave_django.core.errors import InvalidOption
 
 UNTIL_TIME: Final = "time"
-_DATE: Final = gettext_lazy("Date")
-_TIME: Final = gettext_lazy("Time")
+_DATE_LABEL: Final = gettext_lazy("Date")
+_TIME_LABEL: Final = gettext_lazy("Time")
 SPANS: Final = {
     "30": timedelta(minutes=30),
     "60": timedelta(hours=1),
@@ -23,13 +23,13 @@ SPANS: Final = {
 }
 
 
-class _DateAndTime(widgets.AdminSplitDateTime):
+class _LabelledSplitDateTime(widgets.AdminSplitDateTime):
     """Django's date and time inputs, each with a label for screen readers."""
 
     def __init__(self) -> None:
         super().__init__()
-        for part, label in zip(self.widgets, (_DATE, _TIME), strict=True):
-            part.attrs["aria-label"] = label
+        for widget, label in zip(self.widgets, (_DATE_LABEL, _TIME_LABEL), strict=True):
+            widget.attrs["aria-label"] = label
 
 
 class PauseForm(ActionForm):
@@ -50,13 +50,16 @@ class PauseForm(ActionForm):
     until = forms.SplitDateTimeField(
         label=gettext_lazy("Until"),
         required=False,
-        widget=_DateAndTime,
+        widget=_LabelledSplitDateTime,
         help_text=gettext_lazy("Only for “until a time”."),
     )
 
 
 def end_of_pause(values: Mapping[str, Any], *, now: datetime) -> datetime | None:
-    """Return the end that a ``PauseForm`` asks for, or ``None``. Raises ``InvalidOption``."""
+    """Return the end that a ``PauseForm`` asks for, or ``None``.
+
+    Raises ``InvalidOption``.
+    """
     length = values["length"]
     until: datetime | None = values["until"]
     if length in SPANS:

@@ -28,12 +28,12 @@ from backwave_django.models import Checkpoint, Job
 SHORTEST_ID: Final = 6
 _ID_DIGITS: Final = 32
 #: The end of an ID as the list shortens it: ``01a2c06f…9c89``.
-_END_OF_ID: Final = re.compile(r"(?i)(?:…|\.{3})([0-9a-f]{0,12})$")
+_SHORT_ID_SUFFIX: Final = re.compile(r"(?i)(?:…|\.{3})([0-9a-f]{0,12})$")
 #: More names than this make a drop-down useless; the search box still finds them.
 MAX_CHOICES: Final = 500
-_MOST_LISTED: Final = 500
-_KEPT: Final = "backwave-search-"
-_MOST_KEPT: Final = 10
+_MAX_INLINED_IDS: Final = 500
+_SAVED_TERM_PREFIX: Final = "backwave-search-"
+_MAX_SAVED_TERMS: Final = 10
 
 
 def keep_term(request: HttpRequest, term: str) -> str:
@@ -41,36 +41,50 @@ def keep_term(request: HttpRequest, term: str) -> str:
 
     The term may be an argument of a job, and servers write URLs to their logs.
     """
-    key = _KEPT + token_hex(4)
-    request.session[_KEPT] = [*request.session.get(_KEPT, ()), (key, term)][-_MOST_KEPT:]
+    key = _SAVED_TERM_PREFIX + token_hex(4)
+    request.session[_SAVED_TERM_PREFIX] = [
+        *request.session.get(_SAVED_TERM_PREFIX, ()),
+        (key, term),
+    ][-_MAX_SAVED_TERMS:]
     return key
 
 
 def term_of(request: HttpRequest) -> str:
-    """Return the search term that ``?q=`` gives or refers to. Raises InvalidOption if expired."""
-    text = request.GET.get("q", "")
-    if not text.startswith(_KEPT):
-        return text
-    kept: dict[str, str] = dict(request.session.get(_KEPT, ()))
-    if text not in kept:
-        raise InvalidOption("q", text, _("this search is old or somebody else's: type it again"))
-    return kept[text]
+    """Return the search term that ``?q=`` contains or refers to.
+
+    Raises ``InvalidOption`` if it refers to a saved term that has expired.
+    """
+    query = request.GET.get("q", "")
+    if not query.startswith(_SAVED_TERM_PREFIX):
+        return query
+    saved_terms: dict[str, str] = dict(request.session.get(_SAVED_TERM_PREFIX, ()))
+    if query not in saved_terms:
+        raise InvalidOption("q", query, _("this search is old or somebody else's: type it again"))
+    return saved_terms[query]
 
 
 def start_of_id(term: str) -> str:
-    """Return the hex digits of a term that could be the start of a job's ID; otherwise ``""``."""
-    digits = _END_OF_ID.sub("", trim(term)).lower().replace("-", "")
-    fits = SHORTEST_ID <= len(digits) < _ID_DIGITS and set(digits) <= set("0123456789abcdef")
-    return digits if fits else ""
+    """Return the hex digits of a search term that could be a job ID prefix.
+
+    Returns ``""`` for any other term.
+    """
+    digits = _SHORT_ID_SUFFIX.sub("", trim(term)).lower().replace("-", "")
+    is_id_prefix = SHORTEST_ID <= len(digits) < _ID_DIGITS and set(digits) <= set(
+        "0123456789abcdef"
+    )
+    return digits if is_id_prefix else ""
 
 
 def condition_in(term: str) -> str:
-    """Return the filter that a search term looks like: ``"tag"``, ``"about"`` or ``""`` (none)."""
+    """Return the name of the filter that a search term looks like.
+
+    That is ``"tag"``, ``"about"``, or ``""`` for neither.
+    """
     label, colon, _key = read_about(term).partition(":")
     is_row = colon and label in {model._meta.label_lower for model in apps.get_models()}  # noqa: SLF001 - documented
     is_about = is_row and registry.declared(trim(term)) is None
     condition = "tag" if "=" in term else "about" if is_about else ""
-    return "" if not condition or _named_exactly(term).exists() else condition
+    return "" if not condition or _job_ids_by_unique_key_or_wait(term).exists() else condition
 
 
 def search(term: str) -> Q:
@@ -79,26 +93,28 @@ def search(term: str) -> Q:
     The term can be a shortened ID, part of a job type's name, a unique key, or the name of a wait.
     Types are looked up among the registered ones, so that the query only tests for equality.
     """
-    named = _named_exactly(term)
+    named_ids = _job_ids_by_unique_key_or_wait(term)
     # A list of IDs lets the database use the primary key. A scan soon finds more frequent jobs.
-    ids = list(named[: _MOST_LISTED + 1])
-    by_name = Q(pk__in=ids if len(ids) <= _MOST_LISTED else named)
+    ids = list(named_ids[: _MAX_INLINED_IDS + 1])
+    by_name = Q(pk__in=ids if len(ids) <= _MAX_INLINED_IDS else named_ids)
     if digits := start_of_id(term):
         first = UUID(hex=digits.ljust(_ID_DIGITS, "0"))
         last = UUID(hex=digits.ljust(_ID_DIGITS, "f"))
-        end = _END_OF_ID.search(trim(term))
-        has_end = Q(id__endswith=end[1].lower()) if end else Q()
-        return (Q(pk__gte=first, pk__lte=last) & has_end) | by_name
+        suffix = _SHORT_ID_SUFFIX.search(trim(term))
+        has_suffix = Q(id__endswith=suffix[1].lower()) if suffix else Q()
+        return (Q(pk__gte=first, pk__lte=last) & has_suffix) | by_name
     words = trim(term).lower().split()
     names = {name for name, _version in registry.known()}
-    found = {name for name in names if all(word.strip("*") in name.lower() for word in words)}
-    exact = [Q(wire_name=name) for name in sorted(found | {trim(term)})]
+    matching_types = {
+        name for name in names if all(word.strip("*") in name.lower() for word in words)
+    }
+    type_conditions = [Q(wire_name=name) for name in sorted(matching_types | {trim(term)})]
     if as_id(term):  # The job of a Celery task is about the task's ID.
         by_name |= Q(about=trim(term))
-    return reduce(or_, exact[:MAX_CHOICES]) | by_name
+    return reduce(or_, type_conditions[:MAX_CHOICES]) | by_name
 
 
-def _named_exactly(term: str) -> QuerySet[Job, UUID]:
+def _job_ids_by_unique_key_or_wait(term: str) -> QuerySet[Job, UUID]:
     """Return the IDs of the jobs that have this unique key, or a wait of this name."""
     names, using = {term, trim(term)} if is_storable(term) else set(), get_config().database
     keys = [kind.key(name) for kind in WaitKind for name in names]

@@ -43,19 +43,25 @@ NOTHING: Final = "-"
 
 
 def badge(kind: str, icon: str, label: object) -> SafeString:
-    """Return the HTML of a coloured badge with an icon. ``kind`` selects its CSS class."""
+    """Return the HTML of a coloured badge with an icon.
+
+    ``kind`` selects its CSS class.
+    """
     html = '<span class="bw-badge bw-{}"><span aria-hidden="true">{}</span> {}</span>'
     return format_html(html, kind, icon, label)
 
 
 def state_badge(state: str, label: str = "") -> SafeString:
-    """Return the HTML badge of a job state. ``label`` replaces the state's usual label."""
-    word = label or monitor.state_label(state)
-    return badge(state.replace("_", "-"), STATE_ICONS.get(state, ""), word)
+    """Return the HTML badge of a job state.
+
+    ``label`` replaces the state's usual label.
+    """
+    shown_label = label or monitor.state_label(state)
+    return badge(state.replace("_", "-"), STATE_ICONS.get(state, ""), shown_label)
 
 
 def job_badge(job: Job, *, now: datetime | None = None, waiting: str = "") -> SafeString:
-    """Return the badge of a job's state. A text in ``waiting`` replaces the state's label.
+    """Return the badge of a job's state. A string in ``waiting`` replaces the state's label.
 
     A job that waits for its next attempt after a failure shows as retrying, as in the list's tabs.
     """
@@ -71,14 +77,17 @@ def pulse_badge(view: monitor.PumpView) -> SafeString:
 
 
 def instant(at: datetime | None, *, now: datetime | None = None) -> SafeString | str:
-    """Return a ``<time>`` element such as "3 min ago", with the exact time as its tooltip."""
+    """Return a ``<time>`` element with a relative time, such as "3 min ago".
+
+    Its tooltip is the exact time.
+    """
     if at is None:
         return NOTHING
     if at == UNTIL_RESUMED:
         return _("when its type is resumed")
-    present = now or timezone.now()
-    distance = format_distance(abs(at - present))
-    text = _("in %(span)s") if at > present else _("%(span)s ago")
+    reference_time = now or timezone.now()
+    distance = format_distance(abs(at - reference_time))
+    text = _("in %(span)s") if at > reference_time else _("%(span)s ago")
     html = '<time datetime="{}" title="{}">{}</time>'
     return format_html(html, at.isoformat(), exact(at), text % {"span": distance})
 
@@ -89,21 +98,26 @@ def duration(length: timedelta | None) -> str:
         return NOTHING
     if length >= timedelta(seconds=1):
         return format_duration(length)
-    return _("%(count)s ms") % {"count": _round_figure(length / timedelta(milliseconds=1))}
+    return _("%(count)s ms") % {
+        "count": _format_two_significant_digits(length / timedelta(milliseconds=1))
+    }
 
 
-def share(part: int, whole: int) -> str:
-    """Return ``part`` as a percentage of ``whole``."""
-    return f"{_round_figure(100 * part / whole)} %" if whole else NOTHING
+def share(part: int, total: int) -> str:
+    """Return ``part`` as a percentage of ``total``."""
+    return f"{_format_two_significant_digits(100 * part / total)} %" if total else NOTHING
 
 
-def _round_figure(number: float) -> str:
+def _format_two_significant_digits(number: float) -> str:
     """Return a number with two significant digits."""
     return number_format(f"{float(f'{number:.2g}'):g}")
 
 
 def exact(at: datetime) -> str:
-    """Return a time to the second, in the user's time zone, and also in UTC if that differs."""
+    """Format a time to the second, in the user's time zone.
+
+    The time in UTC is appended if it differs.
+    """
     local = monitor.local(at)
     text = date_format(local, "Y-m-d H:i:s T")
     if not local.utcoffset():

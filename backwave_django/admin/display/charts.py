@@ -48,7 +48,10 @@ class Bar(Struct, frozen=True):
 
 
 class Chart(Struct, frozen=True):
-    """A bar chart. ``label`` is its text alternative, and ``ticks`` label the horizontal axis."""
+    """A bar chart.
+
+    ``label`` is its text alternative, and ``ticks`` label the horizontal axis.
+    """
 
     width: str
     height: str
@@ -60,98 +63,120 @@ class Chart(Struct, frozen=True):
     levels: tuple[tuple[str, str], ...] = ()
 
 
-def bar(place: tuple[float, float], size: tuple[float, float], kind: str, title: str) -> Bar:
-    """Return a bar whose upper left corner is at ``place``."""
-    x, y, width, height = (f"{number:g}" for number in (*place, *size))
+def bar(position: tuple[float, float], size: tuple[float, float], kind: str, title: str) -> Bar:
+    """Return a bar whose upper left corner is at ``position``."""
+    x, y, width, height = (f"{number:g}" for number in (*position, *size))
     return Bar(x, y, width, height, kind, title)
 
 
-def clock_time(at: datetime) -> str:
+def clock_time(moment: datetime) -> str:
     """Return a time of day in the user's zone."""
-    return date_format(monitor.local(at), "TIME_FORMAT")
+    return date_format(monitor.local(moment), "TIME_FORMAT")
 
 
-def time_in(history: History, at: datetime) -> str:
+def time_in(history: History, moment: datetime) -> str:
     """Return a time of day, with the day if ``history`` covers more than 24 hours."""
     if history.span.steps * history.span.step <= timedelta(days=1):
-        return clock_time(at)
-    return f"{date_format(monitor.local(at), 'D j')}, {clock_time(at)}"
+        return clock_time(moment)
+    return f"{date_format(monitor.local(moment), 'D j')}, {clock_time(moment)}"
 
 
 def activity_chart(history: History, marks: Sequence[Mark]) -> Chart:
     """Return the chart of attempts: successes above the zero line, failures below it."""
-    good = max(runs.succeeded for runs in history.periods)
-    bad = max(runs.failed for runs in history.periods)
-    above, below = (most and max(most, max(good, bad) // MAX_RATIO + 1) for most in (good, bad))
+    max_succeeded = max(runs.succeeded for runs in history.periods)
+    max_failed = max(runs.failed for runs in history.periods)
+    above, below = (
+        peak and max(peak, max(max_succeeded, max_failed) // MAX_RATIO + 1)
+        for peak in (max_succeeded, max_failed)
+    )
     scale = (HEIGHT - 2 * LEAST) / (above + below or 1)
-    line = HEIGHT - LEAST - below * scale if below else HEIGHT
+    zero_line = HEIGHT - LEAST - below * scale if below else HEIGHT
     bars = []
-    for place, runs in enumerate(reversed(history.periods)):
-        title = f"{time_in(history, runs.at)}: {_format_ends(runs)}"
+    for index, runs in enumerate(reversed(history.periods)):
+        title = f"{time_in(history, runs.at)}: {_format_success_and_failure_counts(runs)}"
         for kind, number in (("good", runs.succeeded), ("bad", runs.failed)):
             if number:
                 height = max(number * scale, LEAST)
-                y = line - height if kind == "good" else line
-                bars.append(bar((place * STEP, y), (STEP - 1, height), kind, title))
+                y = zero_line - height if kind == "good" else zero_line
+                bars.append(bar((index * STEP, y), (STEP - 1, height), kind, title))
     notes = tuple(f"{time_in(history, mark.at)} {mark.text}" for mark in marks)
     for mark, note in zip(marks, notes, strict=True):
         x = (mark.at - history.total.at) / history.span.step * STEP
         bars.append(bar((x, 0), (history.span.steps / 50, HEIGHT), "mark", note))
     # A side that was enlarged has no label, because readers would take the label for a count.
-    sides = ((good, above, -scale), (bad, below, scale))
-    levels = {line + n * unit: format_number(n) for n, room, unit in sides if n == room} | {
-        line: "0"
-    }
-    return replace(_over_time(history, _format_ends(history.total), bars, levels), notes=notes)
+    sides = ((max_succeeded, above, -scale), (max_failed, below, scale))
+    levels = {
+        zero_line + count * unit: format_number(count)
+        for count, extent, unit in sides
+        if count == extent
+    } | {zero_line: "0"}
+    return replace(
+        _build_time_series_chart(
+            history, _format_success_and_failure_counts(history.total), bars, levels
+        ),
+        notes=notes,
+    )
 
 
 def lengths_chart(history: History, length: Callable[[Runs, float], timedelta | None]) -> Chart:
-    """Return a chart of the median and p95 for each period of ``length``: wait or run time."""
+    """Return a chart of the median and 95th percentile of a duration in each period.
+
+    ``length`` selects the duration: wait time or run time.
+    """
 
     def describe(runs: Runs) -> str:
         return f"p50 {cells.duration(length(runs, 0.5))}, p95 {cells.duration(length(runs, 0.95))}"
 
     longest = max(length(runs, 0.95) or timedelta.resolution for runs in history.periods)
     bars = []
-    for place, runs in enumerate(reversed(history.periods)):
+    for index, runs in enumerate(reversed(history.periods)):
         title = f"{time_in(history, runs.at)}: {describe(runs)}"
-        for kind, share in (("tail", 0.95), ("plan", 0.5)):
-            if found := length(runs, share):
-                height = max(HEIGHT * found / longest, 1)
-                bars.append(bar((place * STEP, HEIGHT - height), (STEP - 1, height), kind, title))
+        for kind, quantile in (("tail", 0.95), ("plan", 0.5)):
+            if period_length := length(runs, quantile):
+                height = max(HEIGHT * period_length / longest, 1)
+                bars.append(bar((index * STEP, HEIGHT - height), (STEP - 1, height), kind, title))
     levels = {0.0: cells.duration(longest), HEIGHT: "0"}
-    return _over_time(history, describe(history.total), bars, levels)
+    return _build_time_series_chart(history, describe(history.total), bars, levels)
 
 
-def _over_time(history: History, label: str, bars: list[Bar], levels: dict[float, str]) -> Chart:
+def _build_time_series_chart(
+    history: History, label: str, bars: list[Bar], levels: dict[float, str]
+) -> Chart:
     return Chart(
         width=f"{history.span.steps * STEP}",
         height=f"{HEIGHT}",
         label=label,
         bars=tuple(bars),
-        ticks=tuple(time_in(history, e.at) for e in history.periods[:: -history.span.steps // 4]),
+        ticks=tuple(
+            time_in(history, period.at) for period in history.periods[:: -history.span.steps // 4]
+        ),
         levels=tuple((f"{y:g}%", text) for y, text in levels.items()),
     )
 
 
-def _format_ends(runs: Runs) -> str:
-    words = {"succeeded": format_number(runs.succeeded), "failed": format_number(runs.failed)}
-    return _("%(succeeded)s succeeded, %(failed)s failed") % words
+def _format_success_and_failure_counts(runs: Runs) -> str:
+    params = {"succeeded": format_number(runs.succeeded), "failed": format_number(runs.failed)}
+    return _("%(succeeded)s succeeded, %(failed)s failed") % params
 
 
 #: Failures are taller than successes, so that colour is not the only cue.
-_RUN: Final = {"good": 10, "bad": 18, "open": 6}
+_RUN_BAR_HEIGHTS: Final = {"good": 10, "bad": 18, "open": 6}
 
 
 def runs_chart(runs: Sequence[Run]) -> Chart | None:
-    """Return the chart of a schedule's last runs, oldest first; ``None`` without runs."""
+    """Return the chart of a schedule's last runs, oldest first.
+
+    Returns ``None`` if there are no runs.
+    """
     if not runs:
         return None
     bars = []
-    for place, run in enumerate(reversed(runs)):
+    for index, run in enumerate(reversed(runs)):
         kind = _kind(run.state)
         title = f"{monitor.local(run.scheduled_for):%Y-%m-%d %H:%M}: {run.label}"
-        bars.append(bar((place * 8, 18 - _RUN[kind]), (6, _RUN[kind]), kind, title))
+        bars.append(
+            bar((index * 8, 18 - _RUN_BAR_HEIGHTS[kind]), (6, _RUN_BAR_HEIGHTS[kind]), kind, title)
+        )
     states = Counter(run.label for run in runs)
     label = ", ".join(f"{number} {state}" for state, number in states.most_common())
     return Chart(f"{len(runs) * 8}", "18", label, tuple(bars))
@@ -164,31 +189,45 @@ def _kind(state: JobState) -> str:
 
 
 #: The height of the attempts chart, which fits a table row, and the minimum height of its failures.
-_LINE: Final = 24
+_SPARKLINE_HEIGHT: Final = 24
 _MIN_FAILED_HEIGHT: Final = 1.5
 
 
 def attempts_chart(history: History) -> Chart | None:
-    """Return a small chart of the attempts and failures in each period; ``None`` without any."""
+    """Return a sparkline of the attempts and failures in each period.
+
+    Returns ``None`` if there were no attempts.
+    """
     periods = history.periods
     maximum = max(runs.number for runs in periods)
     if not maximum:
         return None
     bars = []
-    for place, runs in enumerate(reversed(periods)):
-        whole = max(_LINE * runs.number / maximum, LEAST) if runs.number else 0
-        share = runs.failed / runs.number if runs.number else 0
-        failed = min(max(whole * share, _MIN_FAILED_HEIGHT), whole) if share else 0
-        title = f"{time_in(history, runs.at)}: {_format_runs(runs.number, runs.failed)}"
-        if whole > failed:
-            bars.append(bar((place * 6, _LINE - whole), (5, whole - failed), "good", title))
+    for index, runs in enumerate(reversed(periods)):
+        total_height = max(_SPARKLINE_HEIGHT * runs.number / maximum, LEAST) if runs.number else 0
+        failure_ratio = runs.failed / runs.number if runs.number else 0
+        failed = (
+            min(max(total_height * failure_ratio, _MIN_FAILED_HEIGHT), total_height)
+            if failure_ratio
+            else 0
+        )
+        title = f"{time_in(history, runs.at)}: {_format_run_count(runs.number, runs.failed)}"
+        if total_height > failed:
+            bars.append(
+                bar(
+                    (index * 6, _SPARKLINE_HEIGHT - total_height),
+                    (5, total_height - failed),
+                    "good",
+                    title,
+                )
+            )
         if failed:
-            bars.append(bar((place * 6, _LINE - failed), (5, failed), "bad", title))
-    label = _format_runs(history.total.number, history.total.failed)
-    return Chart(f"{len(periods) * 6}", f"{_LINE}", label, tuple(bars))
+            bars.append(bar((index * 6, _SPARKLINE_HEIGHT - failed), (5, failed), "bad", title))
+    label = _format_run_count(history.total.number, history.total.failed)
+    return Chart(f"{len(periods) * 6}", f"{_SPARKLINE_HEIGHT}", label, tuple(bars))
 
 
-def _format_runs(number: int, failed: int) -> str:
+def _format_run_count(number: int, failed: int) -> str:
     if not failed:
         return ngettext("%(number)s run", "%(number)s runs", number) % {
             "number": format_number(number)
@@ -215,11 +254,11 @@ def day_chart(schedules: Iterable[ScheduleView], *, clock: datetime) -> Chart | 
     begin = clock.replace(minute=clock.minute // 15 * 15, second=0, microsecond=0)
     end = begin + QUARTERS * QUARTER
     names: dict[int, list[str]] = {}
-    frequent = 0
+    frequent_count = 0
     for view in schedules:
         runs = monitor.next_runs(view, clock=clock, count=HOURS, until=end)
         if len(runs) == HOURS:
-            frequent += 1
+            frequent_count += 1
             continue
         for run in runs:
             names.setdefault(min(int((run - begin) / QUARTER), QUARTERS - 1), []).append(
@@ -227,26 +266,29 @@ def day_chart(schedules: Iterable[ScheduleView], *, clock: datetime) -> Chart | 
             )
     if not names:
         return None
-    maximum = max(names, key=lambda place: len(names[place]))
+    busiest_index = max(names, key=lambda index: len(names[index]))
     bars = []
-    for place, found in sorted(names.items()):
-        height = max(STRIP * len(found) / len(names[maximum]), LEAST)
-        title = f"{clock_time(begin + place * QUARTER)}: {_join_names(found)}"
-        bars.append(bar((place * STEP, STRIP - height), (STEP - GAP, height), "plan", title))
-    words = {"count": len(names[maximum]), "time": clock_time(begin + maximum * QUARTER)}
+    for index, schedule_names in sorted(names.items()):
+        height = max(STRIP * len(schedule_names) / len(names[busiest_index]), LEAST)
+        title = f"{clock_time(begin + index * QUARTER)}: {_join_names(schedule_names)}"
+        bars.append(bar((index * STEP, STRIP - height), (STEP - GAP, height), "plan", title))
+    params = {
+        "count": len(names[busiest_index]),
+        "time": clock_time(begin + busiest_index * QUARTER),
+    }
     text = ngettext(
         "At most %(count)d run begins within 15 minutes.",
         "The busiest time is %(time)s: %(count)d runs begin within 15 minutes.",
-        len(names[maximum]),
+        len(names[busiest_index]),
     )
-    notes = [text % words]
-    if frequent:
+    notes = [text % params]
+    if frequent_count:
         text = ngettext(
             "%(count)d schedule that runs every hour or more often is not shown.",
             "%(count)d schedules that run every hour or more often are not shown.",
-            frequent,
+            frequent_count,
         )
-        notes.append(text % {"count": frequent})
+        notes.append(text % {"count": frequent_count})
     return Chart(
         width=f"{QUARTERS * STEP}",
         height=f"{STRIP}",
@@ -258,5 +300,5 @@ def day_chart(schedules: Iterable[ScheduleView], *, clock: datetime) -> Chart | 
 
 
 def _join_names(names: Sequence[str]) -> str:
-    shown = ", ".join(names[:MAX_NAMED])
-    return f"{shown} +{len(names) - MAX_NAMED}" if len(names) > MAX_NAMED else shown
+    joined = ", ".join(names[:MAX_NAMED])
+    return f"{joined} +{len(names) - MAX_NAMED}" if len(names) > MAX_NAMED else joined

@@ -1,4 +1,4 @@
-"""The picture of a workflow of any size, with parents to the left of their children.
+"""The diagram of a workflow of any size, with parents to the left of their children.
 
 Each column holds up to ``MAX_ROWS`` boxes. In a column with more jobs, the jobs of one type and
 state share a box, but the first failed jobs keep their own.
@@ -21,7 +21,7 @@ from backwave_django.core.lifecycle.workflows import FAILURES
 from backwave_django.monitor import GraphNode, WorkflowGraph
 from backwave_django.monitor.formats import format_number
 
-#: The maximum number of boxes in a column, and of columns in a picture.
+#: The maximum number of boxes in a column, and of columns in a diagram.
 MAX_ROWS: Final = 12
 MAX_COLUMNS: Final = 24
 #: The maximum number of failures in a crowded column that get their own box.
@@ -54,12 +54,15 @@ class NodeGroup(Struct, frozen=True):
             return name if len(name) <= LONGEST else f"{name[: LONGEST - 1]}…"
         name = self.nodes[0].wire_name
         number = f" \N{MULTIPLICATION SIGN} {format_number(len(self.nodes))}"
-        room = LONGEST - len(number)
-        return (name if len(name) <= room else f"{name[: room - 1]}…") + number
+        max_name_chars = LONGEST - len(number)
+        return (name if len(name) <= max_name_chars else f"{name[: max_name_chars - 1]}…") + number
 
 
 class Box(Struct, frozen=True):
-    """A labelled box in a diagram. Coordinates are strings, as templates would localize numbers."""
+    """A labelled box in a diagram.
+
+    Coordinates are strings, as templates would localize numbers.
+    """
 
     x: str
     y: str
@@ -91,64 +94,78 @@ class Picture(Struct, frozen=True):
 def draw(
     graph: WorkflowGraph, *, url: Callable[[NodeGroup], str], state: Callable[[str], str]
 ) -> Picture:
-    """Lay out a workflow's diagram. ``url`` gives a box's link, and ``state`` a state's label."""
-    depths = _depths(graph)
+    """Lay out a workflow's diagram.
+
+    ``url`` gives a box's link, and ``state`` a state's label.
+    """
+    depths = _compute_depths(graph)
     columns: defaultdict[int, list[GraphNode]] = defaultdict(list)
     for node in graph.nodes:
         columns[depths[node.id]].append(node)
-    shown = _window([columns[depth] for depth in sorted(columns)])
+    visible_columns = _select_visible_columns([columns[depth] for depth in sorted(columns)])
     parents: defaultdict[UUID, list[UUID]] = defaultdict(list)
     for parent, child in graph.edges:
         parents[child].append(parent)
-    grouped = _sort_by_parents([_group_nodes(column) for column in shown], parents)
+    grouped = _sort_by_parents([_group_nodes(column) for column in visible_columns], parents)
     rows = max((len(column) for column in grouped), default=0)
-    boxes, places, x = [], {}, 1.0
+    boxes, positions, x = [], {}, 1.0
     for column in grouped:
-        width = max(len(each.label) for each in column) * LETTER + MARGINS
+        width = max(len(group.label) for group in column) * LETTER + MARGINS
         top = (rows - len(column)) * ROW / 2 + (ROW - BOX) / 2
         for number, node_group in enumerate(column):
             y = top + number * ROW
             names = ", ".join(node.name for node in node_group.nodes[:MAX_ROWS])
             title, kind = f"{names}: {state(node_group.state)}", node_group.state.replace("_", "-")
-            words = (STATE_ICONS[node_group.state], node_group.label, title)
-            boxes.append(box((x, y, width), kind, words, url=url(node_group)))
+            labels = (STATE_ICONS[node_group.state], node_group.label, title)
+            boxes.append(box((x, y, width), kind, labels, url=url(node_group)))
             for node in node_group.nodes:
-                places[node.id] = (x, y + BOX / 2, width, node_group.state)
+                positions[node.id] = (x, y + BOX / 2, width, node_group.state)
         x += width + BETWEEN
     return Picture(
         width=f"{x - BETWEEN + 1:g}",
         height=f"{rows * ROW:g}",
         boxes=tuple(boxes),
-        lines=tuple(_lines(graph.edges, places)),
-        cut=len(shown) < len(columns) or len(graph.nodes) == monitor.MAX_NODES,
+        lines=tuple(_draw_edges(graph.edges, positions)),
+        cut=len(visible_columns) < len(columns) or len(graph.nodes) == monitor.MAX_NODES,
     )
 
 
-def _depths(graph: WorkflowGraph) -> Mapping[UUID, int]:
+def _compute_depths(graph: WorkflowGraph) -> Mapping[UUID, int]:
     """Return the depth of each job: the length of the longest path from a root."""
     children: defaultdict[UUID, list[UUID]] = defaultdict(list)
-    waiting = {node.id: 0 for node in graph.nodes}
+    unvisited_parents = {node.id: 0 for node in graph.nodes}
     for parent, child in graph.edges:
         children[parent].append(child)
-        waiting[child] += 1
-    depths = dict.fromkeys(waiting, 0)
-    ready = [job_id for job_id, number in waiting.items() if not number]
+        unvisited_parents[child] += 1
+    depths = dict.fromkeys(unvisited_parents, 0)
+    ready = [job_id for job_id, number in unvisited_parents.items() if not number]
     for job_id in ready:  # grows while it is read
         for child in children[job_id]:
             depths[child] = max(depths[child], depths[job_id] + 1)
-            waiting[child] -= 1
-            if not waiting[child]:
+            unvisited_parents[child] -= 1
+            if not unvisited_parents[child]:
                 ready.append(child)
     return depths
 
 
-def _window(columns: Sequence[Sequence[GraphNode]]) -> Sequence[Sequence[GraphNode]]:
-    """Return the diagram's columns: all, or those around the first failed or unfinished job."""
+def _select_visible_columns(
+    columns: Sequence[Sequence[GraphNode]],
+) -> Sequence[Sequence[GraphNode]]:
+    """Return the columns to draw.
+
+    If there are too many, these are the columns around the first failed or unfinished job.
+    """
     if len(columns) <= MAX_COLUMNS:
         return columns
     states = [{node.state for node in column} for column in columns]
-    failed = (place for place, found in enumerate(states) if not found.isdisjoint(FAILURES))
-    unfinished = (place for place, found in enumerate(states) if found - {JobState.SUCCEEDED})
+    failed = (
+        index
+        for index, column_states in enumerate(states)
+        if not column_states.isdisjoint(FAILURES)
+    )
+    unfinished = (
+        index for index, column_states in enumerate(states) if column_states - {JobState.SUCCEEDED}
+    )
     middle = next(failed, next(unfinished, 0))
     start = min(max(middle - MAX_COLUMNS // 2, 0), len(columns) - MAX_COLUMNS)
     return columns[start : start + MAX_COLUMNS]
@@ -157,13 +174,15 @@ def _window(columns: Sequence[Sequence[GraphNode]]) -> Sequence[Sequence[GraphNo
 def _group_nodes(column: Sequence[GraphNode]) -> list[NodeGroup]:
     if len(column) <= MAX_ROWS:
         return [NodeGroup((node,)) for node in column]
-    alone = [node for node in column if node.state in FAILURES][:MAX_ALONE]
+    ungrouped = [node for node in column if node.state in FAILURES][:MAX_ALONE]
     groups: defaultdict[tuple[str, JobState], list[GraphNode]] = defaultdict(list)
     for node in column:
-        if node not in alone:
+        if node not in ungrouped:
             groups[node.wire_name, node.state].append(node)
-    largest = sorted(groups.values(), key=len, reverse=True)[: MAX_ROWS - len(alone)]
-    return [NodeGroup((node,)) for node in alone] + [NodeGroup(tuple(group)) for group in largest]
+    largest = sorted(groups.values(), key=len, reverse=True)[: MAX_ROWS - len(ungrouped)]
+    return [NodeGroup((node,)) for node in ungrouped] + [
+        NodeGroup(tuple(group)) for group in largest
+    ]
 
 
 def _sort_by_parents(
@@ -175,42 +194,48 @@ def _sort_by_parents(
     for column in columns:
 
         def parent_height(node_group: NodeGroup) -> float:
-            above = [
+            parent_heights = [
                 heights[parent]
                 for node in node_group.nodes
                 for parent in parents.get(node.id, ())
                 if parent in heights
             ]
-            return fmean(above) if above else 0.0
+            return fmean(parent_heights) if parent_heights else 0.0
 
         ordered.append(sorted(column, key=parent_height))
-        for place, node_group in enumerate(ordered[-1]):
+        for index, node_group in enumerate(ordered[-1]):
             for node in node_group.nodes:
-                heights[node.id] = place - len(column) / 2
+                heights[node.id] = index - len(column) / 2
     return ordered
 
 
 def box(
-    place: tuple[float, float, float], kind: str, words: tuple[str, str, str], *, url: str = ""
+    position: tuple[float, float, float], kind: str, labels: tuple[str, str, str], *, url: str = ""
 ) -> Box:
-    """Return a box. ``place`` is its x, y and width, and ``words`` its icon, label and title."""
-    x, y, width = place
-    return Box(f"{x:g}", f"{y:g}", f"{width:g}", f"{x + 9:g}", f"{y + 17:g}", kind, *words, url)
+    """Return a box.
+
+    ``position`` is its x, y and width, and ``labels`` its icon, label and title.
+    """
+    x, y, width = position
+    return Box(f"{x:g}", f"{y:g}", f"{width:g}", f"{x + 9:g}", f"{y + 17:g}", kind, *labels, url)
 
 
-def _lines(
+def _draw_edges(
     edges: Iterable[tuple[UUID, UUID]],
-    places: Mapping[UUID, tuple[float, float, float, JobState]],
+    positions: Mapping[UUID, tuple[float, float, float, JobState]],
 ) -> Iterable[tuple[str, str]]:
-    """Return the diagram's edges as (SVG path, CSS class). The class shows if the child can run."""
-    found: dict[str, str] = {}
+    """Return the diagram's edges as pairs of an SVG path and a CSS class.
+
+    The class shows whether the child can run.
+    """
+    class_by_path: dict[str, str] = {}
     for parent, child in edges:
-        if parent not in places or child not in places:
+        if parent not in positions or child not in positions:
             continue
-        left, from_y, width, _state = places[parent]
-        to_x, to_y, _width, state = places[child]
+        left, from_y, width, _state = positions[parent]
+        to_x, to_y, _width, state = positions[child]
         from_x = left + width
         middle = (from_x + to_x) / 2
         path = f"M{from_x:g} {from_y:g}C{middle:g} {from_y:g} {middle:g} {to_y:g} {to_x:g} {to_y:g}"
-        found[path] = "open" if state in {"awaiting", "cancelled"} else "done"
-    return found.items()
+        class_by_path[path] = "open" if state in {"awaiting", "cancelled"} else "done"
+    return class_by_path.items()

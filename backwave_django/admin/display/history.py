@@ -16,7 +16,10 @@ from backwave_django.monitor.health.overview import Mark
 
 
 class Figures(Struct, frozen=True):
-    """The statistics of a period as texts. Each pair is the median and the 95th percentile."""
+    """The statistics of a period as strings.
+
+    Each pair is the median and the 95th percentile.
+    """
 
     number: str
     failed: str
@@ -42,15 +45,18 @@ def chosen_span(request: HttpRequest, *, default: str = "24h") -> monitor.Span:
 
 
 def span_context(span: monitor.Span) -> dict[str, Any]:
-    """Return the template context for the time span links, and the retention if it is shorter."""
-    kept = get_config().retention.attempt_counts
-    is_cut = kept is not None and kept < span.steps * span.step
+    """Return the template context for the time span links.
+
+    It includes the retention period if that is shorter than the span.
+    """
+    retention = get_config().retention.attempt_counts
+    is_truncated = retention is not None and retention < span.steps * span.step
     spans = monitor.SPANS.values()
-    return {"span": span, "spans": spans, "kept": cells.duration(kept) if is_cut else ""}
+    return {"span": span, "spans": spans, "kept": cells.duration(retention) if is_truncated else ""}
 
 
 def context(history: monitor.History, marks: Sequence[Mark] = ()) -> dict[str, Any]:
-    """Return the context of the template ``figures/history.html``."""
+    """Return the context of the ``history.html`` template, in the figures folder."""
     periods = [runs for runs in history.periods if runs.number]
     return {
         **span_context(history.span),

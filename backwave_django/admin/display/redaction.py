@@ -25,37 +25,43 @@ PREVIEW_CHARS: Final = 80
 #: The maximum number of keys that the shape of a dict lists.
 MAX_ITEMS: Final = 50
 
-_NAME: Final = re.compile(r'"([^"]*)":')
+_JSON_KEY: Final = re.compile(r'"([^"]*)":')
 _ENCODER: Final = json.JSONEncoder(indent=2, ensure_ascii=False, default=str)
 
 
-def shape_of(text: str | None) -> str:
+def shape_of(encoded: str | None) -> str:
     """Return the keys, types and sizes of an encoded value, and none of its values."""
-    return _render(text, _shape, shows_values=False)
+    return _render_encoded_value(encoded, _describe_shape, shows_values=False)
 
 
 def values_of(text: str | None, *, is_whole: bool = False) -> str:
-    """Return an encoded value with secrets masked, cut to ``MAX_CHARS`` unless ``is_whole``."""
-    return _render(text, mask_secrets, is_whole=is_whole)
+    """Render an encoded value with its secrets masked.
+
+    The result is truncated to ``MAX_CHARS``, unless ``is_whole`` is true.
+    """
+    return _render_encoded_value(text, mask_secrets, is_whole=is_whole)
 
 
-def replies_of(text: str | None, *, is_whole: bool = False) -> str:
+def replies_of(encoded: str | None, *, is_whole: bool = False) -> str:
     """Return the output of a job that sent mail, decrypted if this process has the key."""
     try:
-        return _render(text, decrypt, is_whole=is_whole)
+        return _render_encoded_value(encoded, decrypt, is_whole=is_whole)
     except NoKey:
-        return values_of(text, is_whole=is_whole)
+        return values_of(encoded, is_whole=is_whole)
 
 
-def is_cut(shown: str) -> bool:
+def is_cut(rendered: str) -> bool:
     """Return whether a value that this module has rendered for a page is incomplete."""
-    return len(shown) > MAX_CHARS
+    return len(rendered) > MAX_CHARS
 
 
-def start_of(start: str) -> str:
-    """Return the start of an encoded value, which cannot be decoded, up to its first secret."""
-    secrets = (name.end() for name in _NAME.finditer(start) if is_secret(name[1]))
-    return f"{mask_secrets(start[: next(secrets, None)])}…"
+def start_of(prefix: str) -> str:
+    """Render the prefix of an encoded value, up to its first secret.
+
+    A prefix cannot be decoded, so it is shown as it is stored.
+    """
+    secret_offsets = (name.end() for name in _JSON_KEY.finditer(prefix) if is_secret(name[1]))
+    return f"{mask_secrets(prefix[: next(secret_offsets, None)])}…"
 
 
 def preview_of(payload: str | None) -> str:
@@ -67,86 +73,106 @@ def preview_of(payload: str | None) -> str:
         call = None if payload is None else decode(payload)
     except UndecodablePayload:
         call = None
-    if not (isinstance(call, dict) and isinstance(named := mask_secrets(call.get("kwargs")), dict)):
+    if not (
+        isinstance(call, dict)
+        and isinstance(named_arguments := mask_secrets(call.get("kwargs")), dict)
+    ):
         return "…"
     parts = [
         f"{name}={json.dumps(value, ensure_ascii=False, default=_kind)}"
-        for name, value in named.items()
+        for name, value in named_arguments.items()
     ]
-    line = _note_on_undecoded(call) or ", ".join(["…", *parts] if call.get("args") else parts)
+    line = _describe_undecoded_celery_call(call) or ", ".join(
+        ["…", *parts] if call.get("args") else parts
+    )
     return line if len(line) <= PREVIEW_CHARS else f"{line[: PREVIEW_CHARS - 1]}…"
 
 
-def _note_on_undecoded(call: object, *, shows_values: bool = True) -> str:
-    """Return a note on a Celery task's pickled or compressed arguments; ``""`` for other calls."""
-    named = kwargsrepr_of(call)
-    if named is None:
+def _describe_undecoded_celery_call(call: object, *, shows_values: bool = True) -> str:
+    """Return a note that a Celery task's arguments are pickled or compressed.
+
+    Returns ``""`` for any other call.
+    """
+    named_arguments = kwargsrepr_of(call)
+    if named_arguments is None:
         return ""
-    if not (shows_values and named):
+    if not (shows_values and named_arguments):
         return _("not decoded")
-    return _("not decoded, kwargsrepr: %(text)s") % {"text": named}
+    return _("not decoded, kwargsrepr: %(text)s") % {"text": named_arguments}
 
 
 def _kind(value: object) -> str:
-    """Return a simple non-JSON value as text, and only the type of one that could hold secrets."""
+    """Format a value that JSON cannot represent.
+
+    A simple value becomes a string. Of a value that could hold secrets, only the type is shown.
+    """
     simple = isinstance(value, UUID | Decimal | date | time | timedelta)
     return str(value) if simple else f"<{type(value).__name__}>"
 
 
-def size_of(text: str | None) -> int:
-    """Return the size of ``text`` in UTF-8 bytes, or 0 for ``None``."""
-    return len((text or "").encode())
+def size_of(encoded: str | None) -> int:
+    """Return the size of ``encoded`` in UTF-8 bytes, or 0 for ``None``."""
+    return len((encoded or "").encode())
 
 
-def _render(
-    text: str | None,
-    view: Callable[[object], object],
+def _render_encoded_value(
+    encoded: str | None,
+    transform: Callable[[object], object],
     *,
     shows_values: bool = True,
     is_whole: bool = False,
 ) -> str:
-    if text is None:
+    if encoded is None:
         return ""
     try:
-        value = decode(text)
+        value = decode(encoded)
     except UndecodablePayload as error:
         return _("This value cannot be decoded: %(problem)s") % {"problem": error.problem}
-    if note := _note_on_undecoded(value, shows_values=shows_values):
-        return note if is_whole else _cut(note)
+    if note := _describe_undecoded_celery_call(value, shows_values=shows_values):
+        return note if is_whole else _truncate_with_notice(note)
     if is_whole:
-        return json.dumps(view(_plain(value)), ensure_ascii=False, default=str)
+        return json.dumps(
+            transform(_extract_call_arguments(value)), ensure_ascii=False, default=str
+        )
     # Indentation multiplies the size of a deep value, so only what is shown gets written.
-    shown = StringIO()
-    for piece in _ENCODER.iterencode(view(_plain(value))):
-        shown.write(piece[: MAX_CHARS + 1])
-        if shown.tell() > MAX_CHARS:
+    buffer = StringIO()
+    for piece in _ENCODER.iterencode(transform(_extract_call_arguments(value))):
+        buffer.write(piece[: MAX_CHARS + 1])
+        if buffer.tell() > MAX_CHARS:
             break
-    return _cut(shown.getvalue())
+    return _truncate_with_notice(buffer.getvalue())
 
 
-def _cut(text: str) -> str:
-    return f"{text[:MAX_CHARS]}\n{_('… more characters are not shown')}" if is_cut(text) else text
+def _truncate_with_notice(rendered: str) -> str:
+    return (
+        f"{rendered[:MAX_CHARS]}\n{_('… more characters are not shown')}"
+        if is_cut(rendered)
+        else rendered
+    )
 
 
-def _plain(value: object) -> object:
-    """Return only a payload's ``args`` and ``kwargs``, or just ``kwargs`` if ``args`` is empty."""
+def _extract_call_arguments(value: object) -> object:
+    """Return only the ``args`` and ``kwargs`` of a payload.
+
+    If ``args`` is empty, this returns just ``kwargs``.
+    """
     if isinstance(value, dict) and value.keys() - BESIDE_CALL == {"args", "kwargs"}:
         args, kwargs = value["args"], value["kwargs"]
         return {"args": args, "kwargs": kwargs} if args else kwargs
     return value
 
 
-def _shape(value: object) -> object:
+def _describe_shape(value: object) -> object:
     if isinstance(value, dict) and any("@" in str(key) for key in value):
         return f"dict({len(value)})"  # Its keys are addresses, as in the merge data of a mail.
     if isinstance(value, dict):
-        shown = {key: _shape(item) for key, item in list(value.items())[:MAX_ITEMS]}
+        shapes = {key: _describe_shape(item) for key, item in list(value.items())[:MAX_ITEMS]}
         if len(value) > MAX_ITEMS:
-            shown["…"] = f"{len(value) - MAX_ITEMS} more"
-        return shown
+            shapes["…"] = f"{len(value) - MAX_ITEMS} more"
+        return shapes
     if isinstance(value, list | tuple):
-        kinds = sorted({type(item).__name__ for item in value})
-        return f"{type(value).__name__}({len(value)}) of {', '.join(kinds) or 'nothing'}"
+        type_names = sorted({type(item).__name__ for item in value})
+        return f"{type(value).__name__}({len(value)}) of {', '.join(type_names) or 'nothing'}"
     if isinstance(value, str | bytes):
         return f"{type(value).__name__}({len(value)})"
     return type(value).__name__

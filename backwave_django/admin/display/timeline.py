@@ -1,4 +1,4 @@
-"""The picture of one job: how long it waited and ran, attempt by attempt."""
+"""The diagram of one job: how long it waited and ran, attempt by attempt."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from backwave_django.core.lifecycle.outcomes import SPENDING, OutcomeKind
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Outcome
 
-#: The maximum number of attempts in a picture.
+#: The maximum number of attempts in a diagram.
 MOST: Final = 8
 #: Lines grow with the length of a wait: by this much for a wait ten times as long.
 GROWTH: Final = 16
@@ -27,7 +27,7 @@ TOP: Final = 6
 
 
 class Stretch(Struct, frozen=True):
-    """One attempt in the picture: how long the job waited before it, and how long it ran."""
+    """One attempt in the diagram: how long the job waited before it, and how long it ran."""
 
     waited: timedelta
     ran: timedelta
@@ -35,22 +35,25 @@ class Stretch(Struct, frozen=True):
     title: str
 
 
-def timeline(found: monitor.JobDetail, *, clock: datetime) -> Picture | None:
-    """Return the timeline of a job's last attempts; ``None`` if it has none, or durable waits."""
-    stretches = list(_stretches(found, clock))
-    if not stretches or any(step.is_wait for step in found.saved.steps):
+def timeline(detail: monitor.JobDetail, *, clock: datetime) -> Picture | None:
+    """Return the timeline of a job's last attempts.
+
+    Returns ``None`` if the job has no attempts, or has durable waits.
+    """
+    segments = list(_iter_attempt_segments(detail, clock))
+    if not segments or any(step.is_wait for step in detail.saved.steps):
         return None
     boxes, lines, texts, x = [], [], [], 1.0
-    for stretch in stretches[-MOST:]:
-        waited, ran = monitor.format_duration(stretch.waited), monitor.format_duration(stretch.ran)
-        length = max(len(waited) * LETTER, GROWTH * log10(1 + stretch.waited.total_seconds())) + 16
+    for segment in segments[-MOST:]:
+        waited, ran = monitor.format_duration(segment.waited), monitor.format_duration(segment.ran)
+        length = max(len(waited) * LETTER, GROWTH * log10(1 + segment.waited.total_seconds())) + 16
         width = len(ran) * LETTER + MARGINS
         middle = TOP + WORDS + BOX / 2
         lines.append((f"M{x:g} {middle:g}H{x + length:g}", "done"))
         texts.append((f"{x + length / 2:g}", f"{middle - 6:g}", waited))
-        words = (STATE_ICONS[stretch.state], ran, stretch.title)
-        kind = stretch.state.replace("_", "-")
-        boxes.append(box((x + length, TOP + WORDS, width), kind, words))
+        labels = (STATE_ICONS[segment.state], ran, segment.title)
+        kind = segment.state.replace("_", "-")
+        boxes.append(box((x + length, TOP + WORDS, width), kind, labels))
         x += length + width
     return Picture(
         width=f"{x + 2:g}",
@@ -58,28 +61,33 @@ def timeline(found: monitor.JobDetail, *, clock: datetime) -> Picture | None:
         boxes=tuple(boxes),
         lines=tuple(lines),
         texts=tuple(texts),
-        cut=len(stretches) > MOST,
+        cut=len(segments) > MOST,
     )
 
 
-def _stretches(found: monitor.JobDetail, clock: datetime) -> Iterator[Stretch]:
-    since = found.job.created_at
-    for attempt in reversed(found.attempts):
+def _iter_attempt_segments(detail: monitor.JobDetail, clock: datetime) -> Iterator[Stretch]:
+    waiting_since = detail.job.created_at
+    for attempt in reversed(detail.attempts):
         outcome, ran = attempt.outcome, attempt.ran_for
         if ran is None or outcome.started_at is None:
             continue  # the job ended without running
         yield Stretch(
-            waited=max(outcome.started_at - since, ran * 0),
+            waited=max(outcome.started_at - waiting_since, ran * 0),
             ran=ran,
             state=_state(outcome),
             title=_("Attempt %(number)d: %(result)s")
             % {"number": outcome.attempt, "result": monitor.outcome_label(outcome)},
         )
-        since = outcome.finished_at
-    if found.lease is not None:
-        begun = found.lease.acquired_at
+        waiting_since = outcome.finished_at
+    if detail.lease is not None:
+        started_at = detail.lease.acquired_at
         title = monitor.state_label(JobState.LEASED)
-        yield Stretch(max(begun - since, clock - clock), clock - begun, JobState.LEASED, title)
+        yield Stretch(
+            max(started_at - waiting_since, clock - clock),
+            clock - started_at,
+            JobState.LEASED,
+            title,
+        )
 
 
 def _state(outcome: Outcome) -> JobState:

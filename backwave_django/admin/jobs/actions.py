@@ -31,10 +31,10 @@ from backwave_django.monitor.formats import format_number
 from backwave_django.store.sql.time_limits import StatementTimeout
 
 #: The form fields that are passed to the operation.
-_OPTIONS: Final = frozenset(
+_OPERATION_FIELDS: Final = frozenset(
     {"queue", "priority", "from_beginning", "from_step", "repeat_succeeded"}
 )
-_DEPENDENTS: Final[dict[ActionResult, Plural]] = {
+_DEPENDENT_RESULT_MESSAGES: Final[dict[ActionResult, Plural]] = {
     ActionResult.DONE: lambda number: ngettext(
         "%(count)s dependent job is waiting again.",
         "%(count)s dependent jobs are waiting again.",
@@ -46,7 +46,7 @@ _DEPENDENTS: Final[dict[ActionResult, Plural]] = {
         number,
     ),
 }
-_OTHER_RESULTS: Final[dict[ActionResult, Plural]] = {
+_RESULT_MESSAGES: Final[dict[ActionResult, Plural]] = {
     ActionResult.REQUESTED: lambda number: ngettext(
         "Asked %(count)s running job to stop.", "Asked %(count)s running jobs to stop.", number
     ),
@@ -74,8 +74,8 @@ class MoveForm(ActionForm):
         help_text=gettext_lazy("-100 to 100, high first. An empty field changes nothing."),
     )
 
-    def __init__(self, data: Any, **about: Any) -> None:
-        super().__init__(data, **about)
+    def __init__(self, data: Any, **kwargs: Any) -> None:
+        super().__init__(data, **kwargs)
         pumps = monitor.pump_views(clock=monitor.database_clock(), gone=False)
         names = [(name, name) for name in sorted(monitor.known_queues(pumps))]
         queue = self.fields["queue"]
@@ -109,21 +109,23 @@ class RequeueForm(ActionForm):
         ),
     )
 
-    def __init__(self, data: Any, *, target: JobSelection, **about: Any) -> None:
-        super().__init__(data, target=target, **about)
-        if not _may_leave_out_repeats(target):
+    def __init__(self, data: Any, *, target: JobSelection, **kwargs: Any) -> None:
+        super().__init__(data, target=target, **kwargs)
+        if not _may_skip_succeeded_duplicates(target):
             del self.fields["repeat_succeeded"]
         field = self.fields["number"]
         assert isinstance(field, forms.ChoiceField)
-        few = _("%(count)d first, continue if they succeed") % {"count": monitor.TRIAL}
-        field.choices = [("", _("all that match")), (str(monitor.TRIAL), few)]
+        trial_label = _("%(count)d first, continue if they succeed") % {"count": monitor.TRIAL}
+        field.choices = [("", _("all that match")), (str(monitor.TRIAL), trial_label)]
         field.help_text = _("The first jobs are those with the commonest error message.")
         if target.selection is None or target.total <= monitor.TRIAL:
             del self.fields["number"]
-        if not _have_saved(target):
+        if not _has_saved_progress(target):
             del self.fields["from_beginning"]
-        is_one = target.selection is None and target.total == 1 and "from_beginning" in self.fields
-        clock = monitor.database_clock() if is_one else None
+        is_single_job = (
+            target.selection is None and target.total == 1 and "from_beginning" in self.fields
+        )
+        clock = monitor.database_clock() if is_single_job else None
         steps = monitor.saved_steps(target.jobs[0], clock=clock).steps if clock else ()
         start = self.fields["from_step"]
         assert isinstance(start, forms.ChoiceField)
@@ -133,21 +135,21 @@ class RequeueForm(ActionForm):
             del self.fields["from_step"]
 
 
-def _may_leave_out_repeats(chosen: JobSelection) -> bool:
+def _may_skip_succeeded_duplicates(target: JobSelection) -> bool:
     """Return whether a requeue may skip a job or a dependent because its key has succeeded."""
-    if chosen.selection is None and chosen.total == 1:
+    if target.selection is None and target.total == 1:
         return False
-    if chosen.repeats:
+    if target.repeats:
         return True
-    if chosen.selection is None:
-        return bool(operations.count_dependents(chosen.ids()))
-    return any(kind.is_parent for kind in chosen.kinds)
+    if target.selection is None:
+        return bool(operations.count_dependents(target.ids()))
+    return any(kind.is_parent for kind in target.kinds)
 
 
-def _have_saved(chosen: JobSelection) -> bool:
-    if chosen.selection is None:
-        return monitor.have_saved(job.pk for job in chosen.jobs)
-    return any(kind.has_saved for kind in chosen.kinds)
+def _has_saved_progress(target: JobSelection) -> bool:
+    if target.selection is None:
+        return monitor.have_saved(job.pk for job in target.jobs)
+    return any(kind.has_saved for kind in target.kinds)
 
 
 class CancelForm(ActionForm):
@@ -155,8 +157,8 @@ class CancelForm(ActionForm):
 
     with_parts = forms.BooleanField(required=False, initial=True)
 
-    def __init__(self, data: Any, *, target: JobSelection, **about: Any) -> None:
-        super().__init__(data, target=target, **about)
+    def __init__(self, data: Any, *, target: JobSelection, **kwargs: Any) -> None:
+        super().__init__(data, target=target, **kwargs)
         field = self.fields["with_parts"]
         field.label = _("Also cancel the jobs that they gather")
         if target.selection is not None:
@@ -171,12 +173,15 @@ class CancelForm(ActionForm):
 
 
 class DeleteForm(ActionForm):
-    """A form where users type the number of jobs, so that they delete no more than they expect."""
+    """The form that confirms a deletion.
+
+    Users type the number of jobs, so that they delete no more than they expect.
+    """
 
     number = forms.IntegerField(label=gettext_lazy("Number of jobs"))
 
-    def __init__(self, data: Any, *, target: JobSelection, **about: Any) -> None:
-        super().__init__(data, target=target, **about)
+    def __init__(self, data: Any, *, target: JobSelection, **kwargs: Any) -> None:
+        super().__init__(data, target=target, **kwargs)
         self._number = min(target.among(TERMINAL), MAX_AT_ONCE)
         text = _("Type %(number)d to confirm how many jobs you delete.")
         self.fields["number"].help_text = text % {"number": self._number}
@@ -195,22 +200,27 @@ def _format_count(text: str, number: int) -> str:
 
 
 def _describe_results(
-    done: Plural, answers: Sequence[ActionAnswer], *, has_more: bool, waiting: int = 0
+    success_text: Plural, results: Sequence[ActionAnswer], *, has_more: bool, waiting: int = 0
 ) -> ActionMessage:
-    """Return the message that counts an action's results. ``waiting`` jobs depend on a trial."""
-    if len(answers) == 1 and answers[0].detail and not answers[0].result.changed:
-        return unchanged(answers[0].detail)
-    if not answers:
+    """Return the message that counts an action's results.
+
+    ``waiting`` is the number of jobs that follow if a trial requeue succeeds.
+    """
+    if len(results) == 1 and results[0].detail and not results[0].result.changed:
+        return unchanged(results[0].detail)
+    if not results:
         return unchanged(_("no matching job needs this change"))
-    counts = operations.tally(answers)
+    counts = operations.tally(results)
     changed = counts.pop(ActionResult.DONE, 0)
-    dependents = operations.tally(operations.dependents_of(answers))
-    parts = [(done, changed)] if changed else []
-    parts += [(_OTHER_RESULTS[result], number) for result, number in counts.items()]
-    parts += [(_DEPENDENTS[result], number) for result, number in dependents.items()]
+    dependents = operations.tally(operations.dependents_of(results))
+    parts = [(success_text, changed)] if changed else []
+    parts += [(_RESULT_MESSAGES[result], number) for result, number in counts.items()]
+    parts += [(_DEPENDENT_RESULT_MESSAGES[result], number) for result, number in dependents.items()]
     texts = [_format_count(plural(number), number) for plural, number in parts]
-    if repeats := len(operations.left_out(answers)):
-        texts.append(_format_count(_("Unique keys that have succeeded since: %(count)s."), repeats))
+    if duplicate_count := len(operations.left_out(results)):
+        texts.append(
+            _format_count(_("Unique keys that have succeeded since: %(count)s."), duplicate_count)
+        )
     if waiting:
         text = ngettext(
             "If they succeed, %(count)s more job follows.",
@@ -218,7 +228,7 @@ def _describe_results(
             waiting,
         )
         texts.append(_format_count(text, waiting))
-    has_changed = any(answer.result.changed for answer in answers)
+    has_changed = any(job_result.result.changed for job_result in results)
     if has_more and has_changed:
         texts.append(_("More jobs match: repeat the action to continue."))
     elif has_more:
@@ -226,7 +236,9 @@ def _describe_results(
     return ActionMessage(" ".join(texts), changed=has_changed)
 
 
-def _already_done(name: str, chosen: JobSelection, options: Mapping[str, Any], now: datetime) -> Q:
+def _already_applied_condition(
+    name: str, target: JobSelection, options: Mapping[str, Any], now: datetime
+) -> Q:
     """Match the jobs that stay selected after an action, and that it would not change again.
 
     They would inflate the count, and a repeated action would never get past them.
@@ -236,44 +248,47 @@ def _already_done(name: str, chosen: JobSelection, options: Mapping[str, Any], n
         stored = {"queue": options["queue"], "priority": None if priority is None else -priority}
         return Q(**{column: value for column, value in stored.items() if value is not None})
     # Users who pick a job that is already due get the reasons why it does not start.
-    return Q(due_at__lte=now) if name == "run_now" and chosen.selection is not None else Q()
+    return Q(due_at__lte=now) if name == "run_now" and target.selection is not None else Q()
 
 
-def _explain_blocked(chosen: JobSelection) -> Iterator[str]:
-    """Yield a warning for each paused type or queue of the chosen jobs, and for missing pumps."""
-    clock = monitor.database_clock() if chosen.selection is None else chosen.selection.now
-    names = {kind.wire_name for kind in chosen.kinds}
+def _warn_paused_or_unserved(target: JobSelection) -> Iterator[str]:
+    """Yield warnings about what would keep the selected jobs from starting.
+
+    There is one for each paused job type, each paused queue, and each queue that no pump serves.
+    """
+    clock = monitor.database_clock() if target.selection is None else target.selection.now
+    names = {kind.wire_name for kind in target.kinds}
     for name, pause in monitor.paused_types(clock=clock).items():
         if name in names:
-            yield monitor.paused_text(pause, clock=clock, details=chosen.sees_queues)
-    pauses = monitor.queue_pauses(chosen.queues(), clock=clock)
+            yield monitor.paused_text(pause, clock=clock, details=target.sees_queues)
+    pauses = monitor.queue_pauses(target.queues(), clock=clock)
     pumps = monitor.pump_views(clock=clock, gone=False)
-    for queue in chosen.queues():
+    for queue in target.queues():
         if queue in pauses:
-            yield monitor.paused_text(pauses[queue], clock=clock, details=chosen.sees_queues)
+            yield monitor.paused_text(pauses[queue], clock=clock, details=target.sees_queues)
         elif not any(pump.serves(queue) for pump in pumps):
             yield _("No running pump serves queue %(queue)s.") % {"queue": queue}
 
 
-def _explain_messages(chosen: JobSelection) -> Iterator[str]:
-    if (number := len({kind.message for kind in chosen.kinds})) > 1:
+def _warn_mixed_error_messages(target: JobSelection) -> Iterator[str]:
+    if (number := len({kind.message for kind in target.kinds})) > 1:
         text = _("These jobs have %(count)s different error messages. See the page Failures.")
         yield _format_count(text, number)
 
 
-def _explain_skipped(chosen: JobSelection) -> Iterator[str]:
+def _warn_cancelled_jobs_excluded(target: JobSelection) -> Iterator[str]:
     """Yield a note that requeueing all matches skips cancelled jobs, if that applies."""
     # Cancelled jobs do not belong to any failure, so a fingerprint needs no such note.
-    if chosen.selection is not None and not {"state", "fingerprint"} & {*chosen.by}:
+    if target.selection is not None and not {"state", "fingerprint"} & {*target.by}:
         yield _("Cancelled jobs are not included. To requeue them, choose their tab first.")
 
 
-def _explain_dependents(chosen: JobSelection) -> Iterator[str]:
-    if chosen.selection is not None and not any(kind.is_parent for kind in chosen.kinds):
+def _warn_dependents_requeued(target: JobSelection) -> Iterator[str]:
+    if target.selection is not None and not any(kind.is_parent for kind in target.kinds):
         return
     try:
         with statement_timeout():
-            number = operations.count_dependents(chosen.ids())
+            number = operations.count_dependents(target.ids())
     except (StatementTimeout, StoreUnavailable):  # The store calls a timeout unavailable.
         yield _("Dependent jobs that were cancelled as a result are requeued too.")
         return
@@ -286,21 +301,21 @@ def _explain_dependents(chosen: JobSelection) -> Iterator[str]:
         yield _format_count(text, number)
 
 
-def _explain_repeats(chosen: JobSelection) -> Iterator[str]:
+def _warn_unique_key_already_succeeded(target: JobSelection) -> Iterator[str]:
     """Yield a warning about the jobs whose unique key has succeeded in another job since."""
-    number = chosen.repeats
-    if number and chosen.selection is None and chosen.total == 1:
+    number = target.repeats
+    if number and target.selection is None and target.total == 1:
         yield _("Another job with this unique key has succeeded since. A requeue repeats its work.")
     elif number:
         text = _("Left out, because their unique keys have succeeded since: %(count)s of the jobs.")
         yield _format_count(text, number) + " " + _("To include them, select “Repeat succeeded”.")
 
 
-def _explain_outdated(chosen: JobSelection) -> Iterator[str]:
+def _warn_superseded_debounced_jobs(target: JobSelection) -> Iterator[str]:
     """Yield a warning about the debounced jobs after which a newer one has failed too."""
-    has_keys = any(kind.has_key for kind in chosen.kinds)
-    number = len(operations.find_outdated(chosen.ids())) if has_keys else 0
-    if number and chosen.selection is None and chosen.total == 1:
+    has_keys = any(kind.has_key for kind in target.kinds)
+    number = len(operations.find_outdated(target.ids())) if has_keys else 0
+    if number and target.selection is None and target.total == 1:
         yield _("Another failed job with this debounce key has newer arguments.")
     elif number:
         text = _(
@@ -310,23 +325,23 @@ def _explain_outdated(chosen: JobSelection) -> Iterator[str]:
         yield _format_count(text, number)
 
 
-def _explain_overlaps(chosen: JobSelection) -> Iterator[str]:
-    has_schedules = any(kind.has_schedule for kind in chosen.kinds)
-    if has_schedules and operations.find_overlaps(chosen.ids()):
+def _warn_schedule_overlap(target: JobSelection) -> Iterator[str]:
+    has_schedules = any(kind.has_schedule for kind in target.kinds)
+    if has_schedules and operations.find_overlaps(target.ids()):
         yield _(
             "Jobs of one schedule may run at the same time, although it allows no overlap. "
             "To avoid this, requeue them one by one, while the schedule is idle."
         )
 
 
-def _explain_unfinished(chosen: JobSelection) -> Iterator[str]:
-    if chosen.selection is not None and "state" not in chosen.by:
+def _warn_unfinished_jobs_excluded(target: JobSelection) -> Iterator[str]:
+    if target.selection is not None and "state" not in target.by:
         yield _("Jobs that have not ended are not included. To delete them, cancel them first.")
 
 
-def _explain_schedules(chosen: JobSelection) -> Iterator[str]:
+def _warn_matching_schedules(target: JobSelection) -> Iterator[str]:
     """Yield a warning about the schedules that would bring a customer's deleted data back."""
-    names = [] if chosen.selection is None else monitor.schedules_about(chosen.selection.wanted)
+    names = [] if target.selection is None else monitor.schedules_about(target.selection.wanted)
     if not names:
         return
     text = ngettext(
@@ -335,109 +350,139 @@ def _explain_schedules(chosen: JobSelection) -> Iterator[str]:
         len(names),
     )
     yield _format_count(text, len(names))
-    if chosen.sees_schedules:
+    if target.sees_schedules:
         yield _("Matching schedules: %(names)s") % {"names": ", ".join(names[:MAX_LISTED])}
 
 
-def _explain_running(chosen: JobSelection) -> Iterator[str]:
-    running = chosen.among(frozenset({JobState.LEASED}))
+def _warn_running_jobs(target: JobSelection) -> Iterator[str]:
+    running = target.among(frozenset({JobState.LEASED}))
     if running:
         text = ngettext("%(count)d job is running.", "%(count)d jobs are running.", running)
         yield text % {"count": running}
 
 
-def _explain_held_back(chosen: JobSelection) -> Iterator[str]:
+def _warn_steps_skipped_by_cancel(target: JobSelection) -> Iterator[str]:
     """Yield a warning about the steps that the chosen jobs will skip if they are cancelled."""
-    ids = [job.pk for job in chosen.jobs]
-    if names := sorted({name for each in monitor.held_back(ids).values() for name in each}):
+    ids = [job.pk for job in target.jobs]
+    if names := sorted(
+        {name for step_names in monitor.held_back(ids).values() for name in step_names}
+    ):
         yield monitor.held_back_text(names[:MAX_LISTED])
-    elif chosen.among(frozenset({JobState.LEASED})) and monitor.have_saved(ids):
+    elif target.among(frozenset({JobState.LEASED})) and monitor.have_saved(ids):
         yield _("A cancelled job takes no more steps, not even those in a finally block.")
 
 
-def _can_run_now(chosen: JobSelection) -> bool:
-    """Return whether to offer "Run now": a job is scheduled, but not a single job in a wait."""
-    is_waiting = chosen.total == 1 and chosen.selection is None and monitor.waits_of(chosen.jobs[0])
-    return bool(chosen.among(operations.STATES["run_now"])) and not is_waiting
+def _can_run_now(target: JobSelection) -> bool:
+    """Return whether to offer "Run now" for these jobs.
+
+    At least one must be scheduled. It is not offered for a single job that is in a durable wait.
+    """
+    is_waiting = target.total == 1 and target.selection is None and monitor.waits_of(target.jobs[0])
+    return bool(target.among(operations.STATES["run_now"])) and not is_waiting
 
 
-def _command(name: str, chosen: JobSelection, *more: str) -> str:
-    """Return the management command that equals an admin action, or ``""`` if none is short."""
-    ids = [str(job.pk) for job in chosen.jobs] if chosen.selection is None else []
-    if len(ids) > MAX_LISTED or SEARCH in chosen.by or not (ids or chosen.by):
+def _command(name: str, target: JobSelection, *extra_args: str) -> str:
+    """Return the management command that is equivalent to an admin action.
+
+    Returns ``""`` if there is no short one.
+    """
+    ids = [str(job.pk) for job in target.jobs] if target.selection is None else []
+    if len(ids) > MAX_LISTED or SEARCH in target.by or not (ids or target.by):
         return ""
     options = (
-        f"--{option.replace('_', '-')}={shell_word(text)}" for option, text in chosen.by.items()
+        f"--{option.replace('_', '-')}={shell_word(text)}" for option, text in target.by.items()
     )
-    return " ".join([name, *ids, *options, *more])
+    return " ".join([name, *ids, *options, *extra_args])
 
 
-def _cancel_parts(
-    answers: Sequence[ActionAnswer], message: ActionMessage, **by: Any
+def _cancel_gathered_jobs(
+    results: Sequence[ActionAnswer], message: ActionMessage, **actor_and_now: Any
 ) -> ActionMessage:
-    """Cancel the ``ctx.gather`` jobs of the cancelled jobs. Return ``message`` with their count."""
-    parts = operations.find_parts(answer.job_id for answer in answers if answer.result.changed)
-    count = sum(answer.result.changed for answer in operations.cancel(parts, **by))
+    """Cancel the jobs that the cancelled jobs started with ``ctx.gather``.
+
+    Returns ``message`` with their count appended.
+    """
+    gathered_ids = operations.find_parts(
+        job_result.job_id for job_result in results if job_result.result.changed
+    )
+    count = sum(
+        job_result.result.changed for job_result in operations.cancel(gathered_ids, **actor_and_now)
+    )
     text = ngettext(
         "Also cancelled %(count)s gathered job.", "Also cancelled %(count)s gathered jobs.", count
     )
     return ActionMessage(f"{message.text} {_format_count(text, count)}") if count else message
 
 
-def _make_action(
+def _make_job_action(
     name: str,
-    done: Plural,
+    success_text: Plural,
     *warnings: Callable[[JobSelection], Iterator[str]],
-    **declared: Any,
+    **action_fields: Any,
 ) -> Action[JobSelection]:
-    """Build the admin action for the job operation ``name``. ``done`` gives its success text."""
+    """Build the admin action for the job operation ``name``.
+
+    ``success_text`` returns its success message for a number of jobs.
+    """
     states = operations.STATES[name]
 
-    def run(chosen: JobSelection, values: Mapping[str, Any], **by: Any) -> ActionMessage:
+    def run(target: JobSelection, values: Mapping[str, Any], **actor_and_now: Any) -> ActionMessage:
         options: Any = {
-            key: None if values[key] == "" else values[key] for key in _OPTIONS & {*values}
+            key: None if values[key] == "" else values[key] for key in _OPERATION_FIELDS & {*values}
         }
-        selected = None if chosen.selection is None else chosen.by
-        portion = chosen.ids(without=_already_done(name, chosen, options, by["now"]))
+        conditions = None if target.selection is None else target.by
+        job_ids = target.ids(
+            without=_already_applied_condition(name, target, options, actor_and_now["now"])
+        )
         if name == "requeue" and values.get("number"):
-            first, waiting = trials.begin(list(portion), chosen=chosen.by, **options, **by)
-            return _describe_results(done, first, has_more=portion.has_more, waiting=waiting)
-        answers = tuple(operations.on_jobs(name, portion, chosen=selected, **options, **by))
-        message = _describe_results(done, answers, has_more=portion.has_more)
+            trial_results, waiting = trials.begin(
+                list(job_ids), chosen=target.by, **options, **actor_and_now
+            )
+            return _describe_results(
+                success_text, trial_results, has_more=job_ids.has_more, waiting=waiting
+            )
+        results = tuple(
+            operations.on_jobs(name, job_ids, chosen=conditions, **options, **actor_and_now)
+        )
+        message = _describe_results(success_text, results, has_more=job_ids.has_more)
         if name == "run_now":
-            ids = [answer.job_id for answer in answers[:MAX_LISTED]]
-            reasons = monitor.blocking_reasons(ids, pauses=chosen.sees_queues)[:MAX_NAMED]
+            ids = [job_result.job_id for job_result in results[:MAX_LISTED]]
+            reasons = monitor.blocking_reasons(ids, pauses=target.sees_queues)[:MAX_NAMED]
             return ActionMessage(" ".join([message.text, *reasons]), changed=message.changed)
-        return _cancel_parts(answers, message, **by) if values.get("with_parts") else message
+        return (
+            _cancel_gathered_jobs(results, message, **actor_and_now)
+            if values.get("with_parts")
+            else message
+        )
 
-    def all_warnings(chosen: JobSelection) -> Iterator[str]:
-        rest = chosen.total - chosen.among(states)
-        if 0 < rest < chosen.total:
+    def all_warnings(target: JobSelection) -> Iterator[str]:
+        inapplicable_count = target.total - target.among(states)
+        if 0 < inapplicable_count < target.total:
             text = ngettext(
                 "The action does not apply to %(count)d of the jobs.",
                 "The action does not apply to %(count)d of the jobs.",
-                rest,
+                inapplicable_count,
             )
-            yield text % {"count": rest}
-        yield from chain.from_iterable(warning(chosen) for warning in warnings)
+            yield text % {"count": inapplicable_count}
+        yield from chain.from_iterable(warning(target) for warning in warnings)
 
-    declared.setdefault("applies_to", lambda chosen: bool(chosen.among(states)))
-    return Action(name=name, run=run, warnings=all_warnings, **declared)
+    action_fields.setdefault("applies_to", lambda target: bool(target.among(states)))
+    return Action(name=name, run=run, warnings=all_warnings, **action_fields)
 
 
 ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
     SEND_EVENT,
     END_WAIT,
-    _make_action(
+    _make_job_action(
         "requeue",
         lambda number: ngettext("Requeued %(count)s job.", "Requeued %(count)s jobs.", number),
-        _explain_messages,
-        _explain_repeats,
-        _explain_outdated,
-        _explain_overlaps,
-        _explain_dependents,
-        _explain_skipped,
-        _explain_blocked,
+        _warn_mixed_error_messages,
+        _warn_unique_key_already_succeeded,
+        _warn_superseded_debounced_jobs,
+        _warn_schedule_overlap,
+        _warn_dependents_requeued,
+        _warn_cancelled_jobs_excluded,
+        _warn_paused_or_unserved,
         permission="requeue_job",
         label=gettext_lazy("Requeue job"),
         plural=gettext_lazy("Requeue jobs"),
@@ -445,11 +490,11 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         command=lambda chosen: _command("backwave_requeue", chosen),
         form=RequeueForm,
     ),
-    _make_action(
+    _make_job_action(
         "cancel",
         lambda number: ngettext("Cancelled %(count)s job.", "Cancelled %(count)s jobs.", number),
-        _explain_running,
-        _explain_held_back,
+        _warn_running_jobs,
+        _warn_steps_skipped_by_cancel,
         permission="cancel_job",
         label=gettext_lazy("Cancel job"),
         plural=gettext_lazy("Cancel jobs"),
@@ -460,10 +505,10 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         form=CancelForm,
         destructive=True,
     ),
-    _make_action(
+    _make_job_action(
         "run_now",
         lambda number: ngettext("%(count)s job is due now.", "%(count)s jobs are due now.", number),
-        _explain_blocked,
+        _warn_paused_or_unserved,
         applies_to=_can_run_now,
         permission="run_job_now",
         label=gettext_lazy("Run job now"),
@@ -473,7 +518,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
             "This does not end a sleep or a wait for an event."
         ),
     ),
-    _make_action(
+    _make_job_action(
         "move",
         lambda number: ngettext("Changed %(count)s job.", "Changed %(count)s jobs.", number),
         permission="move_job",
@@ -485,11 +530,11 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         ),
         form=MoveForm,
     ),
-    _make_action(
+    _make_job_action(
         "delete",
         lambda number: ngettext("Deleted %(count)s job.", "Deleted %(count)s jobs.", number),
-        _explain_unfinished,
-        _explain_schedules,
+        _warn_unfinished_jobs_excluded,
+        _warn_matching_schedules,
         permission="delete_job",
         label=gettext_lazy("Delete job"),
         plural=gettext_lazy("Delete jobs"),

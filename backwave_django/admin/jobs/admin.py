@@ -56,11 +56,11 @@ LISTED: Final = (
     "unique_key",
     "schedule",
 )
-_ON_MANY: Final = tuple(action for action in ACTIONS if action.plural)
+_BULK_ACTIONS: Final = tuple(action for action in ACTIONS if action.plural)
 #: The form fields that select all matching jobs, and the time at which they were selected.
 EVERYTHING: Final = "everything"
 AS_OF: Final = "as_of"
-#: The page of failures sends this field, so that the action redirects back there.
+#: The Failures page sends this field, so that the action redirects back there.
 FROM_FAILURES: Final = "from_failures"
 
 
@@ -119,7 +119,10 @@ class JobAdmin(ActingAdmin):
         return response
 
     def get_list_display(self, request: HttpRequest) -> list[Any]:
-        """Return the columns. Users who may see arguments get them beside the job type."""
+        """Return the columns.
+
+        Users who may see arguments get them beside the job type.
+        """
         replacements: dict[Any, str] = {"wire_name": "call"} if sees_sensitive(request) else {}
         return [replacements.get(column, column) for column in super().get_list_display(request)]
 
@@ -143,19 +146,21 @@ class JobAdmin(ActingAdmin):
         """
         if getattr(action_location, "name", "CHANGE_LIST") != "CHANGE_LIST":
             return {}
-        allowed = (action for action in _ON_MANY if self.has_action_permission(request, action))
+        allowed = (
+            action for action in _BULK_ACTIONS if self.has_action_permission(request, action)
+        )
         return {action.name: (None, action.name, f"{action.plural}…") for action in allowed}
 
     def changelist_view(
         self, request: HttpRequest, extra_context: dict[str, Any] | None = None
     ) -> HttpResponse:
         """Show the list. A POST is a search, or an action on the selected jobs."""
-        is_typed = "q" in request.POST
-        if request.method == "POST" and not is_typed:
+        is_search_post = "q" in request.POST
+        if request.method == "POST" and not is_search_post:
             return self._act_on_selection(request)
         if not self.has_view_permission(request):
             raise PermissionDenied
-        query = (request.POST if is_typed else request.GET).copy()
+        query = (request.POST if is_search_post else request.GET).copy()
         query.pop("csrfmiddlewaretoken", None)
         term = query.get("q", "").replace("\0", "")
         job_id = as_id(term)
@@ -166,7 +171,7 @@ class JobAdmin(ActingAdmin):
         if name and not query.get(name) and not (name == "tag" and sees_sensitive(request)):
             query[name] = term
             del query["q"]
-        elif not is_typed:
+        elif not is_search_post:
             context = {"horizon": _retention_note(), **(extra_context or {})}
             return super().changelist_view(request, context)
         elif term.strip():
@@ -175,40 +180,45 @@ class JobAdmin(ActingAdmin):
 
     def _act_on_selection(self, request: HttpRequest) -> HttpResponse:
         name = request.POST.get("action", "")
-        action = next((each for each in _ON_MANY if each.name == name), None)
+        action = next((candidate for candidate in _BULK_ACTIONS if candidate.name == name), None)
         if not self.has_view_permission(request) or (
             action and not self.has_action_permission(request, action)
         ):
             raise PermissionDenied
         problem = _("choose an action")
         if action is not None:
-            newest, now = newest_entry(), monitor.database_clock()
+            newest_log_id, now = newest_entry(), monitor.database_clock()
             try:
-                everything = EVERYTHING in request.POST
-                chosen = (
-                    self._select_all(request, name, now)
-                    if everything
-                    else self._read_selection(request)
+                selects_all = EVERYTHING in request.POST
+                target = (
+                    self._select_all_matching(request, name, now)
+                    if selects_all
+                    else self._select_checked_jobs(request)
                 )
             except (UsageError, StatementTimeout) as error:
                 problem = str(error)
             else:
-                return self.ask(request, action, chosen, newest=newest, now=now)
+                return self.ask(request, action, target, newest=newest_log_id, now=now)
         self.message_user(request, unchanged(problem).text, messages.WARNING)
         return HttpResponseRedirect(request.get_full_path())
 
-    def _read_selection(self, request: HttpRequest) -> JobSelection:
-        """Return the jobs ticked in the list. Raises ``UsageError`` for none or too many."""
+    def _select_checked_jobs(self, request: HttpRequest) -> JobSelection:
+        """Return the jobs ticked in the list.
+
+        Raises ``UsageError`` for none or too many.
+        """
         ids = {as_id(text) for text in request.POST.getlist(ACTION_CHECKBOX_NAME)}
-        rows = self.get_queryset(request).filter(pk__in=[each for each in ids if each is not None])
+        rows = self.get_queryset(request).filter(
+            pk__in=[job_id for job_id in ids if job_id is not None]
+        )
         jobs = list(rows[: bounds.MAX_BATCH + 1])
         if not 1 <= len(jobs) <= bounds.MAX_BATCH:
             raise UsageError(_("choose 1 to %(most)d jobs") % {"most": bounds.MAX_BATCH})
-        hidden = tuple((ACTION_CHECKBOX_NAME, str(job.pk)) for job in jobs)
+        hidden_fields = tuple((ACTION_CHECKBOX_NAME, str(job.pk)) for job in jobs)
         back = request.get_full_path()
-        return JobSelection.of(jobs, back=back, hidden=hidden, **_visibility(request))
+        return JobSelection.of(jobs, back=back, hidden=hidden_fields, **_view_permissions(request))
 
-    def _select_all(self, request: HttpRequest, name: str, now: datetime) -> JobSelection:
+    def _select_all_matching(self, request: HttpRequest, name: str, now: datetime) -> JobSelection:
         """Return all jobs that the list shows and the action applies to.
 
         The selection is as of the time when the action was chosen, which the form carries. Raises
@@ -218,24 +228,26 @@ class JobAdmin(ActingAdmin):
         as_of = min(now, monitor.read_instant(text, option=AS_OF, now=now)) if text else now
         from backwave_django.admin.jobs.changelist import job_filter  # noqa: PLC0415
 
-        wanted = job_filter(request, now=as_of)
-        by = dict(wanted.texts)
+        conditions = job_filter(request, now=as_of)
+        filters = dict(conditions.texts)
         rows = self.get_queryset(request)
-        if wanted.named is None and (term := term_of(request).strip()):
-            rows, by[SEARCH] = rows.filter(search(term)), term
-        states = operations.target_states(name, wanted.state)
-        found = monitor.Selection(wanted, states=states, jobs=rows)
-        reads = name == "requeue" and "fingerprint" in by and sees_sensitive(request)
+        if conditions.named is None and (term := term_of(request).strip()):
+            rows, filters[SEARCH] = rows.filter(search(term)), term
+        states = operations.target_states(name, conditions.state)
+        matching = monitor.Selection(conditions, states=states, jobs=rows)
+        reads_messages = name == "requeue" and "fingerprint" in filters and sees_sensitive(request)
         with statement_timeout():
-            kinds, jobs = found.survey(
-                count=MAX_AT_ONCE + 1, samples=MAX_LISTED, is_timed=True, messages=reads
+            kinds, jobs = matching.survey(
+                count=MAX_AT_ONCE + 1, samples=MAX_LISTED, is_timed=True, messages=reads_messages
             )
-        hidden = [(EVERYTHING, "1"), (AS_OF, as_of.isoformat())]
+        hidden_fields = [(EVERYTHING, "1"), (AS_OF, as_of.isoformat())]
         back = request.get_full_path()
         if FROM_FAILURES in request.POST and has_perm(request, "view_failuregroup"):
-            hidden.append((FROM_FAILURES, "1"))
+            hidden_fields.append((FROM_FAILURES, "1"))
             back = self.url("changelist", model="failuregroup")
-        return JobSelection(jobs, kinds, back, hidden, found, by, **_visibility(request))
+        return JobSelection(
+            jobs, kinds, back, hidden_fields, matching, filters, **_view_permissions(request)
+        )
 
     def get_target(self, request: HttpRequest, key: str, *, clock: datetime) -> JobSelection | None:
         """Return a selection of the one job with this ID, or ``None``."""
@@ -253,18 +265,18 @@ class JobAdmin(ActingAdmin):
         self, request: HttpRequest, target: JobSelection, *, clock: datetime
     ) -> dict[str, Any]:
         """Return the context of a job's page, without the data that the user may not see."""
-        found = monitor.read_job(
+        detail = monitor.read_job(
             target.jobs[0].pk,
             clock=clock,
             failures=sees_sensitive(request),
             values=True,
             pauses=target.sees_queues,
         )
-        if found is None:
+        if detail is None:
             raise Http404
         from backwave_django.admin.jobs.detail import JobPage  # noqa: PLC0415
 
-        return JobPage(self, request, found).context(clock=clock)
+        return JobPage(self, request, detail).context(clock=clock)
 
     @admin.display(description=gettext_lazy("job"))
     def short_id(self, job: Job) -> SafeString:
@@ -275,7 +287,7 @@ class JobAdmin(ActingAdmin):
     @admin.display(description=gettext_lazy("type and arguments"))
     def call(self, job: Job) -> SafeString:
         """Return the job's type, and the start of its arguments."""
-        return _with_note(job.wire_name, getattr(job, "preview", ""))
+        return _format_cell_with_note(job.wire_name, getattr(job, "preview", ""))
 
     @admin.display(description=gettext_lazy("queue"))
     def queue_name(self, job: Job) -> SafeString:
@@ -307,13 +319,15 @@ class JobAdmin(ActingAdmin):
         """Return the last attempt's error, or the reason why the job ended without success."""
         error: str = getattr(job, "error", "")
         if error:
-            return _with_note(error.rpartition(".")[2], getattr(job, "message", None) or "")
+            return _format_cell_with_note(
+                error.rpartition(".")[2], getattr(job, "message", None) or ""
+            )
         if job.cause is None or job.state == JobState.SUCCEEDED:
             return cells.NOTHING
         return monitor.cause_label(job.cause)
 
 
-def _visibility(request: HttpRequest) -> dict[str, bool]:
+def _view_permissions(request: HttpRequest) -> dict[str, bool]:
     return {
         "sees_queues": has_perm(request, "view_queue"),
         "sees_arguments": sees_sensitive(request),
@@ -321,7 +335,7 @@ def _visibility(request: HttpRequest) -> dict[str, bool]:
     }
 
 
-def _with_note(text: str, note: str) -> SafeString:
+def _format_cell_with_note(text: str, note: str) -> SafeString:
     html = (
         '<div>{0} <span class="bw-note" title="{1}">{1}</span></div>' if note else "<div>{0}</div>"
     )
@@ -330,11 +344,11 @@ def _with_note(text: str, note: str) -> SafeString:
 
 def _retention_note() -> str:
     retention = get_config().retention
-    kept = retention.succeeded
-    if kept is None:
+    kept_for = retention.succeeded
+    if kept_for is None:
         text = _("Succeeded jobs are never deleted.")
     else:
-        span = monitor.format_duration(kept)
+        span = monitor.format_duration(kept_for)
         text = _("Succeeded jobs are deleted after %(span)s.") % {"span": span}
     if not retention.by_queue:
         return text

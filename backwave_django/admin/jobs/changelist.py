@@ -40,17 +40,19 @@ from backwave_django.monitor.pagination import Cursor, Page, Segment, read_page,
 from backwave_django.monitor.stats.counts import timing_counts
 from backwave_django.store.sql.time_limits import StatementTimeout
 
-_TABS: Final = (selection.STATE, selection.TIMING)
-FILTERED_BY: Final = tuple(name for name in selection.CONDITIONS if name not in _TABS)
-_TIMINGS: Final = {
+_TAB_PARAMS: Final = (selection.STATE, selection.TIMING)
+FILTERED_BY: Final = tuple(name for name in selection.CONDITIONS if name not in _TAB_PARAMS)
+_TIMING_LABELS: Final = {
     "due": gettext_lazy("due"),
     "delayed": gettext_lazy("delayed"),
     "retrying": gettext_lazy("retrying"),
 }
 #: States that have a tab even without jobs.
-_USUAL: Final = frozenset({JobState.LEASED, JobState.SUCCEEDED, JobState.DEAD_LETTERED})
+_STATES_ALWAYS_SHOWN: Final = frozenset(
+    {JobState.LEASED, JobState.SUCCEEDED, JobState.DEAD_LETTERED}
+)
 #: Conditions that users type, each with its label and an example.
-_TYPED: Final = (
+_TEXT_FILTERS: Final = (
     ("error", gettext_lazy("Error"), "TimeoutError"),
     ("since", gettext_lazy("Since"), "2h"),
     ("until", gettext_lazy("Until"), "2027-03-01T14:30"),
@@ -88,13 +90,16 @@ class JobChangeList(KeysetChangeList):
     skipped_note = ""
     #: The note on the tenants whose jobs the ``about`` filter has found.
     tenants_note = ""
-    #: The jobs that the search box names, for users who may not search texts.
+    #: The jobs that the search box names, for users who may not search arguments and errors.
     _named = Q()
 
     def get_queryset(
         self, request: HttpRequest, exclude_parameters: list[str | None] | None = None
     ) -> QuerySet[Job]:
-        """Return the jobs that meet the conditions in the URL; none if a condition is invalid."""
+        """Return the jobs that meet the conditions in the URL.
+
+        The result is empty if a condition is invalid.
+        """
         rows: QuerySet[Job] = super().get_queryset(request, exclude_parameters)
         now = monitor.database_clock()
         self.finds_texts = sees_sensitive(request)
@@ -115,54 +120,68 @@ class JobChangeList(KeysetChangeList):
         return self.wanted.state
 
     @cached_property
-    def _counts(self) -> Mapping[JobState, monitor.Capped]:
+    def _counts_by_state(self) -> Mapping[JobState, monitor.Capped]:
         return monitor.job_counts()
 
     @property
-    def _sortable(self) -> str:
-        """The one column by which the current tab can be sorted, as an index has that order."""
+    def _sortable_column(self) -> str:
+        """The only column by which the current tab can be sorted.
+
+        An index has that order.
+        """
         if self.state is JobState.SCHEDULED:
             return "due"
         return "ended" if self.state in TERMINAL else "short_id"
 
     @property
     def order(self) -> str:
-        """The column that the user sorts by, with a minus for descending; otherwise ``""``."""
-        asked: str = self.params.get(ORDER_VAR, "")
-        return asked if asked.removeprefix("-") == self._sortable else ""
+        """The column that the user sorts by, or ``""``.
+
+        A leading minus means descending order.
+        """
+        requested: str = self.params.get(ORDER_VAR, "")
+        return requested if requested.removeprefix("-") == self._sortable_column else ""
 
     @property
-    def _is_by_due_time(self) -> bool:
-        """Whether the user sorts by due time, and the jobs are few enough to need no index."""
-        return self.order.endswith("due") and not self._counts[JobState.SCHEDULED].more
+    def _is_sorted_by_due_time(self) -> bool:
+        """Whether the list is sorted by due time.
+
+        The user must have asked for it, and the jobs must be few enough to need no index.
+        """
+        return self.order.endswith("due") and not self._counts_by_state[JobState.SCHEDULED].more
 
     def segments(self) -> Sequence[Segment]:
         """Return the order of the list: by due time, or by the index of the tab's state."""
-        found = selection.segments_of(self.state)
-        if self._is_by_due_time:
+        segments = selection.segments_of(self.state)
+        if self._is_sorted_by_due_time:
             # SQLite uses an index for each side of an OR only if the side names its first column.
-            plain, keyed = (each.condition & Q(queue__gte="") for each in found)
-            found = [Segment(columns=("due_at", "id"), condition=plain | keyed)]
+            plain, keyed = (segment.condition & Q(queue__gte="") for segment in segments)
+            segments = [Segment(columns=("due_at", "id"), condition=plain | keyed)]
         if not self.order:
-            return found
+            return segments
         descending = self.order.startswith("-")
-        return [replace(each, descending=descending) for each in found[:: -1 if descending else 1]]
+        return [
+            replace(segment, descending=descending)
+            for segment in segments[:: -1 if descending else 1]
+        ]
 
     @property
     def headers(self) -> list[Any]:
         """Return the column headers. One of them has a link that sorts by it."""
-        found, column = super().headers, self._sortable
+        headers, column = super().headers, self._sortable_column
         order = self.order or ("" if column == "due" else f"-{column}")
         link = self.get_query_string({ORDER_VAR: f"-{column}" if order == column else column})
         direction = {column: "ascending", f"-{column}": "descending"}.get(order)
-        found[self.list_display.index(column)].update(link=link, direction=direction)
-        return found
+        headers[self.list_display.index(column)].update(link=link, direction=direction)
+        return headers
 
     def get_results(self, request: HttpRequest) -> None:
         """Read one page, the errors of its failing jobs, and the arguments if they are shown."""
         if self.state is not None:  # The other column of times is empty in this tab.
-            empty = {"due", "ended"} - {self._sortable}
-            self.list_display = [each for each in self.list_display if each not in empty]
+            empty_columns = {"due", "ended"} - {self._sortable_column}
+            self.list_display = [
+                column for column in self.list_display if column not in empty_columns
+            ]
         super().get_results(request)
         errors, now = monitor.errors_of(self.page.rows), self.wanted.now
         waiting = monitor.label_waits(self.page.rows, clock=now)
@@ -170,46 +189,59 @@ class JobChangeList(KeysetChangeList):
             job.error = errors.get(job.pk, "")
             job.badge = cells.job_badge(job, now=now, waiting=waiting.get(job.pk, ""))
         if "call" in self.list_display:
-            found = previews([job.pk for job in self.page.rows])
+            previews_by_id = previews([job.pk for job in self.page.rows])
             for job in self.page.rows:
-                payload, job.message = found.get(job.pk, (None, None))
+                payload, job.message = previews_by_id.get(job.pk, (None, None))
                 job.preview = preview_of(payload)
 
-    def read(self, **place: Cursor | None) -> Page:
-        """Return one page. If no index serves the conditions, scan a limited number of jobs."""
+    def read(self, **cursors: Cursor | None) -> Page:
+        """Return one page.
+
+        If no index serves the conditions, scan a limited number of jobs.
+        """
         self.tenants_note = selection.tenants_text(self.wanted.tenants())
-        searched = self.wanted.searched(by_name=bool(self.term.strip()))
-        if searched is not None and (sieve := self.wanted.sieve()):
-            return self._sift(sieve, searched, place)
-        if searched is None or self.problem or start_of_id(self.term):
-            return super().read(**place)
+        scan_condition = self.wanted.searched(by_name=bool(self.term.strip()))
+        if scan_condition is not None and (search_filter := self.wanted.sieve()):
+            return self._read_text_search_page(search_filter, scan_condition, cursors)
+        if scan_condition is None or self.problem or start_of_id(self.term):
+            return super().read(**cursors)
         return search_page(
-            self.queryset.filter(searched),
+            self.queryset.filter(scan_condition),
             self.segments(),
-            among=self.root_queryset.filter(searched),
+            among=self.root_queryset.filter(scan_condition),
             reach=selection.REACH,
             size=self.page_size,
-            after=place.get("after"),
-            before=place.get("before"),
+            after=cursors.get("after"),
+            before=cursors.get("before"),
         )
 
-    def _sift(self, sieve: Sieve, searched: Q, place: Mapping[str, Cursor | None]) -> Page:
-        """Return the page of a text or message search. A slow search returns a partial page."""
+    def _read_text_search_page(
+        self, search_filter: Sieve, scan_condition: Q, cursors: Mapping[str, Cursor | None]
+    ) -> Page:
+        """Return the page of a text or message search.
+
+        A slow search returns a partial page.
+        """
         page = search_page(
-            sieve.candidates(self.queryset.filter(searched)),
+            search_filter.candidates(self.queryset.filter(scan_condition)),
             self.segments(),
-            among=self.root_queryset.filter(searched),
+            among=self.root_queryset.filter(scan_condition),
             reach=selection.SEARCH_STEP,
             size=self.page_size,
-            accepts=sieve.accepts,
+            accepts=search_filter.accepts,
             seconds=selection.SEARCH_SECONDS,
-            **place,
+            **cursors,
         )
-        self.skipped_note = skipped_text(sieve.skipped)
+        self.skipped_note = skipped_text(search_filter.skipped)
         # Indexes find the jobs of a unique key or a type however old they are.
         if page.stopped and self.wanted.named and {*self.wanted.texts} <= {"search", "state"}:
-            rows, room = self.queryset.filter(search(self.term)), self.page_size - len(page.rows)
-            page.rows.extend(read_page(rows, self.segments(), after=page.stopped, size=room).rows)
+            rows, free_rows = (
+                self.queryset.filter(search(self.term)),
+                self.page_size - len(page.rows),
+            )
+            page.rows.extend(
+                read_page(rows, self.segments(), after=page.stopped, size=free_rows).rows
+            )
         return page
 
     @property
@@ -219,41 +251,48 @@ class JobChangeList(KeysetChangeList):
             text = _("The search stopped after %(count)s jobs. More jobs may match.")
             return text % {"count": format_number(selection.REACH)}
         values = self.page.stopped.values
-        at = next((each for each in values if isinstance(each, datetime)), None)
+        stopped_at = next((value for value in values if isinstance(value, datetime)), None)
         text = _("The search got as far as the jobs of %(time)s. More jobs may match.")
-        return text % {"time": cells.exact(at or instant_of(values[-1]))}
+        return text % {"time": cells.exact(stopped_at or instant_of(values[-1]))}
 
     def _tab_counts(self) -> Mapping[str, monitor.Capped]:
         """Return the number of matching jobs by state and timing, where it can be counted."""
-        found = {} if self.narrowed else {state.value: n for state, n in self._counts.items()}
+        counts = (
+            {}
+            if self.narrowed
+            else {state.value: count for state, count in self._counts_by_state.items()}
+        )
         with suppress(StatementTimeout), statement_timeout():
             if not self.narrowed:
-                found |= timing_counts(now=self.wanted.now)
+                counts |= timing_counts(now=self.wanted.now)
             elif not (self.problem or self.wanted.sieve()):
-                found = count_matches(self.root_queryset, self.wanted, named=self._named)
-        return found
+                counts = count_matches(self.root_queryset, self.wanted, named=self._named)
+        return counts
 
     @property
     def tabs(self) -> list[Tab]:
-        """The tabs above the list. A rare state has one only if it is selected, or may match."""
+        """The tabs above the list.
+
+        A rare state has one only if it is selected, or may match.
+        """
         numbers = self._tab_counts()
 
         def may_match(state: str) -> bool:
-            number = numbers[state] if state in numbers else self._counts[JobState(state)]
+            number = numbers[state] if state in numbers else self._counts_by_state[JobState(state)]
             return number.more or bool(number)
 
         return [
-            self._tab(_("All"), None),
+            self._build_tab(_("All"), None),
             *(
-                self._tab(label, numbers.get(timing), JobState.SCHEDULED.value, timing)
-                for timing, label in _TIMINGS.items()
+                self._build_tab(label, numbers.get(timing), JobState.SCHEDULED.value, timing)
+                for timing, label in _TIMING_LABELS.items()
             ),
             *(
-                self._tab(label, numbers.get(state), state)
+                self._build_tab(label, numbers.get(state), state)
                 for state, label in STATE_CHOICES
                 # The three timings together stand for the scheduled jobs.
                 if (state == self.state and not self.timing)
-                or state in _USUAL
+                or state in _STATES_ALWAYS_SHOWN
                 or (state != JobState.SCHEDULED and may_match(state))
             ),
         ]
@@ -267,20 +306,22 @@ class JobChangeList(KeysetChangeList):
     def choices(self) -> list[tuple[str, Promise, str, list[str]]]:
         """The drop-down filters, each as its parameter, label, chosen value and all values."""
         pumps = monitor.pump_views(clock=self.wanted.now, gone=False)
-        known = (
+        filters = (
             ("queue", gettext_lazy("Queue"), monitor.known_queues(pumps)),
             ("type", gettext_lazy("Type"), monitor.known_wire_names(pumps)),
         )
         return [
-            (name, label, chosen, sorted({*names, chosen} - {""})[:MAX_CHOICES])
-            for name, label, names in known
-            for chosen in [self.params.get(name, "")]
+            (name, label, selected, sorted({*names, selected} - {""})[:MAX_CHOICES])
+            for name, label, names in filters
+            for selected in [self.params.get(name, "")]
         ]
 
     @property
     def texts(self) -> list[tuple[str, Promise, str, str]]:
         """The filters with a text field, each as its parameter, label, example and value."""
-        return [(*each, self.params.get(each[0], "")) for each in _TYPED]
+        return [
+            (*text_filter, self.params.get(text_filter[0], "")) for text_filter in _TEXT_FILTERS
+        ]
 
     @property
     def narrowed(self) -> bool:
@@ -297,11 +338,11 @@ class JobChangeList(KeysetChangeList):
         """Return a note on the order of the list, where the column headers do not show it."""
         if self.state is None:
             return _("To sort by due time or end, choose a state.")
-        if self.state is JobState.SCHEDULED and not self._is_by_due_time:
+        if self.state is JobState.SCHEDULED and not self._is_sorted_by_due_time:
             return _("Sorted by queue, then by priority, then by due time.")
         return ""
 
-    def _tab(
+    def _build_tab(
         self,
         label: object,
         number: monitor.Capped | None,
@@ -319,21 +360,21 @@ def job_filter(request: HttpRequest, *, now: datetime) -> monitor.JobConditions:
 
     The list's form also sends its empty fields, which are not conditions. Raises ``InvalidOption``.
     """
-    texts: dict[str, str] = {}
+    conditions: dict[str, str] = {}
     for name in selection.CONDITIONS:
         for text in filter(None, request.GET.getlist(name)):
-            if texts.setdefault(name, text) != text:
+            if conditions.setdefault(name, text) != text:
                 raise InvalidOption(name, text, _("use each condition once"))
-    term, named = trim(term_of(request)), None
+    term, name_condition = trim(term_of(request)), None
     if not sees_sensitive(request):
-        for name in texts.keys() & {selection.SEARCH, selection.MESSAGE}:
+        for name in conditions.keys() & {selection.SEARCH, selection.MESSAGE}:
             raise InvalidOption(name, "...", _("your account lacks “Can view sensitive job data”"))
     elif term:
-        if texts.setdefault(selection.SEARCH, term) != term:
+        if conditions.setdefault(selection.SEARCH, term) != term:
             raise InvalidOption(selection.SEARCH, "...", _("use each condition once"))
-        named = search(term_of(request))
+        name_condition = search(term_of(request))
         with suppress(InvalidOption):  # Most terms are not tags.
-            named |= monitor.JobConditions({"tag": term} if "=" in term else {}, now).narrow_to(
-                None
-            )
-    return monitor.JobConditions(texts, now, timezone.get_current_timezone(), named)
+            name_condition |= monitor.JobConditions(
+                {"tag": term} if "=" in term else {}, now
+            ).narrow_to(None)
+    return monitor.JobConditions(conditions, now, timezone.get_current_timezone(), name_condition)

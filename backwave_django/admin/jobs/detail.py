@@ -34,7 +34,10 @@ Fact: TypeAlias = "tuple[str, object]"
 
 
 class Value(Struct, frozen=True):
-    """A job's payload or output for display. If it is ``hidden``, ``text`` is only its shape."""
+    """A job's payload or output for display.
+
+    If it is ``hidden``, ``text`` is only its shape.
+    """
 
     text: str
     size: int
@@ -59,7 +62,10 @@ class AttemptRow(Struct, frozen=True):
 
 
 class StepRow(Struct, frozen=True):
-    """One saved step on a job's page. ``result`` is empty if the user may not see it."""
+    """One saved step on a job's page.
+
+    ``result`` is empty if the user may not see it.
+    """
 
     step: monitor.Step
     at: object
@@ -68,7 +74,10 @@ class StepRow(Struct, frozen=True):
 
 
 class RelativeRow(Struct, frozen=True):
-    """A parent or a child on a job's page. ``url`` is ``None`` if that job was deleted."""
+    """A parent or a child on a job's page.
+
+    ``url`` is ``None`` if that job was deleted.
+    """
 
     name: str
     url: str | None
@@ -80,37 +89,37 @@ class JobPage:
     """Builds the template context of one job's page, with only what the user may see."""
 
     def __init__(
-        self, model_admin: ActingAdmin, request: HttpRequest, found: monitor.JobDetail
+        self, model_admin: ActingAdmin, request: HttpRequest, detail: monitor.JobDetail
     ) -> None:
         self._admin = model_admin
         self._request = request
-        self._found = found
+        self._found = detail
         self._open = sees_sensitive(request)
 
     def context(self, *, clock: datetime) -> dict[str, Any]:
         """Return the variables of the template."""
-        found, job = self._found, self._found.job
+        detail, job = self._found, self._found.job
         waiting = monitor.label_waits([job], clock=clock)
-        progress = monitor.progress_of(job, lease=found.lease)
+        progress = monitor.progress_of(job, lease=detail.lease)
         return {
             "title": f"{job.wire_name} {job.pk}",
-            "detail": found,
+            "detail": detail,
             "job": job,
             "badge": cells.job_badge(job, now=clock, waiting=waiting.get(job.pk, "")),
-            "more_reasons": [each.text for each in found.reasons if each.text != found.headline],
-            "limits": found.limits if has_perm(self._request, "view_limit") else (),
-            "steps": list(self._steps(clock)),
-            "facts": tuple(self._facts(job, clock)),
+            "more_reasons": [item.text for item in detail.reasons if item.text != detail.headline],
+            "limits": detail.limits if has_perm(self._request, "view_limit") else (),
+            "steps": list(self._build_step_rows(clock)),
+            "facts": tuple(self._job_facts(job, clock)),
             "lease_facts": tuple(self._lease_facts(clock)),
             "progress": progress,
             "progress_message": progress.message if progress and self._open else "",
             "is_moving": job.state in {"leased", "scheduled"} and job.due_at <= clock,
-            "timeline": timeline(found, clock=clock),
-            "attempts": [self._attempt(each, clock) for each in found.notable_attempts],
+            "timeline": timeline(detail, clock=clock),
+            "attempts": [self._attempt(item, clock) for item in detail.notable_attempts],
             "created": cells.instant(job.created_at, now=clock),
             "relations": [
-                (_("Waits for"), [*map(self._relative, found.parents)]),
-                (_("Waited for by"), [*map(self._relative, found.children)]),
+                (_("Waits for"), [*map(self._build_relative_row, detail.parents)]),
+                (_("Waited for by"), [*map(self._build_relative_row, detail.children)]),
             ],
             "log": self._log(clock),
             "open": self._open,
@@ -119,7 +128,7 @@ class JobPage:
             "output": self._value(job, "output"),
         }
 
-    def _facts(self, job: Job, clock: datetime) -> Iterator[Fact]:
+    def _job_facts(self, job: Job, clock: datetime) -> Iterator[Fact]:
         yield _("ID"), format_html("<code>{}</code>", job.pk)
         url = f"{self._admin.url('changelist')}?{urlencode({'queue': job.queue})}"
         yield _("Queue"), format_html('<a href="{}">{}</a>', url, job.queue)
@@ -136,7 +145,7 @@ class JobPage:
             yield _("Cause"), monitor.cause_label(job.cause)
         yield from monitor.own_policy(job)
         if job.about is not None:
-            yield _("About"), self._subject_link(job.about, job.tags)
+            yield _("About"), self._link_to_related_object(job.about, job.tags)
         optional = (
             (_("Unique key"), job.unique_key),
             *((_("Limit key"), key) for key in own_keys(job.limit_key)),
@@ -145,31 +154,31 @@ class JobPage:
             (_("Workflow"), self._workflow_link(job.workflow)),
         )
         yield from ((label, value) for label, value in optional if value is not None)
-        yield from self._saved_facts(clock)
-        yield from (self._tag(key, job.tags[key]) for key in sorted(job.tags))
+        yield from self._checkpoint_facts(clock)
+        yield from (self._tag_fact(key, job.tags[key]) for key in sorted(job.tags))
 
-    def _tag(self, name: str, value: object) -> Fact:
+    def _tag_fact(self, name: str, value: object) -> Fact:
         if name == OBSERVES and (job_id := as_id(str(value))):
             url = self._admin.row_url(job_id)
             return _("Observed job"), format_html('<a href="{}">{}</a>', url, job_id)
         return _("Tag %(tag)s") % {"tag": name}, value
 
-    def _saved_facts(self, clock: datetime) -> Iterator[Fact]:
+    def _checkpoint_facts(self, clock: datetime) -> Iterator[Fact]:
         position = self._found.saved.position
         if position is not None:
-            view = redaction.values_of if self._open else redaction.shape_of
-            yield _("Saved position"), view(position.value)
+            render = redaction.values_of if self._open else redaction.shape_of
+            yield _("Saved position"), render(position.value)
             yield _("Position saved"), cells.instant(position.saved_at, now=clock)
 
-    def _steps(self, clock: datetime) -> Iterator[StepRow]:
+    def _build_step_rows(self, clock: datetime) -> Iterator[StepRow]:
         steps = self._found.saved.steps
         workflows = monitor.workflows_of(steps)
         for step in steps:
             status: object = step.status
-            if step.part and (flow := workflows.get(step.part)):
-                url = f"{self._admin.url('changelist')}?{urlencode({'workflow': str(flow)})}"
+            if step.part and (workflow_id := workflows.get(step.part)):
+                url = f"{self._admin.url('changelist')}?{urlencode({'workflow': str(workflow_id)})}"
                 status = format_html('<a href="{}">{}</a>', url, status)
-            result = _show_result(step.result) if self._open else ""
+            result = _render_step_result(step.result) if self._open else ""
             yield StepRow(step, cells.instant(step.at, now=clock), status, result)
 
     def _lease_facts(self, clock: datetime) -> Iterator[Fact]:
@@ -180,15 +189,15 @@ class JobPage:
         yield _("Running since"), cells.instant(lease.acquired_at, now=clock)
         yield _("Expires, unless renewed"), cells.instant(lease.expires_at, now=clock)
 
-    def _attempt(self, each: monitor.AttemptDetail, clock: datetime) -> AttemptRow:
-        outcome = each.outcome
-        ran = each.ran_for
+    def _attempt(self, attempt: monitor.AttemptDetail, clock: datetime) -> AttemptRow:
+        outcome = attempt.outcome
+        ran = attempt.ran_for
         return AttemptRow(
             number=outcome.attempt,
             what=monitor.outcome_label(outcome),
             at=cells.instant(outcome.finished_at, now=clock),
             ran=cells.NOTHING if ran is None else monitor.format_duration(ran),
-            pump=each.pump or outcome.pump_id or cells.NOTHING,
+            pump=attempt.pump or outcome.pump_id or cells.NOTHING,
             error_class=outcome.error_class or "",
             next_due=outcome.next_due_at and cells.instant(outcome.next_due_at, now=clock),
             message=(outcome.message or "") if self._open else "",
@@ -196,14 +205,14 @@ class JobPage:
             log=(outcome.log or "") if self._open else "",
         )
 
-    def _relative(self, each: monitor.Relative) -> RelativeRow:
-        if each.job is None:
-            return RelativeRow(f"{each.id} ({_('deleted')})", None, "", not each.settled)
+    def _build_relative_row(self, relative: monitor.Relative) -> RelativeRow:
+        if relative.job is None:
+            return RelativeRow(f"{relative.id} ({_('deleted')})", None, "", not relative.settled)
         return RelativeRow(
-            name=f"{each.job.wire_name} {each.id}",
-            url=self._admin.row_url(each.id),
-            badge=cells.state_badge(each.job.state),
-            open=not each.settled,
+            name=f"{relative.job.wire_name} {relative.id}",
+            url=self._admin.row_url(relative.id),
+            badge=cells.state_badge(relative.job.state),
+            open=not relative.settled,
         )
 
     def _log(self, clock: datetime) -> list[tuple[object, object]]:
@@ -216,15 +225,15 @@ class JobPage:
         if stored is None or not get_config().expose_sensitive:
             return None
         text = show_value(job, name) if self._open else redaction.shape_of(stored)
-        is_cut = self._open and redaction.is_cut(text)
-        url = self._admin.url(f"download_{name}", job.pk) if is_cut else ""
+        is_truncated = self._open and redaction.is_cut(text)
+        url = self._admin.url(f"download_{name}", job.pk) if is_truncated else ""
         return Value(text, redaction.size_of(stored), hidden=not self._open, download_url=url)
 
-    def _subject_link(self, text: str, tags: dict[str, object]) -> object:
-        if (tenants := load_tenants()) and tenants.KEY in tags and tenants.has_own_rows(text):
-            return text  # The row of the public schema with this key is another one.
-        url = subject_url(self._admin.admin_site, self._request, text)
-        return format_html('<a href="{}">{}</a>', url, text) if url else text
+    def _link_to_related_object(self, reference: str, tags: dict[str, object]) -> object:
+        if (tenants := load_tenants()) and tenants.KEY in tags and tenants.has_own_rows(reference):
+            return reference  # The row of the public schema with this key is another one.
+        url = subject_url(self._admin.admin_site, self._request, reference)
+        return format_html('<a href="{}">{}</a>', url, reference) if url else reference
 
     def _workflow_link(self, workflow_id: UUID | None) -> object:
         if workflow_id is None or not has_perm(self._request, "view_workflow"):
@@ -235,12 +244,14 @@ class JobPage:
 
 def show_value(job: Job, name: str, *, is_whole: bool = False) -> str:
     """Return a job's ``payload`` or ``output``, for a user who may see sensitive data."""
-    is_replies = name == "output" and job.wire_name == MAIL_TYPE
-    view = redaction.replies_of if is_replies else redaction.values_of
-    return view(getattr(job, name), is_whole=is_whole)
+    is_mail_output = name == "output" and job.wire_name == MAIL_TYPE
+    render = redaction.replies_of if is_mail_output else redaction.values_of
+    return render(getattr(job, name), is_whole=is_whole)
 
 
-def _show_result(start: str) -> str:
-    if start in {"", "null"}:
+def _render_step_result(prefix: str) -> str:
+    if prefix in {"", "null"}:
         return ""
-    return redaction.start_of(start) if len(start) >= SHORT_RESULT else redaction.values_of(start)
+    return (
+        redaction.start_of(prefix) if len(prefix) >= SHORT_RESULT else redaction.values_of(prefix)
+    )

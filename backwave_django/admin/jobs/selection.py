@@ -45,10 +45,10 @@ class Portion:
         self.has_more = False
 
     def __iter__(self) -> Iterator[UUID]:
-        end = monotonic() + LONGEST.total_seconds()
+        deadline = monotonic() + LONGEST.total_seconds()
         for number, job_id in enumerate(self._ids):
             ends_batch = number and not number % bounds.MAX_BATCH
-            if number == MAX_AT_ONCE or (ends_batch and monotonic() >= end):
+            if number == MAX_AT_ONCE or (ends_batch and monotonic() >= deadline):
                 self.has_more = True
                 return
             yield job_id
@@ -133,7 +133,8 @@ class JobSelection(Struct, frozen=True, dict=True):
             yield text % {"count": format_number(self.total)}
         if self.total > 1:
             yield ", ".join(
-                f"{name}: {format_number(number)}" for name, number in self._most("wire_name")
+                f"{name}: {format_number(number)}"
+                for name, number in self._most_common_values("wire_name")
             )
 
     def samples(self) -> list[object]:
@@ -143,24 +144,24 @@ class JobSelection(Struct, frozen=True, dict=True):
         from backwave_django.monitor.jobs.details import previews  # noqa: PLC0415
 
         jobs = self.jobs[:MAX_LISTED]
-        found = previews([job.pk for job in jobs]) if self.sees_arguments else {}
+        previews_by_id = previews([job.pk for job in jobs]) if self.sees_arguments else {}
         return [
             format_html(
                 "<code>{}</code> {} ({}) {}",
                 job.pk,
                 job.wire_name,
                 job.get_state_display(),
-                preview_of(found[job.pk][0]) if job.pk in found else "",
+                preview_of(previews_by_id[job.pk][0]) if job.pk in previews_by_id else "",
             )
             for job in jobs
         ]
 
     def queues(self) -> list[str]:
         """Return the queues that have the most of these jobs, up to ``MAX_NAMED``."""
-        return [name for name, _number in self._most("queue")]
+        return [name for name, _number in self._most_common_values("queue")]
 
-    def _most(self, column: str) -> list[tuple[str, int]]:
-        found: Counter[str] = Counter()
+    def _most_common_values(self, column: str) -> list[tuple[str, int]]:
+        counts: Counter[str] = Counter()
         for kind, number in self.kinds.items():
-            found[getattr(kind, column)] += number
-        return found.most_common(MAX_NAMED)
+            counts[getattr(kind, column)] += number
+        return counts.most_common(MAX_NAMED)

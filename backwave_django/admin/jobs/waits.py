@@ -16,21 +16,24 @@ from backwave_django.core.texts import trim
 from backwave_django.jobs.payload.documents import read_json
 
 
-def _awaited(chosen: JobSelection, *kinds: WaitKind) -> list[str]:
-    return [wait.name for wait in monitor.waits_of(chosen.jobs[0]) if wait.kind in kinds]
+def _pending_wait_names(target: JobSelection, *kinds: WaitKind) -> list[str]:
+    return [wait.name for wait in monitor.waits_of(target.jobs[0]) if wait.kind in kinds]
 
 
-def _find(chosen: JobSelection, typed: str, *kinds: WaitKind) -> str:
-    """Return the name of the job's current wait that ``typed`` names, or raise InvalidOption."""
-    names = _awaited(chosen, *kinds)
-    for name in (typed, trim(typed)):
+def _find_pending_wait(target: JobSelection, typed_name: str, *kinds: WaitKind) -> str:
+    """Return the name of the job's pending wait that the user typed.
+
+    Raises ``InvalidOption`` if the job has no such wait.
+    """
+    names = _pending_wait_names(target, *kinds)
+    for name in (typed_name, trim(typed_name)):
         if name in names:
             return name
-    text = _("the job does not wait for “%(name)s” now") % {"name": typed}
+    text = _("the job does not wait for “%(name)s” now") % {"name": typed_name}
     if names:
         text = _("the job does not wait for “%(name)s” now, but for “%(names)s”")
-        text %= {"name": typed, "names": "”, “".join(names)}
-    raise InvalidOption("name", typed, text)
+        text %= {"name": typed_name, "names": "”, “".join(names)}
+    raise InvalidOption("name", typed_name, text)
 
 
 class EventForm(ActionForm):
@@ -43,14 +46,14 @@ class EventForm(ActionForm):
         help_text=gettext_lazy('Optional. JSON, such as true, false, 42 or "a text".'),
     )
 
-    def __init__(self, data: Any, *, target: JobSelection, **about: Any) -> None:
-        super().__init__(data, target=target, **about)
-        if len(names := _awaited(target, WaitKind.EVENT)) > 1:
+    def __init__(self, data: Any, *, target: JobSelection, **kwargs: Any) -> None:
+        super().__init__(data, target=target, **kwargs)
+        if len(names := _pending_wait_names(target, WaitKind.EVENT)) > 1:
             self.fields["name"].widget = forms.Select(choices=[(name, name) for name in names])
 
     def values_of(self, target: JobSelection) -> dict[str, Any]:
         """Return the first event that the job is waiting for, as the initial name."""
-        return {"name": next(iter(_awaited(target, WaitKind.EVENT)), "")}
+        return {"name": next(iter(_pending_wait_names(target, WaitKind.EVENT)), "")}
 
 
 class EndWaitForm(ActionForm):
@@ -58,33 +61,37 @@ class EndWaitForm(ActionForm):
 
     name = forms.CharField(label=gettext_lazy("Wait"), strip=False)
 
-    def __init__(self, data: Any, *, target: JobSelection, **about: Any) -> None:
-        super().__init__(data, target=target, **about)
-        names = _awaited(target, WaitKind.SNOOZE, WaitKind.EVENT)
+    def __init__(self, data: Any, *, target: JobSelection, **kwargs: Any) -> None:
+        super().__init__(data, target=target, **kwargs)
+        names = _pending_wait_names(target, WaitKind.SNOOZE, WaitKind.EVENT)
         self.fields["name"].widget = forms.Select(choices=[(name, name) for name in names])
 
 
-def _send_event(chosen: JobSelection, values: Mapping[str, Any], **by: Any) -> ActionMessage:
-    name = _find(chosen, values["name"], WaitKind.EVENT)
+def _send_event(
+    target: JobSelection, values: Mapping[str, Any], **actor_and_now: Any
+) -> ActionMessage:
+    name = _find_pending_wait(target, values["name"], WaitKind.EVENT)
     value = read_json(values["value"], option="value") if values["value"] else None
-    answer = operations.send_event(chosen.jobs[0].pk, name, value, **by)
-    if not answer.result.changed:
-        return unchanged(answer.detail or _("the job no longer exists"))
+    job_result = operations.send_event(target.jobs[0].pk, name, value, **actor_and_now)
+    if not job_result.result.changed:
+        return unchanged(job_result.detail or _("the job no longer exists"))
     return ActionMessage(_("Sent the event “%(name)s”.") % {"name": name})
 
 
-def _end_wait(chosen: JobSelection, values: Mapping[str, Any], **by: Any) -> ActionMessage:
-    name = _find(chosen, values["name"], WaitKind.SNOOZE, WaitKind.EVENT)
-    answer = operations.end_wait(chosen.jobs[0].pk, name, **by)
-    if not answer.result.changed:
-        return unchanged(answer.detail or _("the job no longer exists"))
+def _end_wait(
+    target: JobSelection, values: Mapping[str, Any], **actor_and_now: Any
+) -> ActionMessage:
+    name = _find_pending_wait(target, values["name"], WaitKind.SNOOZE, WaitKind.EVENT)
+    job_result = operations.end_wait(target.jobs[0].pk, name, **actor_and_now)
+    if not job_result.result.changed:
+        return unchanged(job_result.detail or _("the job no longer exists"))
     return ActionMessage(_("Ended the wait “%(name)s”. The job is due now.") % {"name": name})
 
 
 SEND_EVENT: Final[Action[JobSelection]] = Action(
     name="send_event",
     run=_send_event,
-    applies_to=lambda chosen: bool(_awaited(chosen, WaitKind.EVENT)),
+    applies_to=lambda chosen: bool(_pending_wait_names(chosen, WaitKind.EVENT)),
     permission="send_job_event",
     label=gettext_lazy("Send event"),
     effect=gettext_lazy("The job continues with this value. You cannot send the event again."),
@@ -93,7 +100,7 @@ SEND_EVENT: Final[Action[JobSelection]] = Action(
 END_WAIT: Final[Action[JobSelection]] = Action(
     name="end_wait",
     run=_end_wait,
-    applies_to=lambda chosen: bool(_awaited(chosen, WaitKind.SNOOZE, WaitKind.EVENT)),
+    applies_to=lambda chosen: bool(_pending_wait_names(chosen, WaitKind.SNOOZE, WaitKind.EVENT)),
     permission="end_job_wait",
     label=gettext_lazy("End wait"),
     effect=gettext_lazy(

@@ -20,25 +20,35 @@ if TYPE_CHECKING:
     from django_stubs_ext import StrPromise
 
 
-def _describe_result(answer: ScheduleAnswer, done: StrPromise | str) -> ActionMessage:
-    if answer.result is ActionResult.DONE:
-        return ActionMessage(done % {"schedule": answer.name}, key=answer.name)
-    return unchanged(answer.detail or answer.result)
+def _describe_result(response: ScheduleAnswer, success_text: StrPromise | str) -> ActionMessage:
+    if response.result is ActionResult.DONE:
+        return ActionMessage(success_text % {"schedule": response.name}, key=response.name)
+    return unchanged(response.detail or response.result)
 
 
-def _make_runner(
-    operation: Callable[..., ScheduleAnswer], done: StrPromise
+def _make_action_handler(
+    operation: Callable[..., ScheduleAnswer], success_text: StrPromise
 ) -> Callable[..., ActionMessage]:
-    """Wrap an ``operation`` on a schedule as an admin action's function that reports ``done``."""
+    """Wrap a schedule operation as the handler of an admin action.
 
-    def run(view: monitor.ScheduleView, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
-        return _describe_result(operation(view.schedule.name, **by), done)
+    The handler reports ``success_text`` if the operation succeeds.
+    """
+
+    def run(
+        view: monitor.ScheduleView, _values: Mapping[str, Any], **actor_and_now: Any
+    ) -> ActionMessage:
+        return _describe_result(operation(view.schedule.name, **actor_and_now), success_text)
 
     return run
 
 
-def _save(view: monitor.ScheduleView | None, values: Mapping[str, Any], **by: Any) -> ActionMessage:
-    """Save the schedule form: change the schedule ``view``, or create one if that is ``None``."""
+def _save_schedule(
+    view: monitor.ScheduleView | None, values: Mapping[str, Any], **actor_and_now: Any
+) -> ActionMessage:
+    """Save the schedule form.
+
+    This changes the schedule ``view``, or creates a schedule if ``view`` is ``None``.
+    """
     row = None if view is None else view.schedule
     every = values["every"].strip()
     spec = spec_for_user(
@@ -55,11 +65,13 @@ def _save(view: monitor.ScheduleView | None, values: Mapping[str, Any], **by: An
         catch_up=values["catch_up"],
         no_overlap=values["no_overlap"],
     )
-    if row is None and monitor.schedule_view(spec.name, clock=by["now"]) is not None:
+    if row is None and monitor.schedule_view(spec.name, clock=actor_and_now["now"]) is not None:
         raise InvalidOption("name", spec.name, _("a schedule with this name exists"))
     if row is not None and "arguments" not in values:
         spec = replace(spec, payload=row.payload, payload_version=row.payload_version)
-    return _describe_result(operations.save_schedule(spec, **by), _("Saved schedule %(schedule)s."))
+    return _describe_result(
+        operations.save_schedule(spec, **actor_and_now), _("Saved schedule %(schedule)s.")
+    )
 
 
 def _warn_if_none_schedulable(_view: monitor.ScheduleView | None) -> list[str]:
@@ -75,7 +87,7 @@ ADD: Final[Action[None]] = Action(
     effect=gettext_lazy("The schedule enqueues its first job at its next scheduled time."),
     warnings=_warn_if_none_schedulable,
     form=ScheduleForm,
-    run=_save,
+    run=_save_schedule,
 )
 ACTIONS: Final[tuple[Action[monitor.ScheduleView], ...]] = (
     Action(
@@ -88,7 +100,9 @@ ACTIONS: Final[tuple[Action[monitor.ScheduleView], ...]] = (
         ),
         applies_to=lambda view: view.schedule.enabled and view.schedule.retired_at is None,
         reason_required=True,
-        run=_make_runner(operations.pause_schedule, gettext_lazy("Paused schedule %(schedule)s.")),
+        run=_make_action_handler(
+            operations.pause_schedule, gettext_lazy("Paused schedule %(schedule)s.")
+        ),
     ),
     Action(
         name="resume",
@@ -100,7 +114,7 @@ ACTIONS: Final[tuple[Action[monitor.ScheduleView], ...]] = (
         ),
         applies_to=lambda view: not view.schedule.enabled and view.schedule.retired_at is None,
         reason_required=True,
-        run=_make_runner(
+        run=_make_action_handler(
             operations.resume_schedule, gettext_lazy("Resumed schedule %(schedule)s.")
         ),
     ),
@@ -110,7 +124,7 @@ ACTIONS: Final[tuple[Action[monitor.ScheduleView], ...]] = (
         label=gettext_lazy("Run schedule now"),
         effect=gettext_lazy("The schedule enqueues one job now. Its next runs stay as planned."),
         applies_to=lambda view: view.standing is not monitor.ScheduleStatus.RETIRED,
-        run=_make_runner(
+        run=_make_action_handler(
             operations.trigger_schedule,
             gettext_lazy("Enqueued a job of schedule %(schedule)s."),
         ),
@@ -121,7 +135,7 @@ ACTIONS: Final[tuple[Action[monitor.ScheduleView], ...]] = (
         label=gettext_lazy("Acknowledge skipped run"),
         effect=gettext_lazy("The alert ends. The skipped run gets no job."),
         applies_to=lambda view: view.missed_at is not None,
-        run=_make_runner(
+        run=_make_action_handler(
             operations.acknowledge_schedule,
             gettext_lazy("Acknowledged the skipped run of schedule %(schedule)s."),
         ),
@@ -134,7 +148,7 @@ ACTIONS: Final[tuple[Action[monitor.ScheduleView], ...]] = (
         applies_to=lambda view: not view.of_code,
         warnings=_warn_if_none_schedulable,
         form=ScheduleForm,
-        run=_save,
+        run=_save_schedule,
     ),
     Action(
         name="delete",
@@ -146,7 +160,7 @@ ACTIONS: Final[tuple[Action[monitor.ScheduleView], ...]] = (
             or bool(view.schedule.shape)
             or view.standing is monitor.ScheduleStatus.RETIRED
         ),
-        run=_make_runner(
+        run=_make_action_handler(
             operations.delete_schedule, gettext_lazy("Deleted schedule %(schedule)s.")
         ),
         destructive=True,

@@ -37,25 +37,28 @@ class ScheduleAdmin(OnePageAdmin, ActingAdmin):
         from backwave_django.admin.schedules.pages import row_of  # noqa: PLC0415
 
         row = row_of(target, clock=clock)
-        owner = [IN_CODE] if target.of_code else []
-        return About(target.schedule, [row.badge, f"{row.rule or '-'} · {row.raw}", *owner])
+        code_note = [IN_CODE] if target.of_code else []
+        return About(target.schedule, [row.badge, f"{row.rule or '-'} · {row.raw}", *code_note])
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
-        """Return the template context with a row for each schedule, or for some if too many."""
+        """Return the template context, with a row for each schedule.
+
+        If there are too many schedules, it has only some of them.
+        """
         from backwave_django.admin.display.charts import day_chart  # noqa: PLC0415
         from backwave_django.admin.schedules.pages import row_of  # noqa: PLC0415
         from backwave_django.monitor.schedules import MAX_FURTHER  # noqa: PLC0415
 
-        begin = request.GET.get("from", "").strip()
-        views = monitor.schedule_views(clock=clock, begin=begin)
-        is_part = bool(begin) or (
+        first_name = request.GET.get("from", "").strip()
+        views = monitor.schedule_views(clock=clock, begin=first_name)
+        is_partial_list = bool(first_name) or (
             len(views) >= MAX_FURTHER and self.get_queryset(request)[len(views) :].exists()
         )
         return {
-            "begin": begin,
-            "is_part": is_part,
+            "begin": first_name,
+            "is_part": is_partial_list,
             "rows": [(row_of(view, clock=clock), self.row_url(view.schedule.pk)) for view in views],
-            "chart": None if is_part else day_chart(views, clock=clock),
+            "chart": None if is_partial_list else day_chart(views, clock=clock),
             "may_add": self.has_add_permission(request),
         }
 

@@ -24,7 +24,7 @@ from backwave_django.jobs.payload.codec import decode_call
 from backwave_django.models import Schedule
 
 #: The form's field for each option that an error can name, where the two names differ.
-_FIELDS: Final = {"": "arguments", "job": "arguments", "wire name": "wire_name"}
+_FIELD_BY_OPTION: Final = {"": "arguments", "job": "arguments", "wire name": "wire_name"}
 
 
 class ScheduleForm(ActionForm):
@@ -124,11 +124,14 @@ class ScheduleForm(ActionForm):
         }
 
     def field_of(self, error: UsageError) -> str:
-        """Return the name of the field that an error is about. The default is ``arguments``."""
+        """Return the name of the field that an error is about.
+
+        The default is ``arguments``.
+        """
         if isinstance(error, UnknownJobType):
             return "wire_name"
         option = super().field_of(error)
-        return _FIELDS.get(option, option)
+        return _FIELD_BY_OPTION.get(option, option)
 
     def clean_arguments(self) -> object:
         """Return the arguments with the types that the job function declares."""
@@ -138,23 +141,26 @@ class ScheduleForm(ActionForm):
 
     def clean_queue(self) -> str:
         """Refuse a queue that nothing uses, unless the schedule has it already."""
-        text: str = self.cleaned_data["queue"]
-        if text in {"", self.initial.get("queue")}:
-            return text
+        queue: str = self.cleaned_data["queue"]
+        if queue in {"", self.initial.get("queue")}:
+            return queue
         in_use = monitor.queues_in_use()
-        if found := same_word(text, in_use):
-            return found
+        if known_queue := same_word(queue, in_use):
+            return known_queue
         message = _("No group serves this queue. Use one of: %(queues)s.")
         raise forms.ValidationError(message, params={"queues": ", ".join(sorted(in_use)[:20])})
 
 
 def schedulable_types() -> list[str]:
     """Return the job types that users may schedule."""
-    return [one.wire_name for one in registry.all() if one.schedulable]
+    return [job_type.wire_name for job_type in registry.all() if job_type.schedulable]
 
 
 def arguments_of(row: Schedule) -> object:
-    """Return a schedule's positional arguments as a list, or its keyword arguments as a dict."""
+    """Return a schedule's arguments for the form.
+
+    Positional arguments are returned as a list, and keyword arguments as a dict.
+    """
     try:
         args, kwargs = decode_call(row.payload)
     except ValueError:

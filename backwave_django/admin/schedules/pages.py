@@ -20,7 +20,7 @@ from backwave_django.core.schedules.schedule import SkipReason
 from backwave_django.monitor import ScheduleView, remedies
 from backwave_django.monitor.formats import format_number
 
-_ICONS: Final = {
+_STATUS_BADGES: Final = {
     "active": ("pulse-live", "▶"),
     "paused": ("paused", "‖"),
     "retired": ("retired", "■"),
@@ -28,7 +28,7 @@ _ICONS: Final = {
     "overdue": ("pulse-late", "◐"),
     "failing": ("pulse-halted", "✖"),
 }
-_SKIPPED: Final[dict[str, Promise]] = {
+_SKIP_REASON_LABELS: Final[dict[str, Promise]] = {
     SkipReason.MISSED: gettext_lazy("no pump enqueued it in time"),
     SkipReason.CHANGED: gettext_lazy("the rule was changed while it was due"),
     SkipReason.OVERLAP: gettext_lazy("an earlier job was still running"),
@@ -60,9 +60,9 @@ def row_of(view: ScheduleView, *, clock: datetime) -> ScheduleListRow:
         queue=row.queue,
         rule=view.rule,
         raw=f"{view.raw} {row.timezone}" if row.cron else view.raw,
-        badge=cells.badge(*_ICONS[view.standing], view.label),
-        notes=tuple(_notes(view)),
-        next_at=_both_zones(view.next_at, row.timezone, clock=clock),
+        badge=cells.badge(*_STATUS_BADGES[view.standing], view.label),
+        notes=tuple(_status_notes(view)),
+        next_at=_format_next_run(view.next_at, row.timezone, clock=clock),
         runs=runs_chart(view.runs),
         last=cells.state_badge(view.runs[0].state) if view.runs else cells.NOTHING,
         skipped=_skipped(view),
@@ -71,23 +71,26 @@ def row_of(view: ScheduleView, *, clock: datetime) -> ScheduleListRow:
 
 def page_context(view: ScheduleView, *, clock: datetime, sees_arguments: bool) -> dict[str, Any]:
     """Return the template context of a schedule's page."""
-    row, listed = view.schedule, row_of(view, clock=clock)
-    show = redaction.values_of if sees_arguments else redaction.shape_of
+    row, list_row = view.schedule, row_of(view, clock=clock)
+    render = redaction.values_of if sees_arguments else redaction.shape_of
     return {
-        "row": listed,
+        "row": list_row,
         "view": view,
-        "badge": listed.badge,
-        "facts": tuple(_facts(view, clock)),
+        "badge": list_row.badge,
+        "facts": tuple(_schedule_facts(view, clock)),
         "next_runs": [
-            (cells.instant(run_at, now=clock), *_format_instant(run_at, row.timezone))
+            (
+                cells.instant(run_at, now=clock),
+                *_format_in_schedule_and_user_zones(run_at, row.timezone),
+            )
             for run_at in monitor.next_runs(view, clock=clock)
         ],
-        "arguments": show(row.payload),
+        "arguments": render(row.payload),
         "sees_arguments": sees_arguments,
     }
 
 
-def _notes(view: ScheduleView) -> Iterator[str]:
+def _status_notes(view: ScheduleView) -> Iterator[str]:
     if view.problem:
         yield view.problem
     if view.standing is monitor.ScheduleStatus.PAUSED and view.schedule.enabled:
@@ -104,7 +107,7 @@ def _notes(view: ScheduleView) -> Iterator[str]:
         yield text % {"what": ", ".join(view.drift)}
 
 
-def _facts(view: ScheduleView, clock: datetime) -> Iterator[tuple[str, object]]:
+def _schedule_facts(view: ScheduleView, clock: datetime) -> Iterator[tuple[str, object]]:
     row = view.schedule
     yield _("Rule"), f"{view.rule or '-'} · {view.raw}"
     yield _("Time zone"), row.timezone
@@ -133,26 +136,28 @@ def _skipped(view: ScheduleView) -> str:
     if not row.skipped or row.last_skipped_at is None:
         return cells.NOTHING
     text = ngettext("%(count)s run", "%(count)s runs", row.skipped)
-    why = _SKIPPED.get(row.last_skip_reason or "", "")
-    words = {
+    reason = _SKIP_REASON_LABELS.get(row.last_skip_reason or "", "")
+    params = {
         "count": format_number(row.skipped),
         "at": cells.exact(row.last_skipped_at),
-        "why": why,
+        "why": reason,
     }
-    return (text + _(" (last: %(at)s, %(why)s)")) % words
+    return (text + _(" (last: %(at)s, %(why)s)")) % params
 
 
-def _both_zones(at: datetime | None, zone: str, *, clock: datetime) -> object:
-    if at is None:
+def _format_next_run(moment: datetime | None, zone: str, *, clock: datetime) -> object:
+    if moment is None:
         return cells.NOTHING
-    shown, _here = _format_instant(at, zone)
-    return format_html('{}<div class="bw-note">{}</div>', cells.instant(at, now=clock), shown)
+    in_schedule_zone, _in_user_zone = _format_in_schedule_and_user_zones(moment, zone)
+    return format_html(
+        '{}<div class="bw-note">{}</div>', cells.instant(moment, now=clock), in_schedule_zone
+    )
 
 
-def _format_instant(at: datetime, zone: str) -> tuple[str, str]:
+def _format_in_schedule_and_user_zones(moment: datetime, zone: str) -> tuple[str, str]:
     """Return an instant in the schedule's time zone, and in the user's."""
     try:
-        there = at.astimezone(zone_of(zone))
+        in_schedule_zone = moment.astimezone(zone_of(zone))
     except (InvalidOption, OverflowError):  # a zone, or a date in it, that this machine lacks
-        there = at
-    return f"{there:%Y-%m-%d %H:%M:%S %Z}", cells.exact(at)
+        in_schedule_zone = moment
+    return f"{in_schedule_zone:%Y-%m-%d %H:%M:%S %Z}", cells.exact(moment)
