@@ -1,4 +1,4 @@
-"""Warnings about old forms, and old names for attributes and arguments."""
+"""Deprecation warnings, and deprecated aliases for attributes and keyword arguments."""
 
 from __future__ import annotations
 
@@ -12,27 +12,33 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-def describe(old: str, instead: str) -> str:
-    """Return the sentence that says that ``old`` is deprecated. ``instead`` begins with a verb."""
-    return f"{old} is deprecated: {instead}."
+def describe(old: str, advice: str) -> str:
+    """Return the deprecation message for ``old``.
+
+    ``advice`` says what to do instead, and begins with a verb.
+    """
+    return f"{old} is deprecated: {advice}."
 
 
-def warn(old: str, instead: str) -> None:
+def warn(old: str, advice: str) -> None:
     """Issue a ``DeprecationWarning`` that points to the first caller outside this package."""
     frame, level = sys._getframe(), 1  # noqa: SLF001 - documented
     while frame.f_back and frame.f_globals.get("__name__", "").startswith("backwave_django."):
         frame, level = frame.f_back, level + 1
-    warnings.warn(describe(old, instead), DeprecationWarning, stacklevel=level)
+    warnings.warn(describe(old, advice), DeprecationWarning, stacklevel=level)
 
 
-def old_attribute(old: str, instead: str, read: Callable[[Any], object]) -> Any:
-    """Return a property that warns that an attribute is deprecated, and then calls ``read``."""
+def old_attribute(old: str, advice: str, getter: Callable[[Any], object]) -> Any:
+    """Return a property for a deprecated attribute.
+
+    The property issues a warning, and then returns the result of ``getter``.
+    """
 
     def get(instance: object) -> object:
-        warn(old, instead)
-        return read(instance)
+        warn(old, advice)
+        return getter(instance)
 
-    return property(get, doc=describe(old, instead))
+    return property(get, doc=describe(old, advice))
 
 
 def old_keyword(old: str, *, new: str) -> Callable[[Callable[P, R]], Callable[P, R]]:
@@ -40,13 +46,13 @@ def old_keyword(old: str, *, new: str) -> Callable[[Callable[P, R]], Callable[P,
 
     def decorate(function: Callable[P, R]) -> Callable[P, R]:
         @wraps(function)
-        def call(*args: P.args, **kwargs: P.kwargs) -> R:
+        def wrapper(*args: P.args, **kwargs: P.kwargs) -> R:
             if old in kwargs and new not in kwargs:
                 warn(f"{function.__qualname__}({old}=...)", f"pass {new}=")
                 kwargs[new] = kwargs.pop(old)
             return function(*args, **kwargs)
 
-        vars(call)["old_keyword"] = old
-        return call
+        vars(wrapper)["old_keyword"] = old
+        return wrapper
 
     return decorate

@@ -12,7 +12,10 @@ from backwave_django.core.limits.keys import is_pattern, queue_key, queue_of
 
 @dataclass(frozen=True)
 class SameKey:
-    """A ``by`` function with a constant result, for the deprecated ``Limit("x:*")`` without one."""
+    """A ``by`` function that always returns the same key.
+
+    It supports the deprecated form ``Limit("x:*")``, which has a pattern but no ``by`` function.
+    """
 
     key: str
 
@@ -22,22 +25,25 @@ class SameKey:
 
 
 def translate_limit(key: Any, by: object) -> dict[str, object]:
-    """Convert a deprecated form of ``Limit`` to current field values; ``{}`` if it is current."""
+    """Convert a deprecated form of ``Limit`` to the current field values.
+
+    Returns ``{}`` if the arguments are already in the current form.
+    """
     if by is not None:
         return {}
     if callable(key):
         warn("A function as the key of a Limit", 'use Limit("tenant:*", 2, by=function)')
-        return _fields_for_function(key)
+        return _limit_fields_for_key_function(key)
     if isinstance(key, str) and is_pattern(key):
         warn(f"Limit({key!r}) without by=", "pass by=, or remove the *")
-        return _fields_for_function(SameKey(key))
+        return _limit_fields_for_key_function(SameKey(key))
     if isinstance(key, str) and queue_of(key) is not None:
         warn(f"Limit({key!r})", 'use another key, or set BACKWAVE["LIMITS"] to limit the queue')
         return {"key": literal_key(key)}
     return {}
 
 
-def _fields_for_function(function: Callable[..., object]) -> dict[str, object]:
+def _limit_fields_for_key_function(function: Callable[..., object]) -> dict[str, object]:
     # The function returns the whole key, so only the job type shows which limit applies.
     return {"key": "*", "by": function, "is_by_job_type": True}
 
@@ -48,13 +54,18 @@ def literal_key(key: str) -> str:
 
 
 def old_setter(set_limit: Callable[..., None], name: str) -> Callable[..., None]:
-    """Build the deprecated function ``name``, such as ``rate_queue``, on top of ``set_limit``."""
+    """Build a deprecated function that sets a limit by calling ``set_limit``.
+
+    ``name`` is the name of the function, such as ``rate_queue``.
+    """
     keyword, _, subject = name.partition("_")
 
-    def call(*args: Any, **kwargs: Any) -> None:
+    def deprecated_setter(*args: Any, **kwargs: Any) -> None:
         warn(f"operations.{name}()", "call operations.set_limit()")
-        given = dict(zip((subject, keyword), args, strict=False)) | kwargs
-        key = (queue_key if subject == "queue" else literal_key)(given.pop(subject))
-        set_limit(key, **{"rate" if keyword == "rate" else "number": given.pop(keyword)}, **given)
+        arguments = dict(zip((subject, keyword), args, strict=False)) | kwargs
+        key = (queue_key if subject == "queue" else literal_key)(arguments.pop(subject))
+        set_limit(
+            key, **{"rate" if keyword == "rate" else "number": arguments.pop(keyword)}, **arguments
+        )
 
-    return call
+    return deprecated_setter

@@ -6,10 +6,15 @@ from backwave_django.core.lifecycle.outcomes import Outcome
 
 
 def without_details(outcomes: Sequence[Outcome], *, history: str) -> Sequence[Outcome]:
-    """Return the outcomes without tracebacks. With ``"off"``, they lose their messages too."""
+    """Return the outcomes without the failure details that ``history`` excludes.
+
+    ``"detail"`` keeps everything. Other values remove tracebacks, and ``"off"`` also removes error
+    messages.
+    """
     if history == "detail":
         return outcomes
-    cut = {"traceback": "", **({"message": ""} if history == "off" else {})}
+    blank_fields = {"traceback": "", **({"message": ""} if history == "off" else {})}
     return [
-        each._replace(failure=each.failure and each.failure._replace(**cut)) for each in outcomes
+        outcome._replace(failure=outcome.failure and outcome.failure._replace(**blank_fields))
+        for outcome in outcomes
     ]

@@ -36,14 +36,17 @@ class Api(Struct, frozen=True):
         return f"{self.owner.replace(':', '.')}.{self.name}"
 
     def is_missing(self) -> bool:
-        """Return whether this process has loaded the owner's module, and the name is not there."""
-        module, _, inner = self.owner.partition(":")
+        """Return whether the library no longer has this attribute.
+
+        The result is false if this process has not imported the owner's module.
+        """
+        module, _, owner_name = self.owner.partition(":")
         if (owner := sys.modules.get(module)) is None or self.since_django > django.VERSION[:2]:
             return False
-        return not has_name(getattr(owner, inner, None) if inner else owner, self.name)
+        return not has_name(getattr(owner, owner_name, None) if owner_name else owner, self.name)
 
 
-def _apis(consequence: str, *paths: str) -> Iterator[Api]:
+def _apis_from_paths(consequence: str, *paths: str) -> Iterator[Api]:
     for path in paths:
         owner, _, name = path.rpartition(".")
         yield Api(owner, name, consequence)
@@ -51,7 +54,7 @@ def _apis(consequence: str, *paths: str) -> Iterator[Api]:
 
 #: These tell whether the tasks of an async job are working, or only waiting for each other.
 TASK_STATE: Final = tuple(
-    _apis(
+    _apis_from_paths(
         "async jobs cannot run durable steps concurrently",
         "asyncio:Task._fut_waiter",
         "asyncio:Task._callbacks",
@@ -62,7 +65,7 @@ TASK_STATE: Final = tuple(
 PRIVATE_NAMES: Final = (
     # The standard library
     *TASK_STATE,
-    *_apis(
+    *_apis_from_paths(
         "an asyncio timeout around a durable wait is ignored instead of refused",
         "asyncio:BaseEventLoop._scheduled",
         "asyncio:TimerHandle._callback",
@@ -70,33 +73,37 @@ PRIVATE_NAMES: Final = (
         "asyncio:Timeout._task",
         "asyncio.tasks._release_waiter",
     ),
-    *_apis("mail with MIME attachments cannot be enqueued", "email.message:Message._payload"),
-    *_apis(
+    *_apis_from_paths(
+        "mail with MIME attachments cannot be enqueued", "email.message:Message._payload"
+    ),
+    *_apis_from_paths(
         "importing an unknown name from backwave_django gives no advice",
         "importlib._bootstrap._handle_fromlist",
     ),
-    *_apis(
+    *_apis_from_paths(
         "forked processes may keep the connections of Celery's result backend",
         "multiprocessing.util._run_after_forkers",
     ),
-    *_apis(
+    *_apis_from_paths(
         "an HTTPError may not be saved with a remembered call",
         "tempfile:_TemporaryFileWrapper._closer",
     ),
-    *_apis(
+    *_apis_from_paths(
         "jobs in a web process cannot use thread pools while it exits", "threading._register_atexit"
     ),
     # Django and asgiref
-    *_apis(
+    *_apis_from_paths(
         "the transaction of a TestCase counts as one of the project's",
         "django.db.transaction:Atomic._from_testcase",
     ),
-    *_apis("ctx.chunks() fails for querysets", "django.db.models:QuerySet._iterable_class"),
-    *_apis(
+    *_apis_from_paths(
+        "ctx.chunks() fails for querysets", "django.db.models:QuerySet._iterable_class"
+    ),
+    *_apis_from_paths(
         "any thread may use an async job's connection",
         "django.db.backends.base.base:BaseDatabaseWrapper._thread_ident",
     ),
-    *_apis(
+    *_apis_from_paths(
         "runpumps behaves as it does under call_command()",
         "django.core.management:BaseCommand._called_from_command_line",
     ),
@@ -106,22 +113,22 @@ PRIVATE_NAMES: Final = (
         "mail that names its own connection may not be stored",
         since_django=(6, 1),
     ),
-    *_apis(
+    *_apis_from_paths(
         "mail cannot be enqueued for the SMTP backend",
         "django.core.mail.backends.smtp:EmailBackend._send",
     ),
-    *_apis(
+    *_apis_from_paths(
         "the results of Django's tasks have no return value",
         "django.tasks.base:TaskResult._return_value",
         "django_tasks.base:TaskResult._return_value",
     ),
-    *_apis(
+    *_apis_from_paths(
         "async jobs use ThreadSensitiveContext(executor)",
         "asgiref.sync:SyncToAsync.context_to_thread_executor",
         "asgiref.sync:SyncToAsync.thread_sensitive_context",
     ),
     # PostgreSQL
-    *_apis(
+    *_apis_from_paths(
         "each attempt opens new connections",
         "django.db.backends.postgresql.base:DatabaseWrapper._configure_connection",
         "psycopg:Connection._autocommit",
@@ -129,20 +136,20 @@ PRIVATE_NAMES: Final = (
         "psycopg:Connection._notice_handlers",
         "psycopg.generators.execute",
     ),
-    *_apis("only TCP notices a server that hangs", "psycopg:Connection.wait"),
+    *_apis_from_paths("only TCP notices a server that hangs", "psycopg:Connection.wait"),
     # Celery and Kombu
-    *_apis(
+    *_apis_from_paths(
         "Celery's tasks cannot be loaded",
         "celery._state._get_active_apps",
         "celery.app.base:Celery._fixups",
         "celery.app.task:Task._get_exec_options",
     ),
-    *_apis(
+    *_apis_from_paths(
         "Celery's tasks that are revoked or lost get no result",
         "celery.worker.request:Request._announce_revoked",
         "celery.worker.request:Request._context",
     ),
-    *_apis(
+    *_apis_from_paths(
         "the backwave:// result backend does not work",
         "celery.backends.base:Backend._call_task_errbacks",
         "celery.backends.base:Backend._ensure_not_eager",
@@ -150,7 +157,7 @@ PRIVATE_NAMES: Final = (
         "celery.backends.base:KeyValueStoreBackend._store_result",
         "celery.result:AsyncResult._maybe_set_cache",
     ),
-    *_apis(
+    *_apis_from_paths(
         "the backwave:// broker does not work",
         "kombu.transport.virtual:Channel._delete",
         "kombu.transport.virtual:Channel._get",
@@ -161,7 +168,7 @@ PRIVATE_NAMES: Final = (
         "kombu.transport.virtual:Transport._deliver",
     ),
     # Optional integrations
-    *_apis(
+    *_apis_from_paths(
         "Anymail checks a message only when it is sent",
         "anymail.backends.base:AnymailBaseBackend._send",
     ),
@@ -170,45 +177,51 @@ PRIVATE_NAMES: Final = (
 #: What Backwave replaces for the whole process. Objects that it creates itself are not listed.
 PATCHES: Final = (
     # In pumps and the test harness
-    *_apis(
+    *_apis_from_paths(
         "attempts do not keep INFO lines",
         "logging:Logger.isEnabledFor",
         "logging:Logger.handle",
     ),
-    *_apis("each attempt opens new connections", "django.db:connections.create_connection"),
+    *_apis_from_paths(
+        "each attempt opens new connections", "django.db:connections.create_connection"
+    ),
     # While the test harness is open
-    *_apis("the test harness cannot set the time", "django.utils.timezone.datetime"),
+    *_apis_from_paths("the test harness cannot set the time", "django.utils.timezone.datetime"),
     # While ``migrate`` runs
-    *_apis(
+    *_apis_from_paths(
         "Backwave's migrations are not applied first",
         "django.db.migrations.graph:MigrationGraph.leaf_nodes",
     ),
     # With django-tenants
-    *_apis(
+    *_apis_from_paths(
         "on_commit callbacks may run in another tenant",
         "django.db.backends.base.base:BaseDatabaseWrapper.on_commit",
         "django.db.backends.base.base:BaseDatabaseWrapper.run_and_clear_commit_hooks",
     ),
-    *_apis(
+    *_apis_from_paths(
         "jobs may see the content types of another tenant",
         "django.contrib.contenttypes.models:ContentTypeManager._cache",
     ),
     # With Celery
-    *_apis("the arguments of Celery's tasks may appear in logs", "celery.app.amqp.saferepr"),
-    *_apis("a chord may read its results from a replica", "django.db:router.routers"),
-    *_apis(
+    *_apis_from_paths(
+        "the arguments of Celery's tasks may appear in logs", "celery.app.amqp.saferepr"
+    ),
+    *_apis_from_paths("a chord may read its results from a replica", "django.db:router.routers"),
+    *_apis_from_paths(
         "Celery's commands do not set Django up, and celery worker is not refused",
         "click:Command.callback",
     ),
-    *_apis("Celery sets Django up a second time", "celery.fixups.django:DjangoFixup.worker_fixup"),
-    *_apis(
+    *_apis_from_paths(
+        "Celery sets Django up a second time", "celery.fixups.django:DjangoFixup.worker_fixup"
+    ),
+    *_apis_from_paths(
         "Celery's tasks cannot run",
         "celery.app.task:Task.run",
         "celery.app.task:Task.__call__",
         "celery.app.task:Task.on_replace",
         "celery.app.task:Task.signature_from_request",
     ),
-    *_apis(
+    *_apis_from_paths(
         "Celery's results cannot be stored or read",
         "celery.backends.base:BaseBackend.get_task_meta",
         "celery.backends.base:BaseBackend.iter_native",
@@ -223,15 +236,16 @@ PATCHES: Final = (
 
 
 def has_name(owner: object, name: str) -> bool:
-    """Return whether ``owner`` has an attribute, or is a class whose methods use one of that name.
+    """Return whether ``owner`` or its instances have the attribute ``name``.
 
-    The second case finds the attributes of instances without creating one.
+    A class also counts if one of its methods uses that name. This finds instance attributes without
+    creating an instance.
     """
     if hasattr(owner, name):
         return True
-    members = (each for base in getattr(owner, "__mro__", ()) for each in vars(base).values())
-    methods = (inspect.unwrap(each) for each in members if inspect.isfunction(each))
-    return any(name in each.__code__.co_names for each in methods if inspect.isfunction(each))
+    members = (member for base in getattr(owner, "__mro__", ()) for member in vars(base).values())
+    methods = (inspect.unwrap(member) for member in members if inspect.isfunction(member))
+    return any(name in member.__code__.co_names for member in methods if inspect.isfunction(member))
 
 
 @cache
@@ -245,7 +259,10 @@ def find_missing(apis: tuple[Api, ...]) -> tuple[str, ...]:
 
 
 def log_missing() -> None:
-    """Log a warning, once per process, for each private name or patched name that is missing."""
+    """Log a warning for each private or patched name that is missing.
+
+    Each warning is logged once per process.
+    """
     for message in find_missing(PRIVATE_NAMES + PATCHES):
         warn_once("%s", message, logger="backwave.pump")
 

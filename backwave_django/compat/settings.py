@@ -18,21 +18,25 @@ from backwave_django.core.settings.validators import (
 )
 
 
-def _read_url(value: object, where: str) -> str:
-    url = text(maximum=10_000)(value, where)
+def _parse_postgresql_url(value: object, setting_name: str) -> str:
+    url = text(maximum=10_000)(value, setting_name)
     if re.match(r"(?!postgres(ql)?://)[\w+.-]+://", url):
-        raise InvalidOption(where, "***", "must begin with postgresql://")
+        raise InvalidOption(setting_name, "***", "must begin with postgresql://")
     return url
 
 
-#: Each key with its reader, the field of ``Config`` that keeps its purpose, and what to do instead.
+#: Each key with its parser, the field of ``Config`` that keeps its purpose, and what to do instead.
 _KEYS: Final[dict[str, tuple[Reader[Any], str, str]]] = {
     "POOLER": (
         optional(one_of("transaction")),
         "pooler",
         'set "DISABLE_SERVER_SIDE_CURSORS": True in DATABASES',
     ),
-    "DIRECT_URL": (optional(_read_url), "direct_url", 'set BACKWAVE["DIRECT_DATABASE"]'),
+    "DIRECT_URL": (
+        optional(_parse_postgresql_url),
+        "direct_url",
+        'set BACKWAVE["DIRECT_DATABASE"]',
+    ),
     "HISTORY": (
         one_of("off", "outcomes", "detail"),
         "history",
@@ -50,48 +54,63 @@ class Translation(Struct):
     deprecated: list[tuple[str, str]] = field(default_factory=list)
 
 
-def translate(given: object) -> Translation:
-    """Translate the deprecated keys in ``given``. Raises ``InvalidOption`` for an invalid value."""
-    if not isinstance(given, Mapping):
-        return Translation(given)
-    found = Translation(dict(given))
-    for key, (read, name, instead) in _KEYS.items():
-        if key in given:
-            found.fields[name] = read(found.settings.pop(key), f'BACKWAVE["{key}"]')
-            found.deprecated.append((f'BACKWAVE["{key}"]', instead))
-    if "SCHEDULES" in given:
-        _translate_schedules(found.settings.pop("SCHEDULES"), found)
-    if isinstance(groups := given.get("GROUPS"), Mapping):
-        found.settings["GROUPS"] = {
-            name: _translate_group(name, group, found) for name, group in groups.items()
+def translate(raw_settings: object) -> Translation:
+    """Translate the deprecated keys in ``raw_settings`` to their current form.
+
+    Raises ``InvalidOption`` for an invalid value.
+    """
+    if not isinstance(raw_settings, Mapping):
+        return Translation(raw_settings)
+    translation = Translation(dict(raw_settings))
+    for key, (parse, field_name, advice) in _KEYS.items():
+        if key in raw_settings:
+            translation.fields[field_name] = parse(
+                translation.settings.pop(key), f'BACKWAVE["{key}"]'
+            )
+            translation.deprecated.append((f'BACKWAVE["{key}"]', advice))
+    if "SCHEDULES" in raw_settings:
+        _translate_schedules(translation.settings.pop("SCHEDULES"), translation)
+    if isinstance(groups := raw_settings.get("GROUPS"), Mapping):
+        translation.settings["GROUPS"] = {
+            field_name: _translate_group(field_name, group, translation)
+            for field_name, group in groups.items()
         }
-    return found
+    return translation
 
 
-def _translate_schedules(given: object, found: Translation) -> None:
-    where = 'BACKWAVE["SCHEDULES"]'
-    if not isinstance(given, Mapping) or given.keys() - {"OWNER", "RELEASE"}:
-        raise refusal(where, given, 'a dict with "OWNER", "RELEASE" or both')
-    if "OWNER" in given:
-        owner = found.settings.setdefault("SCHEDULE_OWNER", given["OWNER"])
-        if owner != given["OWNER"]:
-            raise InvalidOption(where, given, "remove it, because SCHEDULE_OWNER differs")
+def _translate_schedules(raw_value: object, translation: Translation) -> None:
+    setting_name = 'BACKWAVE["SCHEDULES"]'
+    if not isinstance(raw_value, Mapping) or raw_value.keys() - {"OWNER", "RELEASE"}:
+        raise refusal(setting_name, raw_value, 'a dict with "OWNER", "RELEASE" or both')
+    if "OWNER" in raw_value:
+        owner = translation.settings.setdefault("SCHEDULE_OWNER", raw_value["OWNER"])
+        if owner != raw_value["OWNER"]:
+            raise InvalidOption(
+                setting_name, raw_value, "remove it, because SCHEDULE_OWNER differs"
+            )
     release = optional(whole(minimum=0, maximum=2**63 - 1))(
-        given.get("RELEASE"), f'{where}["RELEASE"]'
+        raw_value.get("RELEASE"), f'{setting_name}["RELEASE"]'
     )
-    found.fields["schedule_release"] = release
-    found.deprecated.append((where, 'set BACKWAVE["SCHEDULE_OWNER"], and migrate with new code'))
+    translation.fields["schedule_release"] = release
+    translation.deprecated.append(
+        (setting_name, 'set BACKWAVE["SCHEDULE_OWNER"], and migrate with new code')
+    )
 
 
-def _translate_group(name: object, given: object, found: Translation) -> object:
-    if not isinstance(given, Mapping):
-        return given
-    group, where = dict(given), f'BACKWAVE["GROUPS"]["{name}"]'
+def _translate_group(name: object, raw_group: object, translation: Translation) -> object:
+    if not isinstance(raw_group, Mapping):
+        return raw_group
+    group, setting_name = dict(raw_group), f'BACKWAVE["GROUPS"]["{name}"]'
     if "PURGE" in group:
-        if not flag(group.pop("PURGE"), f'{where}["PURGE"]'):
-            found.fields["without_purge"] = (*found.fields.get("without_purge", ()), name)
-        found.deprecated.append((f'{where}["PURGE"]', "set RETENTION to keep jobs for longer"))
+        if not flag(group.pop("PURGE"), f'{setting_name}["PURGE"]'):
+            translation.fields["without_purge"] = (
+                *translation.fields.get("without_purge", ()),
+                name,
+            )
+        translation.deprecated.append(
+            (f'{setting_name}["PURGE"]', "set RETENTION to keep jobs for longer")
+        )
     if group.get("CONNECTIONS") == "reuse":
         group["CONNECTIONS"] = "fresh"
-        found.deprecated.append((f'{where}["CONNECTIONS"] = "reuse"', "remove it"))
+        translation.deprecated.append((f'{setting_name}["CONNECTIONS"] = "reuse"', "remove it"))
     return group

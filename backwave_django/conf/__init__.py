@@ -27,42 +27,47 @@ _TOP: Final = Place("BACKWAVE", check="E001")
 
 def get_config() -> Config:
     """Return the settings. Raises ``ConfigurationError`` that lists every problem."""
-    config, found = _load()
+    config, errors = _load_config()
     if config is None:
-        raise ConfigurationError("\n".join(f"{each.text} {each.hint}" for each in found))
+        raise ConfigurationError("\n".join(f"{problem.text} {problem.hint}" for problem in errors))
     return config
 
 
 def problems() -> tuple[Problem, ...]:
     """Return the invalid values in ``settings.BACKWAVE``, each with a hint."""
-    return _load()[1]
+    return _load_config()[1]
 
 
 @cache
-def _load() -> tuple[Config | None, tuple[Problem, ...]]:
+def _load_config() -> tuple[Config | None, tuple[Problem, ...]]:
     return read(getattr(settings, "BACKWAVE", {}))
 
 
 @receiver(setting_changed)
-def _clear_cache(*, setting: str, **_kwargs: object) -> None:
+def _clear_config_cache(*, setting: str, **_kwargs: object) -> None:
     if setting in {"BACKWAVE", "DATABASES"}:
-        _load.cache_clear()
+        _load_config.cache_clear()
 
 
 def read(given: object) -> tuple[Config | None, tuple[Problem, ...]]:
-    """Parse a ``BACKWAVE`` dict. Return ``(config, ())``, or ``(None, problems)`` if invalid."""
+    """Parse a ``BACKWAVE`` dict.
+
+    Returns ``(config, ())`` if it is valid, and ``(None, problems)`` otherwise.
+    """
     reader = Reader(Config)
     try:
-        old = translate(given)
+        translation = translate(given)
     except InvalidOption as error:
         reader.refuse(error, Place(error.option, check=_TOP.check))
         return None, tuple(reader.problems)
-    for form in old.deprecated:
-        warn(*form)
-    config = reader.section(Config, old.settings, _TOP, defaults={})
+    for deprecation in translation.deprecated:
+        warn(*deprecation)
+    config = reader.section(Config, translation.settings, _TOP, defaults={})
     if config is None:
         return None, tuple(reader.problems)
-    config = replace(config, deprecated=tuple(old.deprecated), **old.fields)
+    config = replace(config, deprecated=tuple(translation.deprecated), **translation.fields)
     groups = {name: replace(group, name=name) for name, group in config.groups.items()}
-    own = ((group.queues, group.retention) for group in groups.values())
-    return replace(config, groups=groups, retention=config.retention.with_groups(own)), ()
+    group_retentions = ((group.queues, group.retention) for group in groups.values())
+    return replace(
+        config, groups=groups, retention=config.retention.with_groups(group_retentions)
+    ), ()

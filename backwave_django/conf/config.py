@@ -43,11 +43,11 @@ def _alias(value: object, name: str) -> str:
 
 def _options(value: object, name: str) -> Mapping[str, object]:
     if isinstance(value, Mapping):
-        return {str(option).strip().lower(): each for option, each in value.items()}
+        return {str(option).strip().lower(): option_value for option, option_value in value.items()}
     raise refusal(name, value, 'a dict of options, such as {"timeout": 60}')
 
 
-def _functions(value: object, name: str) -> tuple[DottedPath, DottedPath]:
+def _parse_read_and_apply_paths(value: object, name: str) -> tuple[DottedPath, DottedPath]:
     match value:
         case [read, apply]:
             return dotted_path(read, name), dotted_path(apply, name)
@@ -55,7 +55,7 @@ def _functions(value: object, name: str) -> tuple[DottedPath, DottedPath]:
             raise refusal(name, value, "two dotted paths: one that reads, and one that applies")
 
 
-class _Key(bytes):
+class _RedactedKey(bytes):
     """An encryption key whose value never appears in messages or error reports."""
 
     def __repr__(self) -> str:
@@ -65,18 +65,22 @@ class _Key(bytes):
 
 
 def _keys(value: object, name: str) -> tuple[bytes, ...]:
-    listed = [*filter(None, value.split(","))] if isinstance(value, str) else value
-    if isinstance(listed, list | tuple):
-        given = (
-            each.encode(errors="replace") if isinstance(each, str) else each for each in listed
+    items = [*filter(None, value.split(","))] if isinstance(value, str) else value
+    if isinstance(items, list | tuple):
+        encoded_keys = (
+            item.encode(errors="replace") if isinstance(item, str) else item for item in items
         )
-        keys = tuple(_Key(each.strip() if isinstance(each, bytes) else b"") for each in given)
+        keys = tuple(
+            _RedactedKey(item.strip() if isinstance(item, bytes) else b"") for item in encoded_keys
+        )
         if all(re.fullmatch(rb"[\w+/-]{43}=", key) for key in keys):
             return keys
-    raise refusal(name, _Key(), "a list of keys from cryptography.fernet.Fernet.generate_key()")
+    raise refusal(
+        name, _RedactedKey(), "a list of keys from cryptography.fernet.Fernet.generate_key()"
+    )
 
 
-def _recipient(value: object, name: str) -> str:
+def _parse_alert_recipient(value: object, name: str) -> str:
     if isinstance(value, str) and same_word(value, [ADMINS]):
         return ADMINS
     if isinstance(value, str) and "." in value and "@" not in value:
@@ -84,10 +88,12 @@ def _recipient(value: object, name: str) -> str:
     raise refusal(name, value, '"admins" or the dotted path of a function')
 
 
-def _argument_names(value: object, name: str) -> tuple[str, ...]:
+def _parse_argument_names(value: object, name: str) -> tuple[str, ...]:
     if isinstance(value, list | tuple) and all(
-        isinstance(each, str) and re.fullmatch(r"[\w .-]+", each) and any(map(str.isalnum, each))
-        for each in value
+        isinstance(argument, str)
+        and re.fullmatch(r"[\w .-]+", argument)
+        and any(map(str.isalnum, argument))
+        for argument in value
     ):
         return tuple(value)
     raise refusal(name, value, 'a list of argument names without wildcards, such as ["iban"]')
@@ -98,10 +104,10 @@ class MaskSettings(Section):
     """The exceptions to the rule by which the admin masks arguments."""
 
     hide: tuple[str, ...] = setting(
-        _argument_names, (), meaning="Names to mask too, also as a part of a longer name."
+        _parse_argument_names, (), meaning="Names to mask too, also as a part of a longer name."
     )
     show: tuple[str, ...] = setting(
-        _argument_names, (), meaning="Whole names that are never masked."
+        _parse_argument_names, (), meaning="Whole names that are never masked."
     )
 
 
@@ -211,7 +217,11 @@ class Config(StoreSettings, JobDefaults):
         "decorator.",
     )
     carry: Mapping[str, tuple[DottedPath, DottedPath]] = setting(
-        by_name(_functions, named=text(maximum=100), example='{"tenant": ("a.read", "a.apply")}'),
+        by_name(
+            _parse_read_and_apply_paths,
+            named=text(maximum=100),
+            example='{"tenant": ("a.read", "a.apply")}',
+        ),
         {},
         check="E051",
         meaning="[Values that follow a job](../how-to/integrate/carry-context.md), by name: the "
@@ -232,7 +242,7 @@ class Config(StoreSettings, JobDefaults):
         "[admin's masks](../how-to/operate/use-the-admin.md#masked-arguments).",
     )
     alerts: str | None = setting(
-        optional(_recipient),
+        optional(_parse_alert_recipient),
         None,
         check="E053",
         meaning='Who [hears of problems](../how-to/operate/monitor.md#alerts): `"admins"`, '
@@ -301,11 +311,14 @@ class Config(StoreSettings, JobDefaults):
         return frozenset(queue for group in self.groups.values() for queue in group.queues)
 
     def group(self, name: str) -> GroupSettings:
-        """Return the group ``name``. Raises ``ConfigurationError`` that lists the groups."""
-        found = self.groups.get(name)
-        if found is None:
+        """Return the settings of the worker group ``name``.
+
+        If there is no such group, raises a ``ConfigurationError`` that lists the existing ones.
+        """
+        group_settings = self.groups.get(name)
+        if group_settings is None:
             raise ConfigurationError(
                 f"There is no group {name!r}.",
                 f'BACKWAVE["GROUPS"] has: {", ".join(sorted(self.groups))}.',
             )
-        return found
+        return group_settings

@@ -1,4 +1,4 @@
-"""Readers of the settings for single queues: their limits, windows and waits."""
+"""Parsers for the per-queue settings: ``LIMITS``, ``WINDOWS`` and ``MAX_WAIT``."""
 
 from collections.abc import Mapping
 from datetime import timedelta
@@ -14,20 +14,20 @@ from backwave_django.core.settings.validators import by_name, duration, flag, re
 
 #: Stands for all queues that ``MAX_WAIT`` does not name.
 ANY_QUEUE: Final = "*"
-_WAIT: Final = duration(minimum=ABOVE_ZERO)
-_NUMBER: Final = whole(minimum=0, maximum=MAX_CAP)
-_QUEUE: Final = text(maximum=MAX_QUEUE_CHARS)
+_parse_wait_duration: Final = duration(minimum=ABOVE_ZERO)
+_parse_concurrency: Final = whole(minimum=0, maximum=MAX_CAP)
+_parse_queue_name: Final = text(maximum=MAX_QUEUE_CHARS)
 
 
-def _window(value: object, name: str) -> str:
+def _parse_window(value: object, name: str) -> str:
     try:
         return str(Window.parse(value))
     except InvalidOption as error:
         raise InvalidOption(name, value, error.hint) from None
 
 
-def _rate(limit: Mapping[str, object], name: str) -> Rate | None:
-    """Read the keys ``RATE`` and ``STRICT`` of one queue's limit."""
+def _parse_rate(limit: Mapping[str, object], name: str) -> Rate | None:
+    """Parse the ``RATE`` and ``STRICT`` keys of one queue's limit."""
     strict_name = f'{name}["STRICT"]'
     strict = flag(limit["STRICT"], strict_name) if "STRICT" in limit else None
     if "RATE" not in limit:
@@ -43,29 +43,38 @@ def _rate(limit: Mapping[str, object], name: str) -> Rate | None:
     return rate
 
 
-def _cap(value: object, name: str) -> Cap:
+def _parse_queue_limit(value: object, name: str) -> Cap:
     if isinstance(value, Cap):
         return value
     if not isinstance(value, Mapping):
-        return Cap(_NUMBER(value, name))
-    cap = Cap(
-        _NUMBER(value["LIMIT"], f'{name}["LIMIT"]') if "LIMIT" in value else None,
-        _rate(value, name),
+        return Cap(_parse_concurrency(value, name))
+    limit = Cap(
+        _parse_concurrency(value["LIMIT"], f'{name}["LIMIT"]') if "LIMIT" in value else None,
+        _parse_rate(value, name),
     )
-    if cap == UNLIMITED or not value.keys() <= {"LIMIT", "RATE", "STRICT"}:
-        valid = 'a number, or a dict of "LIMIT", "RATE" or both, and optionally "STRICT"'
-        raise refusal(name, value, valid)
-    return cap
+    if limit == UNLIMITED or not value.keys() <= {"LIMIT", "RATE", "STRICT"}:
+        expected = 'a number, or a dict of "LIMIT", "RATE" or both, and optionally "STRICT"'
+        raise refusal(name, value, expected)
+    return limit
 
 
 def waits(value: object, name: str) -> Mapping[str, timedelta]:
-    """Read ``MAX_WAIT``, which is one duration for all queues, or a dict of durations by queue."""
+    """Parse the ``MAX_WAIT`` setting.
+
+    Its value is either one duration for all queues, or a dict of durations by queue.
+    """
     if isinstance(value, Mapping):
-        return by_name(_WAIT, named=_QUEUE, example='{"mail": "5m"}')(value, name)
-    return {} if value is None else {ANY_QUEUE: _WAIT(value, name)}
+        return by_name(_parse_wait_duration, named=_parse_queue_name, example='{"mail": "5m"}')(
+            value, name
+        )
+    return {} if value is None else {ANY_QUEUE: _parse_wait_duration(value, name)}
 
 
-windows: Final = by_name(_window, named=_QUEUE, example='{"reports": "20:00-06:00 Europe/Zurich"}')
+windows: Final = by_name(
+    _parse_window, named=_parse_queue_name, example='{"reports": "20:00-06:00 Europe/Zurich"}'
+)
 limits: Final = by_name(
-    _cap, named=_QUEUE, example='{"mail": 20, "crawl": {"LIMIT": 5, "RATE": "10/second"}}'
+    _parse_queue_limit,
+    named=_parse_queue_name,
+    example='{"mail": 20, "crawl": {"LIMIT": 5, "RATE": "10/second"}}',
 )

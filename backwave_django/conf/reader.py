@@ -18,7 +18,7 @@ from backwave_django.core.settings.fields import Nested, NestedByName, Section, 
 S = TypeVar("S", bound=Section)
 
 #: Users sometimes set a database's URL or settings instead of its alias.
-_SECRET: Final = re.compile(r"://|@|password", re.IGNORECASE)
+_MAY_CONTAIN_PASSWORD: Final = re.compile(r"://|@|password", re.IGNORECASE)
 
 
 class Problem(Struct, frozen=True):
@@ -30,7 +30,10 @@ class Problem(Struct, frozen=True):
 
 
 class Place(Struct, frozen=True):
-    """Where a value is, such as ``BACKWAVE["MAIL"]``, and the ID of the check that reports it."""
+    """The path of a setting, and the ID of the system check that reports its errors.
+
+    An example of a path is ``BACKWAVE["MAIL"]``.
+    """
 
     name: str
     check: str
@@ -45,120 +48,161 @@ class Place(Struct, frozen=True):
 
 
 class Reader:
-    """Validates the dicts in ``BACKWAVE``. It collects errors in ``problems`` and raises none."""
+    """A validator for the dicts in ``BACKWAVE``.
 
-    def __init__(self, top: type[Section]) -> None:
-        self._top = top
+    It collects errors in ``problems`` instead of raising them.
+    """
+
+    def __init__(self, root_section: type[Section]) -> None:
+        self._root_section = root_section
         self.problems: list[Problem] = []
 
     def section(
-        self, section: type[S], given: object, place: Place, *, defaults: Mapping[str, object]
+        self,
+        section: type[S],
+        raw_values: object,
+        location: Place,
+        *,
+        defaults: Mapping[str, object],
     ) -> S | None:
-        """Build the settings class ``section`` from the dict ``given``, or return ``None``.
+        """Build the settings class ``section`` from the dict ``raw_values``.
 
-        ``None`` means that a value is invalid. Missing values come from ``defaults``, by attribute,
-        or otherwise from the declaration.
+        Returns ``None`` if a value is invalid. A missing value comes from ``defaults``, by
+        attribute name, or otherwise from the setting's declaration.
         """
-        ready = section.standing_for(given)
-        if ready is not None:
-            return ready
-        if not isinstance(given, Mapping):
-            self._note(place, given, "Set a dict.")
+        prebuilt = section.standing_for(raw_values)
+        if prebuilt is not None:
+            return prebuilt
+        if not isinstance(raw_values, Mapping):
+            self._add_problem(location, raw_values, "Set a dict.")
             return None
-        before = len(self.problems)
-        self._refuse_unknown(given, place, sorted(each.key for each in settings_of(section)))
-        values = self._values(section, given, place, defaults)
-        if len(self.problems) > before:
+        problems_before = len(self.problems)
+        self._report_unknown_keys(
+            raw_values, location, sorted(setting.key for setting in settings_of(section))
+        )
+        values = self._values(section, raw_values, location, defaults)
+        if len(self.problems) > problems_before:
             return None
         try:
             return section(**values)
         except InvalidOption as error:  # a value that conflicts with another one
-            each = next(each for each in settings_of(section) if each.attribute == error.option)
-            self.refuse(error, place.below(each))
+            setting = next(
+                setting for setting in settings_of(section) if setting.attribute == error.option
+            )
+            self.refuse(error, location.below(setting))
             return None
 
     def _values(
         self,
         section: type[Section],
-        given: Mapping[object, object],
-        place: Place,
+        raw_values: Mapping[object, object],
+        location: Place,
         defaults: Mapping[str, object],
     ) -> dict[str, object]:
-        """Return the valid settings in ``given`` by attribute name, and record the invalid ones."""
+        """Return the valid settings in ``raw_values``, by attribute name.
+
+        The invalid ones are added to ``problems``.
+        """
         declared = settings_of(section)
         values = {
-            each.attribute: defaults[each.attribute]
-            for each in declared
-            if each.attribute in defaults
+            setting.attribute: defaults[setting.attribute]
+            for setting in declared
+            if setting.attribute in defaults
         }
         # Named sections inherit missing values from the other settings, so they are read last.
-        for each in sorted(declared, key=lambda each: isinstance(each.read, NestedByName)):
-            if each.key in given or isinstance(each.read, NestedByName):
-                before = len(self.problems)
-                value = given.get(each.key, each.default)
-                values[each.attribute] = self._value(each, value, place.below(each), values)
-                if len(self.problems) > before:
-                    del values[each.attribute]
+        for setting in sorted(declared, key=lambda setting: isinstance(setting.read, NestedByName)):
+            if setting.key in raw_values or isinstance(setting.read, NestedByName):
+                problems_before = len(self.problems)
+                value = raw_values.get(setting.key, setting.default)
+                values[setting.attribute] = self._value(
+                    setting, value, location.below(setting), values
+                )
+                if len(self.problems) > problems_before:
+                    del values[setting.attribute]
         return values
 
     def _value(
-        self, setting: Setting, given: object, place: Place, others: Mapping[str, object]
+        self,
+        setting: Setting,
+        raw_value: object,
+        location: Place,
+        sibling_values: Mapping[str, object],
     ) -> object:
-        """Validate one setting and return its value, or record the problem and return ``None``."""
+        """Validate one setting and return its value.
+
+        If the value is invalid, this records the problem and returns ``None``.
+        """
         if isinstance(setting.read, Nested):
-            default = others.get(setting.attribute) or setting.default
+            default = sibling_values.get(setting.attribute) or setting.default
             assert isinstance(default, Section)
-            return self.section(setting.read.section, given, place, defaults=default.values())
-        if given is None and setting.is_derived:
+            return self.section(
+                setting.read.section, raw_value, location, defaults=default.values()
+            )
+        if raw_value is None and setting.is_derived:
             return None
         try:
-            value = setting.read(given, place.name)
+            value = setting.read(raw_value, location.name)
         except InvalidOption as error:
-            self.refuse(error, replace(place, name=error.option))
+            self.refuse(error, replace(location, name=error.option))
             return None
         if not isinstance(setting.read, NestedByName):
             return value
         section = setting.read.section
         return {
-            name: self.section(section, each, place.named(name), defaults=others)
-            for name, each in value.items()
+            name: self.section(section, raw_section, location.named(name), defaults=sibling_values)
+            for name, raw_section in value.items()
         }
 
-    def _refuse_unknown(
-        self, given: Mapping[object, object], place: Place, valid: Sequence[str]
+    def _report_unknown_keys(
+        self, raw_values: Mapping[object, object], location: Place, valid_keys: Sequence[str]
     ) -> None:
-        for key in given:
-            if key not in valid:
-                text = f"{place.name} has no setting {key!r}."
-                advice = f"{self._next_step(str(key), valid)} Valid settings: {', '.join(valid)}."
-                self.problems.append(Problem(place.check, text, advice.strip()))
+        for key in raw_values:
+            if key not in valid_keys:
+                text = f"{location.name} has no setting {key!r}."
+                advice = (
+                    f"{self._advice_for_unknown_key(str(key), valid_keys)} "
+                    f"Valid settings: {', '.join(valid_keys)}."
+                )
+                self.problems.append(Problem(location.check, text, advice.strip()))
 
-    def _next_step(self, key: str, valid: Sequence[str]) -> str:
+    def _advice_for_unknown_key(self, key: str, valid_keys: Sequence[str]) -> str:
         """Return advice on where an unknown key belongs or what replaces it, or ``""``."""
         name = key.upper().removeprefix("CELERY_")
-        if name in valid:
+        if name in valid_keys:
             return f"Use {name!r}."
-        homes = (f"Set it under {home}." for home in _homes(name, self._top, "BACKWAVE"))
-        return habits.advice_for(name, habits.SETTINGS) or next(homes, "")
+        suggestions = (
+            f"Set it under {path}."
+            for path in _find_paths_accepting_key(name, self._root_section, "BACKWAVE")
+        )
+        return habits.advice_for(name, habits.SETTINGS) or next(suggestions, "")
 
-    def refuse(self, error: InvalidOption, place: Place) -> None:
+    def refuse(self, error: InvalidOption, location: Place) -> None:
         """Add an invalid value to ``problems``, with the hint of ``error``."""
-        valid = error.hint.removeprefix("must be ")
-        advice = f"Set {valid}." if valid != error.hint else f"{valid[0].upper()}{valid[1:]}."
-        self._note(place, error.value, advice)
+        expected = error.hint.removeprefix("must be ")
+        advice = (
+            f"Set {expected}."
+            if expected != error.hint
+            else f"{expected[0].upper()}{expected[1:]}."
+        )
+        self._add_problem(location, error.value, advice)
 
-    def _note(self, place: Place, value: object, advice: str) -> None:
-        shown = in_words(value) if isinstance(value, timedelta) else repr(value)
-        if _SECRET.search(shown):
-            shown = "not valid, and not shown because it may contain a password"
-        self.problems.append(Problem(place.check, f"{place.name} is {shown}.", advice))
+    def _add_problem(self, location: Place, value: object, advice: str) -> None:
+        description = in_words(value) if isinstance(value, timedelta) else repr(value)
+        if _MAY_CONTAIN_PASSWORD.search(description):
+            description = "not valid, and not shown because it may contain a password"
+        self.problems.append(Problem(location.check, f"{location.name} is {description}.", advice))
 
 
-def _homes(key: str, section: type[Section], path: str) -> Iterator[str]:
-    """Yield each place in ``BACKWAVE`` where the setting ``key`` is valid, outer ones first."""
-    if any(each.key == key for each in settings_of(section)):
+def _find_paths_accepting_key(key: str, section: type[Section], path: str) -> Iterator[str]:
+    """Yield the path of each section of ``BACKWAVE`` that accepts ``key``.
+
+    Outer sections come first.
+    """
+    if any(setting.key == key for setting in settings_of(section)):
         yield path
-    for each in settings_of(section):
-        if isinstance(each.read, Nested | NestedByName):
-            name = '["default"]' if isinstance(each.read, NestedByName) else ""
-            yield from _homes(key, each.read.section, f'{path}["{each.key}"]{name}')
+    for setting in settings_of(section):
+        if isinstance(setting.read, Nested | NestedByName):
+            name = '["default"]' if isinstance(setting.read, NestedByName) else ""
+            yield from _find_paths_accepting_key(
+                key, setting.read.section, f'{path}["{setting.key}"]{name}'
+            )

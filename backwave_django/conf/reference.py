@@ -15,31 +15,43 @@ from backwave_django.core.settings.fields import (
     settings_of,
 )
 
-_LINK: Final = re.compile(r"\[([^]]*)\]\([^)]*\)")
-_ASIDE: Final = re.compile(rf" \({_LINK.pattern}\)")
-_WIDTH: Final = 80
-_GAP: Final = " " * 6
+_MARKDOWN_LINK: Final = re.compile(r"\[([^]]*)\]\([^)]*\)")
+_PARENTHESIZED_LINK: Final = re.compile(rf" \({_MARKDOWN_LINK.pattern}\)")
+_HELP_WIDTH: Final = 80
+_HELP_INDENT: Final = " " * 6
 
 
 def listing(section: type[Section], *, around: type[Section] | None = None) -> str:
-    """Return the settings of a class, with defaults and meanings, as text for ``--help``."""
+    """Format the settings of a section for ``--help``.
+
+    Each setting is listed with its default and its description.
+    """
     lines: list[str] = []
-    for each, value in defaults_of(section, around):
-        lines.append(f"  {each.key} (default: {_plain(value)})")
-        lines += wrap(_plain(each.meaning), _WIDTH, initial_indent=_GAP, subsequent_indent=_GAP)
+    for setting, default in defaults_of(section, around):
+        lines.append(f"  {setting.key} (default: {_strip_markdown(default)})")
+        lines += wrap(
+            _strip_markdown(setting.meaning),
+            _HELP_WIDTH,
+            initial_indent=_HELP_INDENT,
+            subsequent_indent=_HELP_INDENT,
+        )
     return "\n".join(lines)
 
 
 def defaults_of(
     section: type[Section], around: type[Section] | None
 ) -> Iterator[tuple[Setting, str]]:
-    """Yield each setting of a section with its default as text, sorted by key.
+    """Yield each setting of a section with its formatted default, sorted by key.
 
-    If the enclosing section ``around`` has the same setting, the default is that section's value.
+    If the enclosing section ``around`` has the same setting, the default is that
+    section's value.
     """
-    shared = {each.key for each in settings_of(around)} if around else set()
-    for each in sorted(settings_of(section), key=attrgetter("key")):
-        yield each, "the project's" if each.key in shared else _format_default(each.default)
+    inherited_keys = {setting.key for setting in settings_of(around)} if around else set()
+    for setting in sorted(settings_of(section), key=attrgetter("key")):
+        yield (
+            setting,
+            "the project's" if setting.key in inherited_keys else _format_default(setting.default),
+        )
 
 
 def _format_default(value: object) -> str:
@@ -54,5 +66,5 @@ def _format_default(value: object) -> str:
             return f"`{format_value(value)}`"
 
 
-def _plain(markdown: str) -> str:
-    return _LINK.sub(r"\1", _ASIDE.sub("", markdown)).replace("`", "")
+def _strip_markdown(markdown: str) -> str:
+    return _MARKDOWN_LINK.sub(r"\1", _PARENTHESIZED_LINK.sub("", markdown)).replace("`", "")

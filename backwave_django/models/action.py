@@ -1,4 +1,4 @@
-"""The operator log."""
+"""The audit log of operator actions."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -12,7 +12,7 @@ from django.utils.translation import gettext_lazy as _
 from backwave_django.models.shapes import ObjectField, PartlyIndexed
 
 
-class _NoneIfDeleted(ForwardManyToOneDescriptor):  # type: ignore[type-arg]  # generic in stubs only
+class _NoneIfDeletedDescriptor(ForwardManyToOneDescriptor):  # type: ignore[type-arg]  # generic in stubs only
     def get_object(self, instance: models.Model) -> Any:
         try:
             return super().get_object(instance)
@@ -20,13 +20,19 @@ class _NoneIfDeleted(ForwardManyToOneDescriptor):  # type: ignore[type-arg]  # g
             return None
 
 
-class _UserKey(models.ForeignKey):
-    """A foreign key that reads as ``None`` if its user was deleted, so that ``dumpdata`` works."""
+class _DeletableUserForeignKey(models.ForeignKey):
+    """A foreign key that reads as ``None`` if its user was deleted.
 
-    forward_related_accessor_class = _NoneIfDeleted
+    Without this, ``dumpdata`` would fail.
+    """
+
+    forward_related_accessor_class = _NoneIfDeletedDescriptor
 
     def deconstruct(self) -> tuple[str, str, Sequence[Any], dict[str, Any]]:
-        """Describe this field to migrations as a plain ``ForeignKey``, to keep our code out."""
+        """Describe this field as a plain ``ForeignKey``.
+
+        That way, migrations do not import Backwave's code.
+        """
         name, _path, args, kwargs = super().deconstruct()
         return name, "django.db.models.ForeignKey", args, kwargs
 
@@ -44,7 +50,7 @@ class OperatorAction(PartlyIndexed):
     id = models.BigAutoField(primary_key=True)
     at = models.DateTimeField(_("when"))
     actor_name = models.CharField(_("who"), max_length=150)
-    actor = _UserKey(
+    actor = _DeletableUserForeignKey(
         settings.AUTH_USER_MODEL,
         verbose_name=_("user"),
         null=True,

@@ -1,4 +1,4 @@
-"""How many attempts ended, for metrics and charts: rows outlive the jobs they count."""
+"""Attempt counts for metrics and charts. The rows outlive the jobs that they count."""
 
 from django.db import models
 from django.utils.translation import gettext_lazy as _
@@ -32,7 +32,10 @@ class AttemptCount(models.Model):
 
 
 class JobType(AttemptCount):
-    """A proxy model that gives job types an admin page. Its primary key holds the wire name."""
+    """A proxy model that gives job types an admin page.
+
+    Its primary key holds the job name.
+    """
 
     class Meta:
         proxy = True

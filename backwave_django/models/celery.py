@@ -6,7 +6,7 @@ from django.db import models
 class CeleryValue(models.Model):
     """A Celery task's encoded result, or a marker such as a revocation, stored under a name.
 
-    Nothing replaces a value that ``is_final``. Without ``expires_at``, it is kept for ever.
+    Nothing replaces a value that ``is_final``. Without ``expires_at``, it is kept forever.
     """
 
     name = models.CharField(max_length=255, primary_key=True)

@@ -8,9 +8,9 @@ class Checkpoint(models.Model):
     """One value that a job has saved: its position, which has no name, or the result of a step.
 
     ``value`` is JSON from the payload codec, written by ``version`` of the job type in the run
-    ``run``. ``saves`` counts the writes, so that a write is not repeated when the answer to its
-    commit is lost. No index has a column that changes, because a position is written after every
-    chunk.
+    ``run``. ``saves`` counts the writes, so that a write is not repeated when the response to
+    its commit is lost. No index has a column that changes, because a position is written after
+    every chunk.
     """
 
     id = models.BigAutoField(primary_key=True)

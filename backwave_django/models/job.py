@@ -20,8 +20,8 @@ class Job(PartlyIndexed):
     claim order. ``unique_live`` repeats ``unique_key`` in the newest unfinished job with that key.
     A unique index, or a lock on MySQL, keeps this column unique.
 
-    ``payload`` and ``output`` are JSON texts of the payload codec. They are not ``jsonb``, which
-    would turn ``-0.0`` into ``0`` and change the order of keys. ``fingerprint`` and
+    ``payload`` and ``output`` are JSON strings from the payload codec. They are not ``jsonb``,
+    which would turn ``-0.0`` into ``0`` and change the order of keys. ``fingerprint`` and
     ``failed_at`` say how and when the last attempt failed; NULL: it did not. ``lost`` and
     ``crashed`` count deaths of its process in a row.
 

@@ -7,7 +7,10 @@ from backwave_django.models.shapes import NamesField, ObjectField
 
 
 class Pump(models.Model):
-    """One pump, running or ended. ``seen_at`` is its last heartbeat, on the database's clock."""
+    """One pump, running or ended.
+
+    ``seen_at`` is the time of its last heartbeat, on the database's clock.
+    """
 
     id = models.UUIDField(primary_key=True, editable=False)
     group = models.CharField(_("group"), max_length=100)

@@ -136,7 +136,10 @@ class Bucket(models.Model):
 
 
 class Hold(models.Model):
-    """A hold on a limit key: none of its jobs starts before ``until``. ``job_id`` requested it."""
+    """A hold on a limit key, which keeps its jobs from starting before ``until``.
+
+    ``job_id`` is the job that requested the hold.
+    """
 
     key = models.CharField(max_length=200, primary_key=True)
     until = models.DateTimeField()

@@ -11,7 +11,7 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.models.shapes import ObjectField, PartlyIndexed
 
-_ANY_INSTANT = datetime(2024, 1, 1, tzinfo=UTC)
+_ARBITRARY_ANCHOR_TIME = datetime(2024, 1, 1, tzinfo=UTC)
 
 
 class Schedule(PartlyIndexed):
@@ -87,11 +87,14 @@ class Schedule(PartlyIndexed):
         return self.name
 
     def clean(self) -> None:
-        """Raise ``ValidationError`` for an invalid rule, by field. ``save`` does not call this."""
+        """Raise ``ValidationError``, keyed by field, if the rule is invalid.
+
+        ``save`` does not call this.
+        """
         try:
             Rule(
                 cron=self.cron, every_seconds=self.every_seconds, timezone=self.timezone
-            ).timetable(anchor=_ANY_INSTANT)
+            ).timetable(anchor=_ARBITRARY_ANCHOR_TIME)
         except InvalidOption as error:
-            named = {"every": "every_seconds"}.get(error.option, error.option)
-            raise ValidationError({named: error.hint}) from None
+            field_name = {"every": "every_seconds"}.get(error.option, error.option)
+            raise ValidationError({field_name: error.hint}) from None

@@ -15,45 +15,54 @@ from django.db.models.expressions import Col, Expression
 from backwave_django.core.texts import names_in, object_in
 
 
-class _ShapedField(models.JSONField):
-    """A JSON column whose values pass through ``shape`` when read. Nested values are unchecked."""
+class _CoercingJSONField(models.JSONField):
+    """A JSON column whose value is coerced to the expected type when it is read.
 
-    shape: Callable[[object], Any]
+    ``coerce`` does the conversion. Nested values are not checked.
+    """
+
+    coerce: Callable[[object], Any]
 
     def from_db_value(
         self, value: str | None, expression: Expression, connection: BaseDatabaseWrapper
     ) -> Any:
         """Return the stored JSON, or an empty dict or list if it has the wrong type."""
-        found = super().from_db_value(value, expression, connection)
-        return type(self).shape(found) if isinstance(expression, Col) else found
+        decoded = super().from_db_value(value, expression, connection)
+        return type(self).coerce(decoded) if isinstance(expression, Col) else decoded
 
     def deconstruct(self) -> tuple[str, str, Sequence[Any], dict[str, Any]]:
-        """Describe this field to migrations as a plain ``JSONField``, to keep our code out."""
+        """Describe this field as a plain ``JSONField``.
+
+        That way, migrations do not import Backwave's code.
+        """
         name, _path, args, kwargs = super().deconstruct()
         return name, "django.db.models.JSONField", args, kwargs
 
 
-class ObjectField(_ShapedField):
+class ObjectField(_CoercingJSONField):
     """A JSON column that always reads as a dict."""
 
-    shape = staticmethod(object_in)
+    coerce = staticmethod(object_in)
 
 
-class NamesField(_ShapedField):
+class NamesField(_CoercingJSONField):
     """A JSON column that always reads as a list of names."""
 
-    shape = staticmethod(names_in)
+    coerce = staticmethod(names_in)
 
 
 class PartlyIndexed(models.Model):
-    """A model with partial indexes. On MySQL, which has none, a migration creates substitutes."""
+    """A base class for models with partial indexes.
+
+    MySQL has no partial indexes, so a migration creates substitutes there.
+    """
 
     class Meta:
         abstract = True
 
     @classmethod
     def check(cls, **kwargs: Any) -> list[CheckMessage]:
-        """Run Django's model checks, but drop the warnings about unsupported partial indexes."""
+        """Run Django's model checks, without the warnings about partial indexes."""
         ignored = {"models.W036", "models.W037"}
         return [message for message in super().check(**kwargs) if message.id not in ignored]
 
@@ -61,7 +70,7 @@ class PartlyIndexed(models.Model):
 class PartialUnique(models.UniqueConstraint):
     """A conditional unique constraint that MySQL can skip on a model with database defaults.
 
-    If such a table is made without migrations, Django would send the text "None" to MySQL as SQL.
+    If such a table is made without migrations, Django would send the string "None" to MySQL as SQL.
     """
 
     def create_sql(self, model: Any, schema_editor: Any) -> Any:
@@ -69,6 +78,9 @@ class PartialUnique(models.UniqueConstraint):
         return super().create_sql(model, schema_editor) or "DO 0"
 
     def deconstruct(self) -> tuple[str, Sequence[Any], dict[str, Any]]:
-        """Describe this to migrations as a plain ``UniqueConstraint``, to keep our code out."""
+        """Describe this constraint as a plain ``UniqueConstraint``.
+
+        That way, migrations do not import Backwave's code.
+        """
         _path, args, kwargs = super().deconstruct()
         return "django.db.models.UniqueConstraint", args, kwargs

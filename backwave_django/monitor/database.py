@@ -25,21 +25,21 @@ T = TypeVar("T")
 #: The errors of a database that is down or too slow.
 NO_ANSWER: Final = (DatabaseError, StoreError, StatementTimeout)
 TIMEOUT_SECONDS: Final = 3
-_READ_ONLY: Final = {
+_SELECT_IS_READ_ONLY: Final = {
     "postgresql": "SELECT pg_is_in_recovery()"
     " OR current_setting('default_transaction_read_only')::boolean",
     "mysql": "SELECT CONCAT(@@global.read_only) NOT IN ('0', 'OFF')",
     "sqlite": "PRAGMA query_only",
 }
 # Only privileged users see a standby's sync_state. Backups and logical replicas never take over.
-_ASYNCHRONOUS: Final = """
+_SELECT_ASYNCHRONOUS_STANDBYS: Final = """
 SELECT 1 FROM pg_stat_replication r
 WHERE r.application_name !~ '^(pg_basebackup|pg_receivewal|barman)' AND NOT EXISTS (
     SELECT 1 FROM pg_replication_slots s WHERE s.active_pid = r.pid AND s.slot_type = 'logical')
   AND (current_setting('synchronous_standby_names') = ''
     OR current_setting('synchronous_commit') IN ('off', 'local'))
 """
-_CONNECTION_LIMIT: Final = """
+_SELECT_CONNECTION_LIMIT: Final = """
 SELECT 'max_connections', current_setting('max_connections')::int
   - current_setting('superuser_reserved_connections')::int
 UNION ALL SELECT 'the role''s CONNECTION LIMIT', rolconnlimit FROM pg_roles
@@ -49,7 +49,7 @@ UNION ALL SELECT 'the database''s CONNECTION LIMIT', datconnlimit FROM pg_databa
 ORDER BY 2 LIMIT 1
 """
 # Without pg_read_all_stats, the times of other roles' sessions are NULL, but their xmin is not.
-_OLDEST_SNAPSHOT: Final = """
+_SELECT_OLDEST_SNAPSHOT: Final = """
 SELECT pid, usename, application_name, clock_timestamp() - xact_start,
   GREATEST(age(backend_xmin), age(backend_xid))
 FROM pg_stat_activity
@@ -60,14 +60,20 @@ ORDER BY 5 DESC, 4 DESC NULLS LAST LIMIT 1
 
 
 class ConnectionLimit(NamedTuple):
-    """How many ``connections`` the server allows, and the ``name`` of the limit that says so."""
+    """A limit on the number of database connections.
+
+    ``name`` says which of the server's limits it is.
+    """
 
     name: str
     connections: int
 
 
 class Snapshot(NamedTuple):
-    """A session's open transaction. ``later_writes`` counts the write transactions since then."""
+    """The open transaction of a database session.
+
+    ``later_writes`` counts the write transactions since it began.
+    """
 
     pid: int
     role: str
@@ -79,8 +85,8 @@ class Snapshot(NamedTuple):
 @contextmanager
 def statement_timeout() -> Iterator[None]:
     """Cancel read statements after ``TIMEOUT_SECONDS``, and raise ``StatementTimeout``."""
-    here = connection()
-    with load_database(here.alias).time_limit(here, seconds=TIMEOUT_SECONDS):
+    db_connection = connection()
+    with load_database(db_connection.alias).time_limit(db_connection, seconds=TIMEOUT_SECONDS):
         yield
 
 
@@ -90,34 +96,37 @@ def read_in_time(read: Callable[[datetime], T]) -> T:
     A frozen or unreachable server cannot cancel a statement, so ``read`` runs on another thread.
     That thread has ``TIMEOUT_SECONDS`` to read the clock, and three times as long for ``read``.
     """
-    answered = threading.Event()
+    has_responded = threading.Event()
     result: Future[T] = Future()
 
-    def limited() -> T:
+    def read_with_statement_timeout() -> T:
         with statement_timeout():
             clock = database_clock()
-            answered.set()
+            has_responded.set()
             return read(clock)
 
-    def on_own_connection() -> None:
-        own = connection()
-        options = {**load_database(own.alias).timeouts, **own.settings_dict["OPTIONS"]}
-        own.settings_dict = {**own.settings_dict, "OPTIONS": options}
+    def read_on_new_connection() -> None:
+        thread_connection = connection()
+        options = {
+            **load_database(thread_connection.alias).timeouts,
+            **thread_connection.settings_dict["OPTIONS"],
+        }
+        thread_connection.settings_dict = {**thread_connection.settings_dict, "OPTIONS": options}
         try:
             try:
-                value = limited()
+                value = read_with_statement_timeout()
             finally:
                 connections.close_all()
             result.set_result(value)
         except Exception as error:
             result.set_exception(error)
-        answered.set()
+        has_responded.set()
 
     # Another connection would not see the rows of this transaction, or of a database in memory.
     if connection().in_atomic_block or connection().vendor == "sqlite":
-        return limited()
-    threading.Thread(target=copy_context().run, args=[on_own_connection], daemon=True).start()
-    if answered.wait(TIMEOUT_SECONDS) and wait([result], 3 * TIMEOUT_SECONDS).done:
+        return read_with_statement_timeout()
+    threading.Thread(target=copy_context().run, args=[read_on_new_connection], daemon=True).start()
+    if has_responded.wait(TIMEOUT_SECONDS) and wait([result], 3 * TIMEOUT_SECONDS).done:
         return result.result()
     raise StatementTimeout(TIMEOUT_SECONDS)
 
@@ -129,25 +138,27 @@ def connection() -> BaseDatabaseWrapper:
 
 def is_read_only() -> bool:
     """Return whether the server refuses writes, as a replica does."""
-    return _ask(_READ_ONLY[connection().vendor])
+    return _fetch_boolean(_SELECT_IS_READ_ONLY[connection().vendor])
 
 
 def has_asynchronous_standby() -> bool:
     """Return whether PostgreSQL has a standby, and confirms commits without waiting for one."""
-    return connection().vendor == "postgresql" and _ask(_ASYNCHRONOUS)
+    return connection().vendor == "postgresql" and _fetch_boolean(_SELECT_ASYNCHRONOUS_STANDBYS)
 
 
 def find_connection_limit() -> ConnectionLimit | None:
     """Return PostgreSQL's lowest limit on the connections of this role to this database."""
-    return next((ConnectionLimit(*row) for row in _read_postgresql(_CONNECTION_LIMIT)), None)
+    return next(
+        (ConnectionLimit(*row) for row in _fetch_if_postgresql(_SELECT_CONNECTION_LIMIT)), None
+    )
 
 
 def find_oldest_snapshot() -> Snapshot | None:
     """Return the PostgreSQL session with the oldest transaction that keeps dead rows alive."""
-    return next((Snapshot(*row) for row in _read_postgresql(_OLDEST_SNAPSHOT)), None)
+    return next((Snapshot(*row) for row in _fetch_if_postgresql(_SELECT_OLDEST_SNAPSHOT)), None)
 
 
-def _read_postgresql(query: str) -> list[tuple[Any, ...]]:
+def _fetch_if_postgresql(query: str) -> list[tuple[Any, ...]]:
     if connection().vendor != "postgresql":
         return []
     with connection().cursor() as cursor:
@@ -155,10 +166,10 @@ def _read_postgresql(query: str) -> list[tuple[Any, ...]]:
         return list(cursor.fetchall())
 
 
-def _ask(question: str) -> bool:
+def _fetch_boolean(query: str) -> bool:
     with connection().cursor() as cursor:
-        cursor.execute(question)
-        return any(answer for (answer,) in cursor.fetchall())
+        cursor.execute(query)
+        return any(value for (value,) in cursor.fetchall())
 
 
 @returns_connection

@@ -1,7 +1,7 @@
 """Failures: the jobs of each type whose last attempt failed in the same way.
 
-The queries read an index that has only failing jobs, and count up to ``CAP`` jobs of each failure.
-So their cost does not depend on the number of successful jobs.
+The queries read an index that has only failing jobs, and count up to ``CAP`` jobs of each
+failure. So their cost does not depend on the number of successful jobs.
 """
 
 from collections import defaultdict
@@ -29,13 +29,13 @@ MAX_GROUPS: Final = 200
 #: The maximum number of messages that are shown of one failure.
 MAX_MESSAGES: Final = 5
 #: The maximum number of tracebacks that are read for one message.
-_SAMPLES: Final = 10
+_MAX_SAMPLE_TRACEBACKS: Final = 10
 #: How far back ``FailureRow.hours`` goes.
 HOURS: Final = 24
 #: The number of jobs that a trial requeues first, to see whether the rest would succeed.
 TRIAL: Final = 10
 #: The maximum number of recent actions on many jobs that are searched for a trial.
-_MAX_ACTIONS: Final = 50
+_MAX_BULK_ACTIONS_SEARCHED: Final = 50
 
 
 class FailureRow(NamedTuple):
@@ -65,18 +65,21 @@ class FailureRow(NamedTuple):
 
     @property
     def came_back(self) -> bool:
-        """Whether the failure returned after it had stopped, and nobody has acknowledged that."""
+        """Whether the failure has recurred after stopping, and is still unacknowledged."""
         return self.back_at is not None and not self.is_acknowledged
 
     @property
     def is_acknowledged(self) -> bool:
         """Whether an operator has acknowledged the failure, and it has not come back since."""
-        at, back_at = self.acknowledged_at, self.back_at
-        return at is not None and (back_at is None or back_at <= at)
+        acknowledged_at, back_at = self.acknowledged_at, self.back_at
+        return acknowledged_at is not None and (back_at is None or back_at <= acknowledged_at)
 
 
 class Sample(NamedTuple):
-    """One failed attempt as an example of a failure. Its message and traceback are sensitive."""
+    """One failed attempt, as an example of a failure.
+
+    Its message and traceback are sensitive.
+    """
 
     id: int
     job_id: UUID
@@ -105,7 +108,7 @@ class FailureMessage(NamedTuple):
         return self.dead + self.retrying
 
 
-class _Said(NamedTuple):
+class _JobErrorMessage(NamedTuple):
     """The error message of one job's last failed attempt."""
 
     failure: int
@@ -115,7 +118,10 @@ class _Said(NamedTuple):
 
 
 class Trial(NamedTuple):
-    """The results of a trial, in which an operator requeued only the first jobs of a failure."""
+    """The results of a trial requeue.
+
+    In a trial, an operator requeues only the first few jobs of a failure.
+    """
 
     at: datetime
     actor_name: str
@@ -132,8 +138,11 @@ class Trial(NamedTuple):
         return self.succeeded + self.failed + self.waiting
 
 
-class _Part(NamedTuple):
-    """Counts of the jobs with one failure (type and fingerprint) that last failed in one hour."""
+class _HourlyFailureCounts(NamedTuple):
+    """Counts of the jobs of one failure group that last failed in the same hour.
+
+    A failure group is a job type and a fingerprint.
+    """
 
     failure: int
     hour: int
@@ -144,80 +153,94 @@ class _Part(NamedTuple):
 
 
 # The conditions repeat those of the partial index exactly, because SQLite requires that.
-_SAME_FAILURE: Final = (
+_SAME_FAILURE_CONDITION: Final = (
     "j.wire_name = f.wire_name AND j.fingerprint = f.fingerprint AND j.state IN {may_fail}"
 )
-_JOBS: Final = "{job} j{index:backwave_job_failing}"
+_JOB_TABLE_WITH_FAILING_INDEX: Final = "{job} j{index:backwave_job_failing}"
 # A subquery and not EXISTS, which the planner would answer by reading the whole index.
-_GROUPS: Final = f"""
-FROM {{failure}} f WHERE (SELECT j.id FROM {_JOBS} WHERE {_SAME_FAILURE} LIMIT 1) IS NOT NULL
+_FROM_RECENT_FAILURE_GROUPS: Final = f"""
+FROM {{failure}} f WHERE (SELECT j.id FROM {_JOB_TABLE_WITH_FAILING_INDEX} \
+WHERE {_SAME_FAILURE_CONDITION} LIMIT 1) IS NOT NULL
 ORDER BY f.last_at DESC LIMIT {MAX_GROUPS}"""  # noqa: S608 - constants
-_NEWEST: Final = f"""
-SELECT j.state, j.failed_at FROM {_JOBS} WHERE {_SAME_FAILURE}
+_SELECT_NEWEST_FAILING_JOBS: Final = f"""
+SELECT j.state, j.failed_at FROM {_JOB_TABLE_WITH_FAILING_INDEX} WHERE {_SAME_FAILURE_CONDITION}
 ORDER BY j.failed_at DESC LIMIT {CAP + 1}"""  # noqa: S608 - constants
-_COUNTS: Final = """count(*) AS number,
+_COUNT_COLUMNS: Final = """count(*) AS number,
   sum(CASE WHEN n.state IN ('dead_lettered', 'quarantined') THEN 1 ELSE 0 END) AS dead,
   sum(CASE WHEN n.state = 'quarantined' THEN 1 ELSE 0 END) AS quarantined,
   max(n.failed_at) AS last_at"""
-_NAMES: Final = Statement("SELECT f.id, f.wire_name, f.fingerprint" + _GROUPS)
-_OF_ONE: Final = _NEWEST.replace("f.wire_name", "%(wire_name)s").replace(
-    "f.fingerprint", "%(print)s"
+_SELECT_FAILURE_GROUP_KEYS: Final = Statement(
+    "SELECT f.id, f.wire_name, f.fingerprint" + _FROM_RECENT_FAILURE_GROUPS
 )
-_PARTS_OF_EACH: Final = for_each(
+_SELECT_NEWEST_JOBS_OF_GROUP: Final = _SELECT_NEWEST_FAILING_JOBS.replace(
+    "f.wire_name", "%(wire_name)s"
+).replace("f.fingerprint", "%(print)s")
+_SELECT_HOURLY_COUNTS_PER_GROUP: Final = for_each(
     "groups",
     f"""
-SELECT %(id)s AS failure, {{hours_since:n.failed_at}} AS hour, {_COUNTS}
-FROM ({_OF_ONE}) n GROUP BY 2
+SELECT %(id)s AS failure, {{hours_since:n.failed_at}} AS hour, {_COUNT_COLUMNS}
+FROM ({_SELECT_NEWEST_JOBS_OF_GROUP}) n GROUP BY 2
 """,  # noqa: S608 - constants
-    _Part,
+    _HourlyFailureCounts,
     fields=("id", "wire_name", "print"),
 )
 
 
-def _parts_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[_Part]:
-    return _PARTS_OF_EACH(executor, {**parameters, "groups": executor.fetch(_NAMES, {})})
+def _fetch_hourly_counts_stepwise(
+    executor: Executor, parameters: Mapping[str, Any]
+) -> list[_HourlyFailureCounts]:
+    return _SELECT_HOURLY_COUNTS_PER_GROUP(
+        executor, {**parameters, "groups": executor.fetch(_SELECT_FAILURE_GROUP_KEYS, {})}
+    )
 
 
 PARTS: Final = Statement(
     f"""
-SELECT f.id AS failure, p.* FROM (SELECT f.* {_GROUPS}) f CROSS JOIN LATERAL (
-  SELECT {{hours_since:n.failed_at}} AS hour, {_COUNTS}
-  FROM ({_NEWEST}) n GROUP BY {{hours_since:n.failed_at}}) p
+SELECT f.id AS failure, p.* FROM (SELECT f.* {_FROM_RECENT_FAILURE_GROUPS}) f CROSS JOIN LATERAL (
+  SELECT {{hours_since:n.failed_at}} AS hour, {_COUNT_COLUMNS}
+  FROM ({_SELECT_NEWEST_FAILING_JOBS}) n GROUP BY {{hours_since:n.failed_at}}) p
 """,  # noqa: S608 - constants
-    _Part,
+    _HourlyFailureCounts,
     without_lateral=f"""
 WITH f AS MATERIALIZED (
   SELECT f.id, f.wire_name, f.fingerprint,
-    (SELECT min(n.failed_at) FROM ({_NEWEST}) n) AS since {_GROUPS})
-SELECT f.id AS failure, {{hours_since:n.failed_at}} AS hour, {_COUNTS}
-FROM f JOIN {{job}} n ON {_SAME_FAILURE.replace("j.", "n.")} AND n.failed_at >= f.since
+    (SELECT min(n.failed_at) FROM ({_SELECT_NEWEST_FAILING_JOBS}) n) AS since \
+{_FROM_RECENT_FAILURE_GROUPS})
+SELECT f.id AS failure, {{hours_since:n.failed_at}} AS hour, {_COUNT_COLUMNS}
+FROM f JOIN {{job}} n ON {_SAME_FAILURE_CONDITION.replace("j.", "n.")} AND n.failed_at >= f.since
 GROUP BY f.id, {{hours_since:n.failed_at}}
 """,  # noqa: S608 - constants
-    stepwise=_parts_in_steps,
+    stepwise=_fetch_hourly_counts_stepwise,
 )
-_LAST_JOBS: Final = f"""
-SELECT j.id FROM {_JOBS} WHERE {_SAME_FAILURE} ORDER BY j.failed_at DESC LIMIT %(most)s"""  # noqa: S608 - constants
-_SAID: Final = f"l.state, o.id AS outcome, substr(o.message, 1, {MAX_READ}) AS message"
-_LAST_ATTEMPT: Final = """JOIN {outcome} o ON o.id = (
+_SELECT_LAST_FAILED_JOB_IDS: Final = f"""
+SELECT j.id FROM {_JOB_TABLE_WITH_FAILING_INDEX} WHERE {_SAME_FAILURE_CONDITION} \
+ORDER BY j.failed_at DESC LIMIT %(most)s"""  # noqa: S608 - constants
+_MESSAGE_COLUMNS: Final = f"l.state, o.id AS outcome, substr(o.message, 1, {MAX_READ}) AS message"
+_JOIN_LAST_FAILED_ATTEMPT: Final = """JOIN {outcome} o ON o.id = (
   SELECT p.id FROM {outcome} p WHERE p.job_id = l.id AND p.run <= l.run AND p.kind IN {failing}
   ORDER BY p.run DESC LIMIT 1)"""
-_LAST_RUNS: Final = _LAST_JOBS.replace("j.id", "j.id, j.run, j.state")
+_SELECT_LAST_FAILED_RUNS: Final = _SELECT_LAST_FAILED_JOB_IDS.replace(
+    "j.id", "j.id, j.run, j.state"
+)
 MESSAGES: Final = Statement(
     f"""
-SELECT f.id AS failure, {_SAID} FROM {{failure}} f CROSS JOIN LATERAL ({_LAST_RUNS}) l
-{_LAST_ATTEMPT} WHERE f.id {{any:failures}}
+SELECT f.id AS failure, {_MESSAGE_COLUMNS} FROM {{failure}} f \
+CROSS JOIN LATERAL ({_SELECT_LAST_FAILED_RUNS}) l
+{_JOIN_LAST_FAILED_ATTEMPT} WHERE f.id {{any:failures}}
 """,  # noqa: S608 - constants
-    _Said,
+    _JobErrorMessage,
     without_lateral=f"""
-SELECT f.id AS failure, {_SAID} FROM {{failure}} f CROSS JOIN {{job}} l ON l.id IN ({_LAST_JOBS})
-{_LAST_ATTEMPT} WHERE f.id {{any:failures}}
+SELECT f.id AS failure, {_MESSAGE_COLUMNS} FROM {{failure}} f \
+CROSS JOIN {{job}} l ON l.id IN ({_SELECT_LAST_FAILED_JOB_IDS})
+{_JOIN_LAST_FAILED_ATTEMPT} WHERE f.id {{any:failures}}
 """,  # noqa: S608 - constants
     stepwise=for_each(
         "groups",
-        f"SELECT %(id)s AS failure, {_SAID} FROM ({_LAST_RUNS}) l {_LAST_ATTEMPT}".replace(  # noqa: S608 - constants
-            "f.wire_name", "%(wire_name)s"
-        ).replace("f.fingerprint", "%(print)s"),
-        _Said,
+        f"SELECT %(id)s AS failure, {_MESSAGE_COLUMNS} FROM ({_SELECT_LAST_FAILED_RUNS}) l "  # noqa: S608 - constants
+        f"{_JOIN_LAST_FAILED_ATTEMPT}".replace("f.wire_name", "%(wire_name)s").replace(
+            "f.fingerprint", "%(print)s"
+        ),
+        _JobErrorMessage,
         fields=("id", "wire_name", "print"),
     ),
 )
@@ -228,16 +251,19 @@ def failure_groups(*, now: datetime) -> list[FailureRow]:
 
     This takes two statements, and returns only the ``MAX_GROUPS`` most recent groups.
     """
-    parts: dict[int, list[_Part]] = defaultdict(list)
-    for part in default_store().executor.fetch(PARTS, {"now": now}):
-        parts[part.failure].append(part)
-    groups = FailureGroup.objects.using(get_config().database).filter(pk__in=parts)
-    rows = [_row(group, parts[group.pk]) for group in groups]
+    counts_by_group: dict[int, list[_HourlyFailureCounts]] = defaultdict(list)
+    for hourly_counts in default_store().executor.fetch(PARTS, {"now": now}):
+        counts_by_group[hourly_counts.failure].append(hourly_counts)
+    groups = FailureGroup.objects.using(get_config().database).filter(pk__in=counts_by_group)
+    rows = [_row(group, counts_by_group[group.pk]) for group in groups]
     return sorted(rows, key=lambda row: (-row.total.number, row.wire_name, row.key))
 
 
 def errors_of(jobs: Sequence[Job]) -> dict[UUID, str]:
-    """Return the exception class of each failing job by its ID, in at most one statement."""
+    """Return the exception class of each failing job, by job ID.
+
+    This takes at most one statement.
+    """
     failing = [job for job in jobs if job.fingerprint and job.state in FAILING_STATES]
     groups = FailureGroup.objects.using(get_config().database).filter(
         wire_name__in={job.wire_name for job in failing},
@@ -250,112 +276,152 @@ def errors_of(jobs: Sequence[Job]) -> dict[UUID, str]:
 def failure_messages(rows: Sequence[FailureRow]) -> dict[str, list[FailureMessage]]:
     """Map each failure's key to its error messages, the commonest first, in one statement.
 
-    This reads up to ``CAP`` jobs in all, so of a large failure only the newest ones. A tenant
-    gets no messages, because failures belong to all tenants together.
+    This reads up to ``CAP`` jobs in all, so of a large failure only the newest ones. A
+    tenant gets no messages, because failures belong to all tenants together.
     """
     if tenant_tags():
         return {row.key: [] for row in rows}
-    most = CAP
-    while sum(min(row.total.number, most) for row in rows) > CAP:
-        most = most * 3 // 4
+    max_jobs_per_group = CAP
+    while sum(min(row.total.number, max_jobs_per_group) for row in rows) > CAP:
+        max_jobs_per_group = max_jobs_per_group * 3 // 4
     groups = [(int(row.key), row.wire_name, row.fingerprint) for row in rows]
-    given = {"groups": groups, "failures": [int(row.key) for row in rows], "most": most}
-    alike: dict[tuple[str, str], list[_Said]] = defaultdict(list)
-    for said in default_store().executor.fetch(MESSAGES, given):
-        alike[str(said.failure), fold(said.message)].append(said)
-    found: dict[str, list[FailureMessage]] = {row.key: [] for row in rows}
-    for (key, folded), jobs in sorted(alike.items(), key=lambda each: (-len(each[1]), each[0])):
-        text = sum_up([said.message for said in jobs])
-        dead = sum(said.state in FAILURES for said in jobs)
-        attempts = sorted((said.outcome for said in jobs), reverse=True)
-        few = tuple(attempts[:: len(attempts) // _SAMPLES + 1])
-        found[key].append(FailureMessage(code_of(folded), text, dead, len(jobs) - dead, few))
-    return found
+    parameters = {
+        "groups": groups,
+        "failures": [int(row.key) for row in rows],
+        "most": max_jobs_per_group,
+    }
+    jobs_by_message: dict[tuple[str, str], list[_JobErrorMessage]] = defaultdict(list)
+    for job in default_store().executor.fetch(MESSAGES, parameters):
+        jobs_by_message[str(job.failure), fold(job.message)].append(job)
+    messages: dict[str, list[FailureMessage]] = {row.key: [] for row in rows}
+    for (key, normalized), jobs in sorted(
+        jobs_by_message.items(), key=lambda item: (-len(item[1]), item[0])
+    ):
+        text = sum_up([job.message for job in jobs])
+        dead = sum(job.state in FAILURES for job in jobs)
+        attempts = sorted((job.outcome for job in jobs), reverse=True)
+        sample_attempts = tuple(attempts[:: len(attempts) // _MAX_SAMPLE_TRACEBACKS + 1])
+        messages[key].append(
+            FailureMessage(code_of(normalized), text, dead, len(jobs) - dead, sample_attempts)
+        )
+    return messages
 
 
 def failure_samples(messages: Mapping[str, Sequence[FailureMessage]]) -> dict[str, Sample]:
-    """Map each failure's key to the last attempt with its commonest message (sensitive data)."""
-    keys = {pk: key for key, each in messages.items() if each for pk in each[0].attempts}
+    """Return a sample attempt for each failure, by the failure's key.
+
+    The sample is the last attempt with the failure's most common message. It is sensitive data.
+    """
+    keys = {
+        pk: key
+        for key, group_messages in messages.items()
+        if group_messages
+        for pk in group_messages[0].attempts
+    }
     attempts = Outcome.objects.using(get_config().database).filter(pk__in=keys).order_by("pk")
-    found: dict[str, Sample] = {}
+    samples: dict[str, Sample] = {}
     causes: defaultdict[str, set[str]] = defaultdict(set)
     for row in attempts.values_list("pk", "job_id", "message", "traceback"):
         key = keys[row[0]]
         causes[key].update(line.partition(":")[0] for line in raised_in(row[3])[:1])
-        found[key] = Sample(*row, causes=tuple(sorted(causes[key])))
-    return found
+        samples[key] = Sample(*row, causes=tuple(sorted(causes[key])))
+    return samples
 
 
 def failure_trials(rows: Sequence[FailureRow]) -> dict[str, Trial]:
-    """Return the trial of each failure by its key, if the failure's last requeue was a trial."""
+    """Return the trial requeue of each failure, by the failure's key.
+
+    A failure is included only if its last requeue was a trial.
+    """
     alias = get_config().database
-    log = OperatorAction.objects.using(alias)
-    last: dict[tuple[str, str], OperatorAction] = {}
-    for action in log.filter(target_kind="jobs", target="").order_by("-pk")[:_MAX_ACTIONS]:
+    audit_log = OperatorAction.objects.using(alias)
+    last_requeues: dict[tuple[str, str], OperatorAction] = {}
+    for action in audit_log.filter(target_kind="jobs", target="").order_by("-pk")[
+        :_MAX_BULK_ACTIONS_SEARCHED
+    ]:
         if action.action == "requeue" and action.source != "trial":
-            chosen = action.before.get("type", ""), action.before.get("fingerprint", "")
-            last.setdefault(chosen, action)
+            type_and_fingerprint = (
+                action.before.get("type", ""),
+                action.before.get("fingerprint", ""),
+            )
+            last_requeues.setdefault(type_and_fingerprint, action)
     keys = {(row.wire_name, row.fingerprint): row.key for row in rows}
     trials = {
-        keys[chosen]: action
-        for chosen, action in last.items()
-        if chosen in keys and sum(action.after.values()) <= TRIAL
+        keys[type_and_fingerprint]: action
+        for type_and_fingerprint, action in last_requeues.items()
+        if type_and_fingerprint in keys and sum(action.after.values()) <= TRIAL
     }
     if not trials:
         return {}
-    parts = log.filter(part_of__in=[action.pk for action in trials.values()], result="done")
-    tried: dict[int | None, list[UUID]] = defaultdict(list)
-    for whole, job_id in parts.values_list("part_of_id", "target"):
-        tried[whole].append(UUID(job_id))
-    ids = [job_id for some in tried.values() for job_id in some]
+    job_entries = audit_log.filter(
+        part_of__in=[action.pk for action in trials.values()], result="done"
+    )
+    job_ids_by_action: dict[int | None, list[UUID]] = defaultdict(list)
+    for action_id, job_id in job_entries.values_list("part_of_id", "target"):
+        job_ids_by_action[action_id].append(UUID(job_id))
+    ids = [job_id for job_ids in job_ids_by_action.values() for job_id in job_ids]
     jobs = Job.objects.using(alias).only("state", "failed_at").in_bulk(ids)
     edges = Dependency.objects.using(alias).filter(parent_id__in=ids, child__wire_name=TRIAL_TYPE)
     # A job may have been in several trials. The last one replaces the others here.
-    following = edges.order_by("pk").values_list("parent_id", "child_id", "child__state")
-    rests = {parent: Job(pk=child, state=state) for parent, child, state in following}
+    child_rows = edges.order_by("pk").values_list("parent_id", "child_id", "child__state")
+    follow_up_jobs = {parent: Job(pk=child, state=state) for parent, child, state in child_rows}
     return {
-        key: _trial(action, [jobs[job_id] for job_id in tried[action.pk] if job_id in jobs], rests)
+        key: _summarize_trial(
+            action,
+            [jobs[job_id] for job_id in job_ids_by_action[action.pk] if job_id in jobs],
+            follow_up_jobs,
+        )
         for key, action in trials.items()
     }
 
 
-def _trial(action: OperatorAction, jobs: Sequence[Job], rests: Mapping[UUID, Job]) -> Trial:
+def _summarize_trial(
+    action: OperatorAction, jobs: Sequence[Job], follow_up_jobs: Mapping[UUID, Job]
+) -> Trial:
     succeeded = sum(job.state == JobState.SUCCEEDED for job in jobs)
     failed = sum(job.failed_at is not None and job.failed_at > action.at for job in jobs)
-    rest = rests.get(jobs[0].pk) if jobs else None
+    follow_up_job = follow_up_jobs.get(jobs[0].pk) if jobs else None
     return Trial(
-        action.at, action.actor_name, succeeded, failed, len(jobs) - succeeded - failed, rest
+        action.at,
+        action.actor_name,
+        succeeded,
+        failed,
+        len(jobs) - succeeded - failed,
+        follow_up_job,
     )
 
 
-def _row(group: FailureGroup, parts: Sequence[_Part]) -> FailureRow:
-    number = sum(part.number for part in parts)
-    dead = sum(part.dead for part in parts)
+def _row(group: FailureGroup, hourly_counts: Sequence[_HourlyFailureCounts]) -> FailureRow:
+    total = sum(counts.number for counts in hourly_counts)
+    dead = sum(counts.dead for counts in hourly_counts)
     hours = [0] * HOURS
-    for part in parts:
-        if part.hour < HOURS:
-            hours[max(part.hour, 0)] += part.number
+    for counts in hourly_counts:
+        if counts.hour < HOURS:
+            hours[max(counts.hour, 0)] += counts.number
     return FailureRow(
         key=str(group.pk),
         wire_name=group.wire_name,
         fingerprint=group.fingerprint,
         error=group.error_class or kind_label(group.fingerprint),
-        total=Capped(min(number, CAP), more=number > CAP),
-        dead=_part(dead, of=number),
-        retrying=_part(number - dead, of=number),
+        total=Capped(min(total, CAP), more=total > CAP),
+        dead=_part(dead, total=total),
+        retrying=_part(total - dead, total=total),
         first_at=group.first_at,
-        last_at=max(part.last_at for part in parts),
+        last_at=max(counts.last_at for counts in hourly_counts),
         hours=tuple(hours),
         back_at=group.back_at,
         acknowledged_at=group.acknowledged_at,
         acknowledged_by=group.acknowledged_by,
         note=group.note,
-        quarantined=_part(sum(part.quarantined for part in parts), of=number),
+        quarantined=_part(sum(counts.quarantined for counts in hourly_counts), total=total),
     )
 
 
-def _part(number: int, *, of: int) -> Capped:
-    """Return ``number`` as a count, or as a rounded lower bound if the total ``of`` is capped."""
-    if of <= CAP:
+def _part(number: int, *, total: int) -> Capped:
+    """Return ``number``, which is part of ``total``, as a count for display.
+
+    If ``total`` exceeds the count limit, the result is a rounded lower bound.
+    """
+    if total <= CAP:
         return Capped(number, more=False)
     return Capped(number // 1_000 * 1_000 or number, more=True)

@@ -25,11 +25,11 @@ MINUTE = 60
 HOUR = 60 * MINUTE
 DAY = 24 * HOUR
 #: A date and time, and then the name of a time zone.
-_ZONED: Final = r"(?i)(.*\d) ([a-z][\w/+-]{2,})"
+_DATETIME_WITH_ZONE_PATTERN: Final = r"(?i)(.*\d) ([a-z][\w/+-]{2,})"
 #: From this number of seconds on, a duration has no decimals.
 WHOLE_FROM = 10
 
-_UNITS: tuple[tuple[int, Callable[[int], str], int, StrPromise], ...] = (
+_DURATION_UNITS: tuple[tuple[int, Callable[[int], str], int, StrPromise], ...] = (
     (
         DAY,
         lambda count: ngettext("%(count)d day", "%(count)d days", count),
@@ -47,29 +47,32 @@ def parse_duration(text: str, *, option: str) -> timedelta:
 
 
 def read_time(text: str, *, option: str) -> datetime | None:
-    """Parse a date and time, or return ``None``. It is naive unless the text names a zone.
+    """Parse a date and time, or return ``None`` if the string is not one.
 
-    Raises ``InvalidOption`` for a time zone that does not exist.
+    The result is naive unless the string names a time zone. Raises ``InvalidOption`` for a time
+    zone that does not exist.
     """
-    plain = " ".join(trim(text).split())
-    zoned = re.fullmatch(_ZONED, plain)
+    normalized = " ".join(trim(text).split())
+    zone_match = re.fullmatch(_DATETIME_WITH_ZONE_PATTERN, normalized)
     try:
-        found = parse_datetime((zoned[1] if zoned else plain).upper())
+        parsed = parse_datetime((zone_match[1] if zone_match else normalized).upper())
     except ValueError:
         return None
-    if found is None or zoned is None or found.tzinfo is not None:
-        return found
+    if parsed is None or zone_match is None or parsed.tzinfo is not None:
+        return parsed
     # The admin shows the short name of its own zone, such as JST.
     for fold in (0, 1):
-        shown = found.replace(tzinfo=timezone.get_current_timezone(), fold=fold)
-        if shown.tzname() == zoned[2].upper():
-            return shown.replace(tzinfo=timezone.get_fixed_timezone(shown.utcoffset() or 0))
+        in_current_zone = parsed.replace(tzinfo=timezone.get_current_timezone(), fold=fold)
+        if in_current_zone.tzname() == zone_match[2].upper():
+            return in_current_zone.replace(
+                tzinfo=timezone.get_fixed_timezone(in_current_zone.utcoffset() or 0)
+            )
     try:
-        zone = zone_of(read_zone(zoned[2]))
+        zone = zone_of(read_zone(zone_match[2]))
     except InvalidOption:
-        hint = f"{zoned[2]} is not a time zone: use Europe/Zurich, or an offset, +02:00"
+        hint = f"{zone_match[2]} is not a time zone: use Europe/Zurich, or an offset, +02:00"
         raise InvalidOption(option, text, hint) from None
-    return _in_zone(found, zone, option=option)
+    return _attach_time_zone(parsed, zone, option=option)
 
 
 def read_instant(text: str, *, option: str, now: datetime, zone: tzinfo = UTC) -> datetime:
@@ -77,9 +80,9 @@ def read_instant(text: str, *, option: str, now: datetime, zone: tzinfo = UTC) -
 
     Raises ``InvalidOption`` for anything else, and for an instant outside the calendar.
     """
-    found = read_time(text, option=option)
-    if found is not None:
-        return _in_zone(found, found.tzinfo or zone, option=option)
+    parsed = read_time(text, option=option)
+    if parsed is not None:
+        return _attach_time_zone(parsed, parsed.tzinfo or zone, option=option)
     try:
         return now - parse_duration(re.sub(r"(?i)\sago$", "", trim(text)), option=option)
     except (InvalidOption, OverflowError):
@@ -87,15 +90,15 @@ def read_instant(text: str, *, option: str, now: datetime, zone: tzinfo = UTC) -
         raise InvalidOption(option, text, hint) from None
 
 
-def _in_zone(wall: datetime, zone: tzinfo, *, option: str) -> datetime:
-    first, second = (wall.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
+def _attach_time_zone(wall_time: datetime, zone: tzinfo, *, option: str) -> datetime:
+    first, second = (wall_time.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
     if first.utcoffset() != second.utcoffset():
         hint = f"clocks in {zone} skip or repeat this time: add an offset, {first.isoformat()}"
-        raise InvalidOption(option, wall.isoformat(), hint)
+        raise InvalidOption(option, wall_time.isoformat(), hint)
     try:
         first.astimezone(UTC)
     except OverflowError:
-        raise InvalidOption(option, wall.isoformat(), "must be from year 1 to 9999") from None
+        raise InvalidOption(option, wall_time.isoformat(), "must be from year 1 to 9999") from None
     return first
 
 
@@ -112,12 +115,12 @@ def format_instant(at: datetime, *, now: datetime) -> str:
 
     The date is given for another day only. Times are as the locale writes them.
     """
-    today = local(at).date() == local(now).date()
-    absolute = date_format(local(at), "TIME_FORMAT" if today else "DATETIME_FORMAT")
-    words = {"time": absolute, "distance": format_distance(abs(at - now))}
+    is_today = local(at).date() == local(now).date()
+    absolute = date_format(local(at), "TIME_FORMAT" if is_today else "DATETIME_FORMAT")
+    params = {"time": absolute, "distance": format_distance(abs(at - now))}
     if at > now:
-        return _("in %(distance)s (%(time)s)") % words
-    return _("%(distance)s ago (%(time)s)") % words
+        return _("in %(distance)s (%(time)s)") % params
+    return _("%(distance)s ago (%(time)s)") % params
 
 
 def format_number(number: float, *, decimals: int = 0) -> str:
@@ -125,22 +128,30 @@ def format_number(number: float, *, decimals: int = 0) -> str:
     return number_format(f"{number:.{decimals}f}", force_grouping=True)
 
 
-def format_distance(length: timedelta) -> str:
-    """Format a duration roughly: in minutes, from 3 h on in hours, and from 3 days on in days."""
-    seconds = length.total_seconds()
+def format_distance(duration: timedelta) -> str:
+    """Format a duration approximately, in one unit.
+
+    The unit is minutes below 3 hours, hours below 3 days, and otherwise days.
+    """
+    seconds = duration.total_seconds()
     unit = next((unit for unit in (DAY, HOUR) if seconds >= 3 * unit), MINUTE)
-    return format_duration(timedelta(seconds=seconds // unit * unit) or length)
+    return format_duration(timedelta(seconds=seconds // unit * unit) or duration)
 
 
-def format_duration(length: timedelta) -> str:
+def format_duration(duration: timedelta) -> str:
     """Return a duration in its two largest units, such as ``2 h 5 min``."""
-    seconds = length.total_seconds()
+    seconds = duration.total_seconds()
     if seconds < MINUTE:
-        whole = seconds >= WHOLE_FROM or seconds == int(seconds)
-        return _("%(seconds)s s") % {"seconds": format_number(seconds, decimals=0 if whole else 1)}
-    for size, large, part, small in _UNITS:
-        if seconds >= size:
-            count, rest = int(seconds // size), int(seconds % size // part)
-            text = large(count) % {"count": count}
-            return f"{text} {small % {'count': rest}}" if rest else text
+        omit_decimals = seconds >= WHOLE_FROM or seconds == int(seconds)
+        return _("%(seconds)s s") % {
+            "seconds": format_number(seconds, decimals=0 if omit_decimals else 1)
+        }
+    for unit_seconds, unit_template, subunit_seconds, subunit_template in _DURATION_UNITS:
+        if seconds >= unit_seconds:
+            count, remainder = (
+                int(seconds // unit_seconds),
+                int(seconds % unit_seconds // subunit_seconds),
+            )
+            text = unit_template(count) % {"count": count}
+            return f"{text} {subunit_template % {'count': remainder}}" if remainder else text
     raise AssertionError("a minute is the smallest unit of the table")

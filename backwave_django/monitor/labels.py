@@ -51,7 +51,7 @@ KIND_LABELS: Final[dict[str, object]] = {
 
 
 #: Causes that have a sentence of their own, which is clearer than the state and the cause.
-_ENDINGS: Final[dict[str, object]] = {
+_ENDING_SENTENCES_BY_CAUSE: Final[dict[str, object]] = {
     Cause.CRASHED: gettext_lazy(
         "The job is dead-lettered because it killed its own process (%(crashed)d times in a row). "
         "Nothing else was running in that process."
@@ -72,14 +72,20 @@ _ENDINGS: Final[dict[str, object]] = {
 
 
 def outcome_label(outcome: Outcome) -> str:
-    """Return how an attempt ended and the job's state after it, such as "failed → scheduled"."""
-    happened = kind_label(outcome.kind)
-    became = state_label(outcome.state)
-    return happened if happened == became else f"{happened} → {became}"
+    """Return a label for how an attempt ended and the job's state after it.
+
+    An example is "failed → scheduled".
+    """
+    kind = kind_label(outcome.kind)
+    state = state_label(outcome.state)
+    return kind if kind == state else f"{kind} → {state}"
 
 
 def kind_label(kind: str) -> str:
-    """Return the label of an outcome kind, or the stored value if this release does not know it."""
+    """Return the label of an outcome kind.
+
+    A kind that this release does not know is returned as it is stored.
+    """
     return str(KIND_LABELS.get(kind, kind))
 
 
@@ -90,32 +96,38 @@ def state_label(state: str) -> str:
 
 def cause_label(cause: str | None) -> str:
     """Return the label of a cause, or the stored value if this release does not know it."""
-    return str(CAUSE_LABELS.get(_current_name(cause), cause or ""))
+    return str(CAUSE_LABELS.get(_normalize_stored_cause(cause), cause or ""))
 
 
-def _current_name(cause: str | None) -> str:
-    """Return today's name of a stored cause, because earlier releases stored other names."""
+def _normalize_stored_cause(cause: str | None) -> str:
+    """Return the current name of a stored cause, or ``""`` if it is unknown.
+
+    Earlier releases stored other names.
+    """
     try:
         return Cause(cause or "")
     except ValueError:
         return ""
 
 
-def describe_ending(job: Job, last: Outcome | None) -> str:
-    """Return a sentence on how a job ended, with the error of its ``last`` attempt, if any."""
+def describe_ending(job: Job, last_outcome: Outcome | None) -> str:
+    """Return a sentence that says how a job ended.
+
+    If ``last_outcome`` has an error, a second sentence names it.
+    """
     if job.state == "succeeded":
         return _("The job succeeded at attempt %(attempt)d.") % {"attempt": job.spent + 1}
-    words = {
+    params = {
         "state": job.get_state_display(),
         "cause": cause_label(job.cause),
-        "error": last.error_class if last is not None else None,
+        "error": last_outcome.error_class if last_outcome is not None else None,
         "spent": job.spent,
         "crashed": job.crashed,
         "lost": job.lost,
     }
-    cause = _current_name(job.cause)
-    if cause in _ENDINGS:
-        text = str(_ENDINGS[cause])
+    cause = _normalize_stored_cause(job.cause)
+    if cause in _ENDING_SENTENCES_BY_CAUSE:
+        text = str(_ENDING_SENTENCES_BY_CAUSE[cause])
     elif cause in {Cause.FAILED, Cause.TIMED_OUT}:
         text = ngettext(
             "The job is %(state)s after %(spent)d attempt: %(cause)s.",
@@ -124,26 +136,26 @@ def describe_ending(job: Job, last: Outcome | None) -> str:
         )
     else:
         text = _("The job is %(state)s: %(cause)s.")
-    sentence = text % words
-    if words["error"] and cause != Cause.CRASHED:
-        sentence = f"{sentence} {_('The last attempt raised %(error)s.') % words}"
+    sentence = text % params
+    if params["error"] and cause != Cause.CRASHED:
+        sentence = f"{sentence} {_('The last attempt raised %(error)s.') % params}"
     return sentence
 
 
 def own_policy(job: Job) -> Iterator[tuple[str, str]]:
-    """Yield the label and value of each retry or timeout option that is set on this one job."""
+    """Yield the label and value of each per-job retry or timeout override."""
     policy = None if job.own_retry is None else Retry.decode(job.own_retry)
     attempts = job.own_attempts or (policy and policy.max_attempts)
     if attempts is not None:
         yield _("Attempts (this job only)"), str(attempts)
     if policy is not None:
         text = _("%(initial)s, then %(multiplier)s times longer each time, up to %(maximum)s")
-        words = {
+        params = {
             "initial": format_duration(policy.initial),
             "multiplier": number_format(f"{policy.multiplier:g}"),
             "maximum": format_duration(policy.maximum),
         }
-        yield _("Waits (this job only)"), text % words
+        yield _("Waits (this job only)"), text % params
     if job.own_timeout_seconds is not None:
-        length = format_duration(stored_duration(job.own_timeout_seconds))
-        yield _("Timeout (this job only)"), length
+        timeout = format_duration(stored_duration(job.own_timeout_seconds))
+        yield _("Timeout (this job only)"), timeout

@@ -1,4 +1,7 @@
-"""The concurrency limits, rate limits and windows of queues and keys, with sources and usage."""
+"""The concurrency limits, rate limits and windows of queues and limit keys.
+
+Each limit comes with its source and its current usage.
+"""
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -51,11 +54,14 @@ SETTINGS: Final = "settings"
 MAX_SHOWN: Final = 200
 #: The maximum number of stored rates, and of windows, that are checked for errors.
 MAX_LIMITS: Final = 1_000
-_JOINED: Final = Q(limit_key__range=JOINED_RANGE)
+_HAS_MULTIPLE_LIMIT_KEYS: Final = Q(limit_key__range=JOINED_RANGE)
 
 
-class _Row(NamedTuple):
-    """A result row with a limit key's hold, limit, rate usage or reservation, as ``kind`` says."""
+class _LimitStateRow(NamedTuple):
+    """A result row with one part of a limit key's state.
+
+    ``kind`` says whether it is a hold, a limit, the usage of a rate or a reservation.
+    """
 
     kind: str
     key: str
@@ -67,8 +73,8 @@ class _Row(NamedTuple):
     starts: str | None
 
 
-# One statement for all, because pages have a budget. Patterns are few, and read with the keys.
-_ROWS: Final = Statement(
+# One statement for all, because pages have a query budget. Patterns are few, so they are all read.
+_SELECT_LIMIT_STATE: Final = Statement(
     """
 SELECT 'hold' AS kind, h.key, NULL AS number, NULL AS rate, h.until AS at, h.job_id,
   h.until AS taken_at, NULL AS starts
@@ -82,7 +88,7 @@ FROM {bucket} b WHERE b.key {any:keys}
 UNION ALL SELECT 'reservation', r.key, NULL, NULL, r.until, NULL, NULL, NULL FROM {reservation} r
 WHERE r.key {any:keys}
 """,
-    _Row,
+    _LimitStateRow,
 )
 
 
@@ -126,34 +132,46 @@ def limit_views(
     number of running jobs as ``running``.
     """
     declared = declared_limits()
-    names = _job_types_of(keys) if job_types is None else job_types
-    known = declared.limits_of(
-        {k: name for k, name in names.items() if name in declared.by_job_type}
+    type_by_key = _find_legacy_limit_job_types(keys) if job_types is None else job_types
+    declared_for_keys = declared.limits_of(
+        {limit_key: name for limit_key, name in type_by_key.items() if name in declared.by_job_type}
     )
-    rows = default_store().executor.fetch(_ROWS, {"keys": list(keys)})
-    chosen = Limits({r.key: Cap(r.number, stored_rate(r.rate)) for r in rows if r.kind == "limit"})
-    held = {key: resolve_limit(key, chosen=chosen, declared=known) for key in keys}
-    running = _count_running(keys) if running is None else running
-    ahead = {(row.kind, row.key): row.at for row in rows if row.at and row.at > clock}
-    holds = {r.key: Hold(key=r.key, until=r.at, job_id=r.job_id) for r in rows if r.job_id and r.at}
+    rows = default_store().executor.fetch(_SELECT_LIMIT_STATE, {"keys": list(keys)})
+    operator_limits = Limits(
+        {
+            state_row.key: Cap(state_row.number, stored_rate(state_row.rate))
+            for state_row in rows
+            if state_row.kind == "limit"
+        }
+    )
+    effective_limits = {
+        key: resolve_limit(key, chosen=operator_limits, declared=declared_for_keys) for key in keys
+    }
+    running = _count_running_jobs_by_key(keys) if running is None else running
+    future_times = {(row.kind, row.key): row.at for row in rows if row.at and row.at > clock}
+    holds = {
+        state_row.key: Hold(key=state_row.key, until=state_row.at, job_id=state_row.job_id)
+        for state_row in rows
+        if state_row.job_id and state_row.at
+    }
     buckets = {
         row.key: Bucket(row.at, row.rate, row.taken_at, starts=decode_starts(row.starts))
         for row in rows
         if row.kind == "bucket" and row.at
     }
     views = {}
-    for key, found in held.items():
-        capacity = Capacity(found.cap, clock, bucket=buckets.get(key))
+    for key, effective in effective_limits.items():
+        capacity = Capacity(effective.cap, clock, bucket=buckets.get(key))
         capacity.evaluate(clock=clock)
-        at = capacity.opens_at()
+        next_start = capacity.opens_at()
         views[key] = LimitView(
             key=key,
-            holding=found,
-            declared=resolve_limit(key, chosen=Limits(), declared=known).cap,
+            holding=effective,
+            declared=resolve_limit(key, chosen=Limits(), declared=declared_for_keys).cap,
             running=running.get(key, 0),
-            next_start=at if at > clock else None,
+            next_start=next_start if next_start > clock else None,
             last_hold=holds.get(key),
-            may_be_reserved=("reservation", key) in ahead,
+            may_be_reserved=("reservation", key) in future_times,
             clock=clock,
         )
     return views
@@ -162,50 +180,62 @@ def limit_views(
 def has_key(key: str) -> Q:
     """Return the condition for jobs or leases that have a limit key, alone or among several."""
     # Unlike ``contains``, this tells capital letters from small ones on SQLite.
-    among = GreaterThan(StrIndex("limit_key", Value(f"|{escape_key(key)}|")), 0)
-    return Q(limit_key=key) | (_JOINED & Q(among))
+    contains_key = GreaterThan(StrIndex("limit_key", Value(f"|{escape_key(key)}|")), 0)
+    return Q(limit_key=key) | (_HAS_MULTIPLE_LIMIT_KEYS & Q(contains_key))
 
 
-def _job_types_of(keys: Sequence[str]) -> dict[str, str]:
-    """Map each key to a waiting job's type, if that type has a limit of the deprecated form."""
-    config, names, found = get_config(), declared_limits().by_job_type, {}
+def _find_legacy_limit_job_types(keys: Sequence[str]) -> dict[str, str]:
+    """Map each limit key to the type of a job that waits under it.
+
+    Only job types with a limit of the deprecated form are included.
+    """
+    config, legacy_types, type_by_key = get_config(), declared_limits().by_job_type, {}
     waiting = Job.objects.using(config.database).filter(state="scheduled", queue__in=config.queues)
-    for key in keys if names else ():
+    for key in keys if legacy_types else ():
         first = waiting.filter(limit_key=key).values_list("wire_name", flat=True)[:1]
-        if first and first[0] in names:
-            found[key] = first[0]
-    return found
+        if first and first[0] in legacy_types:
+            type_by_key[key] = first[0]
+    return type_by_key
 
 
-def known_limits(beginning: str = "", *, clock: datetime) -> Sequence[LimitView]:
-    """Return every limit whose queue, key or pattern starts with ``beginning``, at most 200.
+def known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitView]:
+    """Return every limit whose queue, key or pattern starts with ``prefix``, at most 200.
 
     Held keys come first, then queues, patterns and other keys. A key is listed if it has a limit of
     its own, or if it falls under a pattern and has running jobs.
     """
     alias = get_config().database
-    chosen = Limit.objects.using(alias).filter(source__in=(OPERATOR, PATTERN))
-    running = Lease.objects.using(alias).filter(Q(limit_key__startswith=beginning) | _JOINED)
-    stored = running.order_by().values_list("limit_key", flat=True).distinct()[: MAX_SHOWN + 1]
-    held = Hold.objects.using(alias).filter(until__gt=clock, key__startswith=beginning)
-    starts = Q(key__startswith=beginning) | Q(key__startswith=queue_key(beginning))
+    operator_limits = Limit.objects.using(alias).filter(source__in=(OPERATOR, PATTERN))
+    running = Lease.objects.using(alias).filter(
+        Q(limit_key__startswith=prefix) | _HAS_MULTIPLE_LIMIT_KEYS
+    )
+    running_keys = (
+        running.order_by().values_list("limit_key", flat=True).distinct()[: MAX_SHOWN + 1]
+    )
+    holds = Hold.objects.using(alias).filter(until__gt=clock, key__startswith=prefix)
+    has_prefix = Q(key__startswith=prefix) | Q(key__startswith=queue_key(prefix))
     declared = declared_limits().limits.caps
-    found = {
-        *(key for key in declared if (queue_of(key) or key).startswith(beginning)),
-        *chosen.filter(starts).values_list("key", flat=True)[: MAX_SHOWN + 1],
-        *(key for each in stored for key in own_keys(each) if key.startswith(beginning)),
-        *held.values_list("key", flat=True)[:MAX_SHOWN],
+    keys = {
+        *(key for key in declared if (queue_of(key) or key).startswith(prefix)),
+        *operator_limits.filter(has_prefix).values_list("key", flat=True)[: MAX_SHOWN + 1],
+        *(
+            key
+            for joined_keys in running_keys
+            for key in own_keys(joined_keys)
+            if key.startswith(prefix)
+        ),
+        *holds.values_list("key", flat=True)[:MAX_SHOWN],
     } - {OLD_PUMPS_PATTERN}
-    views = limit_views(sorted(found, key=_sort_key), clock=clock).values()
-    shown = (view for view in views if view.cap != UNLIMITED or view.hold)
-    return sorted(shown, key=lambda view: view.hold is None)[:MAX_SHOWN]
+    views = limit_views(sorted(keys, key=_limit_display_order), clock=clock).values()
+    limited_views = (view for view in views if view.cap != UNLIMITED or view.hold)
+    return sorted(limited_views, key=lambda view: view.hold is None)[:MAX_SHOWN]
 
 
 def read_limit_key(text: str, *, undo: bool = False) -> str:
-    """Return a typed limit key without the blanks around it, unless they belong to the key.
+    """Return a limit key that a user typed, without surrounding whitespace.
 
-    The blanks stay if code declares that exact key, or a scheduled job has it. With ``undo``, they
-    also stay if an operator has set a limit for that exact key.
+    The whitespace stays if code declares that exact key, or a scheduled job has it. With ``undo``,
+    it also stays if an operator has set a limit for that exact key.
     """
     alias = get_config().database
     if trim(text) == text or text in declared_limits().limits.caps:
@@ -221,10 +251,13 @@ def read_limit_key(text: str, *, undo: bool = False) -> str:
 
 
 def find_strict_key() -> str | None:
-    """Return one key or pattern that has a strict rate, declared or an operator's, or ``None``."""
+    """Return one key or pattern that has a strict rate, or ``None``.
+
+    The rate may be declared, or set by an operator.
+    """
     declared = declared_limits()
-    for key, cap in (*declared.limits.caps.items(), *declared.by_job_type.items()):
-        if is_strict(cap.rate):
+    for key, limit in (*declared.limits.caps.items(), *declared.by_job_type.items()):
+        if is_strict(limit.rate):
             return key
     rows = Limit.objects.using(get_config().database).filter(source__in=(OPERATOR, PATTERN))
     return rows.filter(rate__endswith=" strict").values_list("key", flat=True).first()
@@ -233,28 +266,35 @@ def find_strict_key() -> str | None:
 def limited_queues() -> set[str]:
     """Return the queues that have any limit, or a window in the settings."""
     rows = Limit.objects.using(get_config().database).filter(pk__startswith=queue_key(""))
-    chosen = rows.values_list("key", flat=True)[:MAX_SHOWN]
-    known = declared_limits()
-    named = {queue_of(key) for key in (*chosen, *known.limits.caps)}
-    return {queue for queue in (*named, *known.windows) if queue is not None}
+    operator_keys = rows.values_list("key", flat=True)[:MAX_SHOWN]
+    declared = declared_limits()
+    queues = {queue_of(key) for key in (*operator_keys, *declared.limits.caps)}
+    return {queue for queue in (*queues, *declared.windows) if queue is not None}
 
 
-def _sort_key(key: str) -> tuple[bool, bool, str]:
+def _limit_display_order(key: str) -> tuple[bool, bool, str]:
     return queue_of(key) is None, not is_pattern(key), key
 
 
-def _count_running(keys: Collection[str]) -> Mapping[str, int]:
+def _count_running_jobs_by_key(keys: Collection[str]) -> Mapping[str, int]:
     leases = Lease.objects.using(get_config().database).order_by()
     queues = [queue for key in keys if (queue := queue_of(key)) is not None]
-    held = leases.filter(Q(queue__in=queues) | Q(limit_key__in=keys) | _JOINED)
-    found: Counter[str] = Counter()
-    for queue, limit_key, count in held.values_list("queue", "limit_key").annotate(Count("pk")):
-        found.update(dict.fromkeys(keys_of(queue, limit_key), count))
-    return found
+    matching_leases = leases.filter(
+        Q(queue__in=queues) | Q(limit_key__in=keys) | _HAS_MULTIPLE_LIMIT_KEYS
+    )
+    counts: Counter[str] = Counter()
+    for queue, limit_key, count in matching_leases.values_list("queue", "limit_key").annotate(
+        Count("pk")
+    ):
+        counts.update(dict.fromkeys(keys_of(queue, limit_key), count))
+    return counts
 
 
 def opens_at(window: str | None, *, now: datetime) -> datetime | None:
-    """Return when a closed window opens next; ``None`` if it is open or ``window`` is ``None``."""
+    """Return when a closed window opens next.
+
+    Returns ``None`` if it is open, or if ``window`` is ``None``.
+    """
     return None if window is None else stored_window(window).opens_at(now)
 
 
@@ -273,15 +313,15 @@ def set_by(key: str, origin: Origin) -> str:
 
 def limit_notes(view: LimitView) -> list[str]:
     """Return a key's concurrency limit and rate limit in sentences, each with its source."""
-    cap, number_from, rate_from = view.holding
+    limit, number_from, rate_from = view.holding
     notes = []
     if number_from is not None:
-        text = _("Concurrency limit: %(limit)d.") % {"limit": cap.number or 0}
+        text = _("Concurrency limit: %(limit)d.") % {"limit": limit.number or 0}
         notes.append(f"{text} {_describe_origin(view.key, number_from, view.declared.number)}")
-    if isinstance(cap.rate, UnreadableRate):
-        notes.append(unreadable_rate_text(view.key, cap.rate))
+    if isinstance(limit.rate, UnreadableRate):
+        notes.append(unreadable_rate_text(view.key, limit.rate))
     elif rate_from is not None:
-        text = _("Rate limit: %(rate)s.") % {"rate": cap.rate}
+        text = _("Rate limit: %(rate)s.") % {"rate": limit.rate}
         notes.append(f"{text} {_describe_origin(view.key, rate_from, view.declared.rate)}")
     return [*notes, hold_text(view.hold, clock=view.clock)] if view.hold else notes
 
@@ -291,15 +331,17 @@ def unknown_key_notes(view: LimitView) -> list[str]:
     declared, key = declared_limits(), view.key
     if queue_of(key) or view.cap == UNLIMITED or view.declared != UNLIMITED or declared.by_job_type:
         return []
-    is_used = is_pattern(key) and any(each.startswith(key[:-1]) for each in declared.limits.caps)
+    is_used = is_pattern(key) and any(
+        declared_key.startswith(key[:-1]) for declared_key in declared.limits.caps
+    )
     return [] if is_used else [_("No job type has the limit key %s. Check its spelling.") % key]
 
 
 def hold_text(hold: Hold, *, clock: datetime) -> str:
     """Return a message that says which job put a limit key on hold, and until when."""
-    at = format_instant(hold.until, now=clock)
+    ends_at = format_instant(hold.until, now=clock)
     text = _("Limit key %(name)s is on hold. Job %(job)s requested that. The hold ends %(at)s.")
-    return text % {"name": hold.key, "job": hold.job_id, "at": at}
+    return text % {"name": hold.key, "job": hold.job_id, "at": ends_at}
 
 
 def _describe_origin(key: str, origin: Origin, declared_value: object) -> str:
@@ -307,26 +349,26 @@ def _describe_origin(key: str, origin: Origin, declared_value: object) -> str:
     text = set_by(key, origin)
     if not origin.by_operator or declared_value is None:
         return text
-    of_code, of_settings = _("The code has %(value)s."), _("BACKWAVE has %(value)s.")
-    other = of_code if queue_of(key) is None else of_settings
-    return f"{text} {other % {'value': declared_value}}"
+    code_template, settings_template = _("The code has %(value)s."), _("BACKWAVE has %(value)s.")
+    template = code_template if queue_of(key) is None else settings_template
+    return f"{text} {template % {'value': declared_value}}"
 
 
 def full_text(view: LimitView) -> str:
     """Return a sentence about a concurrency limit that has been reached."""
     queue = queue_of(view.key)
-    words = {"name": queue or view.key, "running": view.running, "limit": view.cap.number}
+    params = {"name": queue or view.key, "running": view.running, "limit": view.cap.number}
     if queue is None:
         text = _("Limit key %(name)s is at its limit: %(running)d of %(limit)d jobs are running.")
     else:
         text = _("Queue %(name)s is at its limit: %(running)d of %(limit)d jobs are running.")
-    return text % words
+    return text % params
 
 
 def rate_text(view: LimitView, next_start: datetime, *, clock: datetime) -> str:
     """Return a sentence or two that say why the rate lets no job start, and until when."""
     queue, rate = queue_of(view.key), view.cap.rate
-    words = {"name": queue or view.key, "rate": rate, "at": format_instant(next_start, now=clock)}
+    params = {"name": queue or view.key, "rate": rate, "at": format_instant(next_start, now=clock)}
     if isinstance(rate, UnreadableRate):
         return unreadable_rate_text(view.key, rate)
     if queue is None:
@@ -335,38 +377,41 @@ def rate_text(view: LimitView, next_start: datetime, *, clock: datetime) -> str:
         )
     else:
         text = _("Queue %(name)s is at its rate limit of %(rate)s. The next job can start %(at)s.")
-    return text % words
+    return text % params
 
 
 def unreadable_rate_text(key: str, rate: UnreadableRate) -> str:
     """Return a sentence about a stored rate that this code cannot read."""
     queue = queue_of(key)
-    words = {"name": queue or key, "rate": rate.text, "hint": rate.problem}
+    params = {"name": queue or key, "rate": rate.text, "hint": rate.problem}
     if queue is None:
         text = _("No job starts under key %(name)s. The rate “%(rate)s” is not valid: %(hint)s.")
     else:
         text = _("No job starts in queue %(name)s. The rate “%(rate)s” is not valid: %(hint)s.")
-    return text % words
+    return text % params
 
 
 def closed_text(queue: str, window: str, opening: datetime, *, clock: datetime) -> str:
     """Return a sentence or two that say that a queue is closed, and until when."""
-    found = stored_window(window)
-    words = {"queue": queue, "window": window, "at": format_instant(opening, now=clock)}
-    if isinstance(found, UnreadableWindow):
+    parsed_window = stored_window(window)
+    params = {"queue": queue, "window": window, "at": format_instant(opening, now=clock)}
+    if isinstance(parsed_window, UnreadableWindow):
         text = _("Queue %(queue)s is closed. The window “%(window)s” is not valid: %(hint)s.")
-        return text % {**words, "hint": found.problem}
-    return _("Queue %(queue)s is closed. It opens %(at)s. The window is %(window)s.") % words
+        return text % {**params, "hint": parsed_window.problem}
+    return _("Queue %(queue)s is closed. It opens %(at)s. The window is %(window)s.") % params
 
 
 def unreadable() -> Iterator[tuple[str, str]]:
-    """Yield a description and a repair command for each stored rate or window that is invalid."""
+    """Find the stored rates and windows that are invalid.
+
+    For each one, this yields a description and the command that repairs it.
+    """
     alias = get_config().database
     rates = Limit.objects.using(alias).filter(rate__isnull=False, source__in=(OPERATOR, PATTERN))
     windows = Queue.objects.using(alias).filter(window__isnull=False)
-    # One query for both, because the first page has a budget.
-    both = windows.annotate(is_rate=Value(0)).values_list("name", "window", "is_rate")
-    rows = both.union(
+    # One query for both, because the dashboard has a query budget.
+    window_rows = windows.annotate(is_rate=Value(0)).values_list("name", "window", "is_rate")
+    rows = window_rows.union(
         rates.annotate(is_rate=Value(1)).values_list("key", "rate", "is_rate"), all=True
     )
     rows = rows[: 2 * MAX_LIMITS]
@@ -379,6 +424,8 @@ def unreadable() -> Iterator[tuple[str, str]]:
     for queue, text in (row[:2] for row in rows if not row[2]):
         window = stored_window(text or "")
         if isinstance(window, UnreadableWindow):
-            words = {"queue": queue, "window": window.text, "hint": window.problem}
-            found = _("Queue %(queue)s is closed. The window “%(window)s” is not valid: %(hint)s.")
-            yield found % words, f"backwave_window {shell_word(queue)} WINDOW"
+            params = {"queue": queue, "window": window.text, "hint": window.problem}
+            template = _(
+                "Queue %(queue)s is closed. The window “%(window)s” is not valid: %(hint)s."
+            )
+            yield template % params, f"backwave_window {shell_word(queue)} WINDOW"

@@ -23,9 +23,9 @@ from backwave_django.models import Job, Outcome
 
 #: The characters of a message that are compared, before and after its variable parts are left out.
 MAX_READ: Final = 1_000
-_MAX_FOLDED: Final = 400
-_MAX_VALUES: Final = 3
-_PARTS: Final = re.compile(
+_MAX_NORMALIZED_LENGTH: Final = 400
+_MAX_DISTINCT_VALUES_SHOWN: Final = 3
+_CODE_OR_VALUE_PATTERN: Final = re.compile(
     r"""(?<!\w)(?:
     (?P<code>
       (?: (?i:errno|winerror|sqlstate|pgcode|status|status_code|code|error|signal|http/[\d.]+|ora)
@@ -50,75 +50,99 @@ _PARTS: Final = re.compile(
     )""",
     re.VERBOSE,
 )
-#: Letters of scripts that put no blanks between words: Thai, Lao, Burmese, Khmer and East Asian.
-_UNSPACED: Final = re.compile(r"[\u0e00-\u109f\u1780-\u17ff\u2e80-\U0010ffff]")
+#: Letters of scripts that put no spaces between words: Thai, Lao, Burmese, Khmer and East Asian.
+_UNSPACED_SCRIPT_LETTER: Final = re.compile(r"[\u0e00-\u109f\u1780-\u17ff\u2e80-\U0010ffff]")
 #: A word that makes the next number an ID, as in "Shipment 404". Verbs and protocols do not.
-_NOUN: Final = re.compile(
+_NOUN_BEFORE_ID_PATTERN: Final = re.compile(
     r"""(?ix) \b(?! (?: \w{3,}ed | \w*(?:status|code|error|exception|response) | https? | smtp | api
         | said | says | got | gave | sent | returns | reply | with | was | is | an? | rc
         | server | upstream | gateway | proxy ) \b) [^\W\d]+ (?:\ |=) $"""
 )
 #: What else an ID needs: a verb after it, or "=" before it. In doubt a number is a status, because
 #: one requeue would otherwise cover two causes.
-_AFTER_ID: Final = re.compile(r" (?:is|was|has|had|does|did|could|cannot)\b|(?<==\d{3})")
+_ID_CONTEXT_PATTERN: Final = re.compile(r" (?:is|was|has|had|does|did|could|cannot)\b|(?<==\d{3})")
 
 #: The lines of a traceback with its exceptions, their messages and their notes.
-_RAISED: Final = re.compile(
+_EXCEPTION_LINE_PATTERN: Final = re.compile(
     r"(?m)^(?: *\| )?((?!Traceback \(most|The above exception|During handling of)[^\s|].*)$"
 )
 
 
 def raised_in(traceback: str | None) -> list[str]:
-    """Return the lines of a traceback without its frames. The first one names the root cause."""
-    return _RAISED.findall(traceback or "")
+    """Return the exception lines of a traceback, without its frames.
+
+    The first line names the root cause.
+    """
+    return _EXCEPTION_LINE_PATTERN.findall(traceback or "")
 
 
-def _find_parts(text: str) -> Iterator[re.Match[str]]:
-    """Find the codes and values in a message. Read them from ``text`` by their spans."""
-    # Without blanks, a whole sentence would count as one word with a digit, and so as an ID.
-    return _PARTS.finditer(_UNSPACED.sub("\N{OBJECT REPLACEMENT CHARACTER}", text))
+def _find_codes_and_values(text: str) -> Iterator[re.Match[str]]:
+    """Find the error codes and variable values in a message.
+
+    The matches are made on a modified copy, so read them from ``text`` by their spans.
+    """
+    # Without spaces, a whole sentence would count as one word with a digit, and so as an ID.
+    return _CODE_OR_VALUE_PATTERN.finditer(
+        _UNSPACED_SCRIPT_LETTER.sub("\N{OBJECT REPLACEMENT CHARACTER}", text)
+    )
 
 
-def _replace_parts(text: str, replace: Callable[[str, re.Match[str]], str]) -> str:
-    """Return a message in one line, with each part replaced by ``replace(text, part)``."""
+def _replace_codes_and_values(text: str, replace: Callable[[str, re.Match[str]], str]) -> str:
+    """Return a message on one line, with its codes and values replaced.
+
+    Each one is replaced by the result of ``replace(text, match)``.
+    """
     pieces, end = [], 0
-    for part in _find_parts(text):
-        pieces += [text[end : part.start()], replace(text, part)]
-        end = part.end()
+    for match in _find_codes_and_values(text):
+        pieces += [text[end : match.start()], replace(text, match)]
+        end = match.end()
     return " ".join("".join([*pieces, text[end:]]).split())
 
 
-def _fold_part(text: str, part: re.Match[str]) -> str:
+def _replace_value_with_ellipsis(text: str, match: re.Match[str]) -> str:
     """Return a matched error code or name unchanged, and "…" for a value such as an ID."""
-    start, end = part.span()
-    is_id = part["status"] and _NOUN.search(text[:start][-40:]) and _AFTER_ID.match(text, end)
-    return text[start:end] if part["code"] and not is_id else f"{part['noun'] or ''}…"
+    start, end = match.span()
+    is_id = (
+        match["status"]
+        and _NOUN_BEFORE_ID_PATTERN.search(text[:start][-40:])
+        and _ID_CONTEXT_PATTERN.match(text, end)
+    )
+    return text[start:end] if match["code"] and not is_id else f"{match['noun'] or ''}…"
 
 
 def fold(message: str | None) -> str:
-    """Return a message in one line, with "…" for each part that differs from job to job."""
-    return _replace_parts((message or "")[:MAX_READ], _fold_part)[:_MAX_FOLDED]
+    """Normalize an error message, so that similar messages become equal.
+
+    The result is one line, with "…" for each value that differs from job to job.
+    """
+    return _replace_codes_and_values((message or "")[:MAX_READ], _replace_value_with_ellipsis)[
+        :_MAX_NORMALIZED_LENGTH
+    ]
 
 
 def sum_up(messages: Sequence[str | None]) -> str:
-    """Merge similar error messages into one line. Where they differ, show up to three values."""
+    """Merge similar error messages into one line.
+
+    Where they differ, the line shows up to three of the values.
+    """
     texts = [(message or "")[:MAX_READ] for message in messages]
-    found = (
-        [text[slice(*part.span())] for part in _find_parts(text)] for text in dict.fromkeys(texts)
+    values_per_message = (
+        [text[slice(*match.span())] for match in _find_codes_and_values(text)]
+        for text in dict.fromkeys(texts)
     )
-    places = zip_longest(*found, fillvalue="")
+    values_per_position = zip_longest(*values_per_message, fillvalue="")
 
-    def show(text: str, part: re.Match[str]) -> str:
-        values = sorted(set(next(places)))
-        is_few = len(values) == 1 or len(values) <= min(_MAX_VALUES, len(texts) // 2)
-        return " | ".join(values) if is_few else _fold_part(text, part)
+    def format_values(text: str, match: re.Match[str]) -> str:
+        values = sorted(set(next(values_per_position)))
+        is_few = len(values) == 1 or len(values) <= min(_MAX_DISTINCT_VALUES_SHOWN, len(texts) // 2)
+        return " | ".join(values) if is_few else _replace_value_with_ellipsis(text, match)
 
-    return _replace_parts(texts[0], show)
+    return _replace_codes_and_values(texts[0], format_values)
 
 
-def code_of(folded: str) -> str:
+def code_of(normalized_message: str) -> str:
     """Return the short hash that identifies a normalized error message in URLs and commands."""
-    return blake2b(folded.encode(), digest_size=6).hexdigest()
+    return blake2b(normalized_message.encode(), digest_size=6).hexdigest()
 
 
 def failed_attempts() -> QuerySet[Outcome]:
@@ -128,7 +152,10 @@ def failed_attempts() -> QuerySet[Outcome]:
 
 
 def last_error(column: str) -> Case:
-    """Return an expression for a column of a job's last error, NULL unless that attempt failed."""
+    """Return an expression for one column of a job's last error.
+
+    It is NULL unless the job's last attempt failed.
+    """
     last = Subquery(failed_attempts().values(column)[:1])
     return Case(When(fingerprint__isnull=False, then=last))
 
@@ -136,10 +163,10 @@ def last_error(column: str) -> Case:
 def commonest_first(job_ids: Sequence[UUID]) -> list[UUID]:
     """Return the job IDs, sorted so that jobs with the commonest error message come first."""
     jobs = Job.objects.using(get_config().database).annotate(text=last_error("message"))
-    said: dict[UUID, tuple[str | None, str]] = {}
+    error_by_job: dict[UUID, tuple[str | None, str]] = {}
     for start in range(0, len(job_ids), bounds.MAX_BATCH):
         batch = jobs.filter(pk__in=job_ids[start : start + bounds.MAX_BATCH])
         for job_id, fingerprint, text in batch.values_list("pk", "fingerprint", "text"):
-            said[job_id] = fingerprint, fold(text)
-    counts = Counter(said.get(job_id) for job_id in job_ids)
-    return sorted(job_ids, key=lambda job_id: -counts[said.get(job_id)])
+            error_by_job[job_id] = fingerprint, fold(text)
+    counts = Counter(error_by_job.get(job_id) for job_id in job_ids)
+    return sorted(job_ids, key=lambda job_id: -counts[error_by_job.get(job_id)])

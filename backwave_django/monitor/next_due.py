@@ -28,9 +28,11 @@ def next_instant(
     of a hold. If ``schedules`` is given, only schedules with these names or wire names count.
     """
     scheduled = Job.objects.using(using).filter(state=JobState.SCHEDULED)
-    of_schedules = Schedule.objects.using(using).filter(enabled=True, retired_at__isnull=True)
+    active_schedules = Schedule.objects.using(using).filter(enabled=True, retired_at__isnull=True)
     if schedules is not None:
-        of_schedules = of_schedules.filter(Q(name__in=schedules) | Q(wire_name__in=schedules))
+        active_schedules = active_schedules.filter(
+            Q(name__in=schedules) | Q(wire_name__in=schedules)
+        )
     sources = (
         (scheduled.filter(due_at__lt=UNTIL_RESUMED), "due_at"),
         (scheduled, "deadline"),
@@ -38,28 +40,26 @@ def next_instant(
         (Queue.objects.using(using).filter(paused=True), "paused_until"),
         (JobTypePause.objects.using(using), "paused_until"),
     )
-    found = [
+    instants = [
         rows.filter(**{f"{field}__gt": after}).aggregate(first=Min(field))["first"]
         for rows, field in sources
     ]
-    later = of_schedules.filter(next_at__gt=after).order_by("next_at")
-    found += later.values_list("next_at", flat=True)[:1]
-    found += _openings_and_next_starts(
-        scheduled.filter(due_at__lte=after), after=after, using=using
-    )
-    return min((instant for instant in found if instant is not None), default=None)
+    upcoming_schedules = active_schedules.filter(next_at__gt=after).order_by("next_at")
+    instants += upcoming_schedules.values_list("next_at", flat=True)[:1]
+    instants += _iter_unblock_times(scheduled.filter(due_at__lte=after), after=after, using=using)
+    return min((instant for instant in instants if instant is not None), default=None)
 
 
-def _openings_and_next_starts(
-    due: QuerySet[Job], *, after: datetime, using: str
+def _iter_unblock_times(
+    due_jobs: QuerySet[Job], *, after: datetime, using: str
 ) -> Iterator[datetime | None]:
-    places = set(due.order_by().values_list("queue", "limit_key").distinct())
-    queues = {queue for queue, _key in places}
-    chosen = Queue.objects.using(using).filter(pk__in=queues, window__isnull=False)
-    windows = {**declared_limits().windows, **dict(chosen.values_list("name", "window"))}
+    queue_key_pairs = set(due_jobs.order_by().values_list("queue", "limit_key").distinct())
+    queues = {queue for queue, _key in queue_key_pairs}
+    operator_windows = Queue.objects.using(using).filter(pk__in=queues, window__isnull=False)
+    windows = {**declared_limits().windows, **dict(operator_windows.values_list("name", "window"))}
     for queue in queues:
         yield opens_at(windows.get(queue), now=after)
-    keys = sorted({key for place in places for key in keys_of(*place)})
+    keys = sorted({key for pair in queue_key_pairs for key in keys_of(*pair)})
     for view in limit_views(keys, clock=after).values():
         yield view.next_start
         yield view.hold.until if view.hold else None
@@ -69,16 +69,23 @@ def queues_in_use(*, using: str) -> tuple[str, ...]:
     """Return every queue that a group serves, a job type names, or a waiting job is in."""
     config = get_config()
     served = [queue for group in config.groups.values() for queue in group.queues]
-    named = sorted(registry.queues())
-    waiting_in = Job.objects.using(using).filter(state=JobState.SCHEDULED)
-    used = sorted(waiting_in.values_list("queue", flat=True).distinct())
+    job_type_queues = sorted(registry.queues())
+    scheduled_jobs = Job.objects.using(using).filter(state=JobState.SCHEDULED)
+    job_queues = sorted(scheduled_jobs.values_list("queue", flat=True).distinct())
     unsaved = Schedule.objects.using(using).filter(shape="").values_list("queue", flat=True)
-    of_schedules = sorted({*unsaved.distinct(), *(row.queue for row in saved_samples(using=using))})
-    return tuple(dict.fromkeys(filter(None, [*served, *named, *used, *of_schedules])))
+    schedule_queues = sorted(
+        {*unsaved.distinct(), *(row.queue for row in saved_samples(using=using))}
+    )
+    return tuple(
+        dict.fromkeys(filter(None, [*served, *job_type_queues, *job_queues, *schedule_queues]))
+    )
 
 
 def list_waiting_jobs(wire_name: str | None, *, using: str) -> list[JobRecord]:
-    """Return the scheduled and awaiting jobs in claim order, only of ``wire_name`` if given."""
+    """Return the scheduled and awaiting jobs in claim order.
+
+    If ``wire_name`` is given, only jobs of that type are returned.
+    """
     rows = Job.objects.using(using).filter(state__in=(JobState.SCHEDULED, JobState.AWAITING))
     if wire_name is not None:
         rows = rows.filter(wire_name=wire_name)

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.store import load_database
 
-_SALT: Final = "backwave.cursor"
+_CURSOR_SIGNING_SALT: Final = "backwave.cursor"
 
 
 class Segment(Struct, frozen=True, kw_only=True):
@@ -43,36 +43,44 @@ class Segment(Struct, frozen=True, kw_only=True):
 
     def beyond(self, values: Sequence[object], *, backwards: bool) -> Iterator[Q]:
         """Yield conditions that together select the rows after ``values``, the nearest first."""
-        than = "lt" if self.descending != backwards else "gt"
+        lookup = "lt" if self.descending != backwards else "gt"
         for last in reversed(range(len(self.columns))):
-            same = dict(zip(self.columns[:last], values, strict=False))
-            yield Q(**same, **{f"{self.columns[last]}__{than}": values[last]})
+            equal_columns = dict(zip(self.columns[:last], values, strict=False))
+            yield Q(**equal_columns, **{f"{self.columns[last]}__{lookup}": values[last]})
 
 
 class Cursor(NamedTuple):
-    """A position in a paged list: the sort key (``values``) of a row, and its segment's index."""
+    """A position in a paged list.
+
+    It consists of the index of a segment, and the sort key (``values``) of a row in it.
+    """
 
     segment: int
     values: tuple[Any, ...]
 
     def encode(self) -> str:
-        """Return the cursor as text for a URL. It is signed, so that users cannot change it."""
-        return signing.dumps([self.segment, *map(str, self.values)], salt=_SALT)
+        """Return the cursor as a string for a URL.
+
+        The string is signed, so that users cannot change it.
+        """
+        return signing.dumps([self.segment, *map(str, self.values)], salt=_CURSOR_SIGNING_SALT)
 
     @classmethod
     def decode(cls, text: str, *, model: type[Model], segments: Sequence[Segment]) -> Cursor | None:
-        """Return the cursor in a text from ``encode``, or ``None`` for any other text."""
+        """Parse a string from ``encode``, or return ``None`` for any other string."""
         try:
-            number, *values = signing.loads(text, salt=_SALT)
-            columns = segments[number].columns
-            fields = [_field(model, column) for column in columns]
+            segment_index, *values = signing.loads(text, salt=_CURSOR_SIGNING_SALT)
+            columns = segments[segment_index].columns
+            fields = [_get_model_field(model, column) for column in columns]
             pairs = zip(fields, values, strict=True)
-            return cls(number, tuple(each.to_python(value) for each, value in pairs))
+            return cls(
+                segment_index, tuple(model_field.to_python(value) for model_field, value in pairs)
+            )
         except (signing.BadSignature, LookupError, ValueError, ValidationError, FieldDoesNotExist):
             return None
 
 
-def _field(model: type[Model], column: str) -> Field[Any, Any]:
+def _get_model_field(model: type[Model], column: str) -> Field[Any, Any]:
     field = model._meta.get_field(column)  # noqa: SLF001 - the documented way to a field
     assert isinstance(field, Field), "a list is ordered by columns of its own table"
     return field
@@ -98,12 +106,14 @@ def read_page(
 ) -> Page:
     """Return the page ``after`` or ``before`` a cursor, or the first page without a cursor."""
     if before is not None:
-        found = _walk(rows, segments, before, backwards=True, maximum=size + 1)
-        if len(found) > size:
-            return _page(found[size - 1 :: -1], segments, newer=True, older=True)
+        entries = _read_rows_after_cursor(rows, segments, before, backwards=True, maximum=size + 1)
+        if len(entries) > size:
+            return _page(entries[size - 1 :: -1], segments, has_newer=True, has_older=True)
         # Fewer rows than a page are left up there: show the first page whole.
-    found = _walk(rows, segments, after, backwards=False, maximum=size + 1)
-    return _page(found[:size], segments, newer=after is not None, older=len(found) > size)
+    entries = _read_rows_after_cursor(rows, segments, after, backwards=False, maximum=size + 1)
+    return _page(
+        entries[:size], segments, has_newer=after is not None, has_older=len(entries) > size
+    )
 
 
 def search_page(  # noqa: C901 - Both directions share the inner function.
@@ -124,30 +134,32 @@ def search_page(  # noqa: C901 - Both directions share the inner function.
     steps repeat for ``seconds``. ``Page.stopped`` is set if the scan ended before the page was
     full.
     """
-    until = monotonic() + seconds
+    deadline = monotonic() + seconds
     search = partial(scan, rows, segments, among=among, reach=reach)
-    step = MAX_BATCH if accepts else size + 1
+    batch_size = MAX_BATCH if accepts else size + 1
 
     def find(start: Cursor | None, *, backwards: bool) -> tuple[list[Any], Cursor | None]:
-        found: list[tuple[int, Any]] = []
-        for place, row in search(start, backwards=backwards, size=step):
+        entries: list[tuple[int, Any]] = []
+        for cursor, row in search(start, backwards=backwards, size=batch_size):
             if row is not None and (accepts is None or accepts(row)):
-                found.append((place.segment, row))
-            if len(found) > size:
+                entries.append((cursor.segment, row))
+            if len(entries) > size:
                 break
-            if (row is None or accepts) and monotonic() >= until:
-                return found, place
-        return found, None
+            if (row is None or accepts) and monotonic() >= deadline:
+                return entries, cursor
+        return entries, None
 
     if before is not None:
-        found, end = find(before, backwards=True)
-        if len(found) > size:
-            return _page(found[size - 1 :: -1], segments, newer=True, older=True)
+        entries, end = find(before, backwards=True)
+        if len(entries) > size:
+            return _page(entries[size - 1 :: -1], segments, has_newer=True, has_older=True)
         if end is not None:  # the search stopped before it reached the first page
-            page = _page(found[::-1], segments, newer=True, older=True)
+            page = _page(entries[::-1], segments, has_newer=True, has_older=True)
             return page._replace(newer=end.encode(), older=page.older or end.encode())
-    found, end = find(after, backwards=False)
-    page = _page(found[:size], segments, newer=after is not None, older=len(found) > size)
+    entries, end = find(after, backwards=False)
+    page = _page(
+        entries[:size], segments, has_newer=after is not None, has_older=len(entries) > size
+    )
     return page if end is None else page._replace(older=end.encode(), stopped=end)
 
 
@@ -167,20 +179,27 @@ def scan(
     the cursor with ``None`` for the row, so that the caller can stop there.
     """
     while True:
-        parts, end = _within(among, segments, start, backwards=backwards, reach=reach)
-        place = None
-        while found := _walk(rows, parts, place, backwards=backwards, maximum=size):
-            for number, row in found:
-                place = Cursor(number, tuple(getattr(row, name) for name in parts[number].columns))
-                yield place, row
-            if len(found) < size:
+        limited_segments, end = _limit_segments_to_scan_range(
+            among, segments, start, backwards=backwards, reach=reach
+        )
+        cursor = None
+        while entries := _read_rows_after_cursor(
+            rows, limited_segments, cursor, backwards=backwards, maximum=size
+        ):
+            for segment_index, row in entries:
+                cursor = Cursor(
+                    segment_index,
+                    tuple(getattr(row, name) for name in limited_segments[segment_index].columns),
+                )
+                yield cursor, row
+            if len(entries) < size:
                 break
         if end is None:
             return
         yield (start := end), None
 
 
-def _within(
+def _limit_segments_to_scan_range(
     rows: QuerySet[Any],
     segments: Sequence[Segment],
     start: Cursor | None,
@@ -188,25 +207,32 @@ def _within(
     backwards: bool,
     reach: int,
 ) -> tuple[list[Segment], Cursor | None]:
-    """Limit a list's segments to the next ``reach`` rows. Also return a cursor if more follow."""
-    parts = [replace(segment, condition=Q(pk__in=())) for segment in segments]
-    first = 0 if start is None else start.segment
-    for number in range(first, -1, -1) if backwards else range(first, len(segments)):
-        segment = segments[number]
+    """Limit the segments of a list to the next ``reach`` rows.
+
+    Also returns a cursor for the end of that range, or ``None`` if no more rows follow.
+    """
+    limited_segments = [replace(segment, condition=Q(pk__in=())) for segment in segments]
+    first_index = 0 if start is None else start.segment
+    for segment_index in (
+        range(first_index, -1, -1) if backwards else range(first_index, len(segments))
+    ):
+        segment = segments[segment_index]
         condition = segment.condition
-        past = partial(_past, rows, segment, backwards=backwards)
-        if start is not None and number == first:
-            condition &= past(start.values)
+        after_key = partial(_after_key_condition, rows, segment, backwards=backwards)
+        if start is not None and segment_index == first_index:
+            condition &= after_key(start.values)
         ordered = rows.filter(condition).order_by(*segment.order(backwards=backwards))
-        end = _last_of(ordered[:reach], segment, backwards=backwards)
-        if end and ordered.filter(past(end)).values("pk").first():
-            parts[number] = replace(segment, condition=condition & past(end, negated=True))
-            return parts, Cursor(number, end)
-        parts[number] = replace(segment, condition=condition)
-    return parts, None
+        end = _read_last_sort_key(ordered[:reach], segment, backwards=backwards)
+        if end and ordered.filter(after_key(end)).values("pk").first():
+            limited_segments[segment_index] = replace(
+                segment, condition=condition & after_key(end, negated=True)
+            )
+            return limited_segments, Cursor(segment_index, end)
+        limited_segments[segment_index] = replace(segment, condition=condition)
+    return limited_segments, None
 
 
-def _past(
+def _after_key_condition(
     rows: QuerySet[Any],
     segment: Segment,
     values: Sequence[object],
@@ -214,25 +240,43 @@ def _past(
     backwards: bool,
     negated: bool = False,
 ) -> Q:
-    """Return an indexable ``Q`` for the rows after the key ``values``, or ``negated`` the rest."""
+    """Return a condition for the rows after the sort key ``values``.
+
+    With ``negated``, it selects all other rows. The database can use an index for either form.
+    """
     if load_database(rows.db).is_stepwise:
-        either = reduce(or_, segment.beyond(values, backwards=backwards != negated))
-        return either | Q(**dict(zip(segment.columns, values, strict=True))) if negated else either
-    down = segment.descending != backwards
-    past, up_to = (LessThan, GreaterThanOrEqual) if down else (GreaterThan, LessThanOrEqual)
-    return Q((up_to if negated else past)(_row(*segment.columns), _row(*map(Value, values))))
+        any_condition = reduce(or_, segment.beyond(values, backwards=backwards != negated))
+        return (
+            any_condition | Q(**dict(zip(segment.columns, values, strict=True)))
+            if negated
+            else any_condition
+        )
+    is_descending = segment.descending != backwards
+    after_lookup, up_to_lookup = (
+        (LessThan, GreaterThanOrEqual) if is_descending else (GreaterThan, LessThanOrEqual)
+    )
+    return Q(
+        (up_to_lookup if negated else after_lookup)(
+            _row(*segment.columns), _row(*map(Value, values))
+        )
+    )
 
 
-def _last_of(rows: QuerySet[Any], segment: Segment, *, backwards: bool) -> tuple[Any, ...]:
-    """Return the sort key of a sliced queryset's last row, or ``()``. ``last()`` refuses slices."""
+def _read_last_sort_key(
+    rows: QuerySet[Any], segment: Segment, *, backwards: bool
+) -> tuple[Any, ...]:
+    """Return the sort key of the last row of a sliced queryset, or ``()`` if it is empty.
+
+    ``QuerySet.last()`` does not work on slices.
+    """
     try:
-        inner, values = rows.values(*segment.columns).query.get_compiler(rows.db).as_sql()
+        inner_sql, params = rows.values(*segment.columns).query.get_compiler(rows.db).as_sql()
     except EmptyResultSet:
         return ()
-    way = "ASC" if segment.descending != backwards else "DESC"
-    order = ", ".join(f"{column} {way}" for column in segment.columns)
-    text = f"SELECT * FROM ({inner}) AS reached ORDER BY {order} LIMIT 1"  # noqa: S608 - no values
-    return tuple(getattr(row, name) for row in rows.raw(text, values) for name in segment.columns)
+    direction = "ASC" if segment.descending != backwards else "DESC"
+    order = ", ".join(f"{column} {direction}" for column in segment.columns)
+    sql = f"SELECT * FROM ({inner_sql}) AS reached ORDER BY {order} LIMIT 1"  # noqa: S608 - no values
+    return tuple(getattr(row, name) for row in rows.raw(sql, params) for name in segment.columns)
 
 
 def _row(*parts: object) -> Func:
@@ -247,15 +291,15 @@ def walk(rows: QuerySet[Any], segment: Segment, *, size: int) -> Iterator[list[A
     whose key changes meanwhile may come again.
     """
     start = None
-    while found := _walk(rows, [segment], start, backwards=False, maximum=size):
-        yield [row for _number, row in found]
-        if len(found) < size:
+    while entries := _read_rows_after_cursor(rows, [segment], start, backwards=False, maximum=size):
+        yield [row for _segment_index, row in entries]
+        if len(entries) < size:
             return
-        last = found[-1][1]
+        last = entries[-1][1]
         start = Cursor(0, tuple(getattr(last, column) for column in segment.columns))
 
 
-def _walk(
+def _read_rows_after_cursor(
     rows: QuerySet[Any],
     segments: Sequence[Segment],
     start: Cursor | None,
@@ -263,45 +307,55 @@ def _walk(
     backwards: bool,
     maximum: int,
 ) -> list[tuple[int, Any]]:
-    """Return up to ``maximum`` rows after the cursor ``start``, each with its segment's index."""
-    found: list[tuple[int, Any]] = []
-    for number, condition, fixed in _stretches(segments, start, backwards=backwards):
-        order = segments[number].order(backwards=backwards)
+    """Return up to ``maximum`` rows after the cursor ``start``.
+
+    Each row is paired with the index of its segment.
+    """
+    entries: list[tuple[int, Any]] = []
+    for segment_index, condition, fixed_columns in _iter_conditions_after_cursor(
+        segments, start, backwards=backwards
+    ):
+        order = segments[segment_index].order(backwards=backwards)
         if load_database(rows.db).is_stepwise:  # It sorts if the order names a constant column.
-            order = order[fixed:]
-        left = maximum - len(found)
-        found.extend((number, row) for row in rows.filter(condition).order_by(*order)[:left])
-        if len(found) >= maximum:
+            order = order[fixed_columns:]
+        remaining = maximum - len(entries)
+        entries.extend(
+            (segment_index, row) for row in rows.filter(condition).order_by(*order)[:remaining]
+        )
+        if len(entries) >= maximum:
             break
-    return found
+    return entries
 
 
-def _stretches(
+def _iter_conditions_after_cursor(
     segments: Sequence[Segment], start: Cursor | None, *, backwards: bool
 ) -> Iterator[tuple[int, Q, int]]:
-    """Yield the queries for the rows after ``start``: segment index, condition, fixed columns."""
-    numbers = range(len(segments))
-    for number in reversed(numbers) if backwards else numbers:
-        segment = segments[number]
+    """Yield the queries that together select the rows after ``start``.
+
+    Each query is a segment's index, a condition, and the number of columns that it keeps constant.
+    """
+    indexes = range(len(segments))
+    for segment_index in reversed(indexes) if backwards else indexes:
+        segment = segments[segment_index]
         if start is None:
-            yield number, segment.condition, 0
-        elif number == start.segment:
-            for beyond in segment.beyond(start.values, backwards=backwards):
-                yield number, segment.condition & beyond, len(beyond) - 1
-        elif (number < start.segment) is backwards:
-            yield number, segment.condition, 0
+            yield segment_index, segment.condition, 0
+        elif segment_index == start.segment:
+            for after_cursor in segment.beyond(start.values, backwards=backwards):
+                yield segment_index, segment.condition & after_cursor, len(after_cursor) - 1
+        elif (segment_index < start.segment) is backwards:
+            yield segment_index, segment.condition, 0
 
 
 def _page(
-    found: list[tuple[int, Any]], segments: Sequence[Segment], *, newer: bool, older: bool
+    entries: list[tuple[int, Any]], segments: Sequence[Segment], *, has_newer: bool, has_older: bool
 ) -> Page:
-    def cursor(place: tuple[int, Any]) -> str:
-        number, row = place
-        values = (getattr(row, column) for column in segments[number].columns)
-        return Cursor(number, tuple(values)).encode()
+    def encode_cursor(entry: tuple[int, Any]) -> str:
+        segment_index, row = entry
+        values = (getattr(row, column) for column in segments[segment_index].columns)
+        return Cursor(segment_index, tuple(values)).encode()
 
     return Page(
-        rows=[row for _number, row in found],
-        newer=cursor(found[0]) if newer and found else None,
-        older=cursor(found[-1]) if older and found else None,
+        rows=[row for _segment_index, row in entries],
+        newer=encode_cursor(entries[0]) if has_newer and entries else None,
+        older=encode_cursor(entries[-1]) if has_older and entries else None,
     )

@@ -53,7 +53,10 @@ ENDED = frozenset({PumpLiveness.HALTED, PumpLiveness.STOPPED, PumpLiveness.GONE}
 
 
 class PumpView(NamedTuple):
-    """One pump with its liveness. ``silent`` is how long ago its last heartbeat was."""
+    """One pump with its liveness.
+
+    ``silent`` is the time since its last heartbeat.
+    """
 
     pump: Pump
     pulse: PumpLiveness
@@ -67,7 +70,10 @@ class PumpView(NamedTuple):
 
     @property
     def is_finishing(self) -> bool:
-        """Whether this pump reached a job or memory limit, and exits when its running jobs end."""
+        """Whether this pump will exit as soon as its running jobs end.
+
+        That happens when it has reached its job limit or its memory limit.
+        """
         return self.pump.problem == FINISHING and self.pulse not in ENDED
 
     @property
@@ -86,49 +92,68 @@ class PumpView(NamedTuple):
 
 def view(pump: Pump, *, clock: datetime) -> PumpView:
     """Return a pump with its liveness at the database's time ``clock``."""
-    lease = stored_duration(pump.lease_seconds)
+    lease_duration = stored_duration(pump.lease_seconds)
     silent = max(clock - pump.seen_at, timedelta(0))
-    expires_at = min(pump.seen_at, clock) + lease
-    return PumpView(pump, _liveness(pump, lease, clock=clock), silent, expires_at)
+    expires_at = min(pump.seen_at, clock) + lease_duration
+    return PumpView(
+        pump, _determine_liveness(pump, lease_duration, clock=clock), silent, expires_at
+    )
 
 
 def pump_views(*, clock: datetime, gone: bool = True) -> Sequence[PumpView]:
-    """Return the pumps, newest heartbeat first. Without ``gone``, only pumps that take jobs."""
+    """Return the pumps, the one with the newest heartbeat first.
+
+    If ``gone`` is false, only the pumps that claim jobs are returned.
+    """
     pumps = Pump.objects.using(get_config().database).order_by("-seen_at", "-id")
     views = [view(pump, clock=clock) for pump in pumps[:MAX_PUMPS]]
     if len(views) == MAX_PUMPS:
         text = "pages, alerts and metrics count only the %d pumps that were seen last"
         warn_once(text, MAX_PUMPS, logger="backwave.pump")
-    return views if gone else [each for each in views if each.claims]
+    return views if gone else [pump_view for pump_view in views if pump_view.claims]
 
 
 def process_before_1_0(views: Iterable[PumpView]) -> str | None:
-    """Return the name of one running process whose pumps have a version before 1.0, or ``None``."""
-    old = (each for each in views if each.claims and each.pump.version.startswith("0."))
-    return next((each.pump.node for each in old), None)
+    """Return the name of one running process with a version before 1.0, or ``None``."""
+    old_views = (
+        pump_view
+        for pump_view in views
+        if pump_view.claims and pump_view.pump.version.startswith("0.")
+    )
+    return next((pump_view.pump.node for pump_view in old_views), None)
 
 
 def pumps_before_1_1(views: Iterable[PumpView]) -> list[Pump]:
     """Return the running pumps whose version knows neither strict rates nor paused job types."""
-    return [each.pump for each in views if each.claims and not each.pump.enforces_strict_rates]
+    return [
+        pump_view.pump
+        for pump_view in views
+        if pump_view.claims and not pump_view.pump.enforces_strict_rates
+    ]
 
 
 def rival_servers(views: Iterable[PumpView]) -> list[str]:
     """Return the database servers that running pumps have written to during the same period."""
     spans = [
-        (each.pump.server, each.pump.server_since, each.pump.seen_at)
-        for each in views
-        if each.pump.server and each.pump.server_since and each.pulse not in ENDED
+        (pump_view.pump.server, pump_view.pump.server_since, pump_view.pump.seen_at)
+        for pump_view in views
+        if pump_view.pump.server and pump_view.pump.server_since and pump_view.pulse not in ENDED
     ]
     pairs = permutations(spans, 2) if len({server for server, *_span in spans}) > 1 else ()
-    return sorted({a[0] for a, b in pairs if a[0] != b[0] and a[1] < b[2] and b[1] < a[2]})
+    return sorted(
+        {
+            first[0]
+            for first, second in pairs
+            if first[0] != second[0] and first[1] < second[2] and second[1] < first[2]
+        }
+    )
 
 
 def hide_problems(views: Sequence[PumpView]) -> None:
-    """Replace the texts of the pumps' errors, because they can quote the data of jobs."""
-    for each in views:
-        if each.pump.problem not in {"", FINISHING}:
-            each.pump.problem = str(_("The details need “Can view sensitive job data”."))
+    """Replace the pumps' error messages with a notice, because they can quote job data."""
+    for pump_view in views:
+        if pump_view.pump.problem not in {"", FINISHING}:
+            pump_view.pump.problem = str(_("The details need “Can view sensitive job data”."))
 
 
 def pump_of(pump_id: UUID, *, clock: datetime) -> PumpView | None:
@@ -137,25 +162,31 @@ def pump_of(pump_id: UUID, *, clock: datetime) -> PumpView | None:
     return None if pump is None else view(pump, clock=clock)
 
 
-def _liveness(pump: Pump, lease: timedelta, *, clock: datetime) -> PumpLiveness:
+def _determine_liveness(pump: Pump, lease_duration: timedelta, *, clock: datetime) -> PumpLiveness:
     if pump.health == PumpLiveness.HALTED:
         return PumpLiveness.HALTED
     if pump.stopped_at is not None:
         return PumpLiveness.STOPPED
-    if not is_running(seen_at=pump.seen_at, lease_duration=lease, stopped_at=None, now=clock):
+    if not is_running(
+        seen_at=pump.seen_at, lease_duration=lease_duration, stopped_at=None, now=clock
+    ):
         return PumpLiveness.GONE
     if pump.health == PumpLiveness.DRAINING or pump.drain_requested:
         return PumpLiveness.DRAINING
     if pump.health == PumpLiveness.DEGRADED:
         return PumpLiveness.DEGRADED
-    return PumpLiveness.LATE if clock - pump.seen_at > lease * LATE_AFTER else PumpLiveness.LIVE
+    return (
+        PumpLiveness.LATE
+        if clock - pump.seen_at > lease_duration * LATE_AFTER
+        else PumpLiveness.LIVE
+    )
 
 
-_UNHEALTHY: Final = frozenset({PumpLiveness.LATE, PumpLiveness.DEGRADED})
+_UNHEALTHY_STATES: Final = frozenset({PumpLiveness.LATE, PumpLiveness.DEGRADED})
 #: How long a vanished pump counts against its group. Its row is deleted at this age.
 LOST_FOR: Final = timedelta(days=1)
 #: Pumps keep dying if three die within an hour. That is over after 15 minutes without a death.
-_DEATHS, _DEATHS_WITHIN, _DEATHS_OVER_AFTER = 3, timedelta(hours=1), timedelta(minutes=15)
+_DEATHS, _CRASH_LOOP_WINDOW, _CRASH_LOOP_ENDS_AFTER = 3, timedelta(hours=1), timedelta(minutes=15)
 
 
 class GroupHealth(StrEnum):
@@ -164,21 +195,28 @@ class GroupHealth(StrEnum):
     HEALTHY = "healthy"
     #: Some pumps are running. Others have halted, are gone, or have trouble with the database.
     DEGRADED = "degraded"
-    #: No pump is running, and the last one did not stop in an orderly way.
+    #: No pump is running, and the last one did not shut down gracefully.
     HALTED = "halted"
-    #: No pump is running, and the last one stopped in an orderly way.
+    #: No pump is running, and the last one shut down gracefully.
     STOPPED = "stopped"
 
 
 def group_health(views: Iterable[PumpView]) -> Mapping[str, GroupHealth]:
     """Return the health of each group that has had a pump lately."""
-    return {name: _health(group) for name, group in sorted(_by_group(views).items())}
+    return {
+        name: _determine_group_health(group)
+        for name, group in sorted(_split_by_worker_group(views).items())
+    }
 
 
 def missed_pumps(views: Iterable[PumpView], pulse: PumpLiveness) -> Sequence[PumpView]:
     """Return the ended pumps in the state ``pulse`` (halted or gone) that were not replaced."""
-    missed = (view for group in _by_group(views).values() for view in _unreplaced(group))
-    return [view for view in missed if view.pulse is pulse]
+    unreplaced = (
+        view
+        for group in _split_by_worker_group(views).values()
+        for view in _find_unreplaced_failed_pumps(group)
+    )
+    return [view for view in unreplaced if view.pulse is pulse]
 
 
 def dying_pumps(views: Iterable[PumpView], *, clock: datetime) -> Mapping[str, list[PumpView]]:
@@ -191,61 +229,76 @@ def dying_pumps(views: Iterable[PumpView], *, clock: datetime) -> Mapping[str, l
     def noticed_at(view: PumpView) -> datetime:
         return view.pump.stopped_at or view.pump.seen_at
 
-    recent = (v for v in views if _has_failed(v) and clock - noticed_at(v) < _DEATHS_WITHIN)
+    recent = (
+        pump_view
+        for pump_view in views
+        if _is_halted_or_lost(pump_view) and clock - noticed_at(pump_view) < _CRASH_LOOP_WINDOW
+    )
     return {
         group: dead
-        for group, dead in _by_group(sorted(recent, key=noticed_at)).items()
+        for group, dead in _split_by_worker_group(sorted(recent, key=noticed_at)).items()
         if any(view.pump.started_at > noticed_at(dead[0]) for view in dead)
-        and _count_deaths(dead) >= _DEATHS
-        and clock - noticed_at(dead[-1]) < _DEATHS_OVER_AFTER
+        and _count_dead_processes(dead) >= _DEATHS
+        and clock - noticed_at(dead[-1]) < _CRASH_LOOP_ENDS_AFTER
     }
 
 
-def _count_deaths(dead: Sequence[PumpView]) -> int:
-    """Count the distinct processes among ``dead`` pumps, even if a restart reused a process ID."""
+def _count_dead_processes(dead: Sequence[PumpView]) -> int:
+    """Count the distinct processes among the ``dead`` pumps.
+
+    A restarted process counts again, even if it reused the process ID.
+    """
     count = 0
-    ends: dict[str, datetime] = {}
+    ended_at_by_node: dict[str, datetime] = {}
     for view in dead:
-        if view.pump.node not in ends or view.pump.started_at >= ends[view.pump.node]:
-            count, ends[view.pump.node] = count + 1, _ended_at(view)
+        if (
+            view.pump.node not in ended_at_by_node
+            or view.pump.started_at >= ended_at_by_node[view.pump.node]
+        ):
+            count, ended_at_by_node[view.pump.node] = count + 1, _ended_at(view)
     return count
 
 
-def _by_group(views: Iterable[PumpView]) -> Mapping[str, list[PumpView]]:
+def _split_by_worker_group(views: Iterable[PumpView]) -> Mapping[str, list[PumpView]]:
     groups: defaultdict[str, list[PumpView]] = defaultdict(list)
     for view in views:
         groups[view.pump.group].append(view)
     return groups
 
 
-def _health(group: Sequence[PumpView]) -> GroupHealth:
+def _determine_group_health(group: Sequence[PumpView]) -> GroupHealth:
     running = [view for view in group if view.pulse not in ENDED]
     if not running:
         last = max(group, key=_ended_at)
-        return GroupHealth.HALTED if _has_failed(last) else GroupHealth.STOPPED
-    if _unreplaced(group) or any(view.pulse in _UNHEALTHY for view in running):
+        return GroupHealth.HALTED if _is_halted_or_lost(last) else GroupHealth.STOPPED
+    if _find_unreplaced_failed_pumps(group) or any(
+        view.pulse in _UNHEALTHY_STATES for view in running
+    ):
         return GroupHealth.DEGRADED
     return GroupHealth.HEALTHY
 
 
-def _unreplaced(group: Sequence[PumpView]) -> list[PumpView]:
-    """Return a group's halted or lost pumps not yet replaced. Each later start replaces one."""
+def _find_unreplaced_failed_pumps(group: Sequence[PumpView]) -> list[PumpView]:
+    """Return a group's halted or lost pumps that have not been replaced yet.
+
+    Each pump that started later replaces one of them.
+    """
     starts = sorted(view.pump.started_at for view in group)
-    halted = [view for view in group if _has_failed(view)]
-    missed = []
-    for view in sorted(halted, key=_ended_at, reverse=True):
+    failed = [view for view in group if _is_halted_or_lost(view)]
+    unreplaced = []
+    for view in sorted(failed, key=_ended_at, reverse=True):
         if starts and starts[-1] >= _ended_at(view):
             starts.pop()
         else:
-            missed.append(view)
-    return missed
+            unreplaced.append(view)
+    return unreplaced
 
 
-def _has_failed(view: PumpView) -> bool:
-    return view.pulse is PumpLiveness.HALTED or _is_lost(view)
+def _is_halted_or_lost(view: PumpView) -> bool:
+    return view.pulse is PumpLiveness.HALTED or _has_vanished_unexpectedly(view)
 
 
-def _is_lost(view: PumpView) -> bool:
+def _has_vanished_unexpectedly(view: PumpView) -> bool:
     """Return whether a pump vanished although nobody had asked it to stop."""
     was_draining = view.pump.health == PumpHealth.DRAINING and view.pump.problem != FINISHING
     was_stopping = view.pump.drain_requested or was_draining
@@ -253,6 +306,6 @@ def _is_lost(view: PumpView) -> bool:
 
 
 def _ended_at(view: PumpView) -> datetime:
-    # A death is recorded by the pump that takes its place, so after that one has started.
+    # A death is recorded by the pump that replaces it, so after that one has started.
     pump = view.pump
     return pump.seen_at if pump.stopped_at is None or pump.problem == DIED else pump.stopped_at

@@ -31,7 +31,7 @@ from backwave_django.store.sql.steps import SkipScan
 MAX_QUEUES = 200
 
 # Jumps from one queue name to the next along the claim index, whatever lies between them.
-_HALF = """
+_QUEUE_NAMES_SQL_TEMPLATE = """
 SELECT name FROM (WITH RECURSIVE lane(name) AS (
     SELECT min(queue) FROM {{job}} WHERE state = 'scheduled' AND limit_key IS {null}
     UNION ALL
@@ -43,20 +43,23 @@ SELECT name FROM lane WHERE name IS NOT NULL LIMIT {maximum}) found
 """
 
 
-class _Name(NamedTuple):
+class _QueueNameRow(NamedTuple):
     queue: str
 
 
-_NAMES = SkipScan(
+_QUEUE_NAME_SKIP_SCAN = SkipScan(
     "SELECT j.queue FROM {job} j{index:backwave_job_claim_shares} WHERE j.state = 'scheduled'",
-    _Name,
+    _QueueNameRow,
     by=("queue",),
     then=("share",),
     page=MAX_QUEUES,
 )
-_WITH_JOBS = Statement(
-    "UNION".join(_HALF.format(null=null, maximum=MAX_QUEUES) for null in ("NULL", "NOT NULL")),
-    stepwise=lambda executor, none: list(islice(_NAMES(executor, none), MAX_QUEUES)),
+_SELECT_QUEUES_WITH_JOBS = Statement(
+    "UNION".join(
+        _QUEUE_NAMES_SQL_TEMPLATE.format(null=null, maximum=MAX_QUEUES)
+        for null in ("NULL", "NOT NULL")
+    ),
+    stepwise=lambda executor, none: list(islice(_QUEUE_NAME_SKIP_SCAN(executor, none), MAX_QUEUES)),
 )
 
 
@@ -93,11 +96,14 @@ class QueueView(NamedTuple):
 
     @property
     def sources(self) -> Mapping[str, str]:
-        """Who set the queue's ``limit``, ``rate`` and ``window``: an operator or the settings."""
-        held = self.limit.holding
+        """The source of the queue's ``limit``, ``rate`` and ``window``.
+
+        Each source is either an operator or the settings.
+        """
+        effective = self.limit.holding
         set_by = {
             name: OPERATOR if origin.by_operator else SETTINGS
-            for name, origin in (("limit", held.number_from), ("rate", held.rate_from))
+            for name, origin in (("limit", effective.number_from), ("rate", effective.rate_from))
             if origin is not None
         }
         if self.window is not None:
@@ -106,7 +112,7 @@ class QueueView(NamedTuple):
 
     @property
     def window(self) -> str | None:
-        """The hours in which the queue is open, as text; ``None`` if it is always open."""
+        """The hours in which the queue is open, as a string; ``None`` if it is always open."""
         return (self.switches.window if self.switches else None) or self.declared_window
 
     @property
@@ -159,19 +165,19 @@ def queue_views(
 
     A caller that has read the ``pumps`` or the ``paused`` job types can pass them to save a query.
     """
-    found = pump_views(clock=clock) if pumps is None else pumps
-    pumps = [view for view in found if view.claims]
+    all_pumps = pump_views(clock=clock) if pumps is None else pumps
+    pumps = [view for view in all_pumps if view.claims]
     config = get_config()
     rows = Queue.objects.using(config.database)
     if names is None:
-        switches = {row.name: row for row in rows.order_by("pk")[: MAX_QUEUES + 1]}
-        names = sorted(_names_besides(switches, pumps))[:MAX_QUEUES]
-        if len(switches) > MAX_QUEUES:
-            switches = rows.in_bulk([*names, ALL_QUEUES])
+        rows_by_name = {row.name: row for row in rows.order_by("pk")[: MAX_QUEUES + 1]}
+        names = sorted(_collect_queue_names(rows_by_name, pumps))[:MAX_QUEUES]
+        if len(rows_by_name) > MAX_QUEUES:
+            rows_by_name = rows.in_bulk([*names, ALL_QUEUES])
     else:
-        switches = rows.in_bulk([*names, ALL_QUEUES])
+        rows_by_name = rows.in_bulk([*names, ALL_QUEUES])
     paused = paused_types(clock=clock) if paused is None else paused
-    of_all = switches.get(ALL_QUEUES)
+    global_pause_row = rows_by_name.get(ALL_QUEUES)
     counts = lane_counts(names, paused_types=paused, now=clock)
     limits = limit_views([queue_key(name) for name in names], clock=clock, job_types={})
     windows = declared_limits().windows
@@ -181,11 +187,13 @@ def queue_views(
             counts=counts.get(name, NOTHING),
             pumps=tuple(pump for pump in pumps if pump.serves(name)),
             groups=tuple(group.name for group in config.groups.values() if name in group.queues),
-            switches=switches.get(name),
+            switches=rows_by_name.get(name),
             limit=limits[queue_key(name)],
             declared_window=windows.get(name),
             clock=clock,
-            pause_of_all=of_all if of_all and is_paused(of_all, now=clock) else None,
+            pause_of_all=global_pause_row
+            if global_pause_row and is_paused(global_pause_row, now=clock)
+            else None,
         )
         for name in names
     ]
@@ -195,17 +203,28 @@ def queue_names(pumps: Sequence[PumpView] | None = None) -> set[str]:
     """Return every queue that a scheduled job, group, job type, pump, pause or limit names."""
     if pumps is None:
         pumps = pump_views(clock=database_clock(), gone=False)
-    switched = Queue.objects.using(get_config().database).values_list("pk", flat=True)
-    return _names_besides(switched[: MAX_QUEUES + 1], pumps)
+    stored_names = Queue.objects.using(get_config().database).values_list("pk", flat=True)
+    return _collect_queue_names(stored_names[: MAX_QUEUES + 1], pumps)
 
 
-def _names_besides(switched: Iterable[str], pumps: Sequence[PumpView]) -> set[str]:
-    """Return the ``switched`` queues, which have a ``Queue`` row, and all other known ones."""
-    return {*switched, *known_queues(pumps), *limited_queues(), *_queues_with_jobs()} - {ALL_QUEUES}
+def _collect_queue_names(stored_names: Iterable[str], pumps: Sequence[PumpView]) -> set[str]:
+    """Return ``stored_names`` together with the names of all other known queues.
+
+    ``stored_names`` are the queues that have a ``Queue`` row.
+    """
+    return {
+        *stored_names,
+        *known_queues(pumps),
+        *limited_queues(),
+        *_read_queues_with_scheduled_jobs(),
+    } - {ALL_QUEUES}
 
 
 def worst_first(views: Iterable[QueueView]) -> list[QueueView]:
-    """Return first the queues that no pump serves, then those whose jobs have been due longest."""
+    """Sort queues by how urgently they need attention.
+
+    Queues that no pump serves come first, then those whose jobs have been due the longest.
+    """
 
     def severity(view: QueueView) -> tuple[bool, float, int, int]:
         oldest = view.counts.oldest_due
@@ -222,20 +241,23 @@ def queue_view(name: str, *, clock: datetime) -> QueueView:
 
 def known_queues(pumps: Iterable[PumpView]) -> set[str]:
     """Return the queues that the settings, the job types and ``pumps`` name."""
-    named = {queue for pump in pumps for queue in pump.pump.queues}
-    return named | get_config().queues | {job_type.queue for job_type in registry.all()}
+    pump_queues = {queue for pump in pumps for queue in pump.pump.queues}
+    return pump_queues | get_config().queues | {job_type.queue for job_type in registry.all()}
 
 
 def queues_in_use() -> set[str]:
     """Return the queues of groups, job types, running pumps and scheduled jobs."""
-    return known_queues(pump_views(clock=database_clock(), gone=False)) | _queues_with_jobs()
+    return (
+        known_queues(pump_views(clock=database_clock(), gone=False))
+        | _read_queues_with_scheduled_jobs()
+    )
 
 
 def known_wire_names(pumps: Iterable[PumpView]) -> set[str]:
     """Return the wire names that this process and ``pumps`` can run, aliases too."""
-    named = {name for pump in pumps for name in dict(pump.pump.wire_names)}
-    return named | {name for name, _version in registry.known()}
+    pump_job_names = {name for pump in pumps for name in dict(pump.pump.wire_names)}
+    return pump_job_names | {name for name, _version in registry.known()}
 
 
-def _queues_with_jobs() -> set[str]:
-    return {name for (name,) in default_store().executor.fetch(_WITH_JOBS, {})}
+def _read_queues_with_scheduled_jobs() -> set[str]:
+    return {name for (name,) in default_store().executor.fetch(_SELECT_QUEUES_WITH_JOBS, {})}

@@ -6,9 +6,11 @@ from backwave_django.conf import get_config
 from backwave_django.core.texts import shell_word
 
 
-def command(name: str, *words: object) -> str:
-    """Return a line for a shell that runs a management command."""
-    return " ".join(["python manage.py", name, *(shell_word(str(word)) for word in words)])
+def command(name: str, *arguments: object) -> str:
+    """Return the shell command line that runs a management command."""
+    return " ".join(
+        ["python manage.py", name, *(shell_word(str(argument)) for argument in arguments)]
+    )
 
 
 def group_for(queue: str) -> str | None:

@@ -57,7 +57,7 @@ class Run(NamedTuple):
 
 # The inner query finds the oldest run to show, the outer one reads from there on: both walk the
 # index of scheduled times, however long the history is.
-_RUNS: Final = Statement(
+_SELECT_RECENT_RUNS: Final = Statement(
     f"""
 SELECT j.schedule, j.id, j.state, j.scheduled_for, j.terminal_at
 FROM {{texts:names}} JOIN {{job}} j ON j.schedule = s.value AND j.scheduled_for >=
@@ -79,32 +79,40 @@ ORDER BY j.scheduled_for DESC
 
 def last_runs(schedules: Sequence[str]) -> Mapping[str, tuple[Run, ...]]:
     """Return the last runs of each schedule, newest first, in one statement."""
-    found: defaultdict[str, list[Run]] = defaultdict(list)
-    runs = default_store().executor.fetch(_RUNS, {"names": list(schedules)})
+    runs_by_schedule: defaultdict[str, list[Run]] = defaultdict(list)
+    runs = default_store().executor.fetch(_SELECT_RECENT_RUNS, {"names": list(schedules)})
     for run in sorted(runs, key=lambda run: run.scheduled_for, reverse=True):
-        found[run.schedule].append(run)
-    return {name: tuple(runs) for name, runs in found.items()}
+        runs_by_schedule[run.schedule].append(run)
+    return {name: tuple(runs) for name, runs in runs_by_schedule.items()}
 
 
-def _with_tasks(runs: Mapping[str, Sequence[Run]]) -> dict[str, tuple[Run, ...]]:
-    """Return the runs of ``beat_schedule`` entries, each with its Celery task's ID and state."""
-    ids = {run.id: task_id_of(run.id) for each in runs.values() for run in each}
-    jobs = Job.objects.using(get_config().database).filter(about__in=ids.values())
+def _resolve_celery_task_runs(runs: Mapping[str, Sequence[Run]]) -> dict[str, tuple[Run, ...]]:
+    """Replace the job in each run of a ``beat_schedule`` entry with its Celery task.
+
+    The run gets the ID and the state of the task's job.
+    """
+    task_ids = {
+        run.id: task_id_of(run.id) for schedule_runs in runs.values() for run in schedule_runs
+    }
+    jobs = Job.objects.using(get_config().database).filter(about__in=task_ids.values())
     rows = jobs.values_list("about", "wire_name", "pk", "state", "terminal_at").order_by("pk")
     # A retry may be a new job, which replaces the earlier one here. Observers are not tasks.
     tasks: dict[str | None, dict[str, Any]] = {
-        about: {"id": job_id, "state": JobState(state), "terminal_at": at}
-        for about, wire_name, job_id, state, at in rows
+        about: {"id": job_id, "state": JobState(state), "terminal_at": terminal_at}
+        for about, wire_name, job_id, state, terminal_at in rows
         if wire_name.startswith("celery:")
     }
     return {
-        name: tuple(run._replace(**tasks.get(ids[run.id], {})) for run in each)
-        for name, each in runs.items()
+        name: tuple(run._replace(**tasks.get(task_ids[run.id], {})) for run in schedule_runs)
+        for name, schedule_runs in runs.items()
     }
 
 
 def is_failing(runs: Sequence[Run]) -> bool:
-    """Return whether the last ``IN_A_ROW`` ended runs all failed, or all if there are fewer."""
+    """Return whether the last ``IN_A_ROW`` runs that have ended all failed.
+
+    If fewer runs have ended, all of them must have failed.
+    """
     ended = [run for run in runs if run.state in TERMINAL][:IN_A_ROW]
     return bool(ended) and all(run.state in FAILURES for run in ended)
 
@@ -114,7 +122,7 @@ MAX_SCHEDULES: Final = 500
 #: How many of the further schedules a list shows for each reason, such as being due next.
 MAX_FURTHER: Final = 50
 #: The names are chosen first, because MariaDB would sort the table to return whole rows.
-_FIRST: Final = """
+_SELECT_FIRST_SCHEDULES: Final = """
 SELECT s.* FROM (SELECT name FROM backwave_schedule ORDER BY shape, name LIMIT %s) k
 JOIN backwave_schedule s ON s.name = k.name
 """
@@ -173,24 +181,26 @@ class ScheduleView(NamedTuple):
     @property
     def missed_at(self) -> datetime | None:
         """The time of a missed run, until a later run or an acknowledgement clears it."""
-        at = self.schedule.missed_at
+        missed_at = self.schedule.missed_at
         # A pump of an older release does not clear the column when it enqueues a run.
-        is_over = at is not None and any(run.scheduled_for > at for run in self.runs)
-        return None if is_over or self.standing is ScheduleStatus.RETIRED else at
+        has_later_run = missed_at is not None and any(
+            run.scheduled_for > missed_at for run in self.runs
+        )
+        return None if has_later_run or self.standing is ScheduleStatus.RETIRED else missed_at
 
     @property
     def next_at(self) -> datetime | None:
         """The time of the next run, if there is one."""
-        return self.schedule.next_at if self.standing in _ENQUEUING else None
+        return self.schedule.next_at if self.standing in _ENQUEUING_STATUSES else None
 
 
-_SORT_ORDER: Final = {
+_STATUS_SORT_ORDER: Final = {
     ScheduleStatus.ERROR: -1,
     ScheduleStatus.OVERDUE: -1,
     ScheduleStatus.FAILING: -1,
     ScheduleStatus.RETIRED: 1,
 }
-_ENQUEUING: Final = frozenset(
+_ENQUEUING_STATUSES: Final = frozenset(
     {ScheduleStatus.ACTIVE, ScheduleStatus.OVERDUE, ScheduleStatus.FAILING}
 )
 
@@ -207,22 +217,31 @@ def schedule_views(
     """
     if begin:
         page = _rows().filter(name__gte=begin).order_by("name")[:MAX_FURTHER]
-        return _views(page, clock=clock, all_paused=all_paused)
-    first = sorted(_rows().raw(_FIRST, [MAX_SCHEDULES]), key=lambda row: (row.shape, row.name))
-    rows = first[: sum(not row.shape for row in first) + MAX_FURTHER]
-    if len(rows) < len(first) or len(first) == MAX_SCHEDULES:
+        return _build_schedule_views(page, clock=clock, all_paused=all_paused)
+    first_rows = sorted(
+        _rows().raw(_SELECT_FIRST_SCHEDULES, [MAX_SCHEDULES]), key=lambda row: (row.shape, row.name)
+    )
+    rows = first_rows[: sum(not row.shape for row in first_rows) + MAX_FURTHER]
+    if len(rows) < len(first_rows) or len(first_rows) == MAX_SCHEDULES:
         active = _rows().filter(enabled=True, retired_at=None)
         # A schedule with an error has no next time, or one that is overdue.
         rows += active.filter(next_at=None)[:MAX_FURTHER]
         rows += active.filter(next_at__isnull=False).order_by("next_at")[:MAX_FURTHER]
         missed = _rows().filter(missed_at__isnull=False, retired_at=None)
         rows += missed.order_by("-missed_at")[:MAX_FURTHER]
-    views = _views(sorted(set(rows), key=lambda row: row.name), clock=clock, all_paused=all_paused)
-    return sorted(views, key=lambda view: _SORT_ORDER.get(view.standing, -bool(view.missed_at)))
+    views = _build_schedule_views(
+        sorted(set(rows), key=lambda row: row.name), clock=clock, all_paused=all_paused
+    )
+    return sorted(
+        views, key=lambda view: _STATUS_SORT_ORDER.get(view.standing, -bool(view.missed_at))
+    )
 
 
 def saved_samples(*, using: str) -> Iterator[Schedule]:
-    """Yield one ``save_schedule`` row for each distinct kind of call (the column ``shape``)."""
+    """Yield one ``save_schedule`` row for each distinct kind of call.
+
+    The ``shape`` column identifies the kind of call.
+    """
     # Preflight may run before the migrations of further columns.
     columns = ("shape", "wire_name", "queue", "payload", "payload_version")
     rows, shape = Schedule.objects.using(using).only(*columns).order_by("shape"), ""
@@ -233,7 +252,7 @@ def saved_samples(*, using: str) -> Iterator[Schedule]:
 
 def schedule_view(name: str, *, clock: datetime) -> ScheduleView | None:
     """Return the schedule ``name`` with its status, or ``None`` if it does not exist."""
-    views = _views(_rows().filter(pk=name), clock=clock)
+    views = _build_schedule_views(_rows().filter(pk=name), clock=clock)
     return views[0] if views else None
 
 
@@ -241,13 +260,13 @@ def next_runs(
     view: ScheduleView, *, clock: datetime, count: int = NEXT_RUNS, until: datetime | None = None
 ) -> Sequence[datetime]:
     """Return the times of the next runs; none for a schedule that is paused or retired."""
-    if view.standing not in _ENQUEUING:
+    if view.standing not in _ENQUEUING_STATUSES:
         return ()
     row = view.schedule
     since = max(row.cursor or clock, clock)
-    times = _scheduled_times(rule_of(row).timetable(anchor=row.created_at), since)
+    times = _iter_scheduled_times(rule_of(row).timetable(anchor=row.created_at), since)
     if until is not None:
-        times = takewhile(lambda at: at <= until, times)
+        times = takewhile(lambda run_at: run_at <= until, times)
     return tuple(islice(times, count))
 
 
@@ -271,37 +290,37 @@ def to_schedule_row(row: Schedule) -> ScheduleRow:
     )
 
 
-def _scheduled_times(timetable: Timetable, since: datetime) -> Iterator[datetime]:
-    at = timetable.next_after(since)
-    while at is not None:
-        yield at
-        at = timetable.next_after(at)
+def _iter_scheduled_times(timetable: Timetable, since: datetime) -> Iterator[datetime]:
+    run_at = timetable.next_after(since)
+    while run_at is not None:
+        yield run_at
+        run_at = timetable.next_after(run_at)
 
 
 def _rows() -> QuerySet[Schedule]:
     return Schedule.objects.using(get_config().database)
 
 
-def _views(
+def _build_schedule_views(
     rows: Iterable[Schedule], *, clock: datetime, all_paused: bool | None = None
 ) -> list[ScheduleView]:
-    found = list(rows)
-    runs = dict(last_runs([row.pk for row in found])) if found else {}
-    runs |= _with_tasks(
-        {row.pk: runs.get(row.pk, ()) for row in found if row.wire_name == BEAT_TYPE}
+    schedule_rows = list(rows)
+    runs = dict(last_runs([row.pk for row in schedule_rows])) if schedule_rows else {}
+    runs |= _resolve_celery_task_runs(
+        {row.pk: runs.get(row.pk, ()) for row in schedule_rows if row.wire_name == BEAT_TYPE}
     )
     declared: dict[str, ScheduleSpec] = {}
     with suppress(UsageError):  # A system check reports it.
         declared = {spec.name: spec for spec in schedules.specs()}
     if all_paused is None:
-        all_paused = bool(found) and _are_all_paused(clock)
+        all_paused = bool(schedule_rows) and _is_global_pause_active(clock)
     return [
         _view(row, runs=runs.get(row.pk, ()), declared=declared, all_paused=all_paused, clock=clock)
-        for row in found
+        for row in schedule_rows
     ]
 
 
-def _are_all_paused(clock: datetime) -> bool:
+def _is_global_pause_active(clock: datetime) -> bool:
     pause = Queue.objects.using(get_config().database).filter(pk=ALL_QUEUES, paused=True)
     return pause.exclude(paused_until__lte=clock).exists()
 
@@ -314,14 +333,14 @@ def _view(
     all_paused: bool,
     clock: datetime,
 ) -> ScheduleView:
-    rule, broken = _describe_rule(row)
-    problem = broken or row.problem
+    rule, rule_error = _describe_rule(row)
+    problem = rule_error or row.problem
     if row.shape and row.cursor is not None:  # Pumps read a saved schedule only when it is due.
         problem = problem or describe_clock_problem(row.cursor, now=clock)
         spec = follow_job_type(to_schedule_row(row)).spec
         row.queue, row.priority, row.limit_key = spec.queue, spec.priority, spec.limit_key
-    standing = _find_status(row, problem=problem, clock=clock)
-    if all_paused and standing in _ENQUEUING:
+    standing = _determine_status(row, problem=problem, clock=clock)
+    if all_paused and standing in _ENQUEUING_STATUSES:
         standing = ScheduleStatus.PAUSED
     if standing is ScheduleStatus.ACTIVE and is_failing(runs):
         standing = ScheduleStatus.FAILING
@@ -332,19 +351,22 @@ def _view(
         standing=standing,
         problem=problem,
         runs=runs,
-        drift=_drift(row, declared),
+        drift=_find_differences_from_code(row, declared),
     )
 
 
 def _describe_rule(row: Schedule) -> tuple[str, str]:
-    """Return a schedule's rule in words and ``""``, or ``""`` and why the rule is invalid."""
+    """Return the description of a schedule's rule, and an error message.
+
+    The description is empty if the rule is invalid, and the error message is empty otherwise.
+    """
     try:
         return rule_of(row).timetable(anchor=row.created_at).describe(), ""
     except ValueError as error:
         return "", str(error)
 
 
-def _find_status(row: Schedule, *, problem: str, clock: datetime) -> ScheduleStatus:
+def _determine_status(row: Schedule, *, problem: str, clock: datetime) -> ScheduleStatus:
     if row.retired_at is not None:
         return ScheduleStatus.RETIRED
     if not row.enabled:
@@ -355,7 +377,9 @@ def _find_status(row: Schedule, *, problem: str, clock: datetime) -> ScheduleSta
     return ScheduleStatus.OVERDUE if overdue else ScheduleStatus.ACTIVE
 
 
-def _drift(row: Schedule, declared: Mapping[str, ScheduleSpec]) -> tuple[str, ...]:
+def _find_differences_from_code(
+    row: Schedule, declared: Mapping[str, ScheduleSpec]
+) -> tuple[str, ...]:
     if row.owner != get_config().schedule_owner:
         return ()
     spec = declared.get(row.name)

@@ -13,7 +13,10 @@ from backwave_django.monitor.pumps import PumpView, pumps_before_1_1
 
 
 def paused_types(*, clock: datetime) -> dict[str, JobTypePause]:
-    """Return the pauses that had not ended at ``clock``, by each name and alias of their type."""
+    """Return the pauses of job types that had not ended at ``clock``.
+
+    Each pause is listed under the name of its type, and under each alias.
+    """
     rows = JobTypePause.objects.using(get_config().database).order_by("name")
     pauses = list(rows.filter(Q(paused_until=None) | Q(paused_until__gt=clock)))
     by_alias = {alias: pause for pause in pauses for alias in registry.names_of(pause.name)}
@@ -22,9 +25,9 @@ def paused_types(*, clock: datetime) -> dict[str, JobTypePause]:
 
 def old_pump_warnings(pumps: Iterable[PumpView]) -> Iterator[str]:
     """Yield a warning if some of ``pumps`` would start the jobs of a paused type."""
-    if old := pumps_before_1_1(pumps):
+    if old_pumps := pumps_before_1_1(pumps):
         text = _(
             "Pumps of older versions, such as %(pump)s, ignore the pause of a job type. Replace "
             "them, or pause the queue."
         )
-        yield text % {"pump": min(old, key=lambda pump: pump.pk)}
+        yield text % {"pump": min(old_pumps, key=lambda pump: pump.pk)}

@@ -30,7 +30,7 @@ MAX_EDGES: Final = 10_000
 #: The maximum number of failures that are listed one by one.
 MAX_FAILURES: Final = 3
 
-_LABELS: Final = {
+_STATUS_LABELS: Final = {
     WorkflowStatus.RUNNING: gettext_lazy("running"),
     WorkflowStatus.FAILING: gettext_lazy("failing"),
     WorkflowStatus.SUCCEEDED: gettext_lazy("succeeded"),
@@ -49,11 +49,11 @@ def read_workflow(workflow_id: UUID) -> WorkflowRecord | None:
         name=row.name,
         created_at=row.created_at,
         counts=member_counts([row.pk])[row.pk],
-        steps=dict(_steps(row)),
+        steps=dict(_iter_named_steps(row)),
     )
 
 
-def _steps(row: Workflow) -> Iterator[tuple[str, UUID]]:
+def _iter_named_steps(row: Workflow) -> Iterator[tuple[str, UUID]]:
     """Yield the name and job ID of each named step of a workflow. Skips invalid IDs."""
     for name, job_id in (row.steps or {}).items():
         with suppress(ValueError, TypeError, AttributeError):
@@ -65,21 +65,24 @@ def member_counts(workflow_ids: Iterable[UUID]) -> Mapping[UUID, Mapping[JobStat
 
     States without jobs are left out. A workflow without jobs has an empty mapping.
     """
-    found: defaultdict[UUID, dict[JobState, int]] = defaultdict(dict)
+    counts: defaultdict[UUID, dict[JobState, int]] = defaultdict(dict)
     rows = (
         Job.objects.using(get_config().database)
         .filter(workflow__in=list(workflow_ids))
         .values_list("workflow", "state")
         .annotate(count=Count("id"))
     )
-    order = {state.value: place for place, state in enumerate(JobState)}
+    order = {state.value: position for position, state in enumerate(JobState)}
     for workflow_id, state, count in sorted(rows, key=lambda row: order[row[1]]):
-        found[workflow_id][JobState(state)] = count
-    return found
+        counts[workflow_id][JobState(state)] = count
+    return counts
 
 
 class Gate(NamedTuple):
-    """A parent that a workflow's job still waits for. ``wire_name`` is empty if it was deleted."""
+    """A parent that a workflow's job is still waiting for.
+
+    ``wire_name`` is empty if the parent was deleted.
+    """
 
     id: UUID
     wire_name: str
@@ -118,46 +121,50 @@ def workflow_detail(workflow_id: UUID) -> WorkflowDetail | None:
         return None
     alias = get_config().database
     jobs = Job.objects.using(alias).filter(workflow=workflow_id).defer(*SENSITIVE_JOB)
-    listed = list(jobs.order_by("id")[:MAX_MEMBERS])
-    gates = _gates([job.pk for job in listed if job.pending_parents])
+    listed_jobs = list(jobs.order_by("id")[:MAX_MEMBERS])
+    parents_by_job = _read_pending_parents([job.pk for job in listed_jobs if job.pending_parents])
     steps = {job_id: name for name, job_id in record.steps.items()}
-    log = OperatorAction.objects.using(alias).filter(
+    audit_log = OperatorAction.objects.using(alias).filter(
         target_kind="workflow", target=str(workflow_id)
     )
     return WorkflowDetail(
         record=record,
         status=status_of(record.counts),
         members=tuple(
-            Member(job, steps.get(job.pk, ""), tuple(gates.get(job.pk, ()))) for job in listed
+            Member(job, steps.get(job.pk, ""), tuple(parents_by_job.get(job.pk, ())))
+            for job in listed_jobs
         ),
-        actions=tuple(log.order_by("-id")[:MAX_ACTIONS]),
-        stranded=JobState.CANCELLED in record.counts and _is_stranded(workflow_id),
+        actions=tuple(audit_log.order_by("-id")[:MAX_ACTIONS]),
+        stranded=JobState.CANCELLED in record.counts
+        and _has_cancelled_child_of_requeued_parent(workflow_id),
     )
 
 
-def _is_stranded(workflow_id: UUID) -> bool:
+def _has_cancelled_child_of_requeued_parent(workflow_id: UUID) -> bool:
     jobs = Job.objects.using(get_config().database)
     not_failed = jobs.filter(pk=OuterRef("parent_id")).exclude(state__in=REQUEUEABLE)
-    needed = Dependency.objects.filter(child_id=OuterRef("pk"), mode=EdgeMode.ON_SUCCESS.value)
-    has_failed_parent = Exists(needed.filter(~Exists(not_failed)))
+    required_edges = Dependency.objects.filter(
+        child_id=OuterRef("pk"), mode=EdgeMode.ON_SUCCESS.value
+    )
+    has_failed_parent = Exists(required_edges.filter(~Exists(not_failed)))
     return jobs.filter(~has_failed_parent, workflow=workflow_id, cause=Cause.PARENT.value).exists()
 
 
-def _gates(children: Iterable[UUID]) -> Mapping[UUID, list[Gate]]:
+def _read_pending_parents(child_ids: Iterable[UUID]) -> Mapping[UUID, list[Gate]]:
     alias = get_config().database
-    edges = Dependency.objects.using(alias).filter(child_id__in=list(children), settled=False)
+    edges = Dependency.objects.using(alias).filter(child_id__in=list(child_ids), settled=False)
     pairs = list(edges.order_by("id").values_list("child_id", "parent_id")[:MAX_GATES])
     parents = Job.objects.using(alias).filter(pk__in={parent for _child, parent in pairs})
     names = dict(parents.values_list("pk", "wire_name"))
-    found: defaultdict[UUID, list[Gate]] = defaultdict(list)
+    parents_by_child: defaultdict[UUID, list[Gate]] = defaultdict(list)
     for child, parent in pairs:
-        found[child].append(Gate(parent, names.get(parent, "")))
-    return found
+        parents_by_child[child].append(Gate(parent, names.get(parent, "")))
+    return parents_by_child
 
 
 def status_label(status: WorkflowStatus | None) -> str:
     """Return the label of a workflow's status. ``None``, for no jobs, gives "empty"."""
-    return str(_LABELS[status]) if status is not None else _("empty")
+    return str(_STATUS_LABELS[status]) if status is not None else _("empty")
 
 
 class GraphNode(NamedTuple):
@@ -199,29 +206,31 @@ def workflow_graph(
     jobs = Job.objects.using(alias).filter(workflow=workflow_id)
     edges = Dependency.objects.using(alias).filter(child__workflow=workflow_id)
 
-    def read(rows: QuerySet[Job], most: int) -> tuple[GraphNode, ...]:
-        found = rows.values_list("id", "wire_name", "state")[:most]
+    def read_nodes(rows: QuerySet[Job], max_nodes: int) -> tuple[GraphNode, ...]:
+        values = rows.values_list("id", "wire_name", "state")[:max_nodes]
         return tuple(
-            GraphNode(pk, name, JobState(state), names.get(pk, "")) for pk, name, state in found
+            GraphNode(pk, name, JobState(state), names.get(pk, "")) for pk, name, state in values
         )
 
-    nodes = read(jobs.order_by("id"), MAX_NODES)
-    there = {node.id for node in nodes}
+    nodes = read_nodes(jobs.order_by("id"), MAX_NODES)
+    node_ids = {node.id for node in nodes}
     pairs = edges.order_by("id").values_list("parent_id", "child_id")[:MAX_EDGES]
-    failed = read(jobs.filter(state__in=FAILURES).order_by("terminal_at", "id"), MAX_FAILURES)
+    failed = read_nodes(jobs.filter(state__in=FAILURES).order_by("terminal_at", "id"), MAX_FAILURES)
     return WorkflowGraph(
         nodes=nodes,
-        edges=tuple(pair for pair in pairs if there.issuperset(pair)),
-        failures=_failures(failed, messages=messages),
+        edges=tuple(pair for pair in pairs if node_ids.issuperset(pair)),
+        failures=_read_failure_details(failed, include_messages=messages),
     )
 
 
-def _failures(nodes: Sequence[GraphNode], *, messages: bool) -> tuple[GraphFailure, ...]:
+def _read_failure_details(
+    nodes: Sequence[GraphNode], *, include_messages: bool
+) -> tuple[GraphFailure, ...]:
     ids = [node.id for node in nodes]
     outcomes = Outcome.objects.using(get_config().database).filter(job_id__in=ids)
-    columns = ("job_id", "error_class", *(("message",) if messages else ()))
-    last = {row[0]: row[1:] for row in outcomes.order_by("id").values_list(*columns)}
+    columns = ("job_id", "error_class", *(("message",) if include_messages else ()))
+    last_errors = {row[0]: row[1:] for row in outcomes.order_by("id").values_list(*columns)}
     return tuple(
-        GraphFailure(node, *(text or "" for text in (*last.get(node.id, ("",)), "")[:2]))
+        GraphFailure(node, *(text or "" for text in (*last_errors.get(node.id, ("",)), "")[:2]))
         for node in nodes
     )

@@ -48,7 +48,7 @@ from backwave_django.monitor.type_pauses import old_pump_warnings, paused_types
 MAX_LEASES = 1_000
 #: An alert says "is failing" if the last failure is this recent, and otherwise "failed".
 JUST_NOW = timedelta(minutes=10)
-#: The maximum number of failures with an alert. The page Failures lists all of them.
+#: The maximum number of failures with an alert. The Failures page lists all of them.
 MAX_FAILURES = 5
 #: Up to this number of queues without a pump get an alert each. More share one alert.
 MAX_QUEUES = 3
@@ -79,7 +79,9 @@ def read_alert_inputs(*, clock: datetime) -> AlertInputs:
     return AlertInputs(
         queues=queues,
         pumps=pumps,
-        schedules=schedule_views(clock=clock, all_paused=any(each.pause_of_all for each in queues)),
+        schedules=schedule_views(
+            clock=clock, all_paused=any(queue.pause_of_all for queue in queues)
+        ),
         failing=failure_groups(now=clock),
         paused_types=paused,
     )
@@ -94,8 +96,11 @@ def alerts(*, clock: datetime, seen: AlertInputs | None = None) -> tuple[Alert, 
     failing = [row for row in seen.failing if not row.is_acknowledged]
     # The alert about a pause replaces the promise that the type's jobs are being retried.
     failing = [row for row in failing if row.dead or row.wire_name not in seen.paused_types]
-    found = [*_work_alerts(seen, clock, sums_up=True), *_failure_alerts(failing, clock)]
-    return tuple(sorted(found, key=rank))
+    all_alerts = [
+        *_collect_health_alerts(seen, clock, combine_queues=True),
+        *_failure_alerts(failing, clock),
+    ]
+    return tuple(sorted(all_alerts, key=rank))
 
 
 def alerts_by_cause(*, clock: datetime) -> dict[str, Alert]:
@@ -104,54 +109,70 @@ def alerts_by_cause(*, clock: datetime) -> dict[str, Alert]:
     A key stays the same while its problem lasts. Every failure and every queue has its own alert.
     """
     seen = read_alert_inputs(clock=clock)
-    groups = {("pump", str(view.pump.pk)): view.pump.group for view in seen.pumps}
-    found: dict[str, Alert] = {}
-    for alert in _work_alerts(seen, clock, sums_up=False):
+    group_by_pump = {("pump", str(view.pump.pk)): view.pump.group for view in seen.pumps}
+    alerts_by_key: dict[str, Alert] = {}
+    for alert in _collect_health_alerts(seen, clock, combine_queues=False):
         if alert.severe or FINDINGS[alert.code].is_reported:
-            subject = groups.get(alert.about, alert.about[1]) if alert.about else alert.remedy
-            found[f"{alert.code} {subject}"] = alert
+            subject = (
+                group_by_pump.get(alert.about, alert.about[1]) if alert.about else alert.remedy
+            )
+            alerts_by_key[f"{alert.code} {subject}"] = alert
     for row in seen.failing:
         for alert in () if row.is_acknowledged else _failure_alerts([row], clock):
             if FINDINGS[alert.code].is_reported:
-                found[f"{alert.code} {row.key} {row.back_at and row.back_at.timestamp()}"] = alert
-    return found
+                alerts_by_key[
+                    f"{alert.code} {row.key} {row.back_at and row.back_at.timestamp()}"
+                ] = alert
+    return alerts_by_key
 
 
-def _work_alerts(seen: AlertInputs, clock: datetime, *, sums_up: bool) -> list[Alert]:
-    """Return all alerts except those about failed jobs. The health check depends on these."""
-    queues = [seen.queues] if sums_up else [[view] for view in seen.queues]
+def _collect_health_alerts(
+    seen: AlertInputs, clock: datetime, *, combine_queues: bool
+) -> list[Alert]:
+    """Return all alerts except those about failed jobs.
+
+    The health check depends on these alerts.
+    """
+    queue_batches = [seen.queues] if combine_queues else [[view] for view in seen.queues]
     movement = Movement(seen.queues, seen.pumps, clock=clock)
     # A schedule with no_overlap skips its runs while its type is paused, which is no fault.
     running_schedules = [
         view for view in seen.schedules if view.schedule.wire_name not in seen.paused_types
     ]
-    found = [
+    health_alerts = [
         *dying_alerts(seen.pumps, clock),
         *_lost_pump_alerts(seen.pumps, clock),
-        *(alert for some in queues for alert in _queue_alerts(some, seen.pumps, movement)),
+        *(alert for batch in queue_batches for alert in _queue_alerts(batch, seen.pumps, movement)),
         *stall_alerts(movement, running_schedules, seen.pumps, clock),
         *unroutable_alerts(clock),
-        *_limit_alerts(),
-        *_old_pump_alerts(seen.pumps),
+        *_invalid_limit_alerts(),
+        *_outdated_pump_alerts(seen.pumps),
         *_paused_type_alerts(seen, clock),
-        *_pump_alerts(seen.pumps, clock),
-        *_lease_alerts(clock),
+        *_pump_health_alerts(seen.pumps, clock),
+        *_expired_lease_alerts(clock),
         *_schedule_alerts(seen.schedules, seen.pumps, clock),
     ]
-    found = [name_finishing(each, movement, names_jobs=seen.names_jobs) for each in found]
+    health_alerts = [
+        name_finishing(alert_found, movement, names_jobs=seen.names_jobs)
+        for alert_found in health_alerts
+    ]
     if pause := next((view.pause_of_all for view in seen.queues), None):
         remedy = _("Resume them when jobs may run again: %(command)s")
         remedy %= {"command": remedies.command("backwave_resume") + " --all"}
-        found = [alert for alert in found if alert.code not in {"overdue", "skipped"}]
-        found.append(new_alert("paused_all", paused_text(pause, clock=clock), remedy))
+        health_alerts = [
+            alert for alert in health_alerts if alert.code not in {"overdue", "skipped"}
+        ]
+        health_alerts.append(new_alert("paused_all", paused_text(pause, clock=clock), remedy))
     # This connection may be read-only on purpose, so it counts only while no pump can write.
-    is_written = any(view.pulse is PumpLiveness.LIVE for view in seen.pumps)
-    others = [alert for alert in found if not FINDINGS[alert.code].hides_read_only]
-    if not is_written and others != found and is_read_only():
+    has_live_pump = any(view.pulse is PumpLiveness.LIVE for view in seen.pumps)
+    unrelated_alerts = [
+        alert for alert in health_alerts if not FINDINGS[alert.code].hides_read_only
+    ]
+    if not has_live_pump and unrelated_alerts != health_alerts and is_read_only():
         text = _("The database is read-only. Pumps cannot take jobs or record results.")
         remedy = _("Let it accept writes, or point DATABASES at the primary. Then check the pumps.")
-        return [new_alert("read_only", text, remedy), *others]
-    return found
+        return [new_alert("read_only", text, remedy), *unrelated_alerts]
+    return health_alerts
 
 
 def _queue_alerts(
@@ -160,7 +181,7 @@ def _queue_alerts(
     unserved: defaultdict[tuple[str | None, bool], list[QueueView]] = defaultdict(list)
     for view in queues:
         if view.unserved:
-            is_mild = _is_between_pumps(view, pumps, movement) or _may_wait(view, pumps)
+            is_mild = _is_queue_between_pumps(view, pumps, movement) or _may_wait(view, pumps)
             unserved[remedies.group_for(view.name), is_mild].append(view)
         elif view.has_own_pause and view.counts.due and view.switches is not None:
             text = ngettext(
@@ -174,30 +195,43 @@ def _queue_alerts(
             remedy %= {"command": remedies.command("backwave_resume", view.name)}
             yield new_alert("paused", text, remedy, ("queue", view.name))
     for (group, is_mild), views in unserved.items():
-        start = _("Start a pump: %(command)s") % {"command": remedies.start_command(group)}
-        remedy = start if group else remedies.no_group_remedy()
-        yield from _unserved_alerts(views, remedy, mild=is_mild)
+        start_advice = _("Start a pump: %(command)s") % {"command": remedies.start_command(group)}
+        remedy = start_advice if group else remedies.no_group_remedy()
+        yield from _unserved_queue_alerts(views, remedy, mild=is_mild)
 
 
 def _may_wait(queue: QueueView, pumps: Sequence[PumpView]) -> bool:
-    """Return whether a queue without pumps is within its grace time (``MAX_WAIT`` or a deploy)."""
+    """Return whether a queue without pumps is still within its grace period.
+
+    The grace period is the queue's ``MAX_WAIT``, or else the time allowed for a deploy.
+    """
     has_had_pumps = any(queue.name in view.pump.queues for view in pumps)
-    allowed = max_wait_of(queue.name) or (DEPLOY_GAP if has_had_pumps else timedelta(0))
-    return bool(queue.groups) and queue.clock - (queue.counts.oldest_due or queue.clock) < allowed
+    grace_period = max_wait_of(queue.name) or (DEPLOY_GAP if has_had_pumps else timedelta(0))
+    return (
+        bool(queue.groups) and queue.clock - (queue.counts.oldest_due or queue.clock) < grace_period
+    )
 
 
-def _is_between_pumps(queue: QueueView, pumps: Sequence[PumpView], movement: Movement) -> bool:
-    """Return whether a pump of the queue is shutting down or has just stopped, as in a deploy."""
+def _is_queue_between_pumps(
+    queue: QueueView, pumps: Sequence[PumpView], movement: Movement
+) -> bool:
+    """Return whether one of the queue's pumps is shutting down or has just stopped.
+
+    This is normal during a deploy.
+    """
     return any(
-        _is_in_deploy(view, queue.clock)
-        or (view.pulse is PumpLiveness.DRAINING and _may_still_drain(queue, view, movement))
+        _is_pump_stopping_for_deploy(view, queue.clock)
+        or (view.pulse is PumpLiveness.DRAINING and _is_drain_recent(queue, view, movement))
         for view in pumps
         if queue.name in view.pump.queues
     )
 
 
-def _is_in_deploy(view: PumpView, clock: datetime) -> bool:
-    """Return whether a pump has just stopped, or its ``SHUTDOWN_TIMEOUT`` will stop it soon."""
+def _is_pump_stopping_for_deploy(view: PumpView, clock: datetime) -> bool:
+    """Return whether a pump has just stopped, or will stop soon.
+
+    A draining pump will stop soon if its ``SHUTDOWN_TIMEOUT`` is short.
+    """
     if view.pulse is PumpLiveness.DRAINING and not view.is_finishing:
         group = get_config().groups.get(view.pump.group)
         return group is not None and group.shutdown_timeout <= LONG_SHUTDOWN
@@ -205,8 +239,11 @@ def _is_in_deploy(view: PumpView, clock: datetime) -> bool:
     return stopped_at is not None and clock - stopped_at < DEPLOY_GAP
 
 
-def _may_still_drain(queue: QueueView, view: PumpView, movement: Movement) -> bool:
-    """Return whether a pump's drain is still recent, going by its last start and the oldest job."""
+def _is_drain_recent(queue: QueueView, view: PumpView, movement: Movement) -> bool:
+    """Return whether a pump has been draining for only a short time.
+
+    This is estimated from the queue's oldest due job and the last job that the pump started.
+    """
     since = queue.clock - LONG_SHUTDOWN
     if (queue.counts.oldest_due or queue.clock) > since:
         return True
@@ -214,15 +251,20 @@ def _may_still_drain(queue: QueueView, view: PumpView, movement: Movement) -> bo
     return max(starts, default=queue.clock) > since
 
 
-def _unserved_alerts(views: Sequence[QueueView], remedy: str, *, mild: bool) -> Iterator[Alert]:
-    """Yield an alert for each queue without a pump, or one alert for more than ``MAX_QUEUES``."""
+def _unserved_queue_alerts(
+    views: Sequence[QueueView], remedy: str, *, mild: bool
+) -> Iterator[Alert]:
+    """Yield an alert for each queue that has no pump.
+
+    If there are more than ``MAX_QUEUES`` such queues, they share one alert.
+    """
     if len(views) > MAX_QUEUES:
         text = _(
             "Jobs are due in %(count)d queues, but no pump serves them. The first are %(queues)s."
         )
-        named = ", ".join(view.name for view in views[:MAX_QUEUES])
-        words = {"count": len(views), "queues": named}
-        yield new_alert("unserved", text % words, remedy, ("queue", ""), mild=mild)
+        queue_list = ", ".join(view.name for view in views[:MAX_QUEUES])
+        params = {"count": len(views), "queues": queue_list}
+        yield new_alert("unserved", text % params, remedy, ("queue", ""), mild=mild)
         return
     for view in views:
         text = ngettext(
@@ -230,14 +272,14 @@ def _unserved_alerts(views: Sequence[QueueView], remedy: str, *, mild: bool) -> 
             "%(due)s jobs are due in queue %(queue)s, but no pump serves it.",
             view.counts.due.number,
         )
-        words = {"queue": view.name, "due": view.counts.due}
-        yield new_alert("unserved", text % words, remedy, ("queue", view.name), mild=mild)
+        params = {"queue": view.name, "due": view.counts.due}
+        yield new_alert("unserved", text % params, remedy, ("queue", view.name), mild=mild)
 
 
-def _limit_alerts() -> Iterator[Alert]:
+def _invalid_limit_alerts() -> Iterator[Alert]:
     for text, command in unreadable():
-        words = {"command": f"python manage.py {command}"}
-        yield new_alert("unreadable", text, _("Set a valid value: %(command)s") % words)
+        params = {"command": f"python manage.py {command}"}
+        yield new_alert("unreadable", text, _("Set a valid value: %(command)s") % params)
 
 
 def _paused_type_alerts(seen: AlertInputs, clock: datetime) -> Iterator[Alert]:
@@ -251,53 +293,53 @@ def _paused_type_alerts(seen: AlertInputs, clock: datetime) -> Iterator[Alert]:
         yield new_alert("paused_type", text, remedy, ("job_type", name))
 
 
-def _old_pump_alerts(pumps: Sequence[PumpView]) -> Iterator[Alert]:
-    if (old := pumps_before_1_1(pumps)) and (key := find_strict_key()):
+def _outdated_pump_alerts(pumps: Sequence[PumpView]) -> Iterator[Alert]:
+    if (old_pumps := pumps_before_1_1(pumps)) and (key := find_strict_key()):
         text = ngettext(
             "Pump %(pump)s is too old to enforce strict rates, such as that of %(key)s. "
             "It may exceed them, or start none of their jobs.",
             "%(count)d pumps are too old to enforce strict rates, such as that of %(key)s. "
             "They may exceed them, or start none of their jobs. One of them is %(pump)s.",
-            len(old),
+            len(old_pumps),
         )
         # The heartbeats must not decide which pump is named, or the alert would be sent again.
-        pump = min(old, key=lambda each: each.pk)
-        text %= {"pump": pump, "count": len(old), "key": key}
+        pump = min(old_pumps, key=lambda old_pump: old_pump.pk)
+        text %= {"pump": pump, "count": len(old_pumps), "key": key}
         remedy = _("Stop the old pumps, and start them with the current version: %(command)s")
         remedy %= {"command": remedies.start_command(pump.group)}
         yield new_alert("outdated", text, remedy, ("pump", str(pump.pk)))
 
 
-def _failure_alerts(types: Sequence[FailureRow], clock: datetime) -> Iterator[Alert]:
-    for each in types[:MAX_FAILURES]:
-        dead = each.dead._replace(number=each.dead.number - each.quarantined.number)
-        words = {
-            "type": each.wire_name,
-            "error": each.error.rpartition(".")[2],
+def _failure_alerts(failures: Sequence[FailureRow], clock: datetime) -> Iterator[Alert]:
+    for failure in failures[:MAX_FAILURES]:
+        dead = failure.dead._replace(number=failure.dead.number - failure.quarantined.number)
+        params = {
+            "type": failure.wire_name,
+            "error": failure.error.rpartition(".")[2],
             "dead": dead,
-            "quarantined": each.quarantined,
-            "retrying": each.retrying,
-            "first": format_instant(each.first_at, now=clock),
-            "last": format_distance(clock - each.last_at),
+            "quarantined": failure.quarantined,
+            "retrying": failure.retrying,
+            "first": format_instant(failure.first_at, now=clock),
+            "last": format_distance(clock - failure.last_at),
         }
-        if each.quarantined:
+        if failure.quarantined:
             text = ngettext(
                 "Pumps could not run %(type)s. %(quarantined)s job is quarantined.",
                 "Pumps could not run %(type)s. %(quarantined)s jobs are quarantined.",
-                each.quarantined.number,
+                failure.quarantined.number,
             )
-            about, command = _requeue(each, "quarantined")
-            then = _("Finally, requeue the jobs: %(command)s") % {"command": command}
-            remedy = f"{remedies.unknown_type_remedy(each.wire_name)} {then}"
-            yield new_alert("quarantined", text % words, remedy, about)
-        text = " ".join(_failure_sentences(each, dead=dead.number, clock=clock)) % words
+            about, command = _requeue(failure, "quarantined")
+            requeue_advice = _("Finally, requeue the jobs: %(command)s") % {"command": command}
+            remedy = f"{remedies.unknown_type_remedy(failure.wire_name)} {requeue_advice}"
+            yield new_alert("quarantined", text % params, remedy, about)
+        text = " ".join(_failure_sentences(failure, dead=dead.number, clock=clock)) % params
         if dead:
-            about, command = _requeue(each, "dead-lettered")
+            about, command = _requeue(failure, "dead-lettered")
             remedy = _("Fix the cause, then requeue the jobs: %(command)s") % {"command": command}
             yield new_alert("failing", text, remedy, about)
-        elif each.retrying:
+        elif failure.retrying:
             remedy = _("Fix the cause. The jobs are retried automatically.")
-            yield new_alert("retrying", text, remedy, _requeue(each, "scheduled")[0])
+            yield new_alert("retrying", text, remedy, _requeue(failure, "scheduled")[0])
 
 
 def _failure_sentences(row: FailureRow, *, dead: int, clock: datetime) -> Iterator[str]:
@@ -323,12 +365,12 @@ def _failure_sentences(row: FailureRow, *, dead: int, clock: datetime) -> Iterat
 
 def _requeue(row: FailureRow, state: str) -> tuple[tuple[str, str], str]:
     """Return the ``Alert.about`` and the requeue command for a failure's jobs in one state."""
-    chosen = {"type": row.wire_name, "fingerprint": row.fingerprint, "state": state}
-    options = (word for name, value in chosen.items() for word in (f"--{name}", value))
-    return ("jobs", urlencode(chosen)), remedies.command("backwave_requeue", *options)
+    filters = {"type": row.wire_name, "fingerprint": row.fingerprint, "state": state}
+    options = (word for name, value in filters.items() for word in (f"--{name}", value))
+    return ("jobs", urlencode(filters)), remedies.command("backwave_requeue", *options)
 
 
-def _pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
+def _pump_health_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
     if servers := ", ".join(rival_servers(pumps)):
         text = _("Pumps are writing to several database servers, so limits do not hold: %(names)s.")
         remedy = _("Send all connections to one server, then restart the pumps.")
@@ -336,62 +378,65 @@ def _pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
     for view in missed_pumps(pumps, PumpLiveness.HALTED):
         about = ("pump", str(view.pump.pk))
         text = _("Pump %(pump)s halted: %(problem)s")
-        words = {"pump": view.pump, "problem": view.pump.problem or "-"}
+        params = {"pump": view.pump, "problem": view.pump.problem or "-"}
         remedy = _("Fix the problem, then restart the pump: %(command)s")
         remedy %= {"command": remedies.start_command(view.pump.group)}
-        yield new_alert("halted", text % words, remedy, about, mild=not _is_down(view, pumps))
+        yield new_alert("halted", text % params, remedy, about, mild=not _is_down(view, pumps))
     for view in pumps:
         about = ("pump", str(view.pump.pk))
-        words = {
+        params = {
             "pump": view.pump,
             "silent": format_duration(view.silent),
             "problem": view.pump.problem or "-",
             "end": format_instant(view.expires_at, now=clock),
         }
         if view.pulse is PumpLiveness.DEGRADED:
-            text = _("Pump %(pump)s is getting database errors: %(problem)s") % words
+            text = _("Pump %(pump)s is getting database errors: %(problem)s") % params
             remedy = _("Check the database. The pump retries automatically.")
             yield new_alert("degraded", text, remedy, about)
         elif view.pulse is PumpLiveness.LATE:
             text = _("No heartbeat from pump %(pump)s for %(silent)s. The leases expire %(end)s.")
             remedy = _("Check that its process is running. If it has ended, run: %(command)s")
             remedy %= {"command": remedies.start_command(view.pump.group)}
-            yield new_alert("late", text % words, remedy, about)
+            yield new_alert("late", text % params, remedy, about)
         elif view.pulse is PumpLiveness.LIVE and view.pump.problem.startswith(MAINTENANCE_FAILS):
-            text = _("The maintenance of pump %(pump)s is failing: %(problem)s") % words
+            text = _("The maintenance of pump %(pump)s is failing: %(problem)s") % params
             remedy = _("Look for locks and slow queries. The pump retries automatically.")
             yield new_alert("maintenance", text, remedy, about)
 
 
 def _lost_pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
-    """Yield an alert for each group whose pumps stopped sending heartbeats, unless replaced."""
-    lost: defaultdict[str, list[PumpView]] = defaultdict(list)
+    """Yield an alert for each group whose pumps have stopped sending heartbeats.
+
+    Pumps that have been replaced do not count.
+    """
+    lost_by_group: defaultdict[str, list[PumpView]] = defaultdict(list)
     for view in missed_pumps(pumps, PumpLiveness.GONE):
-        lost[view.pump.group].append(view)
-    for group, views in lost.items():
+        lost_by_group[view.pump.group].append(view)
+    for group, views in lost_by_group.items():
         text = ngettext(
             "Pump %(pump)s is gone. Its last heartbeat was %(seen)s.",
             "%(count)d pumps of group %(group)s are gone. Their last heartbeat was %(seen)s.",
             len(views),
         )
-        last = max(views, key=lambda view: view.pump.seen_at).pump
-        words = {"pump": last, "count": len(views), "group": group}
-        words["seen"] = format_instant(last.seen_at, now=clock)
+        last_pump = max(views, key=lambda view: view.pump.seen_at).pump
+        params = {"pump": last_pump, "count": len(views), "group": group}
+        params["seen"] = format_instant(last_pump.seen_at, now=clock)
         remedy = _("Find out why its process ended, then start it again: %(command)s")
         remedy %= {"command": remedies.start_command(group)}
-        about = ("pump", str(last.pk))
-        yield new_alert("gone", text % words, remedy, about, mild=not _is_down(views[0], pumps))
+        about = ("pump", str(last_pump.pk))
+        yield new_alert("gone", text % params, remedy, about, mild=not _is_down(views[0], pumps))
 
 
-def _is_down(lost: PumpView, pumps: Sequence[PumpView]) -> bool:
-    """Return whether the ``lost`` pump's group is halted, rather than just renamed."""
-    group, queues = lost.pump.group, lost.pump.queues
+def _is_down(lost_pump: PumpView, pumps: Sequence[PumpView]) -> bool:
+    """Return whether the ``lost_pump`` pump's group is halted, rather than just renamed."""
+    group, queues = lost_pump.pump.group, lost_pump.pump.queues
     is_served = all(any(view.serves(queue) for view in pumps) for queue in queues)
     is_renamed = is_served and group not in get_config().groups
     return group_health(pumps)[group] is GroupHealth.HALTED and not is_renamed
 
 
-def _lease_alerts(clock: datetime) -> Iterator[Alert]:
+def _expired_lease_alerts(clock: datetime) -> Iterator[Alert]:
     expired = Lease.objects.using(get_config().database).filter(expires_at__lte=clock)
     count = len(expired.values_list("pk")[:MAX_LEASES])
     if count:
@@ -409,7 +454,7 @@ def _schedule_alerts(
     schedules: Iterable[ScheduleView], pumps: Sequence[PumpView], clock: datetime
 ) -> Iterator[Alert]:
     counts: Counter[str] = Counter()
-    for alert in sorted(_alerts_of_each_schedule(schedules, pumps, clock), key=rank):
+    for alert in sorted(_individual_schedule_alerts(schedules, pumps, clock), key=rank):
         counts[alert.code] += 1
         if counts[alert.code] <= MAX_SCHEDULES:
             yield alert
@@ -418,29 +463,29 @@ def _schedule_alerts(
             yield alert._replace(text=text % {"alert": alert.text}, about=("schedule", ""))
 
 
-def _alerts_of_each_schedule(
+def _individual_schedule_alerts(
     schedules: Iterable[ScheduleView], pumps: Sequence[PumpView], clock: datetime
 ) -> Iterator[Alert]:
     for view in schedules:
         about = ("schedule", view.schedule.name)
-        words = {"schedule": view.schedule.name, "problem": view.problem}
+        params = {"schedule": view.schedule.name, "problem": view.problem}
         if view.standing is ScheduleStatus.ERROR:
-            text = _("Schedule %(schedule)s has an error: %(problem)s") % words
+            text = _("Schedule %(schedule)s has an error: %(problem)s") % params
             remedy = _("Fix the problem. The schedule then continues automatically.")
             yield new_alert("schedule", text, remedy, about)
         elif view.standing is ScheduleStatus.OVERDUE and view.schedule.next_at is not None:
-            words["at"] = format_instant(view.schedule.next_at, now=clock)
-            text = _("Schedule %(schedule)s is overdue. It was due %(at)s.") % words
+            params["at"] = format_instant(view.schedule.next_at, now=clock)
+            text = _("Schedule %(schedule)s is overdue. It was due %(at)s.") % params
             remedy = _("Start a pump that knows job type %(name)s: %(command)s")
             command = remedies.start_command(remedies.group_for(view.schedule.queue))
             remedy %= {"name": view.schedule.wire_name, "command": command}
-            allowed = max_wait_of(view.schedule.queue) or timedelta(0)
-            is_served = any(each.serves(view.schedule.queue) for each in pumps)
-            may_wait = not is_served and clock - view.schedule.next_at < allowed
+            max_wait = max_wait_of(view.schedule.queue) or timedelta(0)
+            is_served = any(pump.serves(view.schedule.queue) for pump in pumps)
+            may_wait = not is_served and clock - view.schedule.next_at < max_wait
             yield new_alert("overdue", text, remedy, about, mild=may_wait)
         if view.missed_at is not None:
-            words["at"] = format_instant(view.missed_at, now=clock)
-            text = _("Schedule %(schedule)s skipped a run. It was due %(at)s.") % words
+            params["at"] = format_instant(view.missed_at, now=clock)
+            text = _("Schedule %(schedule)s skipped a run. It was due %(at)s.") % params
             remedy = _(
                 "In the admin, run the schedule now or acknowledge the skipped run. To make up for "
                 'late runs automatically, pass catch_up="coalesce".'

@@ -42,37 +42,37 @@ MOST = 100
 
 def examine(*, node_clock: datetime) -> tuple[Alert, ...]:
     """Return all problems found. ``node_clock`` is this machine's time."""
-    unmigrated = tuple(_migration_alerts())
+    unmigrated = tuple(_unapplied_migration_alerts())
     if unmigrated:
         return unmigrated  # the other checks need the tables
     clock = database_clock()
     return (
-        *_settings(),
+        *_system_check_alerts(),
         *environment_alerts(),
-        *_clock_alerts(clock, node_clock),
-        *_standby_alerts(),
-        *_snapshot_alerts(),
+        *_clock_skew_alerts(clock, node_clock),
+        *_asynchronous_standby_alerts(),
+        *_old_transaction_alerts(),
         *alerts(clock=clock),
-        *_stranded_alerts(),
+        *_unrunnable_job_alerts(),
         *_consistency_alerts(),
-        *_retention_alerts(clock),
+        *_overdue_purge_alerts(clock),
     )
 
 
-def _migration_alerts() -> Iterator[Alert]:
+def _unapplied_migration_alerts() -> Iterator[Alert]:
     for name in find_unapplied(connection()):
         text = _("Migration %(name)s is not applied.") % {"name": name}
         remedy = f"python manage.py migrate backwave --database {connection().alias}"
         yield new_alert("migration", text, remedy)
 
 
-def _settings() -> Iterator[Alert]:
+def _system_check_alerts() -> Iterator[Alert]:
     for message in run_checks(tags=["backwave"]):
         severe = message.is_serious()
         yield Alert(str(message.id), str(message.msg), str(message.hint or ""), severe)
 
 
-def _clock_alerts(clock: datetime, node_clock: datetime) -> Iterator[Alert]:
+def _clock_skew_alerts(clock: datetime, node_clock: datetime) -> Iterator[Alert]:
     offset = node_clock - clock
     if abs(offset) > CLOCK_TOLERANCE:
         text = _("This machine's clock and the database's differ by %(span)s.")
@@ -82,38 +82,38 @@ def _clock_alerts(clock: datetime, node_clock: datetime) -> Iterator[Alert]:
         yield new_alert("clock", text % {"span": format_duration(abs(offset))}, remedy)
 
 
-def _standby_alerts() -> Iterator[Alert]:
+def _asynchronous_standby_alerts() -> Iterator[Alert]:
     if has_asynchronous_standby():
         text = _("The standby is asynchronous. A failover to it can lose jobs, or run them twice.")
         remedy = _("If it may take over, set synchronous_standby_names and synchronous_commit.")
         yield new_alert("standby", text, remedy)
 
 
-def _snapshot_alerts() -> Iterator[Alert]:
-    found = find_oldest_snapshot()
-    if found is None:
+def _old_transaction_alerts() -> Iterator[Alert]:
+    snapshot = find_oldest_snapshot()
+    if snapshot is None:
         return
-    is_old = found.open_for is not None and found.open_for >= SNAPSHOT_TOLERANCE
-    if is_old or found.later_writes >= MOST_LATER_WRITES:
+    is_old = snapshot.open_for is not None and snapshot.open_for >= SNAPSHOT_TOLERANCE
+    if is_old or snapshot.later_writes >= MOST_LATER_WRITES:
         text = _(
             "Session %(pid)s of role %(role)s (application %(application)r) has an old "
             "transaction open. PostgreSQL cannot remove dead rows until it ends, so jobs get "
             "slower."
         )
         remedy = _("Let it finish, or end it: SELECT pg_terminate_backend(%(pid)s)")
-        yield new_alert("snapshot", text % found._asdict(), remedy % {"pid": found.pid})
+        yield new_alert("snapshot", text % snapshot._asdict(), remedy % {"pid": snapshot.pid})
 
 
-def _stranded_alerts() -> Iterator[Alert]:
+def _unrunnable_job_alerts() -> Iterator[Alert]:
     try:
-        found, _read = find_stranded()
+        problem_counts, _checked = find_stranded()
     except Exception as error:  # an upcaster is the project's code
         text = _("The waiting jobs could not be checked: %(error)r") % {"error": error}
         yield new_alert("stranded", text, "python manage.py backwave_preflight")
         return
     remedy = _("Run pumps with the right code, or add an alias, a default or an upcaster.")
-    for each, count in found.most_common():
-        if each.schedule:
+    for unrunnable, count in problem_counts.most_common():
+        if unrunnable.schedule:
             text = _("This code cannot run schedule %(schedule)s with %(wire_name)s: %(problem)s")
         else:
             text = ngettext(
@@ -121,8 +121,8 @@ def _stranded_alerts() -> Iterator[Alert]:
                 "This code cannot run %(count)s jobs of %(wire_name)s: %(problem)s",
                 count,
             )
-        words = {**each._asdict(), "count": f"{count:,}"}
-        yield new_alert("stranded", text % words, remedy)
+        params = {**unrunnable._asdict(), "count": f"{count:,}"}
+        yield new_alert("stranded", text % params, remedy)
 
 
 def _consistency_alerts() -> Iterator[Alert]:
@@ -153,17 +153,21 @@ def _consistency_alerts() -> Iterator[Alert]:
 def _found(code: str, rows: QuerySet[Model], text: str, remedy: str) -> Iterator[Alert]:
     count = len(rows.values_list("pk")[: MOST + 1])
     if count:
-        shown = f"{MOST}+" if count > MOST else str(count)
-        yield new_alert(code, text % {"count": shown}, remedy)
+        count_label = f"{MOST}+" if count > MOST else str(count)
+        yield new_alert(code, text % {"count": count_label}, remedy)
 
 
-def _retention_alerts(clock: datetime) -> Iterator[Alert]:
+def _overdue_purge_alerts(clock: datetime) -> Iterator[Alert]:
     config = get_config()
-    late = clock - PURGE_TOLERANCE
-    old, _clock = past_retention(DjangoExecutor(config.database), config.retention, now=late)
-    for each in old:
-        if each.queue:
+    cutoff = clock - PURGE_TOLERANCE
+    overdue, _clock = past_retention(DjangoExecutor(config.database), config.retention, now=cutoff)
+    for entry in overdue:
+        if entry.queue:
             text = _("Queue %(queue)s has %(state)s jobs older than RETENTION allows.")
             remedy = _("Start a pump, or run: %(command)s")
-            words = {"queue": each.queue, "state": each.kind, "command": command("backwave_purge")}
-            yield new_alert("purge", text % words, remedy % words)
+            params = {
+                "queue": entry.queue,
+                "state": entry.kind,
+                "command": command("backwave_purge"),
+            }
+            yield new_alert("purge", text % params, remedy % params)

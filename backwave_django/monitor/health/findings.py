@@ -77,7 +77,10 @@ FINDINGS: Final = {
 def new_alert(
     code: str, text: str, remedy: str, about: tuple[str, str] | None = None, *, mild: bool = False
 ) -> Alert:
-    """Return an alert with the severity of its code. ``mild`` keeps the health check passing."""
+    """Return an alert with the severity that its code has.
+
+    A ``mild`` alert never fails the health check.
+    """
     return Alert(code, text, remedy, FINDINGS[code].severity is Severity.FAILS and not mild, about)
 
 

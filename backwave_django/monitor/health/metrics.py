@@ -23,9 +23,9 @@ from backwave_django.monitor.pumps import ENDED, GroupHealth, PumpView, group_he
 from backwave_django.monitor.queues import QueueView
 from backwave_django.monitor.stats.counts import job_counts, type_counts
 
-_STEPS: Final = range(len(STEPS) + 1)
+_HISTOGRAM_BUCKET_INDEXES: Final = range(len(STEPS) + 1)
 #: These are added up over the running pumps of each group.
-_OF_PUMPS: Final[tuple[tuple[str, str, Callable[[Pump], float]], ...]] = (
+_SUMMED_PUMP_GAUGES: Final[tuple[tuple[str, str, Callable[[Pump], float]], ...]] = (
     ("pumps", "Running pumps.", lambda _pump: 1),
     ("slots", "Slots of running pumps.", lambda pump: pump.pool_size),
     ("slots_in_use", "Slots that run a job.", lambda pump: pump.executing),
@@ -40,33 +40,37 @@ _OF_PUMPS: Final[tuple[tuple[str, str, Callable[[Pump], float]], ...]] = (
 
 
 def metrics_text() -> str:
-    """Return all metrics as an OpenMetrics document. Raises ``StatementTimeout`` after 3 s."""
-    return read_in_time(lambda clock: written(list(_metrics(clock))))
+    """Return all metrics as an OpenMetrics document.
+
+    Raises ``StatementTimeout`` after 3 seconds.
+    """
+    return read_in_time(lambda clock: written(list(_collect_metrics(clock))))
 
 
-def _metrics(clock: datetime) -> Iterator[Metric]:
+def _collect_metrics(clock: datetime) -> Iterator[Metric]:
     seen = read_alert_inputs(clock=clock)
-    yield from _health(alerts(clock=clock, seen=seen))
-    yield from _jobs(seen.queues, clock)
-    yield _types()
+    yield from _health_metrics(alerts(clock=clock, seen=seen))
+    yield from _job_count_metrics(seen.queues, clock)
+    yield _jobs_by_type_metric()
     yield from _pump_metrics(seen.pumps)
-    wanted = slots_wanted(seen.queues, Movement(seen.queues, seen.pumps, clock=clock))
-    meaning = "Slots that the group could use now. Incomplete above 10000 jobs in a queue."
-    yield _gauge("slots_wanted", meaning, "group", wanted)
-    yield from _attempts()
+    slots_by_group = slots_wanted(seen.queues, Movement(seen.queues, seen.pumps, clock=clock))
+    help_text = "Slots that the group could use now. Incomplete above 10000 jobs in a queue."
+    yield _build_gauge("slots_wanted", help_text, "group", slots_by_group)
+    yield from _attempt_metrics()
 
 
-def _gauge(name: str, meaning: str, label: str, values: Mapping[Any, float]) -> Metric:
+def _build_gauge(name: str, help_text: str, label: str, values: Mapping[Any, float]) -> Metric:
     samples = [MetricSample({label: key}, value) for key, value in values.items()]
-    return Metric(f"backwave_{name}", "gauge", meaning, samples)
+    return Metric(f"backwave_{name}", "gauge", help_text, samples)
 
 
-def _health(found: Sequence[Alert]) -> Iterator[Metric]:
-    healthy = MetricSample({}, int(not any(alert.severe for alert in found)))
+def _health_metrics(current_alerts: Sequence[Alert]) -> Iterator[Metric]:
+    healthy = MetricSample({}, int(not any(alert.severe for alert in current_alerts)))
     yield Metric("backwave_healthy", "gauge", "1 while the health check passes.", [healthy])
-    counts = Counter((alert.code, str(alert.severe).lower()) for alert in found)
+    counts = Counter((alert.code, str(alert.severe).lower()) for alert in current_alerts)
     samples = [
-        MetricSample({"code": code, "severe": is_so}, n) for (code, is_so), n in counts.items()
+        MetricSample({"code": code, "severe": is_severe}, count)
+        for (code, is_severe), count in counts.items()
     ]
     yield Metric("backwave_alerts", "gauge", "Alerts. Severe ones fail the health check.", samples)
 
@@ -77,40 +81,54 @@ def slots_wanted(queues: Sequence[QueueView], movement: Movement) -> dict[str, i
     This counts running jobs, and the due jobs that pauses, windows and limits would let start. A
     queue that several groups serve counts for each of them.
     """
-    waiting = [queue for queue in queues if queue.groups and queue.counts.due and _is_open(queue)]
-    due = dict(movement.startable(waiting))
-    wanted = {queue.name: _wanted(queue, due.get(queue.name, 0)) for queue in queues}
+    waiting = [
+        queue for queue in queues if queue.groups and queue.counts.due and _is_queue_open(queue)
+    ]
+    startable_by_queue = dict(movement.startable(waiting))
+    slots_by_queue = {
+        queue.name: _count_usable_slots(queue, startable_by_queue.get(queue.name, 0))
+        for queue in queues
+    }
     return {
-        group.name: sum(wanted.get(queue, 0) for queue in group.queues)
+        group.name: sum(slots_by_queue.get(queue, 0) for queue in group.queues)
         for group in get_config().groups.values()
     }
 
 
-def _wanted(queue: QueueView, due: int) -> int:
+def _count_usable_slots(queue: QueueView, startable_jobs: int) -> int:
     running, limit = queue.counts.running.number, queue.cap.number
-    return running + due if limit is None else max(running, min(running + due, limit))
+    return (
+        running + startable_jobs
+        if limit is None
+        else max(running, min(running + startable_jobs, limit))
+    )
 
 
-def _is_open(queue: QueueView) -> bool:
+def _is_queue_open(queue: QueueView) -> bool:
     return not queue.paused and queue.opens_at is None
 
 
-def _jobs(queues: Sequence[QueueView], clock: datetime) -> Iterator[Metric]:
+def _job_count_metrics(queues: Sequence[QueueView], clock: datetime) -> Iterator[Metric]:
     states = {state: count.number for state, count in job_counts().items()}
-    yield _gauge("jobs", "Jobs in each state. Stops at 10000.", "state", states)
-    lanes = [
+    yield _build_gauge("jobs", "Jobs in each state. Stops at 10000.", "state", states)
+    queue_samples = [
         MetricSample({"queue": queue.name, "state": state}, getattr(queue.counts, state).number)
         for queue in queues
         for state in ("due", "later", "running")
     ]
-    meaning = "Jobs of each queue that have not ended. Stops at 10000."
-    yield Metric("backwave_queue_jobs", "gauge", meaning, lanes)
-    opened = {queue.name: int(_is_open(queue)) for queue in queues}
-    yield _gauge("queue_open", "1 unless the queue is paused or closed.", "queue", opened)
+    help_text = "Jobs of each queue that have not ended. Stops at 10000."
+    yield Metric("backwave_queue_jobs", "gauge", help_text, queue_samples)
+    is_open_by_queue = {queue.name: int(_is_queue_open(queue)) for queue in queues}
+    yield _build_gauge(
+        "queue_open", "1 unless the queue is paused or closed.", "queue", is_open_by_queue
+    )
     oldest = {queue.name: queue.counts.oldest_due for queue in queues}
-    ages = {name: max((clock - at).total_seconds(), 0) if at else 0 for name, at in oldest.items()}
-    meaning = "How long the oldest due job of each queue has been due."
-    yield _gauge("oldest_due_seconds", meaning, "queue", ages)
+    ages = {
+        name: max((clock - due_at).total_seconds(), 0) if due_at else 0
+        for name, due_at in oldest.items()
+    }
+    help_text = "How long the oldest due job of each queue has been due."
+    yield _build_gauge("oldest_due_seconds", help_text, "queue", ages)
 
 
 def _pump_metrics(pumps: Iterable[PumpView]) -> Iterator[Metric]:
@@ -119,33 +137,39 @@ def _pump_metrics(pumps: Iterable[PumpView]) -> Iterator[Metric]:
         "gauge",
         "1 for the health that the group has: healthy, degraded, halted or stopped.",
         [
-            MetricSample({"group": group, "health": health}, int(health is found))
-            for group, found in group_health(pumps).items()
+            MetricSample({"group": group, "health": health}, int(health is current_health))
+            for group, current_health in group_health(pumps).items()
             for health in GroupHealth
         ],
     )
     running = [view.pump for view in pumps if view.pulse not in ENDED]
     groups = sorted({*get_config().groups, *(pump.group for pump in running)})
     members = {group: [pump for pump in running if pump.group == group] for group in groups}
-    for name, meaning, value in _OF_PUMPS:
-        sums = {group: sum(map(value, own)) for group, own in members.items()}
-        yield _gauge(name, meaning, "group", sums)
-    sizes = {group: max([0, *(p.memory_bytes for p in own)]) for group, own in members.items()}
-    yield _gauge("memory_bytes", "Memory of the largest process.", "group", sizes)
+    for name, help_text, get_value in _SUMMED_PUMP_GAUGES:
+        sums = {group: sum(map(get_value, group_pumps)) for group, group_pumps in members.items()}
+        yield _build_gauge(name, help_text, "group", sums)
+    sizes = {
+        group: max([0, *(member.memory_bytes for member in group_pumps)])
+        for group, group_pumps in members.items()
+    }
+    yield _build_gauge("memory_bytes", "Memory of the largest process.", "group", sizes)
 
 
-def _types() -> Metric:
+def _jobs_by_type_metric() -> Metric:
     counts: Counter[tuple[str, str]] = Counter()
     for state, wire_name, number in type_counts():
         counts[wire_name if registry.declared(wire_name) else UNKNOWN_TYPE, state] += number
     samples = [
-        MetricSample({"type": name, "state": state}, n) for (name, state), n in counts.items()
+        MetricSample({"type": name, "state": state}, count)
+        for (name, state), count in counts.items()
     ]
-    meaning = "Waiting, running and dead-lettered jobs by type. Incomplete above 10000 in a state."
-    return Metric("backwave_type_jobs", "gauge", meaning, samples)
+    help_text = (
+        "Waiting, running and dead-lettered jobs by type. Incomplete above 10000 in a state."
+    )
+    return Metric("backwave_type_jobs", "gauge", help_text, samples)
 
 
-class _Durations:
+class _DurationHistogram:
     """A histogram of how long the attempts of one job type and queue waited, or ran."""
 
     def __init__(self) -> None:
@@ -157,37 +181,39 @@ class _Durations:
         self.seconds += seconds
 
 
-def _attempts() -> Iterator[Metric]:
+def _attempt_metrics() -> Iterator[Metric]:
     rows = AttemptCount.objects.using(get_config().database).filter(period=ALL_TIME)
-    ends: Counter[tuple[str, str, str]] = Counter()
-    waits: defaultdict[tuple[str, str], _Durations] = defaultdict(_Durations)
-    runs: defaultdict[tuple[str, str], _Durations] = defaultdict(_Durations)
+    outcome_counts: Counter[tuple[str, str, str]] = Counter()
+    waits: defaultdict[tuple[str, str], _DurationHistogram] = defaultdict(_DurationHistogram)
+    runs: defaultdict[tuple[str, str], _DurationHistogram] = defaultdict(_DurationHistogram)
     columns = ("kind", "wait_step", "run_step", "number", "wait_seconds", "run_seconds")
     counts = rows.values_list("wire_name", "queue", *columns, named=True)
     for row in counts.order_by("wire_name", "queue"):
-        place = (row.wire_name, row.queue)
-        ends[*place, row.kind] += row.number
+        type_and_queue = (row.wire_name, row.queue)
+        outcome_counts[*type_and_queue, row.kind] += row.number
         if row.kind not in NOT_STARTED:
-            waits[place].add(row.wait_step, row.number, row.wait_seconds)
-            runs[place].add(row.run_step, row.number, row.run_seconds)
+            waits[type_and_queue].add(row.wait_step, row.number, row.wait_seconds)
+            runs[type_and_queue].add(row.run_step, row.number, row.run_seconds)
     yield Metric(
         "backwave_attempts",
         "counter",
         "Attempts that ended, by outcome.",
         [
             MetricSample({"type": name, "queue": queue, "outcome": kind}, number, "_total")
-            for (name, queue, kind), number in ends.items()
+            for (name, queue, kind), number in outcome_counts.items()
         ],
     )
-    for name, meaning, spans in (
+    for name, help_text, histograms in (
         ("backwave_attempt_wait_seconds", "How long jobs were due before an attempt began.", waits),
         ("backwave_attempt_run_seconds", "How long attempts took.", runs),
     ):
-        yield Metric(name, "histogram", meaning, list(_histograms(spans)))
+        yield Metric(name, "histogram", help_text, list(_histogram_samples(histograms)))
 
 
-def _histograms(spans: dict[tuple[str, str], _Durations]) -> Iterator[MetricSample]:
-    for (name, queue), span in spans.items():
-        numbers = [span.steps[step] for step in _STEPS]
+def _histogram_samples(
+    histograms: dict[tuple[str, str], _DurationHistogram],
+) -> Iterator[MetricSample]:
+    for (name, queue), durations in histograms.items():
+        bucket_counts = [durations.steps[step] for step in _HISTOGRAM_BUCKET_INDEXES]
         labels = {"type": name, "queue": queue}
-        yield from histogram(labels, steps=STEPS, numbers=numbers, total=span.seconds)
+        yield from histogram(labels, steps=STEPS, numbers=bucket_counts, total=durations.seconds)

@@ -1,4 +1,4 @@
-"""The text form in which Prometheus and others read metrics: OpenMetrics 1.0."""
+"""The text format in which Prometheus and others read metrics: OpenMetrics 1.0."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
@@ -6,11 +6,14 @@ from typing import Final, NamedTuple
 from backwave_django.core.texts import printable
 
 CONTENT_TYPE: Final = "application/openmetrics-text; version=1.0.0; charset=utf-8"
-_ESCAPED: Final = str.maketrans({"\\": r"\\", '"': r"\""})
+_ESCAPE_TABLE: Final = str.maketrans({"\\": r"\\", '"': r"\""})
 
 
 class MetricSample(NamedTuple):
-    """One value of a metric. ``suffix``, such as ``_total``, is appended to the metric's name."""
+    """One value of a metric.
+
+    ``suffix``, such as ``_total``, is appended to the metric's name.
+    """
 
     labels: Mapping[str, str]
     value: float
@@ -29,7 +32,11 @@ class Metric(NamedTuple):
 def histogram(
     labels: Mapping[str, str], *, steps: Iterable[float], numbers: Iterable[int], total: float
 ) -> Iterator[MetricSample]:
-    """Yield a histogram's samples from upper bounds (``steps``) and counts, the last for +Inf."""
+    """Yield the samples of a histogram.
+
+    ``steps`` has the upper bounds of the buckets, and ``numbers`` has their counts. The last count
+    is for the ``+Inf`` bucket.
+    """
     count = 0
     for bound, number in zip((*steps, float("inf")), numbers, strict=True):
         count += number
@@ -41,18 +48,21 @@ def histogram(
 
 def written(metrics: Iterable[Metric]) -> str:
     """Return the metrics as one OpenMetrics document."""
-    return "\n".join([*_lines(metrics), "# EOF", ""])
+    return "\n".join([*_render_lines(metrics), "# EOF", ""])
 
 
-def _escape(text: str) -> str:
-    """Escape a text for OpenMetrics, which allows no control character but an escaped newline."""
-    return r"\n".join(printable(line).translate(_ESCAPED) for line in text.split("\n"))
+def _escape_string(text: str) -> str:
+    """Escape a string for OpenMetrics.
+
+    The format allows no control characters, except for an escaped newline.
+    """
+    return r"\n".join(printable(line).translate(_ESCAPE_TABLE) for line in text.split("\n"))
 
 
-def _lines(metrics: Iterable[Metric]) -> Iterator[str]:
+def _render_lines(metrics: Iterable[Metric]) -> Iterator[str]:
     for metric in metrics:
         yield f"# TYPE {metric.name} {metric.kind}"
-        yield f"# HELP {metric.name} {_escape(metric.meaning)}"
+        yield f"# HELP {metric.name} {_escape_string(metric.meaning)}"
         for labels, value, suffix in metric.samples:
-            pairs = ",".join(f'{name}="{_escape(text)}"' for name, text in labels.items())
+            pairs = ",".join(f'{name}="{_escape_string(text)}"' for name, text in labels.items())
             yield f"{metric.name}{suffix}{{{pairs}}} {value}"

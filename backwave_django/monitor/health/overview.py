@@ -67,47 +67,52 @@ def overview(
     seen = read_alert_inputs(clock=clock)._replace(names_jobs=names_jobs)
     if not sensitive:
         hide_problems(seen.pumps)
-    active = [view for view in seen.schedules if view.next_at is not None]
-    oldest = (view.counts.oldest_due for view in seen.queues)
-    log = OperatorAction.objects.using(alias).filter(part_of__isnull=True)
-    actions = list(log.order_by("-id")[:MAX_ACTIONS])
-    ended = history(span, clock=clock)
+    active_schedules = [view for view in seen.schedules if view.next_at is not None]
+    oldest_due_times = (view.counts.oldest_due for view in seen.queues)
+    audit_log = OperatorAction.objects.using(alias).filter(part_of__isnull=True)
+    actions = list(audit_log.order_by("-id")[:MAX_ACTIONS])
+    activity = history(span, clock=clock)
     due = [view.counts.due for view in seen.queues]
     problems = alerts(clock=clock, seen=seen)
     return Overview(
         clock=clock,
         alerts=problems,
         counts=job_counts(),
-        activity=ended,
-        marks=sorted(_marks(actions, seen.pumps, since=ended.total.at))[-MOST:],
-        due=Capped(sum(each.number for each in due), more=any(each.more for each in due)),
-        oldest_due=min(filter(None, oldest), default=None),
+        activity=activity,
+        marks=sorted(_iter_chart_markers(actions, seen.pumps, since=activity.total.at))[-MOST:],
+        due=Capped(sum(count.number for count in due), more=any(count.more for count in due)),
+        oldest_due=min(filter(None, oldest_due_times), default=None),
         failures=sorted(seen.failing, key=lambda row: row.is_acknowledged)[:MOST],
         queues=worst_first(seen.queues)[:MOST],
         pumps=[view for view in seen.pumps if view.claims],
-        running=_longest_running(alias),
-        schedules=sorted(active, key=lambda view: view.next_at or clock)[:MOST],
+        running=_read_longest_running_leases(alias),
+        schedules=sorted(active_schedules, key=lambda view: view.next_at or clock)[:MOST],
         actions=actions[:MOST],
     )
 
 
-def _marks(
+def _iter_chart_markers(
     actions: Sequence[OperatorAction], pumps: Sequence[PumpView], *, since: datetime
 ) -> Iterator[Mark]:
-    """Yield a chart marker for each action on a queue, and for pump starts (likely deploys)."""
+    """Yield a chart marker for each action on a queue, and for pump starts.
+
+    Pump starts usually indicate a deploy.
+    """
     for action in actions:
         if action.target_kind == "queue" and action.at >= since:
             yield Mark(action.at, str(action))
     starts = Counter(view.pump.started_at.replace(second=0, microsecond=0) for view in pumps)
-    for at, number in starts.items():
-        if at >= since:
-            text = ngettext("%(count)d pump started", "%(count)d pumps started", number)
-            yield Mark(at, text % {"count": number}, "pump")
+    for minute, count in starts.items():
+        if minute >= since:
+            text = ngettext("%(count)d pump started", "%(count)d pumps started", count)
+            yield Mark(minute, text % {"count": count}, "pump")
 
 
-def _longest_running(alias: str) -> list[Lease]:
+def _read_longest_running_leases(alias: str) -> list[Lease]:
     leases = list(Lease.objects.using(alias).defer("log").order_by("acquired_at")[:MOST])
-    jobs = Job.objects.using(alias).only("wire_name", "queue").in_bulk([x.job_id for x in leases])
+    jobs = (
+        Job.objects.using(alias).only("wire_name", "queue").in_bulk([row.job_id for row in leases])
+    )
     for lease in leases:
         lease.job = jobs.get(lease.job_id, Job(pk=lease.job_id))
     return leases
@@ -120,7 +125,7 @@ def status(*, clock: datetime) -> dict[str, Any]:
     return {
         "healthy": not any(alert.severe for alert in problems),
         "alerts": [alert._asdict() for alert in problems],
-        "queues": [_queue_json(view) for view in seen.queues],
+        "queues": [_queue_to_json(view) for view in seen.queues],
         "groups": group_health(pumps),
         "pumps": [_pump(view) for view in pumps],
         "attempts_last_hour": attempts_since(clock - timedelta(hours=1)),
@@ -128,7 +133,7 @@ def status(*, clock: datetime) -> dict[str, Any]:
     }
 
 
-def _queue_json(view: QueueView) -> dict[str, object]:
+def _queue_to_json(view: QueueView) -> dict[str, object]:
     counts = view.counts
     return {
         "name": view.name,

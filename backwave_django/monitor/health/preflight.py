@@ -23,7 +23,7 @@ from backwave_django.monitor.schedules import saved_samples
 from backwave_django.store.backends import database_of
 
 #: The columns of a stored call. The tables may still be those of the release before.
-_CALL: Final = ("wire_name", "payload", "payload_version")
+_CALL_COLUMNS: Final = ("wire_name", "payload", "payload_version")
 #: The maximum number of distinct problems. Each damaged payload may have one of its own.
 MAX_PROBLEMS: Final = 100
 
@@ -43,34 +43,40 @@ def find_stranded() -> tuple[Counter[Stranded], int]:
     They are counted by problem. This only reads, in short steps, and works before the migrations of
     this release are applied.
     """
-    found: Counter[Stranded] = Counter()
-    read = 0
+    problem_counts: Counter[Stranded] = Counter()
+    checked_count = 0
     tables = connection().introspection.table_names()
     if Job._meta.db_table not in tables:  # noqa: SLF001 - public in Django
-        return found, read  # the first deploy
-    for calls in _iter_waiting():
-        read += len(calls)
-        saved = _read_checkpoints(calls) if Checkpoint._meta.db_table in tables else {}  # noqa: SLF001 - _meta is public.
-        for job in calls:
-            problem = _problem(job, saved.get(job.pk, ()))
+        return problem_counts, checked_count  # the first deploy
+    for jobs in _iter_unfinished_job_batches():
+        checked_count += len(jobs)
+        checkpoints = _read_checkpoints(jobs) if Checkpoint._meta.db_table in tables else {}  # noqa: SLF001 - _meta is public.
+        for job in jobs:
+            problem = _explain_why_unrunnable(job, checkpoints.get(job.pk, ()))
             if problem is None:
                 continue
-            each = Stranded(job.wire_name, problem)
-            if each not in found and len(found) >= MAX_PROBLEMS:
-                each = Stranded(job.wire_name, "other problems")
-            found[each] += 1
-    with _read_only():
+            unrunnable = Stranded(job.wire_name, problem)
+            if unrunnable not in problem_counts and len(problem_counts) >= MAX_PROBLEMS:
+                unrunnable = Stranded(job.wire_name, "other problems")
+            problem_counts[unrunnable] += 1
+    with _read_only_transaction():
         # Migrate updates or retires those that code declares.
-        by_hand = Schedule.objects.using(get_config().database).filter(owner=None, retired_at=None)
-        samples = saved_samples(using=by_hand.db) if _has_saved_schedules() else ()
-        for schedule in (*by_hand.only("name", *_CALL), *samples):
-            problem = _problem(schedule)
+        manual_schedules = Schedule.objects.using(get_config().database).filter(
+            owner=None, retired_at=None
+        )
+        samples = (
+            saved_samples(using=manual_schedules.db)
+            if _is_saved_schedules_migration_applied()
+            else ()
+        )
+        for schedule in (*manual_schedules.only("name", *_CALL_COLUMNS), *samples):
+            problem = _explain_why_unrunnable(schedule)
             if problem is not None:
-                found[Stranded(schedule.wire_name, problem, schedule.name)] += 1
-    return found, read
+                problem_counts[Stranded(schedule.wire_name, problem, schedule.name)] += 1
+    return problem_counts, checked_count
 
 
-def _has_saved_schedules() -> bool:
+def _is_saved_schedules_migration_applied() -> bool:
     return not any(name.endswith("_saved_schedules") for name in find_unapplied(connection()))
 
 
@@ -83,59 +89,69 @@ def limits_that_gain_a_rate() -> list[str]:
         return []
     if "0011_one_kind_of_limit" not in find_unapplied(connection()):
         return []
-    known = declared_limits()
-    rated = [key.removesuffix("*") for key, cap in known.limits.caps.items() if cap.rate]
-    rated += [""] * any(cap.rate for cap in known.by_job_type.values())
+    declared = declared_limits()
+    rated_prefixes = [
+        key.removesuffix("*") for key, limit in declared.limits.caps.items() if limit.rate
+    ]
+    rated_prefixes += [""] * any(limit.rate for limit in declared.by_job_type.values())
     rows = Limit.objects.using(get_config().database).filter(rate=None).exclude(source="code")
     return [
         key
         for key in rows.order_by("key").values_list("key", flat=True)
-        if any(key.startswith(each) or each.startswith(key.removesuffix("*")) for each in rated)
+        if any(
+            key.startswith(prefix) or prefix.startswith(key.removesuffix("*"))
+            for prefix in rated_prefixes
+        )
     ]
 
 
-def _iter_waiting() -> Iterator[list[Job]]:
+def _iter_unfinished_job_batches() -> Iterator[list[Job]]:
     for state in (JobState.LEASED, JobState.SCHEDULED, JobState.AWAITING):
         for segment in segments_of(state):
-            rows = Job.objects.using(get_config().database).only(*_CALL, *segment.columns)
-            steps = walk(rows.filter(segment.condition), segment, size=bounds.MAX_BATCH)
+            rows = Job.objects.using(get_config().database).only(*_CALL_COLUMNS, *segment.columns)
+            batches = walk(rows.filter(segment.condition), segment, size=bounds.MAX_BATCH)
             while True:
-                with _read_only():
-                    step = next(steps, None)
-                if step is None:
+                with _read_only_transaction():
+                    batch = next(batches, None)
+                if batch is None:
                     break
-                yield step
+                yield batch
 
 
 def _read_checkpoints(jobs: list[Job]) -> dict[UUID, list[Checkpoint]]:
-    saved: dict[UUID, list[Checkpoint]] = {}
+    checkpoints_by_job: dict[UUID, list[Checkpoint]] = {}
     rows = Checkpoint.objects.using(get_config().database).filter(job__in=jobs)
-    with _read_only():
+    with _read_only_transaction():
         for row in rows.exclude(value=TIMED_OUT).only("job", "name", "value", "version"):
-            saved.setdefault(row.job_id, []).append(row)
-    return saved
+            checkpoints_by_job.setdefault(row.job_id, []).append(row)
+    return checkpoints_by_job
 
 
-def _problem(call: Job | Schedule, saved: Iterable[Checkpoint] = ()) -> str | None:
+def _explain_why_unrunnable(
+    call: Job | Schedule, checkpoints: Iterable[Checkpoint] = ()
+) -> str | None:
     routed = route(call.wire_name, call.payload, call.payload_version)
     if isinstance(routed, CannotRun):
         return getattr(routed.error, "problem", "unknown type")
     job_type, _call = routed
-    for each in saved:
-        is_position = each.name == POSITION or each.name.startswith(LOOP_PREFIX)
+    for checkpoint in checkpoints:
+        is_position = checkpoint.name == POSITION or checkpoint.name.startswith(LOOP_PREFIX)
         try:
-            check_version(each.version, known=job_type.version)
-            value = decode(each.value)
+            check_version(checkpoint.version, known=job_type.version)
+            value = decode(checkpoint.value)
             if is_position:
-                job_type.position_from(value, each.version)
+                job_type.position_from(value, checkpoint.version)
         except SavedByNewerVersion as error:
             return str(error)
         except Exception as error:  # an upcaster is the project's code
-            what = "position" if is_position else "answer"
-            return f"reading a saved {what} of version {each.version} raised {type(error).__name__}"
+            value_kind = "position" if is_position else "answer"
+            return (
+                f"reading a saved {value_kind} of version {checkpoint.version} "
+                f"raised {type(error).__name__}"
+            )
     return None
 
 
-def _read_only() -> AbstractContextManager[None]:
-    here = connection()
-    return database_of(here.alias).reading(here)
+def _read_only_transaction() -> AbstractContextManager[None]:
+    db_connection = connection()
+    return database_of(db_connection.alias).reading(db_connection)

@@ -1,4 +1,4 @@
-"""The alerts about work that stands still although pumps run, and about processes that die."""
+"""Alerts about jobs that stall although pumps are running, and about processes that die."""
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -33,11 +33,11 @@ from backwave_django.monitor.pumps import PumpView, dying_pumps
 from backwave_django.monitor.schedules import IN_A_ROW, ScheduleStatus, ScheduleView, rule_of
 
 #: The maximum number of job types that an alert names.
-_MAX_NAMED: Final = 3
+_MAX_TYPES_IN_ALERT: Final = 3
 #: The number of recent outcomes that are searched for lost attempts.
-_MAX_OUTCOMES: Final = 20_000
+_MAX_OUTCOMES_SEARCHED: Final = 20_000
 #: The maximum number of released jobs whose types are read.
-_MAX_RELEASED: Final = 1_000
+_MAX_RELEASED_JOBS_READ: Final = 1_000
 
 
 def stall_alerts(
@@ -46,30 +46,32 @@ def stall_alerts(
     pumps: Sequence[PumpView],
     clock: datetime,
 ) -> Iterator[Alert]:
-    """Yield alerts for queues that stand still, schedules that keep skipping, and hung jobs."""
-    groups = {view.pump.pk: view.pump.group for view in pumps}
-    unnamed = set(movement.hung)
+    """Yield alerts for stalled queues, hung jobs and schedules that keep skipping runs."""
+    group_by_pump = {view.pump.pk: view.pump.group for view in pumps}
+    unreported_hung_jobs = set(movement.hung)
     for standstill in movement.standstills():
         if standstill.cause is Cause.HUNG:
-            unnamed.difference_update(standstill.holders)
-        yield _standstill_alert(standstill, clock)
+            unreported_hung_jobs.difference_update(standstill.holders)
+        yield _stalled_queue_alert(standstill, clock)
     for view in schedules:
-        if not _keeps_being_skipped(view):
+        if not _is_repeatedly_skipped(view):
             continue
         hung = [job for job in movement.hung if job.schedule == view.schedule.name]
-        unnamed.difference_update(hung)
+        unreported_hung_jobs.difference_update(hung)
         if hung:
-            text = f"{_skipped_text(view, clock)} {_hung_text(hung, clock)}"
-            remedy = _hung_remedy(hung, groups[hung[0].pump_id])
+            text = f"{_describe_skipped_runs(view, clock)} {_describe_hung_jobs(hung, clock)}"
+            remedy = _advice_for_hung_jobs(hung, group_by_pump[hung[0].pump_id])
             yield new_alert("skipped", text, remedy, ("schedule", view.schedule.name))
         else:
-            yield from _skipped_alerts(view, pumps, clock)
+            yield from _skipped_schedule_alerts(view, pumps, clock)
     by_queue: defaultdict[str, list[Running]] = defaultdict(list)
-    for job in sorted(unnamed, key=lambda job: job.queue):
+    for job in sorted(unreported_hung_jobs, key=lambda job: job.queue):
         by_queue[job.queue].append(job)
     for queue, jobs in by_queue.items():
-        remedy = _hung_remedy(jobs, groups[jobs[0].pump_id])
-        yield new_alert("hung", _hung_text(jobs, clock), remedy, ("queue", queue), mild=True)
+        remedy = _advice_for_hung_jobs(jobs, group_by_pump[jobs[0].pump_id])
+        yield new_alert(
+            "hung", _describe_hung_jobs(jobs, clock), remedy, ("queue", queue), mild=True
+        )
 
 
 def unroutable_alerts(clock: datetime) -> Iterator[Alert]:
@@ -87,11 +89,13 @@ def unroutable_alerts(clock: datetime) -> Iterator[Alert]:
         due_at__lte=clock + 2 * MAX_UNROUTABLE_DELAY,
     )
     types: defaultdict[str, set[str]] = defaultdict(set)
-    for queue, wire_name in released.order_by().values_list("queue", "wire_name")[:_MAX_RELEASED]:
+    for queue, wire_name in released.order_by().values_list("queue", "wire_name")[
+        :_MAX_RELEASED_JOBS_READ
+    ]:
         types[queue].add(wire_name)
     for queue, names in sorted(types.items()):
         text = _("Pumps keep releasing jobs in queue %(queue)s, because they cannot run %(types)s.")
-        text %= {"queue": queue, "types": ", ".join(sorted(names)[:_MAX_NAMED])}
+        text %= {"queue": queue, "types": ", ".join(sorted(names)[:_MAX_TYPES_IN_ALERT])}
         remedy = _("Fix the cause that the pumps' log names, then restart them: %(command)s")
         remedy %= {"command": remedies.start_command(remedies.group_for(queue))}
         yield new_alert("unroutable", text, remedy, ("queue", queue))
@@ -111,45 +115,52 @@ def name_finishing(alert: Alert, movement: Movement, *, names_jobs: bool) -> Ale
     return alert._replace(text=f"{alert.text} {text % {'types': types}}")
 
 
-def _standstill_alert(found: Standstill, clock: datetime) -> Alert:
-    view, group = found.queue, found.queue.pumps[0].pump.group
-    about, allowed = ("queue", view.name), max_wait_of(view.name)
-    words = {
+def _stalled_queue_alert(stall: Standstill, clock: datetime) -> Alert:
+    view, group = stall.queue, stall.queue.pumps[0].pump.group
+    about, max_wait = ("queue", view.name), max_wait_of(view.name)
+    params = {
         "queue": view.name,
-        "waited": format_duration(found.waited),
-        "allowed": allowed and format_duration(allowed),
-        "types": _named(by_type(found.holders)),
+        "waited": format_duration(stall.waited),
+        "allowed": max_wait and format_duration(max_wait),
+        "types": _named(by_type(stall.holders)),
         "command": remedies.start_command(group),
         "alone": remedies.command("runpumps", "--group", group, "--queues", view.name),
     }
-    wait = _("Jobs in queue %(queue)s have been due for %(waited)s.") % words
-    held = [_("The slots are running %(types)s.") % words] if found.holders else []
-    match found.cause:
+    wait_sentence = _("Jobs in queue %(queue)s have been due for %(waited)s.") % params
+    slot_sentences = [_("The slots are running %(types)s.") % params] if stall.holders else []
+    match stall.cause:
         case Cause.HUNG:
-            text = f"{wait} {_('Hung jobs block them.')} {_hung_text(found.holders, clock)}"
-            return new_alert("hung", text, _hung_remedy(found.holders, group), about)
+            text = (
+                f"{wait_sentence} {_('Hung jobs block them.')} "
+                f"{_describe_hung_jobs(stall.holders, clock)}"
+            )
+            return new_alert("hung", text, _advice_for_hung_jobs(stall.holders, group), about)
         case Cause.STARVED:
-            text = " ".join([wait, _("Its pumps are busy with other queues."), *held])
+            text = " ".join(
+                [wait_sentence, _("Its pumps are busy with other queues."), *slot_sentences]
+            )
             remedy = _("Give the QUEUES weights, or start a pump for this queue: %(alone)s")
-            return new_alert("starved", text, remedy % words, about)
+            return new_alert("starved", text, remedy % params, about)
         case Cause.UNCLAIMED:
-            text = f"{wait} {_('Its pumps take none of them.')}"
+            text = f"{wait_sentence} {_('Its pumps take none of them.')}"
             remedy = _("End any transaction that locks the jobs, or restart the pumps: %(command)s")
-            if all(each.is_finishing for each in view.pumps):
+            if all(pump.is_finishing for pump in view.pumps):
                 remedy = _("Start a pump: %(command)s")
-            return new_alert("unclaimed", text, remedy % words, about)
+            return new_alert("unclaimed", text, remedy % params, about)
         case Cause.BACKLOG:
-            limit = [_("MAX_WAIT allows %(allowed)s.") % words] if allowed else []
+            max_wait_sentences = [_("MAX_WAIT allows %(allowed)s.") % params] if max_wait else []
             remedy = _("Set MAX_WAIT to how long jobs may wait, or start another pump: %(command)s")
-            text = " ".join([wait, *limit, *held])
-            return new_alert("backlog", text, remedy % words, about, mild=not allowed)
+            text = " ".join([wait_sentence, *max_wait_sentences, *slot_sentences])
+            return new_alert("backlog", text, remedy % params, about, mild=not max_wait)
 
 
 def _named(wire_names: Sequence[str]) -> str:
-    return ", ".join([*wire_names[:_MAX_NAMED], *["…"] * (len(wire_names) > _MAX_NAMED)])
+    return ", ".join(
+        [*wire_names[:_MAX_TYPES_IN_ALERT], *["…"] * (len(wire_names) > _MAX_TYPES_IN_ALERT)]
+    )
 
 
-def _hung_text(jobs: Collection[Running], clock: datetime) -> str:
+def _describe_hung_jobs(jobs: Collection[Running], clock: datetime) -> str:
     text = ngettext(
         "%(count)d job of %(types)s has shown no progress for %(silent)s.",
         "%(count)d jobs of %(types)s have shown no progress for %(silent)s.",
@@ -159,7 +170,7 @@ def _hung_text(jobs: Collection[Running], clock: datetime) -> str:
     return text % {"count": len(jobs), "types": _named(by_type(jobs)), "silent": silent}
 
 
-def _hung_remedy(jobs: Collection[Running], group: str) -> str:
+def _advice_for_hung_jobs(jobs: Collection[Running], group: str) -> str:
     text = _(
         "If the jobs are only slow, let them finish, and call ctx.progress() in their code. "
         "Otherwise, give %(types)s a timeout and restart the pumps: %(command)s"
@@ -167,44 +178,50 @@ def _hung_remedy(jobs: Collection[Running], group: str) -> str:
     return text % {"types": _named(by_type(jobs)), "command": remedies.start_command(group)}
 
 
-def _keeps_being_skipped(view: ScheduleView) -> bool:
-    """Return whether a schedule has skipped several runs in a row, over an unusually long time."""
-    row, last = view.schedule, view.schedule.last_skipped_at
+def _is_repeatedly_skipped(view: ScheduleView) -> bool:
+    """Return whether a schedule keeps skipping its runs.
+
+    It must have skipped several runs in a row, over an unusually long time.
+    """
+    row, last_skipped_at = view.schedule, view.schedule.last_skipped_at
     is_active = view.standing in {ScheduleStatus.ACTIVE, ScheduleStatus.FAILING}
-    if not is_active or last is None or row.skipped < IN_A_ROW:
+    if not is_active or last_skipped_at is None or row.skipped < IN_A_ROW:
         return False
-    at: datetime | None = _last_run_at(view)
-    if last - _last_run_at(view) <= max(max_wait_of(row.queue) or PATIENCE, PATIENCE):
+    run_at: datetime | None = _last_run_at(view)
+    if last_skipped_at - _last_run_at(view) <= max(max_wait_of(row.queue) or PATIENCE, PATIENCE):
         return False
     timetable = rule_of(row).timetable(anchor=row.created_at)
     for _run in range(IN_A_ROW):
-        at = at and timetable.next_after(at)
-    return at is not None and at <= last
+        run_at = run_at and timetable.next_after(run_at)
+    return run_at is not None and run_at <= last_skipped_at
 
 
 def _last_run_at(view: ScheduleView) -> datetime:
     return view.runs[0].scheduled_for if view.runs else view.schedule.created_at
 
 
-def _skipped_text(view: ScheduleView, clock: datetime) -> str:
+def _describe_skipped_runs(view: ScheduleView, clock: datetime) -> str:
     text = _("Schedule %(schedule)s has skipped every run for %(span)s.")
     span = format_duration(clock - _last_run_at(view))
     return text % {"schedule": view.schedule.name, "span": span}
 
 
-def _skipped_alerts(
+def _skipped_schedule_alerts(
     view: ScheduleView, pumps: Sequence[PumpView], clock: datetime
 ) -> Iterator[Alert]:
-    """Yield an alert if a schedule skips runs because of an unfinished job or a missing pump."""
+    """Yield an alert for a schedule that keeps skipping runs, if the cause is known.
+
+    The cause is either an unfinished job or a missing pump.
+    """
     row, about = view.schedule, ("schedule", view.schedule.name)
-    text = _skipped_text(view, clock)
+    text = _describe_skipped_runs(view, clock)
     if row.last_skip_reason == SkipReason.OVERLAP:
         for run in [run for run in view.runs if run.terminal_at is None][:1]:
             text += " " + _("An earlier job of %(type)s has not ended.") % {"type": row.wire_name}
             remedy = _("If that job should not go on, cancel it: %(command)s")
             remedy %= {"command": remedies.command("backwave_cancel", run.id)}
             yield new_alert("skipped", text, remedy, about, mild=True)
-    elif not any(each.claims and each.knows(row.wire_name, row.payload_version) for each in pumps):
+    elif not any(pump.claims and pump.knows(row.wire_name, row.payload_version) for pump in pumps):
         text += " " + _("No pump was running at its times.")
         remedy = _('Pass catch_up="coalesce" to the schedule, or keep a pump running: %(command)s')
         remedy %= {"command": remedies.start_command(remedies.group_for(row.queue))}
@@ -214,13 +231,15 @@ def _skipped_alerts(
 def dying_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
     """Yield an alert for each worker group whose pumps keep dying or halting."""
     dying = dying_pumps(pumps, clock=clock)
-    lost = _lost_types({view.pump.pk: group for group, views in dying.items() for view in views})
+    lost = _count_lost_attempts_by_type(
+        {view.pump.pk: group for group, views in dying.items() for view in views}
+    )
     for group, views in dying.items():
-        last = views[-1].pump
-        words = {
+        last_pump = views[-1].pump
+        params = {
             "group": group,
             "count": len(views),
-            "seen": format_instant(last.stopped_at or last.seen_at, now=clock),
+            "seen": format_instant(last_pump.stopped_at or last_pump.seen_at, now=clock),
             "memory": format_number(max(view.pump.memory_bytes for view in views) // 2**20),
             "types": _named([name for name, _count in lost[group].most_common()]),
             "command": remedies.command("runpumps", "--group", group, "--max-memory", "SIZE"),
@@ -229,26 +248,31 @@ def dying_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
             "Pumps of group %(group)s keep dying. %(count)d have died or halted within an hour, "
             "the last %(seen)s."
         )
-        if words["memory"] != "0":
+        if params["memory"] != "0":
             text += " " + _("The largest process had %(memory)s MB.")
-        if words["types"]:
+        if params["types"]:
             text += " " + _("They were running %(types)s.")
         remedy = _(
             "Read their log. Give job types that crash own_process=True. If processes run out of "
             "memory, replace them earlier: %(command)s"
         )
-        yield new_alert("dying", text % words, remedy % words, ("pump", str(last.pk)))
+        yield new_alert("dying", text % params, remedy % params, ("pump", str(last_pump.pk)))
 
 
-def _lost_types(groups: Mapping[UUID, str]) -> Mapping[str, Counter[str]]:
-    """Count the lost attempts by worker group and job type. ``groups`` maps pump IDs to groups."""
+def _count_lost_attempts_by_type(group_by_pump: Mapping[UUID, str]) -> Mapping[str, Counter[str]]:
+    """Count the lost attempts by worker group and job type.
+
+    ``group_by_pump`` maps the IDs of the pumps to their groups.
+    """
     outcomes = Outcome.objects.using(get_config().database)
     newest = Subquery(outcomes.order_by("-pk").values("pk")[:1])
     lost = outcomes.filter(
-        pk__gt=newest - _MAX_OUTCOMES, kind=OutcomeKind.LAPSED.value, pump_id__in=list(groups)
+        pk__gt=newest - _MAX_OUTCOMES_SEARCHED,
+        kind=OutcomeKind.LAPSED.value,
+        pump_id__in=list(group_by_pump),
     )
-    found: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    counts_by_group: defaultdict[str, Counter[str]] = defaultdict(Counter)
     for pump_id, wire_name in lost.values_list("pump_id", "job__wire_name"):
         assert pump_id is not None, "it is one of the given ones"
-        found[groups[pump_id]][wire_name] += 1
-    return found
+        counts_by_group[group_by_pump[pump_id]][wire_name] += 1
+    return counts_by_group

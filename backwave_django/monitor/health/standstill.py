@@ -1,7 +1,8 @@
-"""The detection of hung jobs, and of queues whose jobs have waited too long, with the cause.
+"""The detection of hung jobs and stalled queues, and of the cause of each stall.
 
-Jobs that a pause, a window, a limit or a hold keeps back do not count. A queue gets one finding at
-most. Most facts are read only once some job has waited or run for long.
+A queue is stalled if its jobs have waited too long. Jobs that a pause, a window, a limit or a hold
+blocks do not count. Each queue is reported at most once. Most data is read only after some job has
+waited or run for a long time.
 """
 
 from collections import Counter
@@ -35,19 +36,23 @@ from backwave_django.monitor.type_pauses import paused_types
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
 
-#: How long work may stand still, unless a timeout, earlier run times or ``MAX_WAIT`` allow more.
+#: How long jobs may stall, unless a timeout, earlier run times or ``MAX_WAIT`` allow more.
 #: A hung job looks like a slow one, and a false alarm teaches people to ignore the health check.
 PATIENCE: Final = timedelta(hours=1)
 #: A job may take this many times as long as the longest successes of its type.
 _MARGIN: Final = 2
 #: The maximum number of limit keys that are read in each queue, the longest waiting first.
-_MAX_KEYS: Final = 200
+_MAX_LIMIT_KEYS_PER_QUEUE: Final = 200
 #: The maximum number of running jobs that are read.
-_MAX_RUNNING: Final = 20_000
+_MAX_RUNNING_JOBS_READ: Final = 20_000
 
 
 class Running(NamedTuple):
-    """A running job, with its last progress report or log (``active_at``) and its last save."""
+    """A running job, with the times of its last signs of progress.
+
+    ``active_at`` is when it last reported progress or logged a line. ``saved_at`` is when it last
+    saved a checkpoint.
+    """
 
     job_id: UUID
     pump_id: UUID
@@ -70,18 +75,21 @@ class Running(NamedTuple):
 class Cause(Enum):
     """Why the due jobs of a queue have waited too long."""
 
-    #: Hung jobs hold all slots, or all places of a limit.
+    #: Hung jobs hold all slots, or the whole capacity of a limit.
     HUNG = auto()
     #: The pumps have been busy with other queues.
     STARVED = auto()
     #: The pumps have free slots and call the database, but have taken no job.
     UNCLAIMED = auto()
-    #: The queue moves, but slowly.
+    #: The queue makes progress, but slowly.
     BACKLOG = auto()
 
 
 class Standstill(NamedTuple):
-    """A queue whose due jobs have waited too long. ``holders`` are the running jobs in the way."""
+    """A queue whose due jobs have waited too long.
+
+    ``holders`` are the running jobs that block them.
+    """
 
     queue: QueueView
     cause: Cause
@@ -89,7 +97,7 @@ class Standstill(NamedTuple):
     holders: Sequence[Running]
 
 
-class _Lane(NamedTuple):
+class _DueJobGroup(NamedTuple):
     """A summary of the due jobs of one queue that have the same limit key, or no key."""
 
     queue: str
@@ -101,8 +109,11 @@ class _Lane(NamedTuple):
 
 
 @cache
-def _lanes_of(queues: int) -> Statement[_Lane]:
-    """Return the SQL that sums up due jobs by queue and limit key, for this number of queues."""
+def _build_due_job_groups_query(queue_count: int) -> Statement[_DueJobGroup]:
+    """Build the statement that summarizes due jobs by queue and limit key.
+
+    The statement has parameters for ``queue_count`` queues.
+    """
     # Each order is that of an index, which keeps the planner from scanning the table.
     parts = (
         "SELECT * FROM (SELECT queue, limit_key, min(wire_name) AS wire_name,"  # noqa: S608 - constants
@@ -111,14 +122,15 @@ def _lanes_of(queues: int) -> Statement[_Lane]:
         f" WHERE state = 'scheduled' AND limit_key IS {null} AND queue = %(queue{number})s"
         f" AND due_at <= %(now)s ORDER BY {order}priority, due_at LIMIT {CAP}) AS due"
         f" WHERE (wire_name {{any:paused{number}}}) IS NOT TRUE"
-        f" GROUP BY queue, limit_key ORDER BY min(due_at) LIMIT {_MAX_KEYS}) AS lanes"
-        for number in range(queues)
+        f" GROUP BY queue, limit_key ORDER BY min(due_at)"
+        f" LIMIT {_MAX_LIMIT_KEYS_PER_QUEUE}) AS lanes"
+        for number in range(queue_count)
         for index, null, order in (
             ("backwave_job_claim", "NULL", ""),
             ("backwave_job_claim_keyed", "NOT NULL", "limit_key, "),
         )
     )
-    return Statement(" UNION ALL ".join(parts), _Lane)
+    return Statement(" UNION ALL ".join(parts), _DueJobGroup)
 
 
 def max_wait_of(queue: str) -> timedelta | None:
@@ -133,7 +145,10 @@ def by_type(jobs: Iterable[Running]) -> list[str]:
 
 
 class Movement:
-    """Finds hung jobs and stalled queues at the time ``clock``. It reads each fact at most once."""
+    """A detector of hung jobs and stalled queues at the time ``clock``.
+
+    It caches what it reads from the database, so that each fact is read at most once.
+    """
 
     def __init__(
         self, queues: Sequence[QueueView], pumps: Sequence[PumpView], *, clock: datetime
@@ -145,145 +160,185 @@ class Movement:
 
     @cached_property
     def hung(self) -> frozenset[Running]:
-        """The running jobs that have shown no progress for too long, and that no timeout ends."""
-        silent = [job for job in self.running if self._is_silent(job)]
+        """The running jobs that have shown no progress for too long.
+
+        Jobs that a timeout will still end are left out.
+        """
+        silent_jobs = [job for job in self.running if self._is_silent_too_long(job)]
         rows = AttemptCount.objects.using(self._alias).filter(
             period=ALL_TIME,
-            wire_name__in={job.wire_name for job in silent},
+            wire_name__in={job.wire_name for job in silent_jobs},
             kind=OutcomeKind.SUCCEEDED.value,
             number__gt=0,
         )
-        longest = dict(
+        longest_seconds_by_type = dict(
             rows.values_list("wire_name").annotate(s=Max(F("run_seconds") / F("number")))
         )
         return frozenset(
             job
-            for job in silent
+            for job in silent_jobs
             if (self._clock - job.silent_since).total_seconds()
-            > _MARGIN * longest.get(job.wire_name, 0)
+            > _MARGIN * longest_seconds_by_type.get(job.wire_name, 0)
         )
 
     def standstills(self) -> Iterator[Standstill]:
         """Yield a ``Standstill`` for each queue that has pumps, but whose jobs wait too long."""
-        for view, lanes in self._lanes([*filter(self._is_suspect, self._queues)]):
-            if standstill := self._behind_hung(view, lanes) or self._behind_others(view, lanes):
+        for view, job_groups in self._read_due_job_groups(
+            [*filter(self._may_be_stalled, self._queues)]
+        ):
+            if standstill := self._find_stall_from_hung_jobs(
+                view, job_groups
+            ) or self._find_stall_from_other_causes(view, job_groups):
                 yield standstill
 
     def startable(self, views: Sequence[QueueView]) -> Iterator[tuple[str, int]]:
         """Yield each queue's name, and how many of its due jobs fit under their keys' limits."""
-        for view, lanes in self._lanes(views):
-            unseen = max(view.counts.due.number - sum(lane.jobs for lane, _limit in lanes), 0)
-            yield view.name, unseen + _fitting(lanes)
+        for view, job_groups in self._read_due_job_groups(views):
+            unread_count = max(
+                view.counts.due.number - sum(group.jobs for group, _limit in job_groups), 0
+            )
+            yield view.name, unread_count + _count_jobs_within_limits(job_groups)
 
-    def _lanes(
+    def _read_due_job_groups(
         self, views: Sequence[QueueView]
-    ) -> Iterator[tuple[QueueView, Sequence[tuple[_Lane, Sequence[LimitView]]]]]:
+    ) -> Iterator[tuple[QueueView, Sequence[tuple[_DueJobGroup, Sequence[LimitView]]]]]:
         """Yield each queue with its due jobs, grouped by limit key, and each group's limits."""
         if not views:
             return
         parameters: dict[str, object] = {"now": self._clock}
         for number, view in enumerate(views):
             parameters[f"queue{number}"] = view.name
-            parameters[f"paused{number}"] = self._recently_paused(view)
-        found = default_store().executor.fetch(_lanes_of(len(views)), parameters)
-        types = {key: lane.wire_name for lane in found for key in own_keys(lane.limit_key)}
+            parameters[f"paused{number}"] = self._find_recently_paused_types(view)
+        job_groups = default_store().executor.fetch(
+            _build_due_job_groups_query(len(views)), parameters
+        )
+        job_type_by_key = {
+            key: group.wire_name for group in job_groups for key in own_keys(group.limit_key)
+        }
         limits: Mapping[str, LimitView] = {}
-        if types:
+        if job_type_by_key:
             running = Counter(key for job in self.running for key in own_keys(job.limit_key))
-            limits = limit_views(list(types), clock=self._clock, job_types=types, running=running)
+            limits = limit_views(
+                list(job_type_by_key), clock=self._clock, job_types=job_type_by_key, running=running
+            )
         for view in views:
-            own = (lane for lane in found if lane.queue == view.name)
-            yield view, [(lane, [limits[key] for key in own_keys(lane.limit_key)]) for lane in own]
+            queue_groups = (group for group in job_groups if group.queue == view.name)
+            yield (
+                view,
+                [
+                    (group, [limits[key] for key in own_keys(group.limit_key)])
+                    for group in queue_groups
+                ],
+            )
 
-    def _is_suspect(self, view: QueueView) -> bool:
+    def _may_be_stalled(self, view: QueueView) -> bool:
         oldest = view.counts.oldest_due
         if oldest is None or not view.pumps or view.is_held:
             return False
-        patience = min(max_wait_of(view.name) or PATIENCE, PATIENCE)
-        return self._clock - oldest > patience
+        threshold = min(max_wait_of(view.name) or PATIENCE, PATIENCE)
+        return self._clock - oldest > threshold
 
-    def _behind_hung(
-        self, view: QueueView, lanes: Sequence[tuple[_Lane, Sequence[LimitView]]]
+    def _find_stall_from_hung_jobs(
+        self, view: QueueView, job_groups: Sequence[tuple[_DueJobGroup, Sequence[LimitView]]]
     ) -> Standstill | None:
-        """Return the stall if hung jobs fill the slots or limits that the queue needs, or None."""
-        pumps = {each.pump.pk: self._usable_slots(each) for each in view.pumps}
-        in_slots = [job for job in self.hung if job.pump_id in pumps]
-        taken = Counter(job.pump_id for job in in_slots)
-        has_no_slot = all(taken[pump] >= size for pump, size in pumps.items())
-        for lane, limits in lanes:
+        """Return the queue's stall if hung jobs cause it, or ``None``.
+
+        They cause it if they use up the slots or the limits that the queue's due jobs need.
+        """
+        slots_by_pump = {each.pump.pk: self._count_usable_slots(each) for each in view.pumps}
+        hung_on_pumps = [job for job in self.hung if job.pump_id in slots_by_pump]
+        hung_counts = Counter(job.pump_id for job in hung_on_pumps)
+        has_no_slot = all(hung_counts[pump] >= size for pump, size in slots_by_pump.items())
+        for group, limits in job_groups:
             is_held = any(each.cap.number == 0 or each.next_start or each.hold for each in limits)
-            if is_held or self._waited(lane) <= (max_wait_of(view.name) or PATIENCE):
+            if is_held or self._waited(group) <= (max_wait_of(view.name) or PATIENCE):
                 continue
-            in_queue = [job for job in self.hung if job.queue == view.name]
-            in_keys = [
-                [j for j in self.hung if each.key in own_keys(j.limit_key)] for each in limits
+            hung_in_queue = [job for job in self.hung if job.queue == view.name]
+            hung_per_limit = [
+                [hung_job for hung_job in self.hung if each.key in own_keys(hung_job.limit_key)]
+                for each in limits
             ]
             for holders, is_full in (
-                (in_slots, has_no_slot),
-                (in_queue, _is_reached(view.limit, len(in_queue))),
+                (hung_on_pumps, has_no_slot),
+                (hung_in_queue, _is_concurrency_limit_reached(view.limit, len(hung_in_queue))),
                 *(
-                    (jobs, _is_reached(each, len(jobs)))
-                    for each, jobs in zip(limits, in_keys, strict=True)
+                    (jobs, _is_concurrency_limit_reached(each, len(jobs)))
+                    for each, jobs in zip(limits, hung_per_limit, strict=True)
                 ),
             ):
                 if holders and is_full:
-                    return Standstill(view, Cause.HUNG, self._waited(lane), holders)
+                    return Standstill(view, Cause.HUNG, self._waited(group), holders)
         return None
 
-    def _behind_others(
-        self, view: QueueView, lanes: Sequence[tuple[_Lane, Sequence[LimitView]]]
+    def _find_stall_from_other_causes(
+        self, view: QueueView, job_groups: Sequence[tuple[_DueJobGroup, Sequence[LimitView]]]
     ) -> Standstill | None:
-        """Return the stall if due jobs have waited too long and no limit explains it, or None."""
-        pumps = {each.pump.pk: each.pump.pool_size for each in view.pumps}
-        holders = [job for job in self.running if job.pump_id in pumps]
-        is_full = len(holders) >= sum(pumps.values())
-        allowed = max_wait_of(view.name)
-        patience = max(allowed or PATIENCE, PATIENCE)
-        is_still = not self._has_moved(view, within=patience)
-        free = (
-            lane
-            for lane, limits in lanes
-            if not any(self._was_key_changed(each, within=allowed or PATIENCE) for each in limits)
+        """Return the queue's stall if its due jobs have waited too long, or ``None``.
+
+        A wait that a limit explains is not a stall.
+        """
+        slots_by_pump = {each.pump.pk: each.pump.pool_size for each in view.pumps}
+        holders = [job for job in self.running if job.pump_id in slots_by_pump]
+        is_full = len(holders) >= sum(slots_by_pump.values())
+        max_wait = max_wait_of(view.name)
+        threshold = max(max_wait or PATIENCE, PATIENCE)
+        is_idle = not self._has_moved(view, within=threshold)
+        unblocked_groups = (
+            group
+            for group, limits in job_groups
+            if not any(
+                self._was_key_recently_held_or_changed(each, within=max_wait or PATIENCE)
+                for each in limits
+            )
             and _may_start(
                 view.limit,
                 *limits,
                 is_full=is_full,
-                is_unused=is_still and not any(each.key in self._busy_keys for each in limits),
+                is_unused=is_idle
+                and not any(each.key in self._limit_keys_of_active_queues for each in limits),
             )
         )
-        waited = max(map(self._waited, free), default=timedelta(0))
-        if waited <= (allowed or PATIENCE) or self._was_held(view, within=allowed or PATIENCE):
+        waited = max(map(self._waited, unblocked_groups), default=timedelta(0))
+        if waited <= (max_wait or PATIENCE) or self._was_held(view, within=max_wait or PATIENCE):
             return None
-        if waited <= patience or not is_still:
+        if waited <= threshold or not is_idle:
             return Standstill(view, Cause.BACKLOG, waited, holders)
-        if is_full or self._has_rivals(view):
+        if is_full or self._is_higher_priority_queue_busy(view):
             return Standstill(view, Cause.STARVED, waited, holders)
-        has_asked = any(each.pump.call_rate for each in view.pumps)
-        return Standstill(view, Cause.UNCLAIMED, waited, holders) if has_asked else None
+        has_polled = any(each.pump.call_rate for each in view.pumps)
+        return Standstill(view, Cause.UNCLAIMED, waited, holders) if has_polled else None
 
     def finishing(self, queue: str) -> Sequence[Running]:
         """Return the jobs running on those pumps of ``queue`` that exit once their jobs end."""
-        pumps = {key for key, v in self._pumps.items() if v.is_finishing and queue in v.pump.queues}
-        return [job for job in self.running if job.pump_id in pumps] if pumps else []
+        pump_ids = {
+            pump_id
+            for pump_id, view in self._pumps.items()
+            if view.is_finishing and queue in view.pump.queues
+        }
+        return [job for job in self.running if job.pump_id in pump_ids] if pump_ids else []
 
-    def _usable_slots(self, view: PumpView) -> int:
+    def _count_usable_slots(self, view: PumpView) -> int:
         """Return a pump's number of slots, or only the busy ones if it takes no new jobs."""
         if view.is_finishing:
             return sum(job.pump_id == view.pump.pk for job in self.running)
         return view.pump.pool_size
 
-    def _has_rivals(self, view: QueueView) -> bool:
+    def _is_higher_priority_queue_busy(self, view: QueueView) -> bool:
         """Return whether the queue's pumps are busy with a queue that they serve before it."""
-        orders = [each.pump.queues for each in view.pumps]
-        before = {name for order in orders for name in order[: order.index(view.name)]}
+        queue_orders = [pump.pump.queues for pump in view.pumps]
+        earlier_queues = {
+            name for order in queue_orders for name in order[: order.index(view.name)]
+        }
         return any(
-            other.name in before and other.counts.due and self._has_moved(other, within=PERIOD)
+            other.name in earlier_queues
+            and other.counts.due
+            and self._has_moved(other, within=PERIOD)
             for other in self._queues
         )
 
-    def _waited(self, lane: _Lane) -> timedelta:
+    def _waited(self, group: _DueJobGroup) -> timedelta:
         # A job may have been enqueued with a time in the past.
-        return self._clock - max(lane.due_at, lane.created_at)
+        return self._clock - max(group.due_at, group.created_at)
 
     def _was_held(self, view: QueueView, *, within: timedelta) -> bool:
         """Return whether a pause, window or limit may have held a queue back until recently."""
@@ -295,35 +350,49 @@ class Movement:
         if isinstance(window, Window) and (window.next_change(since) or self._clock) < self._clock:
             return True
         return any(
-            self._changes.get(("queue", name), since) > since for name in (view.name, ALL_QUEUES)
+            self._last_operator_change_times.get(("queue", name), since) > since
+            for name in (view.name, ALL_QUEUES)
         )
 
-    def _was_key_changed(self, limit: LimitView, *, within: timedelta) -> bool:
+    def _was_key_recently_held_or_changed(self, limit: LimitView, *, within: timedelta) -> bool:
         """Return whether a key was on hold recently, or an operator has changed its limit."""
         key, since = limit.key, self._clock - within
         return (limit.last_hold is not None and limit.last_hold.until > since) or any(
             key.startswith(target[:-1]) if is_pattern(target) else key == target
-            for (kind, target), at in self._changes.items()
-            if kind == "limit_key" and at > since
+            for (kind, target), changed_at in self._last_operator_change_times.items()
+            if kind == "limit_key" and changed_at > since
         )
 
     def _has_moved(self, view: QueueView, *, within: timedelta) -> bool:
         """Return whether the queue ran a job recently, or its pumps are too new to tell."""
         since = self._clock - within
-        # One long job is no movement if it keeps the other slots of its pump idle.
-        idle = {key for key, v in self._pumps.items() if self._usable_slots(v) < v.pump.pool_size}
-        own = (job for job in self.running if job.queue == view.name and job not in self.hung)
-        if any(job.pump_id not in idle or job.acquired_at > since for job in own):
+        # One long job does not count as progress if it keeps the other slots of its pump idle.
+        pumps_with_idle_slots = {
+            pump_id
+            for pump_id, pump_view in self._pumps.items()
+            if self._count_usable_slots(pump_view) < pump_view.pump.pool_size
+        }
+        queue_jobs = (
+            job for job in self.running if job.queue == view.name and job not in self.hung
+        )
+        if any(
+            job.pump_id not in pumps_with_idle_slots or job.acquired_at > since
+            for job in queue_jobs
+        ):
             return True
-        had = (each.pump for each in self._pumps.values() if view.name in each.pump.queues)
-        if not any(pump.started_at <= since < pump.seen_at + PERIOD for pump in had):
+        queue_pumps = (
+            candidate.pump
+            for candidate in self._pumps.values()
+            if view.name in candidate.pump.queues
+        )
+        if not any(pump.started_at <= since < pump.seen_at + PERIOD for pump in queue_pumps):
             return True
-        last = self._last_periods.get(view.name)
-        return last is not None and last + PERIOD > since
+        last_period = self._last_active_period_by_queue.get(view.name)
+        return last_period is not None and last_period + PERIOD > since
 
-    def _is_silent(self, job: Running) -> bool:
-        silent = self._clock - job.silent_since
-        if silent <= PATIENCE or (job.has_reported and job.active_at is None):
+    def _is_silent_too_long(self, job: Running) -> bool:
+        silent_for = self._clock - job.silent_since
+        if silent_for <= PATIENCE or (job.has_reported and job.active_at is None):
             return False  # Pumps of earlier releases store progress and logs without their time.
         timeout = self._time_limit(job)
         return timeout is None or self._clock - job.acquired_at > timeout + PERIOD
@@ -341,19 +410,28 @@ class Movement:
         return None if group is None else group.timeout
 
     @cached_property
-    def _busy_keys(self) -> frozenset[str]:
+    def _limit_keys_of_active_queues(self) -> frozenset[str]:
         """The limit keys of the due jobs in queues that have run a job recently."""
-        due = (view for view in self._queues if view.counts.due and view.pumps)
-        moving = self._lanes([view for view in due if self._has_moved(view, within=PATIENCE)])
-        return frozenset(each.key for _, lanes in moving for _, limits in lanes for each in limits)
+        served_queues = (view for view in self._queues if view.counts.due and view.pumps)
+        active_queues = self._read_due_job_groups(
+            [view for view in served_queues if self._has_moved(view, within=PATIENCE)]
+        )
+        return frozenset(
+            limit.key
+            for _, job_groups in active_queues
+            for _, limits in job_groups
+            for limit in limits
+        )
 
     @cached_property
     def running(self) -> Sequence[Running]:
         """The running jobs with an unexpired lease, on pumps that have not ended."""
-        alive = [key for key, view in self._pumps.items() if view.pulse not in ENDED]
+        live_pump_ids = [
+            pump_id for pump_id, view in self._pumps.items() if view.pulse not in ENDED
+        ]
         saves = Checkpoint.objects.filter(job_id=OuterRef("job_id")).order_by("-saved_at")
         leases = Lease.objects.using(self._alias).filter(
-            pump_id__in=alive, expires_at__gt=self._clock
+            pump_id__in=live_pump_ids, expires_at__gt=self._clock
         )
         rows = leases.annotate(
             has_reported=Q(progress_done__isnull=False) | Q(log__isnull=False),
@@ -362,13 +440,13 @@ class Movement:
             timeout_seconds=F("job__own_timeout_seconds"),
             saved_at=Subquery(saves.values("saved_at")[:1]),
         )
-        return [*map(Running._make, rows.values_list(*Running._fields)[:_MAX_RUNNING])]
+        return [*map(Running._make, rows.values_list(*Running._fields)[:_MAX_RUNNING_JOBS_READ])]
 
     @cached_property
     def _since(self) -> datetime:
         return self._clock - max([PATIENCE, *get_config().max_wait.values()]) - PERIOD
 
-    def _recently_paused(self, view: QueueView) -> list[str]:
+    def _find_recently_paused_types(self, view: QueueView) -> list[str]:
         """Return the job types whose jobs in a queue may have waited for long due to a pause."""
         since = self._clock - (max_wait_of(view.name) or PATIENCE)
         pauses = self._type_pauses.items()
@@ -379,53 +457,59 @@ class Movement:
         return paused_types(clock=self._since)
 
     @cached_property
-    def _last_periods(self) -> Mapping[str, datetime]:
+    def _last_active_period_by_queue(self) -> Mapping[str, datetime]:
         """By queue, the start of the last statistics period in which an attempt ended."""
         rows = AttemptCount.objects.using(self._alias).filter(period__gte=self._since)
         return dict(rows.values_list("queue").annotate(last=Max("period")))
 
     @cached_property
-    def _changes(self) -> Mapping[tuple[str, str], datetime]:
+    def _last_operator_change_times(self) -> Mapping[tuple[str, str], datetime]:
         """When operators last changed each queue and each limit key, by kind and name."""
         rows = OperatorAction.objects.using(self._alias).filter(
             at__gte=self._since, target_kind__in=("queue", "limit_key")
         )
-        found = rows.values_list("target_kind", "target").annotate(last=Max("at")).order_by()
-        return {(kind, target): at for kind, target, at in found}
+        changes = rows.values_list("target_kind", "target").annotate(last=Max("at")).order_by()
+        return {(kind, target): changed_at for kind, target, changed_at in changes}
 
 
-def _is_reached(limit: LimitView | None, running: int) -> bool:
+def _is_concurrency_limit_reached(limit: LimitView | None, running: int) -> bool:
     return limit is not None and limit.cap.number is not None and running >= limit.cap.number
 
 
-def _fitting(lanes: Iterable[tuple[_Lane, Sequence[LimitView]]]) -> int:
+def _count_jobs_within_limits(
+    job_groups: Iterable[tuple[_DueJobGroup, Sequence[LimitView]]],
+) -> int:
     """Return how many of the due jobs could start together under the holds and limits."""
     taken: Counter[str] = Counter()
     total = 0
-    for lane, limits in lanes:
-        caps = ((each, 0 if each.hold else each.cap.number) for each in limits)
-        free = [cap - each.running - taken[each.key] for each, cap in caps if cap is not None]
-        count = max(0, min([lane.jobs, *free]))
-        taken.update({each.key: count for each in limits})
+    for group, limits in job_groups:
+        concurrency_limits = ((limit, 0 if limit.hold else limit.cap.number) for limit in limits)
+        free_slots = [
+            concurrency - limit.running - taken[limit.key]
+            for limit, concurrency in concurrency_limits
+            if concurrency is not None
+        ]
+        count = max(0, min([group.jobs, *free_slots]))
+        taken.update({limit.key: count for limit in limits})
         total += count
     return total
 
 
-def _is_slow(limit: LimitView) -> bool:
+def _has_very_low_rate(limit: LimitView) -> bool:
     return isinstance(limit.cap.rate, Rate) and limit.cap.rate.interval >= PATIENCE
 
 
 def _may_start(*limits: LimitView | None, is_full: bool, is_unused: bool) -> bool:
-    """Return whether due jobs could start as far as ``limits`` are concerned.
+    """Return whether ``limits`` would allow due jobs to start.
 
-    A limit in use has room for a moment between two jobs. So any limit counts as blocking unless
-    the pumps' slots are all taken (``is_full``), or it has been unused for longer than its rate
-    explains (``is_unused``).
+    A limit that is in use briefly has capacity between two jobs. So any limit counts as blocking,
+    unless all of the pumps' slots are taken (``is_full``), or the limit has been unused for longer
+    than its rate explains (``is_unused``).
     """
     return all(
-        (is_full or (is_unused and not _is_slow(limit)))
+        (is_full or (is_unused and not _has_very_low_rate(limit)))
         and limit.next_start is None
-        and not _is_reached(limit, limit.running)
+        and not _is_concurrency_limit_reached(limit, limit.running)
         for limit in limits
         if limit is not None and limit.cap != UNLIMITED
     )

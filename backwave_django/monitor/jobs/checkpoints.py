@@ -43,22 +43,24 @@ MAX_ROWS: Final = 200
 #: The maximum number of characters of a result that a page reads.
 SHORT_RESULT: Final = 2_000
 #: The length of a job's ID in the list of a gather, with its quotes and its comma.
-_ID_CHARS: Final = 35
-_RAISED: Final = f"{Mark.RAISED} "
+_ENCODED_JOB_ID_LENGTH: Final = 35
+_RAISED_PREFIX: Final = f"{Mark.RAISED} "
 _IS_POSITION: Final = Q(name=POSITION) | Q(name__startswith=LOOP_PREFIX)
 _IS_INPUT: Final = Q(name__startswith=INPUT_PREFIX)
-_UNSHOWN: Final = (WAITING, *(f"{mark} " for mark in Mark if mark is not Mark.RAISED))
-_IS_UNSHOWN: Final = reduce(or_, (Q(name__startswith=each) for each in _UNSHOWN), _IS_INPUT)
-_MOST_WARNINGS: Final = 5
-_CLEANUP: Final = gettext_lazy(
+_HIDDEN_NAME_PREFIXES: Final = (WAITING, *(f"{mark} " for mark in Mark if mark is not Mark.RAISED))
+_IS_HIDDEN: Final = reduce(
+    or_, (Q(name__startswith=each) for each in _HIDDEN_NAME_PREFIXES), _IS_INPUT
+)
+_MAX_WARNINGS: Final = 5
+_CLEANUP_ADVICE: Final = gettext_lazy(
     'To clean up after any end, enqueue a job with after=ctx.job_id and after_mode="on_any".'
 )
-_KINDS: Final = {
+_WAIT_KIND_LABELS: Final = {
     WaitKind.SNOOZE: gettext_lazy("sleep"),
     WaitKind.EVENT: gettext_lazy("event"),
     WaitKind.GATHER: gettext_lazy("gather"),
 }
-_WAITING_AS: Final = {
+_WAITING_STATE_LABELS: Final = {
     WaitKind.EVENT: gettext_lazy("waiting for an event"),
     WaitKind.GATHER: gettext_lazy("gathering"),
     WaitKind.SNOOZE: gettext_lazy("sleeping"),
@@ -84,7 +86,10 @@ class Step(NamedTuple):
 
 
 class SavedSteps(NamedTuple):
-    """A job's last position and latest steps. ``is_cut`` is true if older steps are left out."""
+    """A job's last saved position and its latest steps.
+
+    ``is_cut`` is true if older steps are left out.
+    """
 
     position: Checkpoint | None = None
     steps: Sequence[Step] = ()
@@ -93,53 +98,75 @@ class SavedSteps(NamedTuple):
     warnings: Sequence[str] = ()
 
 
-class _Row(NamedTuple):
+class _CheckpointPreview(NamedTuple):
     name: str
     start: str
     size: int
     saved_at: datetime
 
 
-def _saved() -> QuerySet[Checkpoint]:
+def _checkpoint_queryset() -> QuerySet[Checkpoint]:
     return Checkpoint.objects.using(get_config().database)
 
 
 def saved_steps(job: Job, *, clock: datetime) -> SavedSteps:
     """Return a job's saved position and its steps, oldest first."""
-    saved = _saved().filter(job_id=job.pk)
-    position = saved.filter(_IS_POSITION).order_by("saved_at").last()
+    checkpoints = _checkpoint_queryset().filter(job_id=job.pk)
+    position = checkpoints.filter(_IS_POSITION).order_by("saved_at").last()
     # The sum keeps the database from walking over the checkpoints of all jobs by their IDs.
-    newest = saved.exclude(_IS_POSITION | _IS_UNSHOWN).order_by((F("id") + 0).desc())
-    found = newest.values_list("name", Left("value", SHORT_RESULT), Length("value"), "saved_at")
-    rows = {each[0]: _Row(*each) for each in reversed(list(found[:MAX_ROWS]))}
+    newest = checkpoints.exclude(_IS_POSITION | _IS_HIDDEN).order_by((F("id") + 0).desc())
+    preview_rows = newest.values_list(
+        "name", Left("value", SHORT_RESULT), Length("value"), "saved_at"
+    )
+    rows = {
+        columns[0]: _CheckpointPreview(*columns)
+        for columns in reversed(list(preview_rows[:MAX_ROWS]))
+    }
     is_cut = len(rows) == MAX_ROWS
-    waiting = {wait.name for wait in waits_of(job)}
-    steps = [_as_step(row, rows, waiting, clock, is_cut=is_cut) for row in rows.values()]
-    warnings = [] if job.state == JobState.SUCCEEDED else _warn_of_repeats(rows)
+    open_wait_names = {wait.name for wait in waits_of(job)}
+    steps = [
+        _checkpoint_to_step(row, rows, open_wait_names, clock, is_cut=is_cut)
+        for row in rows.values()
+    ]
+    warnings = [] if job.state == JobState.SUCCEEDED else _repeated_step_warnings(rows)
     if job.state == JobState.CANCELLED:
         warnings += map(held_back_text, held_back([job.pk]).values())
     return SavedSteps(position, [step for step in steps if step is not None], is_cut, warnings)
 
 
-def _warn_of_repeats(rows: Mapping[str, _Row]) -> list[str]:
-    """Return a warning for each failed step that a retry repeats although a later step is saved."""
-    later, found = "", {}
+def _repeated_step_warnings(rows: Mapping[str, _CheckpointPreview]) -> list[str]:
+    """Return warnings about failed steps that a retry will repeat.
+
+    A step gets a warning only if a later step has already been saved.
+    """
+    later_step, later_step_by_name = "", {}
     for row in reversed(list(rows.values())):
         name = row.name.split(" ", 2)[-1]
         if not row.name.startswith(RESERVED):
-            later = row.name
-        elif later and row.name.startswith(_RAISED) and row.start == FORGOTTEN and name not in rows:
-            found[name] = later
+            later_step = row.name
+        elif (
+            later_step
+            and row.name.startswith(_RAISED_PREFIX)
+            and row.start == FORGOTTEN
+            and name not in rows
+        ):
+            later_step_by_name[name] = later_step
     text = _("A retry repeats step “%(name)s”, although the later step “%(later)s” is saved.")
-    pairs = list(found.items())[-_MOST_WARNINGS:]
-    return [f"{text % {'name': name, 'later': later}} {_CLEANUP}" for name, later in pairs]
+    pairs = list(later_step_by_name.items())[-_MAX_WARNINGS:]
+    return [
+        f"{text % {'name': name, 'later': later_step}} {_CLEANUP_ADVICE}"
+        for name, later_step in pairs
+    ]
 
 
 def held_back(job_ids: Iterable[UUID]) -> dict[UUID, list[str]]:
-    """Return by job ID the steps, such as those in ``finally``, that a cancellation would skip."""
+    """Return the names of the steps that a cancellation would skip, by job ID.
+
+    An example is a step in a ``finally`` block.
+    """
     # While a job is running, its last wait is all that is known of it.
     is_last = Q(run=F("job__run")) | Q(job__state=JobState.LEASED, run=F("job__run") - 1)
-    rows = _saved().filter(is_last, job_id__in=job_ids, name=HELD_BACK)
+    rows = _checkpoint_queryset().filter(is_last, job_id__in=job_ids, name=HELD_BACK)
     return {job_id: json.loads(value) for job_id, value in rows.values_list("job_id", "value")}
 
 
@@ -150,41 +177,59 @@ def held_back_text(names: Sequence[str]) -> str:
         "Steps “%(names)s” will not run, because a cancelled job takes no more steps.",
         len(names),
     )
-    return f"{text % {'names': '”, “'.join(names)}} {_CLEANUP}"
+    return f"{text % {'names': '”, “'.join(names)}} {_CLEANUP_ADVICE}"
 
 
-def _as_step(
-    row: _Row, rows: Mapping[str, _Row], waiting: set[str], clock: datetime, *, is_cut: bool
+def _checkpoint_to_step(
+    row: _CheckpointPreview,
+    rows: Mapping[str, _CheckpointPreview],
+    open_wait_names: set[str],
+    clock: datetime,
+    *,
+    is_cut: bool,
 ) -> Step | None:
     prefix, _space, name = row.name.partition(" ")
     if row.name.startswith(WAIT_PREFIXES):
-        return _wait_step(WaitKind(prefix), name, rows, clock, is_waiting=name in waiting)
+        return _build_wait_step(
+            WaitKind(prefix), name, rows, clock, is_waiting=name in open_wait_names
+        )
     if row.name.startswith(EVENT_PREFIX):
         if is_cut or WaitKind.EVENT.key(name) in rows:
             return None
         status = _("sent before the job has asked for it")
-        return Step(name, str(_KINDS[WaitKind.EVENT]), row.saved_at, status, row.start)
-    if row.name.startswith(_RAISED):
-        kind = re.search(r'"class":"(?:[^"]*\.)?(\w+)"', row.start)
-        status = _("raised %(error)s") % {"error": kind[1] if kind else "?"}
+        return Step(name, str(_WAIT_KIND_LABELS[WaitKind.EVENT]), row.saved_at, status, row.start)
+    if row.name.startswith(_RAISED_PREFIX):
+        class_match = re.search(r'"class":"(?:[^"]*\.)?(\w+)"', row.start)
+        status = _("raised %(error)s") % {"error": class_match[1] if class_match else "?"}
         status = _("failed, and may be repeated") if row.start == FORGOTTEN else status
         return Step(name.partition(" ")[2], _("call"), row.saved_at, status)
     return Step(row.name, _("call"), row.saved_at, _("done"), row.start)
 
 
-def _wait_step(
-    kind: WaitKind, name: str, rows: Mapping[str, _Row], clock: datetime, *, is_waiting: bool
+def _build_wait_step(
+    kind: WaitKind,
+    name: str,
+    rows: Mapping[str, _CheckpointPreview],
+    clock: datetime,
+    *,
+    is_waiting: bool,
 ) -> Step:
     row, event = rows[kind.key(name)], rows.get(event_key(name))
-    step = Step(name, str(_KINDS[kind]), row.saved_at, "", is_wait=True, is_open=is_waiting)
+    step = Step(
+        name, str(_WAIT_KIND_LABELS[kind]), row.saved_at, "", is_wait=True, is_open=is_waiting
+    )
     if kind is WaitKind.GATHER:
-        count, first = row.size // _ID_CHARS, re.match(r'\["([0-9a-f]{32})"', row.start)
+        count, first_id_match = (
+            row.size // _ENCODED_JOB_ID_LENGTH,
+            re.match(r'\["([0-9a-f]{32})"', row.start),
+        )
         if is_waiting:
             text = ngettext("gathering %(count)s job", "gathering %(count)s jobs", count)
         else:
             text = ngettext("%(count)s job", "%(count)s jobs", count)
         return step._replace(
-            status=text % {"count": format_number(count)}, part=first and UUID(first[1])
+            status=text % {"count": format_number(count)},
+            part=first_id_match and UUID(first_id_match[1]),
         )
     if kind is WaitKind.EVENT and event is not None and event.start != TIMED_OUT:
         status = _("received %(time)s") % {"time": format_instant(event.saved_at, now=clock)}
@@ -211,7 +256,10 @@ def waits_of(job: Job) -> Sequence[Wait]:
 
 
 def read_waits(jobs: Sequence[Job]) -> None:
-    """Load what each job is waiting for in one statement, and cache it on the ``Job`` object."""
+    """Load what each job is waiting for, and cache it on the ``Job`` object.
+
+    This takes one statement.
+    """
     values: dict[UUID, dict[str, str]] = {}
     runs = {
         job.pk: job.run
@@ -221,7 +269,7 @@ def read_waits(jobs: Sequence[Job]) -> None:
         and job.fingerprint is None
         and getattr(job, "has_saved", True)  # The job's page has read that.
     }
-    rows = _saved().filter(job_id__in=runs, name__in=[WAITING, ALL_WAITS])
+    rows = _checkpoint_queryset().filter(job_id__in=runs, name__in=[WAITING, ALL_WAITS])
     for job_id, run, name, value in rows.values_list("job_id", "run", "name", "value"):
         if run == runs[job_id]:
             values.setdefault(job_id, {})[name] = value
@@ -230,35 +278,40 @@ def read_waits(jobs: Sequence[Job]) -> None:
 
 
 def label_waits(jobs: Sequence[Job], *, clock: datetime) -> dict[UUID, str]:
-    """Return a label such as "sleeping" or "in line" for each job that is in a wait, by its ID."""
+    """Return a label for each job that is in a wait, by job ID.
+
+    Examples are "sleeping" and "in line".
+    """
     read_waits([job for job in jobs if not hasattr(job, "waits")])
     labels = {}
     for job in jobs:
         kinds = {wait.kind for wait in waits_of(job)}
         if kinds and (job.state == JobState.AWAITING or job.due_at > clock):
-            labels[job.pk] = next(str(text) for kind, text in _WAITING_AS.items() if kind in kinds)
-    keyed = [job.pk for job in jobs if job.state == JobState.AWAITING and job.unique_key]
+            labels[job.pk] = next(
+                str(text) for kind, text in _WAITING_STATE_LABELS.items() if kind in kinds
+            )
+    unique_job_ids = [job.pk for job in jobs if job.state == JobState.AWAITING and job.unique_key]
     edges = Dependency.objects.using(get_config().database).filter(kind="line", settled=False)
-    in_line = edges.filter(child_id__in=keyed).values_list("child_id", flat=True)
+    in_line = edges.filter(child_id__in=unique_job_ids).values_list("child_id", flat=True)
     return dict.fromkeys(in_line, _("in line")) | labels
 
 
 def workflows_of(steps: Iterable[Step]) -> dict[UUID, UUID | None]:
     """Map the first job of each ``ctx.gather`` in ``steps`` to the ID of its workflow."""
     jobs = Job.objects.using(get_config().database)
-    parts = [step.part for step in steps if step.part is not None]
-    return dict(jobs.filter(pk__in=parts).values_list("pk", "workflow"))
+    first_job_ids = [step.part for step in steps if step.part is not None]
+    return dict(jobs.filter(pk__in=first_job_ids).values_list("pk", "workflow"))
 
 
 def saved_at(job_id: UUID) -> datetime | None:
     """Return when the job last saved its position."""
-    saved = _saved().filter(_IS_POSITION, job_id=job_id)
-    return saved.order_by("saved_at").values_list("saved_at", flat=True).last()
+    positions = _checkpoint_queryset().filter(_IS_POSITION, job_id=job_id)
+    return positions.order_by("saved_at").values_list("saved_at", flat=True).last()
 
 
 def saved_progress() -> QuerySet[Checkpoint]:
     """Return the positions, steps and waits that jobs have saved."""
-    return _saved().exclude(_IS_INPUT)
+    return _checkpoint_queryset().exclude(_IS_INPUT)
 
 
 def have_saved(job_ids: Iterable[UUID]) -> bool:

@@ -67,7 +67,10 @@ class AttemptDetail(NamedTuple):
 
 
 class Relative(NamedTuple):
-    """A parent or child of a job, for the job's page. ``job`` is ``None`` if it was purged."""
+    """A parent or child of a job, for the job's page.
+
+    ``job`` is ``None`` if it was purged.
+    """
 
     id: UUID
     job: Job | None
@@ -76,7 +79,10 @@ class Relative(NamedTuple):
 
 
 class JobDetail(NamedTuple):
-    """The data of a job's page. ``attempts`` and ``actions`` are the latest ones, newest first."""
+    """The data for a job's page.
+
+    ``attempts`` and ``actions`` have only the latest entries, newest first.
+    """
 
     job: Job
     reasons: tuple[Reason, ...]
@@ -100,7 +106,9 @@ class JobDetail(NamedTuple):
         """The job's attempts, except those that ended in a wait, which are shown as steps."""
         if not any(step.is_wait for step in self.saved.steps):
             return self.attempts
-        return tuple(each for each in self.attempts if each.outcome.kind != OutcomeKind.SNOOZED)
+        return tuple(
+            attempt for attempt in self.attempts if attempt.outcome.kind != OutcomeKind.SNOOZED
+        )
 
 
 def read_job(
@@ -129,10 +137,10 @@ def read_job(
     job = (jobs if values else jobs.defer(*SENSITIVE_JOB)).filter(pk=job_id).first()
     if job is None or foreign_jobs(pk=job_id):
         return None
-    lease = _lease(job_id, log=failures) if job.state == JobState.LEASED else None
-    attempts = _attempts(job_id, failures=failures)
-    pumps = _pumps([lease.pump_id if lease else None, *(each.pump_id for each in attempts)])
-    holder = pumps.get(lease.pump_id) if lease is not None else None
+    lease = _lease(job_id, include_log=failures) if job.state == JobState.LEASED else None
+    attempts = _read_recent_outcomes(job_id, include_failure_details=failures)
+    pumps = _pumps([lease.pump_id if lease else None, *(outcome.pump_id for outcome in attempts)])
+    lease_holder = pumps.get(lease.pump_id) if lease is not None else None
     around = ClaimContext([job], clock=clock, pauses=pauses)
     return JobDetail(
         job=job,
@@ -140,81 +148,102 @@ def read_job(
         if job.has_saved
         else tuple(iter_reasons(job, clock, around)),
         lease=lease,
-        pump=view(holder, clock=clock) if isinstance(holder, Pump) else None,
-        attempts=tuple(AttemptDetail(each, pumps.get(each.pump_id)) for each in attempts),
+        pump=view(lease_holder, clock=clock) if isinstance(lease_holder, Pump) else None,
+        attempts=tuple(AttemptDetail(outcome, pumps.get(outcome.pump_id)) for outcome in attempts),
         actions=tuple(actions.order_by("-id")[:MAX_ACTIONS]) if job.has_actions else (),
-        parents=_relatives(job_id, here="child_id", there="parent_id") if job.has_parents else (),
-        children=_relatives(job_id, here="parent_id", there="child_id") if job.has_children else (),
+        parents=_read_related_jobs(job_id, own_column="child_id", relative_column="parent_id")
+        if job.has_parents
+        else (),
+        children=_read_related_jobs(job_id, own_column="parent_id", relative_column="child_id")
+        if job.has_children
+        else (),
         saved=saved_steps(job, clock=clock) if job.has_saved else SavedSteps(),
         limits=blocking_limits(job, clock, around),
     )
 
 
 def previews(job_ids: Sequence[UUID]) -> dict[UUID, tuple[str | None, str | None]]:
-    """Return each job's payload if it is short, and the start of its last message. Sensitive."""
+    """Return the payload and the start of the last error message of each job, by job ID.
+
+    A payload that is too long is returned as ``None``. Both values are sensitive.
+    """
     jobs = Job.objects.using(get_config().database).filter(pk__in=job_ids)
-    found = jobs.values_list(
+    rows = jobs.values_list(
         "pk", Left("payload", SHORT_PAYLOAD + 1), Left(last_error("message"), 200)
     )
-    return {pk: (text if len(text) <= SHORT_PAYLOAD else None, said) for pk, text, said in found}
+    return {
+        pk: (payload if len(payload) <= SHORT_PAYLOAD else None, message)
+        for pk, payload, message in rows
+    }
 
 
-def _lease(job_id: UUID, *, log: bool) -> Lease | None:
+def _lease(job_id: UUID, *, include_log: bool) -> Lease | None:
     leases = Lease.objects.using(get_config().database).filter(job_id=job_id)
-    return (leases if log else leases.defer("log")).first()
+    return (leases if include_log else leases.defer("log")).first()
 
 
-def _attempts(job_id: UUID, *, failures: bool) -> list[Outcome]:
+def _read_recent_outcomes(job_id: UUID, *, include_failure_details: bool) -> list[Outcome]:
     outcomes = Outcome.objects.using(get_config().database).filter(job_id=job_id)
-    if not failures:
+    if not include_failure_details:
         outcomes = outcomes.defer(*SENSITIVE_OUTCOME)
     return list(outcomes.order_by("-id")[:MAX_OUTCOMES])
 
 
 def _pumps(ids: Iterable[UUID | None]) -> dict[UUID | None, Pump | FormerPump]:
-    wanted = {pump_id for pump_id in ids if pump_id is not None}
+    pump_ids = {pump_id for pump_id in ids if pump_id is not None}
     alias = get_config().database
-    found: list[Pump | FormerPump] = [
-        *Pump.objects.using(alias).filter(pk__in=wanted).defer("wire_names")
+    pumps: list[Pump | FormerPump] = [
+        *Pump.objects.using(alias).filter(pk__in=pump_ids).defer("wire_names")
     ]
-    found += FormerPump.objects.using(alias).filter(pk__in=wanted - {pump.pk for pump in found})
-    return {pump.pk: pump for pump in found}
+    pumps += FormerPump.objects.using(alias).filter(pk__in=pump_ids - {pump.pk for pump in pumps})
+    return {pump.pk: pump for pump in pumps}
 
 
-def _relatives(job_id: UUID, *, here: str, there: str) -> tuple[Relative, ...]:
+def _read_related_jobs(
+    job_id: UUID, *, own_column: str, relative_column: str
+) -> tuple[Relative, ...]:
     alias = get_config().database
-    edges = Dependency.objects.using(alias).filter(**{here: job_id}).order_by("id")[:MAX_EDGES]
-    ids = [getattr(edge, there) for edge in edges]
-    found = Job.objects.using(alias).defer(*SENSITIVE_JOB).in_bulk(ids)
+    edges = (
+        Dependency.objects.using(alias).filter(**{own_column: job_id}).order_by("id")[:MAX_EDGES]
+    )
+    ids = [getattr(edge, relative_column) for edge in edges]
+    jobs = Job.objects.using(alias).defer(*SENSITIVE_JOB).in_bulk(ids)
     return tuple(
-        Relative(other, found.get(other), edge.mode, edge.settled)
-        for other, edge in zip(ids, edges, strict=True)
+        Relative(relative_id, jobs.get(relative_id), edge.mode, edge.settled)
+        for relative_id, edge in zip(ids, edges, strict=True)
     )
 
 
 class JobAbout(NamedTuple):
-    """A job about some object, and the main reason for its state (empty if it succeeded)."""
+    """A job about some object, with the main reason for its state.
+
+    ``reason`` is empty if the job succeeded.
+    """
 
     job: Job
     reason: str
 
 
-def jobs_about(text: str, *, clock: datetime, pauses: bool = True) -> Sequence[JobAbout]:
-    """Return the latest jobs whose ``about`` is ``text``. Unfinished jobs come first."""
+def jobs_about(subject: str, *, clock: datetime, pauses: bool = True) -> Sequence[JobAbout]:
+    """Return the latest jobs whose ``about`` is ``subject``. Unfinished jobs come first."""
     jobs = of_tenant(Job.objects.using(get_config().database))
-    jobs = jobs.filter(about=text).defer(*SENSITIVE_JOB)
-    if (tenants := load_tenants()) and not tenants.private_schema() and tenants.has_own_rows(text):
+    jobs = jobs.filter(about=subject).defer(*SENSITIVE_JOB)
+    if (
+        (tenants := load_tenants())
+        and not tenants.private_schema()
+        and tenants.has_own_rows(subject)
+    ):
         # In a tenant, the same key names another row than in the public schema.
         jobs = jobs.exclude(tags__has_key=tenants.KEY)
     ordered = jobs.order_by("-terminal_at", "-pk")  # the index has this order, also for NULL
     # Some databases sort if the order names a constant column.
     newest = jobs.order_by("-pk") if load_database(jobs.db).is_stepwise else ordered
-    alive = list(newest.filter(terminal_at__isnull=True)[:MAX_ABOUT])
+    unfinished = list(newest.filter(terminal_at__isnull=True)[:MAX_ABOUT])
     ended = ordered.filter(terminal_at__isnull=False)
-    found = [*alive, *ended[: MAX_ABOUT - len(alive)]]
-    around = ClaimContext(alive, clock=clock, pauses=pauses)
+    listed_jobs = [*unfinished, *ended[: MAX_ABOUT - len(unfinished)]]
+    around = ClaimContext(unfinished, clock=clock, pauses=pauses)
 
-    def reason(job: Job) -> str:
+    def main_reason(job: Job) -> str:
         return "" if job.state == JobState.SUCCEEDED else headline(iter_reasons(job, clock, around))
 
-    return [JobAbout(job, reason(job)) for job in found]
+    return [JobAbout(job, main_reason(job)) for job in listed_jobs]

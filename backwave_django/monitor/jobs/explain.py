@@ -69,7 +69,7 @@ class ClaimContext:
         self.pauses = pauses
         self._jobs = jobs
         self._clock = clock
-        self.holders = cache(_holders)
+        self.holders = cache(_read_jobs_holding_limit)
 
     @cached_property
     def queues(self) -> Mapping[str, Queue]:
@@ -90,7 +90,7 @@ class ClaimContext:
 
     @cached_property
     def reservations(self) -> Mapping[str, Reservation]:
-        """By limit key, the reservation that keeps its next free place for a waiting job."""
+        """The reservation that keeps the next free slot of each limit key for a waiting job."""
         keys = [key for key, view in self.limits.items() if view.may_be_reserved]
         return read_reservations(default_store(), keys, now=self._clock)
 
@@ -106,16 +106,21 @@ class ClaimContext:
         return dict(leases.values_list("pump_id").annotate(count=Count("pk")))
 
 
-def _holders(key: str) -> list[UUID]:
+def _read_jobs_holding_limit(key: str) -> list[UUID]:
     """Return up to ``MAX_HOLDERS + 1`` jobs that are running under the limit of ``key``."""
     queue, leases = queue_of(key), Lease.objects.using(get_config().database)
-    held = leases.filter(has_key(key)) if queue is None else leases.filter(queue=queue)
-    return list(held.order_by("job_id").values_list("job_id", flat=True)[: MAX_HOLDERS + 1])
+    holding_leases = leases.filter(has_key(key)) if queue is None else leases.filter(queue=queue)
+    return list(
+        holding_leases.order_by("job_id").values_list("job_id", flat=True)[: MAX_HOLDERS + 1]
+    )
 
 
 def why(job: Job, *, clock: datetime, around: ClaimContext | None = None) -> tuple[Reason, ...]:
-    """Return the reasons for a job's state, the decisive one first. ``clock`` is database time."""
-    return (*iter_reasons(job, clock, around), *_explain_position(job, clock))
+    """Return the reasons for a job's state, the decisive one first.
+
+    ``clock`` is the database's time.
+    """
+    return (*iter_reasons(job, clock, around), *_explain_saved_position(job, clock))
 
 
 def headline(reasons: Iterable[Reason]) -> str:
@@ -129,13 +134,18 @@ def headline(reasons: Iterable[Reason]) -> str:
 
 
 def iter_reasons(job: Job, clock: datetime, around: ClaimContext | None = None) -> Iterator[Reason]:
-    """Yield the reasons for a job's state. Each is read from the database only when needed."""
+    """Yield the reasons for a job's state.
+
+    Each reason is read from the database only when it is needed.
+    """
     state = JobState(job.state)
     if state in TERMINAL:
         yield from _explain_ended(job)
         return
     if state is JobState.AWAITING:
-        yield from _explain_awaiting(job, clock, around or ClaimContext([job], clock=clock))
+        yield from _explain_waiting_for_parents(
+            job, clock, around or ClaimContext([job], clock=clock)
+        )
         return
     if state is JobState.LEASED:
         yield from _explain_running(job, clock)
@@ -147,20 +157,22 @@ def iter_reasons(job: Job, clock: datetime, around: ClaimContext | None = None) 
             yield reason
         if not blocked:
             yield _explain_unblocked(job, around)
-        yield from _turns(job, clock)
-    yield from _explain_suspect(job, clock)
+        yield from _explain_share_rotation(job, clock)
+    yield from _explain_lost_processes(job, clock)
 
 
-def _explain_position(job: Job, clock: datetime) -> Iterator[Reason]:
+def _explain_saved_position(job: Job, clock: datetime) -> Iterator[Reason]:
     """Yield a note if the next attempt continues from a saved position."""
-    at = saved_at(job.pk) if job.run and job.state != JobState.SUCCEEDED else None
-    if at is None:
+    position_saved_at = saved_at(job.pk) if job.run and job.state != JobState.SUCCEEDED else None
+    if position_saved_at is None:
         return
     if job.state in REQUEUEABLE:
         text = _("The job saved its position %(time)s. If you requeue it, it continues from there.")
     else:
         text = _("The job saved its position %(time)s. The next attempt continues from there.")
-    yield Reason("saved", text % {"time": format_instant(at, now=clock)}, blocks=False)
+    yield Reason(
+        "saved", text % {"time": format_instant(position_saved_at, now=clock)}, blocks=False
+    )
 
 
 def explain(job_id: UUID, *, clock: datetime) -> tuple[Reason, ...]:
@@ -180,39 +192,48 @@ def blocking_reasons(job_ids: Sequence[UUID], *, pauses: bool) -> list[str]:
 
 
 def blocking_limits(job: Job, clock: datetime, around: ClaimContext) -> tuple[str, ...]:
-    """Return the names of the queue and limit keys whose limit, rate or hold blocks the job."""
+    """Return the names of the queue and the limit keys that block the job.
+
+    Each of them blocks it with a concurrency limit, a rate limit or a hold.
+    """
     views = around.limits.items() if job.state == JobState.SCHEDULED else ()
     return tuple(
-        queue_of(key) or key for key, view in views if any(_limit_reasons(view, clock, around))
+        queue_of(key) or key
+        for key, view in views
+        if any(_explain_blocking_limit(view, clock, around))
     )
 
 
 def _explain_ended(job: Job) -> Iterator[Reason]:
-    yield Reason("ended", describe_ending(job, _last_outcome(job)), blocks=False)
+    yield Reason("ended", describe_ending(job, _read_last_outcome(job)), blocks=False)
     if job.cause == Cause.PARENT:
-        yield from _cancelled_by_parents(job)
+        yield from _explain_cancelled_by_parent(job)
     if job.state == JobState.QUARANTINED:
-        then = _("Finally, requeue the job: %(command)s") % {
+        requeue_advice = _("Finally, requeue the job: %(command)s") % {
             "command": remedies.command("backwave_requeue", job.pk)
         }
         yield Reason(
-            "quarantined", f"{remedies.unknown_type_remedy(job.wire_name)} {then}", blocks=False
+            "quarantined",
+            f"{remedies.unknown_type_remedy(job.wire_name)} {requeue_advice}",
+            blocks=False,
         )
-    if job.state == JobState.SUCCEEDED and _last_loss(job) is not None:
+    if job.state == JobState.SUCCEEDED and _read_last_lost_attempt(job) is not None:
         text = _("An earlier attempt was lost with its process. That used no attempt.")
         yield Reason("lost", text, blocks=False)
     if job.cause == Cause.SUPERSEDED and job.unique_key is not None:
-        same = Job.objects.using(get_config().database).filter(unique_key=job.unique_key)
-        # Ids grow with time: the next one under the key is the one that took its place.
-        winner = same.filter(pk__gt=job.pk).order_by("pk").values_list("pk", flat=True).first()
-        if winner is not None:
+        same_key_jobs = Job.objects.using(get_config().database).filter(unique_key=job.unique_key)
+        # Ids grow with time: the next one under the key is the one that replaced this job.
+        replacement_id = (
+            same_key_jobs.filter(pk__gt=job.pk).order_by("pk").values_list("pk", flat=True).first()
+        )
+        if replacement_id is not None:
             text = _("Job %(job)s replaced this one. Both have the unique key %(key)s.")
-            words = {"job": str(winner), "key": job.unique_key}
-            yield Reason("duplicate", text % words, blocks=False)
+            params = {"job": str(replacement_id), "key": job.unique_key}
+            yield Reason("duplicate", text % params, blocks=False)
 
 
-def _cancelled_by_parents(job: Job) -> Iterator[Reason]:
-    failed = list(_failed_parents(job))
+def _explain_cancelled_by_parent(job: Job) -> Iterator[Reason]:
+    failed = list(_explain_failed_parents(job))
     yield from failed
     if not failed and job.wire_name != TRIAL_TYPE:
         text = _("That parent has been requeued since. Requeue this job too: %(command)s")
@@ -223,35 +244,37 @@ def _cancelled_by_parents(job: Job) -> Iterator[Reason]:
         )
 
 
-def _failed_parents(job: Job) -> Iterator[Reason]:
+def _explain_failed_parents(job: Job) -> Iterator[Reason]:
     using = get_config().database
     edges = Dependency.objects.using(using).filter(child_id=job.pk, mode=EdgeMode.ON_SUCCESS.value)
     not_failed = Job.objects.filter(pk=OuterRef("parent_id")).exclude(state__in=REQUEUEABLE)
     failed = edges.filter(~Exists(not_failed)).order_by("id")
-    parents = list(failed.values_list("parent_id", flat=True)[:MAX_PARENTS])
-    found = Job.objects.using(using).only("id", "wire_name", "state", "cause").in_bulk(parents)
-    for parent_id in parents:
-        parent = found.get(parent_id)
-        words = {"parent": str(parent_id)}
+    parent_ids = list(failed.values_list("parent_id", flat=True)[:MAX_PARENTS])
+    parents_by_id = (
+        Job.objects.using(using).only("id", "wire_name", "state", "cause").in_bulk(parent_ids)
+    )
+    for parent_id in parent_ids:
+        parent = parents_by_id.get(parent_id)
+        params = {"parent": str(parent_id)}
         if parent is None:
             text = _("Parent job %(parent)s no longer exists.")
-            yield Reason("parent", text % words, blocks=False)
+            yield Reason("parent", text % params, blocks=False)
         else:
-            words |= {"type": parent.wire_name, "state": parent.get_state_display()}
+            params |= {"type": parent.wire_name, "state": parent.get_state_display()}
             text = _("Parent %(type)s %(parent)s did not succeed (%(state)s).")
-            yield Reason("parent", text % words, blocks=False)
+            yield Reason("parent", text % params, blocks=False)
     # A parent that was cancelled because of another one cannot be requeued by itself.
-    causes = {parent.cause for parent in found.values()}
-    can_requeue = len(found) == len(parents) < MAX_PARENTS and Cause.PARENT not in causes
-    if parents and can_requeue and job.wire_name != TRIAL_TYPE:
+    causes = {parent.cause for parent in parents_by_id.values()}
+    can_requeue = len(parents_by_id) == len(parent_ids) < MAX_PARENTS and Cause.PARENT not in causes
+    if parent_ids and can_requeue and job.wire_name != TRIAL_TYPE:
         text = _("To run this job again, requeue its parents: %(command)s")
-        command = remedies.command("backwave_requeue", *parents)
+        command = remedies.command("backwave_requeue", *parent_ids)
         yield Reason("requeue_parents", text % {"command": command}, blocks=False)
 
 
-def _explain_suspect(job: Job, clock: datetime) -> Iterator[Reason]:
+def _explain_lost_processes(job: Job, clock: datetime) -> Iterator[Reason]:
     """Yield notes on lost or crashed processes that ran the job. They do not block it."""
-    loss = _last_loss(job) if job.lost else None
+    loss = _read_last_lost_attempt(job) if job.lost else None
     if loss is not None:
         text = _(
             "The process that ran this job was lost %(time)s, maybe because of another job. That "
@@ -268,8 +291,11 @@ def _explain_suspect(job: Job, clock: datetime) -> Iterator[Reason]:
         yield Reason("crashed", text % {"count": job.crashed}, blocks=False)
 
 
-def _last_loss(job: Job) -> Outcome | None:
-    """Return the job's last lost attempt, or ``None``. A job that ran once needs no query."""
+def _read_last_lost_attempt(job: Job) -> Outcome | None:
+    """Return the job's last lost attempt, or ``None``.
+
+    A job that ran only once, and was not lost, needs no query.
+    """
     if job.run == 1 and not job.lost:
         return None
     outcomes = Outcome.objects.using(get_config().database).filter(job_id=job.pk, kind="lapsed")
@@ -281,42 +307,44 @@ def _explain_scheduled(job: Job, clock: datetime, around: ClaimContext) -> Itera
         text = _("The deadline passed %(time)s. The next sweep ends the job.")
         yield Reason("deadline", text % {"time": format_instant(job.deadline, now=clock)})
     pause = around.paused_types.get(job.wire_name)
-    yield from _type_pause_reasons([job], clock, around)
+    yield from _explain_paused_types([job], clock, around)
     if pause is None and job.due_at == UNTIL_RESUMED:
         text = _("The job's type has been resumed. A pump is about to make the job due again.")
         yield Reason("paused", text)
     if job.due_at > clock and job.due_at not in {UNTIL_RESUMED, pause and pause.paused_until}:
         waits = [_describe_wait(wait, clock) for wait in waits_of(job)[:MAX_PARENTS]]
         yield from (Reason("not_due", text) for text in waits or [_describe_not_due(job, clock)])
-    yield from _queue_reasons(job.queue, clock, around)
+    yield from _explain_queue_pause_or_window(job.queue, clock, around)
     for key in keys_of(job.queue, job.limit_key):
-        yield from _limit_reasons(around.limits[key], clock, around)
+        yield from _explain_blocking_limit(around.limits[key], clock, around)
     for key in own_keys(job.limit_key):
-        found = around.reservations.get(key)
-        if found and not found.is_for(Subqueue(job.queue, job.priority, job.share, job.limit_key)):
+        reservation = around.reservations.get(key)
+        if reservation and not reservation.is_for(
+            Subqueue(job.queue, job.priority, job.share, job.limit_key)
+        ):
             text = _(
                 "The next slot of limit key %(name)s is reserved for a job with %(keys)s "
                 "in queue %(queue)s."
             )
-            owner = found.waiter.subqueue
-            words = {"name": key, "keys": ", ".join(own_keys(owner.key)), "queue": owner.queue}
-            yield Reason("reserved", text % words, blocks=False)
-    yield from _pump_reasons(job, around.pumps)
+            owner = reservation.waiter.subqueue
+            params = {"name": key, "keys": ", ".join(own_keys(owner.key)), "queue": owner.queue}
+            yield Reason("reserved", text % params, blocks=False)
+    yield from _explain_missing_pump(job, around.pumps)
 
 
 def _describe_not_due(job: Job, clock: datetime) -> str:
-    last = _last_outcome(job) if job.run else None
-    ended_as = None if last is None else last.kind
+    last_outcome = _read_last_outcome(job) if job.run else None
+    outcome_kind = None if last_outcome is None else last_outcome.kind
     due = format_instant(job.due_at, now=clock)
-    if last is not None and ended_as in {"failed", "timed_out"}:
+    if last_outcome is not None and outcome_kind in {"failed", "timed_out"}:
         text = _("Attempt %(attempt)d failed (%(error)s). The next attempt is due %(time)s.")
-        error = last.error_class or last.kind
-        return text % {"attempt": last.attempt, "error": error, "time": due}
-    if ended_as in {"lapsed", "crashed"}:
+        error = last_outcome.error_class or last_outcome.kind
+        return text % {"attempt": last_outcome.attempt, "error": error, "time": due}
+    if outcome_kind in {"lapsed", "crashed"}:
         return _("The next attempt is due %(time)s.") % {"time": due}
-    if ended_as == "snoozed":
+    if outcome_kind == "snoozed":
         return _("The job snoozed itself. It is due %(time)s.") % {"time": due}
-    if ended_as == "unroutable":
+    if outcome_kind == "unroutable":
         text = _("No pump has been able to run this job yet. The next try is due %(time)s.")
         return text % {"time": due}
     return _("The job is due %(time)s.") % {"time": due}
@@ -332,22 +360,27 @@ def _describe_wait(wait: Wait, clock: datetime) -> str:
     return text % {"name": wait.name, "time": format_instant(wait.until or clock, now=clock)}
 
 
-def _queue_reasons(name: str, clock: datetime, around: ClaimContext) -> Iterator[Reason]:
+def _explain_queue_pause_or_window(
+    name: str, clock: datetime, around: ClaimContext
+) -> Iterator[Reason]:
     queue = around.queues.get(name)
     for row in (around.queues.get(ALL_QUEUES), queue):
         if row is not None and is_paused(row, now=clock):
             yield Reason("paused", paused_text(row, clock=clock, details=around.pauses))
-    own = None if queue is None else queue.window
-    window = own or declared_limits().windows.get(name)
+    operator_window = None if queue is None else queue.window
+    window = operator_window or declared_limits().windows.get(name)
     opening = opens_at(window, now=clock)
     if window is not None and opening is not None:
         text = closed_text(name, window, opening, clock=clock)
-        origin = _("Set in BACKWAVE.") if own is None else _("Set by an operator.")
+        origin = _("Set in BACKWAVE.") if operator_window is None else _("Set by an operator.")
         yield Reason("window", f"{text} {origin}")
 
 
 def paused_text(pause: Queue | JobTypePause, *, clock: datetime, details: bool = True) -> str:
-    """Return sentences on a pause and its end. ``details`` adds who paused it, when and why."""
+    """Describe a pause and when it ends.
+
+    With ``details``, the description also says who began the pause, when and why.
+    """
     if isinstance(pause, JobTypePause):
         sentences = [_("Job type %(type)s is paused.") % {"type": pause.name}]
     elif pause.name == ALL_QUEUES:
@@ -355,11 +388,11 @@ def paused_text(pause: Queue | JobTypePause, *, clock: datetime, details: bool =
     else:
         sentences = [_("Queue %(queue)s is paused.") % {"queue": pause.name}]
     if details and pause.paused_at is not None:
-        words = {"who": pause.paused_by, "when": format_instant(pause.paused_at, now=clock)}
+        params = {"who": pause.paused_by, "when": format_instant(pause.paused_at, now=clock)}
         text = (
             _("%(who)s paused it %(when)s.") if pause.paused_by else _("The pause began %(when)s.")
         )
-        sentences.append(text % words)
+        sentences.append(text % params)
     if details and pause.pause_reason:
         sentences.append(_("Reason: “%(reason)s”.") % {"reason": pause.pause_reason})
     if pause.paused_until is not None:
@@ -369,7 +402,10 @@ def paused_text(pause: Queue | JobTypePause, *, clock: datetime, details: bool =
 
 
 def held_job_notes(name: str) -> Iterator[str]:
-    """Yield a sentence on how many jobs would be due without the pause of the type ``name``."""
+    """Yield a sentence that says how many jobs the pause of the type ``name`` holds back.
+
+    These are the jobs that would be due without the pause.
+    """
     is_waiting = Exists(Job.objects.filter(pk=OuterRef("pk"), state=JobState.SCHEDULED))
     parked = ParkedJob.objects.using(get_config().database)
     if number := parked.filter(is_waiting, pause__in=registry.names_of(name))[: CAP + 1].count():
@@ -381,10 +417,12 @@ def held_job_notes(name: str) -> Iterator[str]:
         yield text % {"count": Capped(min(number, CAP), more=number > CAP)}
 
 
-def _limit_reasons(view: LimitView, clock: datetime, around: ClaimContext) -> Iterator[Reason]:
-    cap, number_from, rate_from = view.holding
-    if cap.number is not None and number_from is not None and view.running >= cap.number:
-        text = _append_holders(full_text(view), around.holders(view.key))
+def _explain_blocking_limit(
+    view: LimitView, clock: datetime, around: ClaimContext
+) -> Iterator[Reason]:
+    limit, number_from, rate_from = view.holding
+    if limit.number is not None and number_from is not None and view.running >= limit.number:
+        text = _append_running_job_ids(full_text(view), around.holders(view.key))
         yield Reason("limit", f"{text} {set_by(view.key, number_from)}")
     if rate_from is not None and view.next_start is not None:
         text = rate_text(view, view.next_start, clock=clock)
@@ -393,16 +431,16 @@ def _limit_reasons(view: LimitView, clock: datetime, around: ClaimContext) -> It
         yield Reason("hold", hold_text(view.hold, clock=clock))
 
 
-def _append_holders(text: str, holders: Sequence[UUID]) -> str:
-    if not holders:
+def _append_running_job_ids(text: str, job_ids: Sequence[UUID]) -> str:
+    if not job_ids:
         return text
-    named = ", ".join(str(holder) for holder in sorted(holders)[:MAX_HOLDERS])
-    if len(holders) > MAX_HOLDERS:
-        return _("%(text)s Held by %(jobs)s and others.") % {"text": text, "jobs": named}
-    return _("%(text)s Held by %(jobs)s.") % {"text": text, "jobs": named}
+    id_list = ", ".join(str(job_id) for job_id in sorted(job_ids)[:MAX_HOLDERS])
+    if len(job_ids) > MAX_HOLDERS:
+        return _("%(text)s Held by %(jobs)s and others.") % {"text": text, "jobs": id_list}
+    return _("%(text)s Held by %(jobs)s.") % {"text": text, "jobs": id_list}
 
 
-def _pump_reasons(job: Job, pumps: Sequence[PumpView]) -> Iterator[Reason]:
+def _explain_missing_pump(job: Job, pumps: Sequence[PumpView]) -> Iterator[Reason]:
     serving = [pump for pump in pumps if pump.serves(job.queue)]
     if not serving and remedies.group_for(job.queue) is None:
         text = _("No pump serves queue %(queue)s.") % {"queue": job.queue}
@@ -416,14 +454,14 @@ def _pump_reasons(job: Job, pumps: Sequence[PumpView]) -> Iterator[Reason]:
         yield Reason("no_pump", text % {"queue": job.queue, "command": command})
     elif not (
         any(pump.knows(job.wire_name, job.payload_version) for pump in serving)
-        or _is_found_by_name(job.wire_name)
+        or _is_imported_on_demand(job.wire_name)
     ):
         text = _("No pump on this queue can run %(type)s version %(version)d.")
-        words = {"type": job.wire_name, "version": job.payload_version}
-        yield Reason("unknown_type", f"{text % words} {_unknown_type_advice(job.wire_name)}")
+        params = {"type": job.wire_name, "version": job.payload_version}
+        yield Reason("unknown_type", f"{text % params} {_unknown_type_advice(job.wire_name)}")
 
 
-def _is_found_by_name(wire_name: str) -> bool:
+def _is_imported_on_demand(wire_name: str) -> bool:
     """Return whether a job type is a task that pumps import on demand, and so do not list."""
     try:
         return registry.resolve(wire_name) is not None
@@ -432,18 +470,21 @@ def _is_found_by_name(wire_name: str) -> bool:
 
 
 def _unknown_type_advice(wire_name: str) -> str:
-    known = registry.declared(wire_name)
-    if known is None or is_found(known.module):
+    job_type = registry.declared(wire_name)
+    if job_type is None or is_found(job_type.module):
         return remedies.unknown_type_remedy(wire_name)
     text = _(
         "Pumps do not import %(module)s, which declares it. Import that module in the jobs or "
         "tasks module of an installed app."
     )
-    return text % {"module": known.module}
+    return text % {"module": job_type.module}
 
 
 def _explain_unblocked(job: Job, around: ClaimContext) -> Reason:
-    """Return why an unblocked job has not started: all slots are busy, or it awaits its turn."""
+    """Return why a job that nothing else blocks has not started.
+
+    Either all slots are busy, or the job is waiting its turn in the queue.
+    """
     serving = [view.pump for view in around.pumps if view.serves(job.queue)]
     slots = sum(pump.pool_size for pump in serving)
     running = sum(around.running.get(pump.pk, 0) for pump in serving)
@@ -453,39 +494,46 @@ def _explain_unblocked(job: Job, around: ClaimContext) -> Reason:
             "All %(slots)d slots for queue %(queue)s are busy.",
             slots,
         )
-        more = _("Wait, or start another pump: %(command)s")
-        if _must_be_alone(serving[0]):
-            more = _("Wait, or raise POOL_SIZE and restart the pump: %(command)s")
+        advice = _("Wait, or start another pump: %(command)s")
+        if _is_second_pump_refused(serving[0]):
+            advice = _("Wait, or raise POOL_SIZE and restart the pump: %(command)s")
         command = remedies.start_command(serving[0].group)
-        words = {"slots": slots, "queue": job.queue, "command": command}
-        return Reason("busy", f"{text} {more}" % words)
+        params = {"slots": slots, "queue": job.queue, "command": command}
+        return Reason("busy", f"{text} {advice}" % params)
     text = _("Nothing blocks this job. It is waiting its turn in queue %(queue)s.")
     return Reason("claimable", text % {"queue": job.queue}, blocks=False)
 
 
-def _must_be_alone(pump: Pump) -> bool:
-    """Return whether ``runpumps`` refuses a second pump, as it does for atomic jobs on SQLite."""
-    atomic = (each.wire_name in pump.wire_names for each in registry.all() if each.atomic)
-    return database_of(get_config().database).has_one_writer and any(atomic)
+def _is_second_pump_refused(pump: Pump) -> bool:
+    """Return whether ``runpumps`` would refuse to start a second pump.
+
+    It does so for atomic jobs on SQLite.
+    """
+    runs_atomic_type = (
+        job_type.wire_name in pump.wire_names for job_type in registry.all() if job_type.atomic
+    )
+    return database_of(get_config().database).has_one_writer and any(runs_atomic_type)
 
 
-def _turns(job: Job, clock: datetime) -> Iterator[Reason]:
+def _explain_share_rotation(job: Job, clock: datetime) -> Iterator[Reason]:
     """Yield a note that a due job takes turns with other shares, if it belongs to a share."""
     if job.share and job.due_at <= clock:
         text = _("Share %(share)s takes turns with the other jobs in queue %(queue)s.")
         yield Reason("share", text % {"share": job.share, "queue": job.queue}, blocks=False)
 
 
-def _explain_awaiting(job: Job, clock: datetime, around: ClaimContext) -> Iterator[Reason]:
+def _explain_waiting_for_parents(
+    job: Job, clock: datetime, around: ClaimContext
+) -> Iterator[Reason]:
     edges = Dependency.objects.using(get_config().database).filter(child_id=job.pk, settled=False)
-    parents = {edge.parent_id: edge for edge in edges[: MAX_PARENTS + 1]}
-    states = Job.objects.using(get_config().database).filter(pk__in=parents)
-    names = {parent.pk: parent for parent in states.only("id", "wire_name", "state")}
-    if any(edge.kind == "line" for edge in parents.values()):
-        yield from _explain_line(job, before=next(iter(parents)))
-        yield from _type_pause_reasons([job, *names.values()], clock, around)
+    edges_by_parent = {edge.parent_id: edge for edge in edges[: MAX_PARENTS + 1]}
+    parent_rows = Job.objects.using(get_config().database).filter(pk__in=edges_by_parent)
+    parents_by_id = {parent.pk: parent for parent in parent_rows.only("id", "wire_name", "state")}
+    if any(edge.kind == "line" for edge in edges_by_parent.values()):
+        yield from _explain_waiting_for_unique_key(job, previous_job_id=next(iter(edges_by_parent)))
+        yield from _explain_paused_types([job, *parents_by_id.values()], clock, around)
         return
-    for wait in waits_of(job) if parents else ():
+    for wait in waits_of(job) if edges_by_parent else ():
         text = ngettext(
             "The job is waiting at “%(name)s” for %(count)s job that it gathers.",
             "The job is waiting at “%(name)s” for %(count)s jobs that it gathers.",
@@ -494,23 +542,23 @@ def _explain_awaiting(job: Job, clock: datetime, around: ClaimContext) -> Iterat
         yield Reason(
             "gather", text % {"name": wait.name, "count": format_number(job.pending_parents)}
         )
-    for parent_id in list(parents)[:MAX_PARENTS]:
-        parent = names.get(parent_id)
-        words = {"parent": str(parent_id)}
+    for parent_id in list(edges_by_parent)[:MAX_PARENTS]:
+        parent = parents_by_id.get(parent_id)
+        params = {"parent": str(parent_id)}
         if parent is None:
             text = _("Parent job %(parent)s no longer exists. The next sweep updates this job.")
         else:
-            words |= {"type": parent.wire_name, "state": parent.get_state_display()}
+            params |= {"type": parent.wire_name, "state": parent.get_state_display()}
             text = _("The job is waiting for parent %(type)s %(parent)s (%(state)s).")
-        yield Reason("parent", text % words)
-    yield from _type_pause_reasons([job, *names.values()], clock, around)
-    if len(parents) > MAX_PARENTS:
+        yield Reason("parent", text % params)
+    yield from _explain_paused_types([job, *parents_by_id.values()], clock, around)
+    if len(edges_by_parent) > MAX_PARENTS:
         yield Reason("parent", _("The job has more parents than are listed here."))
-    if not parents:
+    if not edges_by_parent:
         yield Reason("unsettled", _("All parents have ended. The next sweep updates this job."))
 
 
-def _type_pause_reasons(
+def _explain_paused_types(
     jobs: Iterable[Job], clock: datetime, around: ClaimContext
 ) -> Iterator[Reason]:
     """Yield a reason for each paused type among ``jobs``."""
@@ -519,17 +567,20 @@ def _type_pause_reasons(
             yield Reason("paused", paused_text(pause, clock=clock, details=around.pauses))
 
 
-def _explain_line(job: Job, *, before: UUID) -> Iterator[Reason]:
-    """Yield the reasons of a job in line for a unique key: the job before it, and the first."""
+def _explain_waiting_for_unique_key(job: Job, *, previous_job_id: UUID) -> Iterator[Reason]:
+    """Yield the reasons for a job that waits behind others with the same unique key.
+
+    They name the job directly before it, and the first job in line.
+    """
     text = _("The job is in line for the unique key %(key)s, behind job %(job)s.")
-    yield Reason("line", text % {"key": job.unique_key, "job": before})
+    yield Reason("line", text % {"key": job.unique_key, "job": previous_job_id})
     in_line = Dependency.objects.filter(child_id=OuterRef("pk"), kind="line", settled=False)
     jobs = Job.objects.using(get_config().database).defer("payload", "output")
     first = jobs.filter(~Exists(in_line), unique_key=job.unique_key, terminal_at=None).first()
     if first is not None:
         text = _("First in line is %(type)s %(job)s (%(state)s).")
-        words = {"type": first.wire_name, "job": first.pk, "state": first.get_state_display()}
-        yield Reason("first_in_line", text % words)
+        params = {"type": first.wire_name, "job": first.pk, "state": first.get_state_display()}
+        yield Reason("first_in_line", text % params)
 
 
 def _explain_running(job: Job, clock: datetime) -> Iterator[Reason]:
@@ -538,7 +589,7 @@ def _explain_running(job: Job, clock: datetime) -> Iterator[Reason]:
         yield Reason("no_lease", _("The job has no lease. The next sweep makes it due again."))
         return
     pump = pump_of(lease.pump_id, clock=clock)
-    words = {
+    params = {
         "pump": pump.pump if pump is not None else lease.pump_id,
         "length": format_duration(max(clock - lease.acquired_at, timedelta(0))),
         "end": format_instant(lease.expires_at, now=clock),
@@ -548,23 +599,23 @@ def _explain_running(job: Job, clock: datetime) -> Iterator[Reason]:
         text = _(
             "Pump %(pump)s's lease on this job expired %(end)s. The next sweep ends the attempt."
         )
-        yield Reason("lapsed", text % words)
+        yield Reason("lapsed", text % params)
     elif pump is None or pump.pulse in ENDED:
         text = _(
             "Pump %(pump)s has stopped. The lease on this job expires %(end)s, then the attempt "
             "counts as lost."
         )
-        yield Reason("pump_gone", text % words)
+        yield Reason("pump_gone", text % params)
     else:
         text = _(
             "Pump %(pump)s has been running this job for %(length)s. The lease has %(left)s left."
         )
-        yield Reason("running", text % words, blocks=False)
+        yield Reason("running", text % params, blocks=False)
     if lease.cancel_requested:
         text = _("Cancellation requested. The job stops when its code next checks.")
         yield Reason("cancel_requested", text, blocks=False)
 
 
-def _last_outcome(job: Job) -> Outcome | None:
+def _read_last_outcome(job: Job) -> Outcome | None:
     outcomes = Outcome.objects.using(get_config().database).filter(job_id=job.pk)
     return outcomes.only("kind", "attempt", "error_class").order_by("-id").first()

@@ -20,25 +20,31 @@ from backwave_django.store.tenant_jobs import foreign_jobs
 
 
 def read_record(job_id: UUID, *, using: str | None = None) -> JobRecord | None:
-    """Return the job in its current state, or ``None``. ``using`` names another connection."""
+    """Return the job in its current state, or ``None`` if it does not exist.
+
+    ``using`` is the alias of another database connection to read from.
+    """
     using = using or get_config().database
     job = Job.objects.using(using).defer("payload").filter(pk=job_id).first()
     if job is None or foreign_jobs(pk=job_id):
         return None
-    return record_of(job, lease=_lease_of(job, using=using))
+    return record_of(job, lease=_read_lease(job, using=using))
 
 
 def read_history(job_id: UUID, *, using: str | None = None) -> JobHistory | None:
-    """Return the job with its attempts, or ``None``. ``using`` names another connection."""
+    """Return the job with its attempts, or ``None`` if it does not exist.
+
+    ``using`` is the alias of another database connection to read from.
+    """
     using = using or get_config().database
     job = Job.objects.using(using).filter(pk=job_id).first()
     if job is None or foreign_jobs(pk=job_id):
         return None
-    running = job.state == JobState.LEASED
-    # An attempt that has ended since the job was read is still running as far as this answer goes.
+    is_running = job.state == JobState.LEASED
+    # An attempt that has ended since the job was read is still running as far as this result goes.
     # Ends without an attempt have no run.
-    outcomes = Outcome.objects.using(using).filter(job_id=job_id, run__lte=job.run - running)
-    lease = _lease_of(job, using=using)
+    outcomes = Outcome.objects.using(using).filter(job_id=job_id, run__lte=job.run - is_running)
+    lease = _read_lease(job, using=using)
     return JobHistory(
         record=record_of(job, lease=lease),
         payload=job.payload,
@@ -48,7 +54,7 @@ def read_history(job_id: UUID, *, using: str | None = None) -> JobHistory | None
     )
 
 
-def _lease_of(job: Job, *, using: str) -> Lease | None:
+def _read_lease(job: Job, *, using: str) -> Lease | None:
     if job.state != JobState.LEASED:
         return None
     return Lease.objects.using(using).filter(job_id=job.pk).first()
@@ -80,7 +86,10 @@ def progress_of(job: Job, *, lease: Lease | None) -> JobProgress | None:
 
 
 def record_of(job: Job, *, lease: Lease | None = None) -> JobRecord:
-    """Return a job's row as a ``JobRecord``. A running job's progress comes from ``lease``."""
+    """Convert a job's row to a ``JobRecord``.
+
+    The progress of a running job comes from ``lease``.
+    """
     return JobRecord(
         id=job.pk,
         wire_name=job.wire_name,
@@ -100,7 +109,7 @@ def record_of(job: Job, *, lease: Lease | None = None) -> JobRecord:
     )
 
 
-_UPWARDS: Final = """
+_SELECT_ANCESTOR_IDS: Final = """
 WITH RECURSIVE up(id) AS (
   SELECT d.parent_id FROM {edges} d WHERE d.child_id = %s
     AND COALESCE(d.kind, 'inherited') = 'inherited'
@@ -109,7 +118,7 @@ WITH RECURSIVE up(id) AS (
 SELECT up.id FROM up
 """
 #: A lookup of the only ancestor of a type needs two rows to detect that there is another.
-_MOST: Final = 2
+_MAX_ANCESTORS_READ: Final = 2
 
 
 class DatabaseAncestors:
@@ -122,8 +131,8 @@ class DatabaseAncestors:
 
     def records(self, job_ids: Sequence[UUID]) -> tuple[JobRecord, ...]:
         """Return the records of the jobs that still exist, in the order of ``job_ids``."""
-        found = _jobs().in_bulk(job_ids)
-        return tuple(record_of(found[each]) for each in job_ids if each in found)
+        jobs = _jobs_without_payload().in_bulk(job_ids)
+        return tuple(record_of(jobs[job_id]) for job_id in job_ids if job_id in jobs)
 
     def ancestor(self, job_id: UUID, wanted: UUID) -> JobRecord | None:
         """Return the job ``wanted`` if it is an ancestor of ``job_id``; otherwise ``None``."""
@@ -131,27 +140,30 @@ class DatabaseAncestors:
         return None if job is None else record_of(job)
 
     def ancestors_of(self, job_id: UUID, wire_names: Sequence[str]) -> tuple[JobRecord, ...]:
-        """Return ancestors of a type, at most two: enough to tell whether there is only one."""
-        found = _ancestors(job_id).filter(wire_name__in=wire_names)[:_MOST]
-        return tuple(map(record_of, found))
+        """Return up to two ancestors of a job type.
+
+        Two are enough to tell whether there is exactly one.
+        """
+        ancestors = _ancestors(job_id).filter(wire_name__in=wire_names)[:_MAX_ANCESTORS_READ]
+        return tuple(map(record_of, ancestors))
 
     def step(self, workflow_id: UUID, name: str) -> UUID | None:
         """Return the ID of the job that is the step ``name`` of a workflow, or ``None``."""
-        flows = Workflow.objects.using(get_config().database).filter(pk=workflow_id)
-        steps = flows.values_list("steps", flat=True).first()
-        found = (steps or {}).get(name)
-        return None if found is None else UUID(found)
+        workflows = Workflow.objects.using(get_config().database).filter(pk=workflow_id)
+        steps = workflows.values_list("steps", flat=True).first()
+        job_id = (steps or {}).get(name)
+        return None if job_id is None else UUID(job_id)
 
 
-def _jobs() -> QuerySet[Job]:
+def _jobs_without_payload() -> QuerySet[Job]:
     return Job.objects.using(get_config().database).defer("payload")
 
 
 def _ancestors(job_id: UUID) -> QuerySet[Job]:
-    here = connections[get_config().database]
-    if load_database(here.alias).is_stepwise:
-        return _jobs().filter(pk__in=ancestors_of(default_store(), job_id))
-    edges = here.ops.quote_name(Dependency._meta.db_table)  # noqa: SLF001 - the documented way to a table's name
-    key = Job._meta.get_field("id").get_db_prep_value(job_id, here)  # noqa: SLF001 - _meta is public.
-    upwards = RawSQL(_UPWARDS.format(edges=edges), [key])  # noqa: S611 - no text but a table's name
-    return _jobs().filter(pk__in=upwards)
+    db_connection = connections[get_config().database]
+    if load_database(db_connection.alias).is_stepwise:
+        return _jobs_without_payload().filter(pk__in=ancestors_of(default_store(), job_id))
+    edge_table = db_connection.ops.quote_name(Dependency._meta.db_table)  # noqa: SLF001 - the documented way to a table's name
+    db_job_id = Job._meta.get_field("id").get_db_prep_value(job_id, db_connection)  # noqa: SLF001 - _meta is public.
+    ancestor_ids = RawSQL(_SELECT_ANCESTOR_IDS.format(edges=edge_table), [db_job_id])  # noqa: S611 - no text but a table's name
+    return _jobs_without_payload().filter(pk__in=ancestor_ids)

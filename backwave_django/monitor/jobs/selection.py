@@ -1,6 +1,6 @@
-"""The selection of jobs by conditions, for lists, for actions on many jobs and for commands.
+"""The selection of jobs by conditions, for lists, bulk actions and commands.
 
-Users write a condition as text, in a URL or as an option. The same text selects the same jobs
+Users write a condition as a string, in a URL or as an option. The same string selects the same jobs
 everywhere.
 """
 
@@ -62,36 +62,36 @@ from backwave_django.store import load_database
 from backwave_django.store.sql.time_limits import StatementTimeout
 from backwave_django.store.tenant_jobs import tenant_in
 
-_Tagged = TypeVar("_Tagged", Job, Schedule)
+_TaggedModel = TypeVar("_TaggedModel", Job, Schedule)
 
 
-def _is_in(states: Iterable[str]) -> Q:
+def _state_in_condition(states: Iterable[str]) -> Q:
     # The states are literals, because SQLite cannot match a partial index to bound values.
-    listed = ", ".join(f"'{state}'" for state in states)
-    condition = f"backwave_job.state IN ({listed})"
+    state_list = ", ".join(f"'{state}'" for state in states)
+    condition = f"backwave_job.state IN ({state_list})"
     return Q(RawSQL(condition, (), output_field=BooleanField()))  # noqa: S611 - constants
 
 
-HAS_ENDED: Final = _is_in(TERMINAL_STATES)
+HAS_ENDED: Final = _state_in_condition(TERMINAL_STATES)
 #: Jobs whose last attempt may have failed, and that no operator has dealt with.
-MAY_FAIL: Final = _is_in(FAILING_STATES)
+MAY_FAIL: Final = _state_in_condition(FAILING_STATES)
 
 
-_CLAIM: Final = ("queue", "priority", "due_at", "id")
-_CLAIM_KEYED: Final = ("queue", "limit_key", "priority", "due_at", "id")
+_CLAIM_INDEX_COLUMNS: Final = ("queue", "priority", "due_at", "id")
+_KEYED_CLAIM_INDEX_COLUMNS: Final = ("queue", "limit_key", "priority", "due_at", "id")
 #: The columns that pagination needs, and those that users see.
-_READ: Final = (*_CLAIM_KEYED, "terminal_at", "wire_name", "state")
-_PID_DIGITS: Final = 10
-_MAX_NAMED: Final = 10
+_LOADED_COLUMNS: Final = (*_KEYED_CLAIM_INDEX_COLUMNS, "terminal_at", "wire_name", "state")
+_MAX_PID_DIGITS: Final = 10
+_MAX_TENANTS_SHOWN: Final = 10
 #: The maximum number of jobs that one page scans for conditions that no index serves.
 REACH: Final = 20_000
 #: How long a list searches for a text or a message, and how many jobs each statement reads.
 SEARCH_SECONDS: Final = 1.8
 SEARCH_STEP: Final = 5_000
 #: How far the clock that made an ID may be ahead of the database's.
-_SKEW: Final = timedelta(minutes=1)
+_MAX_CLOCK_SKEW: Final = timedelta(minutes=1)
 #: Conditions with an index of their own.
-_INDEXED: Final = ("about", "workflow", "schedule", "fingerprint")
+_INDEXED_FILTERS: Final = ("about", "workflow", "schedule", "fingerprint")
 
 
 def segments_of(state: JobState | None) -> Sequence[Segment]:
@@ -108,43 +108,53 @@ def segments_of(state: JobState | None) -> Sequence[Segment]:
         return (Segment(columns=("id",), descending=True, condition=condition),)
     if state is JobState.SCHEDULED:
         return (
-            Segment(columns=_CLAIM, condition=Q(state=state.value, limit_key__isnull=True)),
-            Segment(columns=_CLAIM_KEYED, condition=Q(state=state.value, limit_key__isnull=False)),
+            Segment(
+                columns=_CLAIM_INDEX_COLUMNS, condition=Q(state=state.value, limit_key__isnull=True)
+            ),
+            Segment(
+                columns=_KEYED_CLAIM_INDEX_COLUMNS,
+                condition=Q(state=state.value, limit_key__isnull=False),
+            ),
         )
     ended = HAS_ENDED & Q(state=state.value)
     return (Segment(columns=("terminal_at", "id"), descending=True, condition=ended),)
 
 
-def _type(text: str) -> Q:
-    start = text.removesuffix("*")
-    return Q(wire_name=text) if start == text else Q(wire_name__startswith=start)
+def _job_type_condition(text: str) -> Q:
+    prefix = text.removesuffix("*")
+    return Q(wire_name=text) if prefix == text else Q(wire_name__startswith=prefix)
 
 
-def _error(text: str) -> Q:
+def _error(class_name: str) -> Q:
     """Match jobs whose last attempt raised this class, by its full name or its last part."""
-    last = Outcome.objects.filter(job_id=OuterRef("pk"), run=OuterRef("run"))
-    named = Q(error_class__regex=rf"(?i)(^|\.){re.escape(text)}$")
-    return ~Q(state=JobState.SUCCEEDED.value) & _has(last.filter(named))
+    last_outcome = Outcome.objects.filter(job_id=OuterRef("pk"), run=OuterRef("run"))
+    is_class = Q(error_class__regex=rf"(?i)(^|\.){re.escape(class_name)}$")
+    return ~Q(state=JobState.SUCCEEDED.value) & _has_rows_condition(last_outcome.filter(is_class))
 
 
 def _pump(text: str) -> Q:
     """Match jobs with an attempt on a host (``web-1``), or in one process (``web-1:310``)."""
     host, _colon, pid = text.rpartition(":")
-    is_process = host and pid.isdecimal() and len(pid) <= _PID_DIGITS
-    named = Q(hostname=host, pid=int(pid)) if is_process else Q(hostname=text)
-    present, former = (model.objects.filter(named).values("pk") for model in (Pump, FormerPump))
-    there = Q(pump_id__in=present) | Q(pump_id__in=former)
-    running = Q(pk__in=Lease.objects.filter(there).values("job_id"))
-    return running | _has(Outcome.objects.filter(there, job_id=OuterRef("pk")))
+    is_process = host and pid.isdecimal() and len(pid) <= _MAX_PID_DIGITS
+    is_named_pump = Q(hostname=host, pid=int(pid)) if is_process else Q(hostname=text)
+    current_pumps, former_pumps = (
+        model.objects.filter(is_named_pump).values("pk") for model in (Pump, FormerPump)
+    )
+    is_on_pump = Q(pump_id__in=current_pumps) | Q(pump_id__in=former_pumps)
+    running = Q(pk__in=Lease.objects.filter(is_on_pump).values("job_id"))
+    return running | _has_rows_condition(Outcome.objects.filter(is_on_pump, job_id=OuterRef("pk")))
 
 
-def _has(rows: QuerySet[Any]) -> Q:
+def _has_rows_condition(rows: QuerySet[Any]) -> Q:
     # This is not EXISTS, because the planner may answer that by reading the whole table.
     return Q(IsNull(Subquery(rows.values("pk")[:1]), rhs=False))
 
 
-class _Name(str):
-    """A tag name that ``int()`` refuses, so that Django does not read it as a JSON array index."""
+class _NonNumericJSONKey(str):
+    """A tag name that ``int()`` refuses to convert.
+
+    Django would otherwise read a numeric name as an index into a JSON array.
+    """
 
     __slots__ = ()
 
@@ -152,44 +162,47 @@ class _Name(str):
         raise ValueError(self)
 
 
-def _tag(text: str) -> Q:
+def _tag_condition(text: str) -> Q:
     name, _equals, value = text.partition("=")
     if not (name and value):
         raise InvalidOption("tag", text, "use a name and a value: tenant=acme")
-    here = connection()
+    db_connection = connection()
     key = KeyTextTransform(name, "tags")
-    key.key_name = _Name(name)
-    found: Func = Cast(key, TextField())
-    if getattr(here, "mysql_is_mariadb", False):
+    key.key_name = _NonNumericJSONKey(name)
+    tag_value: Func = Cast(key, TextField())
+    if getattr(db_connection, "mysql_is_mariadb", False):
         # MariaDB compares names as they are spelt. Django escapes letters, and we mostly do not.
         if name.startswith("-"):
             raise InvalidOption("tag", text, "MariaDB cannot find a name that begins with a hyphen")
         path = Value(f"$.{json.dumps(name, ensure_ascii=False)}")
-        spelt = Func(
+        unescaped_lookup = Func(
             "tags",
             path,
             template="JSON_UNQUOTE(JSON_EXTRACT(%(expressions)s))",
             output_field=TextField(),
         )
-        found = Cast(Coalesce(found, Cast(spelt, TextField())), TextField())
-    collation = load_database(here.alias).exact_collation(here)
-    exact = Collate(found, collation) if collation else found
+        tag_value = Cast(Coalesce(tag_value, Cast(unescaped_lookup, TextField())), TextField())
+    collation = load_database(db_connection.alias).exact_collation(db_connection)
+    collated_value = Collate(tag_value, collation) if collation else tag_value
     # JSON writes these in lower case, and Python does not.
     values = {value, value.lower()} if value.lower() in {"true", "false"} else {value}
-    return Q(In(exact, sorted(values)))
+    return Q(In(collated_value, sorted(values)))
 
 
-def _timing(text: str, *, now: datetime) -> Q:
-    """Match the scheduled jobs that ``text`` names: "due", "delayed", "retrying" or "paused"."""
-    found = {
+def _timing_condition(timing: str, *, now: datetime) -> Q:
+    """Match the scheduled jobs that have a timing.
+
+    ``timing`` is "due", "delayed", "retrying" or "paused".
+    """
+    conditions = {
         "due": Q(due_at__lte=now),
         "delayed": Q(due_at__gt=now, fingerprint__isnull=True),
         "retrying": MAY_FAIL & Q(due_at__gt=now, fingerprint__isnull=False),
         "paused": Q(Exists(ParkedJob.objects.filter(pk=OuterRef("pk")))),
     }
-    if text not in found:
-        raise InvalidOption(TIMING, text, f"must be one of {', '.join(found)}")
-    return Q(state=JobState.SCHEDULED.value) & found[text]
+    if timing not in conditions:
+        raise InvalidOption(TIMING, timing, f"must be one of {', '.join(conditions)}")
+    return Q(state=JobState.SCHEDULED.value) & conditions[timing]
 
 
 STATE: Final = "state"
@@ -198,24 +211,24 @@ SINCE: Final = "since"
 UNTIL: Final = "until"
 SEARCH: Final = "search"
 MESSAGE: Final = "message"
-_READERS: Final[dict[str, Callable[[str], Q]]] = {
-    "type": _type,
+_CONDITION_BUILDERS: Final[dict[str, Callable[[str], Q]]] = {
+    "type": _job_type_condition,
     "queue": lambda text: Q(queue=text),
     "error": _error,
     "fingerprint": lambda text: MAY_FAIL & Q(fingerprint=text),
     "about": lambda text: Q(about=text),
-    "tag": _tag,
+    "tag": _tag_condition,
     "schedule": lambda text: Q(schedule=text),
     "workflow": lambda text: Q(workflow=read_id(text, option="workflow")),
     "pump": _pump,
     "limit_key": has_key,
 }
 #: The names of all conditions, as URL parameters and as options of commands.
-CONDITIONS: Final = (STATE, *_READERS, TIMING, SINCE, UNTIL, SEARCH, MESSAGE)
+CONDITIONS: Final = (STATE, *_CONDITION_BUILDERS, TIMING, SINCE, UNTIL, SEARCH, MESSAGE)
 
 
-#: The clean form of a condition, if it is more than the text without the blanks around it.
-_CLEANERS: Final[dict[str, Callable[[str], str]]] = {
+#: The normalizers of the conditions that need more than the removal of surrounding whitespace.
+_FILTER_NORMALIZERS: Final[dict[str, Callable[[str], str]]] = {
     "type": lambda text: same_word(text, dict(registry.known())) or text,
     "queue": lambda text: same_word(text, get_config().queues | registry.queues()) or text,
     "fingerprint": str.lower,
@@ -224,46 +237,54 @@ _CLEANERS: Final[dict[str, Callable[[str], str]]] = {
     "about": read_about,
     "tag": lambda text: "".join(map(trim, text.partition("="))),
 }
-#: Jobs may have any text here, so the typed form can be another value than the clean form.
-_FREE: Final = frozenset({"type", "queue", "about", "tag", "schedule", "limit_key"})
+#: Jobs may have any string here, so the typed form may be a valid value that differs from the
+#: normalized one.
+_FREE_TEXT_FILTERS: Final = frozenset({"type", "queue", "about", "tag", "schedule", "limit_key"})
 
 
-def _normalize(name: str, text: str) -> str:
-    """Return a filter value trimmed and normalized, unless some job has it exactly as typed."""
-    if not trim(text):
-        raise InvalidOption(name, text, "is empty: pass a value, or leave the condition out")
-    clean = _CLEANERS.get(name, str)(trim(text))
-    if clean == text or name not in _FREE:
-        return clean
+def _normalize_filter_value(name: str, value: str) -> str:
+    """Return a filter value, trimmed and normalized.
+
+    The value stays as it is if some job has it exactly as typed.
+    """
+    if not trim(value):
+        raise InvalidOption(name, value, "is empty: pass a value, or leave the condition out")
+    normalized = _FILTER_NORMALIZERS.get(name, str)(trim(value))
+    if normalized == value or name not in _FREE_TEXT_FILTERS:
+        return normalized
     try:
         with statement_timeout():
-            jobs = Job.objects.using(get_config().database).filter(_READERS[name](text))
-            return text if jobs.exists() else clean
+            jobs = Job.objects.using(get_config().database).filter(_CONDITION_BUILDERS[name](value))
+            return value if jobs.exists() else normalized
     except StatementTimeout:
-        raise InvalidOption(name, text, f"use {clean!r}") from None
+        raise InvalidOption(name, value, f"use {normalized!r}") from None
 
 
 def state_of(text: str) -> JobState:
-    """Return the state that a text names, as it is stored or by its label.
+    """Return the state that a string names, as it is stored or by its label.
 
     Raises ``InvalidOption`` that lists the states.
     """
-    names = {_dashed(word): state for state, label in STATE_CHOICES for word in (state, str(label))}
-    state = names.get(_dashed(text))
+    states_by_name = {
+        _to_kebab_case(word): state
+        for state, label in STATE_CHOICES
+        for word in (state, str(label))
+    }
+    state = states_by_name.get(_to_kebab_case(text))
     if state is None:
-        known = ", ".join(str(label) for _state, label in STATE_CHOICES)
-        raise InvalidOption(STATE, text, f"must be one of {known}")
+        valid_labels = ", ".join(str(label) for _state, label in STATE_CHOICES)
+        raise InvalidOption(STATE, text, f"must be one of {valid_labels}")
     return JobState(state)
 
 
-def _served_in(state: JobState) -> set[str]:
+def _indexed_filters_for_state(state: JobState) -> set[str]:
     """Return the conditions that the indexes of a state serve."""
     if state is JobState.SCHEDULED:
         return {STATE, TIMING, "queue", "limit_key"}
     return {STATE, "queue", SINCE, UNTIL} if state in TERMINAL else {STATE}
 
 
-def _dashed(text: str) -> str:
+def _to_kebab_case(text: str) -> str:
     return "-".join(text.lower().replace("_", " ").split())
 
 
@@ -285,11 +306,11 @@ class JobConditions:
     def __post_init__(self) -> None:
         for name in self.texts.keys() - set(CONDITIONS):
             raise InvalidOption(name, self.texts[name], f"use one of {', '.join(CONDITIONS)}")
-        texts = {name: _normalize(name, text) for name, text in self.texts.items()}
+        texts = {name: _normalize_filter_value(name, text) for name, text in self.texts.items()}
         for name in texts.keys() & {SINCE, UNTIL}:
-            at = read_instant(texts[name], option=name, now=self.now, zone=self.zone)
-            if at.utcoffset() and read_time(texts[name], option=name):
-                texts[name] = at.isoformat()
+            instant = read_instant(texts[name], option=name, now=self.now, zone=self.zone)
+            if instant.utcoffset() and read_time(texts[name], option=name):
+                texts[name] = instant.isoformat()
         object.__setattr__(self, "texts", texts)
         self.narrow_to(self.state)  # reads each condition once
         self.sieve()
@@ -308,19 +329,22 @@ class JobConditions:
         return JobState.SCHEDULED if TIMING in self.texts else None
 
     def narrow_to(self, state: JobState | None) -> Q:
-        """Return these filters, except the text search, as a ``Q`` for ``state`` or any state."""
+        """Return these filters as a ``Q`` for the jobs in ``state``.
+
+        ``None`` means any state. The text search is not included.
+        """
         condition = Q() if state is None else Q(state=state.value)
-        for name, read in _READERS.items():
+        for name, build_condition in _CONDITION_BUILDERS.items():
             if text := self.texts.get(name):
-                condition &= read(text)
+                condition &= build_condition(text)
         if text := self.texts.get(TIMING):
-            condition &= _timing(text, now=self.now)
-        for name, than in ((SINCE, "gte"), (UNTIL, "lte")):
-            if at := self._instant(name):
-                ended = Q(**{f"terminal_at__{than}": at})
-                alive = Q(terminal_at__isnull=True, **{f"created_at__{than}": at})
-                either = ended if state in TERMINAL else alive
-                condition &= ended | alive if state is None else either
+            condition &= _timing_condition(text, now=self.now)
+        for name, lookup in ((SINCE, "gte"), (UNTIL, "lte")):
+            if instant := self._parse_time_filter(name):
+                ended = Q(**{f"terminal_at__{lookup}": instant})
+                unfinished = Q(terminal_at__isnull=True, **{f"created_at__{lookup}": instant})
+                for_state = ended if state in TERMINAL else unfinished
+                condition &= ended | unfinished if state is None else for_state
         return condition
 
     def searched(self, *, by_name: bool = False) -> Q | None:
@@ -330,35 +354,38 @@ class JobConditions:
         search term also narrows the list to some job types.
         """
         state = self.state
-        if self.texts.keys() & _INDEXED or state in {JobState.LEASED, JobState.AWAITING}:
+        if self.texts.keys() & _INDEXED_FILTERS or state in {JobState.LEASED, JobState.AWAITING}:
             return self.narrow_to(state) if self.sieve() else None
-        whole_type = set() if self.texts.get("type", "").endswith("*") else {"type"}
-        served = whole_type if state is None else _served_in(state)
-        unserved = {*self.texts, *(["type"] if by_name else [])} - served
+        exact_type_filter = set() if self.texts.get("type", "").endswith("*") else {"type"}
+        indexed_filters = exact_type_filter if state is None else _indexed_filters_for_state(state)
+        unindexed_filters = {*self.texts, *(["type"] if by_name else [])} - indexed_filters
         # The database takes the index of types for a rare type, and otherwise that of the state.
-        if unserved <= whole_type:
+        if unindexed_filters <= exact_type_filter:
             return None
-        condition = self._only(served, state)
-        if state is None and (until := self._instant(UNTIL)):
-            condition &= Q(pk__lt=first_id_at(min(until, self.now) + _SKEW))
+        condition = self._condition_for_filters(indexed_filters, state)
+        if state is None and (until := self._parse_time_filter(UNTIL)):
+            condition &= Q(pk__lt=first_id_at(min(until, self.now) + _MAX_CLOCK_SKEW))
         return condition
 
     def indexed(self, state: JobState) -> Q:
         """Return the part of these filters that the index of ``state`` serves."""
-        return self._only(_served_in(state), state)
+        return self._condition_for_filters(_indexed_filters_for_state(state), state)
 
     def own_index(self) -> Segment | None:
-        """Return how to read the jobs of one filter in all states, if it has an index for that."""
-        for name in _INDEXED:
+        """Return a segment that reads the jobs of one of these filters in all states.
+
+        Returns ``None`` unless one of the filters has an index for that.
+        """
+        for name in _INDEXED_FILTERS:
             if name in self.texts:
-                return Segment(columns=(), condition=self._only({name}, None))
+                return Segment(columns=(), condition=self._condition_for_filters({name}, None))
         name = self.texts.get("type", "*")
         if name.endswith("*"):
             return None
         # Given an equality, the planner may walk the primary key past the jobs of all other types.
         return Segment(columns=("wire_name", "id"), condition=Q(wire_name__range=(name, name)))
 
-    def _only(self, names: Collection[str], state: JobState | None) -> Q:
+    def _condition_for_filters(self, names: Collection[str], state: JobState | None) -> Q:
         texts = {name: text for name, text in self.texts.items() if name in names}
         return JobConditions(texts, self.now).narrow_to(state)
 
@@ -372,10 +399,10 @@ class JobConditions:
         if not (about and tenants) or tenants.private_schema() or not tenants.has_own_rows(about):
             return []
         jobs = Job.objects.using(get_config().database).filter(self.narrow_to(self.state))
-        with _streamed(jobs.values_list("tags", flat=True).distinct()) as found:
-            return sorted({_label(tenant_in(tags)) for tags in found})
+        with _stream_rows(jobs.values_list("tags", flat=True).distinct()) as tag_rows:
+            return sorted({_label(tenant_in(tags)) for tags in tag_rows})
 
-    def _instant(self, name: str) -> datetime | None:
+    def _parse_time_filter(self, name: str) -> datetime | None:
         text = self.texts.get(name)
         return read_instant(text, option=name, now=self.now) if text else None
 
@@ -386,15 +413,15 @@ def _label(tenant: Mapping[str, object]) -> str:
     return " ".join(f"{name}={tenant[name]}" for name in names)
 
 
-def _list_tenants(tenants: Sequence[str]) -> str:
-    named = [each or _("the public schema") for each in tenants[:_MAX_NAMED]]
-    return "; ".join([*named, "…"] if len(tenants) > _MAX_NAMED else named)
+def _format_tenant_list(tenants: Sequence[str]) -> str:
+    labels = [tenant or _("the public schema") for tenant in tenants[:_MAX_TENANTS_SHOWN]]
+    return "; ".join([*labels, "…"] if len(tenants) > _MAX_TENANTS_SHOWN else labels)
 
 
 def tenants_text(tenants: Sequence[str]) -> str:
     """Return the note that names ``JobConditions.tenants``, or ``""`` if there is no tenant."""
     text = _("Each tenant has its own row with this key. These jobs belong to: %(tenants)s.")
-    return text % {"tenants": _list_tenants(tenants)} if any(tenants) else ""
+    return text % {"tenants": _format_tenant_list(tenants)} if any(tenants) else ""
 
 
 def ended_by(job_ids: Sequence[UUID], at: datetime) -> Iterator[UUID]:
@@ -402,8 +429,8 @@ def ended_by(job_ids: Sequence[UUID], at: datetime) -> Iterator[UUID]:
     jobs = Job.objects.using(get_config().database).filter(terminal_at__lte=at)
     for start in range(0, len(job_ids), bounds.MAX_BATCH):
         batch = job_ids[start : start + bounds.MAX_BATCH]
-        found = set(jobs.filter(pk__in=batch).values_list("pk", flat=True))
-        yield from (job_id for job_id in batch if job_id in found)
+        ended_ids = set(jobs.filter(pk__in=batch).values_list("pk", flat=True))
+        yield from (job_id for job_id in batch if job_id in ended_ids)
 
 
 class Kind(NamedTuple):
@@ -452,61 +479,84 @@ class Selection:
                 "Add one of these tags as a condition, work in that tenant, or choose jobs by ID"
             )
             about = wanted.texts["about"]
-            raise InvalidOption("about", about, hint % {"tenants": _list_tenants(tenants)})
+            raise InvalidOption("about", about, hint % {"tenants": _format_tenant_list(tenants)})
         #: The note that names the jobs' tenant, if the user may have meant another one.
         self.tenant_note = "" if wanted.texts.get("tag") in tenants else tenants_text(tenants)
         if jobs is None:
-            jobs = of_tenant(Job.objects.using(get_config().database).only(*_READ))
-        chosen = states if wanted.state is None else {wanted.state} & set(states)
-        known = Q(created_at__lte=wanted.now) & ~Q(terminal_at__gt=wanted.now)
+            jobs = of_tenant(Job.objects.using(get_config().database).only(*_LOADED_COLUMNS))
+        selected_states = states if wanted.state is None else {wanted.state} & set(states)
+        is_not_newer = Q(created_at__lte=wanted.now) & ~Q(terminal_at__gt=wanted.now)
         self.wanted, self.now = wanted, wanted.now
-        self._sieve = wanted.sieve()
+        self._search_filter = wanted.sieve()
         self._parts = [
             (
-                jobs.filter(wanted.narrow_to(state), known),
+                jobs.filter(wanted.narrow_to(state), is_not_newer),
                 replace(segment, descending=state is JobState.AWAITING),
             )
             for state in _STATES_IN_ORDER
-            if state in chosen
+            if state in selected_states
             for segment in segments_of(state)
         ]
 
     @property
     def skipped(self) -> set[str]:
         """The names of the masked arguments that the search has skipped so far."""
-        return self._sieve.skipped if self._sieve else set()
+        return self._search_filter.skipped if self._search_filter else set()
 
     def survey(
         self, *, count: int, samples: int, is_timed: bool = False, messages: bool = False
     ) -> tuple[Counter[Kind], list[Job]]:
         """Count up to ``count`` selected jobs by type, queue and state, and return ``samples`` too.
 
-        This takes a constant number of statements, except in a search for a text. With
+        This takes a constant number of statements, except in a text search. With
         ``is_timed``, a slow search raises ``StatementTimeout``. With ``messages``, jobs are also
         counted by their error message.
         """
         kinds: Counter[Kind] = Counter()
         jobs: list[Job] = []
-        has_child = _has(Dependency.objects.filter(parent_id=OuterRef("pk")))
-        flags: dict[str, Any] = {"is_parent": has_child, "has_key": Q(unique_key__isnull=False)}
-        flags["message"] = Left(last_error("message"), MAX_READ) if messages else Value("")
-        flags["has_saved"] = _has(saved_progress().filter(job_id=OuterRef("pk")))
-        flags["has_schedule"] = Q(schedule__isnull=False)
-        until = monotonic() + TIMEOUT_SECONDS if is_timed else inf
+        has_child = _has_rows_condition(Dependency.objects.filter(parent_id=OuterRef("pk")))
+        annotations: dict[str, Any] = {
+            "is_parent": has_child,
+            "has_key": Q(unique_key__isnull=False),
+        }
+        annotations["message"] = Left(last_error("message"), MAX_READ) if messages else Value("")
+        annotations["has_saved"] = _has_rows_condition(
+            saved_progress().filter(job_id=OuterRef("pk"))
+        )
+        annotations["has_schedule"] = Q(schedule__isnull=False)
+        deadline = monotonic() + TIMEOUT_SECONDS if is_timed else inf
         for rows, segment in self._parts:
-            left = count - kinds.total()
-            if left <= 0:
+            remaining = count - kinds.total()
+            if remaining <= 0:
                 break
-            found: Iterable[Sequence[Any]]
-            if self._sieve is None:
+            value_rows: Iterable[Sequence[Any]]
+            if self._search_filter is None:
                 order = segment.order(backwards=False)
-                part = rows.filter(segment.condition).annotate(**flags).order_by(*order)[:left]
-                found = part.values_list("pk", *Kind._fields)
+                limited_rows = (
+                    rows.filter(segment.condition)
+                    .annotate(**annotations)
+                    .order_by(*order)[:remaining]
+                )
+                value_rows = limited_rows.values_list("pk", *Kind._fields)
             else:
-                sifted = islice(self._sifted(rows, segment, until=until, **flags), left)
-                found = map(attrgetter("pk", *Kind._fields), sifted)
-            for job_id, name, queue, state, is_parent, keyed, message, *more in found:
-                kind = Kind(name, queue, state, is_parent, keyed, fold(message), *more)
+                matches = islice(
+                    self._iter_search_matches(rows, segment, until=deadline, **annotations),
+                    remaining,
+                )
+                value_rows = map(attrgetter("pk", *Kind._fields), matches)
+            for (
+                job_id,
+                name,
+                queue,
+                state,
+                is_parent,
+                has_unique_key,
+                message,
+                *other_flags,
+            ) in value_rows:
+                kind = Kind(
+                    name, queue, state, is_parent, has_unique_key, fold(message), *other_flags
+                )
                 kinds[kind] += 1
                 if len(jobs) < samples:
                     jobs.append(Job(pk=job_id, wire_name=name, queue=queue, state=state))
@@ -518,37 +568,40 @@ class Selection:
         The jobs are read lazily, so the caller may change one batch before the next is read.
         """
         # A job that has not ended can move ahead in its index, or into that of a later state.
-        seen: set[int] = set()
+        yielded_ids: set[int] = set()
         for rows, segment in self._parts:
             for job in self._read(rows.exclude(without) if without else rows, segment):
-                if job.pk.int not in seen:
+                if job.pk.int not in yielded_ids:
                     yield job.pk
                 if job.terminal_at is None:
-                    seen.add(job.pk.int)
+                    yielded_ids.add(job.pk.int)
 
     def _read(self, rows: QuerySet[Job], segment: Segment) -> Iterator[Job]:
-        if self._sieve:
-            return self._sifted(rows, segment)
+        if self._search_filter:
+            return self._iter_search_matches(rows, segment)
         return chain.from_iterable(walk(rows, segment, size=bounds.MAX_BATCH))
 
-    def _sifted(
-        self, rows: QuerySet[Job], segment: Segment, *, until: float = inf, **flags: Q
+    def _iter_search_matches(
+        self, rows: QuerySet[Job], segment: Segment, *, until: float = inf, **annotations: Q
     ) -> Iterator[Job]:
-        """Yield the jobs that match the search. Raises ``StatementTimeout`` after ``until``."""
-        assert self._sieve is not None
-        candidates = self._sieve.candidates(rows).annotate(**flags)
-        how: Any = {"among": rows, "reach": SEARCH_STEP, "size": bounds.MAX_BATCH}
-        for _place, job in scan(candidates, [segment], None, backwards=False, **how):
+        """Yield the jobs that match the search.
+
+        Raises ``StatementTimeout`` once the monotonic clock has passed ``until``.
+        """
+        assert self._search_filter is not None
+        candidates = self._search_filter.candidates(rows).annotate(**annotations)
+        scan_options: Any = {"among": rows, "reach": SEARCH_STEP, "size": bounds.MAX_BATCH}
+        for _cursor, job in scan(candidates, [segment], None, backwards=False, **scan_options):
             if monotonic() > until:
                 raise StatementTimeout(TIMEOUT_SECONDS)
-            if job is not None and self._sieve.accepts(job):
+            if job is not None and self._search_filter.accepts(job):
                 yield job
 
 
-def of_tenant(jobs: QuerySet[_Tagged]) -> QuerySet[_Tagged]:
+def of_tenant(jobs: QuerySet[_TaggedModel]) -> QuerySet[_TaggedModel]:
     """Return the jobs or schedules of the current tenant. The public schema has all of them."""
     for name, value in tenant_tags().items():
-        is_same = _tag(f"{name}={value}")
+        is_same = _tag_condition(f"{name}={value}")
         # Jobs of earlier releases have only the carried tag.
         jobs = jobs.filter(is_same if CARRIED in name else is_same | ~Q(tags__has_key=name))
     return jobs
@@ -563,15 +616,17 @@ def schedules_about(wanted: JobConditions) -> list[str]:
     texts = {name: text for name, text in wanted.texts.items() if name in {"about", "tag", SEARCH}}
     if not texts:
         return []
-    personal = JobConditions(texts, wanted.now)
-    rows = of_tenant(Schedule.objects.using(get_config().database).filter(personal.narrow_to(None)))
-    sieve = personal.sieve()
-    with _streamed(rows.order_by("name").values_list("name", "payload")) as found:
-        return [name for name, payload in found if sieve is None or sieve.finds_in(payload)]
+    customer_conditions = JobConditions(texts, wanted.now)
+    rows = of_tenant(
+        Schedule.objects.using(get_config().database).filter(customer_conditions.narrow_to(None))
+    )
+    sieve = customer_conditions.sieve()
+    with _stream_rows(rows.order_by("name").values_list("name", "payload")) as schedule_rows:
+        return [name for name, payload in schedule_rows if sieve is None or sieve.finds_in(payload)]
 
 
 @contextmanager
-def _streamed(rows: QuerySet[Any, Any]) -> Iterator[Iterator[Any]]:
+def _stream_rows(rows: QuerySet[Any, Any]) -> Iterator[Iterator[Any]]:
     """Yield an iterator over many rows.
 
     Outside a transaction, PostgreSQL's cursor would stay in a session that a pooler passes on.
@@ -582,7 +637,10 @@ def _streamed(rows: QuerySet[Any, Any]) -> Iterator[Iterator[Any]]:
 
 
 def find_jobs(conditions: Mapping[str, str], *, now: datetime) -> list[UUID]:
-    """Return the IDs of the current tenant's jobs that meet ``conditions``. Naive times are UTC."""
+    """Return the IDs of the current tenant's jobs that meet ``conditions``.
+
+    Times without an offset are in UTC.
+    """
     selection = Selection(JobConditions(conditions, now), states=tuple(JobState))
     if selection.tenant_note:
         warn_once("find_jobs(about=...) was called in the public schema. %s", selection.tenant_note)

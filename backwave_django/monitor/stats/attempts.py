@@ -33,8 +33,8 @@ def attempts_since(at: datetime) -> Mapping[str, int]:
     assert at > ALL_TIME, "totals are no period"
     periods = AttemptCount.objects.using(get_config().database).filter(period__gt=at)
     periods = periods.filter(number__range=(0, MAX_COUNTED))
-    counted = periods.values_list("kind").annotate(number=Sum("number")).order_by("-number")
-    return dict(counted)
+    counts = periods.values_list("kind").annotate(number=Sum("number")).order_by("-number")
+    return dict(counts)
 
 
 class Runs:
@@ -51,7 +51,7 @@ class Runs:
         self._wait_seconds: defaultdict[int, float] = defaultdict(float)
         self._run_seconds: defaultdict[int, float] = defaultdict(float)
 
-    def add(self, part: _Part) -> None:
+    def add(self, part: _AttemptStatsRow) -> None:
         """Add one row of attempt statistics from the database to these totals."""
         self.number += part.number
         self.succeeded += part.succeeded
@@ -62,20 +62,26 @@ class Runs:
         self._run_seconds[part.run_step] += part.ran
 
     def waited(self, share: float) -> timedelta | None:
-        """Return a percentile of the time from due to start. ``share`` is 0.5 for the median."""
-        return _length(percentile(self.waits, share, self._wait_seconds))
+        """Return a percentile of the time from a job's due time to its start.
+
+        ``quantile`` is 0.5 for the median.
+        """
+        return _seconds_to_timedelta(percentile(self.waits, share, self._wait_seconds))
 
     def ran(self, share: float) -> timedelta | None:
         """Return a percentile of the run time. ``share`` is 0.5 for the median."""
-        return _length(percentile(self.runs, share, self._run_seconds))
+        return _seconds_to_timedelta(percentile(self.runs, share, self._run_seconds))
 
 
-def _length(seconds: float | None) -> timedelta | None:
+def _seconds_to_timedelta(seconds: float | None) -> timedelta | None:
     return None if seconds is None else timedelta(seconds=seconds)
 
 
 class Span(NamedTuple):
-    """A time range that ends now, as ``steps`` periods of ``step``. ``key`` names it in URLs."""
+    """A time range that ends now.
+
+    It consists of ``steps`` periods, each of the length ``step``. ``key`` names it in URLs.
+    """
 
     key: str
     label: object
@@ -90,7 +96,10 @@ SPANS: Final = {span.key: span for span in (HOUR, DAY, WEEK)}
 
 
 class History(NamedTuple):
-    """Attempt statistics for a time span: in total, and by local-time period, newest first."""
+    """Attempt statistics for a time span, in total and by period.
+
+    The periods are aligned to local time, and the newest comes first.
+    """
 
     span: Span
     total: Runs
@@ -99,12 +108,12 @@ class History(NamedTuple):
     @classmethod
     def empty(cls, span: Span, clock: datetime) -> History:
         """Return statistics with zero attempts in each period of ``span``, up to ``clock``."""
-        last = clock - (local(clock).replace(tzinfo=ALL_TIME.tzinfo) - ALL_TIME) % span.step
-        periods = tuple(Runs(last - age * span.step) for age in range(span.steps))
+        latest_start = clock - (local(clock).replace(tzinfo=ALL_TIME.tzinfo) - ALL_TIME) % span.step
+        periods = tuple(Runs(latest_start - age * span.step) for age in range(span.steps))
         return cls(span, Runs(periods[-1].at), periods)
 
 
-class _Part(NamedTuple):
+class _AttemptStatsRow(NamedTuple):
     """A row of attempt statistics for the period ``age`` steps ago, or the total if that is -1.
 
     ``wait_step`` and ``run_step`` are histogram ranges, or -1 if they were not queried.
@@ -121,16 +130,20 @@ class _Part(NamedTuple):
     ran: float
 
 
-_SUMS: Final = (
-    ", ".join(f"CAST(sum({name}) AS {{bigint}}) AS {name}" for name in _Part._fields[4:7])
+_SUM_COLUMNS: Final = (
+    ", ".join(
+        f"CAST(sum({name}) AS {{bigint}}) AS {name}" for name in _AttemptStatsRow._fields[4:7]
+    )
     + ", sum(waited) AS waited, sum(ran) AS ran"
 )
 
 
-def _grouped(name: str, steps: str) -> Statement[_Part]:
-    text = f"""
+def _build_grouped_stats_query(
+    name_column: str, histogram_columns: str
+) -> Statement[_AttemptStatsRow]:
+    sql = f"""
 WITH part AS (
-  SELECT {name} AS name, {{steps_since:c.period}} AS age, c.wait_step, c.run_step,
+  SELECT {name_column} AS name, {{steps_since:c.period}} AS age, c.wait_step, c.run_step,
     sum(c.number) AS number,
     sum(CASE WHEN c.kind = 'succeeded' THEN c.number ELSE 0 END) AS succeeded,
     sum(CASE WHEN c.kind IN {{failing}} THEN c.number ELSE 0 END) AS failed,
@@ -141,22 +154,25 @@ WITH part AS (
     AND c.number BETWEEN 0 AND %(most)s
     AND %(queue)s IN ('', c.queue) AND %(type)s IN ('', c.wire_name)
   GROUP BY 1, 2, 3, 4)
-SELECT name, age, {steps}, {_SUMS} FROM part GROUP BY 1, 2, 3, 4
+SELECT name, age, {histogram_columns}, {_SUM_COLUMNS} FROM part GROUP BY 1, 2, 3, 4
 UNION ALL
-SELECT name, -1, wait_step, run_step, {_SUMS} FROM part GROUP BY 1, 3, 4
+SELECT name, -1, wait_step, run_step, {_SUM_COLUMNS} FROM part GROUP BY 1, 3, 4
 """  # noqa: S608 - constants
-    return Statement(text, _Part)
+    return Statement(sql, _AttemptStatsRow)
 
 
 # Lists show no durations by period, so the database sums up most of their rows.
-_NO_STEPS: Final = "-1 AS wait_step, -1 AS run_step"
-_BY: Final = {name: _grouped(f"c.{name}", _NO_STEPS) for name in ("queue", "wire_name")}
-_TOGETHER: Final = _grouped("''", "wait_step, run_step")
+_NO_HISTOGRAM_COLUMNS: Final = "-1 AS wait_step, -1 AS run_step"
+_SELECT_STATS_GROUPED_BY: Final = {
+    name: _build_grouped_stats_query(f"c.{name}", _NO_HISTOGRAM_COLUMNS)
+    for name in ("queue", "wire_name")
+}
+_SELECT_COMBINED_STATS: Final = _build_grouped_stats_query("''", "wait_step, run_step")
 
 
 def history(span: Span, *, clock: datetime, queue: str = "", wire_name: str = "") -> History:
     """Return the attempt statistics of one queue, of one job type, or of all jobs."""
-    return _read(_TOGETHER, span, clock, {"queue": queue, "type": wire_name})[""]
+    return _read(_SELECT_COMBINED_STATS, span, clock, {"queue": queue, "type": wire_name})[""]
 
 
 def histories(
@@ -166,21 +182,27 @@ def histories(
 
     The mapping returns an empty history for any other name.
     """
-    return _read(_BY[by], span, clock, {"queue": "", "type": ""})
+    return _read(_SELECT_STATS_GROUPED_BY[by], span, clock, {"queue": "", "type": ""})
 
 
 def _read(
-    statement: Statement[_Part], span: Span, clock: datetime, only: Mapping[str, str]
+    statement: Statement[_AttemptStatsRow], span: Span, clock: datetime, filters: Mapping[str, str]
 ) -> Mapping[str, History]:
-    found: defaultdict[str, History] = defaultdict(lambda: History.empty(span, clock))
+    history_by_name: defaultdict[str, History] = defaultdict(lambda: History.empty(span, clock))
     since = History.empty(span, clock).total.at
     # Just before the end, because the period that begins there is another one.
     now = since + span.steps * span.step - timedelta(seconds=1)
-    given = {"since": since, "now": now, "step": span.step.seconds, "most": MAX_COUNTED, **only}
-    for part in default_store().executor.fetch(statement, given):
-        each = found[part.name]
-        (each.total if part.age < 0 else each.periods[part.age]).add(part)
-    return found
+    parameters = {
+        "since": since,
+        "now": now,
+        "step": span.step.seconds,
+        "most": MAX_COUNTED,
+        **filters,
+    }
+    for row in default_store().executor.fetch(statement, parameters):
+        named_history = history_by_name[row.name]
+        (named_history.total if row.age < 0 else named_history.periods[row.age]).add(row)
+    return history_by_name
 
 
 class TypeView(NamedTuple):
@@ -197,7 +219,10 @@ class TypeView(NamedTuple):
 
     @property
     def runnable(self) -> JobType[..., Any] | None:
-        """The ``JobType`` if users may run it from the admin (``schedulable``), or ``None``."""
+        """The ``JobType`` if users may run it from the admin, or ``None``.
+
+        They may run it if it is ``schedulable``.
+        """
         return self.declared if self.declared is not None and self.declared.schedulable else None
 
 
@@ -206,13 +231,19 @@ def type_views(*, clock: datetime, span: Span = DAY) -> Sequence[TypeView]:
 
     Paused types come first, then those with the most failures, then the types that ran most often.
     """
-    found = histories(span, clock=clock, by="wire_name")
+    history_by_type = histories(span, clock=clock, by="wire_name")
     pauses = paused_types(clock=clock)
-    names = sorted({*found, *pauses, *(each.wire_name for each in registry.all())})
-    names.sort(
-        key=lambda name: (name not in pauses, -found[name].total.failed, -found[name].total.number)
+    names = sorted(
+        {*history_by_type, *pauses, *(job_type.wire_name for job_type in registry.all())}
     )
-    return [TypeView(name, found[name], pauses.get(name)) for name in names]
+    names.sort(
+        key=lambda name: (
+            name not in pauses,
+            -history_by_type[name].total.failed,
+            -history_by_type[name].total.number,
+        )
+    )
+    return [TypeView(name, history_by_type[name], pauses.get(name)) for name in names]
 
 
 def type_view(name: str, *, clock: datetime, span: Span = DAY) -> TypeView | None:

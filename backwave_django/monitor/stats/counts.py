@@ -31,7 +31,10 @@ class Capped(NamedTuple):
 
 
 class LaneCounts(NamedTuple):
-    """The numbers of due, later and running jobs in a queue, and the oldest counted due time."""
+    """The numbers of due, later and running jobs in a queue.
+
+    ``oldest_due`` is the earliest due time among the jobs that were counted.
+    """
 
     due: Capped
     later: Capped
@@ -43,8 +46,11 @@ ZERO: Final = Capped(0, more=False)
 NOTHING: Final = LaneCounts(ZERO, ZERO, ZERO, None)
 
 
-class _Lane(NamedTuple):
-    """A queue's row of job counts, with the oldest due time without and with a limit key."""
+class _QueueCountsRow(NamedTuple):
+    """A result row with the job counts of one queue.
+
+    It has two oldest due times: one for jobs without a limit key, and one for jobs with one.
+    """
 
     name: str
     due: int
@@ -54,92 +60,106 @@ class _Lane(NamedTuple):
     oldest_keyed_due: datetime | None
 
 
-def _count(rows: str) -> str:
-    return f"(SELECT count(*) FROM ({rows} LIMIT {CAP + 1}) AS counted)"  # noqa: S608 - constants
+def _count(select_sql: str) -> str:
+    return f"(SELECT count(*) FROM ({select_sql} LIMIT {CAP + 1}) AS counted)"  # noqa: S608 - constants
 
 
 # A statement can use a partial index only if it repeats the index's condition. So scheduled jobs
 # are counted in two halves, with and without a limit key. Jobs that wait for parents are found by
 # their open edges, because no index has their state.
-_HALVES: Final = ("limit_key IS NULL", "limit_key IS NOT NULL")
-_SCHEDULED: Final = "SELECT due_at FROM {job} WHERE state = 'scheduled' AND "
-_LIVE: Final = {
-    JobState.SCHEDULED: " + ".join(_count(_SCHEDULED + half) for half in _HALVES),
+_LIMIT_KEY_CONDITIONS: Final = ("limit_key IS NULL", "limit_key IS NOT NULL")
+_SELECT_SCHEDULED_PREFIX: Final = "SELECT due_at FROM {job} WHERE state = 'scheduled' AND "
+_COUNT_LIVE_JOBS: Final = {
+    JobState.SCHEDULED: " + ".join(
+        _count(_SELECT_SCHEDULED_PREFIX + half) for half in _LIMIT_KEY_CONDITIONS
+    ),
     JobState.AWAITING: _count(
         "SELECT DISTINCT e.child_id AS one FROM {dependency} e WHERE {open:e}"
     ),
     JobState.LEASED: _count("SELECT id FROM {job} WHERE state = 'leased'"),
 }
-_ENDED: Final = "SELECT id FROM {{job}} WHERE state = '{state}' AND state IN {{terminal}}"
-_STATES: Final = Statement(
+_SELECT_ENDED: Final = "SELECT id FROM {{job}} WHERE state = '{state}' AND state IN {{terminal}}"
+_COUNT_JOBS_BY_STATE: Final = Statement(
     "SELECT "
     + ", ".join(
-        f"{_LIVE.get(state) or _count(_ENDED.format(state=state))} AS {state}" for state in JobState
+        f"{_COUNT_LIVE_JOBS.get(state) or _count(_SELECT_ENDED.format(state=state))} AS {state}"
+        for state in JobState
     )
 )
 
 
-def _of_queue(condition: str) -> tuple[str, str]:
+def _select_queue_jobs_sql(condition: str) -> tuple[str, str]:
     """Return SQL for a queue's jobs that meet ``condition``: without and with a limit key."""
-    first, second = (f"{_SCHEDULED}{half} AND queue = s.value AND {condition}" for half in _HALVES)
-    return first, second
+    unkeyed, keyed = (
+        f"{_SELECT_SCHEDULED_PREFIX}{key_condition} AND queue = s.value AND {condition}"
+        for key_condition in _LIMIT_KEY_CONDITIONS
+    )
+    return unkeyed, keyed
 
 
-def _counts_by_queue(is_due: str) -> Statement[_Lane]:
-    plain, keyed = _of_queue(is_due)
+def _build_queue_counts_query(due_condition: str) -> Statement[_QueueCountsRow]:
+    unkeyed, keyed = _select_queue_jobs_sql(due_condition)
     select = f"""
-SELECT s.value AS name, {_count(plain)} + {_count(keyed)} AS due,
-  {" + ".join(map(_count, _of_queue("due_at > %(now)s")))} AS later,
+SELECT s.value AS name, {_count(unkeyed)} + {_count(keyed)} AS due,
+  {" + ".join(map(_count, _select_queue_jobs_sql("due_at > %(now)s")))} AS later,
   {_count("SELECT id FROM {lease} WHERE queue = s.value")} AS running,
-  (SELECT min(due_at) FROM ({plain} LIMIT {CAP + 1}) AS due) AS oldest_due,
+  (SELECT min(due_at) FROM ({unkeyed} LIMIT {CAP + 1}) AS due) AS oldest_due,
   (SELECT min(due_at) FROM ({keyed} LIMIT {CAP + 1}) AS due) AS oldest_keyed_due
 """  # noqa: S608 - constants
     return Statement(
         select + "FROM {texts:queues}",
-        _Lane,
-        stepwise=for_each("queues", select.replace("s.value", "%(value)s"), _Lane),
+        _QueueCountsRow,
+        stepwise=for_each("queues", select.replace("s.value", "%(value)s"), _QueueCountsRow),
     )
 
 
-_LANES: Final = _counts_by_queue("due_at <= %(now)s")
+_COUNT_JOBS_BY_QUEUE: Final = _build_queue_counts_query("due_at <= %(now)s")
 # This form has to read the jobs' rows, where the first one needs only their indexes.
-_UNPAUSED_LANES: Final = _counts_by_queue("due_at <= %(now)s AND NOT wire_name {any:paused}")
+_COUNT_UNPAUSED_JOBS_BY_QUEUE: Final = _build_queue_counts_query(
+    "due_at <= %(now)s AND NOT wire_name {any:paused}"
+)
 
 
-class _Timings(NamedTuple):
+class _TimingCountsRow(NamedTuple):
     due: int
     delayed: int
     retrying: int
 
 
-def _by(index: str) -> str:
-    return _SCHEDULED.replace("{job}", f"{{job}}{{index:{index}}}")
+def _select_scheduled_with_index_hint(index: str) -> str:
+    return _SELECT_SCHEDULED_PREFIX.replace("{job}", f"{{job}}{{index:{index}}}")
 
 
-def _count_halves(condition: str) -> str:
+def _count_scheduled_sql(condition: str) -> str:
     # The order is that of an index, which keeps the planner from scanning the table.
     indexes = ("backwave_job_claim", "backwave_job_claim_keyed")
     return " + ".join(
-        _count(f"{_by(index)}{half} AND {condition} ORDER BY queue")
-        for index, half in zip(indexes, _HALVES, strict=True)
+        _count(
+            f"{_select_scheduled_with_index_hint(index)}{key_condition}"
+            f" AND {condition} ORDER BY queue"
+        )
+        for index, key_condition in zip(indexes, _LIMIT_KEY_CONDITIONS, strict=True)
     )
 
 
-_RETRYING: Final = _by("backwave_job_failing") + "state IN {may_fail} AND fingerprint IS NOT NULL"
+_SELECT_RETRYING: Final = (
+    _select_scheduled_with_index_hint("backwave_job_failing")
+    + "state IN {may_fail} AND fingerprint IS NOT NULL"
+)
 TIMINGS: Final = Statement(
     f"""
-SELECT {_count_halves("due_at <= %(now)s")} AS due,
-  {_count_halves("due_at > %(now)s AND fingerprint IS NULL")} AS {{name:delayed}},
-  {_count(_RETRYING + " AND due_at > %(now)s ORDER BY wire_name")} AS retrying
+SELECT {_count_scheduled_sql("due_at <= %(now)s")} AS due,
+  {_count_scheduled_sql("due_at > %(now)s AND fingerprint IS NULL")} AS {{name:delayed}},
+  {_count(_SELECT_RETRYING + " AND due_at > %(now)s ORDER BY wire_name")} AS retrying
 """,
-    _Timings,
+    _TimingCountsRow,
 )
 
 
 def timing_counts(*, now: datetime) -> dict[str, Capped]:
     """Return how many scheduled jobs are due, delayed and retrying, in one statement."""
     (counts,) = default_store().executor.fetch(TIMINGS, {"now": now})
-    return {name: _count_capped(number) for name, number in counts._asdict().items()}
+    return {name: _to_capped_count(number) for name, number in counts._asdict().items()}
 
 
 class TypeCount(NamedTuple):
@@ -150,14 +170,15 @@ class TypeCount(NamedTuple):
     number: int
 
 
-_TYPES: Final = Statement(
+_COUNT_JOBS_BY_TYPE: Final = Statement(
     " UNION ALL ".join(
         f"SELECT '{state}' AS state, wire_name, count(*) AS number FROM (SELECT wire_name "  # noqa: S608 - constants
-        f"FROM {{job}} WHERE state = '{state}' {index} LIMIT {CAP}) AS counted GROUP BY wire_name"
+        f"FROM {{job}} WHERE state = '{state}' {index} LIMIT {CAP}) AS counted"
+        " GROUP BY wire_name"
         # Each order is that of an index, which keeps the planner from scanning the table.
         for state, index in (
-            (JobState.SCHEDULED, f"AND {_HALVES[0]} ORDER BY queue"),
-            (JobState.SCHEDULED, f"AND {_HALVES[1]} ORDER BY queue"),
+            (JobState.SCHEDULED, f"AND {_LIMIT_KEY_CONDITIONS[0]} ORDER BY queue"),
+            (JobState.SCHEDULED, f"AND {_LIMIT_KEY_CONDITIONS[1]} ORDER BY queue"),
             (JobState.LEASED, "ORDER BY id"),
             (JobState.DEAD_LETTERED, "AND state IN {terminal} ORDER BY terminal_at DESC"),
         )
@@ -167,14 +188,17 @@ _TYPES: Final = Statement(
 
 
 def type_counts() -> list[TypeCount]:
-    """Count scheduled, running and dead-lettered jobs by type. Add up rows that repeat a pair."""
-    return default_store().executor.fetch(_TYPES, {})
+    """Count the scheduled, running and dead-lettered jobs by type.
+
+    Several rows may have the same state and type. The caller must add them up.
+    """
+    return default_store().executor.fetch(_COUNT_JOBS_BY_TYPE, {})
 
 
 def job_counts() -> dict[JobState, Capped]:
     """Return how many jobs are in each state, in one statement."""
-    (counts,) = default_store().executor.fetch(_STATES, {})
-    return dict(zip(JobState, map(_count_capped, counts), strict=True))
+    (counts,) = default_store().executor.fetch(_COUNT_JOBS_BY_STATE, {})
+    return dict(zip(JobState, map(_to_capped_count, counts), strict=True))
 
 
 def lane_counts(
@@ -187,17 +211,19 @@ def lane_counts(
     if not queues:
         return {}
     parameters = {"queues": list(queues), "paused": list(paused_types), "now": now}
-    lanes = default_store().executor.fetch(_UNPAUSED_LANES if paused_types else _LANES, parameters)
+    rows = default_store().executor.fetch(
+        _COUNT_UNPAUSED_JOBS_BY_QUEUE if paused_types else _COUNT_JOBS_BY_QUEUE, parameters
+    )
     return {
-        lane.name: LaneCounts(
-            _count_capped(lane.due),
-            _count_capped(lane.later),
-            _count_capped(lane.running),
-            min(filter(None, (lane.oldest_due, lane.oldest_keyed_due)), default=None),
+        row.name: LaneCounts(
+            _to_capped_count(row.due),
+            _to_capped_count(row.later),
+            _to_capped_count(row.running),
+            min(filter(None, (row.oldest_due, row.oldest_keyed_due)), default=None),
         )
-        for lane in lanes
+        for row in rows
     }
 
 
-def _count_capped(found: int) -> Capped:
-    return Capped(min(found, CAP), more=found > CAP)
+def _to_capped_count(number: int) -> Capped:
+    return Capped(min(number, CAP), more=number > CAP)

@@ -10,10 +10,10 @@ from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import SkipScan, for_each
 
-#: The maximum number of places that are read in a queue. A place is a share, key and priority.
-_MAX_PLACES: Final = 200
+#: The maximum number of subqueues that are read in a queue. Each has one share, key and priority.
+_MAX_SUBQUEUES_READ: Final = 200
 #: The maximum number of shares that are shown, for all queues together.
-_MAX_SHOWN: Final = 50
+_MAX_SHARES_SHOWN: Final = 50
 
 
 class WaitingShare(NamedTuple):
@@ -24,22 +24,22 @@ class WaitingShare(NamedTuple):
     due_at: datetime
 
 
-class _Place(NamedTuple):
+class _SubqueueHead(NamedTuple):
     share: str
     limit_key: str
     priority: int
     due_at: datetime
 
 
-_PLACES: Final = SkipScan(
+_SUBQUEUE_SKIP_SCAN: Final = SkipScan(
     "SELECT j.share, j.limit_key, j.priority, j.due_at"
     " FROM {job} j{index:backwave_job_claim_shares} WHERE j.state = 'scheduled'"
     " AND j.queue = %(queue)s AND j.share > '' AND j.limit_key IS NOT NULL",
-    _Place,
+    _SubqueueHead,
     by=("share", "limit_key", "priority"),
     then=("due_at",),
 )
-_WITH_SHARES: Final = for_each(
+_SELECT_QUEUES_WITH_SHARES: Final = for_each(
     "queues",
     "SELECT j.queue FROM {job} j{index:backwave_job_claim_shares}"
     " WHERE j.state = 'scheduled' AND j.queue = %(value)s AND j.share > '' LIMIT 1",
@@ -47,54 +47,59 @@ _WITH_SHARES: Final = for_each(
 )
 
 
-def _waiting_in_steps(executor: Executor, given: Mapping[str, Any]) -> list[WaitingShare]:
+def _fetch_waiting_shares_stepwise(
+    executor: Executor, parameters: Mapping[str, Any]
+) -> list[WaitingShare]:
     due = sorted(
-        (place.due_at, queue, place.share)
-        for (queue,) in _WITH_SHARES(executor, given)
-        for place in islice(_PLACES(executor, {"queue": queue}), given["places"])
-        if place.due_at <= given["now"]
+        (head.due_at, queue, head.share)
+        for (queue,) in _SELECT_QUEUES_WITH_SHARES(executor, parameters)
+        for head in islice(_SUBQUEUE_SKIP_SCAN(executor, {"queue": queue}), parameters["places"])
+        if head.due_at <= parameters["now"]
     )
-    first: dict[tuple[str, str], WaitingShare] = {}
-    for at, queue, share in due:
-        first.setdefault((queue, share), WaitingShare(queue, share, at))
-    return list(first.values())[: given["most"]]
+    oldest_by_share: dict[tuple[str, str], WaitingShare] = {}
+    for due_at, queue, share in due:
+        oldest_by_share.setdefault((queue, share), WaitingShare(queue, share, due_at))
+    return list(oldest_by_share.values())[: parameters["most"]]
 
 
-_SCHEDULED: Final = "j.state = 'scheduled' AND j.limit_key IS NOT NULL"
-_ORDER: Final = "ORDER BY j.share, j.limit_key, j.priority, j.due_at LIMIT 1"
-# Jumps from place to place along the claim index, however many jobs there are.
-_WAITING: Final = Statement(
+_IS_SCHEDULED_WITH_LIMIT_KEY: Final = "j.state = 'scheduled' AND j.limit_key IS NOT NULL"
+_FIRST_IN_INDEX_ORDER: Final = "ORDER BY j.share, j.limit_key, j.priority, j.due_at LIMIT 1"
+# Jumps from one subqueue to the next along the claim index, however many jobs there are.
+_SELECT_WAITING_SHARES: Final = Statement(
     f"""
 WITH RECURSIVE place(queue, share, limit_key, priority, due_at, number) AS (
   SELECT first.*, 1 FROM {{texts:queues}} CROSS JOIN LATERAL (
     SELECT j.queue, j.share, j.limit_key, j.priority, j.due_at FROM {{job}} j
-    WHERE {_SCHEDULED} AND j.queue = s.value AND j.share > '' {_ORDER}) first
+    WHERE {_IS_SCHEDULED_WITH_LIMIT_KEY} AND j.queue = s.value AND j.share > '' \
+{_FIRST_IN_INDEX_ORDER}) first
   UNION ALL
   SELECT following.*, place.number + 1 FROM place CROSS JOIN LATERAL (
     SELECT j.queue, j.share, j.limit_key, j.priority, j.due_at FROM {{job}} j
-    WHERE {_SCHEDULED} AND j.queue = place.queue
+    WHERE {_IS_SCHEDULED_WITH_LIMIT_KEY} AND j.queue = place.queue
       AND (j.share, j.limit_key, j.priority) > (place.share, place.limit_key, place.priority)
-    {_ORDER}) following
+    {_FIRST_IN_INDEX_ORDER}) following
   WHERE place.number < %(places)s)
 SELECT queue, share, min(due_at) AS due_at FROM place WHERE due_at <= %(now)s
 GROUP BY queue, share ORDER BY min(due_at), queue, share LIMIT %(most)s
 """,  # noqa: S608 - constants
     WaitingShare,
-    # The + and the last instant of all are explained where claims look for lanes.
+    # The + and the last instant of all are explained where claims look for subqueues.
     without_lateral=f"""
 WITH RECURSIVE place(id, number) AS (
-  SELECT (SELECT j.id FROM {{job}} j WHERE {_SCHEDULED} AND j.queue = s.value AND j.share > ''
-    {_ORDER}), 1 FROM {{texts:queues}}
+  SELECT (SELECT j.id FROM {{job}} j WHERE {_IS_SCHEDULED_WITH_LIMIT_KEY} \
+AND j.queue = s.value AND j.share > ''
+    {_FIRST_IN_INDEX_ORDER}), 1 FROM {{texts:queues}}
   UNION ALL
-  SELECT (SELECT j.id FROM {{job}} j WHERE {_SCHEDULED} AND j.queue = f.queue
+  SELECT (SELECT j.id FROM {{job}} j WHERE {_IS_SCHEDULED_WITH_LIMIT_KEY} AND j.queue = f.queue
       AND (j.share, j.limit_key, j.priority, j.due_at)
-        > (+f.share, +f.limit_key, +f.priority, '9999-12-31') {_ORDER}), place.number + 1
+        > (+f.share, +f.limit_key, +f.priority, '9999-12-31') \
+{_FIRST_IN_INDEX_ORDER}), place.number + 1
   FROM place JOIN {{job}} f ON f.id = place.id WHERE place.number < %(places)s)
 SELECT f.queue, f.share, min(f.due_at) AS due_at FROM {{job}} f
 WHERE f.id IN (SELECT id FROM place) AND f.due_at <= %(now)s
 GROUP BY f.queue, f.share ORDER BY min(f.due_at), f.queue, f.share LIMIT %(most)s
 """,  # noqa: S608 - constants
-    stepwise=_waiting_in_steps,
+    stepwise=_fetch_waiting_shares_stepwise,
 )
 
 
@@ -103,5 +108,10 @@ def waiting_shares(queues: Sequence[str], *, now: datetime) -> Sequence[WaitingS
 
     In a queue with hundreds of shares, only the first ones by name are read.
     """
-    parameters = {"queues": list(queues), "now": now, "places": _MAX_PLACES, "most": _MAX_SHOWN}
-    return default_store().executor.fetch(_WAITING, parameters) if queues else []
+    parameters = {
+        "queues": list(queues),
+        "now": now,
+        "places": _MAX_SUBQUEUES_READ,
+        "most": _MAX_SHARES_SHOWN,
+    }
+    return default_store().executor.fetch(_SELECT_WAITING_SHARES, parameters) if queues else []
