@@ -68,8 +68,8 @@ __all__ = [
     "task_started",
 ]
 
-_BACKPORT: Final = "django_tasks"
-_FIRST: Final = Task.__module__.removesuffix(".base")
+_BACKPORT_PACKAGE: Final = "django_tasks"
+_PREFERRED_PACKAGE: Final = Task.__module__.removesuffix(".base")
 
 
 class Framework:
@@ -82,16 +82,24 @@ class Framework:
         self.signals = import_module(f"{package}.signals")
 
 
-_framework: Final = cache(Framework)
+_load_framework: Final = cache(Framework)
 
 
 def framework_of_task(task: Task[..., Any]) -> Framework:
-    """Return the task framework (``django.tasks`` or its backport) that declared ``task``."""
-    return _framework(_FIRST if issubclass(type(task), Task) else _BACKPORT)
+    """Return the task framework that declared ``task``.
+
+    That is either ``django.tasks`` or its backport.
+    """
+    return _load_framework(
+        _PREFERRED_PACKAGE if issubclass(type(task), Task) else _BACKPORT_PACKAGE
+    )
 
 
 def framework_of_backend(backend: BaseTaskBackend) -> Framework:
-    """Return the task framework (``django.tasks`` or its backport) that created ``backend``."""
-    handler = getattr(sys.modules.get(_BACKPORT), "task_backends", None)
-    is_of_backport = handler is not None and backend in handler.all(initialized_only=True)
-    return _framework(_BACKPORT if is_of_backport else _FIRST)
+    """Return the task framework that created ``backend``.
+
+    That is either ``django.tasks`` or its backport.
+    """
+    handler = getattr(sys.modules.get(_BACKPORT_PACKAGE), "task_backends", None)
+    is_from_backport = handler is not None and backend in handler.all(initialized_only=True)
+    return _load_framework(_BACKPORT_PACKAGE if is_from_backport else _PREFERRED_PACKAGE)

@@ -1,4 +1,8 @@
-"""Handles: follow a job or a workflow, read its output, cancel it, and find out why it waits."""
+"""Handles for jobs and workflows.
+
+With a handle, you can follow a job or a workflow, read its output, cancel it, and find out why it
+is waiting.
+"""
 
 from __future__ import annotations
 
@@ -58,32 +62,41 @@ else:
 logger = SafeLogger("backwave.job")
 
 #: An observer that requeues a job with this many attempts is probably in an endless loop.
-_MANY_ATTEMPTS: Final = 25
+_REQUEUE_LOOP_WARNING_ATTEMPTS: Final = 25
 _FIRST_POLL_SECONDS: Final = 0.02
 _MAX_POLL_SECONDS: Final = 0.5
 
 
-class _NoOutput:
-    """A type for type checkers only. It makes ``JobHandle[Any].output`` have the type ``Any``."""
+class _AnyOutputMarker:
+    """A marker for type checkers only.
+
+    It gives ``JobHandle[Any].output`` the type ``Any``.
+    """
 
 
 class Output:
-    """The descriptor of ``JobHandle.output``. It types an async job's output as already awaited."""
+    """The descriptor behind ``JobHandle.output``.
+
+    It types the output of an async job as the awaited value.
+    """
 
     @overload
     def __get__(self, handle: None, owner: type[Any]) -> Output: ...
     @overload
-    def __get__(self, handle: JobHandle[_NoOutput], owner: type[Any]) -> Any: ...
+    def __get__(self, handle: JobHandle[_AnyOutputMarker], owner: type[Any]) -> Any: ...
     @overload
     def __get__(self, handle: JobHandle[Coroutine[Any, Any, T]], owner: type[Any]) -> T | None: ...
     @overload
     def __get__(self, handle: JobHandle[R_co], owner: type[Any]) -> R_co | None: ...
     def __get__(self, handle: JobHandle[Any] | None, owner: type[Any]) -> Any:
-        """Return the value that the job function returned or set, as last read, or ``None``."""
+        """Return the job's output as last read, or ``None``.
+
+        The output is the value that the job function returned or set.
+        """
         if handle is None:
             return self
-        text = handle.record.output
-        return None if text is None else decode(text)
+        encoded = handle.record.output
+        return None if encoded is None else decode(encoded)
 
 
 @habits.explaining(habits.HANDLE, private=("set_record", "set_enqueued"))
@@ -120,7 +133,10 @@ class JobHandle(Generic[R_co]):
         return hash(self.id)
 
     def refresh(self) -> Self:
-        """Read the job again, and return this handle. Raises ``JobGone`` if it was deleted."""
+        """Reload the job from the database, and return this handle.
+
+        Raises ``JobGone`` if the job was deleted.
+        """
         record = ports.get_ports().monitor.read_record(self.id)
         if record is None:
             raise JobGone(self.id)
@@ -144,7 +160,10 @@ class JobHandle(Generic[R_co]):
 
     @property
     def state(self) -> JobState:
-        """The state that was last read. Call ``refresh`` to update it. Raises ``JobGone``."""
+        """The job's state, as last read.
+
+        Call ``refresh`` to update it. Raises ``JobGone``.
+        """
         return self._state if self._state is not None else self.record.state
 
     @property
@@ -177,15 +196,19 @@ class JobHandle(Generic[R_co]):
         """Cancel the job. A running job gets a stop request, and stops when its code next checks.
 
         ``with_parts`` also cancels the jobs that it waits for in ``ctx.gather``. ``actor`` is the
-        name of the person or program that cancels, for the operator log. The ``result`` of the
-        answer is ``done``, ``requested``, ``refused`` or ``gone``.
+        name of the person or program that cancels, for the audit log. The ``result`` of the
+        response is ``done``, ``requested``, ``refused`` or ``gone``.
         """
-        who, wired = actor_of(actor, reason), ports.get_ports()
-        answer = self._act("cancel", who)
+        audit_actor, app_ports = actor_of(actor, reason), ports.get_ports()
+        result = self._act("cancel", audit_actor)
         if with_parts:
-            parts = wired.operations.find_parts([self.id])
-            list(wired.operations.on_jobs("cancel", parts, actor=who, now=wired.now()))
-        return answer
+            gathered_job_ids = app_ports.operations.find_parts([self.id])
+            list(
+                app_ports.operations.on_jobs(
+                    "cancel", gathered_job_ids, actor=audit_actor, now=app_ports.now()
+                )
+            )
+        return result
 
     async def acancel(
         self, *, with_parts: bool = False, actor: str, reason: str = ""
@@ -197,11 +220,13 @@ class JobHandle(Generic[R_co]):
         """Send the event ``name`` to the job, in your transaction. See ``JobContext.wait_for``.
 
         The event is kept until the job asks for it. ``value`` can be anything that a job can
-        return. The ``result`` of the answer is ``done``, ``conflict`` if the event was sent before
-        or its wait has timed out, ``refused`` if the job has succeeded, or ``gone``.
+        return. The ``result`` of the response is ``done``, ``conflict`` if the event was sent
+        before or its wait has timed out, ``refused`` if the job has succeeded, or ``gone``.
         """
-        wired = ports.get_ports()
-        return wired.operations.send_event(self.id, name, value, actor=None, now=wired.now())
+        app_ports = ports.get_ports()
+        return app_ports.operations.send_event(
+            self.id, name, value, actor=None, now=app_ports.now()
+        )
 
     async def asend(self, name: str, value: object = None) -> ActionAnswer:
         """``send`` for async code."""
@@ -210,12 +235,12 @@ class JobHandle(Generic[R_co]):
     def end_wait(self, name: str | None = None, *, actor: str, reason: str = "") -> ActionAnswer:
         """End the job's ``ctx.snooze`` now, or make its ``ctx.wait_for`` time out now.
 
-        Pass the ``name`` of the wait if the job has several. The ``result`` of the answer is
+        Pass the ``name`` of the wait if the job has several. The ``result`` of the response is
         ``done``, ``refused`` without such a wait, ``conflict`` if the wait is over, or ``gone``.
         ``actor`` is as for ``cancel``.
         """
-        who, wired = actor_of(actor, reason), ports.get_ports()
-        return wired.operations.end_wait(self.id, name, actor=who, now=wired.now())
+        audit_actor, app_ports = actor_of(actor, reason), ports.get_ports()
+        return app_ports.operations.end_wait(self.id, name, actor=audit_actor, now=app_ports.now())
 
     def requeue(
         self,
@@ -236,28 +261,36 @@ class JobHandle(Generic[R_co]):
         ``repeat_succeeded=False``, the result is ``conflict`` instead. A dependent job whose key
         has succeeded is requeued only with ``repeat_succeeded=True``.
         """
-        start = {"from_beginning": from_beginning, "from_step": from_step}
-        who = actor_of(actor, reason)
+        resume_options = {"from_beginning": from_beginning, "from_step": from_step}
+        audit_actor = actor_of(actor, reason)
         record = ports.get_ports().monitor.read_record(self.id) if causes.get() else None
-        if record is not None and record.run >= _MANY_ATTEMPTS:
-            text = "an observer requeued job %s after %d attempts: make sure that this loop ends"
-            logger.warning(text, self.id, record.run)
-        return self._act("requeue", who, repeat_succeeded=repeat_succeeded, **start)
+        if record is not None and record.run >= _REQUEUE_LOOP_WARNING_ATTEMPTS:
+            message = "an observer requeued job %s after %d attempts: make sure that this loop ends"
+            logger.warning(message, self.id, record.run)
+        return self._act(
+            "requeue", audit_actor, repeat_succeeded=repeat_succeeded, **resume_options
+        )
 
     def run_now(self, *, actor: str, reason: str = "") -> ActionAnswer:
-        """Make a scheduled job due now. To end ``ctx.snooze`` or ``wait_for``, use ``end_wait``."""
+        """Make a scheduled job due now.
+
+        To end ``ctx.snooze`` or ``wait_for``, use ``end_wait`` instead.
+        """
         return self._act("run_now", actor_of(actor, reason))
 
     def delete(self, *, actor: str, reason: str = "") -> ActionAnswer:
-        """Delete an ended job with its attempts. ``actor`` is your name for the operator log."""
+        """Delete a job that has ended, together with its attempts.
+
+        ``actor`` is your name for the audit log.
+        """
         return self._act("delete", actor_of(actor, reason))
 
     def _act(self, action: str, actor: Actor, **options: Any) -> ActionAnswer:
-        wired = ports.get_ports()
-        (answer,) = wired.operations.on_jobs(
-            action, [self.id], actor=actor, now=wired.now(), **options
+        app_ports = ports.get_ports()
+        (result,) = app_ports.operations.on_jobs(
+            action, [self.id], actor=actor, now=app_ports.now(), **options
         )
-        return answer
+        return result
 
     def explain(self) -> tuple[Reason, ...]:
         """Return the reasons why the job is not running, the decisive one first.
@@ -265,8 +298,8 @@ class JobHandle(Generic[R_co]):
         If the job is running or has ended, the reasons say where it runs, or how it ended. They
         never contain arguments or error messages. Reads the job again. Raises ``JobGone``.
         """
-        wired = ports.get_ports()
-        reasons = wired.monitor.explain(self.id, clock=wired.now())
+        app_ports = ports.get_ports()
+        reasons = app_ports.monitor.explain(self.id, clock=app_ports.now())
         if not reasons:
             raise JobGone(self.id)
         return reasons
@@ -284,9 +317,9 @@ class JobHandle(Generic[R_co]):
 
         In a test with a ``Harness``, this runs jobs over virtual time, also inside a transaction.
         """
-        never = threading.Event()
+        never_set = threading.Event()
         for pause in self._poll_until_ended(timeout):
-            never.wait(pause)
+            never_set.wait(pause)
         return self
 
     async def await_(self, timeout: Duration) -> Self:
@@ -300,27 +333,27 @@ class JobHandle(Generic[R_co]):
     def _poll_until_ended(self, timeout: Duration) -> Iterator[float]:
         """Poll until the job has ended, and yield the seconds to wait between polls."""
         max_wait = as_timeout(timeout, option="timeout")
-        left = max_wait.total_seconds()
+        remaining_seconds = max_wait.total_seconds()
         pause = _FIRST_POLL_SECONDS
         advance = ports.get_ports().advance
         if advance is None:
-            self._refuse_inside_transaction()
+            self._raise_if_in_transaction()
         elif not self._has_ended():
             advance(max_wait, self._has_ended)
-            left = 0
+            remaining_seconds = 0
         while not self._has_ended():
-            if left <= 0:
+            if remaining_seconds <= 0:
                 raise WaitTimeout(
                     f"job {self.id} has not ended after {in_words(max_wait)}: it is {self.state}"
                 )
-            yield min(pause, left)
-            left -= pause
+            yield min(pause, remaining_seconds)
+            remaining_seconds -= pause
             pause = min(pause * 2, _MAX_POLL_SECONDS)
 
     def _has_ended(self) -> bool:
         return self.refresh().state in TERMINAL
 
-    def _refuse_inside_transaction(self) -> None:
+    def _raise_if_in_transaction(self) -> None:
         alias = get_config().database
         if connections[alias].in_atomic_block:
             raise InsideTransaction(
@@ -332,9 +365,9 @@ class JobHandle(Generic[R_co]):
         self._record, self._state = record, record.state
         return self
 
-    def _set_enqueued(self, answer: Enqueued) -> Self:
+    def _set_enqueued(self, enqueued: Enqueued) -> Self:
         """Copy the result of an enqueue into this handle, and return the handle."""
-        self.id, self.created, self._state, self._created_at = answer
+        self.id, self.created, self._state, self._created_at = enqueued
         return self
 
 
@@ -393,15 +426,18 @@ class WorkflowHandle:
 
     @property
     def counts(self) -> Mapping[JobState, int]:
-        """The number of jobs in each state, as last read. States without jobs are left out."""
+        """The number of jobs in each state, as last read.
+
+        States without jobs are omitted.
+        """
         return self.record.counts
 
     @property
     def status(self) -> WorkflowStatus:
         """The state of the whole workflow, as last read. Raises ``WorkflowGone``."""
-        found = status_of(self.record.counts)
-        assert found is not None, "a workflow goes with its last job"
-        return found
+        status = status_of(self.record.counts)
+        assert status is not None, "a workflow goes with its last job"
+        return status
 
     @property
     def steps(self) -> Mapping[str, JobHandle]:
@@ -411,10 +447,10 @@ class WorkflowHandle:
     def cancel(self, *, actor: str, reason: str = "") -> WorkflowAnswer:
         """Cancel all waiting jobs, and ask the running ones to stop.
 
-        ``actor`` is your name for the operator log.
+        ``actor`` is your name for the audit log.
         """
-        wired, who = ports.get_ports(), actor_of(actor, reason)
-        return wired.operations.cancel_workflow(self.id, actor=who, now=wired.now())
+        app_ports, audit_actor = ports.get_ports(), actor_of(actor, reason)
+        return app_ports.operations.cancel_workflow(self.id, actor=audit_actor, now=app_ports.now())
 
     def retry(
         self,
@@ -432,19 +468,21 @@ class WorkflowHandle:
         """
         if scope not in tuple(RetryScope):
             raise InvalidOption("scope", scope, "must be 'failed' or 'failed_and_below'")
-        wired, who = ports.get_ports(), actor_of(actor, reason)
-        how: dict[str, Any] = {"scope": RetryScope(scope), "repeat_succeeded": repeat_succeeded}
-        return wired.operations.retry_workflow(self.id, actor=who, now=wired.now(), **how)
+        app_ports, audit_actor = ports.get_ports(), actor_of(actor, reason)
+        options: dict[str, Any] = {"scope": RetryScope(scope), "repeat_succeeded": repeat_succeeded}
+        return app_ports.operations.retry_workflow(
+            self.id, actor=audit_actor, now=app_ports.now(), **options
+        )
 
     def restart(
         self, *, repeat_succeeded: bool = False, actor: str, reason: str = ""
     ) -> WorkflowAnswer:
         """Enqueue a copy of a workflow that has ended.
 
-        The answer's ``restarted_as`` is the ID of the copy. The result is ``conflict`` if the
+        The response's ``restarted_as`` is the ID of the copy. The result is ``conflict`` if the
         unique key of a failed job has succeeded since, unless ``repeat_succeeded``.
         """
-        wired, who = ports.get_ports(), actor_of(actor, reason)
-        return wired.operations.restart_workflow(
-            self.id, repeat_succeeded=repeat_succeeded, actor=who, now=wired.now()
+        app_ports, audit_actor = ports.get_ports(), actor_of(actor, reason)
+        return app_ports.operations.restart_workflow(
+            self.id, repeat_succeeded=repeat_succeeded, actor=audit_actor, now=app_ports.now()
         )

@@ -17,8 +17,8 @@ from backwave_django.core.texts import trim
 
 _COUNTER_BITS: Final = 74
 # Ids of one millisecond count up in steps that nobody can guess; 42 bits remain for the count.
-_STEP_BYTES: Final = 4
-_POOL_BYTES: Final = 4096
+_RANDOM_INCREMENT_BYTES: Final = 4
+_ENTROPY_BUFFER_BYTES: Final = 4096
 
 
 class IdSource:
@@ -36,10 +36,13 @@ class IdSource:
         self.reseed()
 
     def reseed(self) -> None:
-        """Reset the state inherited from a parent process: the lock and the unused entropy."""
+        """Reset the state that was inherited from a parent process.
+
+        That is the lock and the unused entropy.
+        """
         self._lock = threading.Lock()
-        self._pool = b""
-        self._used = 0
+        self._entropy_buffer = b""
+        self._entropy_offset = 0
         self._counter = -1
 
     def new(self) -> UUID:
@@ -49,27 +52,27 @@ class IdSource:
             if now_ms > self._last_ms or self._counter < 0:
                 # Half the range is left free above the start, so that the count cannot run over.
                 self._last_ms = max(now_ms, self._last_ms + (self._counter < 0 <= self._last_ms))
-                self._counter = self._draw(10) >> (80 - _COUNTER_BITS + 1)
+                self._counter = self._take_random_int(10) >> (80 - _COUNTER_BITS + 1)
             else:
-                self._counter += 1 + self._draw(_STEP_BYTES)
-            return _assemble(self._last_ms, self._counter)
+                self._counter += 1 + self._take_random_int(_RANDOM_INCREMENT_BYTES)
+            return _build_uuid7(self._last_ms, self._counter)
 
-    def _draw(self, size: int) -> int:
-        start = self._used
-        if start + size > len(self._pool):
-            self._pool = self._entropy(_POOL_BYTES)
+    def _take_random_int(self, byte_count: int) -> int:
+        start = self._entropy_offset
+        if start + byte_count > len(self._entropy_buffer):
+            self._entropy_buffer = self._entropy(_ENTROPY_BUFFER_BYTES)
             start = 0
-        self._used = start + size
-        return int.from_bytes(self._pool[start : self._used], "big")
+        self._entropy_offset = start + byte_count
+        return int.from_bytes(self._entropy_buffer[start : self._entropy_offset], "big")
 
 
-def _assemble(milliseconds: int, counter: int) -> UUID:
+def _build_uuid7(milliseconds: int, counter: int) -> UUID:
     high, low = counter >> 62, counter & 0x3FFF_FFFF_FFFF_FFFF
     return UUID(int=milliseconds << 80 | 0x7 << 76 | high << 64 | 0x2 << 62 | low)
 
 
 def as_id(value: object) -> UUID | None:
-    """Return a UUID or its text as a ``UUID``, or ``None`` for any other value."""
+    """Return a UUID or its string form as a ``UUID``, or ``None`` for any other value."""
     if isinstance(value, UUID):
         return value
     try:
@@ -79,11 +82,14 @@ def as_id(value: object) -> UUID | None:
 
 
 def read_id(value: object, *, option: str) -> UUID:
-    """Return a UUID or its text as a ``UUID``. Raises ``InvalidOption`` for any other value."""
-    found = as_id(value)
-    if found is None:
+    """Return a UUID, or its string form, as a ``UUID``.
+
+    Raises ``InvalidOption`` for any other value.
+    """
+    parsed_id = as_id(value)
+    if parsed_id is None:
         raise InvalidOption(option, value, "use all 36 characters, as in the admin or a log line")
-    return found
+    return parsed_id
 
 
 def task_id_of(publisher: UUID) -> str:
@@ -96,13 +102,13 @@ def first_id_at(at: datetime) -> UUID:
     return UUID(int=max(int(at.timestamp() * 1000), 0) << 80)
 
 
-def instant_of(made: UUID) -> datetime:
+def instant_of(generated_id: UUID) -> datetime:
     """Return when ``new_id`` created an ID, to the millisecond."""
-    return datetime.fromtimestamp((made.int >> 80) / 1000, tz=UTC)
+    return datetime.fromtimestamp((generated_id.int >> 80) / 1000, tz=UTC)
 
 
-_source: Final = IdSource(entropy=os.urandom)
+_id_generator: Final = IdSource(entropy=os.urandom)
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_source.reseed)
+    os.register_at_fork(after_in_child=_id_generator.reseed)
 
-new_id: Final = _source.new
+new_id: Final = _id_generator.new

@@ -41,11 +41,14 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_MESSAGE_CHARS: Final = 1_000
+_MAX_MESSAGE_CHARS: Final = 1_000
 
 
 class DeclaredObserver(Struct, frozen=True):
-    """One ``@on_outcome``: the states and wire names to observe, and the job type to run."""
+    """One ``@on_outcome`` declaration.
+
+    It has the states and job names to observe, and the job type to run.
+    """
 
     states: frozenset[JobState]
     patterns: tuple[str, ...]
@@ -67,13 +70,18 @@ class ObserverRegistry:
         self._matching: dict[tuple[str, JobState], tuple[DeclaredObserver, ...]] = {}
 
     def add(self, declared: DeclaredObserver) -> None:
-        """Register an observer. If its module was reloaded, it replaces its earlier version."""
+        """Register an observer.
+
+        If its module was reloaded, it replaces its earlier version.
+        """
         with self._lock:
             kept = [
                 old for old in self._declared if not is_reloaded(declared.job_type, old.job_type)
             ]
             self._declared = (*kept, declared)
-            self._states = frozenset(state for each in self._declared for state in each.states)
+            self._states = frozenset(
+                state for observer in self._declared for state in observer.states
+            )
             self._matching = {}
 
     @property
@@ -87,39 +95,52 @@ class ObserverRegistry:
         The jobs of observers are not observed. An observer also ignores the jobs that it has
         enqueued, directly or indirectly.
         """
-        observers = self._observers_of(ended.wire_name, ended.state)
+        observers = self._get_matching_observers(ended.wire_name, ended.state)
         if not observers:
             return ()
         tags = object_in(json.loads(ended.tags))
         if OBSERVES in tags:
             return ()
         event = _event(ended, tags)
-        mark = {OBSERVES: str(ended.job_id)}
-        wanting = dict.fromkeys(each.job_type for each in observers if each.wants(event))
-        others = (one for one in wanting if not _has_caused(one, tags))
-        jobs = (one.options().new_job((event,), {}, carries=False) for one in others)
-        tagged = (replace(job, tags=_with_tags(job.tags, tags | mark)) for job in jobs)
+        observes_tag = {OBSERVES: str(ended.job_id)}
+        interested_types = dict.fromkeys(
+            observer.job_type for observer in observers if observer.wants(event)
+        )
+        non_looping_types = (
+            job_type for job_type in interested_types if not _has_enqueued_job(job_type, tags)
+        )
+        jobs = (
+            job_type.options().new_job((event,), {}, carries=False)
+            for job_type in non_looping_types
+        )
+        tagged = (
+            replace(job, tags=_merge_observed_tags(job.tags, tags | observes_tag)) for job in jobs
+        )
         return tuple(replace(job, about=ended.about, trace=ended.trace) for job in tagged)
 
-    def _observers_of(self, wire_name: str, state: JobState) -> tuple[DeclaredObserver, ...]:
+    def _get_matching_observers(
+        self, wire_name: str, state: JobState
+    ) -> tuple[DeclaredObserver, ...]:
         key = wire_name, state
-        found = self._matching.get(key)
-        if found is None:
-            found = self._matching[key] = self._match(wire_name, state)
-        return found
+        matching = self._matching.get(key)
+        if matching is None:
+            matching = self._matching[key] = self._find_matching_observers(wire_name, state)
+        return matching
 
-    def _match(self, wire_name: str, state: JobState) -> tuple[DeclaredObserver, ...]:
-        """Return the observers that want to know when a job of this type ends in ``state``."""
-        known = registry.find(wire_name)
-        names = {wire_name} if known is None else {wire_name, known.wire_name}
+    def _find_matching_observers(
+        self, wire_name: str, state: JobState
+    ) -> tuple[DeclaredObserver, ...]:
+        """Return the observers of jobs of this type that end in ``state``."""
+        job_type = registry.find(wire_name)
+        names = {wire_name} if job_type is None else {wire_name, job_type.wire_name}
         declared = self._declared
-        if wire_name == TRIAL_TYPE or any(each.job_type is known for each in declared):
+        if wire_name == TRIAL_TYPE or any(observer.job_type is job_type for observer in declared):
             return ()
         return tuple(
-            each
-            for each in declared
-            if state in each.states
-            and any(fnmatchcase(name, pattern) for name in names for pattern in each.patterns)
+            observer
+            for observer in declared
+            if state in observer.states
+            and any(fnmatchcase(name, pattern) for name in names for pattern in observer.patterns)
         )
 
 
@@ -127,7 +148,10 @@ observers: Final = ObserverRegistry()
 
 
 class Declare(Protocol):
-    """The decorator that ``@backwave.on_outcome(...)`` returns, for a job type or function."""
+    """The decorator that ``@backwave.on_outcome(...)`` returns.
+
+    It takes a job type or a function.
+    """
 
     @overload
     def __call__(self, observer: JobType[P, R], /) -> JobType[P, R]: ...
@@ -143,7 +167,7 @@ def on_outcome(
 ) -> Declare:
     """Run a job each time that another job ends in one of ``states``.
 
-    ``jobs`` selects the jobs to observe: pass job types, tasks, or wire names with ``*`` as a
+    ``jobs`` selects the jobs to observe: pass job types, tasks, or job names with ``*`` as a
     wildcard. The function gets one argument, an ``OutcomeEvent``.
 
     The job is enqueued exactly once for each outcome, in the transaction that records it. Jobs that
@@ -159,20 +183,20 @@ def on_outcome(
     >>> handle = divide.enqueue(1, 0).wait(5)
     division by zero
     """
-    wanted = _states(states)
-    patterns = _patterns(jobs)
+    observed_states = _parse_terminal_states(states)
+    patterns = _parse_job_patterns(jobs)
 
     def declare(observer: Any) -> Any:
-        found = as_job(observer)
-        job_type = found if isinstance(found, JobType) else job(found)
-        _check(job_type)
-        observers.add(DeclaredObserver(wanted, patterns, job_type))
+        job_or_function = as_job(observer)
+        job_type = job_or_function if isinstance(job_or_function, JobType) else job(job_or_function)
+        _validate_observer(job_type)
+        observers.add(DeclaredObserver(observed_states, patterns, job_type))
         return observer if is_task(observer) else job_type
 
     return declare
 
 
-def _states(states: Sequence[object]) -> frozenset[JobState]:
+def _parse_terminal_states(states: Sequence[object]) -> frozenset[JobState]:
     choices = ", ".join(repr(state.value) for state in JobState if state in TERMINAL)
     if not states:
         raise InvalidOption("states", states, f"must name at least one of {choices}")
@@ -182,19 +206,21 @@ def _states(states: Sequence[object]) -> frozenset[JobState]:
     return frozenset(JobState(str(state)) for state in states)
 
 
-def _patterns(jobs: object) -> tuple[str, ...]:
-    listed = [jobs] if isinstance(jobs, str | JobType) or is_task(jobs) else jobs
-    if isinstance(listed, Sequence) and listed:
-        found = map(as_job, listed)
-        patterns = tuple(each.wire_name if isinstance(each, JobType) else each for each in found)
-        if all(isinstance(each, str) and each for each in patterns):
+def _parse_job_patterns(jobs: object) -> tuple[str, ...]:
+    job_list = [jobs] if isinstance(jobs, str | JobType) or is_task(jobs) else jobs
+    if isinstance(job_list, Sequence) and job_list:
+        jobs_or_names = map(as_job, job_list)
+        patterns = tuple(
+            item.wire_name if isinstance(item, JobType) else item for item in jobs_or_names
+        )
+        if all(isinstance(item, str) and item for item in patterns):
             return patterns
     raise InvalidOption(
         "jobs", jobs, 'must be wire names or job types, such as ["orders.*", charge]'
     )
 
 
-def _check(job_type: JobType[..., Any]) -> None:
+def _validate_observer(job_type: JobType[..., Any]) -> None:
     try:
         job_type.parameters.bind(job_type.label, (None,), {})
     except WrongArguments as error:
@@ -223,8 +249,11 @@ def _check(job_type: JobType[..., Any]) -> None:
         )
 
 
-def _has_caused(observer: JobType[..., Any], tags: dict[str, object]) -> bool:
-    """Return whether ``observer`` caused the job with these ``tags``. Observing it would loop."""
+def _has_enqueued_job(observer: JobType[..., Any], tags: dict[str, object]) -> bool:
+    """Return whether ``observer`` caused the job with these ``tags``.
+
+    Observing that job would start an endless loop.
+    """
     causes = f" {tags.get(CAUSED_BY, '')} "
     return any(f" {name} " in causes for name in (observer.wire_name, *observer.aliases))
 
@@ -239,20 +268,22 @@ def _event(ended: Ended, tags: dict[str, object]) -> OutcomeEvent:
         attempt=ended.attempt,
         run=ended.run,
         finished_at=ended.finished_at,
-        error_class=_truncate(ended.error_class),
-        message=_truncate(ended.message),
+        error_class=_truncate_for_storage(ended.error_class),
+        message=_truncate_for_storage(ended.message),
         tags=tags,
     )
 
 
-def _with_tags(own: str, tags: dict[str, object]) -> str:
-    """Return an observer's ``own`` tags with the ``tags`` of the job that ended, as JSON.
+def _merge_observed_tags(observer_tags: str, tags: dict[str, object]) -> str:
+    """Return an observer's ``observer_tags`` tags with the ``tags`` of the job that ended, as JSON.
 
     A search or deletion by tag must find both jobs, because the event repeats data of the ended
     one. The result may exceed the usual size limit of tags.
     """
-    return json.dumps({**tags, **json.loads(own)}, ensure_ascii=False, separators=(",", ":"))
+    return json.dumps(
+        {**tags, **json.loads(observer_tags)}, ensure_ascii=False, separators=(",", ":")
+    )
 
 
-def _truncate(text: str | None) -> str | None:
-    return None if text is None else make_storable(text)[:_MESSAGE_CHARS]
+def _truncate_for_storage(text: str | None) -> str | None:
+    return None if text is None else make_storable(text)[:_MAX_MESSAGE_CHARS]

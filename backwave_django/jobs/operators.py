@@ -1,4 +1,7 @@
-"""Operator actions for Python code: find jobs, pause and limit queues, and read the status."""
+"""Operator actions for Python code.
+
+They find jobs, pause and limit queues, and read the system's status.
+"""
 
 import json
 from datetime import datetime, timedelta
@@ -26,7 +29,7 @@ def find_jobs(**conditions: object) -> list[JobHandle]:
     """Return the jobs that meet all conditions now.
 
     The conditions are those of ``backwave_requeue``: ``state``, ``type``, ``queue``, ``error``,
-    ``about``, ``tag``, ``search``, ``since`` and so on. Each takes a text. ``type`` also takes a
+    ``about``, ``tag``, ``search``, ``since`` and so on. Each takes a string. ``type`` also takes a
     job type or task, ``about`` a model instance, ``search`` a number, and ``since`` and ``until`` a
     ``datetime`` or ``timedelta``.
     A time without an offset is in UTC. In a tenant, only its own jobs are found.
@@ -40,14 +43,19 @@ def find_jobs(**conditions: object) -> list[JobHandle]:
     """
     if not conditions:
         raise InvalidOption("conditions", conditions, 'pass at least one, such as type="mail.*"')
-    texts = {name: _as_text(name, value) for name, value in conditions.items()}
-    wired = ports.get_ports()
-    return [JobHandle(job_id) for job_id in wired.monitor.find_jobs(texts, now=wired.now())]
+    condition_strings = {
+        name: _condition_to_string(name, value) for name, value in conditions.items()
+    }
+    app_ports = ports.get_ports()
+    return [
+        JobHandle(job_id)
+        for job_id in app_ports.monitor.find_jobs(condition_strings, now=app_ports.now())
+    ]
 
 
-def _as_text(name: str, value: object) -> str:
-    if name == "type" and isinstance(found := as_job(value), JobType):
-        return found.wire_name
+def _condition_to_string(name: str, value: object) -> str:
+    if name == "type" and isinstance(job_type := as_job(value), JobType):
+        return job_type.wire_name
     if name == "search" and type(value) is int:
         return str(value)
     if name == "about" and isinstance(value, Model):
@@ -67,15 +75,17 @@ def status() -> dict[str, Any]:
     >>> backwave.status()["healthy"]
     True
     """
-    wired = ports.get_ports()
-    plain: dict[str, Any] = json.loads(json.dumps(wired.monitor.status(clock=wired.now())))
-    return plain
+    app_ports = ports.get_ports()
+    json_status: dict[str, Any] = json.loads(
+        json.dumps(app_ports.monitor.status(clock=app_ports.now()))
+    )
+    return json_status
 
 
 class QueueHandle:
     """A queue to pause, resume or limit.
 
-    ``actor`` is your name for the operator log. The methods raise ``InvalidOption`` for a queue
+    ``actor`` is your name for the audit log. The methods raise ``InvalidOption`` for a queue
     that no group, job type or waiting job has.
 
     >>> backwave.QueueHandle("default").pause(until=3600, actor="maria")
@@ -99,16 +109,20 @@ class QueueHandle:
 
         If the queue is already paused for longer, that pause stays.
         """
-        wired = ports.get_ports()
+        app_ports = ports.get_ports()
         if until is not None and not isinstance(until, datetime):
-            until = wired.now() + as_duration(until, option="until")
-        who = actor_of(actor, reason)
-        wired.operations.pause(self._known(), until=until, actor=who, now=wired.now())
+            until = app_ports.now() + as_duration(until, option="until")
+        audit_actor = actor_of(actor, reason)
+        app_ports.operations.pause(
+            self._resolve_queue_name(), until=until, actor=audit_actor, now=app_ports.now()
+        )
 
     def resume(self, *, actor: str, reason: str = "") -> None:
         """Let jobs of this queue start again, no matter who paused it."""
-        wired = ports.get_ports()
-        wired.operations.resume(self._known(), actor=actor_of(actor, reason), now=wired.now())
+        app_ports = ports.get_ports()
+        app_ports.operations.resume(
+            self._resolve_queue_name(), actor=actor_of(actor, reason), now=app_ports.now()
+        )
 
     def set_limit(
         self,
@@ -134,13 +148,13 @@ class QueueHandle:
             change["strict"] = flag(strict, "strict")
         if not change:
             raise InvalidOption("number", number, "pass a number, a rate=, or both")
-        key, who = queue_key(self._known()), actor_of(actor, reason)
-        wired = ports.get_ports()
-        wired.operations.set_limit(key, actor=who, now=wired.now(), **change)
+        key, audit_actor = queue_key(self._resolve_queue_name()), actor_of(actor, reason)
+        app_ports = ports.get_ports()
+        app_ports.operations.set_limit(key, actor=audit_actor, now=app_ports.now(), **change)
 
-    def _known(self) -> str:
+    def _resolve_queue_name(self) -> str:
         queues = ports.get_ports().monitor.queue_names()
-        found = same_word(self.name, queues)
-        if found is None:
+        queue = same_word(self.name, queues)
+        if queue is None:
             raise InvalidOption("queue", self.name, f"must be one of {', '.join(sorted(queues))}")
-        return found
+        return queue

@@ -26,10 +26,16 @@ from backwave_django.jobs.payload.codec import UNNAMED, decode_call
 
 
 class Intake(Protocol):
-    """The part of the store that inserts jobs and schedules, and reads the database's clock."""
+    """The part of the store that inserts jobs and schedules.
+
+    It also reads the database's clock.
+    """
 
     def clock(self) -> datetime:
-        """Return the database's time, or the virtual time while a test ``Harness`` is open."""
+        """Return the database's current time.
+
+        While a test ``Harness`` is open, this is its virtual time.
+        """
 
     def enqueue(self, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         """Insert ``jobs``, in the caller's transaction on the jobs' database."""
@@ -162,20 +168,32 @@ class Ancestors(Protocol):
         """Return the jobs that ``job_id`` waited for, in the order of its ``after=``."""
 
     def records(self, job_ids: Sequence[UUID]) -> tuple[JobRecord, ...]:
-        """Return the jobs with these IDs, in the same order, without any that were deleted."""
+        """Return the jobs with these IDs, in the same order.
+
+        Deleted jobs are omitted.
+        """
 
     def ancestor(self, job_id: UUID, wanted: UUID) -> JobRecord | None:
-        """Return the job ``wanted`` if ``job_id`` waited for it, even indirectly, or ``None``."""
+        """Return the job ``wanted`` if it is an ancestor of ``job_id``, or ``None``.
+
+        An ancestor is a job that ``job_id`` waited for, directly or indirectly.
+        """
 
     def ancestors_of(self, job_id: UUID, wire_names: Sequence[str]) -> tuple[JobRecord, ...]:
-        """Return up to two ancestors with these wire names, to tell whether one is unique."""
+        """Return up to two ancestors that have one of these job names.
+
+        Two are enough to tell whether the name is ambiguous.
+        """
 
     def step(self, workflow_id: UUID, name: str) -> UUID | None:
-        """Return the ID of the job that is the step ``name`` of a workflow, or ``None``."""
+        """Return the job ID of the workflow step called ``name``, or ``None``."""
 
 
 class WorkflowRecord(Struct, frozen=True, kw_only=True):
-    """A workflow as it was read: the number of its jobs in each state, and its named steps."""
+    """A snapshot of a workflow.
+
+    It has the number of jobs in each state, and the named steps.
+    """
 
     id: UUID
     name: str
@@ -184,8 +202,11 @@ class WorkflowRecord(Struct, frozen=True, kw_only=True):
     steps: Mapping[str, UUID]
 
 
-class _Monitor(Protocol):
-    """The functions of the package ``monitor`` that handles call. They are documented there."""
+class _MonitorPort(Protocol):
+    """The functions of the ``monitor`` package that handles call.
+
+    They are documented in that package.
+    """
 
     @property
     def DatabaseAncestors(self) -> Callable[[], Ancestors]: ...  # noqa: N802 - a class
@@ -198,8 +219,11 @@ class _Monitor(Protocol):
     def status(self, *, clock: datetime) -> dict[str, Any]: ...
 
 
-class _Operations(Protocol):
-    """The functions of the module ``operations`` that handles call. They are documented there."""
+class _OperationsPort(Protocol):
+    """The functions of the ``operations`` module that handles call.
+
+    They are documented in that module.
+    """
 
     def on_jobs(
         self, action: str, job_ids: Iterable[UUID], *, actor: Actor, now: datetime, **options: Any
@@ -219,20 +243,20 @@ class _Operations(Protocol):
     def cancel_workflow(
         self, workflow_id: UUID, *, actor: Actor, now: datetime
     ) -> WorkflowAnswer: ...
-    def retry_workflow(self, workflow_id: UUID, *args: Any, **by: Any) -> WorkflowAnswer: ...
-    def restart_workflow(self, workflow_id: UUID, *args: Any, **by: Any) -> WorkflowAnswer: ...
+    def retry_workflow(self, workflow_id: UUID, *args: Any, **kwargs: Any) -> WorkflowAnswer: ...
+    def restart_workflow(self, workflow_id: UUID, *args: Any, **kwargs: Any) -> WorkflowAnswer: ...
 
 
 class Ports(Struct, frozen=True, kw_only=True):
-    """The store, operations and monitor, through which the package ``jobs`` reaches the database.
+    """The store, operations and monitor, through which the ``jobs`` package reaches the database.
 
     Only a test ``Harness`` sets ``advance``. That function runs jobs over virtual time, until a
     condition is true.
     """
 
     store: Callable[[], Intake]
-    operations: _Operations
-    monitor: _Monitor
+    operations: _OperationsPort
+    monitor: _MonitorPort
     advance: Callable[[timedelta, Callable[[], bool]], object] | None = None
 
     @property
@@ -246,26 +270,35 @@ class Ports(Struct, frozen=True, kw_only=True):
         return self.monitor.DatabaseAncestors()
 
     def now(self) -> datetime:
-        """Return the store's time, from which ``delay``, ``deadline`` and all actions count."""
+        """Return the store's current time.
+
+        ``delay``, ``deadline`` and all actions are relative to this time.
+        """
         return self.store().clock()
 
 
-class _Wiring:
+class _PortsHolder:
     ports: Ports | None = None
 
 
-_wiring: Final = _Wiring()
+_ports_holder: Final = _PortsHolder()
 
 
 def wire(ports: Ports | None) -> Ports | None:
-    """Install ``ports`` and return the previous ones, so that the caller can restore them."""
-    previous, _wiring.ports = _wiring.ports, ports
+    """Install ``ports``, and return the previous ones.
+
+    The caller can use the result to restore them.
+    """
+    previous, _ports_holder.ports = _ports_holder.ports, ports
     return previous
 
 
 def get_ports() -> Ports:
-    """Return the installed ``Ports``. Raises ``AppRegistryNotReady`` while Django is starting."""
-    ports = _wiring.ports
+    """Return the installed ``Ports``.
+
+    Raises ``AppRegistryNotReady`` while Django is starting.
+    """
+    ports = _ports_holder.ports
     if ports is None:
         raise AppRegistryNotReady(
             "jobs can be enqueued once django.setup() has run with 'backwave_django' in "

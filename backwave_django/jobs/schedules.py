@@ -48,10 +48,10 @@ if TYPE_CHECKING:
 
 logger = SafeLogger("backwave")
 
-_ANY_INSTANT: Final = datetime(2024, 1, 1, tzinfo=UTC)
+_VALIDATION_ANCHOR: Final = datetime(2024, 1, 1, tzinfo=UTC)
 #: The owner of saved schedules. No deploy has it, so ``migrate`` of any release leaves them alone.
-_SAVED: Final = "backwave.save_schedule"
-_FOLLOWED: Final = ("queue", "priority")
+_SAVED_SCHEDULE_OWNER: Final = "backwave.save_schedule"
+_INHERITED_OPTIONS: Final = ("queue", "priority")
 _RULE_HINT: Final = 'pass a cron expression, "0 2 * * *", or every=timedelta(...), not both'
 
 
@@ -66,10 +66,13 @@ class DeclaredSchedule(Struct, frozen=True, kw_only=True):
     call: Signature
 
     def spec(self, *, carries: bool = False) -> ScheduleSpec:
-        """Return the schedule to store. Raises ``UsageError`` if the job refuses the arguments."""
+        """Return the schedule to store.
+
+        Raises ``UsageError`` if the job type rejects the arguments.
+        """
         zone = self.rule.timezone if self.timezone else settings.TIME_ZONE
         rule = Rule(cron=self.rule.cron, every_seconds=self.rule.every_seconds, timezone=zone)
-        rule.timetable(anchor=_ANY_INSTANT)
+        rule.timetable(anchor=_VALIDATION_ANCHOR)
         return self.call.schedule_spec(
             self.name,
             rule=rule,
@@ -87,14 +90,21 @@ class Schedules:
         self._declared: list[DeclaredSchedule] = []
 
     def add(self, declared: DeclaredSchedule) -> None:
-        """Register a schedule. If a module is loaded again, its schedules replace the old ones."""
+        """Register a schedule.
+
+        If a module is reloaded, its schedules replace the old ones.
+        """
         with self._lock:
-            self._declared = [other for other in self._declared if not _replaces(declared, other)]
+            self._declared = [
+                other for other in self._declared if not _is_reloaded_schedule(declared, other)
+            ]
             self._declared.append(declared)
 
     def has(self, name: str) -> bool:
         """Return whether the code declares a schedule of this name."""
-        return any((one.name or one.call.wire_name) == name for one in self._declared)
+        return any(
+            (declared.name or declared.call.wire_name) == name for declared in self._declared
+        )
 
     def specs(self) -> tuple[ScheduleSpec, ...]:
         """Return the schedules to store, sorted by name. Call this when Django is ready.
@@ -106,7 +116,7 @@ class Schedules:
         with self._lock:
             declared = tuple(self._declared)
         specs: dict[str, ScheduleSpec] = {}
-        for spec in (one.spec() for one in declared):
+        for spec in (declaration.spec() for declaration in declared):
             if spec.name in specs:
                 raise InvalidDeclaration(
                     f"two schedules are named {spec.name!r}; give one of them a name of its own: "
@@ -138,7 +148,7 @@ def schedule(
       first interval begins when the schedule is stored.
     * ``timezone`` is the time zone of the cron expression, as a name or a ``ZoneInfo``. The default
       is ``TIME_ZONE``.
-    * ``name`` is the name of the schedule. The default is the wire name of the job type.
+    * ``name`` is the name of the schedule. The default is the job name of the job type.
     * ``catch_up`` says what happens to runs that were missed while no pump was running. ``"skip"``
       leaves them out. ``"coalesce"`` enqueues one job for all of them.
     * ``no_overlap=True`` skips a run if an earlier job of the schedule has not ended.
@@ -149,8 +159,10 @@ def schedule(
     ... @backwave.job("reports.nightly")
     ... def nightly(): ...
     """
-    _rule(cron, every, timezone)  # Wrong arguments raise here, before there is a job type.
-    _validate_schedule(name, catch_up)
+    _parse_schedule_rule(
+        cron, every, timezone
+    )  # Wrong arguments raise here, before there is a job type.
+    _validate_name_and_catch_up(name, catch_up)
     options: dict[str, Any] = {"every": every, "timezone": timezone, "catch_up": catch_up}
 
     def declare(scheduled: JobOrTask) -> JobOrTask:
@@ -159,7 +171,9 @@ def schedule(
             raise InvalidDeclaration(
                 "@backwave.schedule goes above @backwave.job or @task: it schedules a job type"
             )
-        _declare(describe_schedule(name, cron, job=job_type, no_overlap=no_overlap, **options))
+        _register_schedule(
+            describe_schedule(name, cron, job=job_type, no_overlap=no_overlap, **options)
+        )
         return scheduled
 
     return declare
@@ -184,7 +198,7 @@ def add_schedule(
 
     >>> backwave.add_schedule("hourly sum", job=add.s(1, 2), every="1 hour")
     """
-    _declare(
+    _register_schedule(
         describe_schedule(
             name,
             cron,
@@ -219,12 +233,12 @@ def save_schedule(
 
     >>> backwave.save_schedule("sum:7", "0 8 * * *", timezone="Europe/Zurich", job=add.s(7, 1))
     """
-    stored_name, owner = _stored_as(name)
+    stored_name, owner = _get_stored_name_and_owner(name)
     if timezone == "":  # An empty field of a form must not silently stand for TIME_ZONE.
         raise InvalidOption("timezone", timezone, 'must be an IANA name like "Europe/Zurich"')
     if type(no_overlap) is not bool:
         raise InvalidOption("no_overlap", no_overlap, "must be True or False")
-    described = describe_schedule(
+    declared = describe_schedule(
         stored_name,
         cron,
         job=job,
@@ -236,12 +250,16 @@ def save_schedule(
     # An observer that saves a schedule must still observe the schedule's jobs.
     context = copy_context()
     context.run(causes.set, "")
-    spec = context.run(described.spec, carries=True)
+    spec = context.run(declared.spec, carries=True)
     job_type = registry.declared(spec.wire_name)
-    same = [each for each in _FOLLOWED if getattr(spec, each) == getattr(job_type, each, None)]
-    spec = replace(spec, tags=json.dumps(json.loads(spec.tags) | {FOLLOWS: " ".join(same)}))
+    inherited = [
+        option
+        for option in _INHERITED_OPTIONS
+        if getattr(spec, option) == getattr(job_type, option, None)
+    ]
+    spec = replace(spec, tags=json.dumps(json.loads(spec.tags) | {FOLLOWS: " ".join(inherited)}))
     store = get_ports().intake
-    _check_answer(name, store.put_schedule(spec, owner=owner, now=store.clock()))
+    _raise_if_name_is_taken(name, store.put_schedule(spec, owner=owner, now=store.clock()))
 
 
 def delete_schedule(name: str, /) -> bool:
@@ -253,21 +271,26 @@ def delete_schedule(name: str, /) -> bool:
     >>> backwave.delete_schedule("sum:8")
     False
     """
-    stored_name, owner = _stored_as(name)
-    answer = get_ports().intake.drop_schedule(stored_name, owner=owner)
-    _check_answer(name, answer)
-    return answer.result is ActionResult.DONE
+    stored_name, owner = _get_stored_name_and_owner(name)
+    deletion = get_ports().intake.drop_schedule(stored_name, owner=owner)
+    _raise_if_name_is_taken(name, deletion)
+    return deletion.result is ActionResult.DONE
 
 
 def follow_job_type(row: ScheduleRow) -> ScheduleRow:
-    """Return a ``save_schedule`` row updated to its job type's queue, priority and limits."""
+    """Return ``row`` with its job type's current queue, priority and limits.
+
+    This only affects schedules from ``save_schedule``.
+    """
     spec = row.spec
     if not row.shape or (job_type := registry.declared(spec.wire_name)) is None:
         return row
     keys = keys_by_limit(job_type.limits, spec.limit_key)
     limit_key = stored_key((limit, keys.get(limit.key)) for limit in job_type.limits)
-    follows = spec.split_tags()[1]
-    options = {each: getattr(job_type, each) for each in _FOLLOWED if each in follows}
+    inherited = spec.split_tags()[1]
+    options = {
+        option: getattr(job_type, option) for option in _INHERITED_OPTIONS if option in inherited
+    }
     return replace(row, spec=replace(spec, limit_key=limit_key, **options))
 
 
@@ -282,17 +305,17 @@ def prepare_run(row: ScheduleRow) -> ScheduleRow:
     if not row.shape or (job_type := registry.declared(spec.wire_name)) is None:
         return row
     if job_type.unique is not None:
-        text = "saved schedules of %s ignore its unique=: remove it, and pass no_overlap=True"
-        warn_once(text, spec.wire_name, logger="backwave")
+        message = "saved schedules of %s ignore its unique=: remove it, and pass no_overlap=True"
+        warn_once(message, spec.wire_name, logger="backwave")
     try:
-        return replace(row, spec=_with_current_keys(spec, job_type))
+        return replace(row, spec=_recompute_limit_key_and_share(spec, job_type))
     except Exception as error:
-        text = "saved schedules of %s keep their limit keys and share: computing them raised %s"
-        warn_once(text, spec.wire_name, type(error).__name__, logger="backwave")
+        message = "saved schedules of %s keep their limit keys and share: computing them raised %s"
+        warn_once(message, spec.wire_name, type(error).__name__, logger="backwave")
         return row
 
 
-def _with_current_keys(spec: ScheduleSpec, job_type: JobType[..., Any]) -> ScheduleSpec:
+def _recompute_limit_key_and_share(spec: ScheduleSpec, job_type: JobType[..., Any]) -> ScheduleSpec:
     share, limits, parameters = job_type.share, job_type.limits, job_type.parameters
     if share is None and not any(limit.by for limit in limits):
         return replace(spec, share="")
@@ -305,19 +328,25 @@ def _with_current_keys(spec: ScheduleSpec, job_type: JobType[..., Any]) -> Sched
         )
 
 
-def _stored_as(name: str) -> tuple[str, str]:
-    """Return the name and owner to store for a ``save_schedule`` call in the current tenant."""
+def _get_stored_name_and_owner(name: str) -> tuple[str, str]:
+    """Return the name and the owner to store for a ``save_schedule`` call.
+
+    Both depend on the current tenant.
+    """
     schema = private_schema()
     prefix = "" if schema is None else f"{schema}/"
     stored_name = prefix + check_key("name", name, cap=MAX_SCHEDULE_CHARS - len(prefix))
     if schedules.has(stored_name):
         raise InvalidOption("name", name, "your code declares this schedule: use another name")
-    return stored_name, _SAVED if schema is None else f"{_SAVED} in {schema}"
+    return (
+        stored_name,
+        _SAVED_SCHEDULE_OWNER if schema is None else f"{_SAVED_SCHEDULE_OWNER} in {schema}",
+    )
 
 
-def _check_answer(name: str, answer: ScheduleAnswer) -> None:
-    if answer.result is ActionResult.REFUSED:
-        hint = f"another schedule has this name, and {answer.detail}: use another name"
+def _raise_if_name_is_taken(name: str, response: ScheduleAnswer) -> None:
+    if response.result is ActionResult.REFUSED:
+        hint = f"another schedule has this name, and {response.detail}: use another name"
         raise InvalidOption("name", name, hint)
 
 
@@ -331,22 +360,28 @@ def describe_schedule(
     catch_up: CatchUp | str,
     no_overlap: bool = False,
 ) -> DeclaredSchedule:
-    """Validate ``add_schedule``'s arguments into a declaration. Raises ``InvalidOption``."""
-    checked = _validate_schedule(name, catch_up)
-    call = job if isinstance(job, Signature) else _without_arguments(job)
+    """Validate the arguments of ``add_schedule``, and return a declaration.
+
+    Raises ``InvalidOption``.
+    """
+    name_and_catch_up = _validate_name_and_catch_up(name, catch_up)
+    call = job if isinstance(job, Signature) else _signature_without_arguments(job)
     call.check_schedulable()
     return DeclaredSchedule(
-        name=checked[0],
-        rule=_rule(cron, every, timezone),
-        timezone=_zone_name(timezone),
-        catch_up=checked[1],
+        name=name_and_catch_up[0],
+        rule=_parse_schedule_rule(cron, every, timezone),
+        timezone=_get_timezone_name(timezone),
+        catch_up=name_and_catch_up[1],
         no_overlap=no_overlap,
         call=call,
     )
 
 
-def _declare(declared: DeclaredSchedule) -> None:
-    """Register a schedule. Raises inside a tenant, and warns if Django has already started."""
+def _register_schedule(declared: DeclaredSchedule) -> None:
+    """Register a schedule that is declared in code.
+
+    This raises inside a tenant, and warns if Django has already started.
+    """
     name = declared.name or declared.call.caller.label
     schema = private_schema()
     # A tenant's request may be the first to import a module. Its schedules are not the tenant's.
@@ -365,12 +400,12 @@ def _declare(declared: DeclaredSchedule) -> None:
     schedules.add(declared)
 
 
-def _without_arguments(job: object) -> Signature:
-    found = as_job(job)
-    if not callable(getattr(found, "options", None)):
+def _signature_without_arguments(job: object) -> Signature:
+    job_type = as_job(job)
+    if not callable(getattr(job_type, "options", None)):
         hint = "pass a job type, a task or one call, such as cleanup.s(30); a job can start a chain"
         raise InvalidOption("job", job, hint)
-    return Signature(found.options(), (), {})
+    return Signature(job_type.options(), (), {})
 
 
 def spec_for_user(
@@ -404,10 +439,15 @@ def spec_of(
     catch_up: str = CatchUp.SKIP,
     no_overlap: bool = False,
 ) -> ScheduleSpec:
-    """Return a schedule that runs ``call``. Raises ``WrongArguments`` and ``InvalidOption``."""
-    rule = _rule(cron, every, timezone)
-    checked = _validate_schedule(name, catch_up)
-    return call.schedule_spec(checked[0], rule=rule, catch_up=checked[1], no_overlap=no_overlap)
+    """Return a schedule that runs ``call``.
+
+    Raises ``WrongArguments`` and ``InvalidOption``.
+    """
+    rule = _parse_schedule_rule(cron, every, timezone)
+    name_and_catch_up = _validate_name_and_catch_up(name, catch_up)
+    return call.schedule_spec(
+        name_and_catch_up[0], rule=rule, catch_up=name_and_catch_up[1], no_overlap=no_overlap
+    )
 
 
 def _call(arguments: object) -> tuple[tuple[Any, ...], dict[str, Any]]:
@@ -420,12 +460,12 @@ def _call(arguments: object) -> tuple[tuple[Any, ...], dict[str, Any]]:
     )
 
 
-def _rule(cron: object, every: object, timezone: str | tzinfo | None) -> Rule:
+def _parse_schedule_rule(cron: object, every: object, timezone: str | tzinfo | None) -> Rule:
     if (cron is None) == (every is None):
         raise InvalidOption("every" if cron is None else "cron", cron, _RULE_HINT)
     if cron is not None and not isinstance(cron, str):
         raise InvalidOption("cron", cron, _RULE_HINT)
-    timezone = _zone_name(timezone)
+    timezone = _get_timezone_name(timezone)
     seconds = None
     if every is not None:
         interval = as_duration(every, option="every")
@@ -435,11 +475,11 @@ def _rule(cron: object, every: object, timezone: str | tzinfo | None) -> Rule:
         every_seconds=seconds,
         timezone=read_zone(timezone or "UTC"),
     )
-    rule.timetable(anchor=_ANY_INSTANT)
+    rule.timetable(anchor=_VALIDATION_ANCHOR)
     return rule
 
 
-def _zone_name(timezone: object) -> str | None:
+def _get_timezone_name(timezone: object) -> str | None:
     if timezone is None or isinstance(timezone, str):
         return timezone
     if timezone is UTC:
@@ -449,7 +489,7 @@ def _zone_name(timezone: object) -> str | None:
     raise InvalidOption("timezone", timezone, 'must be an IANA name like "Europe/Zurich"')
 
 
-def _validate_schedule(name: object, catch_up: object) -> tuple[str | None, CatchUp]:
+def _validate_name_and_catch_up(name: object, catch_up: object) -> tuple[str | None, CatchUp]:
     if name is not None:
         check_key("name", name, cap=MAX_SCHEDULE_CHARS)
     if catch_up not in tuple(CatchUp):
@@ -457,7 +497,11 @@ def _validate_schedule(name: object, catch_up: object) -> tuple[str | None, Catc
     return (None if name is None else str(name)), CatchUp(str(catch_up))
 
 
-def _replaces(new: DeclaredSchedule, old: DeclaredSchedule) -> bool:
-    """Return whether ``new`` is the schedule ``old``, declared again by a reloaded module."""
-    ours, other = new.call.caller.job_type, old.call.caller.job_type
-    return new.name == old.name and isinstance(ours, JobType) and is_reloaded(ours, other)
+def _is_reloaded_schedule(new: DeclaredSchedule, old: DeclaredSchedule) -> bool:
+    """Return whether ``new`` is ``old`` declared again by a reloaded module."""
+    new_job_type, old_job_type = new.call.caller.job_type, old.call.caller.job_type
+    return (
+        new.name == old.name
+        and isinstance(new_job_type, JobType)
+        and is_reloaded(new_job_type, old_job_type)
+    )

@@ -32,27 +32,40 @@ OBSERVING: Final = "backwave.observe"
 causes: Final = ContextVar("backwave_causes", default="")
 
 
-class _Carrier:
-    """Holds the functions that read the values of ``CARRY`` and the tenant, if they are in use."""
+class _CarryHooks:
+    """The functions that read the ``CARRY`` values and the current tenant.
+
+    Each is ``None`` unless its feature is in use.
+    """
 
     read: Callable[[], dict[str, TagValue]] | None = None
     read_tenant: Callable[[], str | None] | None = None
     guard: Callable[[Insert, Sequence[NewJob]], tuple[Enqueued, ...]] | None = None
 
     def guarded(self, insert: Insert) -> Insert:
-        """Return ``insert``, wrapped to refuse a unique key that another tenant's job holds."""
+        """Wrap ``insert`` with the check for unique keys across tenants.
+
+        The wrapper rejects a unique key that another tenant's job holds.
+        """
         return insert if self.guard is None else partial(self.guard, insert)
 
     def tenant(self) -> str | None:
-        """Return the current tenant's schema, or ``None`` if it is public or there is none."""
+        """Return the current tenant's schema.
+
+        Returns ``None`` in the public schema, and without tenants.
+        """
         return None if self.read_tenant is None else self.read_tenant()
 
 
-carrier: Final = _Carrier()
+carrier: Final = _CarryHooks()
 
 
 def causes_in(wire_name: str, tags: str) -> str:
-    """Return the observers that enqueued a job, even indirectly, and its own name if it is one."""
+    """Return the names of the observers that caused a job.
+
+    These are the observers that enqueued it, directly or indirectly, and the job's own name if it
+    is an observer.
+    """
     stored = object_in(json.loads(tags))
     return f"{stored.get(CAUSED_BY, '')} {wire_name if OBSERVES in stored else ''}".strip()
 
@@ -63,10 +76,10 @@ def validate_tags(tags: object) -> dict[str, TagValue]:
         raise InvalidOption(
             "tags", tags, 'must be a dict of names and values, such as {"tenant": "acme"}'
         )
-    plain = {
+    plain_tags = {
         name: value.value if isinstance(value, Choices) else value for name, value in tags.items()
     }
-    for name, value in plain.items():
+    for name, value in plain_tags.items():
         if type(name) is not str or not name:
             raise InvalidOption("tags", name, "the name of a tag must be a non-empty str")
         if name.startswith(CARRIED):
@@ -75,7 +88,7 @@ def validate_tags(tags: object) -> dict[str, TagValue]:
             raise InvalidOption(f"tags[{name!r}]", value, "must be a str, a number, True or False")
         if type(value) is float and not math.isfinite(value):
             raise InvalidOption(f"tags[{name!r}]", value, "must be a finite number")
-    return plain
+    return plain_tags
 
 
 def encode_tags(tags: Mapping[str, TagValue]) -> str:
@@ -84,9 +97,14 @@ def encode_tags(tags: Mapping[str, TagValue]) -> str:
     Raises ``UnserializableValue`` for text that no database stores, ``PayloadTooLarge`` for
     tags over ``MAX_TAGS_BYTES`` together.
     """
-    minimum = sum(len(each) for pair in tags.items() for each in pair if isinstance(each, str))
-    if minimum > MAX_TAGS_BYTES:
-        raise PayloadTooLarge("tags", minimum, MAX_TAGS_BYTES)
+    min_size = sum(
+        len(name_or_value)
+        for pair in tags.items()
+        for name_or_value in pair
+        if isinstance(name_or_value, str)
+    )
+    if min_size > MAX_TAGS_BYTES:
+        raise PayloadTooLarge("tags", min_size, MAX_TAGS_BYTES)
     encode(dict(tags), where="tags")
     text = json.dumps(tags, ensure_ascii=False, separators=(",", ":"))
     size = len(text.encode())

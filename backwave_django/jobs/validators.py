@@ -1,4 +1,7 @@
-"""Validates names, keys, retry options and actors, and derives the names of jobs and tasks."""
+"""Validates names, keys, retry options and actors.
+
+It also derives the names of jobs and tasks.
+"""
 
 from __future__ import annotations
 
@@ -30,24 +33,31 @@ if TYPE_CHECKING:
 
 Word = TypeVar("Word", bound=StrEnum)
 
-_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]*", re.ASCII)
+_VALID_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]*", re.ASCII)
 #: The modules of an app that every process imports to find jobs.
 JOB_MODULES: Final = ("jobs", "tasks")
-_LETTERS: Final = "letters, digits, '_', '.', ':' and '-', with a letter, digit or '_' first"
+_VALID_CHARACTERS_HINT: Final = (
+    "letters, digits, '_', '.', ':' and '-', with a letter, digit or '_' first"
+)
 
 
 def check_wire_name(name: object) -> str:
-    """Return ``name`` if it is a valid wire name. Raises ``InvalidOption``."""
-    return _validate_name("wire name", name, cap=MAX_WIRE_NAME_CHARS, example="orders.send_receipt")
+    """Return ``name`` if it is a valid job name. Raises ``InvalidOption``."""
+    return _validate_name(
+        "wire name", name, max_chars=MAX_WIRE_NAME_CHARS, example="orders.send_receipt"
+    )
 
 
 def check_queue(name: object) -> str:
     """Return ``name`` if it is a valid queue name. Raises ``InvalidOption``."""
-    return _validate_name("queue", name, cap=MAX_QUEUE_CHARS, example="default")
+    return _validate_name("queue", name, max_chars=MAX_QUEUE_CHARS, example="default")
 
 
 def check_key(option: str, key: object, *, cap: int) -> str:
-    """Return ``key`` if it is storable text of 1 to ``cap`` characters, or raise an error."""
+    """Return ``key`` if it is a storable string of 1 to ``cap`` characters.
+
+    Raises ``InvalidOption`` otherwise.
+    """
     if not isinstance(key, str) or not 1 <= len(key) <= cap:
         raise InvalidOption(option, key, f"must be a text of 1 to {cap} characters")
     if not is_storable(key):
@@ -56,7 +66,10 @@ def check_key(option: str, key: object, *, cap: int) -> str:
 
 
 def check_wait_name(name: object) -> str:
-    """Return ``name`` if it is a valid name of a wait or an event. Raises ``InvalidOption``."""
+    """Return ``name`` if it is a valid name for a wait or an event.
+
+    Raises ``InvalidOption`` otherwise.
+    """
     return check_key("name", name, cap=MAX_WAIT_NAME_CHARS)
 
 
@@ -80,7 +93,10 @@ def validate_instant(option: str, value: object) -> datetime:
 
 
 def as_name(option: str, value: object, *, hint: str) -> str | None:
-    """Return a text, number or UUID as a text, and keep ``None``. Raises ``InvalidOption``."""
+    """Convert a string, an integer or a UUID to a string.
+
+    ``None`` is returned unchanged. Raises ``InvalidOption`` for any other value.
+    """
     if value is None:
         return None
     if isinstance(value, bool) or not isinstance(value, str | int | UUID):
@@ -88,37 +104,42 @@ def as_name(option: str, value: object, *, hint: str) -> str | None:
     return str(value)
 
 
-def _validate_name(what: str, name: object, *, cap: int, example: str) -> str:
-    text = trim(name) if isinstance(name, str) else ""
-    if len(text) <= cap and _NAME.fullmatch(text):
-        return text
-    raise InvalidOption(what, name, f"must be at most {cap} {_LETTERS}, such as {example!r}")
+def _validate_name(option: str, name: object, *, max_chars: int, example: str) -> str:
+    trimmed = trim(name) if isinstance(name, str) else ""
+    if len(trimmed) <= max_chars and _VALID_NAME_PATTERN.fullmatch(trimmed):
+        return trimmed
+    raise InvalidOption(
+        option, name, f"must be at most {max_chars} {_VALID_CHARACTERS_HINT}, such as {example!r}"
+    )
 
 
 def is_found(module: str) -> bool:
-    """Return whether Backwave imports ``module`` at startup, as an app's ``jobs`` or ``tasks``."""
+    """Return whether Backwave imports ``module`` at startup.
+
+    It does so for the ``jobs`` and ``tasks`` modules of each app.
+    """
     app = apps.get_containing_app_config(module)
     if app is None:
         return False
     return module.removeprefix(f"{app.name}.").partition(".")[0] in JOB_MODULES
 
 
-def derive_wire_name(body: Callable[..., Any]) -> str:
+def derive_wire_name(function: Callable[..., Any]) -> str:
     """Return "app_label.name" for a job function that was declared without a name.
 
     The app is the installed one that holds the job function's module. Raises ``InvalidDeclaration``
     when there is none, and ``AppRegistryNotReady`` while Django is still loading apps.
     """
-    name = body.__name__
-    if "." in body.__qualname__ or not name.isidentifier():
+    name = function.__name__
+    if "." in function.__qualname__ or not name.isidentifier():
         raise InvalidDeclaration(
-            f"{body.__module__}.{body.__qualname__} is not at the top level of its module: "
+            f"{function.__module__}.{function.__qualname__} is not at the top level of its module: "
             f'give it a wire name, @backwave.job("app.{name.strip("<>")}")'
         )
-    app = apps.get_containing_app_config(body.__module__)
+    app = apps.get_containing_app_config(function.__module__)
     if app is None:
         raise InvalidDeclaration(
-            f"{body.__module__}.{name} is not in an installed app: "
+            f"{function.__module__}.{name} is not in an installed app: "
             f'give it a wire name, @backwave.job("app.{name}"), or add its app to INSTALLED_APPS'
         )
     return check_wire_name(f"{app.label}.{name}")
@@ -128,24 +149,24 @@ def derive_wire_name(body: Callable[..., Any]) -> str:
 DECLARATION: Final = "backwave_declaration"
 
 
-def is_task(thing: object) -> TypeIs[Task[..., Any]]:
+def is_task(value: object) -> TypeIs[Task[..., Any]]:
     """Return whether this is a Django task, built in or from the backport."""
-    return inspect.isfunction(getattr(thing, "func", None)) and hasattr(thing, "get_backend")
+    return inspect.isfunction(getattr(value, "func", None)) and hasattr(value, "get_backend")
 
 
 def task_names(task: Task[..., Any]) -> tuple[str, ...]:
-    """Return a task's wire name (by default its dotted path), followed by its aliases."""
-    declared = getattr(task.func, DECLARATION, None)
-    aliases = () if declared is None else declared.aliases
-    given = None if declared is None else declared.wire_name
-    return (check_wire_name(task.module_path) if given is None else given, *aliases)
+    """Return a task's job name (by default its dotted path), followed by its aliases."""
+    declaration = getattr(task.func, DECLARATION, None)
+    aliases = () if declaration is None else declaration.aliases
+    declared_name = None if declaration is None else declaration.wire_name
+    return (check_wire_name(task.module_path) if declared_name is None else declared_name, *aliases)
 
 
-def check_member(kind: type[Word], value: object, option: str) -> Word:
-    """Return the member of the enum ``kind`` with this value. Raises ``InvalidOption``."""
-    if isinstance(value, str) and value in set(kind):
-        return kind(value)
-    choices = ", ".join(repr(member.value) for member in kind)
+def check_member(enum_class: type[Word], value: object, option: str) -> Word:
+    """Return the member of the enum ``enum_class`` with this value. Raises ``InvalidOption``."""
+    if isinstance(value, str) and value in set(enum_class):
+        return enum_class(value)
+    choices = ", ".join(repr(member.value) for member in enum_class)
     raise InvalidOption(option, value, f"must be one of {choices}")
 
 
@@ -162,15 +183,21 @@ def check_attempts(value: object) -> int:
 
 
 def check_exceptions(option: str, value: object) -> tuple[type[BaseException], ...]:
-    """Return one exception class, or a sequence of them, as a tuple. Raises ``InvalidOption``."""
-    listed = value if isinstance(value, tuple | list) else (value,)
-    if all(isinstance(each, type) and issubclass(each, BaseException) for each in listed):
-        return tuple(listed)
+    """Return one exception class, or a sequence of them, as a tuple.
+
+    Raises ``InvalidOption`` for any other value.
+    """
+    classes = value if isinstance(value, tuple | list) else (value,)
+    if all(isinstance(cls, type) and issubclass(cls, BaseException) for cls in classes):
+        return tuple(classes)
     raise InvalidOption(option, value, "must be a tuple of exception classes, such as (OSError,)")
 
 
 def actor_of(actor: object, reason: object) -> Actor:
-    """Return an ``Actor`` for the operator log. Raises ``InvalidOption`` for invalid texts."""
+    """Return an ``Actor`` for the audit log.
+
+    Raises ``InvalidOption`` if the name or the reason is invalid.
+    """
     if not (isinstance(actor, str) and 1 <= len(actor) <= MAX_ACTOR_CHARS and is_storable(actor)):
         raise InvalidOption("actor", actor, f"must be a name of 1 to {MAX_ACTOR_CHARS} characters")
     if not (isinstance(reason, str) and is_storable(reason)):

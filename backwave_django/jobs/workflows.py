@@ -1,4 +1,7 @@
-"""``workflow``, ``chain`` and ``parallel``: graphs of jobs that are inserted atomically."""
+"""``workflow``, ``chain`` and ``parallel``.
+
+They build graphs of jobs that are inserted atomically.
+"""
 
 from __future__ import annotations
 
@@ -60,30 +63,33 @@ class Callee(Protocol[P, R_co]):
         """Return this job with its arguments, to enqueue later."""
 
 
-class _ThreadValues:
+class _SyncThreadCarryValues:
     """The ``CARRY`` values and tenant of the sync thread when ``async with workflow()`` began.
 
     Steps are added on the event loop, which does not see the thread's values, such as the tenant.
     """
 
     def __init__(
-        self, on_loop: Mapping[str, TagValue], read: Callable[[], Mapping[str, TagValue]]
+        self, loop_values: Mapping[str, TagValue], read: Callable[[], Mapping[str, TagValue]]
     ) -> None:
-        self._on_loop, self._values, self._tenant = on_loop, read(), carrier.tenant()
+        self._loop_values, self._values, self._tenant = loop_values, read(), carrier.tenant()
 
     def put_into(self, jobs: Iterable[NewJob]) -> list[NewJob]:
-        """Add the thread's ``CARRY`` tags to ``jobs``, except tags that the block has changed."""
+        """Return ``jobs`` with the sync thread's ``CARRY`` tags added.
+
+        Tags that the ``async with`` block has changed keep their values.
+        """
         if carrier.tenant() != self._tenant:
             raise UsageError(
                 "the tenant changed inside `async with backwave.workflow(...)`: use a plain `with` "
                 "in synchronous code"
             )
-        return [replace(job, tags=self._tags(json.loads(job.tags))) for job in jobs]
+        return [replace(job, tags=self._merge_tags(json.loads(job.tags))) for job in jobs]
 
-    def _tags(self, own: dict[str, TagValue]) -> str:
-        names = {**self._on_loop, **self._values}
-        same = {name for name in names if own.get(name) == self._on_loop.get(name)}
-        kept = {name: value for name, value in own.items() if name not in same}
+    def _merge_tags(self, job_tags: dict[str, TagValue]) -> str:
+        names = {**self._loop_values, **self._values}
+        unchanged = {name for name in names if job_tags.get(name) == self._loop_values.get(name)}
+        kept = {name: value for name, value in job_tags.items() if name not in unchanged}
         return encode_tags({**self._values, **kept})
 
 
@@ -107,7 +113,7 @@ class Workflow:
         self._handles: list[JobHandle] = []
         self._named: dict[str, JobHandle] = {}
         self._open: bool | None = None
-        self._thread: _ThreadValues | None = None
+        self._thread_values: _SyncThreadCarryValues | None = None
 
     def __repr__(self) -> str:
         return f"<workflow {self.name!r} {self.id}>"
@@ -121,21 +127,26 @@ class Workflow:
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._open = False
         if kind is None and self._jobs:
-            if self._thread is not None:
-                self._jobs = self._thread.put_into(self._jobs)
+            if self._thread_values is not None:
+                self._jobs = self._thread_values.put_into(self._jobs)
             self._insert()
 
     async def __aenter__(self) -> Self:
         if carrier.read is not None:
-            self._thread = await sync_to_async(_ThreadValues)(carrier.read(), carrier.read)
+            self._thread_values = await sync_to_async(_SyncThreadCarryValues)(
+                carrier.read(), carrier.read
+            )
         return self.__enter__()
 
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        await sync_to_async(self.__exit__)(kind)
+    async def __aexit__(self, error_type: type[BaseException] | None, *_: object) -> None:
+        await sync_to_async(self.__exit__)(error_type)
 
     @property
     def handle(self) -> WorkflowHandle:
-        """The handle that reads, cancels and retries the workflow after it was enqueued."""
+        """The workflow's handle.
+
+        Use it to read, cancel or retry the workflow after it was enqueued.
+        """
         return WorkflowHandle(self.id)
 
     @property
@@ -178,10 +189,10 @@ class Workflow:
         step = as_job(step)
         if not callable(getattr(step, "s", None)):
             raise InvalidOption("step", step, _STEP_HINT)
-        given = "after" in kwargs
+        has_after = "after" in kwargs
         after = kwargs.pop("after", ())
         call = step.s(*args, **kwargs)
-        if given and call.caller.takes("after"):
+        if has_after and call.caller.takes("after"):
             raise InvalidOption(
                 "after", after, f"{call} has a parameter with this name; {_STEP_HINT}"
             )
@@ -215,18 +226,18 @@ class Workflow:
     def _insert(self) -> None:
         intake = ports.get_ports().intake
         steps = {name: handle.id for name, handle in self._named.items()}
-        new = NewWorkflow(id=self.id, name=self.name, steps=steps)
+        new_workflow = NewWorkflow(id=self.id, name=self.name, steps=steps)
         warn_of_other_transactions("a workflow")
         try:
-            start = carrier.guarded(partial(intake.start_workflow, new))
-            answers = telemetry.send(self._jobs, start)
+            insert = carrier.guarded(partial(intake.start_workflow, new_workflow))
+            results = telemetry.send(self._jobs, insert)
         except SynchronousOnlyOperation:
             raise SynchronousOnlyOperation(
                 f"inserting {self!r} from async code would block the event loop; use "
                 "`async with backwave.workflow(...)`, or await the aenqueue of a chain"
             ) from None
-        for handle, answer in zip(self._handles, answers, strict=True):
-            set_enqueued(handle, answer)
+        for handle, enqueued in zip(self._handles, results, strict=True):
+            set_enqueued(handle, enqueued)
 
 
 def workflow(name: str) -> Workflow:
@@ -253,55 +264,62 @@ class Graph:
     'sums'
     """
 
-    def __init__(self, parts: tuple[Part, ...], *, side_by_side: bool) -> None:
+    def __init__(self, parts: tuple[Part, ...], *, is_parallel: bool) -> None:
         self._parts = parts
-        self._side_by_side = side_by_side
+        self._side_by_side = is_parallel
 
     def __repr__(self) -> str:
-        written: list[str] = []
-        left: list[Part | str] = [self]
-        while left:
-            part = left.pop()
+        fragments: list[str] = []
+        pending: list[Part | str] = [self]
+        while pending:
+            part = pending.pop()
             if isinstance(part, Graph):
-                written.append("parallel(" if part._side_by_side else "chain(")  # noqa: SLF001 - the same class
-                separated = [each for inner in part._parts for each in (", ", inner)][1:]  # noqa: SLF001 - the same class
-                left.extend((")", *reversed(separated)))
+                fragments.append("parallel(" if part._side_by_side else "chain(")  # noqa: SLF001 - the same class
+                separated = [item for inner in part._parts for item in (", ", inner)][1:]  # noqa: SLF001 - the same class
+                pending.extend((")", *reversed(separated)))
             else:
-                written.append(part if isinstance(part, str) else repr(part))
-        return "".join(written)
+                fragments.append(part if isinstance(part, str) else repr(part))
+        return "".join(fragments)
 
     def then(self, *parts: Part) -> Graph:
         """Return a graph that runs this one, and then each of ``parts`` in order."""
-        return Graph((self, *_validate_part(parts)), side_by_side=False)
+        return Graph((self, *_flatten_and_validate_parts(parts)), is_parallel=False)
 
     def place(self, flow: Workflow, after: tuple[JobHandle, ...] = ()) -> tuple[JobHandle, ...]:
-        """Add the calls to ``flow``, and return the handles that the next step waits for."""
+        """Add the graph's calls to ``flow``.
+
+        Returns the handles that the next step must wait for.
+        """
         # Each ``then`` nests one level deeper, so recursion would end after a few hundred.
-        placing, ends = [self._placing(after)], None
-        while placing:
+        walkers, last_jobs = [self._placing(after)], None
+        while walkers:
             try:
-                part, parents = placing[-1].send(ends)  # type: ignore[arg-type]  # None starts it
-            except StopIteration as done:
-                placing.pop()
-                ends = after = done.value
+                part, parents = walkers[-1].send(last_jobs)  # type: ignore[arg-type]  # None starts it
+            except StopIteration as stop:
+                walkers.pop()
+                last_jobs = after = stop.value
                 continue
             if isinstance(part, Graph):
-                placing.append(part._placing(parents))  # noqa: SLF001 - the same class
-                ends = None
+                walkers.append(part._placing(parents))  # noqa: SLF001 - the same class
+                last_jobs = None
             else:
-                ends = (flow.add(part, after=parents),)
+                last_jobs = (flow.add(part, after=parents),)
         return after
 
     def _placing(self, after: Handles) -> Generator[tuple[Part, Handles], Handles, Handles]:
-        """Yield (part, parents), receive the part's last jobs, return the graph's last jobs."""
+        """Yield each part of this graph with the jobs that it must wait for.
+
+        The caller sends back the last jobs of that part. The generator returns the last jobs of the
+        whole graph.
+        """
         if not self._side_by_side:
             for part in self._parts:
                 after = yield part, after
             return after
-        ends: list[JobHandle] = []
+        last_jobs: list[JobHandle] = []
         for part in self._parts:
-            ends.extend((yield part, after))
-        return tuple(dict.fromkeys(ends)) or after
+            last_jobs.extend((yield part, after))
+        return tuple(dict.fromkeys(last_jobs)) or after
 
     def enqueue(self, *, name: str | None = None) -> WorkflowHandle:
         """Enqueue all calls as one workflow, in the current transaction, and return its handle.
@@ -318,24 +336,27 @@ class Graph:
         return await sync_to_async(self.enqueue)(name=name)
 
     def _name(self) -> str:
-        """Return a default workflow name: the first call's wire name, and how many follow."""
+        """Return the default workflow name.
+
+        It consists of the first call's job name and the number of other calls.
+        """
         first, *others = self.calls() or (None,)
         if first is None:
             return "nothing"
-        more = f" + {len(others)}" if others else ""
-        return first.wire_name[: MAX_WORKFLOW_CHARS - len(more)] + more
+        suffix = f" + {len(others)}" if others else ""
+        return first.wire_name[: MAX_WORKFLOW_CHARS - len(suffix)] + suffix
 
     def calls(self) -> tuple[Signature, ...]:
         """Return every call, in the order in which they are inserted."""
-        found: list[Signature] = []
-        left: list[Part] = [self]
-        while left:
-            part = left.pop()
+        signatures: list[Signature] = []
+        pending: list[Part] = [self]
+        while pending:
+            part = pending.pop()
             if isinstance(part, Graph):
-                left.extend(reversed(part._parts))  # noqa: SLF001 - the same class
+                pending.extend(reversed(part._parts))  # noqa: SLF001 - the same class
             else:
-                found.append(part)
-        return tuple(found)
+                signatures.append(part)
+        return tuple(signatures)
 
 
 def chain(*parts: Part | Iterable[Part]) -> Graph:
@@ -348,7 +369,7 @@ def chain(*parts: Part | Iterable[Part]) -> Graph:
     >>> harness.run_until_idle(), flow.refresh().status
     (1, <WorkflowStatus.FAILED: 'failed'>)
     """
-    return Graph(_validate_part(parts), side_by_side=False)
+    return Graph(_flatten_and_validate_parts(parts), is_parallel=False)
 
 
 def parallel(*parts: Part | Iterable[Part]) -> Graph:
@@ -360,16 +381,16 @@ def parallel(*parts: Part | Iterable[Part]) -> Graph:
     >>> harness.run_until_idle()
     4
     """
-    return Graph(_validate_part(parts), side_by_side=True)
+    return Graph(_flatten_and_validate_parts(parts), is_parallel=True)
 
 
-def _validate_part(parts: Iterable[Any]) -> tuple[Part, ...]:
-    found: list[Part] = []
+def _flatten_and_validate_parts(parts: Iterable[Any]) -> tuple[Part, ...]:
+    flattened: list[Part] = []
     for part in parts:
         if isinstance(part, Signature | Graph):
-            found.append(part)
+            flattened.append(part)
         elif isinstance(part, Iterable) and not isinstance(part, str | bytes):
-            found.extend(_validate_part(part))
+            flattened.extend(_flatten_and_validate_parts(part))
         else:
             raise InvalidOption("part", part, _PART_HINT)
-    return tuple(found)
+    return tuple(flattened)

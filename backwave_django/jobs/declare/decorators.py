@@ -35,7 +35,7 @@ def job(body: type[Runnable[P, R]], /) -> JobType[P, R]: ...
 def job(body: Callable[P, R], /) -> JobType[P, R]: ...
 @overload
 def job(wire_name: str | None = None, /, **options: Unpack[JobOptions]) -> JobDecorator: ...
-def job(subject: Any = None, /, **options: Any) -> Any:
+def job(name_or_body: Any = None, /, **options: Any) -> Any:
     """Declare a job type: a function, an async function, or a class with a ``run`` method.
 
     Use it as ``@job``, or with a name and options. Without a name, the job type is called
@@ -57,9 +57,9 @@ def job(subject: Any = None, /, **options: Any) -> Any:
     * ``aliases`` are earlier names of the job type, under which jobs may still be waiting.
     * ``tags`` are added to each job.
     * ``about`` is a function of the arguments. It returns the row that the job is about, such as
-      ``Order(pk=order_id)``, or a text. You can then find the job by that row or text.
-    * ``unique`` is the unique key of each job: a text, or a function of the arguments that returns
-      one or ``None``. With ``if_duplicate="wait"``, the jobs of one key run in order.
+      ``Order(pk=order_id)``, or a string. You can then find the job by that row or string.
+    * ``unique`` is the unique key of each job: a string, or a function of the arguments that
+      returns one or ``None``. With ``if_duplicate="wait"``, the jobs of one key run in order.
     * ``debounce`` turns a burst of enqueues under one key into one job with the last arguments. The
       job is due this long after the last enqueue, and at most ``max_wait`` after the first.
     * ``secret`` names the parameters whose arguments are stored encrypted, with ``SECRET_KEYS``.
@@ -82,15 +82,15 @@ def job(subject: Any = None, /, **options: Any) -> Any:
     >>> greet.enqueue("Ada").wait(5).output
     'Hello, Ada'
     """
-    if subject is None or isinstance(subject, str):
-        declaration = build_declaration(subject, **options)
-        return lambda body: _declare(body, declaration)
+    if name_or_body is None or isinstance(name_or_body, str):
+        declaration = build_declaration(name_or_body, **options)
+        return lambda body: _register_job_type(body, declaration)
     if options:
         raise InvalidDeclaration("options need the form @backwave.job(name, option=...)")
-    return _declare(subject, Declaration())
+    return _register_job_type(name_or_body, Declaration())
 
 
-def _declare(body: Any, declaration: Declaration) -> JobType[Any, Any]:
-    declared: JobType[Any, Any] = JobType(body, declaration)
-    registry.add(declared)
-    return declared
+def _register_job_type(body: Any, declaration: Declaration) -> JobType[Any, Any]:
+    job_type: JobType[Any, Any] = JobType(body, declaration)
+    registry.add(job_type)
+    return job_type

@@ -13,7 +13,10 @@ logger = SafeLogger("backwave")
 
 
 def import_job_modules(*, besides: AppConfig) -> None:
-    """Import the job modules of each app except the app ``besides``. Import errors propagate."""
+    """Import the job modules of every installed app.
+
+    The app ``besides`` is skipped. Import errors propagate.
+    """
     for app in apps.get_app_configs():
         if app is not besides:
             _import_jobs(app)
@@ -31,5 +34,5 @@ def _import_jobs(app: AppConfig) -> None:
                     raise
                 # Many packages have tasks for another queue, which the project does not use.
                 if error.name != "celery":
-                    text = "skipped %s.tasks, because it imports %s, which is not installed"
-                    logger.warning(text, app.name, error.name)
+                    message = "skipped %s.tasks, because it imports %s, which is not installed"
+                    logger.warning(message, app.name, error.name)

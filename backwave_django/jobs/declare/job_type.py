@@ -1,4 +1,4 @@
-"""``JobType``: the object that ``@job`` returns and registers under a wire name."""
+"""``JobType``: the object that ``@job`` returns and registers under a job name."""
 
 from __future__ import annotations
 
@@ -70,13 +70,16 @@ class Listener(Protocol):
     """
 
     def began(self, ctx: JobContext, *, at: datetime) -> None:
-        """Receive the news that an attempt starts, just before the job function runs."""
+        """Handle the start of an attempt, just before the job function runs."""
 
     def succeeded(self, ctx: JobContext, value: object, *, at: datetime) -> None:
         """Receive the ``value`` that the job function has returned."""
 
     def failed(self, ctx: JobContext, failure: Failure, *, at: datetime) -> None:
-        """Receive a failure that will not be retried. The exception is still being handled."""
+        """Handle a failure that will not be retried.
+
+        This is called while the exception is still being handled.
+        """
 
 
 class TimeoutMode(StrEnum):
@@ -145,7 +148,7 @@ class JobType(Generic[P, R]):
         first: First | None = None,
     ) -> None:
         self._function = JobFunction(code, first=first)
-        _check(declaration, self._function)
+        _validate_declaration(declaration, self._function)
         #: The options of the decorator, without those of the settings.
         self.in_code: Final = declaration
         self.apply_settings(declaration, {})
@@ -165,7 +168,7 @@ class JobType(Generic[P, R]):
         self.label: Final = self._function.label
         self.module: Final = code.__module__
         self.is_async: Final = self._function.is_async
-        self._plain: Final[BoundOptions[P, R]] = BoundOptions(self)
+        self._without_options: Final[BoundOptions[P, R]] = BoundOptions(self)
         # For a job class, ``__wrapped__`` must be its ``run`` method. Otherwise, tools that ask for
         # the signature would find the constructor's.
         functools.update_wrapper(self, self._function.called, updated=())
@@ -173,7 +176,10 @@ class JobType(Generic[P, R]):
         self.__doc__ = code.__doc__
 
     def apply_settings(self, declaration: Declaration, set_by: Mapping[str, str]) -> None:
-        """Adopt these options. ``set_by`` maps an option to the ``JOB_OPTIONS`` key that set it."""
+        """Replace the job type's options with those in ``declaration``.
+
+        ``set_by`` maps each overridden option to the ``JOB_OPTIONS`` key that set it.
+        """
         self._declared = declaration
         self.set_by = set_by
         self.queue = declaration.queue
@@ -188,7 +194,10 @@ class JobType(Generic[P, R]):
         self.memory_limit = declaration.memory_limit
 
     def option(self, name: str) -> object:
-        """Return the current value of an option of ``job``, from the code or the settings."""
+        """Return the current value of an option of ``job``.
+
+        The value comes from the code, unless the settings override it.
+        """
         return getattr(self._declared, name)
 
     def __repr__(self) -> str:
@@ -204,11 +213,11 @@ class JobType(Generic[P, R]):
         if self.job_class is not None and services.makes_instances():
             return cast("R", self.job_class(*args, **kwargs))
         if self.is_async:
-            return cast("R", self._acall(args, kwargs))
+            return cast("R", self._acall_directly(args, kwargs))
         with local_attempt(self._wire_name or self.label, queue=self.queue) as ctx:
             return cast("R", self._function.call(args, kwargs, ctx))
 
-    async def _acall(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
+    async def _acall_directly(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
         with local_attempt(self._wire_name or self.label, queue=self.queue) as ctx:
             return await self._function.acall(args, kwargs, ctx)
 
@@ -221,7 +230,10 @@ class JobType(Generic[P, R]):
 
     @property
     def is_named(self) -> bool:
-        """Whether the wire name is known yet. A default name needs the apps to be loaded."""
+        """Whether the job name is known yet.
+
+        A default name can only be derived once the apps are loaded.
+        """
         return self._wire_name is not None
 
     @property
@@ -236,22 +248,29 @@ class JobType(Generic[P, R]):
         return self._wire_name
 
     def retries(self, kind: type[BaseException]) -> bool:
-        """Return whether an attempt that raised an exception of this class may be tried again."""
+        """Return whether an exception of this class allows a retry."""
         retry_on = self._declared.retry_on
         return not issubclass(kind, self._declared.give_up_on) and (
             retry_on is None or issubclass(kind, retry_on)
         )
 
     def names_group(self, kind: type[BaseException]) -> bool:
-        """Return whether ``retry_on`` or ``give_up_on`` lists a matching exception group class."""
-        named = (*(self._declared.retry_on or ()), *self._declared.give_up_on)
+        """Return whether the retry options list a matching exception group class.
+
+        These options are ``retry_on`` and ``give_up_on``.
+        """
+        listed_classes = (*(self._declared.retry_on or ()), *self._declared.give_up_on)
         return any(
-            issubclass(each, BaseExceptionGroup) and issubclass(kind, each) for each in named
+            issubclass(listed, BaseExceptionGroup) and issubclass(kind, listed)
+            for listed in listed_classes
         )
 
     @property
     def about(self) -> AboutFunction | None:
-        """The option ``about``: a function that returns the row or text that a job is about."""
+        """The ``about`` option.
+
+        It is a function that returns the row or string that a job is about.
+        """
         return self._declared.about
 
     @property
@@ -259,7 +278,7 @@ class JobType(Generic[P, R]):
         """The parameters of the job function."""
         return self._function.parameters
 
-    def options(self, **given: Unpack[OptionValues]) -> BoundOptions[P, R]:
+    def options(self, **options: Unpack[OptionValues]) -> BoundOptions[P, R]:
         """Return this job type with options for the jobs you enqueue. Raises ``InvalidOption``.
 
         * ``delay`` (a duration) or ``due_at`` (an aware ``datetime``): when the job is due
@@ -269,38 +288,44 @@ class JobType(Generic[P, R]):
           ``max_attempts`` does not change the retry delays.
         * ``unique``: a key that only one waiting or running job can have. ``if_duplicate`` says
           what happens if an ended job had it. With ``"wait"``, jobs of one key run in order.
-        * ``about``: the row that the job is about, such as an order, or a text
+        * ``about``: the row that the job is about, such as an order, or a string
         * ``after``: jobs that must end first. With ``after_mode="on_any"`` they may also fail.
         """
-        return BoundOptions(self, NO_OPTIONS.with_(given, self.unique))
+        return BoundOptions(self, NO_OPTIONS.with_(options, self.unique))
 
     def s(self, *args: P.args, **kwargs: P.kwargs) -> Signature[R]:
-        """Return this job with its arguments, to enqueue later, in a workflow or by a schedule."""
-        return self._plain.s(*args, **kwargs)
+        """Return a signature: this job type with these arguments.
+
+        You can enqueue it later, add it to a workflow, or pass it to a schedule.
+        """
+        return self._without_options.s(*args, **kwargs)
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
         """Enqueue one job with these arguments. See ``BoundOptions.enqueue``."""
-        return self._plain.enqueue(*args, **kwargs)
+        return self._without_options.enqueue(*args, **kwargs)
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
         """``enqueue`` for async code."""
-        return await self._plain.aenqueue(*args, **kwargs)
+        return await self._without_options.aenqueue(*args, **kwargs)
 
     def enqueue_many(
         self, calls: Iterable[tuple[Any, ...] | list[Any] | Mapping[str, Any]]
     ) -> list[JobHandle[R]]:
         """Enqueue many jobs together. See ``BoundOptions.enqueue_many``."""
-        return self._plain.enqueue_many(calls)
+        return self._without_options.enqueue_many(calls)
 
     async def aenqueue_many(
         self, calls: Iterable[tuple[Any, ...] | list[Any] | Mapping[str, Any]]
     ) -> list[JobHandle[R]]:
         """``enqueue_many`` for async code."""
-        return await self._plain.aenqueue_many(calls)
+        return await self._without_options.aenqueue_many(calls)
 
     def on_commit(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
-        """Enqueue one job after the transaction's commit. See ``BoundOptions.on_commit``."""
-        return self._plain.on_commit(*args, **kwargs)
+        """Enqueue one job after the transaction commits.
+
+        See ``BoundOptions.on_commit``.
+        """
+        return self._without_options.on_commit(*args, **kwargs)
 
     def upcast(self, *, from_version: int) -> Callable[[Upcaster], Upcaster]:
         """Declare a function that converts arguments of an older version to the next version.
@@ -308,7 +333,7 @@ class JobType(Generic[P, R]):
         The function gets a dictionary of arguments by name and returns the new one. The job type's
         ``version`` rises to at least ``from_version + 1``.
         """
-        return self._upcaster_into(self._upcasters, from_version)
+        return self._build_upcaster_decorator(self._upcasters, from_version)
 
     def upcast_position(
         self, *, from_version: int
@@ -318,35 +343,37 @@ class JobType(Generic[P, R]):
         The decorated function gets the position and returns the new one. Without such a function,
         the job gets the positions of older versions unchanged.
         """
-        return self._upcaster_into(self._position_upcasters, from_version)
+        return self._build_upcaster_decorator(self._position_upcasters, from_version)
 
     def position_from(self, position: Any, version: int) -> Any:
-        """Convert a checkpoint's ``position`` from ``version`` to the job type's version."""
-        for step in range(version, self.version):
-            upcaster = self._position_upcasters.get(step)
+        """Upcast a checkpoint's ``position`` from ``version`` to the current version."""
+        for from_version in range(version, self.version):
+            upcaster = self._position_upcasters.get(from_version)
             position = position if upcaster is None else upcaster(position)
         return position
 
-    def _upcaster_into(self, upcasters: dict[int, F], from_version: int) -> Callable[[F], F]:
+    def _build_upcaster_decorator(
+        self, upcasters: dict[int, F], from_version: int
+    ) -> Callable[[F], F]:
         if type(from_version) is not int or from_version < 1:
             raise InvalidDeclaration(
                 f"{self.label}: from_version={from_version!r}: must be a whole number, 1 or more"
             )
         if from_version in upcasters:
             raise InvalidDeclaration(f"{self.label}: two upcasters from version {from_version}")
-        declared = self._declared.version
-        if declared is not None and from_version >= declared:
+        declared_version = self._declared.version
+        if declared_version is not None and from_version >= declared_version:
             raise InvalidDeclaration(
                 f"{self.label}: an upcaster from version {from_version} makes version "
-                f"{from_version + 1}, but version={declared} is declared; raise it"
+                f"{from_version + 1}, but version={declared_version} is declared; raise it"
             )
 
-        def declare(upcaster: F) -> F:
+        def register_upcaster(upcaster: F) -> F:
             upcasters[from_version] = upcaster
             self.version = max(self.version, from_version + 1)
             return upcaster
 
-        return declare
+        return register_upcaster
 
     def encode(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
         """Return the arguments of a call as the JSON text that a job stores.
@@ -354,8 +381,8 @@ class JobType(Generic[P, R]):
         Raises ``WrongArguments`` and ``UnserializableValue``.
         """
         parameters = self.parameters
-        is_seen = self._stores_positions or (args and parameters.is_decorated)
-        positional = len(args) if is_seen else None
+        stores_positional_count = self._stores_positions or (args and parameters.is_decorated)
+        positional_count = len(args) if stores_positional_count else None
         try:
             call = parameters.bind(self.wire_name, args, kwargs)
             if args and parameters.is_guess and parameters.is_shifted:
@@ -365,23 +392,29 @@ class JobType(Generic[P, R]):
                 for name in kwargs.keys() - parameters.signature.parameters.keys():
                     advice = habits.advice_for(name, habits.ENQUEUE_OPTIONS)
                     if advice or name in OptionValues.__annotations__:
-                        instead = advice or f"pass {name}="
-                        error.add_note(f"Options go into job.options(...).enqueue(...): {instead}")
+                        suggestion = advice or f"pass {name}="
+                        error.add_note(
+                            f"Options go into job.options(...).enqueue(...): {suggestion}"
+                        )
                 raise
             if self.secret and args:
                 error.add_note("If a decorator changes the call, pass the arguments by name.")
                 raise
-            call, positional = Call(args, dict(kwargs)), UNBOUND
+            call, positional_count = Call(args, dict(kwargs)), UNBOUND
         if self.secret:
-            call = self._encrypt(call)
-        return encode_call(call.args, call.kwargs, names=parameters.ordered, positional=positional)
+            call = self._encrypt_secret_arguments(call)
+        return encode_call(
+            call.args, call.kwargs, names=parameters.ordered, positional=positional_count
+        )
 
-    def _encrypt(self, call: Call) -> Call:
+    def _encrypt_secret_arguments(self, call: Call) -> Call:
         return self.parameters.changed(
             call, self.secret, lambda name, value: encrypt(value, where=f"argument {name!r}")
         )
 
-    def _decrypt(self, args: tuple[object, ...], kwargs: dict[str, object]) -> Call:
+    def _decrypt_secret_arguments(
+        self, args: tuple[object, ...], kwargs: dict[str, object]
+    ) -> Call:
         try:
             return Call(tuple(map(decrypt, args)), {key: decrypt(kwargs[key]) for key in kwargs})
         except NoKey as error:  # Another pump may have the key.
@@ -397,34 +430,36 @@ class JobType(Generic[P, R]):
         Raises ``UndecodablePayload`` for an invalid payload, and ``WrongArguments`` if the upcast
         arguments do not match the job function's signature.
         """
-        args, kwargs, positional = decode_positions(payload)
+        args, kwargs, positional_count = decode_positions(payload)
         if SECRET_TAG in payload:
-            args, kwargs = self._decrypt(args, kwargs)
+            args, kwargs = self._decrypt_secret_arguments(args, kwargs)
         if version < self.version and self._upcasters:
             args, kwargs = self._upcast_arguments(args, kwargs, version)
         parameters = self._function.parameters
-        if positional == UNBOUND and parameters.is_guess:
+        if positional_count == UNBOUND and parameters.is_guess:
             return Call(args, kwargs)
         call = parameters.bind(self.wire_name, args, kwargs)
-        return parameters.by_position(call, positional) if positional > 0 else call
+        return parameters.by_position(call, positional_count) if positional_count > 0 else call
 
     def _upcast_arguments(
         self, args: tuple[object, ...], kwargs: dict[str, object], version: int
     ) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        values: dict[str, Any] = {UNNAMED: list(args), **kwargs} if args else kwargs
-        for step in range(version, self.version):
-            upcaster = self._upcasters.get(step)
+        arguments: dict[str, Any] = {UNNAMED: list(args), **kwargs} if args else kwargs
+        for from_version in range(version, self.version):
+            upcaster = self._upcasters.get(from_version)
             if upcaster is not None:
-                values = self._upcast(upcaster, values, step)
-        return tuple(values.pop(UNNAMED, ())), values
+                arguments = self._run_upcaster(upcaster, arguments, from_version)
+        return tuple(arguments.pop(UNNAMED, ())), arguments
 
-    def _upcast(self, upcaster: Upcaster, values: dict[str, Any], step: int) -> dict[str, Any]:
+    def _run_upcaster(
+        self, upcaster: Upcaster, arguments: dict[str, Any], from_version: int
+    ) -> dict[str, Any]:
         try:
-            return dict(upcaster(values))
+            return dict(upcaster(arguments))
         except Exception as error:
             raise WrongArguments(
                 self.wire_name,
-                f"the upcaster from version {step} raised {type(error).__name__}: {error}",
+                f"the upcaster from version {from_version} raised {type(error).__name__}: {error}",
             ) from error
 
     def invoke(self, call: Call, ctx: JobContext, guard: Guard | None = None) -> object:
@@ -441,7 +476,10 @@ class JobType(Generic[P, R]):
 
 
 def is_reloaded(new: JobType[Any, Any], old: object) -> bool:
-    """Return whether ``new`` is ``old`` declared again, with the same function and wire name."""
+    """Return whether ``new`` is ``old`` declared again by a reloaded module.
+
+    In that case, both have the same function path and job name.
+    """
     return (
         isinstance(old, JobType)
         and new is not old
@@ -449,28 +487,30 @@ def is_reloaded(new: JobType[Any, Any], old: object) -> bool:
     )
 
 
-def _check(declaration: Declaration, body: JobFunction) -> None:
-    if declaration.atomic and body.is_async:
+def _validate_declaration(declaration: Declaration, job_function: JobFunction) -> None:
+    if declaration.atomic and job_function.is_async:
         raise InvalidDeclaration(
-            f"{body.label} is async, so it cannot be atomic: Django's transactions belong "
+            f"{job_function.label} is async, so it cannot be atomic: Django's transactions belong "
             "to a thread; use a plain def, and async_to_sync to call async code"
         )
-    sources = [("share", declaration.share)]
-    sources += [("by", limit.by) for limit in limits_in(declaration.limit)]
+    key_sources = [("share", declaration.share)]
+    key_sources += [("by", limit.by) for limit in limits_in(declaration.limit)]
     for name in declaration.secret:
-        found = body.parameters.signature.parameters.get(name)
-        if found is None or found.kind in {found.VAR_POSITIONAL, found.VAR_KEYWORD}:
+        parameter = job_function.parameters.signature.parameters.get(name)
+        if parameter is None or parameter.kind in {parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD}:
             raise InvalidDeclaration(
-                f"{body.label}: secret={name!r}: must be a named parameter of "
-                f"{body.parameters.shown}"
+                f"{job_function.label}: secret={name!r}: must be a named parameter of "
+                f"{job_function.parameters.shown}"
             )
-    for option, source in sources:
+    for option, source in key_sources:
         if isinstance(source, str) and source in declaration.secret:
             raise InvalidDeclaration(
-                f"{body.label}: {option}={source!r} would store a secret as it is"
+                f"{job_function.label}: {option}={source!r} would store a secret as it is"
             )
         if source is not None:
-            body.parameters.check_source(option, source)
-    key = declaration.unique and declaration.unique.key
-    for function in filter(callable, (key, *(each for _, each in sources), declaration.about)):
-        body.parameters.check_function(function)
+            job_function.parameters.check_source(option, source)
+    unique_key = declaration.unique and declaration.unique.key
+    for callback in filter(
+        callable, (unique_key, *(key_source for _, key_source in key_sources), declaration.about)
+    ):
+        job_function.parameters.check_function(callback)

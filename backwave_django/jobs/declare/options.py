@@ -1,4 +1,7 @@
-"""The options of job types. Each has its type in ``JobOptions``, and its check in ``OPTIONS``."""
+"""The options of job types.
+
+Each option has its type in ``JobOptions``, and its validator in ``OPTIONS``.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,10 @@ Check: TypeAlias = Callable[[Any, str], object]
 
 
 class TaskOptions(TypedDict, total=False):
-    """The options of ``@job_options``: all of ``@backwave.job`` except queue and priority."""
+    """The options of ``@job_options``.
+
+    These are all options of ``@backwave.job`` except ``queue`` and ``priority``.
+    """
 
     retry: Retry | None
     retry_on: Exceptions | None
@@ -81,11 +87,13 @@ class Option(NamedTuple):
     in_claim: bool = False
 
 
-def _optional(check: Callable[[Any], object]) -> Check:
+def _check_unless_none(check: Callable[[Any], object]) -> Check:
     return lambda value, _name: None if value is None else check(value)
 
 
-def _accepting(is_valid: Callable[[Any], bool], hint: str, *, or_none: bool = True) -> Check:
+def _check_from_predicate(
+    is_valid: Callable[[Any], bool], hint: str, *, or_none: bool = True
+) -> Check:
     def check(value: object, name: str) -> object:
         if is_valid(value) or (or_none and value is None):
             return value
@@ -94,12 +102,15 @@ def _accepting(is_valid: Callable[[Any], bool], hint: str, *, or_none: bool = Tr
     return check
 
 
-def _as_given(value: object, _name: str) -> object:
-    """Return ``value`` unchecked, because its check needs other options or the job function."""
+def _accept_unchecked(value: object, _name: str) -> object:
+    """Return ``value`` without validating it.
+
+    It is validated later, because that needs other options or the job function.
+    """
     return value
 
 
-def _aliases(aliases: object, _name: str) -> tuple[str, ...]:
+def _check_aliases(aliases: object, _name: str) -> tuple[str, ...]:
     if isinstance(aliases, list | tuple):
         return tuple(check_wire_name(alias) for alias in aliases)
     raise InvalidOption(
@@ -108,16 +119,21 @@ def _aliases(aliases: object, _name: str) -> tuple[str, ...]:
 
 
 def _secret(names: object, _name: str) -> tuple[str, ...]:
-    listed = (names,) if isinstance(names, str) else names
-    if isinstance(listed, list | tuple | set) and all(isinstance(name, str) for name in listed):
-        return tuple(listed)
+    name_list = (names,) if isinstance(names, str) else names
+    if isinstance(name_list, list | tuple | set) and all(
+        isinstance(name, str) for name in name_list
+    ):
+        return tuple(name_list)
     raise InvalidOption("secret", names, 'must be names of parameters, such as ["token"]')
 
 
-def _imported(value: object, name: str) -> object:
-    """Import a dotted path or a list of paths, as settings cannot import from apps themselves."""
+def _import_dotted_paths(value: object, name: str) -> object:
+    """Import a dotted path, or a list of them.
+
+    Settings use dotted paths because they cannot import from apps themselves.
+    """
     if isinstance(value, list | tuple):
-        return [_imported(each, name) for each in value]
+        return [_import_dotted_paths(path, name) for path in value]
     try:
         return resolve_name(trim(value)) if isinstance(value, str) else value
     except (ImportError, AttributeError, ValueError) as error:
@@ -125,81 +141,95 @@ def _imported(value: object, name: str) -> object:
         raise InvalidOption(name, value, hint) from None
 
 
-def _retry_of_dict(value: object, name: str) -> object:
+def _parse_retry_setting(value: object, name: str) -> object:
     if not isinstance(value, dict):
         return value
-    given = {str(key).lower(): each for key, each in value.items()}
-    valid = [each.attribute for each in settings_of(Retry)]
-    if not given.keys() <= set(valid):
-        raise InvalidOption(name, value, f"must be a dict of {', '.join(valid)}")
-    return Retry(**given)
+    retry_options = {str(key).lower(): item for key, item in value.items()}
+    valid_keys = [item.attribute for item in settings_of(Retry)]
+    if not retry_options.keys() <= set(valid_keys):
+        raise InvalidOption(name, value, f"must be a dict of {', '.join(valid_keys)}")
+    return Retry(**retry_options)
 
 
-_FLAG: Final = _accepting(lambda value: isinstance(value, bool), "True or False", or_none=False)
+_CHECK_BOOLEAN: Final = _check_from_predicate(
+    lambda value: isinstance(value, bool), "True or False", or_none=False
+)
 
-_A_DELAY: Final = "a function(attempt, error); for a number, pass retry=backwave.Retry(initial=...)"
+_RETRY_DELAY_HINT: Final = (
+    "a function(attempt, error); for a number, pass retry=backwave.Retry(initial=...)"
+)
 OPTIONS: Final[Mapping[str, Option]] = {
-    "queue": Option(lambda value, _name: check_queue(value), _as_given),
+    "queue": Option(lambda value, _name: check_queue(value), _accept_unchecked),
     "priority": Option(
         lambda value, _name: check_priority(value), whole(minimum=-100, maximum=100)
     ),
-    "retry": Option(_optional(check_retry), _retry_of_dict, in_claim=True),
-    "retry_on": Option(_optional(lambda value: check_exceptions("retry_on", value)), _imported),
-    "give_up_on": Option(lambda value, name: check_exceptions(name, value), _imported),
-    "retry_delay": Option(_accepting(callable, _A_DELAY)),
-    "timeout": Option(_optional(check_timeout), _as_given, in_claim=True),
-    "timeout_mode": Option(partial(check_member, TimeoutMode), _as_given),
-    "limit": Option(check_limits, _as_given, in_claim=True),
-    "share": Option(_as_given),
-    "aliases": Option(_aliases),
+    "retry": Option(_check_unless_none(check_retry), _parse_retry_setting, in_claim=True),
+    "retry_on": Option(
+        _check_unless_none(lambda value: check_exceptions("retry_on", value)), _import_dotted_paths
+    ),
+    "give_up_on": Option(lambda value, name: check_exceptions(name, value), _import_dotted_paths),
+    "retry_delay": Option(_check_from_predicate(callable, _RETRY_DELAY_HINT)),
+    "timeout": Option(_check_unless_none(check_timeout), _accept_unchecked, in_claim=True),
+    "timeout_mode": Option(partial(check_member, TimeoutMode), _accept_unchecked),
+    "limit": Option(check_limits, _accept_unchecked, in_claim=True),
+    "share": Option(_accept_unchecked),
+    "aliases": Option(_check_aliases),
     "tags": Option(lambda value, _name: validate_tags(value or {})),
     "version": Option(
-        _accepting(
+        _check_from_predicate(
             lambda value: type(value) is int and 1 <= value < 2**31, "a whole number, 1 or more"
         )
     ),
-    "schedulable": Option(_FLAG),
-    "atomic": Option(_FLAG),
-    "at_most_once": Option(_FLAG, flag, in_claim=True),
-    "own_process": Option(_FLAG, flag, in_claim=True),
+    "schedulable": Option(_CHECK_BOOLEAN),
+    "atomic": Option(_CHECK_BOOLEAN),
+    "at_most_once": Option(_CHECK_BOOLEAN, flag, in_claim=True),
+    "own_process": Option(_CHECK_BOOLEAN, flag, in_claim=True),
     "memory_limit": Option(
-        _accepting(
+        _check_from_predicate(
             lambda value: type(value) is int and 1 <= value < 2**63,
             "a number of bytes, such as 512 * 2**20",
         ),
         optional(whole()),
     ),
     "about": Option(
-        _accepting(callable, "a function of the arguments: lambda order_id: Order(pk=order_id)")
+        _check_from_predicate(
+            callable, "a function of the arguments: lambda order_id: Order(pk=order_id)"
+        )
     ),
-    "unique": Option(_as_given),
-    "if_duplicate": Option(_as_given),
-    "debounce": Option(_as_given),
-    "max_wait": Option(_as_given),
+    "unique": Option(_accept_unchecked),
+    "if_duplicate": Option(_accept_unchecked),
+    "debounce": Option(_accept_unchecked),
+    "max_wait": Option(_accept_unchecked),
     "secret": Option(_secret),
 }
 IN_SETTINGS: Final = {name: each.in_settings for name, each in OPTIONS.items() if each.in_settings}
 
 
 def has_claim_option(job_type: JobType[Any, Any]) -> bool:
-    """Return whether ``job_type`` sets an option that a pump must know when it claims a job."""
+    """Return whether ``job_type`` sets an option that a pump needs at claim time."""
     defaults = Declaration()
     names = (name for name, option in OPTIONS.items() if option.in_claim)
     return any(job_type.option(name) != getattr(defaults, name) for name in names)
 
 
 def build_declaration(wire_name: str | None, /, **options: object) -> Declaration:
-    """Validate the options of ``job`` and return a declaration. Raises ``InvalidOption``."""
+    """Validate the options of ``job`` and return them as a ``Declaration``.
+
+    Raises ``InvalidOption``.
+    """
     for name in sorted(options.keys() - OPTIONS.keys()):
         hint = habits.not_an_option(name, OPTIONS, habits.JOB_OPTIONS)
         raise InvalidOptionType(name, options[name], hint)
     values = {name: OPTIONS[name].check(value, name) for name, value in options.items()}
-    named = None if wire_name is None else check_wire_name(wire_name)
-    return Declaration(wire_name=named, **_combine(values))
+    checked_name = None if wire_name is None else check_wire_name(wire_name)
+    return Declaration(wire_name=checked_name, **_combine_dependent_options(values))
 
 
-def _combine(values: dict[str, Any]) -> dict[str, Any]:
-    """Check that the options fit together, and return them as the fields of a ``Declaration``."""
+def _combine_dependent_options(values: dict[str, Any]) -> dict[str, Any]:
+    """Return the options as the fields of a ``Declaration``.
+
+    This also validates the options that depend on each other.
+    """
     if values.get("at_most_once") and values.get("retry_on") is None:
         if values.get("retry") is not None:
             hint = "has no effect with at_most_once: pass retry_on, or remove it"
@@ -208,5 +238,7 @@ def _combine(values: dict[str, Any]) -> dict[str, Any]:
     if values.get("memory_limit") is not None and not values.get("own_process"):
         hint = "needs own_process=True: pass both"
         raise InvalidOption("memory_limit", values["memory_limit"], hint)
-    of_key = {name: values.pop(name, None) for name in ("if_duplicate", "debounce", "max_wait")}
-    return values | {"unique": unique_rule(values.get("unique"), **of_key)}
+    unique_options = {
+        name: values.pop(name, None) for name in ("if_duplicate", "debounce", "max_wait")
+    }
+    return values | {"unique": unique_rule(values.get("unique"), **unique_options)}

@@ -1,4 +1,7 @@
-"""``BACKWAVE["JOB_OPTIONS"]``: options for job types whose code the project cannot change."""
+"""Applies ``BACKWAVE["JOB_OPTIONS"]``.
+
+This setting overrides the options of job types whose code the project cannot change.
+"""
 
 from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
@@ -18,48 +21,53 @@ def matches(pattern: str, names: Iterable[str]) -> bool:
 
 
 class Overrides:
-    """Applies ``JOB_OPTIONS`` to job types. Raises ``ConfigurationError`` for an invalid entry."""
+    """A callable that applies ``JOB_OPTIONS`` to a job type.
+
+    Raises ``ConfigurationError`` for an invalid entry.
+    """
 
     def __init__(self, entries: Mapping[str, Mapping[str, object]]) -> None:
         # The most specific comes last, so that it takes precedence.
-        order = sorted(entries, key=lambda key: ("*" not in key, len(key.replace("*", ""))))
-        self._entries = {key: _read(key, entries[key]) for key in order}
+        patterns = sorted(
+            entries, key=lambda pattern: ("*" not in pattern, len(pattern.replace("*", "")))
+        )
+        self._entries = {pattern: _read(pattern, entries[pattern]) for pattern in patterns}
 
     def __call__(self, job_type: AnyJobType) -> None:
-        """Give a job type the options of all entries that match its wire name or an alias."""
-        given: dict[str, Any] = {}
-        sources: dict[str, str] = {}
-        for key, options in self._entries.items():
-            if matches(key, (job_type.wire_name, *job_type.aliases)):
-                given |= options
-                sources |= dict.fromkeys(options, key)
-        merged = _merge(job_type.in_code, given)
-        if given.get("retry") and merged.at_most_once and not merged.retry_on:
+        """Apply every entry that matches the job type's name or one of its aliases."""
+        overrides: dict[str, Any] = {}
+        pattern_by_option: dict[str, str] = {}
+        for pattern, options in self._entries.items():
+            if matches(pattern, (job_type.wire_name, *job_type.aliases)):
+                overrides |= options
+                pattern_by_option |= dict.fromkeys(options, pattern)
+        merged = _merge_overrides(job_type.in_code, overrides)
+        if overrides.get("retry") and merged.at_most_once and not merged.retry_on:
             raise ConfigurationError(
-                f'BACKWAVE["JOB_OPTIONS"]["{sources["retry"]}"] sets retry, which has no effect: '
-                f"{job_type.wire_name} runs at most once.",
+                f'BACKWAVE["JOB_OPTIONS"]["{pattern_by_option["retry"]}"] sets retry, '
+                f"which has no effect: {job_type.wire_name} runs at most once.",
                 'Set "retry_on" too, or "at_most_once": False.',
             )
-        job_type.apply_settings(merged, sources)
+        job_type.apply_settings(merged, pattern_by_option)
 
 
-def _read(key: str, entry: Mapping[str, object]) -> dict[str, Any]:
+def _read(pattern: str, entry: Mapping[str, object]) -> dict[str, Any]:
     try:
         for option in entry.keys() - IN_SETTINGS.keys():
             raise InvalidOption(option, entry[option], f"use one of {', '.join(IN_SETTINGS)}")  # noqa: TRY301
-        given = {option: IN_SETTINGS[option](value, option) for option, value in entry.items()}
-        checked = build_declaration(None, **given)
+        options = {option: IN_SETTINGS[option](value, option) for option, value in entry.items()}
+        declaration = build_declaration(None, **options)
     except InvalidOption as error:
-        raise ConfigurationError(f'BACKWAVE["JOB_OPTIONS"]["{key}"] has {error}.') from None
-    return {option: getattr(checked, option) for option in given}
+        raise ConfigurationError(f'BACKWAVE["JOB_OPTIONS"]["{pattern}"] has {error}.') from None
+    return {option: getattr(declaration, option) for option in options}
 
 
-def _merge(declared: Declaration, given: Mapping[str, Any]) -> Declaration:
-    merged = replace(declared, **given)
+def _merge_overrides(declared: Declaration, overrides: Mapping[str, Any]) -> Declaration:
+    merged = replace(declared, **overrides)
     if merged.at_most_once and merged.retry_on is None:
         merged = replace(merged, retry_on=())
     if declared.at_most_once and not (
-        merged.at_most_once or merged.retry_on or "retry_on" in given
+        merged.at_most_once or merged.retry_on or "retry_on" in overrides
     ):
         merged = replace(merged, retry_on=None)
     return merged if merged.own_process else replace(merged, memory_limit=None)

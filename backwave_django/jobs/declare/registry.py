@@ -1,4 +1,4 @@
-"""The registry, which finds job types by wire name and lists their declared options."""
+"""The registry, which finds job types by job name and lists their declared options."""
 
 import difflib
 import inspect
@@ -48,7 +48,7 @@ class Prefork(Struct, frozen=True, kw_only=True):
     max_memory: int | None
 
 
-class _Source(Protocol):
+class _CeleryTaskSource(Protocol):
     """The methods of ``celery_broker.source.Tasks``, which supplies Celery's tasks."""
 
     def load(self) -> None: ...
@@ -59,7 +59,7 @@ class _Source(Protocol):
 
 
 class Registry:
-    """Finds job types by wire name or alias. Safe to use from any thread."""
+    """Finds job types by job name or alias. Safe to use from any thread."""
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
@@ -79,24 +79,33 @@ class Registry:
         #: The names of all job types that have had a limit. Jobs of the others need no check.
         self.limited: set[str] = set()
         self._overrides: Callable[[AnyJobType], None] | None = None
-        self.source: _Source | None = None
+        self.source: _CeleryTaskSource | None = None
 
     def load(self) -> None:
-        """Declare Celery's tasks, if Celery is in use. Errors of their imports propagate."""
+        """Register Celery's tasks, if Celery is in use.
+
+        Errors from importing them propagate.
+        """
         if self.source is not None and apps.ready:
             self.source.load()
 
     def running(self, *, is_main: bool, runs_tasks: bool = True) -> AbstractContextManager[Notice]:
-        """Return a context manager that tells Celery when this process starts and stops work."""
+        """Return a context manager to wrap this process's work.
+
+        It tells Celery when the process starts and stops working.
+        """
         if self.source is None:
             return nullcontext(bool)
         return self.source.running(is_main=is_main, runs_tasks=runs_tasks)
 
     def override(self, overrides: Callable[[AnyJobType], None] | None) -> None:
-        """Call ``overrides`` on each job type, now and later. ``None`` restores their options."""
+        """Call ``overrides`` on every job type, including those added later.
+
+        Pass ``None`` to restore the options from the code.
+        """
         with self._lock:
             self._overrides = overrides
-            job_types = [found for _, found in self._iter_by_name()]
+            job_types = [registered for _, registered in self._iter_by_name()]
             for job_type in job_types:
                 if overrides is not None:
                     overrides(job_type)
@@ -104,8 +113,10 @@ class Registry:
                     job_type.apply_settings(job_type.in_code, {})
             for job_type in job_types:
                 if "limit" in job_type.set_by:
-                    self._refuse_other_cap(job_type)
-            self.limited.update(name for name, found in self._by_name.items() if found.limit)
+                    self._reject_conflicting_limits(job_type)
+            self.limited.update(
+                name for name, registered in self._by_name.items() if registered.limit
+            )
 
     def add(self, job_type: AnyJobType) -> None:
         """Register a job type. A reloaded module replaces the job types that it declared.
@@ -116,19 +127,22 @@ class Registry:
         """
         with self._lock:
             if job_type.is_named or apps.apps_ready:
-                self._index(job_type)
+                self._register_by_name(job_type)
             else:
                 self._unnamed.append(job_type)
 
     def add_alias(self, name: str, job_type: AnyJobType) -> None:
-        """Register a job type under one more name, such as a dotted path that leads to it."""
+        """Register a job type under an additional name.
+
+        An example is a dotted path that resolves to it.
+        """
         with self._lock:
             self._by_name = {name: job_type, **self._by_name}
             if job_type.limit:
                 self.limited.add(name)
 
     def find(self, wire_name: str) -> AnyJobType | None:
-        """Return the job type with this wire name or alias, or ``None``.
+        """Return the job type with this job name or alias, or ``None``.
 
         If the name is the dotted path of a task, this imports its module. Errors of that import
         propagate.
@@ -136,152 +150,193 @@ class Registry:
         return self.declared(wire_name) or self.resolve(wire_name)
 
     def resolve(self, wire_name: str) -> AnyJobType | None:
-        """Return the built-in, task or mail job type of this name, or ``None``. May import it."""
-        found = (find(wire_name) for find in self.finders.values() if find is not None)
-        return self.built_in.get(wire_name) or next(filter(None, found), None)
+        """Return the built-in, task or mail job type with this name, or ``None``.
+
+        This may import the job type's module.
+        """
+        candidates = (find(wire_name) for find in self.finders.values() if find is not None)
+        return self.built_in.get(wire_name) or next(filter(None, candidates), None)
 
     def declared(self, wire_name: str) -> AnyJobType | None:
-        """Return the job type that was declared under this wire name or alias, or ``None``."""
+        """Return the job type already registered under this name or alias, or ``None``."""
         if self._unnamed:
-            self._name_all()
+            self._register_unnamed()
         if self.source is not None and wire_name.startswith("celery:"):
             self.load()
         return self._by_name.get(wire_name)
 
     def get(self, wire_name: str) -> AnyJobType:
-        """Like ``find``, but raise ``UnknownJobType``, which suggests similar wire names."""
+        """Return the job type with this name or alias, as ``find`` does.
+
+        If there is none, this raises ``UnknownJobType``, which suggests similar names.
+        """
         if callable(wire_name):
             hint = "must be a text: use job.enqueue(...) on a function with @backwave.job"
             raise InvalidOption("wire_name", wire_name, hint)
-        found = self.find(wire_name)
-        if found is None:
-            near = difflib.get_close_matches(wire_name, self._by_name, n=3)
-            raise UnknownJobType(wire_name, near)
-        return found
+        job_type = self.find(wire_name)
+        if job_type is None:
+            similar_names = difflib.get_close_matches(wire_name, self._by_name, n=3)
+            raise UnknownJobType(wire_name, similar_names)
+        return job_type
 
     def get_schedulable(self, wire_name: str) -> AnyJobType:
-        """Like ``find``, but raise ``UnknownJobType`` unless the job type is ``schedulable``."""
-        found = self.find(wire_name)
-        if found is None or not found.schedulable:
-            others = [each.wire_name for each in self.all() if each.schedulable]
-            raise UnknownJobType(wire_name, others[:3])
-        return found
+        """Return the schedulable job type with this name or alias.
+
+        Raises ``UnknownJobType`` if there is no such job type, or it is not ``schedulable``.
+        """
+        job_type = self.find(wire_name)
+        if job_type is None or not job_type.schedulable:
+            schedulable_names = [other.wire_name for other in self.all() if other.schedulable]
+            raise UnknownJobType(wire_name, schedulable_names[:3])
+        return job_type
 
     def all(self) -> tuple[AnyJobType, ...]:
-        """Return every job type of the project once, sorted by wire name."""
+        """Return every job type of the project once, sorted by job name."""
         self.load()
-        self._name_all()
+        self._register_unnamed()
         with self._lock:
-            once = {job_type.wire_name: job_type for job_type in self._by_name.values()}
-        return tuple(once[name] for name in sorted(once) if name != MAIL_TYPE)
+            by_wire_name = {job_type.wire_name: job_type for job_type in self._by_name.values()}
+        return tuple(by_wire_name[name] for name in sorted(by_wire_name) if name != MAIL_TYPE)
 
     def known(self) -> tuple[tuple[str, int], ...]:
-        """Return each wire name and alias with the newest payload version that can be run."""
+        """Return each job name and alias with its newest supported payload version."""
         return tuple((name, job_type.version) for name, job_type in self._iter_by_name())
 
     def names_of(self, wire_name: str) -> list[str]:
-        """Return the current name and the aliases of the job type that has this name or alias."""
+        """Return the current name and the aliases of a job type.
+
+        ``wire_name`` can be any of them.
+        """
         job_type = self.declared(wire_name)
         return [wire_name] if job_type is None else [job_type.wire_name, *job_type.aliases]
 
     def retry_table(self, default: Retry) -> RetryTable:
-        """Return the retry policy of each wire name and alias, with ``default`` for all others."""
-        own = {name: found.retry for name, found in self._iter_by_name() if found.retry is not None}
-        once = frozenset(name for name, found in self._iter_by_name() if found.at_most_once)
-        return RetryTable(default=default, own=own, at_most_once=once)
+        """Return the retry policy of each job name and alias.
+
+        ``default`` applies to job types without a policy of their own.
+        """
+        policies = {
+            name: job_type.retry
+            for name, job_type in self._iter_by_name()
+            if job_type.retry is not None
+        }
+        at_most_once = frozenset(
+            name for name, job_type in self._iter_by_name() if job_type.at_most_once
+        )
+        return RetryTable(default=default, own=policies, at_most_once=at_most_once)
 
     def timeouts(self) -> Mapping[str, timedelta]:
-        """Return the timeouts of the job types that have one, by wire name and alias."""
+        """Return the timeouts of the job types that have one, by job name and alias."""
         return {
-            name: found.timeout for name, found in self._iter_by_name() if found.timeout is not None
+            name: job_type.timeout
+            for name, job_type in self._iter_by_name()
+            if job_type.timeout is not None
         }
 
     def final_timeouts(self) -> frozenset[str]:
-        """Return the wire names and aliases of the job types that do not retry timeouts."""
+        """Return the names and aliases of the job types that do not retry timeouts."""
         return frozenset(
-            name for name, found in self._iter_by_name() if not found.retries(JobTimedOut)
+            name for name, job_type in self._iter_by_name() if not job_type.retries(JobTimedOut)
         )
 
     def own_process(self) -> frozenset[str]:
-        """Return the wire names and aliases of the job types whose attempts get a process each."""
-        return frozenset(name for name, found in self._iter_by_name() if found.own_process)
+        """Return the names and aliases of the job types with ``own_process``.
+
+        Each of their attempts runs in a separate process.
+        """
+        return frozenset(name for name, job_type in self._iter_by_name() if job_type.own_process)
 
     def on_loop(self) -> frozenset[str]:
-        """Return the wire names and aliases of the job types whose functions are async."""
-        return frozenset(name for name, found in self._iter_by_name() if found.is_async)
+        """Return the job names and aliases of the job types whose functions are async."""
+        return frozenset(name for name, job_type in self._iter_by_name() if job_type.is_async)
 
     def limits(self) -> Mapping[str, Cap]:
         """Return the declared limits by key or pattern."""
-        limits = [limit for _, found in self._iter_by_name() for limit in found.limits]
+        limits = [limit for _, job_type in self._iter_by_name() for limit in job_type.limits]
         return {limit.key: limit.cap for limit in limits if not limit.is_by_job_type}
 
     def limits_by_job_type(self) -> Mapping[str, Cap]:
-        """Return the limits of the deprecated form (a key function), by wire name and alias."""
-        limits = [(name, each) for name, found in self._iter_by_name() for each in found.limits]
-        return {name: each.cap for name, each in limits if each.is_by_job_type}
+        """Return the limits that belong to a job type, by job name and alias.
+
+        These use the deprecated form of ``Limit``, whose key is a function.
+        """
+        limits = [
+            (name, limit) for name, job_type in self._iter_by_name() for limit in job_type.limits
+        ]
+        return {name: limit.cap for name, limit in limits if limit.is_by_job_type}
 
     def queues(self) -> frozenset[str]:
         """Return the default queues of all job types."""
-        return frozenset(found.queue for _, found in self._iter_by_name())
+        return frozenset(job_type.queue for _, job_type in self._iter_by_name())
 
     def _iter_by_name(self) -> Iterator[tuple[str, AnyJobType]]:
         self.load()
-        self._name_all()
+        self._register_unnamed()
         with self._lock:
             return iter(sorted(self._by_name.items()))
 
-    def _name_all(self) -> None:
+    def _register_unnamed(self) -> None:
         if self._unnamed and apps.apps_ready:
             with self._lock:
                 while self._unnamed:
-                    self._index(self._unnamed[0])
+                    self._register_by_name(self._unnamed[0])
                     self._unnamed.pop(0)
 
-    def _index(self, job_type: AnyJobType) -> None:
+    def _register_by_name(self, job_type: AnyJobType) -> None:
         names = (job_type.wire_name, *job_type.aliases)
         for name in names:
-            there = self._by_name.get(name)
-            if there is not None and there.label != job_type.label:
-                raise DuplicateWireName(name, there.label, job_type.label)
-        if (there := self._by_name.get(names[0])) is not None and _is_sibling(job_type, there):
+            existing = self._by_name.get(name)
+            if existing is not None and existing.label != job_type.label:
+                raise DuplicateWireName(name, existing.label, job_type.label)
+        if (existing := self._by_name.get(names[0])) is not None and _is_from_same_factory(
+            job_type, existing
+        ):
             logger.warning("a factory declared %s again: its last function runs all jobs", names[0])
         if self._overrides is not None:
             self._overrides(job_type)
-        self._refuse_other_cap(job_type)
+        self._reject_conflicting_limits(job_type)
         if job_type.limit:
             self.limited.update(names)
         # A new dict, so that lookups need no lock.
         self._by_name = {**self._by_name, **dict.fromkeys(names, job_type)}
 
-    def _refuse_other_cap(self, job_type: AnyJobType) -> None:
-        own = {limit.key: limit for limit in job_type.limits if not limit.is_by_job_type}
-        for other in self._by_name.values() if own else ():
+    def _reject_conflicting_limits(self, job_type: AnyJobType) -> None:
+        limits_by_key = {limit.key: limit for limit in job_type.limits if not limit.is_by_job_type}
+        for other in self._by_name.values() if limits_by_key else ():
             if other is job_type or is_reloaded(job_type, other):
                 continue
-            for theirs in other.limits:
-                limit = own.get(theirs.key, theirs)
-                if theirs.cap != limit.cap and not theirs.is_by_job_type:
+            for other_limit in other.limits:
+                limit = limits_by_key.get(other_limit.key, other_limit)
+                if other_limit.cap != limit.cap and not other_limit.is_by_job_type:
                     raise InvalidDeclaration(
-                        f"limit key {limit.key!r} is declared with {theirs.numbers} by "
+                        f"limit key {limit.key!r} is declared with {other_limit.numbers} by "
                         f"{other.label} and with {limit.numbers} by {job_type.label}: use the same"
                     )
 
 
-def _is_sibling(new: AnyJobType, old: AnyJobType) -> bool:
-    """Return whether a factory made both functions from one ``def``, rather than a reload."""
-    ours, theirs = inspect.unwrap(new), inspect.unwrap(old)
-    return ours is not theirs and getattr(ours, "__code__", 0) is getattr(theirs, "__code__", 1)
+def _is_from_same_factory(new: AnyJobType, old: AnyJobType) -> bool:
+    """Return whether a factory made both job functions from the same ``def``.
+
+    This is false for a function that was declared again by a reloaded module.
+    """
+    new_function, old_function = inspect.unwrap(new), inspect.unwrap(old)
+    return new_function is not old_function and getattr(new_function, "__code__", 0) is getattr(
+        old_function, "__code__", 1
+    )
 
 
 registry: Final = Registry()
 
 
 def declared_limits() -> Declared:
-    """Return the limits and queue windows from code and settings. Operators can override them."""
+    """Return the limits and queue windows from the code and the settings.
+
+    Operators can override them.
+    """
     config = get_config()
-    of_queues = {queue_key(queue): cap for queue, cap in config.limits.items()}
+    queue_limits = {queue_key(queue): spec for queue, spec in config.limits.items()}
     return Declared(
-        Limits({**registry.limits(), **of_queues}), config.windows, registry.limits_by_job_type()
+        Limits({**registry.limits(), **queue_limits}), config.windows, registry.limits_by_job_type()
     )
 
 
@@ -309,21 +364,27 @@ async def aenqueue(wire_name: str, /, *args: Any, **kwargs: Any) -> JobHandle:
 
 
 class CannotRun(Struct, frozen=True):
-    """Why this process cannot run a job. ``reason`` is set if other code might run the job."""
+    """Why this process cannot run a job.
+
+    ``reason`` is set if a process with different code might be able to run it.
+    """
 
     reason: Unroutable | None
     error: UndecodablePayload | UnknownJobType | WrongArguments
 
 
 def route(wire_name: str, payload: str, version: int) -> tuple[AnyJobType, Call] | CannotRun:
-    """Return the job type and the decoded arguments of a stored job, or why it cannot run here."""
+    """Return the job type and the decoded arguments of a stored job.
+
+    Returns ``CannotRun`` if this process cannot run the job.
+    """
     job_type = registry.find(wire_name)
     if job_type is None:
         return CannotRun(Unroutable.UNKNOWN_TYPE, UnknownJobType(wire_name, in_pump=True))
     if version > job_type.version:
-        newer = f"the payload has version {version}, this process knows {job_type.version}"
-        newer += f" of {wire_name!r}"
-        return CannotRun(Unroutable.NEWER_VERSION, UndecodablePayload(newer))
+        message = f"the payload has version {version}, this process knows {job_type.version}"
+        message += f" of {wire_name!r}"
+        return CannotRun(Unroutable.NEWER_VERSION, UndecodablePayload(message))
     try:
         return job_type, job_type.decode(payload, version)
     except UndecodablePayload as error:

@@ -1,4 +1,7 @@
-"""The option ``about``: the row or text that a job is about, by which people can find the job."""
+"""The ``about`` option: the row or string that a job is about.
+
+People can search for the job by that subject.
+"""
 
 from collections.abc import Callable
 from typing import TypeAlias
@@ -12,14 +15,14 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.core.texts import same_word, trim
 from backwave_django.jobs.validators import check_key
 
-#: A row, which needs nothing but its key: ``Order(pk=42)``. Or any other text.
+#: A row, which needs nothing but its key: ``Order(pk=42)``. Or any other string.
 Subject: TypeAlias = "Model | str"
 #: Returns the subject of a job from its arguments, or ``None`` if it has none.
 AboutFunction: TypeAlias = "Callable[..., Subject | None]"
 
 
 def about_text(subject: object) -> str:
-    """Return a model instance as a text such as ``shop.order:42``, and a text unchanged.
+    """Return a model instance as a string such as ``shop.order:42``, and a string unchanged.
 
     Raises ``InvalidOption`` for an instance without a primary key, and for any other type.
     """
@@ -39,12 +42,15 @@ def about_text(subject: object) -> str:
 
 
 def read_about(text: str) -> str:
-    """Normalize typed text for a search by ``about``: ``Shop.Order: 42`` to ``shop.order:42``."""
-    label, _colon, key = map(trim, text.partition(":"))
-    app, _dot, name = label.partition(".")
-    labels = (config.label for config in apps.get_app_configs())
+    """Normalize user input for a search by ``about``.
+
+    For example, ``Shop.Order: 42`` becomes ``shop.order:42``.
+    """
+    label, _colon, primary_key = map(trim, text.partition(":"))
+    app, _dot, model_name = label.partition(".")
+    app_labels = (config.label for config in apps.get_app_configs())
     try:
-        model = apps.get_model(same_word(app, labels) or app, name)
-        return about_text(model(pk=key)) if key else trim(text)
+        model = apps.get_model(same_word(app, app_labels) or app, model_name)
+        return about_text(model(pk=primary_key)) if primary_key else trim(text)
     except (LookupError, ValidationError, ValueError, TypeError):  # any text may be a subject
         return trim(text)

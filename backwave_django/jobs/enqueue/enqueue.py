@@ -43,14 +43,17 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 #: This is not an error, because the pumps may have other settings than this process.
-_UNSERVED: Final = (
+_UNSERVED_QUEUE_WARNING: Final = (
     "%s is enqueued in queue %r, but no group serves it; use one of %s, or add it to the "
     'QUEUES of a group in BACKWAVE["GROUPS"]'
 )
 
 
-class _Target(Protocol):
-    """The part of ``JobType`` that an enqueue needs, as a protocol to avoid an import cycle."""
+class _EnqueueableJobType(Protocol):
+    """The part of ``JobType`` that an enqueue needs.
+
+    It is a protocol to avoid an import cycle.
+    """
 
     @property
     def wire_name(self) -> str: ...
@@ -92,19 +95,19 @@ class BoundOptions(Generic[P, R]):
 
     __slots__ = ("_options", "_target")
 
-    def __init__(self, target: _Target, options: Options = NO_OPTIONS) -> None:
+    def __init__(self, target: _EnqueueableJobType, options: Options = NO_OPTIONS) -> None:
         self._target = target
         self._options = options
 
     def __repr__(self) -> str:
         return f"<options of {self._target.wire_name}>"
 
-    def options(self, **given: Unpack[OptionValues]) -> BoundOptions[P, R]:
+    def options(self, **options: Unpack[OptionValues]) -> BoundOptions[P, R]:
         """Return a copy with more options. A new value replaces an earlier one."""
-        return BoundOptions(self._target, self._options.with_(given, self._target.unique))
+        return BoundOptions(self._target, self._options.with_(options, self._target.unique))
 
     @property
-    def job_type(self) -> _Target:
+    def job_type(self) -> _EnqueueableJobType:
         """The job type that these options belong to."""
         return self._target
 
@@ -123,7 +126,10 @@ class BoundOptions(Generic[P, R]):
     )
 
     def s(self, *args: P.args, **kwargs: P.kwargs) -> Signature[R]:
-        """Return this job with its arguments, to enqueue later, in a workflow or by a schedule."""
+        """Return a signature: this job type with these options and arguments.
+
+        You can enqueue it later, add it to a workflow, or pass it to a schedule.
+        """
         # The caller may reuse a list. The enqueue refuses values that cannot be copied.
         with suppress(Exception):
             args, kwargs = deepcopy((args, kwargs))
@@ -147,8 +153,8 @@ class BoundOptions(Generic[P, R]):
         Raises ``WrongArguments``, ``UnserializableValue``, ``PayloadTooLarge``, ``UnknownParent``
         or ``StoreError``. Nothing has been written then.
         """
-        (answer,) = _insert([self.new_job(args, kwargs)])
-        return set_enqueued(JobHandle(answer.id), answer)
+        (enqueued,) = _insert([self.new_job(args, kwargs)])
+        return set_enqueued(JobHandle(enqueued.id), enqueued)
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
         """``enqueue`` for async code."""
@@ -164,10 +170,11 @@ class BoundOptions(Generic[P, R]):
         """
         now = cache(ports.get_ports().now)  # now() queries the database
         jobs = [
-            self._new_numbered_job(number, call, now) for number, call in enumerate(calls, start=1)
+            self._build_job_for_bulk_call(number, call, now)
+            for number, call in enumerate(calls, start=1)
         ]
-        answers = _insert(jobs) if jobs else ()
-        return [set_enqueued(JobHandle(answer.id), answer) for answer in answers]
+        results = _insert(jobs) if jobs else ()
+        return [set_enqueued(JobHandle(enqueued.id), enqueued) for enqueued in results]
 
     async def aenqueue_many(
         self, calls: Iterable[tuple[Any, ...] | list[Any] | Mapping[str, Any]]
@@ -190,13 +197,15 @@ class BoundOptions(Generic[P, R]):
         handle: JobHandle[R] = JobHandle(job.id)
 
         def insert_now() -> None:
-            (answer,) = _insert([replace(job, parents=self._options.parents())])
-            set_enqueued(handle, answer)
+            (enqueued,) = _insert([replace(job, parents=self._options.parents())])
+            set_enqueued(handle, enqueued)
 
         call_on_commit(insert_now)
         return handle
 
-    def _new_numbered_job(self, number: int, call: object, now: Callable[[], datetime]) -> NewJob:
+    def _build_job_for_bulk_call(
+        self, number: int, call: object, now: Callable[[], datetime]
+    ) -> NewJob:
         try:
             if isinstance(call, tuple | list):
                 return self.new_job(tuple(call), {}, now=now)
@@ -222,40 +231,48 @@ class BoundOptions(Generic[P, R]):
 
         A ``delay`` counts from ``now``, the database's clock, because this machine's may be wrong.
         """
-        target, options = self._target, self._options
-        wire_name = target.wire_name
-        payload = target.encode(args, kwargs)
-        limits = target.limits
-        limit_key = limit_key_of(limits, target.parameters, args, kwargs) if limits else None
-        by = target.share
-        share = "" if by is None else share_of(by, target.parameters, args, kwargs)
-        about = options.about or _about(target, args, kwargs)
-        has_more = options.tags or carrier.read is not None or causes.get()
-        tags = _tags(target, options, carries=carries) if has_more else target.encoded_tags
-        rule = target.unique
+        job_type, options = self._target, self._options
+        wire_name = job_type.wire_name
+        payload = job_type.encode(args, kwargs)
+        limits = job_type.limits
+        limit_key = limit_key_of(limits, job_type.parameters, args, kwargs) if limits else None
+        share_source = job_type.share
+        share = (
+            ""
+            if share_source is None
+            else share_of(share_source, job_type.parameters, args, kwargs)
+        )
+        about = options.about or _compute_about(job_type, args, kwargs)
+        has_extra_tags = options.tags or carrier.read is not None or causes.get()
+        tags = (
+            _encode_job_tags(job_type, options, carries=carries)
+            if has_extra_tags
+            else job_type.encoded_tags
+        )
+        rule = job_type.unique
         if options is NO_OPTIONS and rule is None:
             return NewJob(
                 id=new_id(),
                 wire_name=wire_name,
-                queue=target.queue,
+                queue=job_type.queue,
                 payload=payload,
-                payload_version=target.version,
-                priority=target.priority,
+                payload_version=job_type.version,
+                priority=job_type.priority,
                 tags=tags,
                 limit_key=limit_key,
                 share=share,
                 about=about,
             )
-        _warn_if_unserved(wire_name, options.queue)
+        _warn_if_queue_is_unserved(wire_name, options.queue)
         now = now or ports.get_ports().now
         due_at = options.due_at(now)
         return NewJob(
             id=new_id(),
             wire_name=wire_name,
-            queue=target.queue if options.queue is None else options.queue,
+            queue=job_type.queue if options.queue is None else options.queue,
             payload=payload,
-            payload_version=target.version,
-            priority=target.priority if options.priority is None else options.priority,
+            payload_version=job_type.version,
+            priority=job_type.priority if options.priority is None else options.priority,
             due_at=due_at,
             deadline=options.deadline_at(due_at, now),
             tags=tags,
@@ -265,16 +282,16 @@ class BoundOptions(Generic[P, R]):
             own_attempts=options.max_attempts,
             own_timeout_seconds=options.timeout.total_seconds() if options.timeout else None,
             about=about,
-            unique_key=options.unique or _unique_key(target, args, kwargs),
+            unique_key=options.unique or _compute_unique_key(job_type, args, kwargs),
             if_duplicate=options.policy(rule),
             debounce=None if rule is None else rule.debounce,
             parents=options.parents() if options.after else (),
         )
 
 
-def _warn_if_unserved(wire_name: str, queue: str | None) -> None:
+def _warn_if_queue_is_unserved(wire_name: str, queue: str | None) -> None:
     if queue is not None and queue not in get_config().queues:
-        warn_once(_UNSERVED, wire_name, queue, ", ".join(sorted(get_config().queues)))
+        warn_once(_UNSERVED_QUEUE_WARNING, wire_name, queue, ", ".join(sorted(get_config().queues)))
 
 
 def _insert(jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
@@ -290,46 +307,55 @@ def _insert(jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
 
 
 def warn_of_other_transactions(wire_name: str) -> None:
-    """Log a warning if the caller's transaction is on a database that does not store the job."""
-    using = get_config().database
-    for alias in connections.settings.keys() - {using}:
+    """Warn if the caller has a transaction open on a database that does not store jobs."""
+    jobs_alias = get_config().database
+    for alias in connections.settings.keys() - {jobs_alias}:
         # The blocks of a TestCase are not transactions of the code under test.
         blocks = connections[alias].atomic_blocks
-        is_open = blocks and not getattr(blocks[-1], "_from_testcase", False)
-        if is_open and not (using == DEFAULT_DB_ALIAS and connections[using].in_atomic_block):
-            text = (
+        is_in_transaction = blocks and not getattr(blocks[-1], "_from_testcase", False)
+        if is_in_transaction and not (
+            jobs_alias == DEFAULT_DB_ALIAS and connections[jobs_alias].in_atomic_block
+        ):
+            message = (
                 "%s was enqueued in a transaction on the database %r, which does not store jobs: "
                 "it can start before the commit, and a rollback does not remove it; use on_commit"
             )
-            warn_once(text, wire_name, alias)
+            warn_once(message, wire_name, alias)
 
 
-def _unique_key(target: _Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | None:
-    rule = target.unique
+def _compute_unique_key(
+    job_type: _EnqueueableJobType, args: tuple[Any, ...], kwargs: Mapping[str, Any]
+) -> str | None:
+    rule = job_type.unique
     if rule is None:
         return None
     if isinstance(rule.key, str):
         return rule.key
-    call = target.parameters.for_function(rule.key, args, kwargs)
+    call = job_type.parameters.for_function(rule.key, args, kwargs)
     key = rule.key(*call.args, **call.kwargs)
     if key is None and rule.debounce is not None:
         raise InvalidOption("unique", key, "debounce needs a key: return a text for each call")
     return None if key is None else check_unique(key)
 
 
-def _tags(target: _Target, options: Options, *, carries: bool) -> str:
-    """Return a job's tags as JSON. ``carries`` adds the ``CARRY`` values and the causing jobs."""
+def _encode_job_tags(job_type: _EnqueueableJobType, options: Options, *, carries: bool) -> str:
+    """Return a new job's tags as JSON.
+
+    With ``carries``, they include the ``CARRY`` values and the observers that caused the job.
+    """
     carried = carrier.read() if carrier.read is not None and carries else {}
     if carries and causes.get():
         carried[CAUSED_BY] = causes.get()
-    return encode_tags({**target.tags, **options.tags, **carried})
+    return encode_tags({**job_type.tags, **options.tags, **carried})
 
 
-def _about(target: _Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | None:
-    if target.about is None:
+def _compute_about(
+    job_type: _EnqueueableJobType, args: tuple[Any, ...], kwargs: Mapping[str, Any]
+) -> str | None:
+    if job_type.about is None:
         return None
-    call = target.parameters.for_function(target.about, args, kwargs)
-    subject = target.about(*call.args, **call.kwargs)
+    call = job_type.parameters.for_function(job_type.about, args, kwargs)
+    subject = job_type.about(*call.args, **call.kwargs)
     return None if subject is None else about_text(subject)
 
 

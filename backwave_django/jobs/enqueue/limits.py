@@ -30,7 +30,7 @@ class Limit:
 
     Job types that share a key share its limit, and must declare the same values. An operator's
     limit overrides it. A job type can have a list of up to 8 limits: its jobs start when all of
-    them have room. Raises ``InvalidOption``.
+    them have capacity. Raises ``InvalidOption``.
 
     >>> @backwave.job("ping", limit=backwave.Limit("api", rate="2/minute"))
     ... def ping(): ...
@@ -51,7 +51,7 @@ class Limit:
     def __post_init__(self) -> None:
         for name, value in translate_limit(self.key, self.by).items():
             object.__setattr__(self, name, value)
-        _validate_key(self.key)
+        _validate_limit_key(self.key)
         if is_pattern(self.key) != (self.by is not None):
             hint = "end the key with * and pass by=, or do neither"
             raise InvalidOption("limit", self.key, hint)
@@ -73,7 +73,7 @@ class Limit:
     @property
     def numbers(self) -> str:
         """The concurrency limit and the rate limit, as text for a message."""
-        return " and ".join(str(each) for each in self.cap if each is not None)
+        return " and ".join(str(value) for value in self.cap if value is not None)
 
     def covers(self, key: str) -> bool:
         """Return whether a job's limit ``key`` matches this limit's key or pattern."""
@@ -82,43 +82,51 @@ class Limit:
     def key_of(
         self, parameters: Parameters, args: tuple[object, ...], kwargs: Mapping[str, object]
     ) -> str | None:
-        """Return the limit key of a call, or ``None``. Raises ``InvalidOption`` for a bad key."""
+        """Return the limit key for a call with these arguments, or ``None``.
+
+        Raises ``InvalidOption`` if the key is invalid.
+        """
         if self.by is None:
             return self.key
         hint = "the value of by= must be a string, an integer, a UUID or None"
         name = as_name("limit", parameters.evaluate(self.by, args, kwargs), hint=hint)
         if name is not None and self.is_by_job_type:
             name = literal_key(name)
-        return None if name is None else _validate_key(f"{self.key[:-1]}{name}")
+        return None if name is None else _validate_limit_key(f"{self.key[:-1]}{name}")
 
 
 def check_limits(value: object, name: str) -> Limit | tuple[Limit, ...] | None:
-    """Validate the option ``limit``. Return ``None``, one ``Limit``, or a tuple of several."""
+    """Validate the ``limit`` option.
+
+    Returns ``None``, one ``Limit``, or a tuple of several.
+    """
     if value is None or isinstance(value, Limit):
         return value
-    if not isinstance(value, list | tuple) or not all(isinstance(each, Limit) for each in value):
+    if not isinstance(value, list | tuple) or not all(isinstance(limit, Limit) for limit in value):
         raise InvalidOption(name, value, "must be a backwave.Limit(key, number), or a list of them")
-    keys = [each.key for each in value]
+    keys = [limit.key for limit in value]
     if len(keys) > MAX_LIMITS_OF_JOB:
         hint = f"must have at most {MAX_LIMITS_OF_JOB} limits, not {len(keys)}"
         raise InvalidOption(name, keys, hint)
     if len(keys) <= 1:
         return value[0] if value else None
-    if any(each.is_by_job_type for each in value):
+    if any(limit.is_by_job_type for limit in value):
         raise InvalidOption(name, keys, 'use Limit("tenant:*", 2, by=function) in a list')
     for inner, outer in permutations(value, 2):
-        if conflict := _conflict(inner, outer):
+        if conflict := _describe_limit_conflict(inner, outer):
             raise InvalidOption(name, inner.key, conflict)
-    stored_key((each, each.key) for each in value)
+    stored_key((limit, limit.key) for limit in value)
     return tuple(value)
 
 
-def _conflict(inner: Limit, outer: Limit) -> str | None:
+def _describe_limit_conflict(inner: Limit, outer: Limit) -> str | None:
     """Return why one job type cannot have both limits, or ``None`` if it can."""
     if inner.key == outer.key:
         return "is listed twice: give each limit a key of its own"
     pairs = zip(inner.cap, outer.cap, strict=True)
-    if outer.covers(inner.key) and any(own is None and other is not None for own, other in pairs):
+    if outer.covers(inner.key) and any(
+        inner_value is None and outer_value is not None for inner_value, outer_value in pairs
+    ):
         return f"matches {outer.key!r}, whose values would apply to it too: use another key"
     return None
 
@@ -129,17 +137,21 @@ def limits_in(option: Limit | tuple[Limit, ...] | None) -> tuple[Limit, ...]:
 
 
 def stored_key(keys: Iterable[tuple[Limit, str | None]]) -> str | None:
-    """Join a job's limit keys into one text to store. Raises ``InvalidOption`` if too long."""
-    found = [(limit.by is not None, key) for limit, key in keys if key is not None]
-    fixed = sorted(key for varies, key in found if not varies)
-    every = [*fixed, *(key for varies, key in found if varies)]
-    stored = join_keys(every, common=len(fixed) or 1)
+    """Join a job's limit keys into the one string that is stored.
+
+    Raises ``InvalidOption`` if that string is too long.
+    """
+    present_keys = [(limit.by is not None, key) for limit, key in keys if key is not None]
+    fixed_keys = sorted(key for is_per_value, key in present_keys if not is_per_value)
+    ordered_keys = [*fixed_keys, *(key for is_per_value, key in present_keys if is_per_value)]
+    stored = join_keys(ordered_keys, common=len(fixed_keys) or 1)
     if stored is not None and (excess := len(stored) - MAX_LIMIT_KEY_CHARS) > 0:
-        total = sum(map(len, every))
+        total_chars = sum(map(len, ordered_keys))
         hint = (
-            f"these keys have {total} characters together, and {total - excess} fit: shorten them"
+            f"these keys have {total_chars} characters together, "
+            f"and {total_chars - excess} fit: shorten them"
         )
-        raise InvalidOption("limit", every, hint)
+        raise InvalidOption("limit", ordered_keys, hint)
     return stored
 
 
@@ -149,26 +161,32 @@ def limit_key_of(
     args: tuple[object, ...],
     kwargs: Mapping[str, object],
 ) -> str | None:
-    """Return the limit key to store for a job with these arguments. Raises ``InvalidOption``."""
+    """Return the limit key to store for a job with these arguments.
+
+    Raises ``InvalidOption``.
+    """
     return stored_key((limit, limit.key_of(parameters, args, kwargs)) for limit in limits)
 
 
 def keys_by_limit(limits: Sequence[Limit], stored: str | None) -> dict[str, str]:
-    """Map each limit's key or pattern to the matching key among a job's ``stored`` limit keys."""
-    found: dict[str, str] = {}
-    # A key belongs to the limit that describes it best, and has not got a key yet.
-    closest = sorted(limits, key=lambda limit: (limit.by is not None, -len(limit.key)))
+    """Match a job's ``stored`` limit keys to ``limits``.
+
+    The result maps each limit's key or pattern to the stored key that belongs to it.
+    """
+    key_by_pattern: dict[str, str] = {}
+    # A key belongs to the limit that matches it most closely and has no key yet.
+    most_specific_first = sorted(limits, key=lambda limit: (limit.by is not None, -len(limit.key)))
     for key in own_keys(stored):
-        for limit in closest:
-            if limit.key not in found and limit.covers(key):
-                found[limit.key] = key
+        for limit in most_specific_first:
+            if limit.key not in key_by_pattern and limit.covers(key):
+                key_by_pattern[limit.key] = key
                 break
-    return found
+    return key_by_pattern
 
 
-def _validate_key(key: object) -> str:
-    text = check_key("limit", key, cap=MAX_LIMIT_KEY_CHARS)
-    if queue_of(text) is not None:
+def _validate_limit_key(key: object) -> str:
+    checked_key = check_key("limit", key, cap=MAX_LIMIT_KEY_CHARS)
+    if queue_of(checked_key) is not None:
         hint = 'set BACKWAVE["LIMITS"] to limit a queue, or use another key'
-        raise InvalidOption("limit", text, hint)
-    return text
+        raise InvalidOption("limit", checked_key, hint)
+    return checked_key

@@ -34,7 +34,10 @@ from backwave_django.jobs.validators import (
 
 
 class OptionValues(TypedDict, total=False):
-    """The options of one enqueue, which ``JobType.options`` explains. ``None`` means not given."""
+    """The options of one enqueue.
+
+    ``JobType.options`` explains them. ``None`` means that an option is not set.
+    """
 
     delay: Duration | None
     due_at: datetime | None
@@ -53,7 +56,7 @@ class OptionValues(TypedDict, total=False):
 
 
 class UniqueRule(Struct, frozen=True):
-    """The options ``unique``, ``if_duplicate`` and ``debounce`` of a job type, validated."""
+    """A job type's validated ``unique``, ``if_duplicate`` and ``debounce`` options."""
 
     key: str | Callable[..., str | None]
     if_duplicate: IfDuplicate
@@ -79,47 +82,58 @@ class Options(Struct, frozen=True, kw_only=True):
     after_mode: EdgeMode = EdgeMode.ON_SUCCESS
     about: str | None = None
 
-    def with_(self, given: OptionValues, rule: UniqueRule | None = None) -> Options:
-        """Return a copy with the ``given`` options added or replaced. Raises ``InvalidOption``.
+    def with_(self, options: OptionValues, rule: UniqueRule | None = None) -> Options:
+        """Return a copy with the ``options`` options added or replaced. Raises ``InvalidOption``.
 
         ``rule`` holds the job type's options for unique keys.
         """
-        values = {name: value for name, value in given.items() if value is not None}
-        for name in values.keys() - _CHECKS.keys():
-            hint = habits.not_an_option(name, _CHECKS, habits.ENQUEUE_OPTIONS)
+        values = {name: value for name, value in options.items() if value is not None}
+        for name in values.keys() - _FIELD_AND_CHECK_BY_OPTION.keys():
+            hint = habits.not_an_option(name, _FIELD_AND_CHECK_BY_OPTION, habits.ENQUEUE_OPTIONS)
             raise InvalidOption(name, values[name], hint)
         if "delay" in values and "due_at" in values:
             hint = "cannot be combined with delay: pass one of them"
             raise InvalidOption("due_at", values["due_at"], hint)
         changes = {}
         for name, value in values.items():
-            attribute, check = _CHECKS[name]
+            attribute, check = _FIELD_AND_CHECK_BY_OPTION[name]
             changes[attribute] = check(value)
         if "after" in values:
-            listed = _as_list(values["after"])
-            changes["handles"] = {each.id: each for each in listed if isinstance(each, JobHandle)}
-        changed = replace(self, **changes)
+            parents = _as_list(values["after"])
+            changes["handles"] = {
+                candidate.id: candidate for candidate in parents if isinstance(candidate, JobHandle)
+            }
+        merged = replace(self, **changes)
         if "tags" in changes:
-            changed = replace(changed, tags={**self.tags, **changed.tags})
-        _refuse_without_effect(changed, values, rule)
-        if changed.after and changed.policy(rule) is IfDuplicate.WAIT:
+            merged = replace(merged, tags={**self.tags, **merged.tags})
+        _reject_ineffective_options(merged, values, rule)
+        if merged.after and merged.policy(rule) is IfDuplicate.WAIT:
             hint = "cannot be combined with debounce or if_duplicate='wait': enqueue from that job"
-            raise InvalidOption("after", [str(parent) for parent in changed.after], hint)
-        return changed
+            raise InvalidOption("after", [str(parent) for parent in merged.after], hint)
+        return merged
 
     def policy(self, rule: UniqueRule | None) -> IfDuplicate:
-        """Return the ``if_duplicate`` that applies: that of these options, or the job type's."""
+        """Return the ``if_duplicate`` policy that applies.
+
+        A policy in these options overrides the job type's.
+        """
         default = IfDuplicate.ALLOW_AFTER_FAILURE if rule is None else rule.if_duplicate
         return self.if_duplicate or default
 
     def parents(self) -> tuple[tuple[UUID, EdgeMode], ...]:
-        """Return the ID and mode of each parent. IDs are read now, as a handle's ID can change."""
-        ids = (self.handles[each].id if each in self.handles else each for each in self.after)
+        """Return the ID and the edge mode of each parent.
+
+        The IDs are read at the time of this call, because a handle's ID can change.
+        """
+        ids = (
+            self.handles[parent_id].id if parent_id in self.handles else parent_id
+            for parent_id in self.after
+        )
         return tuple((parent, self.after_mode) for parent in dict.fromkeys(ids))
 
     def one_off(self) -> str | None:
         """Return the name of a given option that schedules do not support, or ``None``."""
-        given = {
+        unschedulable_options = {
             "delay": self.due,
             "deadline": self.deadline,
             "retry": self.retry,
@@ -128,7 +142,7 @@ class Options(Struct, frozen=True, kw_only=True):
             "unique": self.unique,
             "after": self.after,
         }
-        return next((name for name, value in given.items() if value), None)
+        return next((name for name, value in unschedulable_options.items() if value), None)
 
     def due_at(self, now: Callable[[], datetime]) -> datetime | None:
         """Return when the job becomes due, or ``None`` for immediately."""
@@ -137,7 +151,10 @@ class Options(Struct, frozen=True, kw_only=True):
         return self.due
 
     def deadline_at(self, due_at: datetime | None, now: Callable[[], datetime]) -> datetime | None:
-        """Return the job's latest start. Raises ``InvalidOption`` unless it is after ``due_at``."""
+        """Return the latest time at which the job may start.
+
+        Raises ``InvalidOption`` unless that is after ``due_at``.
+        """
         deadline = self.deadline
         if isinstance(deadline, timedelta):
             return _add_duration("deadline", due_at or now(), deadline)
@@ -151,8 +168,8 @@ class Options(Struct, frozen=True, kw_only=True):
 
 
 NO_OPTIONS: Final = Options()
-_NOT_DEBOUNCED: Final = "cannot be combined with debounce: remove one of them"
-_PRIORITY: Final = whole(minimum=MIN_PRIORITY, maximum=MAX_PRIORITY)
+_DEBOUNCE_CONFLICT_HINT: Final = "cannot be combined with debounce: remove one of them"
+_CHECK_PRIORITY_RANGE: Final = whole(minimum=MIN_PRIORITY, maximum=MAX_PRIORITY)
 
 
 def check_priority(value: object) -> int:
@@ -160,10 +177,10 @@ def check_priority(value: object) -> int:
     # Django's tasks also accept a member of ``IntegerChoices``, and 5.0.
     if isinstance(value, IntEnum) or (isinstance(value, float) and value.is_integer()):
         value = int(value)
-    return _PRIORITY(value, "priority")
+    return _CHECK_PRIORITY_RANGE(value, "priority")
 
 
-def _deadline(value: object) -> timedelta | datetime:
+def _check_deadline(value: object) -> timedelta | datetime:
     if isinstance(value, datetime):
         return validate_instant("deadline", value)
     return as_delay(value, option="deadline", minimum=ABOVE_ZERO)
@@ -174,11 +191,11 @@ def check_timeout(value: object) -> timedelta:
     return as_duration(value, option="timeout", minimum=ABOVE_ZERO)
 
 
-def _add_duration(option: str, start: datetime, by: timedelta) -> datetime:
+def _add_duration(option: str, start: datetime, duration: timedelta) -> datetime:
     try:
-        return start + by
+        return start + duration
     except OverflowError:
-        raise InvalidOption(option, by, "must end before the year 10000") from None
+        raise InvalidOption(option, duration, "must end before the year 10000") from None
 
 
 def check_unique(value: object) -> str:
@@ -189,7 +206,10 @@ def check_unique(value: object) -> str:
 def unique_rule(
     unique: object, *, if_duplicate: object, debounce: object, max_wait: object
 ) -> UniqueRule | None:
-    """Validate a job type's options for unique keys. Return ``None`` if it has no such key."""
+    """Validate a job type's options for unique keys.
+
+    Returns ``None`` if the job type has no unique key.
+    """
     if debounce is None and max_wait is not None:
         raise InvalidOption("max_wait", max_wait, "needs debounce=: pass both")
     if unique is None:
@@ -202,13 +222,15 @@ def unique_rule(
         raise InvalidOption("unique", unique, hint)
     key = unique if callable(unique) else check_unique(unique)
     if debounce is None:
-        policy = IfDuplicate.ALLOW_AFTER_FAILURE if if_duplicate is None else if_duplicate
-        return UniqueRule(key, check_member(IfDuplicate, policy, "if_duplicate"))
+        on_duplicate = IfDuplicate.ALLOW_AFTER_FAILURE if if_duplicate is None else if_duplicate
+        return UniqueRule(key, check_member(IfDuplicate, on_duplicate, "if_duplicate"))
     if if_duplicate is not None:
-        raise InvalidOption("if_duplicate", if_duplicate, _NOT_DEBOUNCED)
-    quiet = as_duration(debounce, option="debounce", minimum=ABOVE_ZERO)
-    longest = None if max_wait is None else as_duration(max_wait, option="max_wait", minimum=quiet)
-    return UniqueRule(key, IfDuplicate.WAIT, Debounce(quiet, longest))
+        raise InvalidOption("if_duplicate", if_duplicate, _DEBOUNCE_CONFLICT_HINT)
+    quiet_period = as_duration(debounce, option="debounce", minimum=ABOVE_ZERO)
+    max_delay = (
+        None if max_wait is None else as_duration(max_wait, option="max_wait", minimum=quiet_period)
+    )
+    return UniqueRule(key, IfDuplicate.WAIT, Debounce(quiet_period, max_delay))
 
 
 def _as_list(value: object) -> Sequence[object]:
@@ -217,20 +239,20 @@ def _as_list(value: object) -> Sequence[object]:
 
 def validate_after(value: object) -> tuple[UUID, ...]:
     """Return the ids of the jobs to wait for, each once. Raises ``InvalidOption``."""
-    listed = _as_list(value)
-    ids = [parent.id if isinstance(parent, JobHandle) else as_id(parent) for parent in listed]
+    parents = _as_list(value)
+    ids = [parent.id if isinstance(parent, JobHandle) else as_id(parent) for parent in parents]
     if None not in ids:
         return tuple(dict.fromkeys(filter(None, ids)))
     raise InvalidOption("after", value, "must be a list of job handles or job IDs (UUID)")
 
 
-_CHECKS: Final[dict[str, tuple[str, Callable[[Any], Any]]]] = {
+_FIELD_AND_CHECK_BY_OPTION: Final[dict[str, tuple[str, Callable[[Any], Any]]]] = {
     "delay": ("due", partial(as_delay, option="delay")),
     "due_at": ("due", partial(validate_instant, "due_at")),
     "queue": ("queue", check_queue),
     "priority": ("priority", check_priority),
     "tags": ("tags", validate_tags),
-    "deadline": ("deadline", _deadline),
+    "deadline": ("deadline", _check_deadline),
     "retry": ("retry", check_retry),
     "max_attempts": ("max_attempts", check_attempts),
     "timeout": ("timeout", check_timeout),
@@ -242,12 +264,12 @@ _CHECKS: Final[dict[str, tuple[str, Callable[[Any], Any]]]] = {
 }
 
 
-def _refuse_without_effect(
+def _reject_ineffective_options(
     options: Options, values: Mapping[str, object], rule: UniqueRule | None
 ) -> None:
     if rule is not None and rule.debounce is not None:
         for name in values.keys() & {"delay", "due_at", "deadline", "if_duplicate"}:
-            raise InvalidOption(name, values[name], _NOT_DEBOUNCED)
+            raise InvalidOption(name, values[name], _DEBOUNCE_CONFLICT_HINT)
     if "if_duplicate" in values and options.unique is None and rule is None:
         raise InvalidOption("if_duplicate", values["if_duplicate"], "needs unique=: pass both")
     if "after_mode" in values and not options.after and "after" not in values:

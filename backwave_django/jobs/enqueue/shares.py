@@ -1,4 +1,7 @@
-"""The option ``share``, which groups a queue's jobs, such as by tenant, so that they take turns."""
+"""The ``share`` option, for fair scheduling within a queue.
+
+It groups a queue's jobs, for example by tenant, so that the groups take turns.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import Any, TypeAlias
@@ -15,7 +18,10 @@ Share: TypeAlias = "str | Callable[..., str | int | UUID | None]"
 def share_of(
     share: Share, parameters: Parameters, args: tuple[Any, ...], kwargs: Mapping[str, Any]
 ) -> str:
-    """Return the share of a job with these arguments, or ``""``. Raises ``InvalidOption``."""
+    """Return the share of a job with these arguments, or ``""`` if it has none.
+
+    Raises ``InvalidOption``.
+    """
     value = parameters.evaluate(share, args, kwargs)
     name = as_name("share", value, hint="must be a text, a whole number, a UUID or None")
     return check_key("share", name, cap=MAX_SHARE_CHARS) if name else ""

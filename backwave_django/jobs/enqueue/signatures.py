@@ -18,8 +18,11 @@ from backwave_django.jobs.runtime.context import runs_event_loop
 from backwave_django.jobs.tags import carrier
 
 
-class _Caller(Protocol):
-    """The part of ``BoundOptions`` that ``Signature`` needs, declared to avoid an import cycle."""
+class _JobTypeWithOptions(Protocol):
+    """The part of ``BoundOptions`` that ``Signature`` needs.
+
+    It is a protocol to avoid an import cycle.
+    """
 
     @property
     def label(self) -> str: ...
@@ -36,7 +39,11 @@ class _Caller(Protocol):
 
 
 def _owner() -> str | None:
-    """Return the current tenant, but ``None`` during an import: a module belongs to no tenant."""
+    """Return the tenant that a new signature belongs to.
+
+    That is the current tenant, but ``None`` during an import, because a module belongs to no
+    tenant.
+    """
     tenant = carrier.tenant()
     return None if tenant is None or is_importing() else tenant
 
@@ -59,14 +66,14 @@ class Signature(Generic[R_co]):
     'add'
     """
 
-    caller: _Caller
+    caller: _JobTypeWithOptions
     args: tuple[Any, ...] = field(repr=False)
     kwargs: Mapping[str, Any] = field(repr=False)
     _tenant: str | None = field(default_factory=_owner, init=False, repr=False, compare=False)
 
     def enqueue(self) -> JobHandle[R_co]:
         """Enqueue one job with these arguments. See ``BoundOptions.enqueue``."""
-        self._check_tenant()
+        self._check_same_tenant()
         return self.caller.enqueue(*self.args, **self.kwargs)
 
     if not TYPE_CHECKING:
@@ -75,19 +82,24 @@ class Signature(Generic[R_co]):
             raise TypeError("calls do not support |: use backwave.chain(first.s(), second.s())")
 
     def new_job(self) -> NewJob:
-        """Build the job for this call, without storing it. Raises the errors of ``enqueue``."""
-        self._check_tenant()
+        """Build the job for this call, without storing it.
+
+        Raises the same errors as ``enqueue``.
+        """
+        self._check_same_tenant()
         return self.caller.new_job(self.args, self.kwargs)
 
-    def _check_tenant(self) -> None:
-        """Raise ``InvalidOption`` if this signature was created under a different tenant."""
-        if self._tenant is None or (here := carrier.tenant()) == self._tenant:
+    def _check_same_tenant(self) -> None:
+        """Raise ``InvalidOption`` if this signature was created in another tenant."""
+        if self._tenant is None or (current_tenant := carrier.tenant()) == self._tenant:
             return
-        if here is None and runs_event_loop():  # The connections of an event loop have no tenant.
+        if (
+            current_tenant is None and runs_event_loop()
+        ):  # The connections of an event loop have no tenant.
             return
-        where = "the public schema" if here is None else repr(here)
+        tenant_label = "the public schema" if current_tenant is None else repr(current_tenant)
         hint = (
-            f"was made in the tenant {self._tenant!r}, but would run in {where}: "
+            f"was made in the tenant {self._tenant!r}, but would run in {tenant_label}: "
             "enqueue it, or add it to a workflow, inside the tenant in which you make it"
         )
         raise InvalidOption("call", self.wire_name, hint)
@@ -103,7 +115,7 @@ class Signature(Generic[R_co]):
 
     @property
     def wire_name(self) -> str:
-        """The wire name of the job type."""
+        """The job name of the job type."""
         return self.caller.wire_name
 
     def check_schedulable(self) -> None:
@@ -124,7 +136,7 @@ class Signature(Generic[R_co]):
         no_overlap: bool,
         carries: bool = False,
     ) -> ScheduleSpec:
-        """Return a schedule that runs this call. Its ``name`` defaults to the wire name.
+        """Return a schedule that runs this call. Its ``name`` defaults to the job name.
 
         With ``carries``, its jobs get the current values of ``CARRY``. Raises the errors of
         ``enqueue`` for arguments that do not fit or cannot be stored.

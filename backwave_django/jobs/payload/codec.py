@@ -42,20 +42,20 @@ MAX_DEPTH: Final = 200
 #: In a dict of arguments by name, the key for those that have no name: ``*args`` and
 #: positional-only arguments.
 UNNAMED: Final = "*"
-_CALL: Final = {"args", "kwargs"}
+_REQUIRED_PAYLOAD_KEYS: Final = {"args", "kwargs"}
 #: How many arguments a caller passed by position. It is stored only on request.
-_POSITIONAL: Final = "positional"
-#: Stored under ``_POSITIONAL`` if the call does not fit the signature, because a decorator changes
-#: it.
+_POSITIONAL_COUNT_KEY: Final = "positional"
+#: Stored under ``_POSITIONAL_COUNT_KEY`` if the call does not fit the signature, because a
+#: decorator changes it.
 UNBOUND: Final = -1
-#: The rest of a Celery message, as one text. No page shows it, because it repeats the arguments.
+#: The rest of a Celery message, as one string. No page shows it, because it repeats the arguments.
 MESSAGE: Final = "message"
 #: The keys that a call may have beside its arguments.
-BESIDE_CALL: Final = frozenset({_POSITIONAL, MESSAGE})
+BESIDE_CALL: Final = frozenset({_POSITIONAL_COUNT_KEY, MESSAGE})
 
-_Writer: TypeAlias = Callable[[Any, int, int], str]
+_JsonWriter: TypeAlias = Callable[[Any, int, int], str]
 
-_quote = json.JSONEncoder(ensure_ascii=False).encode
+_quote_json_string = json.JSONEncoder(ensure_ascii=False).encode
 
 
 def encode(value: object, *, where: str, limit: int = MAX_OUTPUT_BYTES) -> str:
@@ -66,15 +66,20 @@ def encode(value: object, *, where: str, limit: int = MAX_OUTPUT_BYTES) -> str:
     ``PayloadTooLarge`` for more than ``limit`` bytes.
     """
     try:
-        return _within(_WRITERS.get(type(value), _write_other)(value, 0, limit), limit)
-    except ValueRefused as refused:
-        raise refused.error(where) from None
+        return _check_byte_limit(
+            _WRITERS_BY_TYPE.get(type(value), _write_unregistered_type)(value, 0, limit), limit
+        )
+    except ValueRefused as error:
+        raise error.error(where) from None
     except Overflow as overflow:
         raise PayloadTooLarge(where, limit + overflow.excess, limit) from None
 
 
 def encode_exact(value: object, write_odd: tags.WriteOdd, *, where: str, limit: int) -> str:
-    """Like ``encode``, but let ``write_odd`` encode Django's choices and unsupported types."""
+    """Encode ``value`` as ``encode`` does, with a fallback encoder.
+
+    ``write_odd`` gets to encode Django's choices and unsupported types.
+    """
     token = tags.write_odd.set(write_odd)
     try:
         return encode(value, where=where, limit=limit)
@@ -104,43 +109,45 @@ def encode_call(
     beyond them goes by its number, from 1. ``positional`` is how many arguments the caller passed
     by position, for ``call_as_given``. Raises ``UnserializableValue`` and ``PayloadTooLarge``.
     """
-    written: list[str] = []
-    room = MAX_PAYLOAD_BYTES
-    more = "" if positional is None else f',"{_POSITIONAL}":{positional}'
+    encoded_args: list[str] = []
+    bytes_left = MAX_PAYLOAD_BYTES
+    extra_fields = "" if positional is None else f',"{_POSITIONAL_COUNT_KEY}":{positional}'
     if message is not None:
-        more += f',"{MESSAGE}":{_quote(message)}'
+        extra_fields += f',"{MESSAGE}":{_quote_json_string(message)}'
     try:
         for value in args:
-            written.append(_WRITERS.get(type(value), _write_other)(value, 0, room))
-            if (room := room - len(written[-1])) < 0:
-                raise Overflow(-room)  # noqa: TRY301 - as the writers do
-        keywords = _encode_keywords(kwargs, room) if kwargs else "{}"
-        text = f'{{"args":[{",".join(written)}],"kwargs":{keywords}{more}}}'
-        return _within(text, MAX_PAYLOAD_BYTES)
-    except ValueRefused as refused:
-        raise refused.error(_argument(len(written), names)) from None
+            encoded_args.append(
+                _WRITERS_BY_TYPE.get(type(value), _write_unregistered_type)(value, 0, bytes_left)
+            )
+            if (bytes_left := bytes_left - len(encoded_args[-1])) < 0:
+                raise Overflow(-bytes_left)  # noqa: TRY301 - as the writers do
+        keywords = _encode_keywords(kwargs, bytes_left) if kwargs else "{}"
+        text = f'{{"args":[{",".join(encoded_args)}],"kwargs":{keywords}{extra_fields}}}'
+        return _check_byte_limit(text, MAX_PAYLOAD_BYTES)
+    except ValueRefused as error:
+        raise error.error(_argument(len(encoded_args), names)) from None
     except Overflow as overflow:
         size = MAX_PAYLOAD_BYTES + overflow.excess
         raise PayloadTooLarge("the payload", size, MAX_PAYLOAD_BYTES) from None
 
 
-def _within(text: str, limit: int) -> str:
-    # A character is at most four bytes, so short texts need no counting.
+def _check_byte_limit(text: str, limit: int) -> str:
+    # A character is at most four bytes, so short strings need no counting.
     if len(text) * 4 > limit and (size := len(text.encode())) > limit:
         raise Overflow(size - limit)
     return text
 
 
-def decode(text: object, *, tagged: json.JSONDecoder | None = None) -> object:
+def decode(text: object, *, tagged_decoder: json.JSONDecoder | None = None) -> object:
     """Return the value that ``encode`` wrote as ``text``.
 
-    ``tagged`` replaces the decoder of texts with tags. Raises ``UndecodablePayload``, and nothing
-    else, for any content of a damaged row.
+    ``tagged_decoder`` replaces the decoder of strings with tags. Raises ``UndecodablePayload``, and
+    nothing else, for any content of a damaged row.
     """
     if not isinstance(text, str):
         raise UndecodablePayload(f"expected JSON text, found {type(text).__name__}")
     # Tags are rare, and looking for them costs more than the rest of a small payload.
-    decoder = (tagged or _TAGGED_JSON) if '"$' in text else _PLAIN_JSON
+    decoder = (tagged_decoder or _TAGGED_DECODER) if '"$' in text else _PLAIN_DECODER
     try:
         return decoder.decode(text)
     except UndecodablePayload:
@@ -162,18 +169,29 @@ def decode_call(text: object) -> tuple[tuple[object, ...], dict[str, object]]:
 
 def call_as_given(text: object) -> tuple[list[object], dict[str, object]]:
     """Return a payload's args and kwargs, split as the caller originally passed them."""
-    args, kwargs, positional = decode_positions(text)
-    names = list(kwargs)[: max(0, positional - len(args))]
+    args, kwargs, positional_count = decode_positions(text)
+    names = list(kwargs)[: max(0, positional_count - len(args))]
     return [*args, *(kwargs.pop(name) for name in names)], kwargs
 
 
 def decode_positions(text: object) -> tuple[tuple[object, ...], dict[str, object], int]:
-    """Return a payload's args and kwargs, and how many arguments the caller passed by position."""
-    found = decode(text)
-    if isinstance(found, dict) and found.keys() - BESIDE_CALL == _CALL:
-        args, kwargs, positional = found["args"], found["kwargs"], found.get(_POSITIONAL, 0)
-        if isinstance(args, list) and isinstance(kwargs, dict) and isinstance(positional, int):
-            return tuple(args), kwargs, positional
+    """Decode a payload into its args, its kwargs and a positional count.
+
+    The count is how many arguments the caller passed by position.
+    """
+    payload = decode(text)
+    if isinstance(payload, dict) and payload.keys() - BESIDE_CALL == _REQUIRED_PAYLOAD_KEYS:
+        args, kwargs, positional_count = (
+            payload["args"],
+            payload["kwargs"],
+            payload.get(_POSITIONAL_COUNT_KEY, 0),
+        )
+        if (
+            isinstance(args, list)
+            and isinstance(kwargs, dict)
+            and isinstance(positional_count, int)
+        ):
+            return tuple(args), kwargs, positional_count
     raise UndecodablePayload('expected an object of "args" (a list) and "kwargs" (an object)')
 
 
@@ -181,117 +199,123 @@ def _argument(index: int, names: Sequence[str]) -> str:
     return f"argument {names[index]!r}" if index < len(names) else f"argument {index + 1}"
 
 
-def _encode_keywords(kwargs: Mapping[str, object], room: int) -> str:
-    written: list[str] = []
+def _encode_keywords(kwargs: Mapping[str, object], bytes_left: int) -> str:
+    pairs: list[str] = []
     for name, value in kwargs.items():
         try:
-            key = _write_name(name)
-        except ValueRefused as refused:
-            raise refused.error("keyword arguments") from None
+            key = _write_argument_name(name)
+        except ValueRefused as error:
+            raise error.error("keyword arguments") from None
         try:
-            text = _WRITERS.get(type(value), _write_other)(value, 0, room)
-        except ValueRefused as refused:
-            raise refused.error(f"argument {name!r}") from None
-        written.append(f"{key}:{text}")
-        if (room := room - len(written[-1])) < 0:
-            raise Overflow(-room)
-    return _object(written)
+            text = _WRITERS_BY_TYPE.get(type(value), _write_unregistered_type)(value, 0, bytes_left)
+        except ValueRefused as error:
+            raise error.error(f"argument {name!r}") from None
+        pairs.append(f"{key}:{text}")
+        if (bytes_left := bytes_left - len(pairs[-1])) < 0:
+            raise Overflow(-bytes_left)
+    return _join_json_object(pairs)
 
 
-def _write_none(_value: None, _depth: int, _room: int) -> str:
+def _write_none(_value: None, _depth: int, _bytes_left: int) -> str:
     return "null"
 
 
-def _write_bool(value: bool, _depth: int, _room: int) -> str:  # noqa: FBT001 - called by type, like its peers
+def _write_bool(value: bool, _depth: int, _bytes_left: int) -> str:  # noqa: FBT001 - called by type, like its peers
     return "true" if value else "false"
 
 
-def _write_str(value: str, _depth: int, room: int) -> str:
-    if len(value) > room:
-        raise Overflow(len(value) - room)
+def _write_str(value: str, _depth: int, bytes_left: int) -> str:
+    if len(value) > bytes_left:
+        raise Overflow(len(value) - bytes_left)
     if (problem := flaw(value)) is not None:
         raise ValueRefused(f"the text has {problem}", "pass text without it, or bytes")
-    return _quote(value)
+    return _quote_json_string(value)
 
 
-def _write_sequence(values: list[object] | tuple[object, ...], depth: int, room: int) -> str:
+def _write_sequence(values: list[object] | tuple[object, ...], depth: int, bytes_left: int) -> str:
     _check_depth(depth)
-    written: list[str] = []
+    encoded_items: list[str] = []
     try:
         for value in values:
-            write = _WRITERS.get(type(value), _write_other)
-            written.append(text := write(value, depth + 1, room))
-            if (room := room - len(text)) < 0:
-                raise Overflow(-room)
-    except ValueRefused as refused:
-        refused.steps.append(f"[{len(written)}]")
+            write = _WRITERS_BY_TYPE.get(type(value), _write_unregistered_type)
+            encoded_items.append(text := write(value, depth + 1, bytes_left))
+            if (bytes_left := bytes_left - len(text)) < 0:
+                raise Overflow(-bytes_left)
+    except ValueRefused as error:
+        error.steps.append(f"[{len(encoded_items)}]")
         raise
-    items = f"[{','.join(written)}]"
-    return items if type(values) is list else tags.tagged("tuple", items)
+    array = f"[{','.join(encoded_items)}]"
+    return array if type(values) is list else tags.tagged("tuple", array)
 
 
-def _write_dict(values: dict[object, object], depth: int, room: int) -> str:
+def _write_dict(values: dict[object, object], depth: int, bytes_left: int) -> str:
     _check_depth(depth)
-    written: list[str] = []
+    pairs: list[str] = []
     for key, value in values.items():
-        label = _write_key(key, room)
+        encoded_key = _write_dict_key(key, bytes_left)
         try:
-            text = _WRITERS.get(type(value), _write_other)(value, depth + 1, room)
-        except ValueRefused as refused:
-            refused.steps.append(step_into(str.__str__(key)))
+            text = _WRITERS_BY_TYPE.get(type(value), _write_unregistered_type)(
+                value, depth + 1, bytes_left
+            )
+        except ValueRefused as error:
+            error.steps.append(step_into(str.__str__(key)))
             raise
-        written.append(f"{label}:{text}")
-        if (room := room - len(written[-1])) < 0:
-            raise Overflow(-room)
-    return _object(written)
+        pairs.append(f"{encoded_key}:{text}")
+        if (bytes_left := bytes_left - len(pairs[-1])) < 0:
+            raise Overflow(-bytes_left)
+    return _join_json_object(pairs)
 
 
-def _object(pairs: list[str]) -> str:
+def _join_json_object(pairs: list[str]) -> str:
     if len(pairs) == 1 and pairs[0].startswith('"$'):
         return f'{{"${pairs[0][1:]}}}'  # one dollar more, so that it is not read as a tag
     return f"{{{','.join(pairs)}}}"
 
 
-def _write_event(event: OutcomeEvent, depth: int, room: int) -> str:
-    return tags.tagged("event", _write_dict(tags.fields_of_event(event), depth, room))
+def _write_event(event: OutcomeEvent, depth: int, bytes_left: int) -> str:
+    return tags.tagged("event", _write_dict(tags.fields_of_event(event), depth, bytes_left))
 
 
-def _write_key(key: Any, room: int = MAX_PAYLOAD_BYTES) -> str:
-    if not _is_text(type(key)) and not (_is_choice(key) and isinstance(key, str)):
+def _write_dict_key(key: Any, bytes_left: int = MAX_PAYLOAD_BYTES) -> str:
+    if not _is_string_type(type(key)) and not (
+        _is_plain_django_choice(key) and isinstance(key, str)
+    ):
         raise ValueRefused(f"a key is of type {type(key).__name__}", "use keys of type str")
     text = str.__str__(key)
-    if len(text) > room:
-        raise Overflow(len(text) - room)
+    if len(text) > bytes_left:
+        raise Overflow(len(text) - bytes_left)
     if (problem := flaw(text)) is not None:
         raise ValueRefused(f"the key {reprlib.repr(text)} has {problem}", "use keys without it")
-    return _quote(text)
+    return _quote_json_string(text)
 
 
 #: Parameters have few names, and each is written with every call. Typed, because a member of an
-#: enumeration may equal a text and is refused all the same.
-_write_name = lru_cache(maxsize=4096, typed=True)(_write_key)
+#: enumeration may equal a string and is refused all the same.
+_write_argument_name = lru_cache(maxsize=4096, typed=True)(_write_dict_key)
 
 
-def _write_other(value: Any, depth: int, room: int) -> str:
+def _write_unregistered_type(value: Any, depth: int, bytes_left: int) -> str:
     if (write := tags.write_odd.get()) and (text := write(value)) is not None:
         return text
-    if _is_choice(value):
-        return _WRITERS.get(type(value.value), _write_other)(value.value, depth, room)
-    if _is_text(type(value)):
-        return _write_str(str.__str__(value), depth, room)
+    if _is_plain_django_choice(value):
+        return _WRITERS_BY_TYPE.get(type(value.value), _write_unregistered_type)(
+            value.value, depth, bytes_left
+        )
+    if _is_string_type(type(value)):
+        return _write_str(str.__str__(value), depth, bytes_left)
     # Other subclasses of dates are refused, because they would lose their methods or nanoseconds.
     if type(value).__module__ == "freezegun.api" and isinstance(value, date):
-        write_date: _Writer = tags.write_datetime if hasattr(value, "hour") else tags.write_date
-        return write_date(value, depth, room)
+        write_date: _JsonWriter = tags.write_datetime if hasattr(value, "hour") else tags.write_date
+        return write_date(value, depth, bytes_left)
     raise refusal_of(type(value))
 
 
-def _is_choice(value: object) -> bool:
+def _is_plain_django_choice(value: object) -> bool:
     return issubclass(type(value), Choices) and tags.write_odd.get() is None
 
 
-def _is_text(kind: type) -> bool:
-    return issubclass(kind, str) and not issubclass(kind, Enum)
+def _is_string_type(value_type: type) -> bool:
+    return issubclass(value_type, str) and not issubclass(value_type, Enum)
 
 
 def _check_depth(depth: int) -> None:
@@ -302,11 +326,11 @@ def _check_depth(depth: int) -> None:
         )
 
 
-def _refuse_constant(name: str) -> NoReturn:
+def _reject_non_finite_constant(name: str) -> NoReturn:
     raise UndecodablePayload(f"not JSON: {name} is not a number")
 
 
-_WRITERS: Final[dict[type, _Writer]] = {
+_WRITERS_BY_TYPE: Final[dict[type, _JsonWriter]] = {
     type(None): _write_none,
     bool: _write_bool,
     int: tags.write_int,
@@ -327,9 +351,11 @@ _WRITERS: Final[dict[type, _Writer]] = {
     tags.Secret: tags.write_secret,
 }
 
-_PLAIN_JSON: Final = json.JSONDecoder(
-    parse_constant=_refuse_constant, parse_float=tags.finite_float
+_PLAIN_DECODER: Final = json.JSONDecoder(
+    parse_constant=_reject_non_finite_constant, parse_float=tags.finite_float
 )
-_TAGGED_JSON: Final = json.JSONDecoder(
-    parse_constant=_refuse_constant, parse_float=tags.finite_float, object_pairs_hook=tags.restore
+_TAGGED_DECODER: Final = json.JSONDecoder(
+    parse_constant=_reject_non_finite_constant,
+    parse_float=tags.finite_float,
+    object_pairs_hook=tags.restore,
 )

@@ -21,7 +21,10 @@ def read_json(document: str | bytes, *, option: str) -> Any:
         if not trim(text):
             raise ValueError("it is empty")  # noqa: TRY301 - a cause like the others
         return json.loads(
-            trim(text), object_pairs_hook=_object, parse_float=_finite, parse_constant=_finite
+            trim(text),
+            object_pairs_hook=_build_dict_without_duplicates,
+            parse_float=_parse_finite_float,
+            parse_constant=_parse_finite_float,
         )
     except RecursionError:
         cause = "it is nested too deeply"
@@ -30,15 +33,15 @@ def read_json(document: str | bytes, *, option: str) -> Any:
     raise InvalidOption(option, document[:40], f"not valid JSON ({cause})")
 
 
-def _object(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    found = dict(pairs)
-    if len(found) < len(pairs):
+def _build_dict_without_duplicates(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    parsed = dict(pairs)
+    if len(parsed) < len(pairs):
         ((name, _count),) = Counter(name for name, _value in pairs).most_common(1)
         raise ValueError(f"an object has the name {name!r} twice")
-    return found
+    return parsed
 
 
-def _finite(text: str) -> float:
+def _parse_finite_float(text: str) -> float:
     if not isfinite(number := float(text)):
         raise ValueError(f"{text[:20]} is not a finite number")
     return number

@@ -1,4 +1,7 @@
-"""Secret arguments: encrypted with the first of ``SECRET_KEYS``, and decrypted with any."""
+"""Encrypts and decrypts secret arguments.
+
+The first of ``SECRET_KEYS`` encrypts, and any of them can decrypt.
+"""
 
 from __future__ import annotations
 
@@ -20,12 +23,15 @@ class NoKey(Exception):
 
 
 def cipher() -> MultiFernet:
-    """Return the cipher for ``SECRET_KEYS``. Raises ``ConfigurationError`` without keys."""
-    return _cipher(get_config().secret_keys)
+    """Return the cipher for ``SECRET_KEYS``.
+
+    Raises ``ConfigurationError`` if there are no keys.
+    """
+    return _build_cipher(get_config().secret_keys)
 
 
 @lru_cache(maxsize=1)
-def _cipher(keys: tuple[bytes, ...]) -> MultiFernet:
+def _build_cipher(keys: tuple[bytes, ...]) -> MultiFernet:
     if not keys:
         raise ConfigurationError(
             'Secret arguments need BACKWAVE["SECRET_KEYS"].',
@@ -42,7 +48,10 @@ def _cipher(keys: tuple[bytes, ...]) -> MultiFernet:
 
 
 def encrypt(value: object, *, where: str, limit: int = MAX_PAYLOAD_BYTES) -> Secret:
-    """Return ``value`` encoded and encrypted. Raises the errors of ``encode`` and ``cipher``."""
+    """Encode and encrypt ``value``.
+
+    Raises the same errors as ``encode`` and ``cipher``.
+    """
     if isinstance(value, Secret):  # an argument of another job
         return value
     return Secret(cipher().encrypt(encode(value, where=where, limit=limit).encode()).decode())
@@ -53,12 +62,12 @@ def decrypt(value: Any) -> Any:
     if not isinstance(value, Secret):
         return value
     try:
-        keys = cipher()
+        fernet = cipher()
     except ConfigurationError as error:
         raise NoKey(str(error)) from None
     from cryptography.fernet import InvalidToken  # noqa: PLC0415
 
     try:
-        return decode(keys.decrypt(value.token.encode()).decode())
+        return decode(fernet.decrypt(value.token.encode()).decode())
     except InvalidToken:
         raise NoKey('no key in BACKWAVE["SECRET_KEYS"] decrypts its secret arguments') from None

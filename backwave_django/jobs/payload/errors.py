@@ -25,13 +25,13 @@ ACCEPTED: Final = (
 )
 
 # A path through a circular value is as long as the depth bound; its ends are enough to find it.
-_STEPS_SHOWN: Final = 12
+_MAX_PATH_SEGMENTS_SHOWN: Final = 12
 
-# Characters of a key that a path shows whole; of a longer one it shows both ends.
-_KEY_SHOWN: Final = 30
+# A path shows a key of up to this length in full. Of a longer key, it shows both ends.
+_MAX_KEY_CHARS_SHOWN: Final = 30
 
 # The order matters: a datetime is a date.
-_PLAIN_TYPES: Final = (
+_SUPPORTED_BASE_TYPES: Final = (
     *(int, float, list, tuple, dict, bytes),
     *(datetime, date, time, timedelta, Decimal, UUID),
 )
@@ -51,7 +51,10 @@ class ValueRefused(Exception):
         self.steps: list[str] = []
 
     def error(self, where: str) -> UnserializableValue:
-        """Return this error as ``UnserializableValue``, whose path starts with ``where``."""
+        """Convert this error to an ``UnserializableValue``.
+
+        The path in that error starts with ``where``.
+        """
         return UnserializableValue(_path(where, self.steps[::-1]), self.problem, self.hint)
 
 
@@ -63,61 +66,84 @@ class Overflow(Exception):
         self.excess = excess
 
 
-def refusal_of(kind: type) -> ValueRefused:
-    """Return the error for a value of the unsupported type ``kind``, with a hint."""
-    hint = next((hint for fits, hint in _HINTS if fits(kind)), None) or _plain_type_hint(kind)
-    return ValueRefused(f"a value of type {kind.__name__} cannot be stored", hint)
+def refusal_of(value_type: type) -> ValueRefused:
+    """Return the error for a value of the unsupported type ``value_type``, with a hint."""
+    hint = next(
+        (hint for matches, hint in _HINTS_BY_TYPE_PREDICATE if matches(value_type)), None
+    ) or _suggest_supported_type(value_type)
+    return ValueRefused(f"a value of type {value_type.__name__} cannot be stored", hint)
 
 
 def step_into(key: str) -> str:
     """Return a dict key as a part of an error's path: ``.name`` or ``['some key']``."""
-    if key.isidentifier() and len(key) <= _KEY_SHOWN:
+    if key.isidentifier() and len(key) <= _MAX_KEY_CHARS_SHOWN:
         return f".{key}"
     return f"[{reprlib.repr(key)}]"
 
 
-def _path(where: str, steps: Sequence[str]) -> str:
-    if not steps:
+def _path(where: str, segments: Sequence[str]) -> str:
+    if not segments:
         return where
-    if len(steps) > _STEPS_SHOWN:
-        half = _STEPS_SHOWN // 2
-        steps = (*steps[:half], " ... ", *steps[-half:])
-    return f"{where} -> {''.join(steps)}"
+    if len(segments) > _MAX_PATH_SEGMENTS_SHOWN:
+        half = _MAX_PATH_SEGMENTS_SHOWN // 2
+        segments = (*segments[:half], " ... ", *segments[-half:])
+    return f"{where} -> {''.join(segments)}"
 
 
-def _plain_type_hint(kind: type) -> str:
-    base = next((plain for plain in _PLAIN_TYPES if issubclass(kind, plain)), None)
+def _suggest_supported_type(value_type: type) -> str:
+    base = next(
+        (supported for supported in _SUPPORTED_BASE_TYPES if issubclass(value_type, supported)),
+        None,
+    )
     return ACCEPTED if base is None else f"pass a plain {base.__name__}"
 
 
-def _is(*types: type) -> Callable[[type], bool]:
-    return lambda kind: issubclass(kind, types)
+def _subclass_predicate(*types: type) -> Callable[[type], bool]:
+    return lambda value_type: issubclass(value_type, types)
 
 
-def _has(*names: str) -> Callable[[type], bool]:
-    """Return a test for whether a class has all these attributes, to avoid importing it."""
-    return lambda kind: all(hasattr(kind, name) for name in names)
+def _attributes_predicate(*names: str) -> Callable[[type], bool]:
+    """Return a predicate for whether a class has all these attributes.
+
+    This recognizes a class without importing it.
+    """
+    return lambda value_type: all(hasattr(value_type, name) for name in names)
 
 
-_HINTS: Final[tuple[tuple[Callable[[type], bool], str], ...]] = (
-    (_is(Promise), "call str() on it first"),
-    (_is(LazyObject), "pass the value behind it; for a model instance, the primary key"),
-    (_is(Enum), "pass .value"),
-    (_has("_meta", "pk"), "pass the primary key (.pk) and load the row in the job"),
-    (_has("is_authenticated"), "pass the primary key (.pk), or None for nobody"),
-    (_has("values_list"), "pass the primary keys: list(queryset.values_list('pk', flat=True))"),
+_HINTS_BY_TYPE_PREDICATE: Final[tuple[tuple[Callable[[type], bool], str], ...]] = (
+    (_subclass_predicate(Promise), "call str() on it first"),
     (
-        _has("build_absolute_uri"),
+        _subclass_predicate(LazyObject),
+        "pass the value behind it; for a model instance, the primary key",
+    ),
+    (_subclass_predicate(Enum), "pass .value"),
+    (
+        _attributes_predicate("_meta", "pk"),
+        "pass the primary key (.pk) and load the row in the job",
+    ),
+    (_attributes_predicate("is_authenticated"), "pass the primary key (.pk), or None for nobody"),
+    (
+        _attributes_predicate("values_list"),
+        "pass the primary keys: list(queryset.values_list('pk', flat=True))",
+    ),
+    (
+        _attributes_predicate("build_absolute_uri"),
         "pass the values that the job needs; for the user, the primary key",
     ),
-    (_is(FieldFile), "pass its .name, or the primary key of its row"),
-    (_has("read"), "save it, and pass its name: default_storage.save(file.name, file)"),
-    (_has("__fspath__"), "pass str(path), if the pumps can reach that file"),
-    (_has("refresh", "id"), "pass its .id"),
-    (_has("model_dump"), "pass its fields: value.model_dump()"),
-    (_is(set, frozenset), "pass sorted(value) or list(value)"),
-    (_is(bytearray, memoryview), "pass bytes(value)"),
-    (_is(Generator, MappingView, deque, range, map, filter, zip), "pass list(value)"),
+    (_subclass_predicate(FieldFile), "pass its .name, or the primary key of its row"),
+    (
+        _attributes_predicate("read"),
+        "save it, and pass its name: default_storage.save(file.name, file)",
+    ),
+    (_attributes_predicate("__fspath__"), "pass str(path), if the pumps can reach that file"),
+    (_attributes_predicate("refresh", "id"), "pass its .id"),
+    (_attributes_predicate("model_dump"), "pass its fields: value.model_dump()"),
+    (_subclass_predicate(set, frozenset), "pass sorted(value) or list(value)"),
+    (_subclass_predicate(bytearray, memoryview), "pass bytes(value)"),
+    (
+        _subclass_predicate(Generator, MappingView, deque, range, map, filter, zip),
+        "pass list(value)",
+    ),
     (lambda kind: issubclass(kind, Mapping) and not issubclass(kind, dict), "pass dict(value)"),
     (dataclasses.is_dataclass, "pass its fields: dataclasses.asdict(value)"),
 )

@@ -3,7 +3,7 @@
 The text has the class, the cause, and those arguments and attributes that the codec can store.
 Under ``packed``, which older releases ignore, it has other values that exceptions often hold, such
 as exceptions and HTTP headers. Only subclasses of ``Exception`` and ``Enum``, and the classes in
-``_UNPACK``, are ever made from it.
+``_DESERIALIZERS_BY_KIND``, are ever made from it.
 """
 
 from collections.abc import Callable, Iterator
@@ -30,27 +30,31 @@ from backwave_django.jobs.payload.codec import decode, encode, encode_exact
 T = TypeVar("T")
 
 #: The limit for each argument and attribute, and how many of them are kept.
-_MOST_BYTES: Final = 16 * 1024
-_MOST_VALUES: Final = 30
+_MAX_VALUE_BYTES: Final = 16 * 1024
+_MAX_TOP_LEVEL_VALUES: Final = 30
 #: How many values inside the arguments and attributes are kept, and how deep they may be.
-_MOST_PACKED: Final = 2_000
-_MOST_DEPTH: Final = 12
+_MAX_NESTED_VALUES: Final = 2_000
+_MAX_NESTING_DEPTH: Final = 12
 #: The attribute that holds the keys under which an exception is saved. A table of the exceptions
 #: themselves would keep their frames alive.
 MARK: Final = "_backwave_mark"
 #: Attributes that the class makes by itself, or that only serve tracebacks and finalizers.
-_UNKEPT: Final = frozenset({MARK, "__weakref__", "__suppress_context__"})
-_UNKEPT_OF_HTTP: Final = _UNKEPT | {"_closer", "file"}
+_SKIPPED_ATTRIBUTES: Final = frozenset({MARK, "__weakref__", "__suppress_context__"})
+_SKIPPED_HTTP_ERROR_ATTRIBUTES: Final = _SKIPPED_ATTRIBUTES | {"_closer", "file"}
 
 
 def encode_exception(error: Exception) -> str:
-    """Return an exception as text. An argument that cannot be stored becomes a text."""
-    found = _describe(error, iter(range(_MOST_PACKED)))
+    """Return an exception as text. An argument that cannot be stored becomes a string."""
+    serialized = _serialize_exception(error, iter(range(_MAX_NESTED_VALUES)))
     try:
-        return encode(found, where="exception")
+        return encode(serialized, where="exception")
     except (PayloadTooLarge, UnserializableValue):  # a large group
-        lost = [*found["lost"], *(str(place) for place, _ in found["packed"]), "exceptions"]
-        return encode(found | {"members": [], "packed": [], "lost": lost}, where="exception")
+        lost = [
+            *serialized["lost"],
+            *(str(index_or_name) for index_or_name, _ in serialized["packed"]),
+            "exceptions",
+        ]
+        return encode(serialized | {"members": [], "packed": [], "lost": lost}, where="exception")
 
 
 def decode_exception(text: str) -> tuple[Exception, list[str]]:
@@ -65,120 +69,146 @@ def decode_exception(text: str) -> tuple[Exception, list[str]]:
         raise UndecodablePayload(f"not an exception: {error!r}") from error
 
 
-def _attributes_of(error: BaseException) -> dict[str, object]:
-    """Return the attributes of an exception, with its slots, such as ``OSError.filename``."""
+def _get_exception_attributes(error: BaseException) -> dict[str, object]:
+    """Return the attributes of an exception.
+
+    They include its slots, such as ``OSError.filename``.
+    """
     slots = {
         name: value
-        for kind in type(error).__mro__
-        for name, slot in vars(kind).items()
-        if isinstance(slot, MemberDescriptorType) and kind is not BaseExceptionGroup
+        for cls in type(error).__mro__
+        for name, slot in vars(cls).items()
+        if isinstance(slot, MemberDescriptorType) and cls is not BaseExceptionGroup
         if (value := getattr(error, name, None)) is not None
     }
-    unkept = _UNKEPT_OF_HTTP if isinstance(error, HTTPError) else _UNKEPT
-    return {name: value for name, value in (slots | vars(error)).items() if name not in unkept}
+    skipped = (
+        _SKIPPED_HTTP_ERROR_ATTRIBUTES if isinstance(error, HTTPError) else _SKIPPED_ATTRIBUTES
+    )
+    return {name: value for name, value in (slots | vars(error)).items() if name not in skipped}
 
 
-def _describe(error: BaseException, budget: Iterator[int], depth: int = 0) -> dict[str, Any]:
-    named = list(_attributes_of(error).items())
-    attributes = dict(named[:_MOST_VALUES])
+def _serialize_exception(
+    error: BaseException, budget: Iterator[int], depth: int = 0
+) -> dict[str, Any]:
+    all_attributes = list(_get_exception_attributes(error).items())
+    attributes = dict(all_attributes[:_MAX_TOP_LEVEL_VALUES])
     members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
-    values = [*enumerate(error.args[: 1 if members else _MOST_VALUES]), *attributes.items()]
+    values = [
+        *enumerate(error.args[: 1 if members else _MAX_TOP_LEVEL_VALUES]),
+        *attributes.items(),
+    ]
     # Older releases cannot read an exception with a read-only slot among its attributes.
     slots = attributes.keys() - vars(error).keys() - {"filename"}
     attributes = {name: value for name, value in attributes.items() if name not in slots}
-    packed, lost = [], [name for name, _ in named[_MOST_VALUES:]]
-    for place, value in (*values, ("__cause__", error.__cause__)):
+    packed, lost = [], [name for name, _ in all_attributes[_MAX_TOP_LEVEL_VALUES:]]
+    for index_or_name, value in (*values, ("__cause__", error.__cause__)):
         try:
-            if place in slots or isinstance(value, SafeString) or not _fits(value):
-                packed.append([place, _pack(value, error, budget, depth)])
+            if index_or_name in slots or isinstance(value, SafeString) or not _can_encode(value):
+                packed.append([index_or_name, _serialize_nested_value(value, error, budget, depth)])
         except ValueError:
-            lost.append(place if isinstance(place, str) else f"args[{place}]")
+            lost.append(
+                index_or_name if isinstance(index_or_name, str) else f"args[{index_or_name}]"
+            )
     if isinstance(error, ValidationError) and getattr(error, "params", None):
         # Django fills the message in later. Params may hold a model, or choose a lazy plural.
         with suppress(KeyError, TypeError, ValueError):  # They do not fit the message.
-            text = error.messages[0]
+            message = error.messages[0]
             if "params" in lost:
-                packed += [["message", ["plain", text]], ["params", ["plain", None]]]
+                packed += [["message", ["plain", message]], ["params", ["plain", None]]]
             elif not str(error.message):
-                packed.append(["message", ["plain", text.replace("%", "%%")]])
+                packed.append(["message", ["plain", message.replace("%", "%%")]])
     return {
         "packed": packed,
         "lost": lost,
         "module": type(error).__module__,
         "class": type(error).__qualname__,
-        "args": [each if _fits(each) else _as_text(each) for each in error.args[:_MOST_VALUES]],
-        "attributes": {name: value for name, value in attributes.items() if _fits(value)},
-        "members": [_describe(member, budget, depth) for member in members],
+        "args": [
+            arg if _can_encode(arg) else _to_storable_string(arg)
+            for arg in error.args[:_MAX_TOP_LEVEL_VALUES]
+        ],
+        "attributes": {name: value for name, value in attributes.items() if _can_encode(value)},
+        "members": [_serialize_exception(member, budget, depth) for member in members],
         "enums": [
-            [place, type(value).__module__, type(value).__qualname__, value.value]
-            for place, value in (*enumerate(error.args[:_MOST_VALUES]), *attributes.items())
-            if isinstance(value, Enum) and _fits(value.value)
+            [index_or_name, type(value).__module__, type(value).__qualname__, value.value]
+            for index_or_name, value in (
+                *enumerate(error.args[:_MAX_TOP_LEVEL_VALUES]),
+                *attributes.items(),
+            )
+            if isinstance(value, Enum) and _can_encode(value.value)
         ],
     }
 
 
-def _pack(value: Any, owner: BaseException, budget: Iterator[int], depth: int) -> list[Any]:
-    """Encode an exception's argument or attribute as ``[kind, content]``, or raise ValueError."""
-    if depth > _MOST_DEPTH or next(budget, None) is None:
+def _serialize_nested_value(
+    value: Any, owner: BaseException, budget: Iterator[int], depth: int
+) -> list[Any]:
+    """Serialize an exception's argument or attribute as ``[kind, content]``.
+
+    Raises ``ValueError`` if the value cannot be stored.
+    """
+    if depth > _MAX_NESTING_DEPTH or next(budget, None) is None:
         raise ValueError
     kind, content = type(value).__name__, value
     if value is owner:
         kind, content = "self", None
     elif isinstance(value, Exception):
-        kind, content = "error", _describe(value, budget, depth + 1)
-    elif isinstance(value, Enum) and _fits(value.value):
+        kind, content = "error", _serialize_exception(value, budget, depth + 1)
+    elif isinstance(value, Enum) and _can_encode(value.value):
         kind, content = "enum", [type(value).__module__, type(value).__qualname__, value.value]
     elif type(value) in {list, tuple, set, frozenset, dict} or isinstance(value, Message):
         kind = "headers" if isinstance(value, Message) else kind
         items = value.items() if kind in {"dict", "headers"} else value
-        return [kind, [_pack(each, owner, budget, depth + 1) for each in items]]
+        return [kind, [_serialize_nested_value(item, owner, budget, depth + 1) for item in items]]
     elif isinstance(value, Promise | SafeString):
-        kind, content = "safe" if isinstance(value, SafeString) else "plain", _as_text(value)
+        kind, content = (
+            "safe" if isinstance(value, SafeString) else "plain",
+            _to_storable_string(value),
+        )
         content = str.__str__(value) if kind == "safe" else content
     else:
         kind, content = ("path", str(value)) if isinstance(value, Path) else ("plain", value)
-    if not _fits(content, limit=_MOST_BYTES * 16):
+    if not _can_encode(content, limit=_MAX_VALUE_BYTES * 16):
         raise ValueError
     return [kind, content]
 
 
-def _unpack(packed: list[Any], owner: Exception, lost: list[str]) -> object:
+def _deserialize_nested_value(packed: list[Any], owner: Exception, lost: list[str]) -> object:
     kind, content = packed
     if kind == "self":
         return owner
     if kind == "error":
         return _build(content, lost)
     if kind in {"list", "tuple", "set", "frozenset", "dict", "headers"}:
-        content = [_unpack(each, owner, lost) for each in content]
-    return _UNPACK[kind](content)
+        content = [_deserialize_nested_value(item, owner, lost) for item in content]
+    return _DESERIALIZERS_BY_KIND[kind](content)
 
 
-def _as_headers(pairs: list[tuple[str, str]]) -> HTTPMessage:
+def _build_http_headers(pairs: list[tuple[str, str]]) -> HTTPMessage:
     headers = HTTPMessage()
     for name, value in pairs:
         headers[name] = value
     return headers
 
 
-_UNPACK: Final[dict[str, Callable[[Any], object]]] = {
+_DESERIALIZERS_BY_KIND: Final[dict[str, Callable[[Any], object]]] = {
     **{kind.__name__: kind for kind in (list, tuple, set, frozenset, dict)},
-    "enum": lambda content: _find_class(Enum, content[0], content[1])(content[2]),
-    "headers": _as_headers,
+    "enum": lambda content: _find_subclass_by_name(Enum, content[0], content[1])(content[2]),
+    "headers": _build_http_headers,
     "path": Path,
     "plain": lambda content: content,
     "safe": SafeString,
 }
 
 
-def _fits(value: object, *, limit: int = _MOST_BYTES) -> bool:
+def _can_encode(value: object, *, limit: int = _MAX_VALUE_BYTES) -> bool:
     try:
-        encode_exact(value, lambda _odd: None, where="exception", limit=limit)
+        encode_exact(value, lambda _unsupported: None, where="exception", limit=limit)
     except (PayloadTooLarge, UnserializableValue):
         return False
     return True
 
 
-def _as_text(value: object) -> str:
+def _to_storable_string(value: object) -> str:
     with suppress(Exception):
         return make_storable(str(value)[:MAX_MESSAGE_CHARS])
     return type(value).__name__
@@ -191,50 +221,61 @@ class _EmptyBody(BytesIO):
         """Stay open, so that the job can still call ``read()``."""
 
 
-def _build(found: Any, lost: list[str]) -> Exception:
-    kind, args = _find_class(Exception, found["module"], found["class"]), found["args"]
-    for place, module, name, value in found.get("enums", ()):
-        values = args if isinstance(place, int) else found["attributes"]
-        values[place] = _find_class(Enum, module, name)(value)
-    if found["members"]:
-        args = [args[0], [_build(member, lost) for member in found["members"]]]
+def _build(serialized: Any, lost: list[str]) -> Exception:
+    error_class, args = (
+        _find_subclass_by_name(Exception, serialized["module"], serialized["class"]),
+        serialized["args"],
+    )
+    for index_or_name, module, name, value in serialized.get("enums", ()):
+        values = args if isinstance(index_or_name, int) else serialized["attributes"]
+        values[index_or_name] = _find_subclass_by_name(Enum, module, name)(value)
+    if serialized["members"]:
+        args = [args[0], [_build(member, lost) for member in serialized["members"]]]
     try:
-        error = kind(*args)
+        error = error_class(*args)
     except Exception:  # Its constructor takes other values than it passes on.
-        error = kind.__new__(kind, *args)
+        error = error_class.__new__(error_class, *args)
     if isinstance(error, HTTPError):  # Without a file, it raises KeyError for unknown attributes.
         HTTPError.__init__(error, "", 0, "", HTTPMessage(), _EmptyBody())
         error.close()  # Python 3.14 warns about one that is never closed.
-    _fill(error, args, found, lost)
+    _restore_args_and_attributes(error, args, serialized, lost)
     return error
 
 
-def _fill(error: Exception, args: list[Any], found: Any, lost: list[str]) -> None:
-    """Restore the saved args and attributes of ``error``. Append any that fail to ``lost``."""
-    lost += found.get("lost", ())
-    for place, packed in found.get("packed", ()):
-        values = args if isinstance(place, int) else found["attributes"]
+def _restore_args_and_attributes(
+    error: Exception, args: list[Any], serialized: Any, lost: list[str]
+) -> None:
+    """Restore the saved args and attributes of ``error``.
+
+    The names of those that cannot be restored are appended to ``lost``.
+    """
+    lost += serialized.get("lost", ())
+    for index_or_name, packed in serialized.get("packed", ()):
+        values = args if isinstance(index_or_name, int) else serialized["attributes"]
         try:
-            values[place] = _unpack(packed, error, lost)
+            values[index_or_name] = _deserialize_nested_value(packed, error, lost)
         except (UndecodablePayload, TypeError, ValueError):  # A deploy has changed its class.
-            lost.append(str(place))
+            lost.append(str(index_or_name))
     error.args = tuple(args)
-    for name, value in found["attributes"].items():
+    for name, value in serialized["attributes"].items():
         try:
             object.__setattr__(error, name, value)
         except AttributeError:
             lost += [name] if getattr(error, name, None) != value else []
 
 
-def _find_class(base: type[T], module: str, name: str) -> type[T]:
-    """Return the newest subclass of ``base`` with this name, even one defined in a function."""
+def _find_subclass_by_name(base: type[T], module: str, name: str) -> type[T]:
+    """Return the newest subclass of ``base`` with this module and name.
+
+    This also finds classes that are defined inside a function.
+    """
     with suppress(ImportError):
         # A class that has moved is still found under its former name.
         module = import_module(module).__name__
-    left = [base]
-    while left:
-        kind = left.pop()
-        if (kind.__module__, kind.__qualname__) == (module, name):
-            return kind
-        left += kind.__subclasses__()
+    pending = [base]
+    while pending:
+        candidate = pending.pop()
+        if (candidate.__module__, candidate.__qualname__) == (module, name):
+            return candidate
+        pending += candidate.__subclasses__()
     raise UndecodablePayload(f"the class {module}.{name} does not exist")

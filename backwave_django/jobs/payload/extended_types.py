@@ -38,9 +38,9 @@ PLAIN_INT_BITS: Final = 2048
 
 _EVENT_FIELDS: Final = tuple(field.name for field in fields(OutcomeEvent))
 
-_TINY_OFFSET: Final = re.compile(r"([+-])00:00:00\.(\d{6})$", re.ASCII)
+_SUBSECOND_UTC_OFFSET: Final = re.compile(r"([+-])00:00:00\.(\d{6})$", re.ASCII)
 
-_Clock = TypeVar("_Clock", datetime, time)
+_DatetimeOrTime = TypeVar("_DatetimeOrTime", datetime, time)
 
 #: Gets each value or zone that the codec would simplify or refuse. It may return the value's text.
 WriteOdd: TypeAlias = Callable[[object], str | None]
@@ -52,37 +52,49 @@ SECRET_TAG: Final = '"$secret"'  # noqa: S105 - not a password
 
 
 class Secret(str):
-    """An encrypted value. As a string it is only asterisks, so no page or log can reveal it."""
+    """An encrypted value.
+
+    As a string it is only asterisks, so no page or log can reveal it.
+    """
 
     __slots__ = ("token",)
     token: str
 
     def __new__(cls, token: str) -> Self:
         """Return the secret whose ciphertext is ``token``."""
-        made = super().__new__(cls, MASK)
-        made.token = token
-        return made
+        secret = super().__new__(cls, MASK)
+        secret.token = token
+        return secret
 
 
 class NotedInt(int):
-    """An integer that is stored with extra data, its ``note``, which older releases ignore."""
+    """An integer that is stored with metadata, its ``note``.
+
+    Older releases ignore the metadata.
+    """
 
     note: dict[str, Any]
 
     def __new__(cls, number: int, note: dict[str, Any]) -> Self:
-        """Create the integer ``number`` with the extra data ``note``, which must be plain JSON."""
-        made = super().__new__(cls, number)
-        made.note = note
-        return made
+        """Create the integer ``number`` with the metadata ``note``.
+
+        ``note`` must be plain JSON.
+        """
+        instance = super().__new__(cls, number)
+        instance.note = note
+        return instance
 
 
-def write_noted_int(value: NotedInt, _depth: int, _room: int) -> str:
+def write_noted_int(value: NotedInt, _depth: int, _bytes_left: int) -> str:
     """Return the JSON of an integer together with its extra data (``value.note``)."""
     return noted("int", f'"{value:#x}"', note=value.note)
 
 
-def write_secret(value: Secret, depth: int, _room: int) -> str:
-    """Return the JSON of a secret. Refuses a nested one, as only whole arguments are decrypted."""
+def write_secret(value: Secret, depth: int, _bytes_left: int) -> str:
+    """Return the JSON of a secret.
+
+    A nested secret is rejected, because only whole arguments are decrypted.
+    """
     if depth:
         raise ValueRefused("it is the mask of a secret", "pass it as an argument of its own")
     return tagged("secret", json.dumps(value.token))
@@ -94,20 +106,23 @@ def tagged(tag: str, json_text: str) -> str:
 
 
 def noted(tag: str, json_text: str, *, note: dict[str, Any]) -> str:
-    """Return ``json_text`` wrapped in a ``$tag`` object, with ``note`` as optional extra data."""
+    """Wrap ``json_text`` in a ``$tag`` object, with optional metadata.
+
+    The metadata, ``note``, is omitted if it is empty.
+    """
     if not note:
         return tagged(tag, json_text)
     return f'{{"${tag}":{json.dumps(note, separators=(",", ":"))},"${tag}":{json_text}}}'
 
 
-def write_int(value: int, _depth: int, _room: int) -> str:
+def write_int(value: int, _depth: int, _bytes_left: int) -> str:
     """Return the JSON of an integer, exact at any size."""
     if value.bit_length() > PLAIN_INT_BITS:
         return tagged("int", f'"{value:#x}"')
     return str(value)
 
 
-def write_float(value: float, _depth: int, _room: int) -> str:
+def write_float(value: float, _depth: int, _bytes_left: int) -> str:
     """Return the JSON of a float, exact in every database. Refuses NaN and infinities."""
     if not math.isfinite(value):
         raise ValueRefused(
@@ -119,49 +134,52 @@ def write_float(value: float, _depth: int, _room: int) -> str:
     return text
 
 
-def write_decimal(value: Decimal, _depth: int, _room: int) -> str:
-    """Return the JSON of a ``Decimal``, with all its digits. Refuses NaN and infinities."""
+def write_decimal(value: Decimal, _depth: int, _bytes_left: int) -> str:
+    """Return the JSON of a ``Decimal``, with all its digits.
+
+    NaN and infinities are rejected.
+    """
     if not value.is_finite():
         raise ValueRefused(f"the Decimal {value} is not a number", "pass None, or a finite number")
     return tagged("decimal", f'"{value}"')
 
 
-def write_datetime(value: datetime, _depth: int, _room: int) -> str:
+def write_datetime(value: datetime, _depth: int, _bytes_left: int) -> str:
     """Return the JSON of a datetime, with its microseconds, offset and zone."""
-    return noted("datetime", f'"{_iso_with_offset(value)}"', note=_note_zone(value))
+    return noted("datetime", f'"{_iso_with_offset(value)}"', note=_get_zone_metadata(value))
 
 
-def write_time(value: time, _depth: int, _room: int) -> str:
+def write_time(value: time, _depth: int, _bytes_left: int) -> str:
     """Return the JSON of a time of day, with its microseconds and its offset from UTC."""
-    return noted("time", f'"{_iso_with_offset(value)}"', note=_note_zone(value))
+    return noted("time", f'"{_iso_with_offset(value)}"', note=_get_zone_metadata(value))
 
 
-def write_date(value: date, _depth: int, _room: int) -> str:
+def write_date(value: date, _depth: int, _bytes_left: int) -> str:
     """Return the JSON of a date."""
     return tagged("date", f'"{value.isoformat()}"')
 
 
-def write_timedelta(value: timedelta, _depth: int, _room: int) -> str:
+def write_timedelta(value: timedelta, _depth: int, _bytes_left: int) -> str:
     """Return the JSON of a timedelta: its days, seconds and microseconds."""
     return tagged("timedelta", f"[{value.days},{value.seconds},{value.microseconds}]")
 
 
-def write_uuid(value: UUID, _depth: int, _room: int) -> str:
+def write_uuid(value: UUID, _depth: int, _bytes_left: int) -> str:
     """Return the JSON of a UUID."""
     return tagged("uuid", f'"{value}"')
 
 
-def write_bytes(value: bytes, _depth: int, room: int) -> str:
+def write_bytes(value: bytes, _depth: int, bytes_left: int) -> str:
     """Return the JSON of bytes, in base64."""
-    if len(value) > room:
-        raise Overflow(len(value) - room)
+    if len(value) > bytes_left:
+        raise Overflow(len(value) - bytes_left)
     return tagged("bytes", f'"{base64.b64encode(value).decode("ascii")}"')
 
 
 def fields_of_event(event: OutcomeEvent) -> dict[object, object]:
     """Return the stored fields of an event, with states and causes as plain text."""
-    found: dict[object, object] = {name: getattr(event, name) for name in _EVENT_FIELDS}
-    return found | {
+    values: dict[object, object] = {name: getattr(event, name) for name in _EVENT_FIELDS}
+    return values | {
         "state": event.state.value,
         "cause": event.cause.value,
         "tags": dict(event.tags),
@@ -181,31 +199,34 @@ def restore(pairs: list[tuple[str, Any]]) -> object:
 
     Raises ``UndecodablePayload`` for an unknown tag and for one whose content does not fit.
     """
-    found = dict(pairs)
-    if len(found) != 1:
-        return found
-    ((key, content),) = found.items()
+    parsed = dict(pairs)
+    if len(parsed) != 1:
+        return parsed
+    ((key, content),) = parsed.items()
     if not key.startswith("$"):
-        return found
+        return parsed
     if key.startswith("$$"):
         return {key[1:]: content}
-    read = _READERS.get(key[1:])
+    read = _READERS_BY_TAG.get(key[1:])
     if read is None:
         raise UndecodablePayload(f"unknown tag {reprlib.repr(key)}")
     try:
         value = read(content)
         if len(pairs) > 1 and isinstance(value, datetime):
-            return _in_zone(_as_noted(value, pairs[0][1]), pairs[0][1])
+            return _restore_time_zone(_restore_fold_and_zone_name(value, pairs[0][1]), pairs[0][1])
         if len(pairs) > 1 and isinstance(value, time):
-            return _as_noted(value, pairs[0][1])
+            return _restore_fold_and_zone_name(value, pairs[0][1])
     except (ArithmeticError, LookupError, TypeError, ValueError):
         # The content is left out, because payloads may hold secrets that must not be logged.
         raise UndecodablePayload(f"the content of a tag {key} does not fit it") from None
     return value
 
 
-def _note_zone(value: datetime | time) -> dict[str, Any]:
-    """Return the details that a value's ISO text lacks: its fold, and the name of its zone."""
+def _get_zone_metadata(value: datetime | time) -> dict[str, Any]:
+    """Return the details that a value's ISO string lacks.
+
+    These are its fold and the name of its time zone.
+    """
     zone = value.tzinfo
     note: dict[str, Any] = {"fold": 1} if value.fold else {}
     if isinstance(zone, ZoneInfo) and zone.key:
@@ -218,14 +239,17 @@ def _note_zone(value: datetime | time) -> dict[str, Any]:
     return note
 
 
-def _as_noted(value: _Clock, note: dict[str, Any]) -> _Clock:
+def _restore_fold_and_zone_name(value: _DatetimeOrTime, note: dict[str, Any]) -> _DatetimeOrTime:
     if "name" in note and (offset := value.utcoffset()) is not None:
         value = value.replace(tzinfo=timezone(offset, note["name"]))
     return value.replace(fold=int("fold" in note))
 
 
-def _in_zone(value: datetime, note: dict[str, Any]) -> datetime:
-    """Return the same instant in the time zone ``note["zone"]``, even if its rules have changed."""
+def _restore_time_zone(value: datetime, note: dict[str, Any]) -> datetime:
+    """Return the same instant in the time zone ``note["zone"]``.
+
+    The instant is preserved even if the zone's rules have changed.
+    """
     with suppress(KeyError, OSError):  # There is no zone, or this machine does not know it.
         zoned = value.replace(tzinfo=ZoneInfo(note["zone"]))
         return zoned if zoned.utcoffset() == value.utcoffset() else value.astimezone(zoned.tzinfo)
@@ -241,24 +265,26 @@ def _iso_with_offset(value: datetime | time) -> str:
     return value.isoformat()
 
 
-def _text(content: object) -> str:
+def _require_string(content: object) -> str:
     if not isinstance(content, str):
         raise TypeError
     return content
 
 
 def _read_decimal(content: object) -> Decimal:
-    value = Decimal(_text(content))
+    value = Decimal(_require_string(content))
     if not value.is_finite():
         raise ValueError
     return value
 
 
-def _read_clock(kind: type[_Clock], content: object) -> _Clock:
-    value = kind.fromisoformat(text := _text(content))
+def _read_datetime_or_time(cls: type[_DatetimeOrTime], content: object) -> _DatetimeOrTime:
+    value = cls.fromisoformat(text := _require_string(content))
     # ``fromisoformat`` takes an offset of less than a second for UTC.
-    if (tiny := _TINY_OFFSET.search(text)) is not None:
-        return value.replace(tzinfo=timezone(timedelta(microseconds=int("".join(tiny.groups())))))
+    if (offset_match := _SUBSECOND_UTC_OFFSET.search(text)) is not None:
+        return value.replace(
+            tzinfo=timezone(timedelta(microseconds=int("".join(offset_match.groups()))))
+        )
     return value
 
 
@@ -274,9 +300,10 @@ def _read_event(content: object) -> OutcomeEvent:
     if not isinstance(content, dict):
         raise TypeError
     # A newer release may write more of an event than this one knows.
-    known = {name: value for name, value in content.items() if name in _EVENT_FIELDS}
+    known_fields = {name: value for name, value in content.items() if name in _EVENT_FIELDS}
     return OutcomeEvent(
-        **known | {"state": JobState(known["state"]), "cause": Cause(known["cause"])}
+        **known_fields
+        | {"state": JobState(known_fields["state"]), "cause": Cause(known_fields["cause"])}
     )
 
 
@@ -286,17 +313,17 @@ def _read_tuple(content: object) -> tuple[object, ...]:
     return tuple(content)
 
 
-_READERS: Final[dict[str, Callable[[object], object]]] = {
-    "bytes": lambda content: base64.b64decode(_text(content), validate=True),
-    "date": lambda content: date.fromisoformat(_text(content)),
-    "datetime": lambda content: _read_clock(datetime, content),
+_READERS_BY_TAG: Final[dict[str, Callable[[object], object]]] = {
+    "bytes": lambda content: base64.b64decode(_require_string(content), validate=True),
+    "date": lambda content: date.fromisoformat(_require_string(content)),
+    "datetime": lambda content: _read_datetime_or_time(datetime, content),
     "decimal": _read_decimal,
     "event": _read_event,
-    "float": lambda content: finite_float(_text(content)),
-    "int": lambda content: int(_text(content), 16),
-    "secret": lambda content: Secret(_text(content)),
-    "time": lambda content: _read_clock(time, content),
+    "float": lambda content: finite_float(_require_string(content)),
+    "int": lambda content: int(_require_string(content), 16),
+    "secret": lambda content: Secret(_require_string(content)),
+    "time": lambda content: _read_datetime_or_time(time, content),
     "timedelta": _read_timedelta,
     "tuple": _read_tuple,
-    "uuid": lambda content: UUID(_text(content)),
+    "uuid": lambda content: UUID(_require_string(content)),
 }

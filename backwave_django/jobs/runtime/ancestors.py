@@ -24,7 +24,10 @@ _HINT = "only a job that it waits for has surely ended: name it with after=..."
 
 
 class OfType(Protocol[R_co]):
-    """A job type as the argument of ``ctx.output_of``. It tells type checkers the output type."""
+    """A job type, as ``ctx.output_of`` takes it.
+
+    This protocol tells type checkers the type of the output.
+    """
 
     @property
     def wire_name(self) -> str:
@@ -50,13 +53,13 @@ class JobAncestors:
 
     def parents(self) -> tuple[JobHandle, ...]:
         """Read the jobs that this job waited for directly."""
-        found = ports.get_ports().ancestors.parents(self._job.job_id) if self._is_stored else ()
-        return tuple(set_record(JobHandle(record.id), record) for record in found)
+        records = ports.get_ports().ancestors.parents(self._job.job_id) if self._is_stored else ()
+        return tuple(set_record(JobHandle(record.id), record) for record in records)
 
     def find(self, wanted: Ancestor) -> JobHandle:
         """Read one ancestor. Raises ``NotAnAncestor``, or ``JobGone`` in a direct call."""
         if self._is_stored:
-            record = self._find(wanted)
+            record = self._find_ancestor_record(wanted)
             return set_record(JobHandle(record.id), record)
         if isinstance(wanted, JobHandle | UUID):
             return JobHandle(wanted.id if isinstance(wanted, JobHandle) else wanted).refresh()
@@ -65,38 +68,38 @@ class JobAncestors:
             "output_of the handle of a job"
         )
 
-    def _find(self, wanted: Ancestor) -> JobRecord:
-        if isinstance(wanted, JobHandle):
-            return self._by_id(wanted.id, f"job {wanted.id}")
-        if isinstance(wanted, UUID):
-            return self._by_id(wanted, f"job {wanted}")
-        if isinstance(wanted, str):
-            return self._by_name(wanted)
-        if is_task(wanted):
-            return self._by_type(task_names(wanted))
-        return self._by_type((wanted.wire_name, *wanted.aliases))
+    def _find_ancestor_record(self, ancestor: Ancestor) -> JobRecord:
+        if isinstance(ancestor, JobHandle):
+            return self._find_by_job_id(ancestor.id, f"job {ancestor.id}")
+        if isinstance(ancestor, UUID):
+            return self._find_by_job_id(ancestor, f"job {ancestor}")
+        if isinstance(ancestor, str):
+            return self._by_name(ancestor)
+        if is_task(ancestor):
+            return self._find_by_job_type(task_names(ancestor))
+        return self._find_by_job_type((ancestor.wire_name, *ancestor.aliases))
 
-    def _by_id(self, job_id: UUID, what: str) -> JobRecord:
+    def _find_by_job_id(self, job_id: UUID, description: str) -> JobRecord:
         record = ports.get_ports().ancestors.ancestor(self._job.job_id, job_id)
         if record is None:
             raise NotAnAncestor(
-                f"{what} is not an ancestor of this {self._job.wire_name} job {self._job.job_id}; "
-                f"{_HINT}"
+                f"{description} is not an ancestor of this {self._job.wire_name} "
+                f"job {self._job.job_id}; {_HINT}"
             )
         return record
 
     def _by_name(self, name: str) -> JobRecord:
         if self._job.workflow is not None:
-            step = ports.get_ports().ancestors.step(self._job.workflow, name)
-            if step is not None:
-                return self._by_id(step, f"step {name!r}, job {step},")
-        return self._by_type((name,))
+            step_job_id = ports.get_ports().ancestors.step(self._job.workflow, name)
+            if step_job_id is not None:
+                return self._find_by_job_id(step_job_id, f"step {name!r}, job {step_job_id},")
+        return self._find_by_job_type((name,))
 
-    def _by_type(self, wire_names: tuple[str, ...]) -> JobRecord:
-        found = ports.get_ports().ancestors.ancestors_of(self._job.job_id, wire_names)
-        if len(found) == 1:
-            return found[0]
-        if found:
+    def _find_by_job_type(self, wire_names: tuple[str, ...]) -> JobRecord:
+        records = ports.get_ports().ancestors.ancestors_of(self._job.job_id, wire_names)
+        if len(records) == 1:
+            return records[0]
+        if records:
             raise NotAnAncestor(
                 f"more than one ancestor of this job is a {wire_names[0]}: name the step, or read "
                 "ctx.parents"

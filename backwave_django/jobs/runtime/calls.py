@@ -1,4 +1,4 @@
-"""Saves and replays the answers and exceptions of ``ctx.remember``.
+"""Saves and replays the results and exceptions of ``ctx.remember``.
 
 A function that has caught an exception and taken another step must meet the same exception in a
 replay. Otherwise a declined charge is refunded, and then made after all. But a retry is there to
@@ -49,17 +49,20 @@ from backwave_django.logs import warn_in_job as warn
 #: The name of the remembered call that the running code belongs to.
 running_call: Final[ContextVar[str | None]] = ContextVar("backwave_running_call", default=None)
 #: How many names a warning lists.
-_MOST_NAMED: Final = 5
+_MAX_NAMES_IN_WARNING: Final = 5
 #: Where a call is made: the ID of its asyncio task or 0, and the lines of its stack from the top.
 Site: TypeAlias = tuple[int, ...]
 
 
 class CallCancelled(Exception):
-    """Saved as the result of a cancelled ``ctx.aremember`` call. Holds the seconds elapsed."""
+    """The saved result of a cancelled ``ctx.aremember`` call.
+
+    Its argument is the number of seconds that had elapsed.
+    """
 
 
 class Call(Struct, frozen=True):
-    """One call of ``ctx.remember``. ``saved`` is its answer or exception from an earlier attempt.
+    """One call of ``ctx.remember``. ``saved`` is its result or exception from an earlier attempt.
 
     ``place`` counts the exceptions that remembered calls had raised before this call began.
     ``site`` identifies the line of code that makes the call.
@@ -71,10 +74,10 @@ class Call(Struct, frozen=True):
     site: Site
 
 
-class _Raised(Struct):
+class _RaisedStepError(Struct):
     name: str
     site: Site
-    #: How many calls had begun.
+    #: How many calls had started when the exception was raised.
     begun: int
     moves: int
     call_place: int
@@ -86,65 +89,77 @@ class Calls:
 
     def __init__(self, checkpoints: Checkpoints) -> None:
         self._checkpoints = checkpoints
-        self._tries: Counter[str] = Counter()
-        self._raised: dict[str, _Raised] = {}
-        self._before_wait = 0
-        self._begun: set[str] = set()
+        self._failure_counts: Counter[str] = Counter()
+        self._errors_by_key: dict[str, _RaisedStepError] = {}
+        self._errors_before_last_wait = 0
+        self._started_names: set[str] = set()
         #: By site, the exceptions that only calls from the same site have followed.
-        self._collected: dict[Site, set[str]] = {}
-        self._sites: list[Site] = []
-        #: The calls that the end of this attempt has kept from running.
+        self._collected_errors_by_site: dict[Site, set[str]] = {}
+        self._call_sites: list[Site] = []
+        #: The calls that were skipped because this attempt is ending.
         self.held_back: Final[list[str]] = []
 
     def begin(self, name: str, site: Site) -> Call:
-        """Start the remembered call ``name``, and return it with its saved result, if any."""
+        """Start the remembered call ``name``.
+
+        The returned call has the result that an earlier attempt saved, if there is one.
+        """
         checkpoints = self._checkpoints
         if check_key("name", name, cap=MAX_ANSWER_NAME_CHARS).startswith(RESERVED):
             raise InvalidOption("name", name, "is a name that Backwave uses: choose another")
         if checkpoints.ending is not None:
             self.held_back.append(name)
         checkpoints.begin_step(name)
-        self._begun.add(name)
-        self._sites.append(site)
-        self._collected = {site[1:]: self._collected.get(site[1:], set())}
-        while raised := checkpoints.take(Mark.RAISED.key(name, self._tries[name] + 1)):
-            self._tries[name] += 1
-            if raised.value != FORGOTTEN:
-                return Call(name, raised, len(self._raised), site)
+        self._started_names.add(name)
+        self._call_sites.append(site)
+        self._collected_errors_by_site = {
+            site[1:]: self._collected_errors_by_site.get(site[1:], set())
+        }
+        while saved_error := checkpoints.take(
+            Mark.RAISED.key(name, self._failure_counts[name] + 1)
+        ):
+            self._failure_counts[name] += 1
+            if saved_error.value != FORGOTTEN:
+                return Call(name, saved_error, len(self._errors_by_key), site)
         saved = checkpoints.take(name)
         if saved is None:
             # This call may undo the work of a failed one, and the process may die in it.
             checkpoints.keep_raised()
-        return Call(name, saved, len(self._raised), site)
+        return Call(name, saved, len(self._errors_by_key), site)
 
     def replay(self, call: Call) -> Any:
-        """Return the saved answer of a ``ctx.remember`` call, or raise its saved exception."""
+        """Return the saved result of a remembered call, or raise its saved exception."""
         assert call.saved is not None, "only a saved call is replayed"
         if call.saved.name == call.name:
             return decode_saved(call.saved.value)
         try:
-            error, lost = decode_exception(call.saved.value)
-        except UndecodablePayload as problem:
+            error, lost_names = decode_exception(call.saved.value)
+        except UndecodablePayload as decode_error:
             raise self._checkpoints.refuse(
-                f"cannot raise the exception of {call.name!r} again ({problem}): restore its "
+                f"cannot raise the exception of {call.name!r} again ({decode_error}): restore its "
                 "class, or requeue the job from that step"
-            ) from problem
+            ) from decode_error
         waiting = self._checkpoints.saved.rows.get(WAITING)
-        if lost and (waiting is None or call.saved.run >= waiting.run):  # Not after each wait.
+        if lost_names and (
+            waiting is None or call.saved.run >= waiting.run
+        ):  # Not after each wait.
             warn(
                 "step %r raised a copy of its %s, which lacks %s: read that inside the call",
                 call.name,
                 type(error).__name__,
-                ", ".join(dict.fromkeys(lost)),
+                ", ".join(dict.fromkeys(lost_names)),
             )
         is_before_wait = waiting is not None and call.saved.run <= waiting.run
-        self._note(call, call.saved.name, error, is_before_wait=is_before_wait)
+        self._track_step_error(call, call.saved.name, error, is_before_wait=is_before_wait)
         error.add_note(f"The call {call.name!r} raised this in an earlier attempt.")
         raise error
 
     @contextmanager
     def calling(self, call: Call) -> Iterator[None]:
-        """Wrap the real run of a remembered call: check for a stop first, record any exception."""
+        """Wrap the actual execution of a remembered call.
+
+        This checks for a stop request first, and records any exception that the call raises.
+        """
         try:
             self._checkpoints.check_continues()
             self._checkpoints.end_if_asked()
@@ -157,7 +172,7 @@ class Calls:
         except BaseException as error:
             self._checkpoints.free(call.name)
             if isinstance(error, Exception) and not isinstance(error, AttemptSignal | JobTimedOut):
-                self._mark(call, error)
+                self._save_step_error(call, error)
             elif isinstance(error, JobTimedOut):
                 warn_of_dropped_answer(call.name)
             raise
@@ -165,11 +180,14 @@ class Calls:
             running_call.reset(token)
 
     def cancelled(self, call: Call, *, began_at: float) -> None:
-        """Record that the job cancelled a remembered call, so that a replay does not make it."""
-        self._mark(call, CallCancelled(perf_counter() - began_at))
+        """Record that the job cancelled a remembered call.
+
+        A replay then does not make the call.
+        """
+        self._save_step_error(call, CallCancelled(perf_counter() - began_at))
 
     def keep(self, name: str, answer: object) -> None:
-        """Save the answer of a ``ctx.remember`` call, so that later attempts skip the call."""
+        """Save the result of a remembered call, so that later attempts skip the call."""
         if iscoroutine(answer):
             answer.close()
             raise self._checkpoints.refuse(
@@ -177,154 +195,203 @@ class Calls:
                 "use `await ctx.aremember(...)`"
             )
         try:
-            text = encode_saved(answer, where=f"answer of {name!r}", limit=MAX_OUTPUT_BYTES)
+            encoded = encode_saved(answer, where=f"answer of {name!r}", limit=MAX_OUTPUT_BYTES)
         except (PayloadTooLarge, UnserializableValue) as error:
             # Each further attempt would pay for the call again, and end here too.
             refusal = GiveUp(f"the call was made, but its answer cannot be stored: {error}")
             raise self._checkpoints.end(refusal) from error
-        is_kept = False
+        is_saved = False
         try:
-            self._checkpoints.keep(Checkpoint(name, text))
-            is_kept = True
+            self._checkpoints.keep(Checkpoint(name, encoded))
+            is_saved = True
         except Released:
-            is_kept = self._checkpoints.keep_late(Checkpoint(name, text))
+            is_saved = self._checkpoints.keep_late(Checkpoint(name, encoded))
             raise
         finally:
-            if not is_kept:
+            if not is_saved:
                 warn_of_dropped_answer(name)
 
     def note_held_back(self, *, is_cancelled: bool) -> None:
-        """Save the names of remembered calls that a cancellation or a wait kept from running."""
-        checkpoints, names = self._checkpoints, list(dict.fromkeys(self.held_back))[:_MOST_NAMED]
+        """Save the names of the remembered calls that were skipped.
+
+        A cancellation or a wait kept these calls from running.
+        """
+        checkpoints, names = (
+            self._checkpoints,
+            list(dict.fromkeys(self.held_back))[:_MAX_NAMES_IN_WARNING],
+        )
         if is_cancelled:
-            text = "it was cancelled, so step %s will not run: %s"
-            warn(text, ", ".join(map(repr, names)), CLEANUP_ADVICE)
+            message = "it was cancelled, so step %s will not run: %s"
+            warn(message, ", ".join(map(repr, names)), CLEANUP_ADVICE)
         if is_cancelled or isinstance(checkpoints.ending, Suspended):
-            known = checkpoints.saved.rows.get(HELD_BACK)
-            value = Checkpoint(HELD_BACK, encode(names, where="name"))
+            existing = checkpoints.saved.rows.get(HELD_BACK)
+            checkpoint = Checkpoint(HELD_BACK, encode(names, where="name"))
             with checkpoints.saving(with_marks=False):
                 checkpoints.try_save(
-                    value._replace(saves=known.saves if known else 0), differs=False
+                    checkpoint._replace(saves=existing.saves if existing else 0), differs=False
                 )
 
     def reach_wait(self) -> None:
-        """Mark all exceptions of remembered calls so far as handled, as the job reached a wait."""
-        self._before_wait = len(self._raised)
+        """Record that the job has reached a wait.
+
+        All exceptions that remembered calls have raised so far then count as handled.
+        """
+        self._errors_before_last_wait = len(self._errors_by_key)
 
     @property
     def has_raised(self) -> bool:
-        """Whether a remembered call has raised in this attempt, or replayed an exception."""
-        return bool(self._raised)
+        """Whether a remembered call has raised or replayed an exception in this attempt."""
+        return bool(self._errors_by_key)
 
     def forget_exceptions(self, error: BaseException) -> None:
         """Erase saved exceptions of remembered calls, so that a retry makes those calls again.
 
         This applies to exceptions that caused ``error``, or that the job has not handled.
         """
-        fatal = {key for key in _marks_of(error) if key in self._raised}
-        if not fatal and error.__context__ is not None:  # It was raised without ``from``.
-            fatal = self._checkpoints.unfollowed.intersection(_marks_of(error.__context__))
-        first = min((self._raised[key].call_place for key in fatal), default=0)
-        recent = list(self._raised.items())[max(first, self._before_wait) :]
-        undecided = {key for key, raised in recent if not raised.is_before_wait}
-        keys = fatal | self._checkpoints.unfollowed | self._unhandled(undecided)
+        fatal_keys = {key for key in _iter_saved_error_keys(error) if key in self._errors_by_key}
+        if not fatal_keys and error.__context__ is not None:  # It was raised without ``from``.
+            fatal_keys = self._checkpoints.unfollowed.intersection(
+                _iter_saved_error_keys(error.__context__)
+            )
+        first_fatal_index = min(
+            (self._errors_by_key[key].call_place for key in fatal_keys), default=0
+        )
+        recent_errors = list(self._errors_by_key.items())[
+            max(first_fatal_index, self._errors_before_last_wait) :
+        ]
+        undecided_keys = {key for key, raised in recent_errors if not raised.is_before_wait}
+        keys = (
+            fatal_keys | self._checkpoints.unfollowed | self._find_unhandled_errors(undecided_keys)
+        )
         rows = self._checkpoints.store.read(sorted(keys)) if keys else ()
         if rows:
             with self._checkpoints.saving(with_marks=False):
                 for row in rows:
                     forgotten = Checkpoint(row.name, FORGOTTEN, saves=row.saves)
                     self._checkpoints.save(forgotten, differs=False)
-        self._warn_of_retry(rows, kept=undecided - keys)
+        self._warn_about_risky_retry(rows, kept=undecided_keys - keys)
 
-    def _unhandled(self, keys: set[str]) -> set[str]:
-        """Return the ``keys`` of saved exceptions that the job has only collected, not handled."""
+    def _find_unhandled_errors(self, keys: set[str]) -> set[str]:
+        """Return those ``keys`` whose exceptions the job has not handled.
+
+        The job has only collected these exceptions, for example in a loop.
+        """
         saved = self._checkpoints.saved.rows
         # A replay may fail before it reaches the step with which an earlier attempt went on.
         unreached = [
-            row for row in saved.values() if _is_answer(row) and row.name not in self._begun
+            row
+            for row in saved.values()
+            if _is_step_result(row) and row.name not in self._started_names
         ]
-        last = max((row.id for row in unreached), default=0)
-        moved = [
-            r.run for r in saved.values() if r.name == POSITION or r.name.startswith(LOOP_PREFIX)
+        last_unreached_id = max((row.id for row in unreached), default=0)
+        position_runs = [
+            position_row.run
+            for position_row in saved.values()
+            if position_row.name == POSITION or position_row.name.startswith(LOOP_PREFIX)
         ]
         return {
             key
-            for key in keys.intersection(self._passed_over().union(*self._collected.values()))
-            if self._raised[key].moves == self._checkpoints.moves
-            if key not in saved or (saved[key].id > last and saved[key].run > max(moved, default=0))
+            for key in keys.intersection(
+                self._find_errors_skipped_by_loop().union(*self._collected_errors_by_site.values())
+            )
+            if self._errors_by_key[key].moves == self._checkpoints.moves
+            if key not in saved
+            or (
+                saved[key].id > last_unreached_id and saved[key].run > max(position_runs, default=0)
+            )
         }
 
-    def _passed_over(self) -> set[str]:
+    def _find_errors_skipped_by_loop(self) -> set[str]:
         """Return the keys of saved exceptions after which a loop went on to its next iteration.
 
         Exceptions are left out if the job has made a remembered call after that loop.
         """
-        sites = self._sites
-        latest = {site: number for number, site in enumerate(sites)}
-        since = sites.index(sites[-1]) if sites else 0
+        sites = self._call_sites
+        last_index_by_site = {site: index for index, site in enumerate(sites)}
+        last_site_first_index = sites.index(sites[-1]) if sites else 0
         return {
             key
-            for key, raised in self._raised.items()
-            for following in sites[raised.begun : raised.begun + 1]
-            if following[0] == raised.site[0] == sites[-1][0]
-            if following <= raised.site and since <= latest[raised.site]
+            for key, raised in self._errors_by_key.items()
+            for next_site in sites[raised.begun : raised.begun + 1]
+            if next_site[0] == raised.site[0] == sites[-1][0]
+            if next_site <= raised.site and last_site_first_index <= last_index_by_site[raised.site]
         }
 
-    def _warn_of_retry(self, forgotten: Sequence[SavedValue], *, kept: set[str]) -> None:
-        """Warn if a retry will repeat a step whose successor is saved, or skip a failed step."""
+    def _warn_about_risky_retry(self, forgotten: Sequence[SavedValue], *, kept: set[str]) -> None:
+        """Warn if a retry will behave in a surprising way.
+
+        That is the case if it repeats a step although a later step is saved, or skips a failed
+        step.
+        """
         rows = self._checkpoints.store.read() if forgotten or kept else ()
-        answers = {row.name: row.id for row in rows if _is_answer(row)}
-        last = max(answers, key=answers.__getitem__, default="")
+        result_ids = {row.name: row.id for row in rows if _is_step_result(row)}
+        last_step = max(result_ids, key=result_ids.__getitem__, default="")
         repeated = [
-            self._raised[row.name].name for row in forgotten if row.id < answers.get(last, 0)
+            self._errors_by_key[row.name].name
+            for row in forgotten
+            if row.id < result_ids.get(last_step, 0)
         ]
-        for name in sorted(set(repeated) - answers.keys())[:_MOST_NAMED]:
+        for name in sorted(set(repeated) - result_ids.keys())[:_MAX_NAMES_IN_WARNING]:
             warn(
                 "a retry repeats step %r although the later step %r is saved: "
                 "if that undoes the work, raise backwave.GiveUp, or %s",
-                *(name, last, CLEANUP_ADVICE),
+                *(name, last_step, CLEANUP_ADVICE),
             )
-        for name in sorted({self._raised[key].name for key in kept} - answers.keys())[:_MOST_NAMED]:
+        for name in sorted({self._errors_by_key[key].name for key in kept} - result_ids.keys())[
+            :_MAX_NAMES_IN_WARNING
+        ]:
             warn(
                 "a retry does not repeat step %r, because the job has handled its failure: "
                 "to repeat it, raise its exception again, or requeue the job from that step",
                 name,
             )
 
-    def _mark(self, call: Call, error: Exception) -> None:
-        self._tries[call.name] += 1
-        key = Mark.RAISED.key(call.name, self._tries[call.name])
+    def _save_step_error(self, call: Call, error: Exception) -> None:
+        self._failure_counts[call.name] += 1
+        key = Mark.RAISED.key(call.name, self._failure_counts[call.name])
         self._checkpoints.mark_raised(Checkpoint(key, encode_exception(error)))
-        self._note(call, key, error, is_before_wait=False)
+        self._track_step_error(call, key, error, is_before_wait=False)
 
-    def _note(self, call: Call, key: str, error: Exception, *, is_before_wait: bool) -> None:
+    def _track_step_error(
+        self, call: Call, key: str, error: Exception, *, is_before_wait: bool
+    ) -> None:
         self._checkpoints.free(call.name)
-        begun, moves = len(self._sites), self._checkpoints.moves
-        self._raised[key] = _Raised(call.name, call.site, begun, moves, call.place, is_before_wait)
-        self._collected.setdefault(call.site[1:], set()).add(key)
+        calls_started, positions_saved = len(self._call_sites), self._checkpoints.moves
+        self._errors_by_key[key] = _RaisedStepError(
+            call.name, call.site, calls_started, positions_saved, call.place, is_before_wait
+        )
+        self._collected_errors_by_site.setdefault(call.site[1:], set()).add(key)
         # An exception passes through several calls if they are nested.
         vars(error)[MARK] = frozenset({key, *vars(error).get(MARK, ())})
 
 
 def warn_of_dropped_answer(name: str) -> None:
-    """Warn that the remembered call ``name`` may run again, as its answer was not saved."""
+    """Warn that the result of the remembered call ``name`` was not saved.
+
+    The call may therefore run again.
+    """
     warn("step %r outlasted its attempt, so its answer was dropped; it may run again", name)
 
 
-def _is_answer(row: SavedValue) -> bool:
+def _is_step_result(row: SavedValue) -> bool:
     return row.name != POSITION and not row.name.startswith(RESERVED)
 
 
-def _marks_of(error: BaseException) -> Iterator[str]:
-    """Yield the keys under which an exception, its causes and its group members are saved."""
-    left: list[BaseException | None] = [error]
-    seen: set[int] = set()
-    while left:
-        each = left.pop()
-        if each is None or id(each) in seen:
+def _iter_saved_error_keys(error: BaseException) -> Iterator[str]:
+    """Yield the checkpoint keys under which ``error`` is saved.
+
+    This includes the keys of its causes, and of the members of an exception group.
+    """
+    pending: list[BaseException | None] = [error]
+    visited_ids: set[int] = set()
+    while pending:
+        exception = pending.pop()
+        if exception is None or id(exception) in visited_ids:
             continue
-        seen.add(id(each))
-        yield from vars(each).get(MARK, ())
-        left += each.exceptions if isinstance(each, BaseExceptionGroup) else ()
+        visited_ids.add(id(exception))
+        yield from vars(exception).get(MARK, ())
+        pending += exception.exceptions if isinstance(exception, BaseExceptionGroup) else ()
         # People raise RetryAfter or Snooze because of the exception that they are handling.
-        left.append(each.__context__ if isinstance(each, AttemptSignal) else each.__cause__)
+        pending.append(
+            exception.__context__ if isinstance(exception, AttemptSignal) else exception.__cause__
+        )

@@ -15,7 +15,7 @@ from backwave_django.core.signals import CancelReason
 T = TypeVar("T")
 
 #: Most job functions never wait, so each gets its ``Condition`` only at its first wait.
-_making_conditions: Final = threading.Lock()
+_condition_creation_lock: Final = threading.Lock()
 
 
 class Signals:
@@ -28,10 +28,10 @@ class Signals:
     """
 
     __slots__ = (
+        "_async_wakers",
         "_changed",
-        "_ends_at",
-        "_shielded",
-        "_sleepers",
+        "_shielded_tasks",
+        "_shutdown_deadline",
         "cancel_reason",
         "interrupt",
         "stopping",
@@ -48,20 +48,23 @@ class Signals:
         self.task: asyncio.Task[Any] | None = None
         self.tasks: Callable[[], set[asyncio.Task[Any]]] = asyncio.all_tasks
         self._changed: threading.Condition | None = None
-        self._sleepers: tuple[Callable[[], None], ...] = ()
-        self._ends_at = 0.0
-        self._shielded: tuple[asyncio.Task[Any], ...] = ()
+        self._async_wakers: tuple[Callable[[], None], ...] = ()
+        self._shutdown_deadline = 0.0
+        self._shielded_tasks: tuple[asyncio.Task[Any], ...] = ()
 
     def stop(self, max_wait: timedelta) -> None:
-        """Tell the job that the pump is shutting down and will wait for it up to ``max_wait``."""
-        self._ends_at = time.perf_counter() + max_wait.total_seconds()
+        """Tell the job that the pump is shutting down.
+
+        The pump waits up to ``max_wait`` for the job to finish.
+        """
+        self._shutdown_deadline = time.perf_counter() + max_wait.total_seconds()
         self.stopping = True
         self._wake()
 
     @property
     def max_wait(self) -> float:
         """How many seconds the job function has left while the pump shuts down."""
-        return max(self._ends_at - time.perf_counter(), 0.0)
+        return max(self._shutdown_deadline - time.perf_counter(), 0.0)
 
     def cancel(self, reason: CancelReason) -> None:
         """Ask the job function to stop. Later reasons do not replace the first one."""
@@ -74,9 +77,12 @@ class Signals:
             self.interrupt(reason)
 
     def wait(self, seconds: float) -> str:
-        """Sleep for ``seconds`` and return ``""``. If the job must stop, return why at once."""
+        """Sleep for ``seconds``, and return ``""``.
+
+        If the job must stop, this returns the reason immediately.
+        """
         until = time.perf_counter() + seconds
-        with _making_conditions:
+        with _condition_creation_lock:
             changed = self._changed = self._changed or threading.Condition()
         # The condition exists before the flags are read, and a setter looks for it after setting
         # its flag. So the second thread always sees the first one's write.
@@ -93,7 +99,7 @@ class Signals:
                 loop.call_soon_threadsafe(changed.set)
 
         # Register before reading the flags, as in ``wait``.
-        self._sleepers = (*self._sleepers, wake)
+        self._async_wakers = (*self._async_wakers, wake)
         try:
             while not (reason := self._end(until)) and time.perf_counter() < until:
                 with suppress(TimeoutError):
@@ -101,7 +107,7 @@ class Signals:
                         await changed.wait()
                 changed.clear()
         finally:
-            self._sleepers = tuple(each for each in self._sleepers if each is not wake)
+            self._async_wakers = tuple(waker for waker in self._async_wakers if waker is not wake)
         return reason
 
     async def shield(self, call: Coroutine[Any, Any, T], *, is_ending: Callable[[], bool]) -> T:
@@ -111,22 +117,31 @@ class Signals:
         runs to its end first.
         """
         task = asyncio.ensure_future(call)
-        self._shielded = (*(each for each in self._shielded if not each.done()), task)
+        self._shielded_tasks = (
+            *(shielded for shielded in self._shielded_tasks if not shielded.done()),
+            task,
+        )
         while not task.done():
             try:
                 await asyncio.wait({task})
             except asyncio.CancelledError:
-                await self._finish(task, cancel=not (self.stopping or is_ending()))
+                await self._wait_for_task(task, cancel=not (self.stopping or is_ending()))
                 raise
         return task.result()
 
     async def finish_shielded(self) -> None:
-        """Wait for the calls of ``shield`` that are still running after the job function raised."""
-        for task in self._shielded:
-            await self._finish(task, cancel=False)
+        """Wait for the ``shield`` calls that are still running.
 
-    async def _finish(self, task: asyncio.Task[Any], *, cancel: bool) -> None:
-        """Wait for ``task``. Cancel it if ``cancel``, or on a stop request other than shutdown."""
+        Use this after the job function has raised.
+        """
+        for task in self._shielded_tasks:
+            await self._wait_for_task(task, cancel=False)
+
+    async def _wait_for_task(self, task: asyncio.Task[Any], *, cancel: bool) -> None:
+        """Wait until ``task`` is done.
+
+        The task is cancelled if ``cancel`` is true, or on any stop request other than a shutdown.
+        """
         while not task.done():
             if cancel or self.timed_out or self.cancel_reason not in {None, CancelReason.DRAIN}:
                 task.cancel()
@@ -136,14 +151,19 @@ class Signals:
             task.exception()  # The caller raises its own exception, so asyncio need not log this.
 
     def _end(self, until: float) -> str:
-        """Return why a sleep that lasts until ``until`` must end early, or ``""`` if not."""
+        """Return why a sleep that lasts until ``until`` must end early.
+
+        Returns ``""`` if it can continue.
+        """
         if self.cancel_reason is not None:
             return f"stop requested: {self.cancel_reason}"
-        return "the pump is shutting down" if self.stopping and until > self._ends_at else ""
+        return (
+            "the pump is shutting down" if self.stopping and until > self._shutdown_deadline else ""
+        )
 
     def _wake(self) -> None:
         if self._changed is not None:
             with self._changed:
                 self._changed.notify_all()
-        for wake in self._sleepers:
+        for wake in self._async_wakers:
             wake()

@@ -1,4 +1,7 @@
-"""``BACKWAVE["CARRY"]``: values that are read at an enqueue, and applied around each attempt."""
+"""Implements ``BACKWAVE["CARRY"]``.
+
+Carried values are read when a job is enqueued, and applied around each of its attempts.
+"""
 
 from __future__ import annotations
 
@@ -28,29 +31,32 @@ _tenant_check: Final[ContextVar[Callable[[], None] | None]] = ContextVar(
 
 
 class NoEntry(ConfigurationError):
-    """Raised if a job has a value from ``CARRY`` whose name this process's ``CARRY`` lacks."""
+    """Raised if a job carries a value that this process's ``CARRY`` has no entry for."""
 
 
 def read_values() -> dict[str, TagValue]:
-    """Return the current ``CARRY`` values as job tags. Raises ``InvalidOption`` for a bad one."""
-    found: dict[str, TagValue] = {}
-    for name, (read, _apply) in get_config().carry.items():
-        value = import_string(read)()
+    """Return the current ``CARRY`` values as job tags.
+
+    Raises ``InvalidOption`` for an invalid value.
+    """
+    tags: dict[str, TagValue] = {}
+    for name, (reader_path, _apply) in get_config().carry.items():
+        value = import_string(reader_path)()
         if isinstance(value, str) and not isinstance(value, Enum):
             value = str.__str__(value)
         try:
             if value is not None:
-                found[CARRIED + name] = validate_tags({name: value})[name]
+                tags[CARRIED + name] = validate_tags({name: value})[name]
         except InvalidOption as error:
-            hint = f"{error.hint}, or None: change what {read} returns"
+            hint = f"{error.hint}, or None: change what {reader_path} returns"
             raise InvalidOption(f'BACKWAVE["CARRY"]["{name}"]', value, hint) from None
     if tenants := load_tenants():
-        found |= tenants.identity(found)
-    return found
+        tags |= tenants.identity(tags)
+    return tags
 
 
 def read_in_tenant() -> dict[str, TagValue]:
-    """Return the values of ``BACKWAVE["CARRY"]`` as tags, in a project with django-tenants."""
+    """Return the current ``CARRY`` values as job tags, with django-tenants."""
     tenants = load_tenants()
     assert tenants is not None, "see wiring"
     with tenants.as_registered():
@@ -58,37 +64,49 @@ def read_in_tenant() -> dict[str, TagValue]:
 
 
 def tenant_tags() -> dict[str, TagValue]:
-    """Return the tags that mark the jobs of the current tenant. The public schema has none."""
+    """Return the tags that identify the current tenant's jobs.
+
+    The public schema has no such tags.
+    """
     tenants = load_tenants()
     if tenants is None or (schema := tenants.private_schema()) is None:
         return {}
     values = read_values()
     with tenants.in_public():
-        own = {
+        tenant_specific = {
             CARRIED + name: values[CARRIED + name]
-            for name, (read, _apply) in get_config().carry.items()
-            if CARRIED + name in values and not _reads(read, values[CARRIED + name])
+            for name, (reader_path, _apply) in get_config().carry.items()
+            if CARRIED + name in values
+            and not _does_reader_return(reader_path, values[CARRIED + name])
         }
     # Without the schema's name, jobs may carry the tenant's key or domain.
-    named = {name: value for name, value in own.items() if value == schema}
-    return (named or own) | {name: values[name] for name in values if not name.startswith(CARRIED)}
+    schema_tags = {name: value for name, value in tenant_specific.items() if value == schema}
+    return (schema_tags or tenant_specific) | {
+        name: values[name] for name in values if not name.startswith(CARRIED)
+    }
 
 
 def as_operator() -> Any:
-    """Return a context manager that switches to the public schema, to reach all tenants' jobs."""
+    """Return a context manager that switches to the public schema.
+
+    The jobs of all tenants are accessible from there.
+    """
     tenants = load_tenants()
     return tenants.in_public() if tenants and tenants.private_schema() else ExitStack()
 
 
-def _reads(path: str, value: TagValue) -> bool:
+def _does_reader_return(reader_path: str, value: TagValue) -> bool:
     try:
-        return bool(import_string(path)() == value)
+        return bool(import_string(reader_path)() == value)
     except Exception:  # It may need a tenant.
         return False
 
 
 def private_schema() -> str | None:
-    """Return the current tenant's schema, or ``None`` in the public schema or without tenants."""
+    """Return the current tenant's schema.
+
+    Returns ``None`` in the public schema, and without tenants.
+    """
     tenants = load_tenants() if apps.apps_ready else None
     with suppress(AttributeError):  # The database's backend is not that of django-tenants.
         return None if tenants is None else cast("str | None", tenants.enqueuing_schema())
@@ -96,7 +114,10 @@ def private_schema() -> str | None:
 
 
 def load_tenants() -> ModuleType | None:
-    """Import and return ``backwave_django.tenants``, or ``None`` without django-tenants."""
+    """Import and return ``backwave_django.tenants``.
+
+    Returns ``None`` if django-tenants is not installed.
+    """
     if not apps.is_installed("django_tenants"):
         return None
     from backwave_django import tenants  # noqa: PLC0415
@@ -105,7 +126,7 @@ def load_tenants() -> ModuleType | None:
 
 
 def require_tenant() -> None:
-    """Raise ``GiveUp`` if the tenant of the running job has been deleted since the job started."""
+    """Raise ``GiveUp`` if the running job's tenant was deleted after the job started."""
     if check := _tenant_check.get():
         check()
 
@@ -129,11 +150,11 @@ def applied(tags: str, *, shares_threads: bool = False) -> Iterator[None]:
         )
     stack = ExitStack()
     try:
-        for name, (read, apply) in entries.items():
+        for name, (reader_path, applier_path) in entries.items():
             if name not in values:
                 continue
-            with _refusing_thread_state(name, read) if shares_threads else ExitStack():
-                stack.enter_context(import_string(apply)(values[name]))
+            with _reject_thread_local_state(name, reader_path) if shares_threads else ExitStack():
+                stack.enter_context(import_string(applier_path)(values[name]))
         if tenants := load_tenants():
             tenants.verify(stored)
             stack.callback(_tenant_check.reset, _tenant_check.set(tenants.watch()))
@@ -148,31 +169,37 @@ def applied(tags: str, *, shares_threads: bool = False) -> Iterator[None]:
 
 @asynccontextmanager
 async def aapplied(tags: str) -> AsyncIterator[None]:
-    """Activate an async job's ``CARRY`` values for the block, in its context and connections."""
+    """Activate an async job's ``CARRY`` values for the block.
+
+    They apply both to the job's context and to its database connections.
+    """
     manager = applied(tags, shares_threads=True)
 
     def enter() -> Context:
         # Each synchronous call has another context, and ContextVar.reset needs the same as set.
-        own = copy_context()
-        own.run(manager.__enter__)
-        for variable, value in own.items():
+        carry_context = copy_context()
+        carry_context.run(manager.__enter__)
+        for variable, value in carry_context.items():
             variable.set(value)
-        return own
+        return carry_context
 
-    own = await sync_to_async(enter)()
+    carry_context = await sync_to_async(enter)()
     try:
         yield
     finally:
-        await sync_to_async(own.run)(manager.__exit__, None, None, None)
+        await sync_to_async(carry_context.run)(manager.__exit__, None, None, None)
 
 
 @contextmanager
-def _refusing_thread_state(name: str, path: str) -> Iterator[None]:
-    """Raise if the block puts a ``CARRY`` value in a thread-local, as async jobs share threads."""
-    read: Callable[[], object] = import_string(path)
-    before, on_connections = Context().run(read), _connection_state()
+def _reject_thread_local_state(name: str, reader_path: str) -> Iterator[None]:
+    """Raise if the block stores a ``CARRY`` value in a thread-local.
+
+    That is unsafe, because async jobs share threads.
+    """
+    read: Callable[[], object] = import_string(reader_path)
+    value_before, connections_before = Context().run(read), _snapshot_connection_state()
     yield
-    if _connection_state() == on_connections and Context().run(read) != before:
+    if _snapshot_connection_state() == connections_before and Context().run(read) != value_before:
         raise ConfigurationError(
             f'BACKWAVE["CARRY"]["{name}"] keeps its value in the thread, but async jobs share '
             "threads.",
@@ -180,5 +207,5 @@ def _refusing_thread_state(name: str, path: str) -> Iterator[None]:
         )
 
 
-def _connection_state() -> list[dict[str, Any]]:
-    return [dict(vars(each)) for each in connections.all(initialized_only=True)]
+def _snapshot_connection_state() -> list[dict[str, Any]]:
+    return [dict(vars(connection)) for connection in connections.all(initialized_only=True)]

@@ -39,23 +39,35 @@ DIGEST: Final = "chunks_digest"
 
 
 class NameUsedTwice(InvalidOption, CannotReplay):
-    """Raised if two steps share a name. The job ends, as a retry would mix up their results."""
+    """Raised if two steps have the same name.
+
+    This ends the job, because a retry would mix up their results.
+    """
 
 
 class CheckpointStore(Source, Protocol):
     """The storage for one job's checkpoint positions and step results."""
 
     def refuse_transaction(self) -> None:
-        """Raise ``InsideTransaction`` if the job has a transaction open on any database."""
+        """Raise ``InsideTransaction`` if the job is in a transaction on any database."""
 
     def transaction(self) -> AbstractContextManager[None]:
-        """Open a transaction on the jobs' database. Raises ``InsideTransaction`` if nested."""
+        """Open a transaction on the jobs' database.
+
+        Raises ``InsideTransaction`` if it would be nested.
+        """
 
     def save(self, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> bool:
-        """Save a value in the open transaction. Return false if the caller must roll back."""
+        """Save a value in the open transaction.
+
+        Returns false if the caller must roll back.
+        """
 
     def save_late(self, checkpoints: Sequence[Checkpoint]) -> bool:
-        """Save new values after the lease has ended. Return false if another attempt has begun."""
+        """Save new values after the lease has ended.
+
+        Returns false if another attempt has started.
+        """
 
     def reconnect(self, error: Exception, *, tries: int) -> bool:
         """Drop a connection that has failed, and pause. Return whether to try again."""
@@ -84,7 +96,10 @@ class NoCheckpointStore:
         return False
 
     def reconnect(self, error: Exception, *, tries: int) -> bool:  # noqa: ARG002 - as on every store
-        """Return false (do not try again), because the connection belongs to the caller."""
+        """Return false, which means not to try again.
+
+        The connection belongs to the caller.
+        """
         return False
 
 
@@ -117,23 +132,26 @@ class Checkpoints:
         self._count = SetbackCount(setbacks or Setbacks())
         self._version = version
         self._upcast = upcast
-        self._names: set[str] = set()
-        self._began_with: dict[str, str] = {}
+        self._used_step_names: set[str] = set()
+        self._initial_positions: dict[str, str] = {}
         self._positions: dict[str, Checkpoint] = {}
-        self._marks: list[Iterable[Checkpoint]] = []
-        self._unsaved_marks: list[Iterable[Checkpoint]] = []
-        self._raised: Checkpoint | None = None
-        #: The waits that the job's own position may skip.
-        self._at_risk: set[str] = set()
+        self._queued_markers: list[Iterable[Checkpoint]] = []
+        self._markers_for_transaction: list[Iterable[Checkpoint]] = []
+        self._last_step_error: Checkpoint | None = None
+        #: The waits that the job may skip by resuming from its own position.
+        self._skippable_waits: set[str] = set()
         self._unused = False
 
     def position(self) -> Any:
-        """Return the position that the job function has saved, or ``None`` for the beginning."""
+        """Return the position that the job function has saved.
+
+        Returns ``None`` if the job must start from the beginning.
+        """
         row, waiting = (self.saved.rows.get(name) for name in (POSITION, WAITING))
         if row and waiting and row.run <= waiting.run and POSITION not in self._positions:
             rows = self.store.read([WAITING, ALL_WAITS])
             waits = decode_waits({row.name: row.value for row in rows if row.run == waiting.run})
-            self._at_risk = {wait.name for wait in waits}
+            self._skippable_waits = {wait.name for wait in waits}
         return self.position_and_digest(POSITION)[0]
 
     def position_and_digest(self, name: str) -> tuple[Any, int | None]:
@@ -153,19 +171,25 @@ class Checkpoints:
     def checkpoint(
         self, position: object, given: T, *, name: str = POSITION
     ) -> AbstractContextManager[T]:
-        """Return a context manager that yields ``given``, and saves ``position`` at its end."""
+        """Return a context manager that saves ``position`` when its block ends.
+
+        The context manager yields ``block_value``.
+        """
         with self.refusing_misuse():
             self.check_used()
             if position is None:
                 hint = 'must not be None, which means the beginning: save a value such as "end"'
                 raise InvalidOption("position", position, hint)
-            text = encode_saved(position, where="position", limit=MAX_POSITION_BYTES)
-        block = self._block(name, text, given)
+            encoded = encode_saved(position, where="position", limit=MAX_POSITION_BYTES)
+        block = self._checkpoint_transaction(name, encoded, given)
         self._unused = True
         return block
 
     def check_used(self) -> None:
-        """Raise ``UsageError`` if the last ``ctx.checkpoint()`` was not used in a ``with``."""
+        """Raise ``UsageError`` if the last ``ctx.checkpoint()`` was never entered.
+
+        It only saves its position as part of a ``with`` statement.
+        """
         if self._unused:
             raise UsageError(
                 "the previous checkpoint saved nothing: use `with ctx.checkpoint(position):`, "
@@ -173,24 +197,27 @@ class Checkpoints:
             )
 
     @contextmanager
-    def _block(self, name: str, text: str, given: T) -> Iterator[T]:
+    def _checkpoint_transaction(self, name: str, encoded: str, block_value: T) -> Iterator[T]:
         self._unused = False
         self.check_continues()
         with self.refusing_misuse():
             self.store.refuse_transaction()
-        before = self._position(name)
+        previous = self._position(name)
         with self.saving():
-            yield given
-            differs = text != self._began_with.get(name)
-            self.save(before._replace(value=text), differs=differs)
+            yield block_value
+            is_progress = encoded != self._initial_positions.get(name)
+            self.save(previous._replace(value=encoded), differs=is_progress)
         # Update this only after the commit. If the commit gets no response, the attempt saves
         # nothing more, because the database's state is unknown.
-        self._positions[name] = Checkpoint(name, text, self._version, before.saves + 1)
+        self._positions[name] = Checkpoint(name, encoded, self._version, previous.saves + 1)
         self.moves += 1
         self.end_if_asked()
 
     def begin_step(self, name: str) -> None:
-        """Reserve ``name`` for a call or a wait. Raises if it is taken, or no step is allowed."""
+        """Reserve ``name`` for a remembered call or a wait.
+
+        Raises if the name is taken, or if no step is allowed at this point.
+        """
         if self.ending is not None:
             raise self.ending
         if self.in_loop:
@@ -200,17 +227,17 @@ class Checkpoints:
             )
         self.store.refuse_transaction()
         require_tenant()  # A step's own writes commit before its result is saved.
-        if name in self._names:
+        if name in self._used_step_names:
             hint = "was used before in this attempt; give each call a name of its own"
             raise self.end(NameUsedTwice("name", name, hint))
-        self._names.add(name)
+        self._used_step_names.add(name)
 
     def free(self, name: str) -> None:
         """Let the job function use ``name`` again, because its call has raised."""
-        self._names.discard(name)
+        self._used_step_names.discard(name)
 
     def take(self, key: str) -> SavedValue | None:
-        """Return the value that an earlier attempt has saved under ``key``, or ``None``."""
+        """Return the value that an earlier attempt saved under ``key``, or ``None``."""
         saved = self.saved.take(key)
         try:
             check_version(0 if saved is None else saved.version, known=self._version)
@@ -220,21 +247,30 @@ class Checkpoints:
         return saved
 
     def check_continues(self) -> None:
-        """Raise if the job must not do new work: its attempt is ending, or it skipped a wait."""
+        """Raise if the job must not start new work.
+
+        That is the case if its attempt is ending, or if it has skipped a wait.
+        """
         if self.ending is not None:
             raise self.ending
         self.check_no_wait_is_skipped()
 
     def check_no_wait_is_skipped(self) -> None:
-        """Raise ``CannotReplay`` if ``ctx.position`` made the job skip the wait it woke from."""
-        if self._at_risk and self._at_risk.isdisjoint(self._names):
+        """Raise ``CannotReplay`` if the job has skipped the wait that it woke from.
+
+        This happens if ``ctx.position`` makes it resume after that wait.
+        """
+        if self._skippable_waits and self._skippable_waits.isdisjoint(self._used_step_names):
             raise self.refuse(
-                f"ctx.position has skipped the wait {min(self._at_risk)!r} and the code after it: "
-                "in a loop, put the wait before the checkpoint, or raise backwave.Snooze"
+                f"ctx.position has skipped the wait {min(self._skippable_waits)!r} and the code "
+                "after it: in a loop, put the wait before the checkpoint, or raise backwave.Snooze"
             )
 
     def refuse(self, reason: str) -> CannotReplay:
-        """Return a ``CannotReplay`` that ends the attempt, even if the job function catches it."""
+        """Return a ``CannotReplay`` for the caller to raise.
+
+        It ends the attempt even if the job function catches it.
+        """
         return self.end(CannotReplay(reason))
 
     @contextmanager
@@ -251,82 +287,112 @@ class Checkpoints:
             raise
 
     def end(self, error: E) -> E:
-        """Record ``error`` as the exception that ends the attempt, and return it for raising."""
+        """Record ``error`` as the exception that ends the attempt.
+
+        Returns ``error``, so that the caller can raise it.
+        """
         self.ending = error
         return error
 
     def mark(self, marks: Iterable[Checkpoint]) -> None:
-        """Queue bookkeeping rows to be written with the next save. ``marks`` must be reusable."""
-        self._marks.append(marks)
+        """Queue marker rows, which the next save writes.
+
+        Markers are bookkeeping for replays. It must be possible to iterate over ``marks`` more than
+        once.
+        """
+        self._queued_markers.append(marks)
 
     def mark_raised(self, exception: Checkpoint) -> None:
-        """Queue the exception of a remembered call, to be saved before another call is made."""
+        """Queue the exception of a remembered call.
+
+        It is saved before another call is made.
+        """
         self.mark([exception])
         self.unfollowed.add(exception.name)
-        self._raised = exception
+        self._last_step_error = exception
 
     def keep_raised(self) -> None:
-        """Commit the queued bookkeeping rows if they hold an exception. Counts as no progress."""
-        raised, unfollowed = self._raised, set(self.unfollowed)
-        if raised is not None and [raised] in self._marks:
-            self._commit(raised.name, self._save_marks)
+        """Commit the queued marker rows if they include an exception.
+
+        This does not count as job progress.
+        """
+        last_error, unfollowed = self._last_step_error, set(self.unfollowed)
+        if last_error is not None and [last_error] in self._queued_markers:
+            self._commit_with_reconnect(last_error.name, self._save_queued_markers)
             self.unfollowed.update(unfollowed)
 
     @contextmanager
     def saving(self, *, with_marks: bool = True) -> Iterator[None]:
-        """Open a transaction for ``save``, whose first call also writes the queued bookkeeping."""
-        count, marks = self._count, self._marks[:] if with_marks else []
-        followed = set(self.unfollowed) if with_marks else set()
+        """Open a transaction for calls of ``save``.
+
+        The first of these calls also writes the queued marker rows.
+        """
+        previous_counts, markers = self._count, self._queued_markers[:] if with_marks else []
+        followed_errors = set(self.unfollowed) if with_marks else set()
         try:
             with self.store.transaction():
                 # Saving locks the lease, so it must wait for the end of a job's own block.
-                self._unsaved_marks = marks
+                self._markers_for_transaction = markers
                 require_tenant()
                 yield
                 require_tenant()
         except BaseException:
-            self._count = count
+            self._count = previous_counts
             raise
-        del self._marks[: len(marks)]
-        self.unfollowed.difference_update(followed)
+        del self._queued_markers[: len(markers)]
+        self.unfollowed.difference_update(followed_errors)
 
     def save(self, checkpoint: Checkpoint, *, differs: bool) -> None:
-        """Save a value, or raise ``Released``. ``differs`` says that it counts as job progress."""
+        """Save a value, or raise ``Released``.
+
+        ``differs`` says whether the value counts as job progress.
+        """
         if not self.try_save(checkpoint, differs=differs):
-            text = "nothing was saved: the lease is lost, or an earlier commit is unclear"
-            raise self.end(Released(text))
+            message = "nothing was saved: the lease is lost, or an earlier commit is unclear"
+            raise self.end(Released(message))
 
     def try_save(self, checkpoint: Checkpoint, *, differs: bool) -> bool:
-        """Save a value, and return whether that worked. ``differs`` says that it is progress."""
-        self._save_marks()
-        count = self._count.after(checkpoint.name, differs=differs)
-        written = checkpoint._replace(version=self._version)
-        is_saved = self.store.save(written, setbacks=count.correction(self._count))
-        self._count = count if is_saved else self._count
+        """Save a value, and return whether that succeeded.
+
+        ``differs`` says whether the value counts as job progress.
+        """
+        self._save_queued_markers()
+        counts = self._count.after(checkpoint.name, differs=differs)
+        versioned = checkpoint._replace(version=self._version)
+        is_saved = self.store.save(versioned, setbacks=counts.correction(self._count))
+        self._count = counts if is_saved else self._count
         return is_saved
 
-    def _save_marks(self) -> None:
-        marks, self._unsaved_marks = self._unsaved_marks, []
-        for mark in chain.from_iterable(marks):
-            self.save(mark, differs=False)
+    def _save_queued_markers(self) -> None:
+        markers, self._markers_for_transaction = self._markers_for_transaction, []
+        for marker in chain.from_iterable(markers):
+            self.save(marker, differs=False)
 
     def keep(self, answer: Checkpoint) -> None:
-        """Commit the answer of a remembered call. Reconnect if necessary, so as not to lose it."""
-        self._commit(answer.name, lambda: self.save(answer, differs=True))
+        """Commit the result of a remembered call.
 
-    def keep_late(self, answer: Checkpoint) -> bool:
-        """Save a remembered call's answer after the lease ended. Return whether that worked."""
-        values = [*chain.from_iterable(self._marks), answer]
-        return self.store.save_late([each._replace(version=self._version) for each in values])
+        This reconnects if necessary, so that the result is not lost.
+        """
+        self._commit_with_reconnect(answer.name, lambda: self.save(answer, differs=True))
 
-    def _commit(self, name: str, save: Callable[[], None]) -> None:
-        tries, marks = 0, len(self._marks)
+    def keep_late(self, result: Checkpoint) -> bool:
+        """Save the result of a remembered call after the lease has ended.
+
+        Returns whether that succeeded.
+        """
+        checkpoints = [*chain.from_iterable(self._queued_markers), result]
+        return self.store.save_late(
+            [checkpoint._replace(version=self._version) for checkpoint in checkpoints]
+        )
+
+    def _commit_with_reconnect(self, name: str, save: Callable[[], None]) -> None:
+        tries, marker_count = 0, len(self._queued_markers)
         while True:
             try:
-                if tries and self.store.read([name]):  # Only the commit's answer was lost.
-                    del self._marks[:marks]
+                if tries and self.store.read([name]):  # Only the commit's response was lost.
+                    del self._queued_markers[:marker_count]
                     return
-                marks = len(self._marks)
+                marker_count = len(self._queued_markers)
                 with self.saving():
                     save()
             except Exception as error:
@@ -356,12 +422,12 @@ class Checkpoints:
                 self._positions[name] = Checkpoint(name, "null")
             else:
                 self._positions[name] = Checkpoint(name, saved.value, saved.version, saved.saves)
-                self._began_with[name] = saved.value
+                self._initial_positions[name] = saved.value
         return self._positions[name]
 
 
 def check_version(saved: int, *, known: int) -> None:
-    """Raise ``SavedByNewerVersion`` if a newer version of the job type has saved a value."""
+    """Raise ``SavedByNewerVersion`` if a newer job type version saved a value."""
     if saved > known:
         raise SavedByNewerVersion(
             f"version {saved} of the job type saved the value, this process knows version {known}"

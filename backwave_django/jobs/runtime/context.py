@@ -75,7 +75,7 @@ class JobContext:
         self._open_services = services
         self._container: svcs.Container | None = None
         self._progress = progress
-        self._has_own_progress = False
+        self._has_reported_progress = False
         self._lease_left = lease_left
         self._open_checkpoints = checkpoints
         self._added_tags: dict[str, TagValue] = {}
@@ -100,7 +100,7 @@ class JobContext:
 
     @property
     def wire_name(self) -> str:
-        """The wire name under which the job was stored."""
+        """The job name under which the job was stored."""
         return self._job.wire_name
 
     @property
@@ -154,7 +154,10 @@ class JobContext:
 
     @property
     def services(self) -> svcs.Container:
-        """The services of this attempt: ``ctx.services.get(T)``. They are closed when it ends."""
+        """The services of this attempt: ``ctx.services.get(T)``.
+
+        They are closed when the attempt ends.
+        """
         if self._container is None:
             self._container = self._open_services()
         return self._container
@@ -176,7 +179,10 @@ class JobContext:
 
     @property
     def stopping(self) -> bool:
-        """Whether the pump is shutting down. The job function may still continue for a while."""
+        """Whether the pump is shutting down.
+
+        The job function may still continue for a while.
+        """
         return self._signals.stopping
 
     @property
@@ -209,15 +215,21 @@ class JobContext:
             raise Cancelled(reason)
 
     async def asleep(self, duration: Duration) -> None:
-        """``wait`` for async job functions: like ``asyncio.sleep``, with the rules of ``wait``."""
+        """``wait`` for async job functions.
+
+        It sleeps like ``asyncio.sleep``, and follows the rules of ``wait``.
+        """
         seconds = as_timeout(duration, option="duration").total_seconds()
         reason = await self._signals.asleep(seconds)
         if reason:
             raise Cancelled(reason)
 
     def progress(self, done: int, total: int | None = None, message: str = "") -> None:
-        """Report progress. Handles and the admin show it within a second, and keep showing it."""
-        self._has_own_progress = True
+        """Report the job's progress.
+
+        Handles and the admin show it within a second, and keep showing it.
+        """
+        self._has_reported_progress = True
         self._progress(done, total, message)
 
     def track(
@@ -237,8 +249,11 @@ class JobContext:
 
     @property
     def position(self) -> Any:
-        """The position of the job's last checkpoint, or ``None`` to start from the beginning."""
-        with _naming("aposition"):
+        """The position of the job's last checkpoint.
+
+        ``None`` means that the job starts from the beginning.
+        """
+        with _suggest_async_method("aposition"):
             return self._steps.checkpoints.position()
 
     def checkpoint(self, position: object) -> AbstractContextManager[None]:
@@ -272,40 +287,43 @@ class JobContext:
 
         The loop reports its rows as progress, unless the job calls ``progress`` itself.
         """
-        tracked = _arguments_of_track(rows)
+        track_arguments = _get_track_arguments(rows)
 
         def report(done: int, total: Callable[[], int | None]) -> None:
-            if not self._has_own_progress:
-                self._progress(done, total(), tracked.get("message") or name or "")
+            if not self._has_reported_progress:
+                self._progress(done, total(), track_arguments.get("message") or name or "")
 
         with self._steps.checkpoints.refusing_misuse():
             return self._steps.loops.begin(
-                rows, size, name=name, key=key, tracked=tracked.get("rows"), report=report
+                rows, size, name=name, key=key, tracked=track_arguments.get("rows"), report=report
             )
 
     def remember(self, name: str, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        """Return ``call(*args, **kwargs)``, and store the answer under ``name``.
+        """Return ``call(*args, **kwargs)``, and store the result under ``name``.
 
-        Later attempts get the stored answer instead of making the call. If the process dies after
-        the call and before the answer is stored, the call is made again. If the call raises, a
+        Later attempts get the stored result instead of making the call. If the process dies after
+        the call and before the result is stored, the call is made again. If the call raises, a
         retry makes it again, but a job that continues after a wait gets the same exception.
         """
         calls = self._steps.calls
-        with self._steps.checkpoints.refusing_misuse(), _naming("aremember"):
-            begun = calls.begin(name, _call_site())
-        if begun.saved is not None:
-            return cast("T", calls.replay(begun))
-        with calls.calling(begun):
-            answer = call(*args, **kwargs)
-        calls.keep(name, answer)
-        return answer
+        with self._steps.checkpoints.refusing_misuse(), _suggest_async_method("aremember"):
+            remembered = calls.begin(name, _get_call_site())
+        if remembered.saved is not None:
+            return cast("T", calls.replay(remembered))
+        with calls.calling(remembered):
+            result = call(*args, **kwargs)
+        calls.keep(name, result)
+        return result
 
     async def aposition(self) -> Any:
         """``position`` for async job functions."""
         return await sync_to_async(lambda: self.position)()
 
     async def acheckpoint(self, position: object) -> None:
-        """Save only ``position``. To commit writes too, use ``checkpoint`` in a sync function."""
+        """Save ``position``, and nothing else.
+
+        To commit writes together with it, use ``checkpoint`` in a sync function.
+        """
 
         def save() -> None:
             with self.checkpoint(position):
@@ -317,8 +335,8 @@ class JobContext:
         self, name: str, call: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """``remember`` for async job functions and async calls."""
-        conductor, site = self._steps.conductor, _call_site(id(asyncio.current_task()))
-        return cast("T", await conductor.remember(name, lambda: call(*args, **kwargs), site))
+        scheduler, site = self._steps.conductor, _get_call_site(id(asyncio.current_task()))
+        return cast("T", await scheduler.remember(name, lambda: call(*args, **kwargs), site))
 
     def snooze(self, name: str, until: Duration | datetime) -> None:
         """Pause the job for a duration or until an aware ``datetime``, and free its worker.
@@ -327,7 +345,7 @@ class JobContext:
         immediately. So put earlier side effects into ``remember``. The duration counts from when
         the job first reached ``name``. Raises ``InsideTransaction`` in ``transaction.atomic()``.
         """
-        self._wait("asnooze", lambda waits: waits.begin_snooze(name, until))
+        self._run_durable_wait("asnooze", lambda waits: waits.begin_snooze(name, until))
 
     def wait_for(self, name: str, *, timeout: Duration | datetime) -> Any:
         """Return the value of the event ``name``, which ``JobHandle.send`` sends to this job.
@@ -335,7 +353,9 @@ class JobContext:
         Until the event comes, the job waits as in ``snooze``. After ``timeout``, this raises
         ``WaitTimeout``. Every later attempt gets the same result.
         """
-        return self._wait("await_for", lambda waits: waits.begin_wait_for(name, timeout))
+        return self._run_durable_wait(
+            "await_for", lambda waits: waits.begin_wait_for(name, timeout)
+        )
 
     def gather(self, name: str, calls: Iterable[Call[T]]) -> list[JobHandle[T]]:
         """Enqueue up to 10,000 ``calls`` once, and return their handles when all have ended.
@@ -344,19 +364,21 @@ class JobContext:
         include jobs that failed. Once a later step is saved, later attempts get the same results,
         even if the jobs change. Until then, this raises ``JobGone`` if one of the jobs was deleted.
         """
-        return list(self._wait("agather", lambda waits: waits.begin_gather(name, calls)))
+        return list(
+            self._run_durable_wait("agather", lambda waits: waits.begin_gather(name, calls))
+        )
 
     async def asnooze(self, name: str, until: Duration | datetime) -> None:
         """``snooze`` for async job functions."""
-        await self._await(lambda waits: waits.begin_snooze(name, until))
+        await self._arun_durable_wait(lambda waits: waits.begin_snooze(name, until))
 
     async def await_for(self, name: str, *, timeout: Duration | datetime) -> Any:
         """``wait_for`` for async job functions."""
-        return await self._await(lambda waits: waits.begin_wait_for(name, timeout))
+        return await self._arun_durable_wait(lambda waits: waits.begin_wait_for(name, timeout))
 
     async def agather(self, name: str, calls: Iterable[Call[T]]) -> list[JobHandle[T]]:
         """``gather`` for async job functions."""
-        return list(await self._await(lambda waits: waits.begin_gather(name, calls)))
+        return list(await self._arun_durable_wait(lambda waits: waits.begin_gather(name, calls)))
 
     @property
     def _ancestors(self) -> JobAncestors:
@@ -371,20 +393,22 @@ class JobContext:
             self.begun_steps = Steps(checkpoints, self._signals, wire_name=self.wire_name)
         return self.begun_steps
 
-    def _wait(self, method: str, begin: Callable[[Waits], Begun]) -> Any:
+    def _run_durable_wait(self, async_method: str, begin: Callable[[Waits], Begun]) -> Any:
         waits = self._steps.waits
-        with self._steps.checkpoints.refusing_misuse(), _naming(method):
+        with self._steps.checkpoints.refusing_misuse(), _suggest_async_method(async_method):
             return waits.wait(begin(waits))
 
-    async def _await(self, begin: Callable[[Waits], Begun]) -> Any:
+    async def _arun_durable_wait(self, begin: Callable[[Waits], Begun]) -> Any:
         return await self._steps.conductor.wait(lambda: begin(self._steps.waits))
 
-    def add_tags(self, tags: Mapping[str, TagValue] | None = None, /, **more: TagValue) -> None:
+    def add_tags(
+        self, tags: Mapping[str, TagValue] | None = None, /, **keyword_tags: TagValue
+    ) -> None:
         """Add tags to the job, or replace those with the same name, even if the attempt fails.
 
         Raises ``InvalidOption`` or ``PayloadTooLarge``, and then adds nothing.
         """
-        added = {**self._added_tags, **validate_tags({**(tags or {}), **more})}
+        added = {**self._added_tags, **validate_tags({**(tags or {}), **keyword_tags})}
         encode_tags({**self.tags, **added})
         self._added_tags = added
 
@@ -419,14 +443,17 @@ class JobContext:
         """Return the output of an ancestor: a job that this one waited for.
 
         This includes the jobs that its parents waited for. Pass a handle, a job ID or the name of a
-        step. You can also pass a job type, task or wire name if only one ancestor has it. Raises
+        step. You can also pass a job type, task or job name if only one ancestor has it. Raises
         ``NotAnAncestor`` for other jobs, because they may not have ended.
         """
-        with _naming("aoutput_of"):
+        with _suggest_async_method("aoutput_of"):
             return self._ancestors.find(job).output
 
     def state_of(self, job: Ancestor) -> JobState:
-        """Return the state of a job that this one waited for. Name it as for ``output_of``."""
+        """Return the state of a job that this one waited for.
+
+        Identify the job as for ``output_of``.
+        """
         return self._ancestors.find(job).state
 
     async def aoutput_of(self, job: Ancestor) -> Any:
@@ -460,7 +487,7 @@ def as_current(ctx: JobContext) -> Iterator[None]:
 
 
 @contextmanager
-def _naming(method: str) -> Iterator[None]:
+def _suggest_async_method(method: str) -> Iterator[None]:
     """Suggest ``await ctx.<method>()`` if Django refuses a query on the event loop."""
     try:
         yield
@@ -470,20 +497,29 @@ def _naming(method: str) -> Iterator[None]:
         ) from error
 
 
-def _arguments_of_track(rows: object) -> Mapping[str, Any]:
-    """Return the arguments of ``ctx.track()``, if ``rows`` is its result and is still unread."""
+def _get_track_arguments(rows: object) -> Mapping[str, Any]:
+    """Return the arguments of the ``ctx.track()`` call that returned ``rows``.
+
+    The result is empty if ``rows`` has another origin, or if iteration has started.
+    """
     if isgenerator(rows) and rows.gi_code is JobContext.track.__code__:
         return getgeneratorlocals(rows) if getgeneratorstate(rows) == GEN_CREATED else {}
     return {}
 
 
-def _call_site(task: int = 0) -> tuple[int, ...]:
-    """Return ``task`` and the line numbers of the stack, which identify a place in the code."""
-    return task, *reversed([line for _frame, line in walk_stack(currentframe())])
+def _get_call_site(task_id: int = 0) -> tuple[int, ...]:
+    """Return ``task_id`` and the line numbers of the current stack.
+
+    Together, they identify where a call is made.
+    """
+    return task_id, *reversed([line for _frame, line in walk_stack(currentframe())])
 
 
 def runs_event_loop() -> bool:
-    """Return whether the calling thread runs an event loop, which a blocking call would stop."""
+    """Return whether the calling thread is running an event loop.
+
+    A blocking call would stall that loop.
+    """
     try:
         asyncio.get_running_loop()
     except RuntimeError:

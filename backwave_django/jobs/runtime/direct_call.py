@@ -25,14 +25,14 @@ def local_attempt(wire_name: str, *, queue: str) -> Iterator[JobContext]:
     """
     from backwave_django.jobs.runtime import checkpoints  # noqa: PLC0415
 
-    opened: list[svcs.Container] = []
+    containers: list[svcs.Container] = []
 
     def open_services() -> svcs.Container:
-        opened.append(services.new_container())
-        return opened[0]
+        containers.append(services.new_container())
+        return containers[0]
 
-    outer = current()
-    signals = Signals() if outer is None else outer.signals
+    outer_context = current()
+    signals = Signals() if outer_context is None else outer_context.signals
     try:
         yield JobContext(
             _make_unstored_job(wire_name, queue=queue),
@@ -44,7 +44,7 @@ def local_attempt(wire_name: str, *, queue: str) -> Iterator[JobContext]:
             checkpoints=lambda: checkpoints.Checkpoints(checkpoints.NoCheckpointStore(), signals),
         )
     finally:
-        for container in opened:
+        for container in containers:
             container.close()
 
 

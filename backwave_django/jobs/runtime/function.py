@@ -22,10 +22,16 @@ First: TypeAlias = "Callable[[JobContext, tuple[Any, ...], Mapping[str, Any]], o
 
 
 class Guard(Protocol):
-    """Wraps the call of a job function, so that a timeout interrupts only that function."""
+    """Wraps the call of a job function.
+
+    This lets a timeout interrupt that function, and nothing else.
+    """
 
     def run(self, call: Callable[[], T]) -> T:
-        """Call ``call()`` on this thread, where a timeout may interrupt it. Return its result."""
+        """Call ``call()`` on this thread, and return its result.
+
+        A timeout may interrupt the call.
+        """
 
     async def arun(self, call: Callable[[], Awaitable[T]]) -> T:
         """Await ``call()`` in this task, and return its result."""
@@ -38,16 +44,16 @@ class JobFunction:
     """
 
     def __init__(self, code: Any, *, first: First | None = None) -> None:
-        called = _find_callable(code)
+        run_function = _find_run_function(code)
         self._first = first
         self.code: Final = code
-        self.called: Final = called
+        self.called: Final = run_function
         self.cls: Final[type[Any] | None] = code if inspect.isclass(code) else None
         self.label: Final = f"{code.__module__}.{code.__qualname__}"
-        self.is_async: Final = inspect.iscoroutinefunction(called)
-        bound = self.cls is not None or first is not None
-        self.parameters: Final = Parameters(called, label=self.label, bound=bound)
-        self._constructor: Final = (
+        self.is_async: Final = inspect.iscoroutinefunction(run_function)
+        is_bound = self.cls is not None or first is not None
+        self.parameters: Final = Parameters(run_function, label=self.label, bound=is_bound)
+        self._constructor_injections: Final = (
             {} if self.cls is None else constructor_injections(self.cls, label=self.label)
         )
 
@@ -62,11 +68,11 @@ class JobFunction:
         token = current_context.set(ctx)
         try:
             is_plain = self.cls is None and self._first is None
-            called = self.code if is_plain else self._callable(ctx, args, kwargs)
-            filled = self.parameters.fill(kwargs, ctx)
+            function = self.code if is_plain else self._resolve_callable(ctx, args, kwargs)
+            injected_kwargs = self.parameters.fill(kwargs, ctx)
             if guard is None:
-                return called(*args, **filled)
-            return guard.run(lambda: called(*args, **filled))
+                return function(*args, **injected_kwargs)
+            return guard.run(lambda: function(*args, **injected_kwargs))
         finally:
             current_context.reset(token)
 
@@ -77,14 +83,17 @@ class JobFunction:
         ctx: JobContext,
         guard: Guard | None = None,
     ) -> Any:
-        """Await an async job function with ``ctx`` as ``current()``, then close its services."""
+        """Await an async job function, and then close its services.
+
+        Inside the function, ``current()`` returns ``ctx``.
+        """
         token = current_context.set(ctx)
         try:
-            called = await self._acallable(ctx, args, kwargs)
-            filled = await self.parameters.afill(kwargs, ctx)
+            function = await self._aresolve_callable(ctx, args, kwargs)
+            injected_kwargs = await self.parameters.afill(kwargs, ctx)
             if guard is None:
-                return await called(*args, **filled)
-            return await guard.arun(lambda: called(*args, **filled))
+                return await function(*args, **injected_kwargs)
+            return await guard.arun(lambda: function(*args, **injected_kwargs))
         finally:
             await ctx.close_services()
             current_context.reset(token)
@@ -105,27 +114,36 @@ class JobFunction:
             return async_to_sync(_await_guarded)(result, guard)
         return result
 
-    def _callable(self, ctx: JobContext, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
-        if self.cls is None:
-            return self._function(ctx, args, kwargs)
-        if self.cls in services.registry():
-            with services.making_instances():
-                return ctx.services.get(self.cls).run
-        filled = {name: injection.fill(ctx) for name, injection in self._constructor.items()}
-        return self.cls(**filled).run
-
-    async def _acallable(
+    def _resolve_callable(
         self, ctx: JobContext, args: tuple[Any, ...], kwargs: Mapping[str, Any]
     ) -> Any:
         if self.cls is None:
-            return self._function(ctx, args, kwargs)
+            return self._bind_first_argument(ctx, args, kwargs)
+        if self.cls in services.registry():
+            with services.making_instances():
+                return ctx.services.get(self.cls).run
+        init_kwargs = {
+            name: injection.fill(ctx) for name, injection in self._constructor_injections.items()
+        }
+        return self.cls(**init_kwargs).run
+
+    async def _aresolve_callable(
+        self, ctx: JobContext, args: tuple[Any, ...], kwargs: Mapping[str, Any]
+    ) -> Any:
+        if self.cls is None:
+            return self._bind_first_argument(ctx, args, kwargs)
         if self.cls in services.registry():
             with services.making_instances():
                 return (await ctx.services.aget(self.cls)).run
-        filled = {n: await injection.afill(ctx) for n, injection in self._constructor.items()}
-        return self.cls(**filled).run
+        init_kwargs = {
+            name: await injection.afill(ctx)
+            for name, injection in self._constructor_injections.items()
+        }
+        return self.cls(**init_kwargs).run
 
-    def _function(self, ctx: JobContext, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
+    def _bind_first_argument(
+        self, ctx: JobContext, args: tuple[Any, ...], kwargs: Mapping[str, Any]
+    ) -> Any:
         if self._first is None:
             return self.code
         return partial(self.code, self._first(ctx, args, kwargs))
@@ -138,30 +156,30 @@ async def _await_guarded(coroutine: Any, guard: Guard | None) -> Any:
         coroutine.close()  # a guard may have kept it from starting
 
 
-def _find_callable(code: Any) -> Callable[..., Any]:
+def _find_run_function(code: Any) -> Callable[..., Any]:
     if inspect.isclass(code):
-        called = inspect.getattr_static(code, "run", None)
-        if not inspect.isfunction(called):
+        run_function = inspect.getattr_static(code, "run", None)
+        if not inspect.isfunction(run_function):
             raise InvalidDeclaration(f"{code.__qualname__}: a job class needs a method run(self)")
     elif inspect.isfunction(code):
-        called = code
-        _refuse_method(code)
+        run_function = code
+        _reject_instance_method(code)
     else:
         raise InvalidDeclaration(
             f"{code!r} cannot be a job: decorate a function, or a class with a method run(self)"
         )
-    if inspect.isgeneratorfunction(called) or inspect.isasyncgenfunction(called):
+    if inspect.isgeneratorfunction(run_function) or inspect.isasyncgenfunction(run_function):
         raise InvalidDeclaration(
-            f"{called.__qualname__} is a generator, and calling it runs nothing: "
+            f"{run_function.__qualname__} is a generator, and calling it runs nothing: "
             "use a loop, and return a value"
         )
-    return called
+    return run_function
 
 
-def _refuse_method(function: Callable[..., Any]) -> None:
-    place = function.__qualname__.rpartition(".")[0]
-    is_in_class = place and not place.endswith("<locals>")
-    if is_in_class and [each.name for each in parameters_of(function)[:1]] == ["self"]:
+def _reject_instance_method(function: Callable[..., Any]) -> None:
+    enclosing_scope = function.__qualname__.rpartition(".")[0]
+    is_in_class = enclosing_scope and not enclosing_scope.endswith("<locals>")
+    if is_in_class and [parameter.name for parameter in parameters_of(function)[:1]] == ["self"]:
         raise InvalidDeclaration(
             f"{function.__qualname__} is a method and would run without self: "
             "decorate a function, or a class with a method run(self)"

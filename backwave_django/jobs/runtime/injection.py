@@ -19,7 +19,10 @@ STARRED: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 
 def parameters_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> list[Parameter]:
-    """Return the parameters of a function, even if their annotations name undefined types."""
+    """Return the parameters of a function.
+
+    This works even if their annotations name undefined types.
+    """
     if sys.version_info >= (3, 14):
         from annotationlib import Format  # noqa: PLC0415 - new in 3.14
 
@@ -37,7 +40,10 @@ class _ContextDefault:
 
 
 class _ServiceDefault:
-    """The default of a parameter that receives a service. ``kind`` overrides its annotation."""
+    """The default value of a parameter that receives a service.
+
+    ``kind`` overrides the parameter's annotation.
+    """
 
     def __init__(self, kind: object) -> None:
         self.kind = kind
@@ -80,33 +86,42 @@ def service(kind: object = None, /) -> Any:
 class Injection:
     """Fills one parameter of a job function with a service, or with the ``JobContext``."""
 
-    def __init__(self, find_kind: Callable[[], Any] | None) -> None:
+    def __init__(self, find_service_type: Callable[[], Any] | None) -> None:
         # Annotations may name classes that are defined further down: looked up at first use.
-        self._find_kind = find_kind
+        self._find_service_type = find_service_type
         self._kind: Any = None
 
     def fill(self, ctx: JobContext) -> Any:
         """Return the service or the context to pass for this parameter."""
-        return ctx if self._find_kind is None else ctx.services.get(self.kind)
+        return ctx if self._find_service_type is None else ctx.services.get(self.kind)
 
     async def afill(self, ctx: JobContext) -> Any:
-        """Return the value for this parameter of an async job. Its factory may be async."""
-        return ctx if self._find_kind is None else await ctx.services.aget(self.kind)
+        """Return the value for this parameter of an async job.
+
+        The service's factory may be async.
+        """
+        return ctx if self._find_service_type is None else await ctx.services.aget(self.kind)
 
     @property
     def kind(self) -> Any:
-        """The service's type, or ``JobContext`` for the context. Raises ``InvalidDeclaration``."""
-        if self._find_kind is None:
+        """The type of the service, or ``JobContext`` for the context.
+
+        Raises ``InvalidDeclaration``.
+        """
+        if self._find_service_type is None:
             return JobContext
         if self._kind is None:
-            self._kind = self._find_kind()
+            self._kind = self._find_service_type()
         return self._kind
 
 
 def injection_of(
     parameter: Parameter, function: Callable[..., Any], *, label: str
 ) -> Injection | None:
-    """Return how the attempt fills ``parameter``, or ``None`` when the caller passes it."""
+    """Return how the attempt fills in ``parameter``.
+
+    Returns ``None`` if the caller passes it.
+    """
     default = parameter.default
     if isinstance(default, _ContextDefault):
         return Injection(None)
@@ -114,7 +129,7 @@ def injection_of(
         return None
     if default.kind is not None:
         return Injection(lambda: default.kind)
-    return Injection(lambda: _annotated_type(parameter, function, label=label))
+    return Injection(lambda: _resolve_annotated_type(parameter, function, label=label))
 
 
 def constructor_injections(cls: type[Any], *, label: str) -> dict[str, Injection]:
@@ -125,17 +140,19 @@ def constructor_injections(cls: type[Any], *, label: str) -> dict[str, Injection
     """
     if cls.__init__ is object.__init__:
         return {}
-    filled: dict[str, Injection] = {}
+    injections: dict[str, Injection] = {}
     for parameter in parameters_of(cls.__init__)[1:]:
         injection = injection_of(parameter, cls.__init__, label=label)
         if injection is None and wants_context(parameter):
             injection = Injection(None)
         is_required = parameter.default is Parameter.empty and parameter.kind not in STARRED
         if injection is None and is_required:
-            injection = Injection(partial(_annotated_type, parameter, cls.__init__, label=label))
+            injection = Injection(
+                partial(_resolve_annotated_type, parameter, cls.__init__, label=label)
+            )
         if injection is not None:
-            filled[parameter.name] = injection
-    return filled
+            injections[parameter.name] = injection
+    return injections
 
 
 def wants_context(parameter: Parameter) -> bool:
@@ -153,15 +170,17 @@ def not_injectable(label: str, parameter: str, problem: str) -> InvalidDeclarati
     return InvalidDeclaration(f"parameter {parameter!r} of {label}: {problem}")
 
 
-def _annotated_type(parameter: Parameter, function: Callable[..., Any], *, label: str) -> Any:
+def _resolve_annotated_type(
+    parameter: Parameter, function: Callable[..., Any], *, label: str
+) -> Any:
     annotation = parameter.annotation
     if annotation is Parameter.empty:
         raise not_injectable(label, parameter.name, "annotate it with the type of the service")
     # Only this annotation: another one may name what exists for the type checker alone.
-    alone = types.SimpleNamespace(__annotations__={parameter.name: annotation})
+    single_annotation = types.SimpleNamespace(__annotations__={parameter.name: annotation})
     try:
-        names = inspect.unwrap(function).__globals__
-        return typing.get_type_hints(alone, globalns=names)[parameter.name]
+        function_globals = inspect.unwrap(function).__globals__
+        return typing.get_type_hints(single_annotation, globalns=function_globals)[parameter.name]
     except NameError as error:
         raise not_injectable(
             label,

@@ -16,5 +16,8 @@ def is_library_file(path: str) -> bool:
 
 
 def package_of(module: object) -> str:
-    """Return the top-level package of a dotted name, such as that of a module or a logger."""
+    """Return the top-level package of a dotted name.
+
+    The name can be that of a module or a logger, for example.
+    """
     return str(module).partition(".")[0]

@@ -1,4 +1,7 @@
-"""Reads the values that a job's earlier attempts saved, in few statements and bounded memory."""
+"""Reads the values that a job's earlier attempts saved.
+
+It uses few statements and a bounded amount of memory.
+"""
 
 from collections.abc import Sequence
 from functools import cached_property
@@ -8,17 +11,20 @@ from typing import Final, Protocol
 from backwave_django.core.lifecycle.checkpoints import INPUT_PREFIX, SavedValue
 
 #: One statement reads at most this many values, and stops after this many characters.
-_MOST_VALUES: Final = 1_000
+_MAX_VALUES_PER_READ: Final = 1_000
 _MOST_CHARS: Final = 4 * 1024 * 1024
 #: Values that were read ahead, but never asked for, are dropped beyond this size.
-_MOST_KEPT_CHARS: Final = 3 * _MOST_CHARS
+_MAX_PREFETCHED_CHARS: Final = 3 * _MOST_CHARS
 
 
 class Source(Protocol):
     """Reads the checkpoints of one job."""
 
     def read(self, names: Sequence[str] | None = None) -> Sequence[SavedValue]:
-        """Return the checkpoints in ``names``, oldest first. ``None`` lists all, without values."""
+        """Return the checkpoints in ``names``, oldest first.
+
+        With ``None``, this lists all checkpoints, without their values.
+        """
 
 
 class SavedValues:
@@ -36,9 +42,9 @@ class SavedValues:
     @cached_property
     def rows(self) -> dict[str, SavedValue]:
         """All checkpoints by name, oldest first, without their values."""
-        found = {row.name: row for row in self._source.read()}
-        self._unread = {name: row for name, row in found.items() if row.size}
-        return found
+        rows_by_name = {row.name: row for row in self._source.read()}
+        self._unread = {name: row for name, row in rows_by_name.items() if row.size}
+        return rows_by_name
 
     def take(self, name: str) -> SavedValue | None:
         """Return a checkpoint with its value, or ``None``."""
@@ -46,19 +52,19 @@ class SavedValues:
         if row is None or not row.size:
             return row
         if name not in self._ahead:
-            self._read_from(row)
+            self._prefetch_from(row)
         return self._ahead.pop(name, None)
 
-    def _read_from(self, first: SavedValue) -> None:
-        if sum(row.size for row in self._ahead.values()) > _MOST_KEPT_CHARS:
+    def _prefetch_from(self, first: SavedValue) -> None:
+        if sum(row.size for row in self._ahead.values()) > _MAX_PREFETCHED_CHARS:
             self._ahead.clear()
-        later = (
+        later_rows = (
             row
             for row in self._unread.values()
             if row.id > first.id and not row.name.startswith(INPUT_PREFIX)
         )
         names, size = [first.name], first.size
-        for row in islice(later, _MOST_VALUES):
+        for row in islice(later_rows, _MAX_VALUES_PER_READ):
             if (size := size + row.size) > _MOST_CHARS:
                 break
             names.append(row.name)

@@ -1,8 +1,8 @@
-"""The codec of saved positions and answers. A later attempt must get the same values back.
+"""The codec of saved positions and step results. A later attempt must get the same values back.
 
 Beyond the payload codec, it keeps text from ``mark_safe``, and what Backwave's own calls return:
-handles, answers, and the result of a task's ``enqueue``. Other readers, such as the admin and older
-pumps, get an ID and plain text.
+handles, action results, and the result of a task's ``enqueue``. Other readers, such as the admin
+and older pumps, get an ID and plain text.
 """
 
 from __future__ import annotations
@@ -23,84 +23,114 @@ from backwave_django.jobs.payload import extended_types as tags
 from backwave_django.jobs.payload.codec import decode, encode, encode_exact
 from backwave_django.logs import warn_in_job as warn
 
-#: White space before a text that is safe. JSON escapes these characters inside of texts.
-_SAFE: Final = "\r\t\r"
-_SAFE_TEXT: Final = re.compile(_SAFE + r'("(?:[^"\\]|\\.)*+")')
+#: White space before a string that is safe. JSON escapes these characters inside of strings.
+_SAFE_STRING_MARKER: Final = "\r\t\r"
+_MARKED_SAFE_STRING: Final = re.compile(_SAFE_STRING_MARKER + r'("(?:[^"\\]|\\.)*+")')
 
 
 def encode_saved(value: object, *, where: str, limit: int) -> str:
-    """Encode a position or step result as JSON. Warn if a replay would get a simpler type."""
-    simplified: set[str] = set()
+    """Encode a position or a step result as JSON.
 
-    def write(odd: Any) -> str | None:
-        if type(odd) is JobHandle:
-            return tags.noted("uuid", f'"{odd.id}"', note={"created": odd.created})
-        if type(odd) is WorkflowHandle:
-            return tags.noted("uuid", f'"{odd.id}"', note={"workflow": True})
-        if type(odd) is ActionAnswer or type(odd) is WorkflowAnswer:
-            subject = odd.job_id if isinstance(odd, ActionAnswer) else odd.workflow_id
-            return tags.noted("uuid", f'"{subject}"', note={"answer": to_builtins(odd)})
-        if type(odd).__name__ == "TaskResult" and odd.status == "READY" and as_id(odd.id):
-            call = json.dumps([odd.backend, odd.enqueued_at.isoformat(), odd.args, odd.kwargs])
-            note = {"task": odd.task.module_path, "call": call}
-            return tags.noted("uuid", f'"{odd.id}"', note=note)
-        if type(odd) is SafeString:
-            return _SAFE + encode(str.__str__(odd), where=where, limit=limit)
-        simplified.add(type(odd).__name__)
+    This warns if a replay would get back a simpler type.
+    """
+    simplified_types: set[str] = set()
+
+    def write_special_value(special_value: Any) -> str | None:
+        if type(special_value) is JobHandle:
+            return tags.noted(
+                "uuid", f'"{special_value.id}"', note={"created": special_value.created}
+            )
+        if type(special_value) is WorkflowHandle:
+            return tags.noted("uuid", f'"{special_value.id}"', note={"workflow": True})
+        if type(special_value) is ActionAnswer or type(special_value) is WorkflowAnswer:
+            subject_id = (
+                special_value.job_id
+                if isinstance(special_value, ActionAnswer)
+                else special_value.workflow_id
+            )
+            return tags.noted(
+                "uuid", f'"{subject_id}"', note={"answer": to_builtins(special_value)}
+            )
+        if (
+            type(special_value).__name__ == "TaskResult"
+            and special_value.status == "READY"
+            and as_id(special_value.id)
+        ):
+            call = json.dumps(
+                [
+                    special_value.backend,
+                    special_value.enqueued_at.isoformat(),
+                    special_value.args,
+                    special_value.kwargs,
+                ]
+            )
+            note = {"task": special_value.task.module_path, "call": call}
+            return tags.noted("uuid", f'"{special_value.id}"', note=note)
+        if type(special_value) is SafeString:
+            return _SAFE_STRING_MARKER + encode(
+                str.__str__(special_value), where=where, limit=limit
+            )
+        simplified_types.add(type(special_value).__name__)
         return None
 
-    text = encode_exact(value, write, where=where, limit=limit)
-    if simplified:
+    text = encode_exact(value, write_special_value, where=where, limit=limit)
+    if simplified_types:
         warn(
             "%s was saved without its %s, so a replay gets plain text or a fixed offset: "
             "use str, or zoneinfo.ZoneInfo",
             where,
-            " and ".join(sorted(simplified)),
+            " and ".join(sorted(simplified_types)),
         )
     return text
 
 
 def decode_saved(text: str) -> Any:
     """Return the value that ``encode_saved`` wrote. Raises ``UndecodablePayload``."""
-    return decode(_SAFE_TEXT.sub(r'{"$safe":\1}', text), tagged=_DECODER)
+    return decode(_MARKED_SAFE_STRING.sub(r'{"$safe":\1}', text), tagged_decoder=_DECODER)
 
 
-def _restore(pairs: list[tuple[str, Any]]) -> object:
+def _restore_saved_object(pairs: list[tuple[str, Any]]) -> object:
     match pairs:
         case [("$safe", str(text))]:
             return SafeString(text)
-        case [("$uuid", dict(note)), ("$uuid", str(subject))]:
-            return _restore_noted(subject, note)
+        case [("$uuid", dict(note)), ("$uuid", str(subject_id))]:
+            return _restore_from_id_and_metadata(subject_id, note)
         case [("$int", dict(note)), ("$int", str(digits))]:
             return tags.NotedInt(int(digits, 16), note)
         case _:
             return tags.restore(pairs)
 
 
-def _restore_noted(subject: str, note: dict[str, Any]) -> object:
+def _restore_from_id_and_metadata(subject_id: str, note: dict[str, Any]) -> object:
     """Rebuild a saved handle, action answer or task result from its ID and extra data."""
     match note:
         case {"created": bool(created)}:
-            return JobHandle(subject, created=created)
+            return JobHandle(subject_id, created=created)
         case {"workflow": True}:
-            return WorkflowHandle(subject)
+            return WorkflowHandle(subject_id)
         case {"answer": dict(fields)}:
             return convert(fields, ActionAnswer if "job_id" in fields else WorkflowAnswer)
         case {"task": str(path), "call": str(call)}:
-            return _task_result(import_string(path), subject, call)
+            return _rebuild_task_result(import_string(path), subject_id, call)
         case _:
-            return tags.restore([("$uuid", subject)])
+            return tags.restore([("$uuid", subject_id)])
 
 
-def _task_result(task: Any, job_id: str, call: str) -> object:
-    """Return the result of a task as its ``enqueue`` returned it, even if the job is deleted."""
+def _rebuild_task_result(task: Any, job_id: str, call: str) -> object:
+    """Rebuild a task's result as its ``enqueue`` returned it.
+
+    This works even if the job has been deleted.
+    """
     from backwave_django.jobs.framework import framework_of_task  # noqa: PLC0415
 
-    base, (backend, at, args, kwargs) = framework_of_task(task).base, json.loads(call)
-    given = {"task": task, "id": job_id, "backend": backend, "args": args, "kwargs": kwargs}
-    ready = {"status": base.TaskResultStatus.READY, "enqueued_at": datetime.fromisoformat(at)}
-    unset = dict.fromkeys(("started_at", "finished_at", "last_attempted_at"))
-    return base.TaskResult(**given, **ready, **unset, errors=[], worker_ids=[])
+    base, (backend, enqueued_at, args, kwargs) = framework_of_task(task).base, json.loads(call)
+    call_fields = {"task": task, "id": job_id, "backend": backend, "args": args, "kwargs": kwargs}
+    status_fields = {
+        "status": base.TaskResultStatus.READY,
+        "enqueued_at": datetime.fromisoformat(enqueued_at),
+    }
+    unset_times = dict.fromkeys(("started_at", "finished_at", "last_attempted_at"))
+    return base.TaskResult(**call_fields, **status_fields, **unset_times, errors=[], worker_ids=[])
 
 
-_DECODER: Final = json.JSONDecoder(object_pairs_hook=_restore)
+_DECODER: Final = json.JSONDecoder(object_pairs_hook=_restore_saved_object)

@@ -21,30 +21,30 @@ from backwave_django.core.errors import ConfigurationError
 if TYPE_CHECKING:
     import svcs
 
-_making: Final = ContextVar("backwave_making_instances", default=False)
+_is_instantiating_job_classes: Final = ContextVar("backwave_making_instances", default=False)
 
 
 class _RegistryCache:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._registry: svcs.Registry | None = None
-        self._builder: int | None = None
+        self._building_thread_id: int | None = None
 
     def registry(self) -> svcs.Registry:
         # Factories and values may be expensive to register twice: the others wait.
         if self._registry is None:
-            if self._builder == threading.get_ident():
+            if self._building_thread_id == threading.get_ident():
                 raise ConfigurationError(
                     'The function in BACKWAVE["SERVICES"] uses services, or runs a job.',
                     "Register a factory: it is called in an attempt, when all are registered.",
                 )
             with self._lock:
                 if self._registry is None:
-                    self._builder = threading.get_ident()
+                    self._building_thread_id = threading.get_ident()
                     try:
                         self._registry = _build()
                     finally:
-                        self._builder = None
+                        self._building_thread_id = None
         return self._registry
 
     def close(self) -> None:
@@ -58,13 +58,18 @@ def _build() -> svcs.Registry:
     import svcs  # noqa: PLC0415
 
     class Registry(svcs.Registry):
-        """An svcs registry that also accepts a ``@job`` class, which is really a ``JobType``."""
+        """An svcs registry that also accepts a ``@job`` class.
+
+        Such a class is really a ``JobType`` instance.
+        """
 
         def register_factory(self, svc_type: Any, factory: Any, **options: Any) -> None:
-            super().register_factory(_class_of(svc_type), _class_of(factory), **options)
+            super().register_factory(
+                _unwrap_job_class(svc_type), _unwrap_job_class(factory), **options
+            )
 
         def register_value(self, svc_type: Any, value: object, **options: Any) -> None:
-            super().register_value(_class_of(svc_type), value, **options)
+            super().register_value(_unwrap_job_class(svc_type), value, **options)
 
     registry = Registry()
     path = get_config().services
@@ -81,28 +86,31 @@ def _build() -> svcs.Registry:
     return registry
 
 
-def _class_of(subject: Any) -> Any:
-    """Return the class behind a job type that decorates one, and any other value unchanged."""
-    return getattr(subject, "job_class", None) or subject
+def _unwrap_job_class(value: Any) -> Any:
+    """Return the class that a job type decorates, and any other value unchanged."""
+    return getattr(value, "job_class", None) or value
 
 
 @contextmanager
 def making_instances() -> Iterator[None]:
-    """Inside the block, calling a job class returns an instance instead of running the job."""
-    token = _making.set(True)
+    """Make job classes behave like ordinary classes inside the block.
+
+    Calling one then returns an instance instead of running the job.
+    """
+    token = _is_instantiating_job_classes.set(True)
     try:
         yield
     finally:
-        _making.reset(token)
+        _is_instantiating_job_classes.reset(token)
 
 
 def makes_instances() -> bool:
     """Return whether the caller is inside ``making_instances``."""
-    return _making.get()
+    return _is_instantiating_job_classes.get()
 
 
-_store: Final = _RegistryCache()
-atexit.register(_store.close)
+_registry_cache: Final = _RegistryCache()
+atexit.register(_registry_cache.close)
 
 
 def registry() -> svcs.Registry:
@@ -111,7 +119,7 @@ def registry() -> svcs.Registry:
     Raises ``ConfigurationError`` when the function cannot be imported; what the function itself
     raises passes through, and the next call tries again.
     """
-    return _store.registry()
+    return _registry_cache.registry()
 
 
 def new_container() -> svcs.Container:
@@ -121,9 +129,9 @@ def new_container() -> svcs.Container:
     return svcs.Container(registry())
 
 
-def _forget(*, setting: str, **_: object) -> None:
+def _reset_on_setting_change(*, setting: str, **_: object) -> None:
     if setting == "BACKWAVE":
-        _store.close()
+        _registry_cache.close()
 
 
-setting_changed.connect(_forget)
+setting_changed.connect(_reset_on_setting_change)

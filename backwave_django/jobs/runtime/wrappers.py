@@ -10,8 +10,11 @@ from typing import NamedTuple
 from backwave_django.jobs.runtime.injection import parameters_of
 
 
-class _Forward(NamedTuple):
-    """A call in which a wrapper passes its ``*args`` to ``function``, starting at ``place``."""
+class _ForwardingCall(NamedTuple):
+    """A call in which a wrapper passes its ``*args`` to ``function``.
+
+    ``place`` is the position at which these arguments start.
+    """
 
     function: object
     place: int
@@ -22,8 +25,11 @@ def shifts_arguments(wrapper: FunctionType) -> bool:
 
     Examples are ``function(connection, *args)``, and ``function(*args)`` in ``wrapper(x, *args)``.
     """
-    wrapped, own = vars(wrapper)["__wrapped__"], wrapper.__code__.co_argcount
-    return any(each.function is wrapped and each.place != own for each in _forwards(wrapper))
+    wrapped, positional_count = vars(wrapper)["__wrapped__"], wrapper.__code__.co_argcount
+    return any(
+        call.function is wrapped and call.place != positional_count
+        for call in _find_forwarding_calls(wrapper)
+    )
 
 
 def unseen_parameters(function: object) -> Iterator[tuple[int, inspect.Parameter]]:
@@ -32,46 +38,57 @@ def unseen_parameters(function: object) -> Iterator[tuple[int, inspect.Parameter
     These are the parameters of wrappers, and of a function below a wrapper without
     ``functools.wraps``. A keyword-only parameter gets a position that no call reaches.
     """
-    offset, first, is_hidden, seen = 0, 0, False, set()
-    while type(function) is FunctionType and function not in seen:
-        seen.add(function)
-        own, wrapped = function.__code__.co_argcount, vars(function).get("__wrapped__")
+    offset, first_visible_position, is_hidden, visited = 0, 0, False, set()
+    while type(function) is FunctionType and function not in visited:
+        visited.add(function)
+        positional_count, wrapped = function.__code__.co_argcount, vars(function).get("__wrapped__")
         if wrapped is not None or is_hidden:
-            listed = parameters_of(function, follow_wrapped=False)
-            yield from ((n, each) for n, each in enumerate(listed[:own], offset) if n >= first)
-            yield from ((sys.maxsize, each) for each in listed if each.kind is each.KEYWORD_ONLY)
+            parameters = parameters_of(function, follow_wrapped=False)
+            yield from (
+                (index, item)
+                for index, item in enumerate(parameters[:positional_count], offset)
+                if index >= first_visible_position
+            )
+            yield from (
+                (sys.maxsize, item) for item in parameters if item.kind is item.KEYWORD_ONLY
+            )
         if not function.__code__.co_flags & inspect.CO_VARARGS:
             return
-        calls = [each for each in _forwards(function) if wrapped in (None, each.function)]
-        if any(each != calls[0] for each in calls):
+        calls = [
+            item for item in _find_forwarding_calls(function) if wrapped in (None, item.function)
+        ]
+        if any(item != calls[0] for item in calls):
             return
         is_hidden |= wrapped is None
-        function, place = calls[0] if calls else (wrapped, own)
-        if place != own:
-            first, offset = max(first, own + offset), own + offset - place
+        function, position = calls[0] if calls else (wrapped, positional_count)
+        if position != positional_count:
+            first_visible_position, offset = (
+                max(first_visible_position, positional_count + offset),
+                positional_count + offset - position,
+            )
 
 
-def _forwards(wrapper: FunctionType) -> list[_Forward]:
+def _find_forwarding_calls(wrapper: FunctionType) -> list[_ForwardingCall]:
     code = wrapper.__code__
     try:
         source = inspect.getsource(code)
         tree = ast.parse(f"if True:\n{source}" if source[:1].isspace() else source)
-        variables = inspect.getclosurevars(wrapper).nonlocals
+        closure_variables = inspect.getclosurevars(wrapper).nonlocals
     except (OSError, SyntaxError, ValueError):
         return []
-    starred = inspect.getargs(code).varargs
+    varargs_name = inspect.getargs(code).varargs
     nodes = list(ast.walk(tree))
     if any(
-        isinstance(node, ast.Name) and node.id == starred and isinstance(node.ctx, ast.Store)
+        isinstance(node, ast.Name) and node.id == varargs_name and isinstance(node.ctx, ast.Store)
         for node in nodes
     ):
         return []  # The wrapper gives that name another value.
     return [
-        _Forward(variables[_name(node.func)], place)
+        _ForwardingCall(closure_variables[_name(node.func)], position)
         for node in nodes
-        if isinstance(node, ast.Call) and _name(node.func) in variables
-        for place, argument in enumerate(node.args)
-        if isinstance(argument, ast.Starred) and _name(argument.value) == starred
+        if isinstance(node, ast.Call) and _name(node.func) in closure_variables
+        for position, argument in enumerate(node.args)
+        if isinstance(argument, ast.Starred) and _name(argument.value) == varargs_name
     ]
 
 

@@ -32,7 +32,7 @@ def job_options(
 ) -> Callable[[Function], Function]:
     """Declare the options that ``@task`` lacks. Put this below ``@task``, on the function.
 
-    Takes the wire name and the options of ``@backwave.job``, except ``queue`` and ``priority``,
+    Takes the job name and the options of ``@backwave.job``, except ``queue`` and ``priority``,
     which ``@task`` has. Raises the same errors as ``@backwave.job``.
 
     >>> @task
@@ -41,10 +41,12 @@ def job_options(
     >>> backwave.job_of(build).timeout
     datetime.timedelta(seconds=600)
     """
-    given: Mapping[str, Any] = options
-    for option, instead in (("queue", "queue_name"), ("priority", "priority")):
-        if option in given:
-            raise InvalidOption(option, given[option], f"set it with @task({instead}=...)")
+    passed_options: Mapping[str, Any] = options
+    for option, task_option in (("queue", "queue_name"), ("priority", "priority")):
+        if option in passed_options:
+            raise InvalidOption(
+                option, passed_options[option], f"set it with @task({task_option}=...)"
+            )
     declaration = build_declaration(wire_name, **options)
 
     def declare(function: Function) -> Function:
@@ -70,49 +72,57 @@ def job_of(task: Task[P, R]) -> JobType[P, R]:
     """
     if not is_task(task):
         raise InvalidDeclaration(f"{task!r} is not a task: decorate a function with @task")
-    found = declared_job(task)
+    job_type = declared_job(task)
     for option, value, default in (
-        ("queue", task.queue_name, found.in_code.queue),
-        ("priority", task.priority, found.in_code.priority),
+        ("queue", task.queue_name, job_type.in_code.queue),
+        ("priority", task.priority, job_type.in_code.priority),
         ("due_at", task.run_after, None),
     ):
         if value != default:
             hint = f"pass it to job_of(task).options({option}=...) instead of task.using(...)"
             raise InvalidOption(option, value, hint)
-    return found
+    return job_type
 
 
 def declared_job(task: Task[P, R]) -> JobType[P, R]:
-    """Return the job type of a Django task, and register it if needed. Ignores ``using()``."""
+    """Return the job type of a Django task, and register it if necessary.
+
+    Changes from ``using()`` are ignored.
+    """
     # Here, because it loads the task framework.
     from backwave_django.jobs.tasks.job_type import TaskJob  # noqa: PLC0415
 
     wire_name = task_names(task)[0]
-    known = registry.declared(wire_name)
-    if isinstance(known, TaskJob) and known.task.func is task.func:
-        return known
-    decorated = _find_original_task(task)
+    registered = registry.declared(wire_name)
+    if isinstance(registered, TaskJob) and registered.task.func is task.func:
+        return registered
+    original_task = _find_original_task(task)
     declaration = replace(
         getattr(task.func, DECLARATION, None) or Declaration(),
         wire_name=wire_name,
-        queue=decorated.queue_name,
-        priority=int(decorated.priority),
+        queue=original_task.queue_name,
+        priority=int(original_task.priority),
     )
-    made: TaskJob[P, R] = TaskJob(decorated, declaration)
-    registry.add(made)
-    return made
+    job_type: TaskJob[P, R] = TaskJob(original_task, declaration)
+    registry.add(job_type)
+    return job_type
 
 
 def _find_original_task(task: Task[P, R]) -> Task[P, R]:
-    """Return the task that ``@task`` declared, of which ``task`` may be a ``using()`` copy."""
-    found: Any = getattr(sys.modules.get(task.func.__module__), task.func.__name__, None)
-    same: Task[P, R] = found if getattr(found, "func", None) is task.func else task
-    return same
+    """Return the task that ``@task`` declared.
+
+    ``task`` may be a copy of it that ``using()`` made.
+    """
+    module_attribute: Any = getattr(sys.modules.get(task.func.__module__), task.func.__name__, None)
+    original: Task[P, R] = (
+        module_attribute if getattr(module_attribute, "func", None) is task.func else task
+    )
+    return original
 
 
-def as_job(thing: Any) -> Any:
-    """Return the job type of ``thing`` if it is a Django task, and otherwise ``thing`` itself."""
-    return job_of(thing) if is_task(thing) else thing
+def as_job(value: Any) -> Any:
+    """Return the job type of a Django task, and any other value unchanged."""
+    return job_of(value) if is_task(value) else value
 
 
 def task_at(path: str) -> JobType[..., Any] | None:
@@ -129,5 +139,5 @@ def task_at(path: str) -> JobType[..., Any] | None:
         if error.name is not None and f"{module_name}.".startswith(f"{error.name}."):
             return None
         raise
-    found: object = getattr(module, name, None)
-    return declared_job(found) if is_task(found) else None
+    module_attribute: object = getattr(module, name, None)
+    return declared_job(module_attribute) if is_task(module_attribute) else None

@@ -52,7 +52,7 @@ class BackwaveTask(Task):  # type: ignore[type-arg]  # Django's own is not gener
 
 
 @cache
-def _task_class(base: Any) -> type[Task[..., Any]]:
+def _get_task_class(base: Any) -> type[Task[..., Any]]:
     """Return the task class for ``base``, the ``Task`` of Django or of the backport."""
     if base is Task:
         return BackwaveTask
@@ -66,24 +66,27 @@ def _task_class(base: Any) -> type[Task[..., Any]]:
     return BackportTask
 
 
-class _TaskClass:
-    """A descriptor for ``task_class``, which differs between Django's tasks and the backport."""
+class _TaskClassDescriptor:
+    """A descriptor for ``task_class``.
+
+    That class differs between Django's tasks and the backport.
+    """
 
     def __get__(self, backend: BaseTaskBackend | None, _owner: type) -> type[Task[..., Any]]:
-        return _task_class(Task if backend is None else framework_of_backend(backend).base.Task)
+        return _get_task_class(Task if backend is None else framework_of_backend(backend).base.Task)
 
 
 class BackwaveBackend(BaseTaskBackend):
     """A backend for Django's ``TASKS`` that stores tasks as jobs, in the caller's transaction.
 
     Without ``QUEUES``, tasks may use every queue that a worker group serves. The backend has no
-    ``OPTIONS``. Use the setting ``BACKWAVE`` instead.
+    ``OPTIONS``. Use the ``BACKWAVE`` setting instead.
 
     >>> double.get_backend().__class__.__name__  # TASKS names the backend.
     'BackwaveBackend'
     """
 
-    task_class = _TaskClass()
+    task_class = _TaskClassDescriptor()
     supports_defer = True
     supports_async_task = True
     supports_get_result = True
@@ -97,7 +100,10 @@ class BackwaveBackend(BaseTaskBackend):
 
     @property
     def queues(self) -> set[str]:
-        """The valid queues: ``QUEUES`` if it is set, otherwise all that a worker group serves."""
+        """The names of the valid queues.
+
+        These are ``QUEUES`` if it is set, and otherwise all queues that a worker group serves.
+        """
         if self._queues is not None:
             return self._queues
         # The system checks report invalid settings, so no queue is refused then. The default queue
@@ -130,9 +136,9 @@ class BackwaveBackend(BaseTaskBackend):
         self.validate_task(task)
         args, kwargs = results.as_json(list(args)), results.as_json(dict(kwargs))
         run_after: object = task.run_after
-        when = "delay" if isinstance(run_after, timedelta) else "due_at"
+        due_option = "delay" if isinstance(run_after, timedelta) else "due_at"
         job_type = declared_job(task)
-        options: Any = {"queue": task.queue_name, "priority": task.priority, when: run_after}
+        options: Any = {"queue": task.queue_name, "priority": task.priority, due_option: run_after}
         if job_type.set_by:
             # The settings take precedence over @task, but not over using().
             for option in ("queue", "priority"):
@@ -153,33 +159,33 @@ class BackwaveBackend(BaseTaskBackend):
         """
         job_id = as_id(str(result_id))
         history = None if job_id is None else ports.get_ports().monitor.read_history(job_id)
-        found = None if history is None else registry.find(history.record.wire_name)
-        if history is None or not isinstance(found, TaskJob):
+        job_type = None if history is None else registry.find(history.record.wire_name)
+        if history is None or not isinstance(job_type, TaskJob):
             raise framework_of_backend(self).exceptions.TaskResultDoesNotExist(result_id)
-        return results.result_from_history(found.task, history, backend=self.alias)
+        return results.result_from_history(job_type.task, history, backend=self.alias)
 
     def check(self, **_kwargs: Any) -> list[checks.CheckMessage]:
         """Report invalid values in ``TASKS``."""
         return list(self._problems())
 
     def _problems(self) -> Iterator[checks.CheckMessage]:
-        where = f'TASKS["{self.alias}"]'
+        setting_path = f'TASKS["{self.alias}"]'
         if not apps.is_installed("backwave_django"):
             yield checks.Error(
-                f"{where} stores tasks as jobs, but backwave_django is not installed.",
+                f"{setting_path} stores tasks as jobs, but backwave_django is not installed.",
                 hint='Add "backwave_django" to INSTALLED_APPS.',
                 id="backwave.E041",
             )
         for option in sorted(self.options):
             yield checks.Error(
-                f'{where}["OPTIONS"] has {option!r}, but this backend has no options.',
+                f'{setting_path}["OPTIONS"] has {option!r}, but this backend has no options.',
                 hint="Remove it. Set BACKWAVE for all jobs, and @job_options for single tasks.",
                 id="backwave.E042",
             )
-        served = self.queues if conf.problems() else conf.get_config().queues
-        for queue in sorted(self.queues - served):
+        served_queues = self.queues if conf.problems() else conf.get_config().queues
+        for queue in sorted(self.queues - served_queues):
             yield checks.Warning(
-                f'{where}["QUEUES"] has {queue!r}, but no group serves this queue.',
+                f'{setting_path}["QUEUES"] has {queue!r}, but no group serves this queue.',
                 hint=f'Add "{queue}" to the QUEUES of a group in BACKWAVE["GROUPS"].',
                 id="backwave.W011",
             )

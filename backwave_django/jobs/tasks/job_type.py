@@ -45,14 +45,17 @@ class TaskJob(JobType[P, R]):
     _stores_positions = True
 
     def __init__(self, task: Task[P, R], declaration: Declaration) -> None:
-        first = self._context if task.takes_context else None
-        super().__init__(task.func, declaration, first=first)
+        first_argument = self._context if task.takes_context else None
+        super().__init__(task.func, declaration, first=first_argument)
         self.task = task
         self.listener = TaskSignals(task)
 
     @staticmethod
     def encode_output(value: object) -> str | None:
-        """Encode an output as for any job, or else after Django's conversion to JSON types."""
+        """Encode an output in the same way as for any job.
+
+        If that fails, this first applies Django's conversion to JSON types.
+        """
         try:
             return encode_output(value)
         except UnserializableValue:
@@ -72,7 +75,10 @@ class TaskJob(JobType[P, R]):
 
 
 class TaskSignals:
-    """Sends ``task_started`` and ``task_finished``. Errors of receivers are only logged."""
+    """The listener that sends ``task_started`` and ``task_finished``.
+
+    Errors in receivers are only logged.
+    """
 
     def __init__(self, task: Task[..., Any]) -> None:
         self._task = task
@@ -91,7 +97,10 @@ class TaskSignals:
             self._send(self._signals.task_finished, ctx.task_result)
 
     def failed(self, ctx: JobContext, failure: Failure, *, at: datetime) -> None:
-        """Send ``task_finished``, whose receivers find the exception in ``sys.exc_info()``."""
+        """Send ``task_finished`` for a failed task.
+
+        Receivers find the exception in ``sys.exc_info()``.
+        """
         if ctx.task_result is not None:
             error = asdict(error_of(failure))
             ctx.task_result.errors.append(framework_of_task(self._task).base.TaskError(**error))

@@ -30,22 +30,26 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 #: Any other state maps to ``FAILED``, the only other status that tasks have.
-_STATUS: Final = {
+_TASK_STATUS_BY_JOB_STATE: Final = {
     JobState.SCHEDULED: TaskResultStatus.READY,
     JobState.AWAITING: TaskResultStatus.READY,
     JobState.LEASED: TaskResultStatus.RUNNING,
     JobState.SUCCEEDED: TaskResultStatus.SUCCESSFUL,
 }
-#: Ends of attempts that count as attempts of the task.
-_COUNTED: Final = SPENDING | {OutcomeKind.SUCCEEDED, OutcomeKind.CANCELLED, OutcomeKind.LAPSED}
-#: Attempts that end without an exception, and without success.
-_SILENT: Final = {
+#: The outcomes that count as attempts of the task.
+_COUNTED_OUTCOME_KINDS: Final = SPENDING | {
+    OutcomeKind.SUCCEEDED,
+    OutcomeKind.CANCELLED,
+    OutcomeKind.LAPSED,
+}
+#: The errors to report for attempts that end with neither an exception nor success.
+_ERRORS_BY_OUTCOME_KIND: Final = {
     # Earlier releases stored no failure with it.
     OutcomeKind.LAPSED: ("JobLost", "the attempt ended with its process"),
     OutcomeKind.CANCELLED: ("Cancelled", "the attempt was cancelled"),
 }
 #: Why a task failed if no attempt has a failure. The history may also be switched off.
-_REASONS: Final = {
+_ERRORS_BY_CAUSE: Final = {
     Cause.FAILED: ("BackwaveError", "no attempts left"),
     Cause.GAVE_UP: ("GiveUp", "its failure is not retried"),
     Cause.TIMED_OUT: ("JobTimedOut", "it ran longer than its timeout"),
@@ -86,26 +90,29 @@ def result_of_enqueue(
 def result_from_history(
     task: Task[..., Any], history: JobHistory, *, backend: str
 ) -> TaskResult[..., Any]:
-    """Build a task's ``TaskResult`` from its job's ``history``, for the alias ``backend``."""
+    """Build a task's ``TaskResult`` from its job's ``history``.
+
+    ``backend`` is the alias of the task backend.
+    """
     record = history.record
-    status = _STATUS.get(record.state, TaskResultStatus.FAILED)
-    attempts = [attempt for attempt in history.attempts if attempt.kind in _COUNTED]
-    begun = [attempt.started_at for attempt in attempts]
-    begun += [] if history.leased_at is None else [history.leased_at]
+    status = _TASK_STATUS_BY_JOB_STATE.get(record.state, TaskResultStatus.FAILED)
+    attempts = [attempt for attempt in history.attempts if attempt.kind in _COUNTED_OUTCOME_KINDS]
+    start_times = [attempt.started_at for attempt in attempts]
+    start_times += [] if history.leased_at is None else [history.leased_at]
     args, kwargs = call_as_given(history.payload)
     result = _result(
-        _as_enqueued(task, record, backend=backend),
+        _copy_task_as_enqueued(task, record, backend=backend),
         backend=backend,
         id=str(record.id),
         status=status,
         enqueued_at=record.created_at,
-        started_at=begun[0] if begun else None,
-        last_attempted_at=begun[-1] if begun else None,
-        finished_at=_finished_at(attempts, record),
-        args=_plain(args),
-        kwargs=_plain(kwargs),
+        started_at=start_times[0] if start_times else None,
+        last_attempted_at=start_times[-1] if start_times else None,
+        finished_at=_get_finish_time(attempts, record),
+        args=_coerce_to_json_types(args),
+        kwargs=_coerce_to_json_types(kwargs),
         errors=_errors(attempts, history, status),
-        worker_ids=_worker_ids(attempts, history),
+        worker_ids=_list_worker_ids(attempts, history),
     )
     if record.output is not None and status is TaskResultStatus.SUCCESSFUL:
         keep_return_value(result, decode(record.output))
@@ -133,8 +140,8 @@ def result_of_attempt(
         enqueued_at=job.created_at,
         started_at=at,
         last_attempted_at=at,
-        args=_plain(list(args)),
-        kwargs=_plain(dict(kwargs)),
+        args=_coerce_to_json_types(list(args)),
+        kwargs=_coerce_to_json_types(dict(kwargs)),
         worker_ids=[*([""] * job.spent), str(ctx.pump_id or "")],
     )
 
@@ -147,26 +154,32 @@ def finish(result: TaskResult[..., Any], *, status: TaskResultStatus, at: dateti
 
 
 def as_json(value: object) -> Any:
-    """Return ``value`` as it would come back from JSON. Raises as ``normalize_json`` does."""
-    return _as_read(normalize_json(value))
+    """Return ``value`` as it would come back from JSON.
+
+    Raises the same errors as ``normalize_json``.
+    """
+    return _simulate_json_round_trip(normalize_json(value))
 
 
-def _as_read(value: Any) -> Any:
+def _simulate_json_round_trip(value: Any) -> Any:
     if isinstance(value, dict):
-        return {_key_as_read(key): _as_read(item) for key, item in value.items()}
+        return {_to_json_key(key): _simulate_json_round_trip(item) for key, item in value.items()}
     if isinstance(value, list):
-        return [_as_read(item) for item in value]
+        return [_simulate_json_round_trip(item) for item in value]
     if value is None or type(value) in {bool, int, float, str, Secret}:
         return value
     return json.loads(json.dumps(value))  # a subclass, such as that of choices
 
 
-def _key_as_read(key: object) -> str:
+def _to_json_key(key: object) -> str:
     return str.__str__(key) if isinstance(key, str) else json.dumps(key)
 
 
 def keep_return_value(result: TaskResult[..., Any], value: object) -> None:
-    """Set a result's return value: converted to JSON types if possible, otherwise unchanged."""
+    """Set the return value of ``result``.
+
+    The value is converted to JSON types if possible, and otherwise left unchanged.
+    """
     with suppress(TypeError, ValueError):  # of a date, which jobs can keep and JSON cannot
         value = as_json(value)
     object.__setattr__(result, "_return_value", value)
@@ -175,32 +188,40 @@ def keep_return_value(result: TaskResult[..., Any], value: object) -> None:
 def _result(
     task: Task[P, R], *, status: TaskResultStatus, errors: Sequence[TaskError] = (), **values: Any
 ) -> TaskResult[P, R]:
-    """Build a ``TaskResult`` with the classes of the task's framework: Django's or the backport."""
+    """Build a ``TaskResult`` with the classes of the task's framework.
+
+    That is either Django's or the backport.
+    """
     base = framework_of_task(task).base
-    nothing = dict.fromkeys(("started_at", "last_attempted_at", "finished_at"))
+    unset_times = dict.fromkeys(("started_at", "last_attempted_at", "finished_at"))
     result: TaskResult[P, R] = base.TaskResult(
         task=task,
         status=base.TaskResultStatus(status),
         errors=[base.TaskError(**asdict(error)) for error in errors],
-        **{**nothing, "worker_ids": [], **values},
+        **{**unset_times, "worker_ids": [], **values},
     )
     return result
 
 
-def _as_enqueued(task: Task[..., Any], record: JobRecord, *, backend: str) -> Task[..., Any]:
+def _copy_task_as_enqueued(
+    task: Task[..., Any], record: JobRecord, *, backend: str
+) -> Task[..., Any]:
     # A retry changes the due time, so only a job that never started still has the requested one.
-    delayed = record.run == 0 and record.due_at not in {record.created_at, UNTIL_RESUMED}
+    is_delayed = record.run == 0 and record.due_at not in {record.created_at, UNTIL_RESUMED}
     return copy_unvalidated(
         task,
         backend=backend,
         queue_name=record.queue,
         priority=record.priority,
-        run_after=record.due_at if delayed else None,
+        run_after=record.due_at if is_delayed else None,
     )
 
 
 def copy_unvalidated(task: Task[P, R], **changes: object) -> Task[P, R]:
-    """Copy a task with ``changes``, without validation: its queue may no longer be served."""
+    """Copy a task with ``changes``, without validating it.
+
+    Validation could fail, because the task's queue may no longer be served.
+    """
     copy: Task[P, R] = object.__new__(type(task))
     for field in fields(task):
         value = changes.get(field.name, getattr(task, field.name))
@@ -208,21 +229,21 @@ def copy_unvalidated(task: Task[P, R], **changes: object) -> Task[P, R]:
     return copy
 
 
-def _finished_at(attempts: Sequence[PastAttempt], record: JobRecord) -> datetime | None:
+def _get_finish_time(attempts: Sequence[PastAttempt], record: JobRecord) -> datetime | None:
     if record.terminal_at is None or not attempts:
         return record.terminal_at
     # The job ends by the clock of the database, an attempt by that of its pump.
     return max(record.terminal_at, attempts[-1].finished_at)
 
 
-def _worker_ids(attempts: Sequence[PastAttempt], history: JobHistory) -> list[str]:
+def _list_worker_ids(attempts: Sequence[PastAttempt], history: JobHistory) -> list[str]:
     """Return the pump ID of each attempt, or ``""`` for an attempt that has no record."""
     record = history.record
     ids = [str(attempt.pump_id or "") for attempt in attempts]
-    ended = record.spent + (record.state is JobState.SUCCEEDED)
-    unknown = [""] * (ended - len(ids))
-    now = [str(history.pump_id or "")] if record.state is JobState.LEASED else []
-    return [*unknown, *ids, *now]
+    ended_count = record.spent + (record.state is JobState.SUCCEEDED)
+    unknown_ids = [""] * (ended_count - len(ids))
+    running_ids = [str(history.pump_id or "")] if record.state is JobState.LEASED else []
+    return [*unknown_ids, *ids, *running_ids]
 
 
 def _errors(
@@ -232,16 +253,16 @@ def _errors(
     if errors or status is not TaskResultStatus.FAILED:
         return errors
     # Callers read the last error of a task that has failed, so there must be one.
-    last = _error(history.attempts[-1]) if history.attempts else None
+    last_error = _error(history.attempts[-1]) if history.attempts else None
     cause = history.record.cause
     assert cause is not None, "terminal-stamped: a job that ended has a cause"
-    return [last or _reason(*_REASONS[cause])]
+    return [last_error or _reason(*_ERRORS_BY_CAUSE[cause])]
 
 
 def _error(attempt: PastAttempt) -> TaskError | None:
     if attempt.failure is None:
-        silent = _SILENT.get(attempt.kind)
-        return None if silent is None else _reason(*silent)
+        name_and_message = _ERRORS_BY_OUTCOME_KIND.get(attempt.kind)
+        return None if name_and_message is None else _reason(*name_and_message)
     return error_of(attempt.failure)
 
 
@@ -254,17 +275,20 @@ def error_of(failure: Failure) -> TaskError:
     )
 
 
-def _reason(name: str, text: str) -> TaskError:
-    path = f"backwave_django.{name}"
-    return TaskError(exception_class_path=path, traceback=f"{path}: {text}")
+def _reason(class_name: str, message: str) -> TaskError:
+    path = f"backwave_django.{class_name}"
+    return TaskError(exception_class_path=path, traceback=f"{path}: {message}")
 
 
-def _plain(value: Any) -> Any:
-    """Return arguments in JSON types, as a ``TaskResult`` needs. Other values become text."""
+def _coerce_to_json_types(value: Any) -> Any:
+    """Convert arguments to JSON types, as a ``TaskResult`` requires.
+
+    Values without a JSON type become strings.
+    """
     if isinstance(value, dict):
-        return {key: _plain(item) for key, item in value.items()}
+        return {key: _coerce_to_json_types(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [_plain(item) for item in value]
+        return [_coerce_to_json_types(item) for item in value]
     try:
         return normalize_json(value)
     except (TypeError, ValueError):

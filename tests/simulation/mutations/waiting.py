@@ -28,8 +28,8 @@ WAITING = (
     Mutation(
         "a sleep ends early",
         WAITS + "_end_of",
-        "as_delay(length, option=option)",
-        "length / 2",
+        "as_delay(duration, option=option)",
+        "duration / 2",
     ),
     Mutation(
         "an event does not wake its job",

@@ -43,34 +43,48 @@ from backwave_django.jobs.runtime.durable.fingerprints import Fingerprint
 from backwave_django.logs import warn_in_job as warn
 
 #: Chunks, each with the position after it.
-_Pages: TypeAlias = "Iterator[tuple[list[Any], dict[str, Any]]]"
+_ChunksWithPositions: TypeAlias = "Iterator[tuple[list[Any], dict[str, Any]]]"
 #: Takes the number of finished rows, and a function for their total, which may cost a query.
-_Report: TypeAlias = "Callable[[int, Callable[[], int | None]], None]"
+_ProgressCallback: TypeAlias = "Callable[[int, Callable[[], int | None]], None]"
 #: What identifies a row: a function of it, or the name or index of a field.
-_Key: TypeAlias = "Callable[[Any], object] | str | int"
+_RowKey: TypeAlias = "Callable[[Any], object] | str | int"
 
 #: The keys of positions: how many rows were read, or the primary key of the last one.
-_ROWS: Final = "rows"
-_AFTER: Final = "after"
-_NAMED: Final = f"{LOOP_PREFIX}name="
-_MAX_NAME_CHARS: Final = MAX_ANSWER_NAME_CHARS - len(_NAMED)
+_ROW_COUNT_KEY: Final = "rows"
+_LAST_PK_KEY: Final = "after"
+_NAMED_LOOP_PREFIX: Final = f"{LOOP_PREFIX}name="
+_MAX_NAME_CHARS: Final = MAX_ANSWER_NAME_CHARS - len(_NAMED_LOOP_PREFIX)
 #: Values whose text is the same in each process.
-_PLAIN: Final = (str, bytes, int, float, Decimal, date, time, timedelta, UUID, PurePath)
-_OTHER_ROWS: Final = (
+_STABLE_SCALAR_TYPES: Final = (
+    str,
+    bytes,
+    int,
+    float,
+    Decimal,
+    date,
+    time,
+    timedelta,
+    UUID,
+    PurePath,
+)
+_ROWS_CHANGED_MESSAGE: Final = (
     "chunks() got other rows than in the attempt that saved its position: pass the same rows in "
     "the same order, give each loop a name=, or requeue the job from the beginning; "
     "if finished rows leave a filter, pass the queryset itself"
 )
-_NAME_THE_KEY: Final = "pass key= to say what identifies a row"
+_ROW_KEY_HINT: Final = "pass key= to say what identifies a row"
 
 
 class ChunkLoops:
-    """The ``ctx.chunks()`` loops of one attempt. Loops without a name are numbered in order."""
+    """The ``ctx.chunks()`` loops of one attempt.
+
+    Loops without a name are numbered in order.
+    """
 
     def __init__(self, checkpoints: Checkpoints) -> None:
         self._checkpoints = checkpoints
-        self._names: set[str] = set()
-        self._unnamed = 0
+        self._used_names: set[str] = set()
+        self._unnamed_count = 0
 
     def begin(
         self,
@@ -78,130 +92,164 @@ class ChunkLoops:
         size: int,
         *,
         name: str | None,
-        key: _Key | None,
+        key: _RowKey | None,
         tracked: object,
-        report: _Report,
+        report: _ProgressCallback,
     ) -> Iterator[AbstractContextManager[list[Any]]]:
         """Start a ``ctx.chunks`` loop: return a context manager for each chunk not yet saved.
 
         If ``rows`` comes from ``ctx.track()``, ``tracked`` is the iterable that it wraps.
         """
-        _check_key(key, rows)
+        _validate_key_option(key, rows)
         if type(size) is not int or size < 1:
             raise InvalidOption("size", size, "must be a whole number, 1 or more")
-        saved_as = self._next_unnamed() if name is None else self._checked_name(name)
+        position_key = (
+            self._next_unnamed_loop_key() if name is None else self._reserve_named_loop_key(name)
+        )
         if isinstance(tracked, QuerySet) and key is None:
-            position, _digest = self._checkpoints.position_and_digest(saved_as)
-            rows = tracked if _can_unwrap(tracked, position) else rows
-        return self._resume(rows, size, saved_as=saved_as, key=key, report=report)
+            position, _digest = self._checkpoints.position_and_digest(position_key)
+            rows = tracked if _can_page_tracked_queryset(tracked, position) else rows
+        return self._resume_loop(rows, size, position_key=position_key, key=key, report=report)
 
-    def _resume(
-        self, rows: Iterable[Any], size: int, *, saved_as: str, key: _Key | None, report: _Report
+    def _resume_loop(
+        self,
+        rows: Iterable[Any],
+        size: int,
+        *,
+        position_key: str,
+        key: _RowKey | None,
+        report: _ProgressCallback,
     ) -> Iterator[AbstractContextManager[list[Any]]]:
-        """Return the chunks after the position that is saved under ``saved_as``."""
-        is_named = saved_as.startswith(_NAMED)
-        position, digest = self._checkpoints.position_and_digest(saved_as)
+        """Return the chunks after the position that is saved under ``position_key``."""
+        is_named = position_key.startswith(_NAMED_LOOP_PREFIX)
+        position, digest = self._checkpoints.position_and_digest(position_key)
         saved = self._checkpoints.saved.rows
-        is_finished = Mark.FINISHED.key(saved_as) in saved
+        is_finished = Mark.FINISHED.key(position_key) in saved
         # The source only tells several loops without names apart, and it may have changed since.
-        is_known = is_named or f"{LOOP_PREFIX}2" not in saved
+        is_unambiguous = is_named or f"{LOOP_PREFIX}2" not in saved
         if isinstance(rows, QuerySet):
-            ordered, after = _order_by_key(rows), _read_position(position, _AFTER)
-            source = _digest_queryset(rows)
-            if not is_named and digest not in {None, source}:
-                raise UsageError(_OTHER_ROWS)
-            given = 0 if after is None else getattr(digest, "note", {}).get(_ROWS)
-            pages = _read_by_key(ordered, size, after=after, digest=source, given=given)
-            done, left = given or 0, ordered if after is None else ordered.filter(pk__gt=after)
-            total: Callable[[], int | None] = cache(lambda: done + left.count())
-        elif is_finished and is_known:
-            done = position.get(_ROWS, 0) if isinstance(position, dict) else 0
-            pages, total = iter(()), lambda: done
+            ordered, last_pk = (
+                _order_by_primary_key(rows),
+                _parse_loop_position(position, _LAST_PK_KEY),
+            )
+            queryset_digest = _digest_queryset(rows)
+            if not is_named and digest not in {None, queryset_digest}:
+                raise UsageError(_ROWS_CHANGED_MESSAGE)
+            rows_yielded = 0 if last_pk is None else getattr(digest, "note", {}).get(_ROW_COUNT_KEY)
+            chunks = _iter_chunks_by_primary_key(
+                ordered, size, last_pk=last_pk, digest=queryset_digest, rows_yielded=rows_yielded
+            )
+            done, remaining = (
+                rows_yielded or 0,
+                ordered if last_pk is None else ordered.filter(pk__gt=last_pk),
+            )
+            total: Callable[[], int | None] = cache(lambda: done + remaining.count())
+        elif is_finished and is_unambiguous:
+            done = position.get(_ROW_COUNT_KEY, 0) if isinstance(position, dict) else 0
+            chunks, total = iter(()), lambda: done
         else:
-            done = _read_position(position, _ROWS) or 0
+            done = _parse_loop_position(position, _ROW_COUNT_KEY) or 0
             if isinstance(rows, set | frozenset):
-                rows = _sort(rows, is_unchecked=bool(done) and digest is None)
-            counted = _read_counted(rows, size, done=done, saved_digest=digest, key=key)
-            pages = _closing(rows, counted)
+                rows = _sort_set_items(rows, lacks_saved_digest=bool(done) and digest is None)
+            offset_chunks = _read_counted(rows, size, done=done, saved_digest=digest, key=key)
+            chunks = _close_source_on_usage_error(rows, offset_chunks)
             total = cache(lambda: len(rows) if isinstance(rows, Sized) else None)
             if is_finished:
-                next(pages, None)  # This compares the source with the digest.
+                next(chunks, None)  # This compares the source with the digest.
         if is_finished:
             report(done, lambda: done)
             return iter(())
-        return self._blocks(_reporting(pages, report, done=done, total=total), name=saved_as)
+        return self._iter_checkpoint_blocks(
+            _iter_with_progress(chunks, report, done=done, total=total), name=position_key
+        )
 
-    def _next_unnamed(self) -> str:
-        """Return the position key of the next unnamed loop, past loops that this replay skips."""
+    def _next_unnamed_loop_key(self) -> str:
+        """Return the position key of the next unnamed loop.
+
+        This passes over the numbers of loops that this replay skips.
+        """
         checkpoints, call = self._checkpoints, running_call.get()
         while True:
-            self._unnamed += 1
-            name = POSITION if self._unnamed == 1 else f"{LOOP_PREFIX}{self._unnamed}"
-            within = checkpoints.take(key := Mark.WITHIN.key(name))
-            if within is None:
+            self._unnamed_count += 1
+            name = POSITION if self._unnamed_count == 1 else f"{LOOP_PREFIX}{self._unnamed_count}"
+            enclosing_call_marker = checkpoints.take(key := Mark.WITHIN.key(name))
+            if enclosing_call_marker is None:
                 if call is not None:
                     checkpoints.mark([Checkpoint(key, encode(call, where="name"))])
                 return name
-            owner = str(decode(within.value))
-            if owner == call or checkpoints.saved.rows.keys().isdisjoint(keys_of_step(owner)):
+            enclosing_call = str(decode(enclosing_call_marker.value))
+            if enclosing_call == call or checkpoints.saved.rows.keys().isdisjoint(
+                keys_of_step(enclosing_call)
+            ):
                 return name
 
-    def _checked_name(self, name: object) -> str:
+    def _reserve_named_loop_key(self, name: object) -> str:
         if type(name) is not str or not 0 < len(name) <= _MAX_NAME_CHARS or not is_storable(name):
             hint = f"must be a text of 1 to {_MAX_NAME_CHARS} characters"
             raise InvalidOption("name", name, hint)
-        if name in self._names:
+        if name in self._used_names:
             hint = "was used before in this attempt; give each loop a name of its own"
             raise InvalidOption("name", name, hint)
-        self._names.add(name)
-        return f"{_NAMED}{name}"
+        self._used_names.add(name)
+        return f"{_NAMED_LOOP_PREFIX}{name}"
 
-    def _blocks(self, pages: _Pages, *, name: str) -> Iterator[AbstractContextManager[list[Any]]]:
+    def _iter_checkpoint_blocks(
+        self, chunks: _ChunksWithPositions, *, name: str
+    ) -> Iterator[AbstractContextManager[list[Any]]]:
         checkpoints = self._checkpoints
         with checkpoints.refusing_misuse():
             if checkpoints.in_loop:
                 # A later attempt skips saved outer chunks, with their unfinished inner loop.
-                text = "loops of chunks() cannot be nested: make the outer one a plain loop"
-                raise UsageError(text)
-            had_left, checkpoints.has_left_loop = checkpoints.has_left_loop, True
+                message = "loops of chunks() cannot be nested: make the outer one a plain loop"
+                raise UsageError(message)
+            had_left_loop, checkpoints.has_left_loop = checkpoints.has_left_loop, True
             checkpoints.in_loop = True
             try:
-                for chunk, position in pages:
+                for chunk, position in chunks:
                     yield checkpoints.checkpoint(position, chunk, name=name)
                     checkpoints.check_used()
             finally:
                 checkpoints.in_loop = False
-        checkpoints.has_left_loop = had_left
+        checkpoints.has_left_loop = had_left_loop
         checkpoints.mark([Checkpoint(Mark.FINISHED.key(name), "null")])
 
 
-def _reporting(
-    pages: _Pages, report: _Report, *, done: int, total: Callable[[], int | None]
-) -> _Pages:
-    """Yield the chunks in ``pages``, and report progress before each one and at the end."""
-    for chunk, position in pages:
+def _iter_with_progress(
+    chunks: _ChunksWithPositions,
+    report: _ProgressCallback,
+    *,
+    done: int,
+    total: Callable[[], int | None],
+) -> _ChunksWithPositions:
+    """Yield ``chunks``, and report progress before each one and at the end."""
+    for chunk, position in chunks:
         report(done, total)
         done += len(chunk)
         yield chunk, position
     report(done, lambda: done)
 
 
-def _read_position(position: object, kind: str) -> Any:
-    """Return the row count or last key of a ``ctx.chunks`` position. Raises for other positions."""
+def _parse_loop_position(position: object, expected_key: str) -> Any:
+    """Return the row count or the last primary key in a ``ctx.chunks`` position.
+
+    Raises ``UsageError`` for any other kind of position.
+    """
     if position is None:
         return None
-    if not isinstance(position, dict) or position.keys() != {kind}:
-        source = "a queryset" if kind == _AFTER else "an iterable that is not a queryset"
+    if not isinstance(position, dict) or position.keys() != {expected_key}:
+        source = (
+            "a queryset" if expected_key == _LAST_PK_KEY else "an iterable that is not a queryset"
+        )
         raise UsageError(
             f"position {position!r} was not saved by chunks() over {source}: "
             "requeue the job from the beginning, or declare upcast_position()"
         )
-    return position[kind]
+    return position[expected_key]
 
 
-def _sort(rows: Iterable[Any], *, is_unchecked: bool) -> list[Any]:
+def _sort_set_items(rows: Iterable[Any], *, lacks_saved_digest: bool) -> list[Any]:
     """Return the items of a set sorted, so that each process gets the same order."""
-    if is_unchecked:
+    if lacks_saved_digest:
         raise UsageError(
             "chunks() cannot continue a set whose order was not saved: "
             "requeue the job from the beginning"
@@ -212,28 +260,33 @@ def _sort(rows: Iterable[Any], *, is_unchecked: bool) -> list[Any]:
         raise UsageError(f"chunks() cannot sort this set ({error}): pass a list") from error
 
 
-def _closing(rows: Iterable[Any], pages: _Pages) -> _Pages:
-    """Yield the chunks in ``pages``. If that raises ``UsageError``, close the generator ``rows``.
+def _close_source_on_usage_error(
+    rows: Iterable[Any], chunks: _ChunksWithPositions
+) -> _ChunksWithPositions:
+    """Yield the chunks in ``chunks``. If that raises ``UsageError``, close the generator ``rows``.
 
     Otherwise the garbage collector closes the cursor of ``iterator()`` during another job.
     """
     try:
-        yield from pages
+        yield from chunks
     except UsageError:
         if isinstance(rows, Generator):
             rows.close()
         raise
 
 
-def _check_key(key: object, rows: Iterable[Any]) -> None:
+def _validate_key_option(key: object, rows: Iterable[Any]) -> None:
     if key is not None and isinstance(rows, QuerySet):
         raise InvalidOption("key", key, "a queryset is read by its primary key: leave key out")
     if not (key is None or callable(key) or type(key) in {str, int}):
         raise InvalidOption("key", key, "must be a function, or the name or index of a field")
 
 
-def _key_of(row: Any, key: _Key) -> str:
-    """Return the text that identifies a row by the user's ``key``. Raises ``InvalidOption``."""
+def _compute_row_key(row: Any, key: _RowKey) -> str:
+    """Return the string that identifies a row, according to the user's ``key``.
+
+    Raises ``InvalidOption``.
+    """
     if callable(key):
         value = key(row)
     else:
@@ -243,68 +296,92 @@ def _key_of(row: Any, key: _Key) -> str:
         except (AttributeError, LookupError, TypeError):
             raise InvalidOption("key", key, f"a {type(row).__name__} has no such field") from None
     parts = value if isinstance(value, tuple) else (value,)
-    if not all(part is None or isinstance(part, _PLAIN) or _identity(part) for part in parts):
+    if not all(
+        part is None or isinstance(part, _STABLE_SCALAR_TYPES) or _get_row_identity(part)
+        for part in parts
+    ):
         hint = "must give a string, a number, a date, a UUID or a tuple of these"
         raise InvalidOption("key", key, hint)
-    return "\0".join(map(_identity, parts))
+    return "\0".join(map(_get_row_identity, parts))
 
 
 def _read_counted(
-    rows: Iterable[Any], size: int, *, done: int, saved_digest: int | None, key: _Key | None = None
-) -> _Pages:
-    left, compound = iter(rows), Fingerprint(rows)
+    rows: Iterable[Any],
+    size: int,
+    *,
+    done: int,
+    saved_digest: int | None,
+    key: _RowKey | None = None,
+) -> _ChunksWithPositions:
+    iterator, fingerprint = iter(rows), Fingerprint(rows)
     count = digest = 0
-    is_plain = True
+    are_rows_scalar = True
 
-    def read(row: object) -> None:
-        nonlocal count, digest, is_plain
-        row = row if key is None else _key_of(row, key)
+    def add_to_digests(row: object) -> None:
+        nonlocal count, digest, are_rows_scalar
+        row = row if key is None else _compute_row_key(row, key)
         count, digest = count + 1, _extend_digest(digest, row)
-        is_plain = is_plain and (isinstance(row, _PLAIN) or bool(_identity(row)))
-        compound.add(None if is_plain else row)
+        are_rows_scalar = are_rows_scalar and (
+            isinstance(row, _STABLE_SCALAR_TYPES) or bool(_get_row_identity(row))
+        )
+        fingerprint.add(None if are_rows_scalar else row)
 
-    for row in islice(left, done):
-        read(row)
+    for row in islice(iterator, done):
+        add_to_digests(row)
     if count < done:
         raise UsageError(
             f"{done:,} rows were processed, but there are only {count:,}: "
             "chunks() needs the same rows in the same order in each attempt"
         )
     if saved_digest not in {None, digest}:
-        raise UsageError(_OTHER_ROWS)
-    chunk = list(islice(left, size))
-    if not is_plain:
-        _check_compound(compound, saved_digest, following=chunk, done=done)
+        raise UsageError(_ROWS_CHANGED_MESSAGE)
+    chunk = list(islice(iterator, size))
+    if not are_rows_scalar:
+        _verify_compound_rows(fingerprint, saved_digest, next_rows=chunk, done=done)
     while chunk:
         for row in chunk:
-            read(row)
-        noted = digest if is_plain else NotedInt(digest, compound.state())
-        yield chunk, {_ROWS: count, DIGEST: noted}
-        chunk = list(islice(left, size))
+            add_to_digests(row)
+        stored_digest = digest if are_rows_scalar else NotedInt(digest, fingerprint.state())
+        yield chunk, {_ROW_COUNT_KEY: count, DIGEST: stored_digest}
+        chunk = list(islice(iterator, size))
 
 
-def _check_compound(
-    found: Fingerprint, saved: int | None, *, following: list[Any], done: int
+def _verify_compound_rows(
+    fingerprint: Fingerprint, saved_digest: int | None, *, next_rows: list[Any], done: int
 ) -> None:
-    """Raise if a resumed loop's tuples or dicts differ from the saved checksum. Warn if unsure."""
-    doubt: str | None = "the position has no digest of these rows"
-    if isinstance(saved, NotedInt):
-        doubt = found.doubt(saved.note, following)
-    if doubt is None:
-        raise UsageError(f"{_OTHER_ROWS}; if only their values have changed, {_NAME_THE_KEY}")
-    if doubt:
-        text = "chunks() continued after row %d, but %s: if rows have moved, some are skipped; %s"
-        warn(text, done, doubt, _NAME_THE_KEY)
+    """Compare the compound rows of a resumed loop with the saved checksum.
+
+    Compound rows are tuples, dicts and the like. This raises if they differ, and warns if it cannot
+    tell.
+    """
+    uncertainty: str | None = "the position has no digest of these rows"
+    if isinstance(saved_digest, NotedInt):
+        uncertainty = fingerprint.doubt(saved_digest.note, next_rows)
+    if uncertainty is None:
+        raise UsageError(
+            f"{_ROWS_CHANGED_MESSAGE}; if only their values have changed, {_ROW_KEY_HINT}"
+        )
+    if uncertainty:
+        message = (
+            "chunks() continued after row %d, but %s: if rows have moved, some are skipped; %s"
+        )
+        warn(message, done, uncertainty, _ROW_KEY_HINT)
 
 
-def _can_unwrap(tracked: QuerySet[Any], position: object) -> bool:
-    """Return whether a queryset in ``ctx.track()`` can be read by primary key. Warns if not."""
+def _can_page_tracked_queryset(tracked: QuerySet[Any], position: object) -> bool:
+    """Return whether a queryset in ``ctx.track()`` can be paged by primary key.
+
+    Logs a warning if it cannot.
+    """
     query = tracked.query
-    default = tracked.model._meta.ordering if query.default_ordering else ()  # noqa: SLF001 - Django's API
-    is_counted = isinstance(position, dict) and _ROWS in position
+    default_ordering = tracked.model._meta.ordering if query.default_ordering else ()  # noqa: SLF001 - Django's API
+    has_offset_position = isinstance(position, dict) and _ROW_COUNT_KEY in position
     with suppress(UsageError):
         _check_pageable(tracked)
-        if not (is_counted or _is_out_of_key_order(tracked, query.order_by or default or ())):
+        if not (
+            has_offset_position
+            or _has_non_pk_ordering(tracked, query.order_by or default_ordering or ())
+        ):
             return True
     warn(
         "chunks() cannot read the queryset in track() by primary key, so it cannot continue if "
@@ -313,50 +390,63 @@ def _can_unwrap(tracked: QuerySet[Any], position: object) -> bool:
     return False
 
 
-def _is_out_of_key_order(rows: QuerySet[Any], ordering: Sequence[object]) -> bool:
-    """Return whether ``ordering`` sorts a queryset by anything but its ascending primary key."""
-    key = rows.model._meta.pk  # noqa: SLF001 - Django's API
+def _has_non_pk_ordering(rows: QuerySet[Any], ordering: Sequence[object]) -> bool:
+    """Return whether ``ordering`` sorts by anything but the ascending primary key."""
+    pk_field = rows.model._meta.pk  # noqa: SLF001 - Django's API
     sign = "" if rows.query.standard_ordering else "-"
-    return bool(ordering) and ordering[0] not in [sign + n for n in ("pk", key.name, key.attname)]
+    return bool(ordering) and ordering[0] not in [
+        sign + name for name in ("pk", pk_field.name, pk_field.attname)
+    ]
 
 
-def _order_by_key(rows: QuerySet[Any]) -> QuerySet[Any]:
-    """Return the queryset ordered by primary key. Raises ``UsageError`` if it cannot be paged."""
+def _order_by_primary_key(rows: QuerySet[Any]) -> QuerySet[Any]:
+    """Return the queryset ordered by primary key.
+
+    Raises ``UsageError`` if it cannot be paged.
+    """
     _check_pageable(rows)
-    if _is_out_of_key_order(rows, rows.query.order_by):
+    if _has_non_pk_ordering(rows, rows.query.order_by):
         warn("chunks() ignores order_by(), and reads by primary key: pass a list to keep the order")
     return (rows if rows.query.standard_ordering else rows.reverse()).order_by("pk")
 
 
 def _check_pageable(rows: QuerySet[Any]) -> None:
     query = rows.query
-    has_window = any(each.contains_over_clause for each in query.annotations.values())
-    for is_refused, problem in (
+    has_window = any(annotation.contains_over_clause for annotation in query.annotations.values())
+    for is_unsupported, problem in (
         (query.is_sliced, "a sliced queryset: use filter() instead"),
         (query.combinator, f"a {query.combinator}(): use filter(pk__in=...) instead"),
         (query.distinct_fields, "distinct() on fields: use filter(pk__in=...) instead"),
         (query.select_for_update, "select_for_update(): lock the rows inside `with chunk`"),
         (has_window, "a window function, because each chunk would compute it again: pass a list"),
     ):
-        if is_refused:
+        if is_unsupported:
             raise UsageError(f"chunks() cannot continue {problem}")
     if not issubclass(rows._iterable_class, ModelIterable):  # noqa: SLF001 - no public API
         raise UsageError("chunks() needs model instances: leave out values() and values_list()")
 
 
-def _read_by_key(
-    ordered: QuerySet[Any], size: int, *, after: Any, digest: int, given: int | None
-) -> _Pages:
-    """Yield the rows after primary key ``after`` in chunks. ``given`` counts the earlier rows."""
-    while found := list((ordered if after is None else ordered.filter(pk__gt=after))[: size + 1]):
-        chunk = found[:size]
-        after = chunk[-1].pk
-        if len(found) > size and found[size].pk == after:
+def _iter_chunks_by_primary_key(
+    ordered: QuerySet[Any], size: int, *, last_pk: Any, digest: int, rows_yielded: int | None
+) -> _ChunksWithPositions:
+    """Yield the rows after the primary key ``last_pk``, in chunks.
+
+    ``rows_yielded`` is the number of rows in earlier chunks.
+    """
+    while fetched := list(
+        (ordered if last_pk is None else ordered.filter(pk__gt=last_pk))[: size + 1]
+    ):
+        chunk = fetched[:size]
+        last_pk = chunk[-1].pk
+        if len(fetched) > size and fetched[size].pk == last_pk:
             # A join gives several rows for one key, and the next chunk begins after all of them.
-            chunk = [*(row for row in chunk if row.pk != after), *ordered.filter(pk=after)]
-        given = None if given is None else given + len(chunk)
-        yield chunk, {_AFTER: after, DIGEST: NotedInt(digest, {_ROWS: given})}
-    if given and (missed := ordered.filter(pk__lte=after).count() - given) > 0:
+            chunk = [*(row for row in chunk if row.pk != last_pk), *ordered.filter(pk=last_pk)]
+        rows_yielded = None if rows_yielded is None else rows_yielded + len(chunk)
+        yield (
+            chunk,
+            {_LAST_PK_KEY: last_pk, DIGEST: NotedInt(digest, {_ROW_COUNT_KEY: rows_yielded})},
+        )
+    if rows_yielded and (missed := ordered.filter(pk__lte=last_pk).count() - rows_yielded) > 0:
         warn(
             "chunks() missed %d of the rows, which joined the queryset behind its position: "
             "run the job again for them",
@@ -369,25 +459,28 @@ def _digest_queryset(rows: QuerySet[Any]) -> int:
 
     Other filters, such as "older than now", may differ in each attempt.
     """
-    filters = sorted(_fixed_filters(rows.query.where, is_negated=False))
+    filters = sorted(_iter_stable_filters(rows.query.where, is_negated=False))
     return _extend_digest(0, " ".join((rows.model._meta.label, *filters)))  # noqa: SLF001 - Django's API
 
 
-def _fixed_filters(node: object, *, is_negated: bool) -> Iterator[str]:
+def _iter_stable_filters(node: object, *, is_negated: bool) -> Iterator[str]:
     if isinstance(node, WhereNode):
         for child in node.children:
-            yield from _fixed_filters(child, is_negated=is_negated != node.negated)
-    elif isinstance(node, Exact | IsNull) and (value := _identity(node.rhs)):
+            yield from _iter_stable_filters(child, is_negated=is_negated != node.negated)
+    elif isinstance(node, Exact | IsNull) and (value := _get_row_identity(node.rhs)):
         column = node.lhs.target.column if isinstance(node.lhs, Col) else ""
         yield f"{'not ' if is_negated else ''}{column} {node.lookup_name} {value}"
 
 
 def _extend_digest(digest: int, row: object) -> int:
-    return crc32(f"{_identity(row)}\0".encode(errors="replace"), digest)
+    return crc32(f"{_get_row_identity(row)}\0".encode(errors="replace"), digest)
 
 
-def _identity(row: object) -> str:
-    """Return a text that identifies a scalar or a saved instance, or ``""`` for any other row."""
+def _get_row_identity(row: object) -> str:
+    """Return a string that identifies a scalar or a saved model instance.
+
+    Returns ``""`` for any other row.
+    """
     if isinstance(row, Model):
         return "" if row._state.adding else str(row.pk)  # noqa: SLF001 - Django's API
-    return str(row) if isinstance(row, _PLAIN) else ""
+    return str(row) if isinstance(row, _STABLE_SCALAR_TYPES) else ""

@@ -1,4 +1,4 @@
-"""The steps of an async job, which may run beside each other in several tasks.
+"""The steps of an async job, which may run concurrently in several tasks.
 
 A step that cannot continue yet suspends, or *parks*, its task. The ``Conductor`` lets one parked
 task continue at a time, and waits until the other tasks have reacted. It chooses in this order:
@@ -45,20 +45,23 @@ from backwave_django.logs import warn_in_job as warn
 
 T = TypeVar("T")
 
-#: A task that works this long without a step counts as a background task, and holds up no other
+#: A task that works this long without a step counts as a background task, and blocks no other
 #: task.
 BACKGROUND_SECONDS = 5.0
-#: The attempt fails if its waits are still held up by such a task after this long.
+#: The attempt fails if its waits are still blocked by such a task after this long.
 HELD_UP_SECONDS = 30.0
 #: How often events and gathered jobs are read while a call is running.
 _LOOK_SECONDS: Final = 1.0
 _FIRST_PAUSE_SECONDS: Final = 0.001
-#: The end of a task reaches those that wait for it within this many turns of the loop.
-_TURNS: Final = 6
+#: The end of a task reaches those that wait for it within this many iterations of the loop.
+_SETTLE_LOOP_ITERATIONS: Final = 6
 
 
-class _Parked(Struct, eq=False):
-    """An async job's step that waits for the future ``go``. ``saved_as`` is its saved row's ID."""
+class _ParkedStep(Struct, eq=False):
+    """A suspended step of an async job.
+
+    The step continues when the future ``go`` is done. ``saved_as`` is the ID of its saved row.
+    """
 
     go: asyncio.Future[None]
     saved_as: int | None
@@ -66,7 +69,10 @@ class _Parked(Struct, eq=False):
 
 
 class Conductor:
-    """Orders the concurrent steps of one async attempt, so that each replay has the same order."""
+    """Orders the concurrent steps of one async attempt.
+
+    This gives each replay the same order.
+    """
 
     def __init__(
         self, checkpoints: Checkpoints, calls: Calls, waits: Callable[[], Waits], signals: Signals
@@ -76,50 +82,53 @@ class Conductor:
         self._calls = calls
         self._waits = waits
         self._signals = signals
-        self._root = signals.task
+        self._job_task = signals.task
         #: A timeout that cancels a call may have begun before earlier calls, which a replay skips.
         self._began_at = perf_counter()
-        self._parked: dict[Task, _Parked] = {}
-        #: Tasks that are in a statement of ours, and those that are in a remembered call.
-        self._storing: set[Task] = set()
-        self._calling: set[Task] = set()
-        self._background: set[Task] = set()
-        self._known_idle: dict[Task, object] = {}
-        self._conducting: asyncio.Task[None] | None = None
+        self._parked: dict[Task, _ParkedStep] = {}
+        #: Tasks that are in one of our database calls, and those that are in a remembered call.
+        self._tasks_in_database_call: set[Task] = set()
+        self._tasks_in_remembered_call: set[Task] = set()
+        self._background_tasks: set[Task] = set()
+        self._blocker_by_idle_task: dict[Task, object] = {}
+        self._scheduler_task: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
-        self._changed_at = self._looked_at = self.loop.time()
-        #: The end of the last wait that was let go, and the loop's time then.
-        self._last_end: tuple[datetime, float] | None = None
+        self._changed_at = self._polled_at = self.loop.time()
+        #: When the last resumed wait ended, and the loop's time at which it was resumed.
+        self._last_wait_end: tuple[datetime, float] | None = None
         self._has_replayed = False
         self._has_cancelled = False
 
-    async def remember(self, name: str, make: Callable[[], Awaitable[T]], site: Site) -> Any:
-        """Return the saved answer of ``name``, or await ``make()`` and save its answer."""
-        with self._ending_together():
-            return await self._remember(name, make, site)
+    async def remember(self, name: str, make_call: Callable[[], Awaitable[T]], site: Site) -> Any:
+        """Return the saved result of ``name``, or await ``make()`` and save its result."""
+        with self._propagate_attempt_end():
+            return await self._replay_or_run_call(name, make_call, site)
 
     async def wait(self, begin: Callable[[], Begun]) -> Any:
-        """Start a durable wait, such as ``ctx.asnooze``, with ``begin``, and return its result."""
-        with self._ending_together():
-            begun, waits = await self._begin(begin), self._waits()
-            if not self._is_alone():
-                key = Mark.OVER.key(begun.wait.name)
+        """Run a durable wait, such as ``ctx.asnooze``, and return its result.
+
+        ``begin`` starts the wait.
+        """
+        with self._propagate_attempt_end():
+            pending, waits = await self._begin(begin), self._waits()
+            if not self._is_only_running_task():
+                key = Mark.OVER.key(pending.wait.name)
                 saved = self._checkpoints.saved.rows.get(key)
-                await self._park(saved and saved.id, begun)
+                await self._park_until_resumed(saved and saved.id, pending)
                 if saved is None:
                     self._checkpoints.mark([Checkpoint(key, "null")])
-            elif begun.ended_at(waits.now()) is None:
-                self._refuse_timeouts([begun], {_this_task()})
-                raise await self._store(waits.suspend, [begun])
-            return await self._store(waits.finish, begun)
+            elif pending.ended_at(waits.now()) is None:
+                self._reject_enclosing_timeouts([pending], {_get_current_task()})
+                raise await self._run_database_call(waits.suspend, [pending])
+            return await self._run_database_call(waits.finish, pending)
 
     async def checkpoint(self, save: Callable[[], None]) -> None:
         """Call ``save`` on a thread, to save a position."""
-        with self._ending_together():
-            await self._store(save)
+        with self._propagate_attempt_end():
+            await self._run_database_call(save)
 
     @contextmanager
-    def _ending_together(self) -> Iterator[None]:
+    def _propagate_attempt_end(self) -> Iterator[None]:
         """Cancel the whole job function if a step in one of its asyncio tasks ends the attempt.
 
         Otherwise that task would just be done, and might be taken for the winner of a race.
@@ -127,24 +136,31 @@ class Conductor:
         try:
             yield
         except BaseException as error:
-            if error is not self._checkpoints.ending or self._root in {None, _this_task()}:
+            if error is not self._checkpoints.ending or self._job_task in {
+                None,
+                _get_current_task(),
+            }:
                 raise
-            self._cancel_function()
+            self._cancel_job_function()
             raise asyncio.CancelledError from None
 
-    def _cancel_function(self) -> None:
+    def _cancel_job_function(self) -> None:
         if not (self._has_cancelled or self._has_function_ended()):
             self._has_cancelled = True
-            for task in [self._root] if self._root else self._tasks():
+            for task in [self._job_task] if self._job_task else self._get_job_tasks():
                 task.cancel()
 
-    async def _remember(self, name: str, make: Callable[[], Awaitable[T]], site: Site) -> Any:
+    async def _replay_or_run_call(
+        self, name: str, make_call: Callable[[], Awaitable[T]], site: Site
+    ) -> Any:
         call = await self._begin(self._calls.begin, name, site)
-        is_due = call.saved is None and (self._has_replayed or not self._checkpoints.saved.rows)
-        if not (is_due or running_call.get() or self._is_alone()):
-            await self._park(call.saved and call.saved.id, None)
-        task = _this_task()
-        self._calling.add(task)
+        can_run_now = call.saved is None and (
+            self._has_replayed or not self._checkpoints.saved.rows
+        )
+        if not (can_run_now or running_call.get() or self._is_only_running_task()):
+            await self._park_until_resumed(call.saved and call.saved.id, None)
+        task = _get_current_task()
+        self._tasks_in_remembered_call.add(task)
         try:
             if call.saved is not None:
                 try:
@@ -152,225 +168,282 @@ class Conductor:
                 except CallCancelled as cancelled:
                     # The job function will cancel it again, unless its code has changed.
                     await asyncio.sleep(cancelled.args[0] + BACKGROUND_SECONDS)
-                return await self._remember(name, make, site)
-            return await self._signals.shield(self._call(call, make), is_ending=self._is_ending)
+                return await self._replay_or_run_call(name, make_call, site)
+            return await self._signals.shield(
+                self._call(call, make_call), is_ending=self._is_attempt_ending
+            )
         finally:
-            self._calling.discard(task)
-            self._note_change()
+            self._tasks_in_remembered_call.discard(task)
+            self._signal_state_change()
 
-    async def _call(self, call: Call, make: Callable[[], Awaitable[T]]) -> T:
+    async def _call(self, call: Call, make_call: Callable[[], Awaitable[T]]) -> T:
         try:
             with self._calls.calling(call):
-                made: object = make()
+                returned: object = make_call()
                 # A plain function has had its effect by now, which a retry must not repeat.
-                answer = cast("T", await made if isawaitable(made) else made)
+                result = cast("T", await returned if isawaitable(returned) else returned)
         except asyncio.CancelledError:
             if not (self._signals.stopping or self._signals.cancel_reason):
                 self._calls.cancelled(call, began_at=self._began_at)
             elif self._signals.cancel_reason is not CancelReason.OPERATOR:
                 warn_of_dropped_answer(call.name)
             raise
-        await self._store(self._calls.keep, call.name, answer)
-        return answer
+        await self._run_database_call(self._calls.keep, call.name, result)
+        return result
 
     def uncancel(self) -> None:
         """Call ``uncancel()`` on the job function's task, if this object cancelled it."""
-        if self._has_cancelled and self._root is not None:
-            self._root.uncancel()
+        if self._has_cancelled and self._job_task is not None:
+            self._job_task.uncancel()
 
     async def _begin(self, begin: Callable[..., T], *args: object) -> T:
         with self._checkpoints.refusing_misuse():
-            return await self._store(begin, *args)
+            return await self._run_database_call(begin, *args)
 
-    async def _store(self, call: Callable[..., T], *args: object) -> T:
-        """Run a database call on a thread. A cancellation waits for it, so no result is lost."""
-        inner = asyncio.ensure_future(sync_to_async(call)(*args))
-        self._storing.add(inner)
+    async def _run_database_call(self, call: Callable[..., T], *args: object) -> T:
+        """Run a database call on a thread.
+
+        A cancellation waits for the call to finish, so that no result is lost.
+        """
+        database_task = asyncio.ensure_future(sync_to_async(call)(*args))
+        self._tasks_in_database_call.add(database_task)
         cancelled = None
-        while not inner.done():
+        while not database_task.done():
             try:
-                await asyncio.wait({inner})
+                await asyncio.wait({database_task})
             except asyncio.CancelledError as error:
                 cancelled = error
-        self._storing.discard(inner)
-        self._note_change()
+        self._tasks_in_database_call.discard(database_task)
+        self._signal_state_change()
         if cancelled is not None:
-            inner.exception()  # Without this, asyncio would log it.
+            database_task.exception()  # Without this, asyncio would log it.
             raise cancelled
-        return inner.result()
+        return database_task.result()
 
-    async def _park(self, saved_as: int | None, wait: Begun | None) -> None:
-        task, parked = _this_task(), _Parked(self.loop.create_future(), saved_as, wait)
+    async def _park_until_resumed(self, saved_as: int | None, wait: Begun | None) -> None:
+        task, parked = _get_current_task(), _ParkedStep(self.loop.create_future(), saved_as, wait)
         self._parked[task] = parked
-        self._note_change()
-        if self._conducting is None or self._conducting.done():
-            self._conducting = asyncio.ensure_future(self._conduct_or_end())
+        self._signal_state_change()
+        if self._scheduler_task is None or self._scheduler_task.done():
+            self._scheduler_task = asyncio.ensure_future(self._run_scheduler_or_end_attempt())
         try:
             await parked.go
         finally:
             self._parked.pop(task, None)
-            self._note_change()
+            self._signal_state_change()
 
-    def _note_change(self) -> None:
+    def _signal_state_change(self) -> None:
         self._changed_at = self.loop.time()
         self._changed.set()
 
-    def _tasks(self) -> set[Task]:
-        return self._signals.tasks() - {self._conducting}
+    def _get_job_tasks(self) -> set[Task]:
+        return self._signals.tasks() - {self._scheduler_task}
 
-    def _is_alone(self) -> bool:
-        return not self._parked and sum(not task.done() for task in self._tasks()) == 1
+    def _is_only_running_task(self) -> bool:
+        return not self._parked and sum(not task.done() for task in self._get_job_tasks()) == 1
 
-    def _is_ending(self) -> bool:
+    def _is_attempt_ending(self) -> bool:
         return self._checkpoints.ending is not None
 
     def _has_function_ended(self) -> bool:
-        return self._root is not None and self._signals.task is None
+        return self._job_task is not None and self._signals.task is None
 
-    async def _conduct_or_end(self) -> None:
+    async def _run_scheduler_or_end_attempt(self) -> None:
         try:
-            await self._conduct()
+            await self._resume_parked_steps()
         except (asyncio.CancelledError, GeneratorExit):
             raise
         except BaseException as error:  # No task awaits this one, so the job function gets it.
             if not self._has_function_ended():
                 self._checkpoints.end(error)
-                self._cancel_function()
+                self._cancel_job_function()
 
-    async def _conduct(self) -> None:
-        """Resume suspended steps in order until none is left. Raises if the attempt must end."""
+    async def _resume_parked_steps(self) -> None:
+        """Resume the parked steps in order until none is left.
+
+        Raises if the attempt must end.
+        """
         private_apis.require(private_apis.TASK_STATE)
         pause = _FIRST_PAUSE_SECONDS
         while self._parked:
-            working = await self._settle()
+            busy_tasks = await self._wait_for_tasks_to_settle()
             self._changed.clear()
             if self._has_function_ended() or not self._parked:
                 return
             if self._checkpoints.ending is not None:
                 raise self._checkpoints.ending
-            if not self._storing and (chosen := self._choose(working)):
+            if not self._tasks_in_database_call and (
+                chosen := self._choose_tasks_to_resume(busy_tasks)
+            ):
                 for task in chosen:
                     self._parked.pop(task).go.set_result(None)
                 pause = _FIRST_PAUSE_SECONDS
-            elif self._storing or self._calling or working or self._is_held_up():
-                await self._pause(pause, working)
+            elif (
+                self._tasks_in_database_call
+                or self._tasks_in_remembered_call
+                or busy_tasks
+                or self._is_blocked_by_background_task()
+            ):
+                await self._pause(pause, busy_tasks)
                 pause = min(2 * pause, _LOOK_SECONDS)
             else:
-                waits = [each.wait for each in self._parked.values() if each.wait is not None]
-                self._refuse_timeouts(waits, self._tasks() - self._background)
-                if self._background:
+                waits = [step.wait for step in self._parked.values() if step.wait is not None]
+                self._reject_enclosing_timeouts(
+                    waits, self._get_job_tasks() - self._background_tasks
+                )
+                if self._background_tasks:
                     warn(
                         "a wait cancelled a task that nothing awaits: await it if its work matters"
                     )
-                raise await self._store(self._waits().suspend, waits)
+                raise await self._run_database_call(self._waits().suspend, waits)
 
-    async def _settle(self) -> set[Task]:
-        """Yield to the event loop until the job's tasks settle. Return the tasks still working."""
-        before = None
+    async def _wait_for_tasks_to_settle(self) -> set[Task]:
+        """Yield to the event loop until the job's tasks have settled.
+
+        Returns the tasks that are still busy.
+        """
+        previous_state = None
         while True:
-            for _turn in range(_TURNS):
+            for _iteration in range(_SETTLE_LOOP_ITERATIONS):
                 await asyncio.sleep(0)
-            if self._storing:
+            if self._tasks_in_database_call:
                 return set()
-            found = self._tasks()
-            working = self._find_working(found)
-            if working or (state := (len(found), len(self._parked))) == before:
-                return working
-            before = state
+            job_tasks = self._get_job_tasks()
+            busy_tasks = self._find_busy_tasks(job_tasks)
+            if busy_tasks or (state := (len(job_tasks), len(self._parked))) == previous_state:
+                return busy_tasks
+            previous_state = state
 
-    def _find_working(self, found: set[Task]) -> set[Task]:
-        working = set()
-        for task in found - self._parked.keys() - self._calling - self._background:
+    def _find_busy_tasks(self, job_tasks: set[Task]) -> set[Task]:
+        busy_tasks = set()
+        for task in (
+            job_tasks
+            - self._parked.keys()
+            - self._tasks_in_remembered_call
+            - self._background_tasks
+        ):
             blocker = tasks.blocker_of(task)
-            if blocker is not None and self._known_idle.get(task) is blocker:
+            if blocker is not None and self._blocker_by_idle_task.get(task) is blocker:
                 continue
-            if tasks.waits_for_tasks(task, found):
-                self._known_idle[task] = blocker
+            if tasks.waits_for_tasks(task, job_tasks):
+                self._blocker_by_idle_task[task] = blocker
             elif not task.done():
-                working.add(task)
-        return working
+                busy_tasks.add(task)
+        return busy_tasks
 
-    def _choose(self, working: set[Task]) -> list[Task]:
-        """Return the suspended tasks to resume: replayed steps first, then calls, then waits."""
-        parked = {task: each for task, each in self._parked.items() if not each.go.done()}
-        if working and not self._has_replayed and self._has_races():
+    def _choose_tasks_to_resume(self, busy_tasks: set[Task]) -> list[Task]:
+        """Return the parked tasks to resume next.
+
+        Replayed steps come first, then new calls, and then waits.
+        """
+        parked = {task: step for task, step in self._parked.items() if not step.go.done()}
+        if busy_tasks and not self._has_replayed and self._is_replay_order_significant():
             return []
-        saved = {each.saved_as: task for task, each in parked.items() if each.saved_as is not None}
-        if saved:
-            return [saved[min(saved)]]
+        tasks_by_row_id = {
+            step.saved_as: task for task, step in parked.items() if step.saved_as is not None
+        }
+        if tasks_by_row_id:
+            return [tasks_by_row_id[min(tasks_by_row_id)]]
         self._has_replayed = True
-        if new := [task for task, each in parked.items() if each.wait is None]:
-            return new
-        return self._choose_wait(parked, is_idle=not (working or self._calling))
+        if new_calls := [task for task, step in parked.items() if step.wait is None]:
+            return new_calls
+        return self._choose_earliest_ended_wait(
+            parked, is_idle=not (busy_tasks or self._tasks_in_remembered_call)
+        )
 
-    def _has_races(self) -> bool:
-        """Return whether the job has saved waits or bookkeeping, which make replay order matter."""
+    def _is_replay_order_significant(self) -> bool:
+        """Return whether the order of the replay matters.
+
+        It does if the job has saved waits or marker rows.
+        """
         rows = self._checkpoints.saved.rows
         return WAITING in rows or any(name.startswith(MARK_PREFIXES) for name in rows)
 
-    def _choose_wait(self, parked: dict[Task, _Parked], *, is_idle: bool) -> list[Task]:
-        now, ends = self._waits().now() if parked else None, []
-        for place, (task, each) in enumerate(parked.items()):
-            if now and each.wait and (ended_at := each.wait.ended_at(now)):
-                ends.append((ended_at, each.wait.event.id if each.wait.event else 0, place, task))
-        if not ends:
+    def _choose_earliest_ended_wait(
+        self, parked: dict[Task, _ParkedStep], *, is_idle: bool
+    ) -> list[Task]:
+        now, ended_waits = self._waits().now() if parked else None, []
+        for index, (task, step) in enumerate(parked.items()):
+            if now and step.wait and (ended_at := step.wait.ended_at(now)):
+                ended_waits.append(
+                    (ended_at, step.wait.event.id if step.wait.event else 0, index, task)
+                )
+        if not ended_waits:
             return []
-        ended_at, *_ties, task = min(ends)
-        if not is_idle and self._last_end is not None:
+        ended_at, *_ties, task = min(ended_waits)
+        if not is_idle and self._last_wait_end is not None:
             # A job that wakes late gives the first of two waits the lead that it really had.
-            lead = (ended_at - self._last_end[0]).total_seconds() or _LOOK_SECONDS
-            if self.loop.time() - self._last_end[1] < lead:
+            lead_seconds = (ended_at - self._last_wait_end[0]).total_seconds() or _LOOK_SECONDS
+            if self.loop.time() - self._last_wait_end[1] < lead_seconds:
                 return []
-        self._last_end = ended_at, self.loop.time()
+        self._last_wait_end = ended_at, self.loop.time()
         return [task]
 
-    async def _pause(self, seconds: float, working: set[Task]) -> None:
+    async def _pause(self, seconds: float, busy_tasks: set[Task]) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._changed.wait()
         now = self.loop.time()
-        if self._calling or self._storing or any(map(tasks.is_on_thread, working)):
+        if (
+            self._tasks_in_remembered_call
+            or self._tasks_in_database_call
+            or any(map(tasks.is_on_thread, busy_tasks))
+        ):
             self._changed_at = now
         if now - self._changed_at > BACKGROUND_SECONDS:
-            self._background |= working
-        if now - self._looked_at > _LOOK_SECONDS:
-            self._looked_at = now
-            await self._look_again()
+            self._background_tasks |= busy_tasks
+        if now - self._polled_at > _LOOK_SECONDS:
+            self._polled_at = now
+            await self._poll_pending_waits()
 
-    async def _look_again(self) -> None:
-        waits = [each.wait for each in self._parked.values() if each.wait is not None]
+    async def _poll_pending_waits(self) -> None:
+        waits = [step.wait for step in self._parked.values() if step.wait is not None]
         if waits and not self._has_function_ended():
             now = self._waits().now()
-            left = [begun for begun in waits if begun.ended_at(now) is None]
-            await sync_to_async(self._waits().look_again)(left)
+            unfinished = [pending for pending in waits if pending.ended_at(now) is None]
+            await sync_to_async(self._waits().look_again)(unfinished)
 
-    def _is_held_up(self) -> bool:
-        """Return whether the job awaits a background task. Raises if that lasts too long."""
-        self._background = {task for task in self._background if not task.done()}
-        self._background -= self._parked.keys()
-        needed = [t for t in self._background if t is self._root or tasks.is_awaited(t)]
-        found = self._tasks()
-        needed = [task for task in needed if not tasks.waits_for_tasks(task, found)]
-        if needed and self.loop.time() - self._changed_at > HELD_UP_SECONDS:
+    def _is_blocked_by_background_task(self) -> bool:
+        """Return whether the job is awaiting a background task.
+
+        Raises ``UsageError`` if that has lasted too long.
+        """
+        self._background_tasks = {task for task in self._background_tasks if not task.done()}
+        self._background_tasks -= self._parked.keys()
+        awaited = [
+            candidate
+            for candidate in self._background_tasks
+            if candidate is self._job_task or tasks.is_awaited(candidate)
+        ]
+        job_tasks = self._get_job_tasks()
+        awaited = [task for task in awaited if not tasks.waits_for_tasks(task, job_tasks)]
+        if awaited and self.loop.time() - self._changed_at > HELD_UP_SECONDS:
             raise UsageError(
                 f"a task has been running beside a wait for {HELD_UP_SECONDS:g} s, and the job "
                 "cannot sleep meanwhile: put long work into ctx.aremember(), and use "
                 "ctx.asnooze() instead of asyncio.sleep()"
             )
-        return bool(needed)
+        return bool(awaited)
 
-    def _refuse_timeouts(self, waits: list[Begun], among: set[Task]) -> None:
-        """Raise if a durable wait is in a shorter asyncio timeout, which a replay would reset."""
-        seconds, now = tasks.next_timeout(among), self._waits().now()
-        ends = [(b.wait.until - now).total_seconds() for b in waits if b.wait.until is not None]
-        if seconds is not None and seconds < min(ends, default=inf):
+    def _reject_enclosing_timeouts(self, waits: list[Begun], job_tasks: set[Task]) -> None:
+        """Raise if a durable wait is inside a shorter asyncio timeout.
+
+        Each replay would reset that timeout.
+        """
+        timeout_seconds, now = tasks.next_timeout(job_tasks), self._waits().now()
+        remaining_seconds = [
+            (pending.wait.until - now).total_seconds()
+            for pending in waits
+            if pending.wait.until is not None
+        ]
+        if timeout_seconds is not None and timeout_seconds < min(remaining_seconds, default=inf):
             raise self._checkpoints.refuse(
                 f"a timeout of asyncio is around the wait {waits[0].wait.name!r}, and does not "
                 "run while the job sleeps: pass timeout= to the wait, or wait beside ctx.asnooze()"
             )
 
 
-def _this_task() -> Task:
+def _get_current_task() -> Task:
     task = asyncio.current_task()
     assert task is not None, "a coroutine runs in a task"
     return task

@@ -17,47 +17,60 @@ from zlib import crc32
 from django.db.models import Model
 
 #: Further fields count as one, so that a position stays small.
-_MOST_FIELDS: Final = 64
-_MOST_DEPTH: Final = 2
+_MAX_FIELDS: Final = 64
+_MAX_NESTING_DEPTH: Final = 2
 #: How many rows on each side of a position are compared whole, and how many are searched for keys.
-_NEAR: Final = 8
-_SAMPLE: Final = 200
+_NEIGHBOR_ROWS_COMPARED: Final = 8
+_KEY_SEARCH_SAMPLE_ROWS: Final = 200
 #: Stands for a value whose text differs in each process.
-_OPAQUE: Final = "\0"
+_UNSTABLE_VALUE_PLACEHOLDER: Final = "\0"
 #: Sources that add no counter of their own to the rows.
-_FILES: Final = frozenset({"DictReader", "reader"})
-_DIRECT: Final = _FILES | {"QuerySet._iterator"}
+_CSV_READER_NAMES: Final = frozenset({"DictReader", "reader"})
+_SOURCES_WITHOUT_COUNTER: Final = _CSV_READER_NAMES | {"QuerySet._iterator"}
 
 
 class Fingerprint:
-    """Checksums of the rows that ``ctx.chunks`` has read, to recognize them in a later attempt."""
+    """Checksums of the rows that ``ctx.chunks`` has read.
+
+    A later attempt uses them to recognize the same rows.
+    """
 
     def __init__(self, source: Iterable[Any]) -> None:
         self._source = source
-        is_held = isinstance(source, list | tuple | dict | MappingView | deque)
-        self._length = len(source) if is_held and isinstance(source, Sized) else None
+        is_in_memory = isinstance(source, list | tuple | dict | MappingView | deque)
+        self._length = len(source) if is_in_memory and isinstance(source, Sized) else None
         # Reading ahead in any other source could run its code before the chunk is committed.
-        self._listed = list(source) if isinstance(source, MappingView | deque) else source
+        self._indexable_source = list(source) if isinstance(source, MappingView | deque) else source
         self._count = 0
         self._fields: list[int] = []
-        self._recent: deque[list[str]] = deque(maxlen=_SAMPLE)
+        self._recent_rows: deque[list[str]] = deque(maxlen=_KEY_SEARCH_SAMPLE_ROWS)
 
     def add(self, row: object) -> None:
         """Add the next row of the loop to the checksums."""
-        fields = _fields_of(row)
+        fields = _row_to_field_strings(row)
         pairs = zip_longest(fields, self._fields)
-        self._fields = [_digest(text or "", before or 0) for text, before in pairs]
-        self._recent.append(fields)
+        self._fields = [
+            _digest(field or "", previous_digest or 0) for field, previous_digest in pairs
+        ]
+        self._recent_rows.append(fields)
         self._count += 1
 
     def state(self) -> dict[str, Any]:
-        """Return the checksums of the rows read so far, to be saved with the loop's position."""
-        ahead = None
-        if isinstance(self._listed, list | tuple):
-            rows = self._listed[self._count : self._count + _NEAR]
-            ahead = _digest(repr([_fields_of(row) for row in rows]))
-        last = _digest(repr(list(self._recent)[-_NEAR:]))
-        return {"fields": self._fields, "last": last, "next": ahead, "length": self._length}
+        """Return the checksums of the rows read so far.
+
+        They are saved with the loop's position.
+        """
+        next_rows_digest = None
+        if isinstance(self._indexable_source, list | tuple):
+            rows = self._indexable_source[self._count : self._count + _NEIGHBOR_ROWS_COMPARED]
+            next_rows_digest = _digest(repr([_row_to_field_strings(row) for row in rows]))
+        last_rows_digest = _digest(repr(list(self._recent_rows)[-_NEIGHBOR_ROWS_COMPARED:]))
+        return {
+            "fields": self._fields,
+            "last": last_rows_digest,
+            "next": next_rows_digest,
+            "length": self._length,
+        }
 
     def doubt(self, saved: Mapping[str, Any], following: Sequence[Any]) -> str | None:
         """Compare the rows read so far with the checksums that an earlier attempt has ``saved``.
@@ -65,85 +78,107 @@ class Fingerprint:
         Returns ``""`` if they are the same rows, ``None`` if they are not, and otherwise the reason
         why that is uncertain. ``following`` are the rows with which the loop would continue.
         """
-        now = self.state()
-        rows = [*self._recent, *map(_fields_of, following[:_SAMPLE])]
+        current = self.state()
+        rows = [
+            *self._recent_rows,
+            *map(_row_to_field_strings, following[:_KEY_SEARCH_SAMPLE_ROWS]),
+        ]
         columns = list(zip_longest(*rows, fillvalue=""))
-        keys = [
+        key_columns = [
             column
-            for column, old, new in zip(columns, saved["fields"], now["fields"], strict=False)
+            for column, old, new in zip(columns, saved["fields"], current["fields"], strict=False)
             if old == new and len(set(column)) == len(column)
         ][isinstance(self._source, enumerate) :]
-        has_own_key = not all(map(_is_counter, keys))
+        has_own_key = not all(map(_is_counter_column, key_columns))
         has_shrunk = self._length is not None and self._length < (saved["length"] or 0)
-        if now["fields"] == saved["fields"]:
-            is_alike = len(rows) > 1 and all(row == rows[0] for row in rows)
-            if has_own_key or not (is_alike or any(_OPAQUE in "".join(row) for row in rows)):
+        if current["fields"] == saved["fields"]:
+            are_rows_identical = len(rows) > 1 and all(row == rows[0] for row in rows)
+            if has_own_key or not (
+                are_rows_identical
+                or any(_UNSTABLE_VALUE_PLACEHOLDER in "".join(row) for row in rows)
+            ):
                 return ""
             return None if has_shrunk else "these rows cannot be compared"
-        is_in_place = now["last"] == saved["last"] or saved["next"] == now["next"] is not None
-        kind = getattr(self._source, "__qualname__", type(self._source).__name__)
-        is_likely = has_own_key and kind != "zip"
-        is_keyed = bool(keys) and (is_in_place or is_likely or kind in _DIRECT)
-        if not has_shrunk and (is_keyed or (is_in_place and kind in _FILES)):
+        has_same_neighbors = (
+            current["last"] == saved["last"] or saved["next"] == current["next"] is not None
+        )
+        source_name = getattr(self._source, "__qualname__", type(self._source).__name__)
+        is_key_credible = has_own_key and source_name != "zip"
+        has_unchanged_key = bool(key_columns) and (
+            has_same_neighbors or is_key_credible or source_name in _SOURCES_WITHOUT_COUNTER
+        )
+        if not has_shrunk and (
+            has_unchanged_key or (has_same_neighbors and source_name in _CSV_READER_NAMES)
+        ):
             return "values in the processed rows have changed"
         return None
 
 
-def _digest(text: str, before: int = 0) -> int:
-    return crc32(f"{text}\0".encode(errors="replace"), before)
+def _digest(text: str, previous_digest: int = 0) -> int:
+    return crc32(f"{text}\0".encode(errors="replace"), previous_digest)
 
 
-def _is_counter(column: Sequence[str]) -> bool:
+def _is_counter_column(column: Sequence[str]) -> bool:
     with suppress(ValueError):
         numbers = [int(re.sub(r"\D", "", text)) for text in column]  # also of "INV-7"
         return len({b - a for a, b in pairwise(numbers)}) <= 1
     return False
 
 
-def _fields_of(row: object) -> list[str]:
-    """Return a row's fields as texts. Rows nested in a tuple, as by ``zip``, are flattened."""
+def _row_to_field_strings(row: object) -> list[str]:
+    """Return a row's fields as strings.
+
+    Rows that are nested in a tuple, as ``zip`` produces them, are flattened.
+    """
     fields: list[str] = []
-    for member in _members(row) or [row]:
-        inner = _members(member) if isinstance(row, tuple) else None
-        fields += map(_text, inner or [member])
-    if len(fields) > _MOST_FIELDS:
-        fields[_MOST_FIELDS:] = [" ".join(fields[_MOST_FIELDS:])]
+    for member in _get_member_values(row) or [row]:
+        inner = _get_member_values(member) if isinstance(row, tuple) else None
+        fields += map(_to_stable_string, inner or [member])
+    if len(fields) > _MAX_FIELDS:
+        fields[_MAX_FIELDS:] = [" ".join(fields[_MAX_FIELDS:])]
     return fields
 
 
-def _members(value: Any) -> Sequence[Any] | None:
-    """Return the values in a container or object, in a stable order, or ``None`` for a scalar."""
+def _get_member_values(value: Any) -> Sequence[Any] | None:
+    """Return the values in a container or an object, in a stable order.
+
+    Returns ``None`` for a scalar.
+    """
     if isinstance(value, str | int | float | None):
         return None
     if isinstance(value, list | tuple):
         return value
     if isinstance(value, Model):
         # A default that is computed, such as a UUID, differs in each attempt.
-        known = value._meta.concrete_fields  # noqa: SLF001 - Django's API
-        fields = [each for each in known if not (each.has_default() and callable(each.default))]
-        return [vars(value).get(each.attname) for each in fields] if value._state.adding else None  # noqa: SLF001 - Django's API
+        concrete_fields = value._meta.concrete_fields  # noqa: SLF001 - Django's API
+        fields = [
+            field
+            for field in concrete_fields
+            if not (field.has_default() and callable(field.default))
+        ]
+        return [vars(value).get(field.attname) for field in fields] if value._state.adding else None  # noqa: SLF001 - Django's API
     if isinstance(value, Mapping):
         return [value[key] for key in sorted(value, key=str)]
-    kind: Any = type(value)
-    if kind.__repr__ is object.__repr__ or hasattr(kind, "__match_args__"):
+    value_type: Any = type(value)
+    if value_type.__repr__ is object.__repr__ or hasattr(value_type, "__match_args__"):
         names = getattr(value, "__dict__", ()) or getattr(value, "__slots__", ())
         return [getattr(value, name, None) for name in sorted(names)]
     return None
 
 
-def _text(value: Any, depth: int = 0) -> str:
+def _to_stable_string(value: Any, depth: int = 0) -> str:
     if isinstance(value, str | int | float | None):
         return str(value)
-    if depth > _MOST_DEPTH:
-        return _OPAQUE
+    if depth > _MAX_NESTING_DEPTH:
+        return _UNSTABLE_VALUE_PLACEHOLDER
     if isinstance(value, Set):
-        return str(sorted(_text(each, depth + 1) for each in value))
-    if (members := _members(value)) is not None and (members or isinstance(value, Sized)):
-        return f"({' '.join(_text(each, depth + 1) for each in members)})"
+        return str(sorted(_to_stable_string(member, depth + 1) for member in value))
+    if (members := _get_member_values(value)) is not None and (members or isinstance(value, Sized)):
+        return f"({' '.join(_to_stable_string(member, depth + 1) for member in members)})"
     if isinstance(value, Model):
         return f"row {value.pk}"
-    text = _OPAQUE
+    text = _UNSTABLE_VALUE_PLACEHOLDER
     with suppress(Exception):  # The job itself may never ask for this text.
         # The text of a queryset would cost a query.
-        text = _OPAQUE if hasattr(type(value), "values_list") else repr(value)
-    return _OPAQUE if " at 0x" in text else text
+        text = _UNSTABLE_VALUE_PLACEHOLDER if hasattr(type(value), "values_list") else repr(value)
+    return _UNSTABLE_VALUE_PLACEHOLDER if " at 0x" in text else text

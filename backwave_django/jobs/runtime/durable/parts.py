@@ -1,4 +1,7 @@
-"""The parts of a ``ctx.gather``: the jobs that it enqueues, and a saved copy of how they ended."""
+"""The jobs of a ``ctx.gather``, which are called its parts.
+
+This module builds these jobs, and saves a snapshot of how they ended.
+"""
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
@@ -20,25 +23,25 @@ from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.ports import JobProgress, JobRecord
 from backwave_django.jobs.runtime.checkpoints import Checkpoints
 
-#: A character has up to four bytes, so a piece is no larger than an answer may be.
-_PIECE_CHARS: Final = 256 * 1024
+#: A character has up to four bytes, so a piece is no larger than a step's result may be.
+_MAX_SNAPSHOT_PIECE_CHARS: Final = 256 * 1024
 
 
 def new_jobs(calls: Iterable[Any]) -> list[NewJob]:
     """Build the unsaved jobs for the signatures in ``calls``. Raises ``InvalidOption``."""
     hint = "must be calls, such as (resize.s(pk) for pk in photo_ids)"
     try:
-        found = iter(calls)
+        iterator = iter(calls)
     except TypeError:
         raise InvalidOption("calls", type(calls).__name__, hint) from None
-    listed = list(islice(found, MAX_GATHERED + 1))
-    if len(listed) > MAX_GATHERED:
+    signatures = list(islice(iterator, MAX_GATHERED + 1))
+    if len(signatures) > MAX_GATHERED:
         hint = f"must be at most {MAX_GATHERED:,}: give each job several items"
         raise InvalidOption("calls", f"more than {MAX_GATHERED:,}", hint)
-    for call in listed:
+    for call in signatures:
         if not hasattr(call, "new_step"):
             raise InvalidOption("calls", type(call).__name__, hint)
-    return [call.new_step() for call in listed]
+    return [call.new_step() for call in signatures]
 
 
 def skip_batch(calls: Iterable[Any]) -> dict[int, object]:
@@ -47,42 +50,57 @@ def skip_batch(calls: Iterable[Any]) -> dict[int, object]:
     The next gather then starts at the right item. Returns the other iterators that ``calls`` reads
     from, by their ``id()``. They are not advanced.
     """
-    unmoved = iterators_of(calls)
+    unconsumed = iterators_of(calls)
     for source in getgeneratorlocals(calls).values() if isgenerator(calls) else [calls]:
         if isinstance(source, islice):
-            moved = iterators_of(source)
-            unmoved = {key: each for key, each in unmoved.items() if key not in moved}
+            consumed = iterators_of(source)
+            unconsumed = {
+                key: iterator for key, iterator in unconsumed.items() if key not in consumed
+            }
             deque(source, maxlen=0)
-    return unmoved
+    return unconsumed
 
 
 def iterators_of(calls: object, depth: int = 3) -> dict[int, object]:
-    """Return the iterators that a generator of calls would read from, by their ``id()``."""
+    """Return the iterators that a generator of calls would read from.
+
+    The keys of the result are their ``id()`` values.
+    """
     if not depth or not isinstance(calls, Iterator):
         return {}
-    found: dict[int, object] = {id(calls): calls}
-    held = getgeneratorlocals(calls).values() if isgenerator(calls) else get_referents(calls)
-    for each in held:
+    iterators: dict[int, object] = {id(calls): calls}
+    referents = getgeneratorlocals(calls).values() if isgenerator(calls) else get_referents(calls)
+    for referent in referents:
         # ``zip`` and ``map`` hold their sources in a tuple.
-        for source in each if type(each) is tuple else [each]:
-            found |= iterators_of(source, depth - 1)
-    return found
+        for source in referent if type(referent) is tuple else [referent]:
+            iterators |= iterators_of(source, depth - 1)
+    return iterators
 
 
 class EndedParts(Struct, frozen=True):
-    """A snapshot of the jobs of a ``ctx.gather``, which operators may later requeue or delete."""
+    """A snapshot of the jobs of a ``ctx.gather``.
+
+    It is needed because operators may later requeue or delete these jobs.
+    """
 
     name: str
     records: Sequence[JobRecord]
 
     def __iter__(self) -> Iterator[Checkpoint]:
-        text = encode([_as_plain(each) for each in self.records], where=self.name, limit=maxsize)
-        for number, start in enumerate(range(0, len(text), _PIECE_CHARS), start=1):
-            yield Checkpoint(Mark.PARTS.key(self.name, number), text[start : start + _PIECE_CHARS])
+        text = encode(
+            [_record_to_dict(record) for record in self.records], where=self.name, limit=maxsize
+        )
+        for number, start in enumerate(range(0, len(text), _MAX_SNAPSHOT_PIECE_CHARS), start=1):
+            yield Checkpoint(
+                Mark.PARTS.key(self.name, number), text[start : start + _MAX_SNAPSHOT_PIECE_CHARS]
+            )
 
 
 def read_ended_parts(checkpoints: Checkpoints, name: str) -> list[JobRecord] | None:
-    """Return the saved snapshot of a gather's jobs, or ``None`` until a later step is saved."""
+    """Return the saved snapshot of a gather's jobs.
+
+    Returns ``None`` until a later step has been saved.
+    """
     pieces = []
     for number in count(1):
         if (piece := checkpoints.take(Mark.PARTS.key(name, number))) is None:
@@ -90,10 +108,12 @@ def read_ended_parts(checkpoints: Checkpoints, name: str) -> list[JobRecord] | N
         pieces.append(piece.value)
     if not pieces:
         return None
-    return [_as_record(each) for each in cast("list[dict[str, Any]]", decode("".join(pieces)))]
+    return [
+        _dict_to_record(values) for values in cast("list[dict[str, Any]]", decode("".join(pieces)))
+    ]
 
 
-def _as_plain(record: JobRecord) -> dict[str, Any]:
+def _record_to_dict(record: JobRecord) -> dict[str, Any]:
     return {field.name: getattr(record, field.name) for field in fields(record)} | {
         "state": record.state.value,
         "cause": record.cause and record.cause.value,
@@ -101,10 +121,10 @@ def _as_plain(record: JobRecord) -> dict[str, Any]:
     }
 
 
-def _as_record(plain: dict[str, Any]) -> JobRecord:
+def _dict_to_record(values: dict[str, Any]) -> JobRecord:
     typed = {
-        "state": JobState(plain["state"]),
-        "cause": plain["cause"] and Cause(plain["cause"]),
-        "progress": plain["progress"] and JobProgress(*plain["progress"]),
+        "state": JobState(values["state"]),
+        "cause": values["cause"] and Cause(values["cause"]),
+        "progress": values["progress"] and JobProgress(*values["progress"]),
     }
-    return JobRecord(**plain | typed)
+    return JobRecord(**values | typed)

@@ -17,7 +17,10 @@ from backwave_django.jobs.runtime.durable.waits import Waits
 
 
 class Steps:
-    """The positions, remembered calls and waits of one attempt. Created at their first use."""
+    """The positions, remembered calls and waits of one attempt.
+
+    This object is created when the job first uses one of them.
+    """
 
     def __init__(self, checkpoints: Checkpoints, signals: Signals, *, wire_name: str) -> None:
         self.checkpoints: Final = checkpoints
@@ -25,24 +28,30 @@ class Steps:
         self.loops: Final = ChunkLoops(checkpoints)
         self._signals = signals
         self._wire_name = wire_name
-        self._conductor: Conductor | None = None
+        self._step_scheduler: Conductor | None = None
 
     @cached_property
     def waits(self) -> Waits:
-        """The attempt's ``Waits``. Raises ``UsageError`` in a function that is called directly."""
+        """The attempt's durable waits.
+
+        Raises ``UsageError`` in a function that is called directly.
+        """
         return Waits(self.checkpoints, self.calls, wire_name=self._wire_name)
 
     @property
     def conductor(self) -> Conductor:
         """The object that orders async steps (``Conductor``) on the running event loop."""
-        if self._conductor is None or self._conductor.loop is not asyncio.get_running_loop():
-            self._conductor = Conductor(
+        if (
+            self._step_scheduler is None
+            or self._step_scheduler.loop is not asyncio.get_running_loop()
+        ):
+            self._step_scheduler = Conductor(
                 self.checkpoints, self.calls, lambda: self.waits, self._signals
             )
-        return self._conductor
+        return self._step_scheduler
 
     def after_return(self) -> None:
-        """Raise if the job function returned although a step had already ended its attempt."""
+        """Raise if the job function returned after a step had ended its attempt."""
         ending = self.checkpoints.ending
         if isinstance(ending, Suspended):
             raise CannotReplay(
@@ -64,24 +73,27 @@ class Steps:
             with suppress(Exception):  # A warning must not change how the attempt ends.
                 self.calls.note_held_back(is_cancelled=is_cancelled)
         if ending is None or ending is error:
-            self._forget_exceptions(error)
+            self._clear_errors_for_retry(error)
         elif ending.__cause__ is error:
             return  # The function has not caught its usage error, which fails it like any other.
         elif isinstance(ending, GiveUp) or _is_only_cancellation(error):
             raise ending from ending.__cause__
 
     async def aafter_error(self, error: BaseException) -> None:
-        """Do the work of ``after_error`` for an async job, without blocking the event loop."""
-        if self._conductor is not None:
-            self._conductor.uncancel()
+        """``after_error`` for an async job.
+
+        It does not block the event loop.
+        """
+        if self._step_scheduler is not None:
+            self._step_scheduler.uncancel()
         if self.checkpoints.ending is None and self.calls.has_raised:
-            await sync_to_async(self._forget_exceptions)(error)
+            await sync_to_async(self._clear_errors_for_retry)(error)
         elif self.calls.held_back:
             await sync_to_async(self.after_error)(error)
         else:
             self.after_error(error)
 
-    def _forget_exceptions(self, error: BaseException) -> None:
+    def _clear_errors_for_retry(self, error: BaseException) -> None:
         if isinstance(error, Exception) and self.checkpoints.ending is None:
             # If this fails, the next attempt raises the same exception, and tries this again.
             with suppress(Exception, Cancelled):

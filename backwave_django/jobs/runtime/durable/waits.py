@@ -50,9 +50,9 @@ from backwave_django.jobs.validators import check_wait_name, validate_instant
 R_co = TypeVar("R_co", covariant=True)
 
 #: A job with several gathers is scheduled, so it needs a due time. An ended part wakes it earlier.
-_LOOK_AGAIN: Final = timedelta(days=1)
-_MOST_LOGGED: Final = 5
-_WORDS: Final = {
+_MULTI_GATHER_RECHECK_DELAY: Final = timedelta(days=1)
+_MAX_WAITS_LOGGED: Final = 5
+_DESCRIPTIONS_BY_WAIT_KIND: Final = {
     WaitKind.SNOOZE: "sleeping at {name!r} until {until:%Y-%m-%d %H:%M:%S %Z}",
     WaitKind.EVENT: "waiting for the event {name!r} until {until:%Y-%m-%d %H:%M:%S %Z}",
     WaitKind.GATHER: "waiting for the jobs of {name!r}",
@@ -91,15 +91,18 @@ class Begun(Struct, eq=False):
     def ended_at(self, now: datetime) -> datetime | None:
         """Return when the wait ended, or ``None`` if it is still going on."""
         if self.wait.until is None:
-            ends = [part.terminal_at for part in self.parts]
-            return None if None in ends else max(filter(None, ends), default=now)
+            end_times = [part.terminal_at for part in self.parts]
+            return None if None in end_times else max(filter(None, end_times), default=now)
         if self.event is not None:
             return self.wait.until if self.event.value == TIMED_OUT else self.event.saved_at
         return self.wait.until if self.wait.until <= now else None
 
 
 class Waits:
-    """Runs one attempt's ``snooze``, ``wait_for`` and ``gather``. A direct call cannot have one."""
+    """Runs one attempt's ``snooze``, ``wait_for`` and ``gather``.
+
+    These are not available in a function that is called directly.
+    """
 
     def __init__(self, checkpoints: Checkpoints, calls: Calls, *, wire_name: str) -> None:
         if not isinstance(checkpoints.store, _WaitStore):
@@ -111,95 +114,125 @@ class Waits:
         self._calls = calls
         self._store: _WaitStore = checkpoints.store
         self._wire_name = wire_name
-        #: The iterators that replayed gathers have not moved forward.
-        self._unmoved: dict[int, object] = {}
+        #: The iterators that replayed gathers have not consumed.
+        self._unconsumed_iterators: dict[int, object] = {}
         self.now: Final = self._store.now
 
     def begin_snooze(self, name: str, until: object) -> Begun:
-        """Save and return the wait for a ``ctx.snooze`` call. A replay gets the saved wait."""
+        """Save and return the wait for a ``ctx.snooze`` call.
+
+        A replay gets the wait that was saved before.
+        """
         saved = self._begin(WaitKind.SNOOZE, name)
         if saved is not None:
-            return Begun(_read_timed(WaitKind.SNOOZE, name, saved))
+            return Begun(_restore_timed_wait(WaitKind.SNOOZE, name, saved))
         wait = Wait(WaitKind.SNOOZE, name, self._end_of("until", until))
         with self._checkpoints.saving():
-            self._save_timed(wait)
+            self._save_wait_end_time(wait)
         return Begun(wait)
 
     def begin_wait_for(self, name: str, timeout: object) -> Begun:
-        """Start the wait of ``ctx.wait_for``, or find the one that an earlier attempt started."""
+        """Start the wait for a ``ctx.wait_for`` call.
+
+        A replay gets the wait that an earlier attempt started.
+        """
         saved = self._begin(WaitKind.EVENT, name)
         event = self._checkpoints.take(event_key(name))
         if saved is not None:
-            return Begun(_read_timed(WaitKind.EVENT, name, saved), event)
+            return Begun(_restore_timed_wait(WaitKind.EVENT, name, saved), event)
         wait = Wait(WaitKind.EVENT, name, self._end_of("timeout", timeout))
         with self._checkpoints.saving():
-            self._save_timed(wait)
+            self._save_wait_end_time(wait)
             # The job is late. Had it been on time, the sender would have got a conflict.
             if event and isinstance(timeout, datetime) and event.saved_at > timeout:
                 event = event._replace(value=TIMED_OUT)
-                late = Checkpoint(event.name, TIMED_OUT, saves=event.saves)
-                self._checkpoints.save(late, differs=False)
+                timed_out = Checkpoint(event.name, TIMED_OUT, saves=event.saves)
+                self._checkpoints.save(timed_out, differs=False)
         return Begun(wait, event)
 
     def begin_gather(self, name: str, calls: Iterable[Any]) -> Begun:
-        """Enqueue the jobs of ``ctx.gather``, or find those that an earlier attempt enqueued."""
+        """Enqueue the jobs of a ``ctx.gather`` call.
+
+        A replay gets the jobs that an earlier attempt enqueued.
+        """
         saved = self._begin(WaitKind.GATHER, name)
         wait = Wait(WaitKind.GATHER, name)
         if saved is None:
-            if self._unmoved and not self._unmoved.keys().isdisjoint(iterators_of(calls)):
+            if self._unconsumed_iterators and not self._unconsumed_iterators.keys().isdisjoint(
+                iterators_of(calls)
+            ):
                 raise self._checkpoints.refuse(
                     f"the gather {name!r} shares an iterator with an earlier one, and would get "
                     "the same items after a replay: pass lists"
                 )
-            return Begun(wait, parts=_read_parts(self._start(name, new_jobs(calls))))
-        self._unmoved |= skip_batch(calls)
-        if (fixed := read_ended_parts(self._checkpoints, name)) is not None:
-            return Begun(wait, parts=fixed, is_fixed=True)
-        ids = [UUID(each) for each in cast("list[str]", decode(saved.value))]
-        return Begun(wait, parts=_read_parts(ids))
+            return Begun(wait, parts=_read_gathered_jobs(self._start(name, new_jobs(calls))))
+        self._unconsumed_iterators |= skip_batch(calls)
+        if (snapshot := read_ended_parts(self._checkpoints, name)) is not None:
+            return Begun(wait, parts=snapshot, is_fixed=True)
+        ids = [UUID(hex_id) for hex_id in cast("list[str]", decode(saved.value))]
+        return Begun(wait, parts=_read_gathered_jobs(ids))
 
-    def wait(self, begun: Begun) -> Any:
-        """Return the result of a wait in a sync job. Ends the attempt if the wait is not over."""
-        if begun.ended_at(self.now()) is None:
-            raise self.suspend([begun])
-        return self.finish(begun)
+    def wait(self, pending: Begun) -> Any:
+        """Return the result of a wait in a sync job.
+
+        If the wait is not over, this ends the attempt.
+        """
+        if pending.ended_at(self.now()) is None:
+            raise self.suspend([pending])
+        return self.finish(pending)
 
     def look_again(self, waits: Sequence[Begun]) -> None:
         """Refresh each of ``waits`` with its event or gathered jobs from the database."""
-        asking = {event_key(b.wait.name): b for b in waits if b.wait.kind is WaitKind.EVENT}
-        for event in self._checkpoints.store.read(list(asking)) if asking else ():
-            asking[event.name].event = event
-        for begun in waits:
-            begun.parts = _read_parts([part.id for part in begun.parts])
+        event_waits = {
+            event_key(candidate.wait.name): candidate
+            for candidate in waits
+            if candidate.wait.kind is WaitKind.EVENT
+        }
+        for event in self._checkpoints.store.read(list(event_waits)) if event_waits else ():
+            event_waits[event.name].event = event
+        for pending in waits:
+            pending.parts = _read_gathered_jobs([part.id for part in pending.parts])
 
-    def finish(self, begun: Begun) -> Any:
+    def finish(self, pending: Begun) -> Any:
         """Return the result of a wait that is over, or raise ``WaitTimeout``."""
-        wait = begun.wait
+        wait = pending.wait
         if wait.kind is WaitKind.GATHER:
-            if begun.parts and not begun.is_fixed:
-                self._checkpoints.mark(EndedParts(wait.name, begun.parts))
-            return [set_record(JobHandle(record.id), record) for record in begun.parts]
+            if pending.parts and not pending.is_fixed:
+                self._checkpoints.mark(EndedParts(wait.name, pending.parts))
+            return [set_record(JobHandle(record.id), record) for record in pending.parts]
         if wait.kind is WaitKind.SNOOZE:
             return None
-        value = self._time_out(event_key(wait.name)) if begun.event is None else begun.event.value
+        value = (
+            self._time_out(event_key(wait.name)) if pending.event is None else pending.event.value
+        )
         if value == TIMED_OUT:
             raise WaitTimeout(f"event {wait.name!r} was not sent by {wait.until}")
         return decode(value)
 
     def suspend(self, waits: Sequence[Begun]) -> Suspended:
         """Save what the job waits for, and return the exception that ends its attempt."""
-        checkpoints, named = self._checkpoints, [_with_last_part(begun) for begun in waits]
+        checkpoints, saved_waits = (
+            self._checkpoints,
+            [_attach_last_pending_job(pending) for pending in waits],
+        )
         with checkpoints.saving():
-            for name, text in encode_waits(named).items():
-                known = checkpoints.saved.rows.get(name)
-                value = Checkpoint(name, text, saves=0 if known is None else known.saves)
-                checkpoints.save(value, differs=False)
-            if gathered := [part.id for begun in waits for part in begun.parts]:
+            for name, text in encode_waits(saved_waits).items():
+                existing = checkpoints.saved.rows.get(name)
+                checkpoint = Checkpoint(name, text, saves=0 if existing is None else existing.saves)
+                checkpoints.save(checkpoint, differs=False)
+            if gathered := [part.id for pending in waits for part in pending.parts]:
                 self._store.await_jobs(gathered)
-        ends = [wait.until - self.now() for wait in named if wait.until is not None]
-        delay = min(ends, default=_LOOK_AGAIN if len(named) > 1 else ZERO)
-        words = (_WORDS[w.kind].format(name=w.name, until=w.until) for w in named[:_MOST_LOGGED])
-        return checkpoints.end(Suspended(max(delay, ZERO), ", and ".join(words)))
+        remaining_times = [
+            wait.until - self.now() for wait in saved_waits if wait.until is not None
+        ]
+        delay = min(
+            remaining_times, default=_MULTI_GATHER_RECHECK_DELAY if len(saved_waits) > 1 else ZERO
+        )
+        descriptions = (
+            _DESCRIPTIONS_BY_WAIT_KIND[logged.kind].format(name=logged.name, until=logged.until)
+            for logged in saved_waits[:_MAX_WAITS_LOGGED]
+        )
+        return checkpoints.end(Suspended(max(delay, ZERO), ", and ".join(descriptions)))
 
     def _begin(self, kind: WaitKind, name: str) -> SavedValue | None:
         checkpoints = self._checkpoints
@@ -222,14 +255,19 @@ class Waits:
         return saved
 
     def _start(self, name: str, jobs: Sequence[NewJob]) -> list[UUID]:
-        """Enqueue the jobs of a gather, save their IDs in the same commit, and return the IDs."""
-        title = f"{self._wire_name} {name}"[-MAX_WORKFLOW_CHARS:]
-        flow = NewWorkflow(id=new_id(), name=title, steps={})
-        start = carrier.guarded(partial(ports.get_ports().intake.start_workflow, flow))
+        """Enqueue the jobs of a gather, and return their IDs.
+
+        The IDs are saved in the same transaction.
+        """
+        workflow_name = f"{self._wire_name} {name}"[-MAX_WORKFLOW_CHARS:]
+        flow = NewWorkflow(id=new_id(), name=workflow_name, steps={})
+        insert = carrier.guarded(partial(ports.get_ports().intake.start_workflow, flow))
         with self._checkpoints.saving():
             members = [replace(job, workflow=flow.id) for job in jobs]
-            ids = [answer.id for answer in telemetry.send(members, start)] if jobs else []
-            self._save(WaitKind.GATHER, name, encode([each.hex for each in ids], where=name))
+            ids = [enqueued.id for enqueued in telemetry.send(members, insert)] if jobs else []
+            self._save_wait(
+                WaitKind.GATHER, name, encode([job_id.hex for job_id in ids], where=name)
+            )
             if ids:
                 self._store.await_jobs(ids)
         return ids
@@ -238,18 +276,21 @@ class Waits:
         if isinstance(value, datetime):
             return validate_instant(option, value)
         # "The time that is left" is negative for a job that starts late.
-        length = max(value, ZERO) if isinstance(value, timedelta) else value
-        return self.now() + as_delay(length, option=option)
+        duration = max(value, ZERO) if isinstance(value, timedelta) else value
+        return self.now() + as_delay(duration, option=option)
 
-    def _save_timed(self, wait: Wait) -> None:
+    def _save_wait_end_time(self, wait: Wait) -> None:
         assert wait.until is not None, "only a gather has no end time"
-        self._save(wait.kind, wait.name, encode_end(wait.until))
+        self._save_wait(wait.kind, wait.name, encode_end(wait.until))
 
-    def _save(self, kind: WaitKind, name: str, text: str) -> None:
-        self._checkpoints.save(Checkpoint(kind.key(name), text), differs=True)
+    def _save_wait(self, kind: WaitKind, name: str, encoded: str) -> None:
+        self._checkpoints.save(Checkpoint(kind.key(name), encoded), differs=True)
 
     def _time_out(self, key: str) -> str:
-        """Save that an event timed out, unless it arrived first. Return whichever is saved."""
+        """Record that an event has timed out, unless the event arrived first.
+
+        Returns the value that ends up saved: the timeout marker or the event's value.
+        """
         checkpoints = self._checkpoints
         # As progress, this would lock the job, which a sender does before it saves its event.
         with checkpoints.saving(with_marks=False):
@@ -260,19 +301,22 @@ class Waits:
         raise checkpoints.end(Released("nothing was saved: the lease is lost"))
 
 
-def _read_timed(kind: WaitKind, name: str, saved: SavedValue) -> Wait:
+def _restore_timed_wait(kind: WaitKind, name: str, saved: SavedValue) -> Wait:
     """Return a wait with the end time that it got when the job first reached it."""
     return Wait(kind, name, datetime.fromisoformat(str(decode(saved.value))))
 
 
-def _read_parts(ids: Sequence[UUID]) -> Sequence[JobRecord]:
+def _read_gathered_jobs(ids: Sequence[UUID]) -> Sequence[JobRecord]:
     records = ports.get_ports().ancestors.records(ids) if ids else ()
-    for gone in set(ids) - {record.id for record in records}:
-        raise JobGone(gone)
+    for deleted_id in set(ids) - {record.id for record in records}:
+        raise JobGone(deleted_id)
     return records
 
 
-def _with_last_part(begun: Begun) -> Wait:
-    """Return the wait with ``part`` set to the gathered job that will probably end last, if any."""
-    left = [(part.due_at, part.id) for part in begun.parts if part.terminal_at is None]
-    return replace(begun.wait, part=max(left)[1]) if left else begun.wait
+def _attach_last_pending_job(pending: Begun) -> Wait:
+    """Return the wait with ``part`` set to the job that will probably end last.
+
+    The wait is unchanged if it has no unfinished gathered jobs.
+    """
+    unfinished = [(part.due_at, part.id) for part in pending.parts if part.terminal_at is None]
+    return replace(pending.wait, part=max(unfinished)[1]) if unfinished else pending.wait
