@@ -1,4 +1,4 @@
-"""The actor of an operator action, and the store's answers to actions."""
+"""The actor of an operator action, and the store's results for actions."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Actor:
     """The person or program that requested an operator action, and where the request came from.
 
     ``source`` is ``admin``, ``command``, ``api``, ``code`` or ``trial``; ``user_id`` is the key of
-    a user as text, when there is one. ``part_of`` is the entry of the operator log that sums up
+    a user as a string, when there is one. ``part_of`` is the entry of the audit log that sums up
     an action on many jobs.
 
     >>> from backwave_django import operations

@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 MAX_PAYLOAD_BYTES = 1024 * 1024
 #: An output is read by dependents and shown to people; larger things belong in a file storage.
 MAX_OUTPUT_BYTES = 1024 * 1024
-#: A position marks a place. It is written with every chunk, and carries no data.
+#: A position marks where a job continues. It is written with every chunk, and carries no data.
 MAX_POSITION_BYTES = 4096
 #: Tags are read with every claim and listed with every row.
 MAX_TAGS_BYTES = 4096
@@ -58,7 +58,7 @@ MAX_SETTLED_IN_REPORT = 1_000
 #: Rows that one maintenance command touches, so that ordinary claims alternate with it.
 SWEEP_BATCH = 500
 PURGE_BATCH = 1_000
-#: How many schedules a pump checks for edits in each round of upkeep, although they are not due.
+#: How many schedules a pump checks for edits in each round of maintenance, due or not.
 SCHEDULE_BATCH = 50
 #: How many due schedules a pump reads in one call, and updates in one transaction.
 RUN_BATCH = 100
@@ -80,14 +80,15 @@ DRAIN_NOTICE = timedelta(seconds=2)
 NEWS_INTERVAL = timedelta(milliseconds=750)
 #: A drain still ends if the database is down during its last report.
 EXIT_GRACE = timedelta(seconds=1)
-#: Web processes send one hint, then none for this long; pumps look once more after it.
+#: Web processes send one hint, then none for this long; pumps poll once more after it.
 HINT_WINDOW = timedelta(milliseconds=10)
 #: When hints cause empty claims, the pump delays the next by this many times the claim's duration.
 VAIN_HINTS_REST = 5
-#: A pump rests after this many hints or due times in a row have led to empty polls. One job that
-#: another pump takes causes two, and so does the echo of its own job with a needless hint.
+#: A pump backs off after this many hints or due times in a row have led to empty polls. One job
+#: that another pump takes causes two. So does a needless hint about the pump's own job, together
+#: with its follow-up poll.
 VAIN_POLLS = 3
-#: While jobs are announced, one of a queue's resting pumps polls about this often.
+#: While jobs are announced, one of a queue's backed-off pumps polls about this often.
 TURN_GAP = timedelta(milliseconds=25)
 #: Jobs claimed after a hint start before their pump claims again, because both need the
 #: interpreter. A short job ends meanwhile, and is reported with the next claim.
@@ -110,7 +111,7 @@ STARVING_AFTER = timedelta(seconds=5)
 #: Ended holds and reservations explain for this long why jobs have waited, and whose turn it is.
 KEEP_ENDED_FOR = timedelta(days=1)
 MAX_RATE_CHARS = 40
-#: Twice the length of a text with a different window for each day of the week.
+#: Twice the length of a string with a different window for each day of the week.
 MAX_WINDOW_CHARS = 500
 #: A stored rate or window that this code cannot read stops its own queue or key, and is read again
 #: after this.

@@ -4,11 +4,11 @@
 reference. The package ``store`` explains the words. These rules apply to all methods:
 
 - Every method is atomic: it applies whole, or raises and leaves no trace. A raised
-  ``StoreUnavailable`` may also mean that only the answer was lost.
+  ``StoreUnavailable`` may also mean that only the response was lost.
 - The caller passes the time as ``now``. A store never decides by a clock of its own. The one
   exception is a job enqueued without a due time, which takes the database's clock, because nodes'
   clocks differ.
-- Answers to a pump carry the database's clock as ``clock``.
+- Results that go to a pump carry the database's clock as ``clock``.
 - A pump names its attempts by lease ID, never by job ID. Once the lease row is deleted, the store
   refuses the attempt's outcome. This is the *fence*.
 - Claims, reports, heartbeats and sweeps skip jobs and leases that another transaction has locked.
@@ -19,7 +19,7 @@ reference. The package ``store`` explains the words. These rules apply to all me
   ``StoreSettings.observers`` names them.
 - A pump is live while it was seen within its lease duration and has not retired.
 - A job's ``pending_parents`` is the number of its unsettled incoming edges, in every state.
-- "Audited" means that the method writes an entry in the operator log.
+- "Audited" means that the method writes an entry in the audit log.
 """
 
 from __future__ import annotations
@@ -116,7 +116,7 @@ class Store(Protocol):
         - But a limit key with more due jobs gives every second start to the share's other keys,
           which take turns for it. Jobs without a limit count as one more key.
         - Each pump keeps its own turns. Jobs that appear with a due time in the past may be
-          overtaken until a pump that is busy, or has a large backlog, next looks at all jobs.
+          overtaken until a pump that is busy, or has a large backlog, next scans all jobs.
 
         Limits:
 
@@ -130,10 +130,10 @@ class Store(Protocol):
         - Operators' limits and windows override those in ``request.declared``. See
           ``core.limits.keys``.
         - A limit that the store cannot read stops only its own queue or key.
-        - A job with several keys (``core.limits.keys``) takes a place and a token of each key, or
+        - A job with several keys (``core.limits.keys``) takes a slot and a token of each key, or
           of none. Limits and patterns apply to each key by itself.
         - A held key gives no jobs until its hold ends.
-        - A place that is reserved for other jobs is not free. Jobs that might starve reserve places
+        - A slot that is reserved for other jobs is not free. Jobs that might starve reserve slots
           as ``core.limits.reservations`` describes.
 
         Skipped jobs:
@@ -197,7 +197,7 @@ class Store(Protocol):
         """
 
     def is_recorded(self, *, job_id: UUID, run: int) -> bool:
-        """Return whether a run succeeded, for a caller that lost the answer to its commit."""
+        """Return whether a run succeeded, for a caller that lost the response to its commit."""
 
     def read_checkpoints(
         self, *, job_id: UUID, names: Sequence[str] | None = None
@@ -252,7 +252,7 @@ class Store(Protocol):
     ) -> ActionAnswer:
         """Save the value of an event for a job, in the caller's transaction. Waits for row locks.
 
-        A scheduled job whose last run waits for this event becomes due now. The answer is
+        A scheduled job whose last run waits for this event becomes due now. The result is
         ``conflict`` if the event or its timeout is saved already, or if the wait has ended by
         ``now``. It is ``refused`` if the job has succeeded. Audited if ``actor`` is given.
         """
@@ -272,7 +272,7 @@ class Store(Protocol):
         """Record ``outcomes`` and then claim jobs, in as few round trips as possible.
 
         The result is that of ``report`` followed by ``claim``. If the claim fails after the report
-        was applied, this raises ``TurnFailed``, which carries the report's answer.
+        was applied, this raises ``TurnFailed``, which carries the report's result.
         """
 
     def register(self, pump: PumpInfo, *, now: datetime) -> datetime:
@@ -294,13 +294,13 @@ class Store(Protocol):
     def heartbeat(self, beat: Beat, *, now: datetime) -> BeatAnswer:
         """Renew the listed leases to ``now + lease_duration``, and store the pump's status.
 
-        The answer for a lease is ``lost`` if it is gone or owned by another pump, and ``busy`` if
+        The result for a lease is ``lost`` if it is gone or owned by another pump, and ``busy`` if
         another transaction has locked it. The store updates the pump's row, and stores the progress
-        and last log lines of the renewed attempts. The answer's ``peers`` counts the other healthy
+        and last log lines of the renewed attempts. The result's ``peers`` counts the other healthy
         pumps with the same list of queues that were seen within the last ``lease_duration``.
 
         If ``beat.renews`` is false, the store writes only the progress and log lines of the listed
-        leases that the pump owns, and waits for no lock. It answers ``busy`` for every lease, and
+        leases that the pump owns, and waits for no lock. It returns ``busy`` for every lease, and
         leaves ``unlisted`` empty.
         """
 
@@ -351,7 +351,7 @@ class Store(Protocol):
         A job stays while an unfinished or requeueable job needs it, and up to a day longer. The
         store also deletes old operator actions, long unseen pumps without leases, and token buckets
         that have been full for ``PURGE_INTERVAL``. It deletes holds and reservations
-        ``KEEP_ENDED_FOR`` after their end. The answer counts only jobs.
+        ``KEEP_ENDED_FOR`` after their end. The result counts only jobs.
         """
 
     def cancel(
@@ -363,8 +363,8 @@ class Store(Protocol):
         line, the job behind it now waits for the job before it. If it was the last, the job before
         it gets the unique key back.
 
-        ``cancel``, ``requeue`` and ``run_now`` handle each job once, and answer in the order of the
-        request. They also audit actions that changed nothing.
+        ``cancel``, ``requeue`` and ``run_now`` handle each job once, and return results in the
+        order of the request. They also audit actions that changed nothing.
         """
 
     def requeue(
@@ -379,15 +379,15 @@ class Store(Protocol):
         """Requeue ended jobs that did not succeed: due now, all attempts, no deadline. Audited.
 
         - A job continues from its checkpoints. ``from_beginning`` deletes them, except for events.
-        - ``from_step`` deletes that step and all later checkpoints, except for events. The answer
+        - ``from_step`` deletes that step and all later checkpoints, except for events. The result
           is ``refused`` if the job has no such step, or its position has moved on since.
         - A job waits again for its unfinished parents, but not for jobs that it has gathered.
         - If ``job_ids`` has a parent and its child, the store requeues the parent first.
-        - The answer is ``refused`` if an ``on_success`` parent has failed or was deleted.
+        - The result is ``refused`` if an ``on_success`` parent has failed or was deleted.
           ``detail`` names that parent.
-        - The answer is ``conflict`` if an unfinished job holds the unique key.
+        - The result is ``conflict`` if an unfinished job holds the unique key.
         - Jobs that were cancelled because of a requeued job (cause ``parent``) wait again, to any
-          depth. Each is audited, and appears in the ``dependents`` of one answer.
+          depth. Each is audited, and appears in the ``dependents`` of one result.
         - Such a dependent stays cancelled if it needs another failed parent, or continues a trial.
         - A dependent keeps a due time in the future, here and in ``retry_workflow``.
         """
@@ -395,7 +395,10 @@ class Store(Protocol):
     def run_now(
         self, job_ids: Sequence[UUID], *, actor: Actor, now: datetime
     ) -> tuple[ActionAnswer, ...]:
-        """Make scheduled jobs due now. A job that is already due keeps its place. Audited."""
+        """Make scheduled jobs due now. Audited.
+
+        A job that is already due keeps its position in the queue.
+        """
 
     def move(
         self,
@@ -417,7 +420,7 @@ class Store(Protocol):
     ) -> tuple[ActionAnswer, ...]:
         """Delete ended jobs with their related rows. Audited, without the deleted jobs' IDs.
 
-        The answer is ``refused`` while a dependent, or another job of the workflow, has not ended.
+        The result is ``refused`` while a dependent, or another job of the workflow, has not ended.
         """
 
     def cancel_workflow(self, workflow_id: UUID, *, actor: Actor, now: datetime) -> WorkflowAnswer:
@@ -429,7 +432,7 @@ class Store(Protocol):
         """Requeue the failed jobs of a workflow, all together or none; see ``RetryScope``. Audited.
 
         Requeued jobs wait for each other again, but not for ended jobs that are not requeued. The
-        jobs that ``to_start_over`` returns lose their checkpoints, except for events. The answer is
+        jobs that ``to_start_over`` returns lose their checkpoints, except for events. The result is
         ``refused`` if there is nothing to retry, and ``conflict`` if an unfinished job holds the
         unique key of a job to retry.
         """
@@ -439,7 +442,7 @@ class Store(Protocol):
     ) -> WorkflowAnswer:
         """Insert a copy of an ended workflow, with new IDs and all jobs due now. Audited.
 
-        The answer is ``refused`` if one of its jobs is unfinished or was purged. It is ``conflict``
+        The result is ``refused`` if one of its jobs is unfinished or was purged. It is ``conflict``
         if an unfinished job holds the unique key of one of them.
         """
 
@@ -465,7 +468,10 @@ class Store(Protocol):
         """
 
     def lift_hold(self, key: str, *, actor: Actor, now: datetime) -> bool:
-        """End the hold on a limit key. Return whether the key was held. Audited only then."""
+        """End the hold on a limit key, and return whether there was one.
+
+        The action is audited only if the key was held.
+        """
 
     def set_window(self, queue: str, window: str | None, *, actor: Actor, now: datetime) -> None:
         """Open ``queue`` only at the local times of ``window``. Audited.
@@ -475,7 +481,10 @@ class Store(Protocol):
         """
 
     def request_drain(self, pump_id: UUID, *, actor: Actor, now: datetime) -> bool:
-        """Ask a pump to shut down gracefully. Return false if it is not running. Audited."""
+        """Ask a pump to shut down gracefully. Audited.
+
+        Return false if the pump is not running.
+        """
 
     def load_due_schedules(self, query: DueQuery, *, now: datetime) -> SchedulesAnswer:
         """Return the active schedules due by ``query.until``, or by ``now`` if that is unset.
@@ -501,15 +510,21 @@ class Store(Protocol):
         """
 
     def drop_schedule(self, name: str, *, owner: str) -> ScheduleAnswer:
-        """Delete a schedule saved at run time, but not its jobs. Refused for another ``owner``."""
+        """Delete a schedule that code saved at run time.
+
+        Its jobs stay. The result is ``refused`` if the schedule has another ``owner``.
+        """
 
     def acknowledge_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
-        """Clear the alert about a schedule's skipped run. ``refused`` without one. Audited."""
+        """Clear the alert about a schedule's skipped run. Audited.
+
+        The result is ``refused`` if there is no such alert.
+        """
 
     def enqueue_runs(self, decisions: Sequence[Decision], *, now: datetime) -> RunsAnswer:
         """Enqueue or skip schedules' due runs, unless a schedule changed since it was read.
 
-        The store compares the last handled time, the next scheduled time and the rule. It answers
+        The store compares the last handled time, the next scheduled time and the rule. It returns
         ``stale`` if they differ, or if the schedule is paused, retired, deleted or locked. A run's
         job is due now and records its scheduled time. No scheduled time gets a second job. With
         ``no_overlap``, the store skips a run while a job of the schedule is unfinished. The
@@ -541,7 +556,7 @@ class Store(Protocol):
     def save_schedule(self, spec: ScheduleSpec, *, actor: Actor, now: datetime) -> ScheduleAnswer:
         """Create or change a schedule for an operator. Audited.
 
-        The answer is ``refused`` if the schedule is declared in code.
+        The result is ``refused`` if the schedule is declared in code.
         """
 
     def delete_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
@@ -550,7 +565,7 @@ class Store(Protocol):
     def trigger_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
         """Enqueue one job of the schedule, due now and without a scheduled time. Audited.
 
-        The next regular run stays as planned, and the schedule may be paused. The answer is
+        The next regular run stays as planned, and the schedule may be paused. The result is
         ``refused`` if code no longer declares the schedule. With ``no_overlap``, it is ``conflict``
         while a job of the schedule is unfinished.
         """
@@ -561,7 +576,7 @@ class Store(Protocol):
     def resume_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
         """Restart a paused schedule from now. Audited.
 
-        Runs during the pause do not count as missed. The answer is ``refused`` if the schedule is
+        Runs during the pause do not count as missed. The result is ``refused`` if the schedule is
         retired, or is not paused.
         """
 
@@ -570,7 +585,7 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
     """A request to lease at most ``limit`` due jobs of ``queues``, in that order, to ``pump_id``.
 
     ``hinted`` has the (queue, priority) pairs from wake-up notifications, which affect only
-    where the store looks first. ``declared`` has the limits and windows from the pump's code and
+    where the store searches first. ``declared`` has the limits and windows from the pump's code and
     settings.
 
     The pump's first round of turns begins at the fraction ``first_turn``. Pumps that end after a
@@ -593,9 +608,9 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
 
 
 class ClaimAnswer(Struct, frozen=True, kw_only=True):
-    """The store's answer to a claim: the leased jobs, in claim order.
+    """The store's result for a claim: the leased jobs, in claim order.
 
-    ``short`` means that the store looked everywhere and found fewer jobs than requested.
+    ``short`` means that the store searched everywhere and found fewer jobs than requested.
     ``next_due`` advises when to claim again. It is the earliest of these times, or ``None``:
 
     - ``now``, if due jobs were withheld by a concurrency limit, a lock or the batch size, or have a
@@ -604,8 +619,8 @@ class ClaimAnswer(Struct, frozen=True, kw_only=True):
     - The opening of a closed queue that has scheduled jobs.
     - The next due time in a requested queue that is not paused.
 
-    In a short answer, ``next_opening`` is the earliest of these times that is after ``now``, or
-    an earlier time at which to try again for a key that another queue is using.
+    In an exhausted result, ``next_opening`` is the earliest of these times that is after ``now``,
+    or an earlier time at which to try again for a key that another queue is using.
 
     ``prompt`` has the leases of the jobs that must start without delay, because they count under a
     strict rate, or because other jobs wait for their key.
@@ -620,14 +635,17 @@ class ClaimAnswer(Struct, frozen=True, kw_only=True):
 
 
 class ReportAnswer(Struct, frozen=True, kw_only=True):
-    """The store's answer to a pump's outcomes: whether each was recorded, in the same order."""
+    """The result of a report: whether each outcome was recorded, in the same order."""
 
     rows: tuple[Reported, ...]
     clock: datetime
 
 
 class SweepAnswer(Struct, frozen=True, kw_only=True):
-    """The store's answer to a sweep: ``count`` rows were handled. If ``full``, more may remain."""
+    """The result of a sweep.
+
+    ``count`` rows were handled. If ``full`` is true, more may remain.
+    """
 
     count: int
     full: bool

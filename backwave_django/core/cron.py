@@ -30,15 +30,15 @@ MAX_EXPRESSION_CHARS = 200
 _SECOND = timedelta(seconds=1)
 _DAY = timedelta(days=1)
 #: Where the search for a past scheduled time begins; it goes back by ever longer spans.
-_NEAR = timedelta(minutes=2)
+_INITIAL_LOOKBACK = timedelta(minutes=2)
 #: ``cronsim`` looks 50 years ahead, and the calendar ends with the year 9999.
 LAST_YEAR = 9900
 #: ``cronsim`` requires a start time even where it does not matter.
-_ANY_TIME = datetime(2024, 1, 1)  # noqa: DTZ001 - a wall clock time has no zone
+_DUMMY_START_TIME = datetime(2024, 1, 1)  # noqa: DTZ001 - a wall clock time has no zone
 
-_SHAPE = "use five fields: minute, hour, day of month, month, day of week"
+_FIVE_FIELDS_HINT = "use five fields: minute, hour, day of month, month, day of week"
 #: Entries of the zone database that are not zones: the machine's own setting, and leap seconds.
-_NO_ZONES = re.compile(r"(right|posix)/|localtime$|posixrules$|Factory$")
+_NON_ZONE_PATTERN = re.compile(r"(right|posix)/|localtime$|posixrules$|Factory$")
 _MACROS = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
@@ -53,11 +53,14 @@ _MONTHS = (
     *("JANUARY", "FEBRUARY", "MARCH", "APRIL", "MAY", "JUNE", "JULY"),
     *("AUGUST", "SEPTEMBER", "OCTOBER", "NOVEMBER", "DECEMBER"),
 )
-_SHORT_NAME = 3
+_ABBREVIATION_LENGTH = 3
 
 
-class _Field(Struct, frozen=True):
-    """The syntax of one cron field. ``count`` is its number of values, and its longest step."""
+class _CronField(Struct, frozen=True):
+    """The syntax of one cron field.
+
+    ``count`` is the number of values that the field can take, and also its longest step.
+    """
 
     name: str
     hint: str
@@ -67,63 +70,68 @@ class _Field(Struct, frozen=True):
     names: tuple[str, ...] = ()
 
     def respelled(self, text: str) -> str:
-        """Return ``text`` with three-letter names, and with ranges like ``22-2`` split in two."""
+        """Normalize the field's ``text``.
+
+        Names are shortened to three letters, and ranges like ``22-2`` are split in two.
+        """
         if text == "?" and self in {_MONTH_DAY, _WEEK_DAY}:
             return "*"
-        short = re.sub("[A-Z]+", lambda word: short_name(word[0], self.names), text)
+        abbreviated = re.sub("[A-Z]+", lambda word: short_name(word[0], self.names), text)
         if self is _WEEK_DAY:
-            short = re.sub(r"\b7-(?!7)", "0-", short)
-        return ",".join(map(self._unwrap, short.split(",")))
+            abbreviated = re.sub(r"\b7-(?!7)", "0-", abbreviated)
+        return ",".join(map(self._split_wrapping_range, abbreviated.split(",")))
 
-    def _unwrap(self, item: str) -> str:
-        found = re.fullmatch(r"(\w+)-(\w+)(?:/([1-9][0-9]?))?", item)
-        if found is None:
+    def _split_wrapping_range(self, item: str) -> str:
+        match = re.fullmatch(r"(\w+)-(\w+)(?:/([1-9][0-9]?))?", item)
+        if match is None:
             return item
         values = range(self.first, self.first + self.count)
-        known = {text: n for n in values for text in (str(n), f"{n:02}")}
-        known |= {name[:_SHORT_NAME]: n for n, name in enumerate(self.names, self.first)}
-        begin, end = known.get(found[1], 0), known.get(found[2], self.count)
-        if found[3] and (found[1] == found[2] or begin == end):
-            return found[1]  # cronsim 2.5 reads 3-3/2 as 3/2, which goes on to the end
+        value_by_name = {text: n for n in values for text in (str(n), f"{n:02}")}
+        value_by_name |= {
+            name[:_ABBREVIATION_LENGTH]: n for n, name in enumerate(self.names, self.first)
+        }
+        begin, end = value_by_name.get(match[1], 0), value_by_name.get(match[2], self.count)
+        if match[3] and (match[1] == match[2] or begin == end):
+            return match[1]  # cronsim 2.5 reads 3-3/2 as 3/2, which goes on to the end
         # Months differ in length, so a step past the end of a month is undefined.
-        if begin <= end or (found[3] and self is _MONTH_DAY):
+        if begin <= end or (match[3] and self is _MONTH_DAY):
             return item
-        if not found[3]:
+        if not match[3]:
             ranges = ((begin, values[-1]), (self.first, end))
             return ",".join(f"{low}-{high}" if low < high else str(low) for low, high in ranges)
-        around = [*range(begin, values.stop), *range(self.first, end + 1)]
-        return ",".join(map(str, around[:: int(found[3])]))
+        wrapped_values = [*range(begin, values.stop), *range(self.first, end + 1)]
+        return ",".join(map(str, wrapped_values[:: int(match[3])]))
 
     def wrong(self, text: str) -> str | None:
         """Return a message about the syntax error in this field's ``text``, or ``None``."""
         for item in text.split(","):
             if re.fullmatch(self.special, item):
                 continue
-            found = re.fullmatch(r"(\*|[0-9A-Z]+(-[0-9A-Z]+)?)(/([0-9]{1,4}))?", item)
-            if found is None or "L" in re.sub("JUL", "", item):
+            match = re.fullmatch(r"(\*|[0-9A-Z]+(-[0-9A-Z]+)?)(/([0-9]{1,4}))?", item)
+            if match is None or "L" in re.sub("JUL", "", item):
                 return self.refuse(text)
-            if found[4] and int(found[4]) > self.count:
-                return f"{self.refuse(text)}; for steps of {found[4]}, use an interval"
+            if match[4] and int(match[4]) > self.count:
+                return f"{self.refuse(text)}; for steps of {match[4]}, use an interval"
         return None
 
     def refuse(self, text: str) -> str:
-        """Return the message for an invalid text, with the values that are valid."""
+        """Return the message for an invalid string, with the values that are valid."""
         return f"the {self.name} field cannot be {text!r}: {self.hint}"
 
 
-_MINUTE = _Field("minute", "use 0-59, lists, ranges or steps of them, or *", 60)
-_HOUR = _Field("hour", "use 0-23, lists, ranges or steps of them, or *", 24)
-_MONTH_DAY = _Field(
+_MINUTE = _CronField("minute", "use 0-59, lists, ranges or steps of them, or *", 60)
+_HOUR = _CronField("hour", "use 0-23, lists, ranges or steps of them, or *", 24)
+_MONTH_DAY = _CronField(
     "day-of-month",
     "use 1-31 within the months named, lists, ranges or steps of them, L, LW, or *",
     31,
     special="LW?",
     first=1,
 )
-_MONTH = _Field(
+_MONTH = _CronField(
     "month", "use 1-12 or JAN-DEC, lists, ranges or steps of them, or *", 12, first=1, names=_MONTHS
 )
-_WEEK_DAY = _Field(
+_WEEK_DAY = _CronField(
     "day-of-week",
     "use 0-7 (0 and 7 are Sunday) or SUN-SAT, lists, ranges or steps of them, MON#2, 5L, or *",
     7,
@@ -148,85 +156,97 @@ class Cron(Struct, frozen=True, dict=True):
         return zone_of(self.timezone)
 
     @cached_property
-    def _fixed(self) -> bool:
+    def _has_fixed_times(self) -> bool:
         minute, hour, *_ = self.expression.split()
         return not (minute.startswith("*") or hour.startswith("*"))
 
     def next_after(self, instant: datetime) -> datetime | None:
-        """Return the first scheduled time after ``instant``; ``None`` if 50 years have none."""
+        """Return the first scheduled time after ``instant``.
+
+        Return ``None`` if there is none in the next 50 years.
+        """
         return next(self.times_after(instant), None)
 
     def times_after(self, instant: datetime) -> Iterator[datetime]:
         """Iterate over the scheduled times after ``instant``, strictly increasing, in UTC."""
         if instant.year > LAST_YEAR:
             return iter(())
-        return self._fixed_ticks(instant) if self._fixed else self._running_ticks(instant)
+        return (
+            self._iter_fixed_times(instant)
+            if self._has_fixed_times
+            else self._iter_wildcard_times(instant)
+        )
 
-    def loses_run(self, tick: datetime, following: datetime) -> bool:
+    def loses_run(self, tick: datetime, next_run_at: datetime) -> bool:
         """Return whether a clock change skips a fixed-hour run between two scheduled times."""
-        begin, end = (at.astimezone(self._zone).replace(tzinfo=UTC) for at in (tick, following))
-        if end - begin <= following - tick or self.expression.split()[1] == "*":
+        begin, end = (
+            instant.astimezone(self._zone).replace(tzinfo=UTC) for instant in (tick, next_run_at)
+        )
+        if end - begin <= next_run_at - tick or self.expression.split()[1] == "*":
             return False
-        on_the_wall = takewhile(end.__ge__, Cron(self.expression).times_after(begin))
-        return len(list(islice(on_the_wall, 2))) > 1
+        wall_clock_runs = takewhile(end.__ge__, Cron(self.expression).times_after(begin))
+        return len(list(islice(wall_clock_runs, 2))) > 1
 
     def last_by(self, until: datetime, *, since: datetime) -> datetime | None:
         """Return the last scheduled time after ``since`` and up to ``until``, or ``None``."""
-        span = _NEAR
+        lookback = _INITIAL_LOOKBACK
         while True:
-            start = max(since, until - span)
-            found = None
-            for tick in takewhile(until.__ge__, self.times_after(start)):
-                found = tick
-            if found is not None or start == since:
-                return found
-            span *= 4
+            start = max(since, until - lookback)
+            latest = None
+            for run_at in takewhile(until.__ge__, self.times_after(start)):
+                latest = run_at
+            if latest is not None or start == since:
+                return latest
+            lookback *= 4
 
     def count(self, *, since: datetime, before: datetime, maximum: int) -> int:
         """Count the scheduled times after ``since`` and before ``before``, up to ``maximum``."""
-        ticks = takewhile(before.__gt__, self.times_after(since))
-        return sum(1 for _ in islice(ticks, maximum))
+        run_times = takewhile(before.__gt__, self.times_after(since))
+        return sum(1 for _ in islice(run_times, maximum))
 
     def describe(self) -> str:
         """Return the rule in English words, without its zone."""
-        rule = CronSim(self.expression, _ANY_TIME)
+        rule = CronSim(self.expression, _DUMMY_START_TIME)
         minute, hour, days, month, weekdays = self.expression.split()
         # Unless one of the two day fields starts with *, a day needs to match only one of them.
-        is_either = not (days.startswith("*") or weekdays.startswith("*"))
-        if is_either and (rule.days >= set(range(1, 32)) or _is_every_weekday(rule)):
-            rule = CronSim(f"{minute} {hour} * {month} *", _ANY_TIME)
+        matches_either_day_field = not (days.startswith("*") or weekdays.startswith("*"))
+        if matches_either_day_field and (rule.days >= set(range(1, 32)) or _is_every_weekday(rule)):
+            rule = CronSim(f"{minute} {hour} * {month} *", _DUMMY_START_TIME)
         return rule.explain()
 
-    def _fixed_ticks(self, instant: datetime) -> Iterator[datetime]:
+    def _iter_fixed_times(self, instant: datetime) -> Iterator[datetime]:
         last = instant
-        for wall in CronSim(self.expression, _wall(instant, self._zone)):
-            tick = first_shown(wall, self._zone)
+        for wall_time in CronSim(self.expression, _to_naive_local_time(instant, self._zone)):
+            run_at = first_shown(wall_time, self._zone)
             # Several skipped times map to the same instant. And if ``instant`` is in the repetition
             # of an hour, that hour's times have already passed.
-            if tick > last:
-                last = tick
-                yield tick
+            if run_at > last:
+                last = run_at
+                yield run_at
 
-    def _running_ticks(self, instant: datetime) -> Iterator[datetime]:
+    def _iter_wildcard_times(self, instant: datetime) -> Iterator[datetime]:
         since: datetime | None = instant
-        wall = _wall(instant, self._zone)
+        wall_time = _to_naive_local_time(instant, self._zone)
         while since is not None:
-            since = yield from self._ticks_until_change(since, wall)
+            since = yield from self._iter_times_until_clock_change(since, wall_time)
             if since is not None:
-                wall = _wall(since, self._zone) - _SECOND
+                wall_time = _to_naive_local_time(since, self._zone) - _SECOND
 
-    def _ticks_until_change(
-        self, since: datetime, wall: datetime
+    def _iter_times_until_clock_change(
+        self, since: datetime, wall_time: datetime
     ) -> Generator[datetime, None, datetime | None]:
-        """Yield the scheduled times after local time ``wall``, and return the next clock change."""
-        offset = _offset(since, self._zone)
-        for shown in CronSim(self.expression, wall):
-            tick = shown.replace(tzinfo=UTC) - offset
-            change = _change(since, tick, self._zone)
-            if change is not None:
-                return change
-            since = tick
-            yield tick
+        """Yield the scheduled times after the local time ``wall_time``, until the clocks change.
+
+        The generator returns the time of that change.
+        """
+        offset = _utc_offset_at(since, self._zone)
+        for local_time in CronSim(self.expression, wall_time):
+            run_at = local_time.replace(tzinfo=UTC) - offset
+            clock_change = _change(since, run_at, self._zone)
+            if clock_change is not None:
+                return clock_change
+            since = run_at
+            yield run_at
         return None
 
 
@@ -236,22 +256,24 @@ def read_cron(text: str) -> str:
     People also write ``@daily``, ``monday``, ``22-2`` and ``1, 15``. Only the plain form is stored,
     because pumps of every release can read it. Raises ``InvalidOption``.
     """
-    typed = trim(text)
-    words = re.sub(" ?, ?", ",", " ".join(_MACROS.get(typed.lower(), typed).upper().split()))
+    trimmed = trim(text)
+    words = re.sub(" ?, ?", ",", " ".join(_MACROS.get(trimmed.lower(), trimmed).upper().split()))
     fields = words.split()
     if len(fields) == len(_FIELDS):
-        fields = [kind.respelled(each) for kind, each in zip(_FIELDS, fields, strict=True)]
-    plain = text if fields == text.upper().split() else " ".join(fields)
+        fields = [
+            field.respelled(field_text) for field, field_text in zip(_FIELDS, fields, strict=True)
+        ]
+    normalized = text if fields == text.upper().split() else " ".join(fields)
     try:
-        _fields(plain)
+        _fields(normalized)
     except InvalidOption as error:
         raise InvalidOption("cron", text, error.hint) from None
-    return plain
+    return normalized
 
 
 def short_name(word: str, names: tuple[str, ...]) -> str:
-    """Return three letters of ``word`` if it abbreviates one of ``names``, otherwise ``word``."""
-    return word[:_SHORT_NAME] if any(name.startswith(word) for name in names) else word
+    """Shorten ``word`` to three letters if it abbreviates one of ``names``."""
+    return word[:_ABBREVIATION_LENGTH] if any(name.startswith(word) for name in names) else word
 
 
 def _is_every_weekday(rule: CronSim) -> bool:
@@ -264,12 +286,12 @@ def read_zone(text: str) -> str:
     try:
         zone_of(name)
     except InvalidOption:
-        name = same_word(name.replace(" ", "_"), _zone_names()) or text
+        name = same_word(name.replace(" ", "_"), _available_zone_names()) or text
         zone_of(name)
     return name
 
 
-_zone_names = cache(available_timezones)
+_available_zone_names = cache(available_timezones)
 
 
 def zone_of(name: str) -> tzinfo:
@@ -277,7 +299,7 @@ def zone_of(name: str) -> tzinfo:
     if name == "UTC":
         return UTC  # needs no zone data, which a slim machine may not have
     try:
-        if not _NO_ZONES.match(name):
+        if not _NON_ZONE_PATTERN.match(name):
             return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError):
         pass  # not there, not a name, or a directory
@@ -290,71 +312,78 @@ def zone_of(name: str) -> tzinfo:
 
 
 def _fields(expression: str) -> list[str]:
-    """Return the five fields in capitals. Raises ``InvalidOption``, naming the invalid field."""
-    texts = expression.upper().split()
-    if len(texts) != len(_FIELDS):
-        raise InvalidOption("cron", expression, f"{_SHAPE}; this has {len(texts)}")
+    """Validate a cron expression, and return its five fields in upper case.
+
+    Raises ``InvalidOption``, which names the invalid field.
+    """
+    field_values = expression.upper().split()
+    if len(field_values) != len(_FIELDS):
+        raise InvalidOption(
+            "cron", expression, f"{_FIVE_FIELDS_HINT}; this has {len(field_values)}"
+        )
     if len(expression) > MAX_EXPRESSION_CHARS:
         hint = f"must have at most {MAX_EXPRESSION_CHARS} characters when it is written out"
         raise InvalidOption("cron", expression, hint)
-    for kind, text in zip(_FIELDS, texts, strict=True):
-        problem = kind.wrong(text)
+    for field, text in zip(_FIELDS, field_values, strict=True):
+        problem = field.wrong(text)
         if problem is not None:
             raise InvalidOption("cron", expression, problem)
     try:
-        walk = CronSim(expression, _ANY_TIME)
+        matching_times = CronSim(expression, _DUMMY_START_TIME)
     except CronSimError as error:
-        raise InvalidOption("cron", expression, _name_refused_field(str(error), texts)) from None
-    if next(walk, None) is None:
+        raise InvalidOption(
+            "cron", expression, _describe_cronsim_error(str(error), field_values)
+        ) from None
+    if next(matching_times, None) is None:
         raise InvalidOption("cron", expression, "matches no day of the next 50 years")
-    return texts
+    return field_values
 
 
-def _name_refused_field(problem: str, texts: list[str]) -> str:
+def _describe_cronsim_error(problem: str, field_values: list[str]) -> str:
     """Reword ``cronsim``'s error ``problem`` to name the invalid field, if there is one."""
-    for kind, text in zip(_FIELDS, texts, strict=True):
-        if problem == f"Bad {kind.name}":
-            return kind.refuse(text)
+    for field, text in zip(_FIELDS, field_values, strict=True):
+        if problem == f"Bad {field.name}":
+            return field.refuse(text)
     return problem
 
 
-def _offset(instant: datetime, zone: tzinfo) -> timedelta:
+def _utc_offset_at(instant: datetime, zone: tzinfo) -> timedelta:
     return instant.astimezone(zone).replace(tzinfo=UTC) - instant
 
 
-def _wall(instant: datetime, zone: tzinfo) -> datetime:
+def _to_naive_local_time(instant: datetime, zone: tzinfo) -> datetime:
     return instant.astimezone(zone).replace(tzinfo=None)
 
 
-def first_shown(wall: datetime, zone: tzinfo) -> datetime:
-    """Return the UTC time at which ``zone`` first reaches local time ``wall``, or skips it."""
-    first = wall.replace(tzinfo=zone, fold=0).astimezone(UTC)
-    if _wall(first, zone) == wall:
+def first_shown(wall_time: datetime, zone: tzinfo) -> datetime:
+    """Return the UTC time at which ``zone`` first reaches local time ``wall_time``, or skips it."""
+    first = wall_time.replace(tzinfo=zone, fold=0).astimezone(UTC)
+    if _to_naive_local_time(first, zone) == wall_time:
         return first
     # In a gap: read by the clocks after it, the time lies before the change, and vice versa.
-    before = wall.replace(tzinfo=zone, fold=1).astimezone(UTC)
+    before = wall_time.replace(tzinfo=zone, fold=1).astimezone(UTC)
     return _change(before, first, zone) or first
 
 
 def _change(since: datetime, until: datetime, zone: tzinfo) -> datetime | None:
     """Return the first clock change after ``since`` and up to ``until``, or ``None``."""
-    offset = _offset(since, zone)
+    offset = _utc_offset_at(since, zone)
     while since < until:
         # No zone has changed its clocks to and fro within a day.
         step = min(since + _DAY, until)
-        if _offset(step, zone) != offset:
-            return _bisect(since, step, zone)
+        if _utc_offset_at(step, zone) != offset:
+            return _bisect_clock_change(since, step, zone)
         since = step
     return None
 
 
-def _bisect(since: datetime, until: datetime, zone: tzinfo) -> datetime:
+def _bisect_clock_change(since: datetime, until: datetime, zone: tzinfo) -> datetime:
     """Return the exact second of the only clock change between ``since`` and ``until``."""
-    offset = _offset(since, zone)
+    offset = _utc_offset_at(since, zone)
     since = since.replace(microsecond=0)
     while until - since > _SECOND:
         middle = since + timedelta(seconds=(until - since) // _SECOND // 2)
-        if _offset(middle, zone) == offset:
+        if _utc_offset_at(middle, zone) == offset:
             since = middle
         else:
             until = middle

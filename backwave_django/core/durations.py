@@ -1,4 +1,4 @@
-"""Durations as people write them: a timedelta, a number of seconds, or a text like ``5 min``.
+"""Durations as people write them: a timedelta, a number of seconds, or a string like ``5 min``.
 
 Settings, options, commands and forms all read them here, so the same values work everywhere.
 """
@@ -22,15 +22,15 @@ MAX_DURATION: Final = timedelta(days=3660)
 #: A ``timedelta`` names its unit, so a delay may be longer that way: 1,000 years.
 _MAX_TIMEDELTA: Final = MAX_DURATION * 100
 
-_UNITS: Final = (
+_DISPLAY_UNITS: Final = (
     (timedelta(days=1), "day", "days"),
     (timedelta(hours=1), "h", "h"),
     (timedelta(minutes=1), "min", "min"),
 )
 #: Digits, perhaps in groups as we print them: 10,000.
 DIGITS: Final = r"(?:[1-9]\d{0,2}(?:,\d{3}){1,5}|\d{1,18})"
-_PART: Final = re.compile(rf"({DIGITS}(?:\.\d+)?|\.\d+)\s*([a-zA-Z]*)\s*")
-_SPELLINGS: Final = {
+_NUMBER_AND_UNIT_PATTERN: Final = re.compile(rf"({DIGITS}(?:\.\d+)?|\.\d+)\s*([a-zA-Z]*)\s*")
+_UNIT_LENGTH_BY_NAME: Final = {
     word: length
     for length, words in (
         (timedelta(milliseconds=1), "ms msec millisecond milliseconds"),
@@ -47,42 +47,54 @@ _SPELLINGS: Final = {
 def as_duration(
     value: object, *, option: str, minimum: timedelta = ZERO, maximum: timedelta = MAX_DURATION
 ) -> timedelta:
-    """Return ``value``, a timedelta, a number of seconds or a text, as a timedelta.
+    """Return ``value``, a timedelta, a number of seconds or a string, as a timedelta.
 
     Raises ``InvalidOption`` that names ``option`` when ``value`` is none of these, is not finite,
     or is not from ``minimum`` to ``maximum``.
     """
-    found = _convert(value)
-    if found is None and isinstance(value, str):
-        raise InvalidOption(option, value, _advice(value))
-    if found is None or not minimum <= found <= maximum:
+    duration = _coerce_to_timedelta(value)
+    if duration is None and isinstance(value, str):
+        raise InvalidOption(option, value, _duration_format_hint(value))
+    if duration is None or not minimum <= duration <= maximum:
         raise InvalidOption(
             option, value, f"must be {valid_durations(minimum=minimum, maximum=maximum)}"
         )
-    return found
+    return duration
 
 
 def as_delay(value: object, *, option: str, minimum: timedelta = ZERO) -> timedelta:
-    """Read the time until a job is due, like ``as_duration``. A ``timedelta`` may be longer."""
+    """Parse the time until a job is due.
+
+    This works like ``as_duration``, but allows a ``timedelta`` to be longer.
+    """
     maximum = _MAX_TIMEDELTA if isinstance(value, timedelta) else MAX_DURATION
     return as_duration(value, option=option, minimum=minimum, maximum=maximum)
 
 
 def as_wait(value: object, *, option: str) -> timedelta:
-    """Read a computed wait, such as ``reset_at - now``, like ``as_delay``. Negative means 0."""
-    found = _convert(value)
-    return ZERO if found is not None and found < ZERO else as_delay(value, option=option)
+    """Parse a computed wait, such as ``reset_at - now``.
+
+    This works like ``as_delay``, but treats a negative value as zero.
+    """
+    duration = _coerce_to_timedelta(value)
+    return ZERO if duration is not None and duration < ZERO else as_delay(value, option=option)
 
 
 def as_timeout(value: object, *, option: str) -> timedelta:
-    """Read how long a call may block, like ``as_wait``. Infinity means ``MAX_DURATION``."""
+    """Parse how long a call may block.
+
+    This works like ``as_wait``, but treats infinity as ``MAX_DURATION``.
+    """
     is_endless = value == inf or (isinstance(value, timedelta) and value > MAX_DURATION)
     return MAX_DURATION if is_endless else as_wait(value, option=option)
 
 
 def unit_of(word: str) -> timedelta | None:
-    """Return the length of a unit like ``min``, or ``None`` if unknown or ``M`` (maybe months)."""
-    return None if word == "M" else _SPELLINGS.get(word.lower())
+    """Return the length of a unit such as ``min``, or ``None`` if it is unknown.
+
+    ``M`` counts as unknown, because it could mean months.
+    """
+    return None if word == "M" else _UNIT_LENGTH_BY_NAME.get(word.lower())
 
 
 def stored_duration(seconds: float) -> timedelta:
@@ -98,19 +110,19 @@ def valid_durations(*, minimum: timedelta = ZERO, maximum: timedelta = MAX_DURAT
 
 def in_words(duration: timedelta) -> str:
     """Return a duration in the largest unit that measures it exactly: ``90 s``, ``5 min``."""
-    for unit, one, many in _UNITS:
+    for unit, singular, plural in _DISPLAY_UNITS:
         if duration and not duration % unit:
             count = duration // unit
-            return f"{count:,} {one if count == 1 else many}"
+            return f"{count:,} {singular if count == 1 else plural}"
     return f"{duration.total_seconds():,.6f}".rstrip("0").rstrip(".") + " s"
 
 
-def _convert(value: object) -> timedelta | None:
+def _coerce_to_timedelta(value: object) -> timedelta | None:
     if isinstance(value, timedelta):
         return value
     try:
         if isinstance(value, str):
-            return _parse(trim(value))
+            return _parse_duration_string(trim(value))
         if isinstance(value, int | float) and not isinstance(value, bool):
             return timedelta(seconds=value)
     except (OverflowError, ValueError):  # ValueError: not a number
@@ -118,19 +130,19 @@ def _convert(value: object) -> timedelta | None:
     return None
 
 
-def _parse(text: str) -> timedelta | None:
-    """Return the duration in a text such as ``1h 30m`` or ``90``, or ``None`` if it is invalid."""
+def _parse_duration_string(text: str) -> timedelta | None:
+    """Parse a string such as ``1h 30m`` or ``90``. Return ``None`` if it is invalid."""
     total, start = ZERO, 0
-    while found := _PART.match(text, start):
-        unit = unit_of(found[2] or ("s" if found[0] == text else ""))
+    while match := _NUMBER_AND_UNIT_PATTERN.match(text, start):
+        unit = unit_of(match[2] or ("s" if match[0] == text else ""))
         if unit is None:
             return None
-        total += float(found[1].replace(",", "")) * unit
-        start = found.end()
+        total += float(match[1].replace(",", "")) * unit
+        start = match.end()
     return total if text and start == len(text) else None
 
 
-def _advice(text: str) -> str:
+def _duration_format_hint(text: str) -> str:
     if re.search(r"\d\s*(M\b|(?i:mo|y))", text):
         return "use days for months and years, whose lengths vary, and min for minutes"
     return "use 90 (seconds), 30m, 4h or 1d"

@@ -330,7 +330,7 @@ class StoreError(BackwaveError):
 
 
 class StoreUnavailable(StoreError):
-    """A database error that a retry may fix. Nothing changed, or the answer was lost.
+    """A database error that a retry may fix. Nothing changed, or the response was lost.
 
     >>> try:
     ...     handle = add.options(unique="sum 1").enqueue(1, 2)

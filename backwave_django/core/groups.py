@@ -28,21 +28,21 @@ from backwave_django.core.settings.validators import (
 QueueOrder: TypeAlias = tuple[str, ...] | Mapping[str, int]
 
 SECOND: Final = timedelta(seconds=1)
-_QUEUE: Final = text(maximum=MAX_QUEUE_CHARS)
-_WEIGHT: Final = whole()
+_validate_queue_name: Final = text(maximum=MAX_QUEUE_CHARS)
+_validate_weight: Final = whole()
 
 
-def _queues(value: object, name: str) -> QueueOrder:
+def _validate_queues(value: object, name: str) -> QueueOrder:
     if isinstance(value, str):
         value = value.split(",")
     if not isinstance(value, Mapping | list | tuple) or not value:
         raise refusal(name, value, 'a list of queues, such as ["default"], or {queue: weight}')
-    names = tuple(_QUEUE(queue, f"A queue in {name}") for queue in value)
+    names = tuple(_validate_queue_name(queue, f"A queue in {name}") for queue in value)
     if len(set(names)) < len(names):
         raise refusal(name, value, "a list that names each queue once")
     if not isinstance(value, Mapping):
         return names
-    weights = (_WEIGHT(weight, f'{name}["{queue}"]') for queue, weight in value.items())
+    weights = (_validate_weight(weight, f'{name}["{queue}"]') for queue, weight in value.items())
     return MappingProxyType(dict(zip(names, weights, strict=True)))
 
 
@@ -58,7 +58,7 @@ def _check_heartbeat_interval(group: GroupSettings) -> str:
     return f"a duration below LEASE_DURATION ({in_words(group.lease_duration)})"
 
 
-_BATCH: Final = Derived(
+_DEFAULT_BATCH_SIZE: Final = Derived(
     lambda group: min(group.pool_size, LARGEST_DERIVED_BATCH),
     f"`POOL_SIZE`, at most {LARGEST_DERIVED_BATCH}",
 )
@@ -89,7 +89,7 @@ class GroupSettings(JobDefaults):
 
     name: str = "default"
     queues: QueueOrder = setting(
-        _queues,
+        _validate_queues,
         ("default",),
         check="E006",
         meaning="The queues to serve. A list is a strict order. A dict of weights, "
@@ -108,12 +108,15 @@ class GroupSettings(JobDefaults):
     pumps: int = setting(whole(), 1, check="E008", meaning="How many pumps each process has.")
     max_claim_batch: int = setting(
         whole(maximum=MAX_BATCH),
-        _BATCH,
+        _DEFAULT_BATCH_SIZE,
         check="E009",
         meaning="Most jobs in one claim. A pump never claims more than it has free slots.",
     )
     max_outcome_batch: int = setting(
-        whole(maximum=MAX_BATCH), _BATCH, check="E010", meaning="Most outcomes in one report."
+        whole(maximum=MAX_BATCH),
+        _DEFAULT_BATCH_SIZE,
+        check="E010",
+        meaning="Most outcomes in one report.",
     )
     poll_interval: timedelta = setting(
         duration(minimum=ABOVE_ZERO),

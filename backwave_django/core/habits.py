@@ -15,8 +15,8 @@ from typing import Any, Final, TypeAlias, TypeVar
 Habits: TypeAlias = Mapping[str, str]
 C = TypeVar("C", bound=type)
 
-_ATTEMPTS: Final = "max_attempts retries max_retries"
-_OPTIONS: Final[Habits] = {
+_ATTEMPT_OPTION_NAMES: Final = "max_attempts retries max_retries"
+_COMMON_OPTION_SUGGESTIONS: Final[Habits] = {
     "queue_name routing_key cluster": "pass queue=",
     "time_limit soft_time_limit job_timeout": "pass timeout=",
     "queueing_lock": "pass unique=",
@@ -31,8 +31,10 @@ _OPTIONS: Final[Habits] = {
     "jitter": "pass retry=backwave.Retry(initial=..., multiplier=..., maximum=..., jitter=...)",
 }
 JOB_OPTIONS: Final[Habits] = {
-    **_OPTIONS,
-    f"{_ATTEMPTS} retry_kwargs": "pass retry=backwave.Retry(max_attempts=...), the first included",
+    **_COMMON_OPTION_SUGGESTIONS,
+    f"{_ATTEMPT_OPTION_NAMES} retry_kwargs": (
+        "pass retry=backwave.Retry(max_attempts=...), the first included"
+    ),
     "name": 'pass the name first: @backwave.job("orders.send")',
     "bind takes_context context pass_context": "add the parameter ctx=backwave.context()",
     "autoretry_for": "pass retry_on=",
@@ -44,8 +46,8 @@ JOB_OPTIONS: Final[Habits] = {
     "cron run_every schedule": "put @backwave.schedule(...) above @backwave.job",
 }
 ENQUEUE_OPTIONS: Final[Habits] = {
-    **_OPTIONS,
-    _ATTEMPTS: "pass max_attempts=, the first included",
+    **_COMMON_OPTION_SUGGESTIONS,
+    _ATTEMPT_OPTION_NAMES: "pass max_attempts=, the first included",
     "run_after": "pass due_at= for a datetime, or delay= for a duration",
     "eta schedule_at next_run": "pass due_at=",
     "countdown schedule_in": "pass delay=",
@@ -140,11 +142,13 @@ PACKAGE: Final[Habits] = {
     "signal signals": "use @backwave.on_outcome",
     "Harness": "import it from backwave_django.testing",
 }
-_GROUP: Final = 'BACKWAVE["GROUPS"]["default"]'
+_DEFAULT_GROUP_SETTING: Final = 'BACKWAVE["GROUPS"]["default"]'
 SETTINGS: Final[Habits] = {
-    "WORKERS CONCURRENCY WORKER_CONCURRENCY THREADS CONSUMER": f'Set {_GROUP}["POOL_SIZE"].',
-    "QUEUE TASK_QUEUES": f'Set {_GROUP}["QUEUES"].',
-    "POLL": f'Set {_GROUP}["POLL_INTERVAL"].',
+    "WORKERS CONCURRENCY WORKER_CONCURRENCY THREADS CONSUMER": (
+        f'Set {_DEFAULT_GROUP_SETTING}["POOL_SIZE"].'
+    ),
+    "QUEUE TASK_QUEUES": f'Set {_DEFAULT_GROUP_SETTING}["QUEUES"].',
+    "POLL": f'Set {_DEFAULT_GROUP_SETTING}["POLL_INTERVAL"].',
     "BACKEND BROKER_URL RESULT_BACKEND URL CONNECTION REDIS ORM": "Remove it. Jobs are stored in "
     'the database that BACKWAVE["DATABASE"] names.',
     "TASK_ALWAYS_EAGER ALWAYS_EAGER IMMEDIATE SYNC ASYNC": "In tests, use "
@@ -158,7 +162,7 @@ SETTINGS: Final[Habits] = {
     "IMPORTS IMPORT_PATHS": "Import these modules in the jobs module of an installed app.",
 }
 FLAGS: Final[Habits] = {
-    "-c -w --concurrency --workers --autoscale": f'set {_GROUP}["POOL_SIZE"]',
+    "-c -w --concurrency --workers --autoscale": f'set {_DEFAULT_GROUP_SETTING}["POOL_SIZE"]',
     "-P -k --pool --worker-type --worker-class --num-workers": "pass --processes N",
     "Queues -Q -q -X --queue-name --exclude-queues": "pass --queues A,B with the queues to serve",
     "--burst --batch --one-shot --run-once": "pass --drain",
@@ -169,22 +173,32 @@ FLAGS: Final[Habits] = {
     "-A -a --app --backend": "remove it: pumps find the jobs of all installed apps",
     "-n --name --hostname --worker-id": "pass --group NAME to choose settings, or remove it",
     "--time-limit --soft-time-limit": 'set BACKWAVE["TIMEOUT"]',
-    "--interval --delay --fetch-job-polling-interval": f'set {_GROUP}["POLL_INTERVAL"]',
-    "--shutdown-timeout --shutdown-graceful-timeout": f'set {_GROUP}["SHUTDOWN_TIMEOUT"]',
+    "--interval --delay --fetch-job-polling-interval": (
+        f'set {_DEFAULT_GROUP_SETTING}["POLL_INTERVAL"]'
+    ),
+    "--shutdown-timeout --shutdown-graceful-timeout": (
+        f'set {_DEFAULT_GROUP_SETTING}["SHUTDOWN_TIMEOUT"]'
+    ),
     "-D --detach --pid --pidfile": "remove it: run the command under systemd or in a container",
 }
 
 
-def advice_for(name: str, habits: Habits) -> str | None:
-    """Return what replaces ``name`` from another task queue, or ``None`` if ``habits`` lacks it."""
-    return next((advice for names, advice in habits.items() if name in names.split()), None)
+def advice_for(name: str, suggestions: Habits) -> str | None:
+    """Return what replaces ``name`` from another task queue.
+
+    Return ``None`` if ``suggestions`` has no entry for it.
+    """
+    return next((advice for names, advice in suggestions.items() if name in names.split()), None)
 
 
-def not_an_option(name: str, valid: Collection[str], habits: Habits) -> str:
-    """Return the hint for an unknown option: its replacement, a similar one, or all valid ones."""
-    near = [f"did you mean {each}?" for each in get_close_matches(name, valid, n=1)]
-    otherwise = near[0] if near else f"valid options: {', '.join(valid)}"
-    return f"is not an option; {advice_for(name, habits) or otherwise}"
+def not_an_option(name: str, valid: Collection[str], suggestions: Habits) -> str:
+    """Return the hint for an unknown option.
+
+    The hint names the option's replacement, or else a similar option, or else all valid ones.
+    """
+    close_matches = [f"did you mean {option}?" for option in get_close_matches(name, valid, n=1)]
+    fallback = close_matches[0] if close_matches else f"valid options: {', '.join(valid)}"
+    return f"is not an option; {advice_for(name, suggestions) or fallback}"
 
 
 def with_flag_advice(message: str) -> str:
@@ -193,26 +207,26 @@ def with_flag_advice(message: str) -> str:
         return message
     # RQ takes its queues without a flag.
     flags = re.findall(r"(?<!\S)(--[\w-]+|-\w)", message) or ["Queues"]
-    found = {advice: flag for flag in flags if (advice := advice_for(flag, FLAGS))}
-    return "\n".join([message, *(f"{flag}: {advice}" for advice, flag in found.items())])
+    flag_by_advice = {advice: flag for flag in flags if (advice := advice_for(flag, FLAGS))}
+    return "\n".join([message, *(f"{flag}: {advice}" for advice, flag in flag_by_advice.items())])
 
 
-def explaining(habits: Habits, *, private: Collection[str] = ()) -> Callable[[C], C]:
+def explaining(suggestions: Habits, *, private: Collection[str] = ()) -> Callable[[C], C]:
     """Return a class decorator whose ``AttributeError`` says what replaces other queues' names.
 
-    ``habits`` maps those names to the advice. Each name in ``private`` is an old name that still
-    works, and reads the attribute with an underscore in front.
+    ``suggestions`` maps those names to the advice. Each name in ``private`` is an old name that
+    still works, and reads the attribute with an underscore in front.
     """
 
-    def find(self: object, name: str) -> Any:
-        if advice := advice_for(name, habits):
-            text = f"{type(self).__name__!r} object has no attribute {name!r}: {advice}"
-            raise AttributeError(text, name=name)
+    def getattr_with_suggestion(self: object, name: str) -> Any:
+        if advice := advice_for(name, suggestions):
+            message = f"{type(self).__name__!r} object has no attribute {name!r}: {advice}"
+            raise AttributeError(message, name=name)
         # This raises Python's own error, or the one that a property has raised.
         return object.__getattribute__(self, f"_{name}" if name in private else name)
 
-    def decorate(kind: C) -> C:
-        kind.__getattr__ = find  # type: ignore[attr-defined]  # Type checkers must not see it.
-        return kind
+    def decorate(cls: C) -> C:
+        cls.__getattr__ = getattr_with_suggestion  # type: ignore[attr-defined]  # Type checkers must not see it.
+        return cls
 
     return decorate

@@ -12,7 +12,7 @@ from backwave_django.core.texts import trim
 #: A duration, an instant, or the value of a ``Retry-After`` header, which may be missing.
 Delay: TypeAlias = Duration | datetime | None
 
-_WITHOUT_HEADER: Final = timedelta(seconds=60)
+_DELAY_WITHOUT_HEADER: Final = timedelta(seconds=60)
 
 
 class CancelReason(StrEnum):
@@ -46,15 +46,15 @@ class DelaySignal(AttemptSignal):
     hold: str | None = None
 
     def _read(self, delay: Delay, hold: str | _Limit | None, max_delay: Duration | None) -> None:
-        self.hold = getattr(hold, "key", hold)  # type: ignore[arg-type]  # A text has no key.
+        self.hold = getattr(hold, "key", hold)  # type: ignore[arg-type]  # A string has no key.
         if max_delay is not None:
             self.max_delay = as_duration(max_delay, option="max_delay")
-        self.delay = _read_delay(delay, maximum=self.max_delay)
+        self.delay = _parse_delay(delay, maximum=self.max_delay)
 
     def wait_from(self, now: datetime) -> timedelta:
         """Return how long the job asks to wait from ``now``."""
         # Read again, because a subclass may set it by itself.
-        delay = _read_delay(self.delay, maximum=self.max_delay)
+        delay = _parse_delay(self.delay, maximum=self.max_delay)
         if isinstance(delay, timedelta):
             return delay
         maximum = MAX_DURATION if self.max_delay is None else self.max_delay
@@ -113,14 +113,14 @@ class Snooze(DelaySignal):
         self, delay: Delay, *, hold: str | _Limit | None = None, max_delay: Duration | None = None
     ) -> None:
         self._read(delay, hold, max_delay)
-        word = "until" if isinstance(self.delay, datetime) else "for"
-        super().__init__(f"snoozed {word} {self.delay}")
+        preposition = "until" if isinstance(self.delay, datetime) else "for"
+        super().__init__(f"snoozed {preposition} {self.delay}")
 
 
-def _read_delay(value: object, *, maximum: timedelta | None) -> timedelta | datetime:
+def _parse_delay(value: object, *, maximum: timedelta | None) -> timedelta | datetime:
     """Return a ``Delay`` as an aware instant, or as a duration of at most ``maximum``."""
     if isinstance(value, str):
-        value = _read_header(trim(value))
+        value = _parse_retry_after_header(trim(value))
     if isinstance(value, datetime):
         if value.utcoffset() is None:
             hint = "must have a time zone: use timezone.make_aware(value)"
@@ -128,12 +128,15 @@ def _read_delay(value: object, *, maximum: timedelta | None) -> timedelta | date
         return value
     if maximum is not None and isinstance(value, int | float) and value > maximum.total_seconds():
         return maximum
-    delay = _WITHOUT_HEADER if value is None else as_wait(value, option="delay")
+    delay = _DELAY_WITHOUT_HEADER if value is None else as_wait(value, option="delay")
     return delay if maximum is None else min(delay, maximum)
 
 
-def _read_header(text: str) -> datetime | float | str | None:
-    """Return the seconds or the date in a ``Retry-After`` header. Other texts stay as they are."""
+def _parse_retry_after_header(text: str) -> datetime | float | str | None:
+    """Return the seconds or the date in a ``Retry-After`` header.
+
+    Any other non-empty string is returned unchanged.
+    """
     if text.isascii() and text.isdecimal():
         return float(text)
     try:
@@ -180,7 +183,10 @@ class Cancelled(BaseException):
 
 
 class Suspended(BaseException):
-    """Raised in a job that must wait, to snooze it. ``except Exception`` does not catch it."""
+    """Raised in a job that must wait, to snooze it.
+
+    ``except Exception`` does not catch this exception.
+    """
 
     def __init__(self, delay: timedelta, reason: str) -> None:
         self.delay = delay

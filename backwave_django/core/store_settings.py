@@ -1,4 +1,8 @@
-"""The settings of a store. Every process loads them, but only a few need the store's contract."""
+"""The settings of a store.
+
+They are separate from the store's contract because every process loads them, while only a few
+need the contract.
+"""
 
 from dataclasses import dataclass
 from datetime import timedelta

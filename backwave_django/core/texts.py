@@ -1,6 +1,6 @@
-"""Helpers that clean texts and JSON values for input, storage and display.
+"""Helpers that clean strings and JSON values for input, storage and display.
 
-PostgreSQL refuses a NUL, and half of a surrogate pair is no text in any encoding.
+PostgreSQL rejects NUL characters, and a lone surrogate is invalid in every encoding.
 """
 
 import re
@@ -10,52 +10,61 @@ from typing import Any, Final
 
 _NUL: Final = "\0"
 # These patterns are compiled at their first use, because wide ranges take a millisecond each.
-_REFUSED: Final = "[\0\ud800-\udfff]"
+_UNSTORABLE_CHARS_PATTERN: Final = "[\0\ud800-\udfff]"
 #: Characters that move the cursor, end the line, or change the direction of the text after them.
-_CONTROLS: Final = r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
+_CONTROL_CHARS_PATTERN: Final = r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
 
 
 def trim(text: str) -> str:
-    """Return ``text`` without the blanks, line ends and invisible marks that copying adds."""
+    """Strip whitespace, byte order marks and zero-width spaces, which copying often adds."""
     return text.strip().strip("\ufeff\u200b").strip()
 
 
 def same_word(text: str, words: Iterable[str]) -> str | None:
-    """Return the word that ``text`` matches, ignoring blanks and case; ``None`` if not unique."""
-    known, word = set(words), trim(text)
-    if word in known:
+    """Return the one of ``words`` that ``text`` matches, ignoring case and outer whitespace.
+
+    Return ``None`` if there is no match, or more than one.
+    """
+    candidates, word = set(words), trim(text)
+    if word in candidates:
         return word
-    alike = [each for each in known if each.lower() == word.lower()]
-    return alike[0] if len(alike) == 1 else None
+    matches = [candidate for candidate in candidates if candidate.lower() == word.lower()]
+    return matches[0] if len(matches) == 1 else None
 
 
 def printable(text: str) -> str:
-    r"""Return ``text`` for one line of a terminal or log, with controls spelled out: ``\x1b``."""
-    return re.sub(_CONTROLS, lambda found: ascii(found[0])[1:-1], text)
+    r"""Escape the control characters in ``text``, as in ``\x1b``.
+
+    The result is safe to print as one line of a terminal or log.
+    """
+    return re.sub(_CONTROL_CHARS_PATTERN, lambda match: ascii(match[0])[1:-1], text)
 
 
 def shell_word(text: str) -> str:
-    """Return ``text`` as one word of a command that people copy, without control characters."""
+    """Quote ``text`` as one shell argument, for a command that people copy.
+
+    Control characters are escaped.
+    """
     if printable(text) == text:
         return shlex.quote(text)
     quoted = text.replace("\\", "\\\\").replace("'", "\\'")
-    spelled = re.sub(
-        _CONTROLS,
-        lambda found: "".join(f"\\x{byte:02x}" for byte in found[0].encode(errors="replace")),
+    escaped = re.sub(
+        _CONTROL_CHARS_PATTERN,
+        lambda match: "".join(f"\\x{byte:02x}" for byte in match[0].encode(errors="replace")),
         quoted,
     )
-    return f"$'{spelled}'"
+    return f"$'{escaped}'"
 
 
 def flaw(text: str) -> str | None:
     """Describe the first character in ``text`` that databases refuse, or return ``None``."""
     if text.isascii() and _NUL not in text:
-        return None  # nearly every text, and this is all it costs
-    found = re.search(_REFUSED, text)
-    if found is None:
+        return None  # nearly every string, and this is all it costs
+    match = re.search(_UNSTORABLE_CHARS_PATTERN, text)
+    if match is None:
         return None
-    what = "NUL character" if found[0] == _NUL else "lone surrogate"
-    return f"a {what} at index {found.start()}"
+    description = "NUL character" if match[0] == _NUL else "lone surrogate"
+    return f"a {description} at index {match.start()}"
 
 
 def is_storable(text: str) -> bool:
@@ -65,7 +74,7 @@ def is_storable(text: str) -> bool:
 
 def make_storable(text: str) -> str:
     r"""Escape the characters in ``text`` that databases refuse, as ``\x00`` and ``\udcff``."""
-    return re.sub(_REFUSED, lambda found: ascii(found[0])[1:-1], text)
+    return re.sub(_UNSTORABLE_CHARS_PATTERN, lambda match: ascii(match[0])[1:-1], text)
 
 
 def object_in(value: object) -> dict[str, Any]:
@@ -74,11 +83,11 @@ def object_in(value: object) -> dict[str, Any]:
 
 
 def names_in(value: object) -> list[str]:
-    """Return the texts in ``value`` if it is a JSON list, otherwise none."""
-    return [each for each in value if isinstance(each, str)] if isinstance(value, list) else []
+    """Return the strings in ``value`` if it is a JSON list, otherwise none."""
+    return [item for item in value if isinstance(item, str)] if isinstance(value, list) else []
 
 
 def without_passwords(text: str) -> str:
-    """Return a database error's text without the passwords in the URLs and options it quotes."""
+    """Return a database error message without the passwords in the URLs and options it quotes."""
     text = re.sub(r"(://[^\s:/@]*:)\S*@", r"\1***@", text)
     return re.sub(r"(?i)(password\s*=\s*)('[^']*'|[^\s&\"]+)", r"\1***", text)

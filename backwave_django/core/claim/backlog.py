@@ -1,9 +1,9 @@
-"""A pump's picture of one level: the subqueues that have due jobs, ready or blocked.
+"""A pump's view of one level: the subqueues that have due jobs, ready or blocked.
 
-A blocked subqueue waits behind the key that blocks it. Claims then look at that key and not at its
+A blocked subqueue waits behind the key that blocks it. Claims then check that key and not its
 subqueues, so a full key costs the same however many jobs and other keys wait for it.
 
-The picture only says where to look. Each claim reads the jobs and the limits that it acts on.
+The view only says where to look. Each claim reads the jobs and the limits that it acts on.
 """
 
 from collections.abc import Collection, Mapping
@@ -22,9 +22,9 @@ class Backlog:
     """The subqueues of one level that have due jobs, as far as one pump knows."""
 
     def __init__(self) -> None:
-        self._turns = count()
+        self._turn_counter = count()
         self.heads: dict[Subqueue, Head] = {}
-        self.ready = TurnOrder(self._turns)
+        self.ready = TurnOrder(self._turn_counter)
         #: The subqueues that wait for each key.
         self.blocked: dict[str, TurnOrder] = {}
         self.openings = Openings()
@@ -39,17 +39,17 @@ class Backlog:
         """Return the set of subqueues that ``head`` is in."""
         return self.ready if head.blocked_by is None else self.blocked[head.blocked_by]
 
-    def add(self, firsts: Mapping[Subqueue, Position]) -> None:
+    def add(self, first_positions: Mapping[Subqueue, Position]) -> None:
         """Learn of subqueues, each with one of its due jobs.
 
         A new subqueue joins those that already wait for one of its keys. It would otherwise take
         the key's next slot before them.
         """
-        for subqueue, first in sorted(firsts.items(), key=itemgetter(1)):
+        for subqueue, first in sorted(first_positions.items(), key=itemgetter(1)):
             head = self.heads.get(subqueue)
             if head is None:
                 keys = own_keys(subqueue.key)
-                head = self.heads[subqueue] = Head(subqueue, keys, first, next(self._turns))
+                head = self.heads[subqueue] = Head(subqueue, keys, first, next(self._turn_counter))
                 if self.blocked:
                     head.blocked_by = next((key for key in keys if key in self.blocked), None)
                 self.order_of(head).add(head)
@@ -59,7 +59,7 @@ class Backlog:
     def remove(self, subqueue: Subqueue) -> None:
         """Forget a subqueue that has no due jobs, if it is known."""
         if head := self.heads.pop(subqueue, None):
-            self._leave(head)
+            self._remove_from_turn_order(head)
             self.end_wait(head)
 
     def end_wait(self, head: Head) -> None:
@@ -68,18 +68,21 @@ class Backlog:
         self.starving.pop(head.subqueue, None)
         self.reserving.discard(head.subqueue)
 
-    def block(self, head: Head, full: Mapping[str, Capacity]) -> str:
-        """Let a subqueue wait for the one of its ``full`` keys that opens last, and return it."""
-        key = max(full, key=lambda key: (full[key].opens_at(), key == head.blocked_by))
-        head.waited_for = head.waited_for.union(full)
+    def block(self, head: Head, full_keys: Mapping[str, Capacity]) -> str:
+        """Block a subqueue behind the one of its ``full_keys`` keys that opens last.
+
+        Return that key.
+        """
+        key = max(full_keys, key=lambda key: (full_keys[key].opens_at(), key == head.blocked_by))
+        head.waited_for = head.waited_for.union(full_keys)
         if len(head.waited_for) > 1:
             self.starving[head.subqueue] = None
         if head.blocked_by != key:
-            self._leave(head)
+            self._remove_from_turn_order(head)
             head.blocked_by = key
             if key not in self.blocked:
-                self.blocked[key] = TurnOrder(self._turns)
-                self.openings.note(key, full[key])
+                self.blocked[key] = TurnOrder(self._turn_counter)
+                self.openings.note(key, full_keys[key])
             self.blocked[key].add(head)
         return key
 
@@ -90,7 +93,7 @@ class Backlog:
             head.blocked_by = None
             self.ready.add(head)
 
-    def _leave(self, head: Head) -> None:
+    def _remove_from_turn_order(self, head: Head) -> None:
         order = self.order_of(head)
         order.remove(head)
         if head.blocked_by is not None and not order:
@@ -103,40 +106,40 @@ class Openings:
 
     def __init__(self) -> None:
         #: The keys that may open at any moment, because only running jobs fill them.
-        self._busy: dict[str, None] = {}
+        self._keys_to_recheck: dict[str, None] = {}
         #: The keys with a limit of 0, which only an operator can open.
-        self._stopped: set[str] = set()
-        self._times: dict[str, datetime] = {}
+        self._zero_limit_keys: set[str] = set()
+        self._opens_at_by_key: dict[str, datetime] = {}
         #: The same as a heap, which may also have outdated entries.
         self._heap: list[tuple[datetime, str]] = []
 
     @property
     def has_untimed(self) -> bool:
         """Whether a key blocks jobs until a time that nobody knows."""
-        return bool(self._busy or self._stopped)
+        return bool(self._keys_to_recheck or self._zero_limit_keys)
 
     def note(self, key: str, capacity: Capacity) -> None:
         """Record what has just been measured about a key."""
-        opens_at, known = capacity.opens_at(), self._times.get(key)
+        opens_at, previous_opens_at = capacity.opens_at(), self._opens_at_by_key.get(key)
         self.forget(key)
         if opens_at > capacity.now:
-            self._times[key] = opens_at
-            if opens_at != known:
+            self._opens_at_by_key[key] = opens_at
+            if opens_at != previous_opens_at:
                 heappush(self._heap, (opens_at, key))
         elif capacity.cap.number == 0:
-            self._stopped.add(key)
+            self._zero_limit_keys.add(key)
         else:
-            self._busy[key] = None
+            self._keys_to_recheck[key] = None
 
     def forget(self, key: str) -> None:
         """Stop watching a key."""
-        self._busy.pop(key, None)
-        self._stopped.discard(key)
-        self._times.pop(key, None)
+        self._keys_to_recheck.pop(key, None)
+        self._zero_limit_keys.discard(key)
+        self._opens_at_by_key.pop(key, None)
 
     def next_time(self) -> datetime | None:
         """Return when the next rate or hold lets a job start."""
-        while self._heap and self._times.get(self._heap[0][1]) != self._heap[0][0]:
+        while self._heap and self._opens_at_by_key.get(self._heap[0][1]) != self._heap[0][0]:
             heappop(self._heap)
         return self._heap[0][0] if self._heap else None
 
@@ -144,6 +147,6 @@ class Openings:
         """Return the keys that may have capacity ``now``, unless an operator has acted."""
         while (opens_at := self.next_time()) is not None and opens_at <= now:
             key = heappop(self._heap)[1]
-            del self._times[key]
-            self._busy[key] = None
-        return list(self._busy)
+            del self._opens_at_by_key[key]
+            self._keys_to_recheck[key] = None
+        return list(self._keys_to_recheck)

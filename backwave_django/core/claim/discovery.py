@@ -20,16 +20,16 @@ _FIRST_PAGE: Final = 64
 _PAGE: Final = 4_000
 _MAX_EXTRA_PAGES: Final = 7
 #: A scan that finds at most this many subqueues with one statement is repeated by each claim.
-_FEW: Final = 32
+_SMALL_SCAN_MAX_SUBQUEUES: Final = 32
 #: Listing one subqueue costs about as much as reading this many jobs.
-_JOBS_PER_LISTED: Final = 25
+_JOB_READS_PER_LISTED_SUBQUEUE: Final = 25
 _MIN_LISTED: Final = 256
 #: Claims read this far back, because a job is due a moment before its transaction commits.
-_OVERLAP: Final = timedelta(milliseconds=250)
-_MIN_PAUSE: Final = timedelta(milliseconds=500)
+_LATE_COMMIT_MARGIN: Final = timedelta(milliseconds=250)
+_MIN_SCAN_INTERVAL: Final = timedelta(milliseconds=500)
 #: These pauses are ten to twenty times the cost, which bounds the time that a pump spends on scans.
-_PAUSE_PER_JOB: Final = timedelta(microseconds=20)
-_PAUSE_PER_SUBQUEUE: Final = timedelta(microseconds=100)
+_SCAN_INTERVAL_PER_JOB: Final = timedelta(microseconds=20)
+_SCAN_INTERVAL_PER_SUBQUEUE: Final = timedelta(microseconds=100)
 #: With this many ready subqueues, a pump has enough to choose from, and saves its memory.
 _ENOUGH: Final = 100_000
 
@@ -44,15 +44,15 @@ class Discovery:
         self.is_current = False
         #: Where the scan that is under way continues.
         self._scan_after: Position | None = None
-        self._unseen: set[Subqueue] = set()
+        self._subqueues_not_seen_in_scan: set[Subqueue] = set()
         self._jobs_scanned = self._subqueues_scanned = 0
-        self._scan_at: datetime | None = None
+        self._next_scan_at: datetime | None = None
         self._has_scanned = False
         #: When to scan for the jobs that the last claim may have missed, even if the pump is idle.
         self.owed_scan_at: datetime | None = None
         #: Whether the last scan listed subqueues, and up to how many that is the cheaper way.
-        self._lists = False
-        self._max_listed = _MIN_LISTED
+        self._should_list_subqueues = False
+        self._subqueue_list_limit = _MIN_LISTED
 
     @property
     def is_scanning(self) -> bool:
@@ -64,19 +64,19 @@ class Discovery:
         assert level.keyed_until is not None
         if len(self._backlog.ready) >= _ENOUGH:
             return False
-        known = len(self._backlog.heads)
+        subqueues_before = len(self._backlog.heads)
         if self.is_scanning:
             self.continue_scan(tables, level, now=now)
-        elif self._scan_at is None or self._scan_at <= now:
+        elif self._next_scan_at is None or self._next_scan_at <= now:
             self.begin_scan(tables, level, now=now)
             if not self.is_scanning:
                 return True
-        self.owed_scan_at = None if self.is_scanning else self._scan_at
+        self.owed_scan_at = None if self.is_scanning else self._next_scan_at
         if self._has_scanned and level.keyed_until >= self._arrivals_after.due_at:
             self.catch_up(tables, level, now=now)
         # A few large backlogs, which may be blocked, must not hide the jobs behind them for long.
         for _ in range(_MAX_EXTRA_PAGES):
-            if self.is_current or len(self._backlog.heads) - known > _PAGE // 4:
+            if self.is_current or len(self._backlog.heads) - subqueues_before > _PAGE // 4:
                 break
             self.catch_up(tables, level, now=now)
         return False
@@ -88,30 +88,32 @@ class Discovery:
             return
         page = self._read(tables, level, after=self._arrivals_after, size=_PAGE)
         self.is_current = page.size < _PAGE
-        self._arrivals_after = Position(now - _OVERLAP) if self.is_current else page.end
+        self._arrivals_after = Position(now - _LATE_COMMIT_MARGIN) if self.is_current else page.end
 
     def begin_scan(self, tables: ClaimTables, level: Level, *, now: datetime) -> None:
         """Start a scan, and finish it if the level has few due jobs or few subqueues."""
-        self._unseen = {subqueue for subqueue in self._backlog.heads if subqueue.key is not None}
+        self._subqueues_not_seen_in_scan = {
+            subqueue for subqueue in self._backlog.heads if subqueue.key is not None
+        }
         self._scan_after = START
         self._jobs_scanned = self._subqueues_scanned = 0
-        if not self._lists:
+        if not self._should_list_subqueues:
             self.continue_scan(tables, level, now=now, is_first=True)
             if not self.is_scanning:
-                self._note_current(now)
+                self._mark_caught_up(now)
                 return
-        listed = tables.list_subqueues(level.queue, limit=self._max_listed + 1)
-        self._lists = len(listed) <= self._max_listed
-        if self._lists:
+        listed = tables.list_subqueues(level.queue, limit=self._subqueue_list_limit + 1)
+        self._should_list_subqueues = len(listed) <= self._subqueue_list_limit
+        if self._should_list_subqueues:
             due = {
                 subqueue: first
                 for subqueue, first in listed.items()
                 if subqueue.priority == level.priority and first.due_at <= now
             }
             self._backlog.add(due)
-            self._unseen -= due.keys()
+            self._subqueues_not_seen_in_scan -= due.keys()
             self._end_scan(_pause(subqueues=len(listed)), now=now)
-            self._note_current(now)
+            self._mark_caught_up(now)
 
     def continue_scan(
         self, tables: ClaimTables, level: Level, *, now: datetime, is_first: bool = False
@@ -125,29 +127,33 @@ class Discovery:
         self._subqueues_scanned += len(page.firsts)
         if page.size < size:
             if not self._has_scanned:
-                self._note_current(now)
-            self._max_listed = min(max(self._jobs_scanned // _JOBS_PER_LISTED, _MIN_LISTED), _PAGE)
+                self._mark_caught_up(now)
+            self._subqueue_list_limit = min(
+                max(self._jobs_scanned // _JOB_READS_PER_LISTED_SUBQUEUE, _MIN_LISTED), _PAGE
+            )
             self._end_scan(_pause(self._subqueues_scanned, jobs=self._jobs_scanned), now=now)
 
     def _read(self, tables: ClaimTables, level: Level, *, after: Position, size: int) -> Page:
         page = tables.read_page(level, after=after, size=size)
         self._backlog.add(page.firsts)
-        self._unseen.difference_update(page.firsts)
+        self._subqueues_not_seen_in_scan.difference_update(page.firsts)
         return page
 
-    def _note_current(self, now: datetime) -> None:
-        self._arrivals_after, self.is_current = Position(now - _OVERLAP), True
+    def _mark_caught_up(self, now: datetime) -> None:
+        self._arrivals_after, self.is_current = Position(now - _LATE_COMMIT_MARGIN), True
 
-    def _end_scan(self, pause: timedelta | None, *, now: datetime) -> None:
-        for subqueue in self._unseen:
+    def _end_scan(self, next_scan_delay: timedelta | None, *, now: datetime) -> None:
+        for subqueue in self._subqueues_not_seen_in_scan:
             self._backlog.remove(subqueue)
-        self._unseen, self._scan_after, self._has_scanned = set(), None, True
-        self._scan_at = None if pause is None else now + pause
+        self._subqueues_not_seen_in_scan, self._scan_after, self._has_scanned = set(), None, True
+        self._next_scan_at = None if next_scan_delay is None else now + next_scan_delay
         self.owed_scan_at = None
 
 
 def _pause(subqueues: int, *, jobs: int = 0) -> timedelta | None:
     """Return the time until the next scan, or ``None`` if the next claim makes it."""
-    if subqueues <= _FEW and jobs < _FIRST_PAGE:
+    if subqueues <= _SMALL_SCAN_MAX_SUBQUEUES and jobs < _FIRST_PAGE:
         return None
-    return max(_MIN_PAUSE, jobs * _PAUSE_PER_JOB + subqueues * _PAUSE_PER_SUBQUEUE)
+    return max(
+        _MIN_SCAN_INTERVAL, jobs * _SCAN_INTERVAL_PER_JOB + subqueues * _SCAN_INTERVAL_PER_SUBQUEUE
+    )

@@ -24,27 +24,32 @@ _KEYS_PER_STATEMENT: Final = 500
 
 
 class Ledger:
-    """The capacities that one claim has measured, by key. ``busy`` keys were locked by others."""
+    """The capacities that one claim has measured, by limit key.
+
+    ``busy`` has the keys that other claims had locked.
+    """
 
     def __init__(self, tables: ClaimTables, *, now: datetime) -> None:
         self._tables = tables
         self._now = now
         self.capacities: dict[str, Capacity] = {}
         self.busy: set[str] = set()
-        self._subqueues: dict[str, Subqueue] = {}
-        self._locked: set[str] = set()
-        self._wait_for: str | None = None
+        self._subqueue_by_key: dict[str, Subqueue] = {}
+        self._locked_keys: set[str] = set()
+        self._key_to_wait_for: str | None = None
 
     def measure(self, keys: Mapping[str, Subqueue]) -> None:
         """Measure the keys that this claim has not measured yet. See ``ClaimTables.measure``."""
         missing = {key: subqueue for key, subqueue in keys.items() if key not in self.capacities}
-        self._subqueues |= missing
+        self._subqueue_by_key |= missing
         self._read(missing)
 
     def _read(self, keys: Iterable[str]) -> None:
-        rest = iter(keys)
-        while some := {key: self._subqueues[key] for key in islice(rest, _KEYS_PER_STATEMENT)}:
-            measured = self._tables.measure(some)
+        remaining = iter(keys)
+        while batch := {
+            key: self._subqueue_by_key[key] for key in islice(remaining, _KEYS_PER_STATEMENT)
+        }:
+            measured = self._tables.measure(batch)
             needs_clock = any(capacity.needs_clock() for capacity in measured.values())
             clock = self._clock() if needs_clock else self._now
             for capacity in measured.values():
@@ -61,8 +66,12 @@ class Ledger:
 
     def full_keys(self, subqueue: Subqueue, keys: Iterable[str]) -> dict[str, Capacity]:
         """Return those of ``keys`` that are known to have no capacity for ``subqueue``."""
-        known = self.capacities
-        return {k: known[k] for k in keys if k in known and not known[k].free_for(subqueue)}
+        capacities = self.capacities
+        return {
+            key: capacities[key]
+            for key in keys
+            if key in capacities and not capacities[key].free_for(subqueue)
+        }
 
     @contextmanager
     def locking(self) -> Iterator[None]:
@@ -70,45 +79,51 @@ class Ledger:
         with self._tables.lock_scope():
             yield
             unsaved = [key for key, capacity in self.capacities.items() if capacity.is_unsaved]
-            self._lock(unsaved)
-            changed = {key: self.capacities[key] for key in unsaved if key in self._locked}
+            self._lock_and_recount(unsaved)
+            changed = {key: self.capacities[key] for key in unsaved if key in self._locked_keys}
             self._tables.save_buckets(
-                {key: each.bucket for key, each in changed.items() if each.bucket}
+                {
+                    key: changed_capacity.bucket
+                    for key, changed_capacity in changed.items()
+                    if changed_capacity.bucket
+                }
             )
             for key in unsaved:
                 self.capacities[key].is_unsaved = False
-        self._locked.clear()
+        self._locked_keys.clear()
 
     def lock(self, starts: Sequence[tuple[Subqueue, Sequence[str]]]) -> None:
         """Lock and count the keys of these starts, unless they are known to have no limit.
 
         Keys that other claims hold count as full. If all starts need one key, it is worth a wait.
         """
-        needed: Counter[str] = Counter()
+        starts_by_key: Counter[str] = Counter()
         for subqueue, keys in starts:
             for key in keys:
                 if key not in self.capacities or self.capacities[key].cap != UNLIMITED:
-                    needed[key] += 1
-                    self._subqueues.setdefault(key, subqueue)
-        common = next((key for key, count in needed.items() if count == len(starts)), None)
-        wait_for = self._wait_for if self._wait_for in needed else common
-        busy = self._lock(needed, wait_for=wait_for)
-        self._read(key for key in busy if key not in self.capacities)
-        for key in busy:
+                    starts_by_key[key] += 1
+                    self._subqueue_by_key.setdefault(key, subqueue)
+        shared_key = next(
+            (key for key, count in starts_by_key.items() if count == len(starts)), None
+        )
+        wait_for = self._key_to_wait_for if self._key_to_wait_for in starts_by_key else shared_key
+        busy_keys = self._lock_and_recount(starts_by_key, wait_for=wait_for)
+        self._read(key for key in busy_keys if key not in self.capacities)
+        for key in busy_keys:
             self.busy.add(key)
             self.capacities[key].free = 0
 
-    def _lock(self, keys: Iterable[str], *, wait_for: str | None = None) -> list[str]:
+    def _lock_and_recount(self, keys: Iterable[str], *, wait_for: str | None = None) -> list[str]:
         """Lock and recount ``keys``. Return those that other claims hold."""
-        wanted = sorted(set(keys) - self._locked)
-        won = self._tables.lock(wanted, wait_for=wait_for) if wanted else set()
-        self._locked |= won
-        self._read(key for key in wanted if key in won)
-        return [key for key in wanted if key not in won]
+        to_lock = sorted(set(keys) - self._locked_keys)
+        acquired = self._tables.lock(to_lock, wait_for=wait_for) if to_lock else set()
+        self._locked_keys |= acquired
+        self._read(key for key in to_lock if key in acquired)
+        return [key for key in to_lock if key not in acquired]
 
     def retry_busy_keys(self) -> None:
         """Forget that keys were busy, and wait for one of them at the next lock."""
-        self._wait_for = min(self.busy)
+        self._key_to_wait_for = min(self.busy)
         for key in self.busy:
             del self.capacities[key]
         self.busy.clear()
@@ -116,35 +131,37 @@ class Ledger:
     def charge(self, starts: Iterable[tuple[Subqueue, Sequence[str]]]) -> None:
         """Count one start under each key of each pair, and end the reservations that were used."""
         counts: Counter[tuple[str, str]] = Counter()
-        ended: dict[str, None] = {}
-        used: set[QueueAndKey] = set()
+        ended_reservations: dict[str, None] = {}
+        reserved_starts: set[QueueAndKey] = set()
         for subqueue, keys in starts:
-            for key in self._locked.intersection(keys):
+            for key in self._locked_keys.intersection(keys):
                 counts[key, subqueue.queue] += 1
                 reservation = self.capacities[key].reservation
                 if reservation and reservation.is_for(subqueue):
-                    ended[key] = self.capacities[key].reservation = None
-                    used |= {(subqueue.queue, key), (subqueue.queue, subqueue.key or "")}
-        strict = {key for key, _queue in counts if is_strict(self.capacities[key].cap.rate)}
-        clock = self._clock() if strict else self._now
+                    ended_reservations[key] = self.capacities[key].reservation = None
+                    reserved_starts |= {(subqueue.queue, key), (subqueue.queue, subqueue.key or "")}
+        strict_keys = {key for key, _queue in counts if is_strict(self.capacities[key].cap.rate)}
+        clock = self._clock() if strict_keys else self._now
         for (key, queue), count in counts.items():
             self.capacities[key].charge(
-                count, queue=queue, at=clock if key in strict else self._now
+                count, queue=queue, at=clock if key in strict_keys else self._now
             )
-        if used:
-            self._tables.save_reservations(ended)
-            self._tables.note_reserved_starts(used)
+        if reserved_starts:
+            self._tables.save_reservations(ended_reservations)
+            self._tables.note_reserved_starts(reserved_starts)
 
-    def reserve(self, firsts: Mapping[Subqueue, datetime], *, next_claim_within: timedelta) -> bool:
+    def reserve(
+        self, due_since: Mapping[Subqueue, datetime], *, next_claim_within: timedelta
+    ) -> bool:
         """Reserve slots for blocked subqueues, whose oldest jobs have been due since these times.
 
         Return whether a slot has changed hands; a renewal does not count. All keys of the subqueues
         must be measured.
         """
-        waiters = [Waiter(subqueue, due_at) for subqueue, due_at in firsts.items()]
-        keys = {key for subqueue in firsts for key in own_keys(subqueue.key)}
-        rivals = [each.waiter for key in keys if (each := self.capacities[key].reservation)]
-        used = self._tables.last_reserved_starts(
+        waiters = [Waiter(subqueue, due_at) for subqueue, due_at in due_since.items()]
+        keys = {key for subqueue in due_since for key in own_keys(subqueue.key)}
+        rivals = [existing.waiter for key in keys if (existing := self.capacities[key].reservation)]
+        last_reserved_starts = self._tables.last_reserved_starts(
             {
                 (subqueue.queue, key)
                 for subqueue, _since in (*waiters, *rivals)
@@ -155,14 +172,16 @@ class Ledger:
             plan_reservations,
             waiters,
             self.capacities,
-            used,
+            last_reserved_starts,
             next_claim_within=next_claim_within,
             now=self._now,
         )
-        self._lock(plan())
+        self._lock_and_recount(plan())
         # Another claim may have changed a reservation before this one had the lock.
         planned = plan()
-        changes = {key: reservation for key, reservation in planned.items() if key in self._locked}
+        changes = {
+            key: reservation for key, reservation in planned.items() if key in self._locked_keys
+        }
         self._tables.save_reservations(changes)
         has_changed = False
         for key, new in changes.items():

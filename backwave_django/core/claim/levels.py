@@ -18,20 +18,20 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.subqueues import START, Position, Subqueue
 
 #: A claim that needs more steps in one level returns, so that its pump can send heartbeats.
-_MAX_STEPS: Final = 16
+_MAX_SEARCH_STEPS: Final = 16
 #: After this many inspections in a row, a claim starts the best jobs that it knows.
-_MAX_INSPECTIONS: Final = 3
+_MAX_CONSECUTIVE_INSPECTIONS: Final = 3
 _MAX_LOOKAHEAD: Final = 256
 #: How many jobs an inspection reads in all, beyond twice as many as the claim wants.
-_SPARE_JOBS: Final = 32
+_EXTRA_JOBS_PER_INSPECTION: Final = 32
 #: Up to this many blocking keys are measured by each claim, whenever they are expected to open.
-_FEW_KEYS: Final = 32
+_MAX_KEYS_ALWAYS_MEASURED: Final = 32
 #: More keys are all measured this often, in case somebody has edited the tables by hand.
 _MEASURE_ALL_EVERY: Final = timedelta(minutes=1)
 #: How many subqueues that wait for several keys may reserve in one claim, besides each key's next.
-_MAX_STARVING: Final = 4
+_MAX_STARVING_SUBQUEUES_PER_CLAIM: Final = 4
 #: The first delay of the polls for a key that another queue is using.
-_FIRST_RETRY: Final = timedelta(milliseconds=50)
+_FIRST_CONTESTED_RETRY_DELAY: Final = timedelta(milliseconds=50)
 
 
 @dataclass(slots=True)
@@ -74,11 +74,11 @@ class LevelSearch:
     #: Whether the level's jobs have changed since the survey, as far as this search has noticed.
     has_changed: bool = False
     #: The first jobs of the inspected subqueues.
-    _jobs: dict[Subqueue, Sequence[Position]] = field(default_factory=dict)
+    _first_jobs: dict[Subqueue, Sequence[Position]] = field(default_factory=dict)
     #: Those of them that may have more due jobs.
     _truncated: set[Subqueue] = field(default_factory=set)
     #: The subqueues whose jobs other transactions have locked.
-    _skipped: set[Head] = field(default_factory=set)
+    _locked_heads: set[Head] = field(default_factory=set)
     #: The blocking keys that this search has measured.
     blockers: dict[str, None] = field(default_factory=dict)
     _inspections: int = 0
@@ -89,62 +89,79 @@ class LevelSearch:
         return self.memory.backlog
 
     def run(self, size: int) -> bool:
-        """Lease up to ``size`` jobs. Return false if the search had to stop before it was done."""
+        """Lease up to ``size`` jobs.
+
+        Return false if the search had to stop before it was done.
+        """
         if self.level.has_plain:
             self._backlog.add({self.level.plain: START})
         else:
             self._backlog.remove(self.level.plain)
         self.memory.lookahead //= 2
-        self._measure_blockers()
+        self._recheck_blocking_keys()
         steps, is_done = 0, False
-        while not is_done and (self.exact or steps < _MAX_STEPS):
+        while not is_done and (self.exact or steps < _MAX_SEARCH_STEPS):
             steps += 1
             queue_free = self.ledger.free_for(self.level.plain, self.queue_keys)
-            wanted = min(size - len(self.leased), queue_free)
-            is_done = not (wanted and self._step(wanted))
+            job_count = min(size - len(self.leased), queue_free)
+            is_done = not (job_count and self._step(job_count))
         if not self._has_reserved:
-            self._reserve()
+            self._reserve_slots_for_starving()
         for key in self.blockers.keys() & self._backlog.blocked.keys():
             self._backlog.openings.note(key, self.ledger.capacities[key])
-        self._plan_retry()
+        self._schedule_contested_key_retry()
         self.memory.searched_at = self.now
         return is_done
 
-    def _plan_retry(self) -> None:
+    def _schedule_contested_key_retry(self) -> None:
         """Poll early, with exponential backoff, for a key that another queue is using.
 
         A pump claims when its own jobs end, but nothing tells it when another pump frees a slot.
         """
         memory, queue, now = self.memory, self.level.queue, self.now
-        waited_for = (self.ledger.capacities[key] for key in self.blockers)
-        if not any(each.is_contested(queue) and each.opens_at() <= now for each in waited_for):
+        blocking_capacities = (self.ledger.capacities[key] for key in self.blockers)
+        if not any(
+            capacity.is_contested(queue) and capacity.opens_at() <= now
+            for capacity in blocking_capacities
+        ):
             memory.contested_since = memory.retry_at = None
             return
         if memory.contested_since is None or self.leased:
             memory.contested_since = now
-        memory.retry_at = now + max(now - memory.contested_since, _FIRST_RETRY)
+        memory.retry_at = now + max(now - memory.contested_since, _FIRST_CONTESTED_RETRY_DELAY)
 
-    def _step(self, wanted: int) -> bool:
-        """Do the next thing that may lead to a start. Return false if nothing is left to do."""
-        heads = self._candidates(wanted)
-        known = [head for head in heads if head.subqueue in self._jobs]
-        if len(known) < len(heads) and not (known and self._inspections >= _MAX_INSPECTIONS):
+    def _step(self, job_count: int) -> bool:
+        """Take the next step that may lead to a start.
+
+        Return false if nothing is left to do.
+        """
+        heads = self._select_candidate_subqueues(job_count)
+        inspected = [head for head in heads if head.subqueue in self._first_jobs]
+        if len(inspected) < len(heads) and not (
+            inspected and self._inspections >= _MAX_CONSECUTIVE_INSPECTIONS
+        ):
             memory = self.memory
             if self._inspections:
-                memory.lookahead = min(max(4 * memory.lookahead, 2 * wanted), _MAX_LOOKAHEAD)
+                memory.lookahead = min(max(4 * memory.lookahead, 2 * job_count), _MAX_LOOKAHEAD)
             self._inspections += 1
-            further = self._fronts(wanted, memory.lookahead) if memory.lookahead else []
+            lookahead_heads = (
+                self._next_subqueues_in_turn(job_count, memory.lookahead)
+                if memory.lookahead
+                else []
+            )
             # While nothing is blocked, the count under the lock is enough.
-            expects_room = not (memory.lookahead or self._backlog.blocked)
-            self._inspect(dict.fromkeys((*heads, *further)), measure=not expects_room)
-        elif known:
+            expects_capacity = not (memory.lookahead or self._backlog.blocked)
+            self._read_first_jobs(
+                dict.fromkeys((*heads, *lookahead_heads)), measure=not expects_capacity
+            )
+        elif inspected:
             self._inspections = 0
-            self._start(known, wanted)
+            self._start(inspected, job_count)
         else:
-            return self._look_further()
+            return self._find_more_candidates()
         return True
 
-    def _look_further(self) -> bool:
+    def _find_more_candidates(self) -> bool:
         discovery = self.memory.discovery
         if not discovery.is_current:
             discovery.catch_up(self.tables, self.level, now=self.now)
@@ -154,29 +171,35 @@ class LevelSearch:
         elif self.exact and discovery.is_scanning:
             discovery.continue_scan(self.tables, self.level, now=self.now)
         else:
-            return not self._has_reserved and self._reserve()
+            return not self._has_reserved and self._reserve_slots_for_starving()
         return True
 
     # Blocking keys
 
-    def _measure_blockers(self) -> None:
+    def _recheck_blocking_keys(self) -> None:
         """Measure the keys that may have opened, and let their subqueues compete again."""
         blocked = self._backlog.blocked
         keys = (
-            list(blocked) if self._must_measure_all() else self._backlog.openings.due(now=self.now)
+            list(blocked)
+            if self._should_measure_all_blocking_keys()
+            else self._backlog.openings.due(now=self.now)
         )
         self.ledger.measure({key: blocked[key].next.subqueue for key in keys})
         self.blockers = dict.fromkeys(keys)
         free = {key: self.ledger.free_for(blocked[key].next.subqueue, [key]) for key in keys}
         opened = sorted(filter(free.get, keys), key=lambda key: -len(blocked[key]))
         # Subqueues stay behind a key that is too small for them all, to keep their order there.
-        stay = set(islice((key for key in opened if free[key] < len(blocked[key])), _FEW_KEYS))
+        still_blocking = set(
+            islice(
+                (key for key in opened if free[key] < len(blocked[key])), _MAX_KEYS_ALWAYS_MEASURED
+            )
+        )
         for key in keys:
-            if free[key] and key not in stay:
+            if free[key] and key not in still_blocking:
                 self._backlog.unblock(key)
 
-    def _must_measure_all(self) -> bool:
-        if len(self._backlog.blocked) <= _FEW_KEYS:
+    def _should_measure_all_blocking_keys(self) -> bool:
+        if len(self._backlog.blocked) <= _MAX_KEYS_ALWAYS_MEASURED:
             return True
         memory = self.memory
         version = (self.tables.last_operator_action(), self.request.declared)
@@ -186,51 +209,53 @@ class LevelSearch:
         return True
 
     def _block_if_full(self, head: Head) -> bool:
-        """Let a subqueue wait if one of its keys is known to be full. Return whether one is."""
-        full = self.ledger.full_keys(head.subqueue, head.keys)
-        if full:
-            self.blockers[self._backlog.block(head, full)] = None
-        return bool(full)
+        """Block a subqueue if one of its keys is known to be full, and return whether one is."""
+        full_keys = self.ledger.full_keys(head.subqueue, head.keys)
+        if full_keys:
+            self.blockers[self._backlog.block(head, full_keys)] = None
+        return bool(full_keys)
 
     # Choosing and starting jobs
 
-    def _candidates(self, wanted: int) -> list[Head]:
-        """Return the subqueues that may start the next ``wanted`` jobs, as far as is known."""
-        heads = self._fronts(wanted)
+    def _select_candidate_subqueues(self, job_count: int) -> list[Head]:
+        """Return the subqueues that may start the next ``job_count`` jobs, as far as is known."""
+        heads = self._next_subqueues_in_turn(job_count)
         while sum(map(self._block_if_full, heads)):
             # Many more may need the same key.
-            for head in self._fronts(wanted, _MAX_LOOKAHEAD):
+            for head in self._next_subqueues_in_turn(job_count, _MAX_LOOKAHEAD):
                 self._block_if_full(head)
-            heads = self._fronts(wanted)
-        reserving = (head for head in self._reserving() if head not in self._skipped)
+            heads = self._next_subqueues_in_turn(job_count)
+        reserving = (
+            head for head in self._subqueues_with_reservations() if head not in self._locked_heads
+        )
         heads += [head for head in reserving if not self._block_if_full(head)]
         return list(dict.fromkeys(heads))
 
-    def _fronts(self, wanted: int, extra: int = 0) -> list[Head]:
+    def _next_subqueues_in_turn(self, job_count: int, extra: int = 0) -> list[Head]:
         """Return the first of the ready subqueues, and of those behind each key that is open."""
-        backlog, skip = self._backlog, self._skipped
-        heads = backlog.ready.front(wanted + extra, skip=skip, owed=backlog.owed)
-        for key in self._open_blockers():
+        backlog, skip = self._backlog, self._locked_heads
+        heads = backlog.ready.front(job_count + extra, skip=skip, owed=backlog.owed)
+        for key in self._blocking_keys_with_capacity():
             order = backlog.blocked[key]
-            count = min(wanted, self.ledger.capacities[key].free) + extra
+            count = min(job_count, self.ledger.capacities[key].free) + extra
             front = order.front(count, skip=skip, owed=backlog.owed)
             heads += [head for head in front if self.ledger.free_for(head.subqueue, [key])]
         return heads
 
-    def _open_blockers(self) -> list[str]:
+    def _blocking_keys_with_capacity(self) -> list[str]:
         blocked, capacities = self._backlog.blocked, self.ledger.capacities
         return [key for key in self.blockers if key in blocked and capacities[key].free]
 
-    def _inspect(self, heads: Iterable[Head], *, measure: bool) -> None:
+    def _read_first_jobs(self, heads: Iterable[Head], *, measure: bool) -> None:
         """Read the first jobs of subqueues, and forget those without jobs."""
         backlog = self._backlog
-        unread = [head for head in heads if head.subqueue not in self._jobs]
+        unread = [head for head in heads if head.subqueue not in self._first_jobs]
         size = self.request.size
-        limit = min(size + 1, max(2, (2 * size + _SPARE_JOBS) // len(unread)))
-        found = self.tables.read_jobs([head.subqueue for head in unread], limit=limit)
+        limit = min(size + 1, max(2, (2 * size + _EXTRA_JOBS_PER_INSPECTION) // len(unread)))
+        jobs_by_subqueue = self.tables.read_jobs([head.subqueue for head in unread], limit=limit)
         for head in unread:
-            if jobs := found.get(head.subqueue):
-                self._jobs[head.subqueue] = jobs
+            if jobs := jobs_by_subqueue.get(head.subqueue):
+                self._first_jobs[head.subqueue] = jobs
                 backlog.order_of(head).set_first(head, jobs[0])
                 head.has_more = len(jobs) > 1
                 if len(jobs) == limit:
@@ -239,17 +264,19 @@ class LevelSearch:
                 backlog.remove(head.subqueue)
                 self.has_changed = True
         if measure:
-            self._measure([head for head in unread if head.subqueue in self._jobs])
+            self._measure_keys_and_block(
+                [head for head in unread if head.subqueue in self._first_jobs]
+            )
 
-    def _measure(self, heads: Sequence[Head]) -> None:
+    def _measure_keys_and_block(self, heads: Sequence[Head]) -> None:
         self.ledger.measure({key: head.subqueue for head in heads for key in head.keys})
         for head in heads:
             self._block_if_full(head)
 
-    def _start(self, heads: list[Head], wanted: int) -> None:
+    def _start(self, heads: list[Head], job_count: int) -> None:
         """Plan starts, lock their keys, and lease the jobs for which capacity is still there."""
         ledger, queue_keys = self.ledger, self.queue_keys
-        plan = list(islice(plan_starts(self._backlog, heads, self._jobs, ledger), wanted))
+        plan = list(islice(plan_starts(self._backlog, heads, self._first_jobs, ledger), job_count))
         ledger.lock([(start.subqueue, (*queue_keys, *start.keys)) for start in plan])
         budget = Budget(ledger)
         plan = [start for start in plan if budget.take(start.subqueue, (*queue_keys, *start.keys))]
@@ -262,17 +289,20 @@ class LevelSearch:
                 self.leased.append(job)
                 started.append(start)
             else:
-                self._skipped.add(self._backlog.heads[start.subqueue])
+                self._locked_heads.add(self._backlog.heads[start.subqueue])
         ledger.charge((start.subqueue, (*queue_keys, *start.keys)) for start in started)
-        self._end_turns(started)
-        self._line_up(heads, served={start.subqueue for start in started})
+        self._update_backlog_after_starts(started)
+        self._block_unserved_subqueues(heads, served={start.subqueue for start in started})
         self.has_changed = True
 
-    def _end_turns(self, started: list[Start]) -> None:
+    def _update_backlog_after_starts(self, started: list[Start]) -> None:
         """Bring the backlog up to date with these starts."""
         backlog = self._backlog
         # A share that spent its turn elsewhere must not keep a key's free slot from the others.
-        orders = [backlog.ready, *(backlog.blocked[key] for key in self._open_blockers())]
+        orders = [
+            backlog.ready,
+            *(backlog.blocked[key] for key in self._blocking_keys_with_capacity()),
+        ]
         for subqueue, _keys, owes_turn in started:
             head = backlog.heads[subqueue]
             order = backlog.order_of(head)
@@ -281,27 +311,27 @@ class LevelSearch:
                 other.end_turn(subqueue.share)
             (backlog.owed.add if owes_turn else backlog.owed.discard)(subqueue.share)
             backlog.end_wait(head)
-            if rest := self._jobs.pop(subqueue)[1:]:
-                self._jobs[subqueue] = rest
-                order.set_first(head, rest[0])
-                head.has_more = len(rest) > 1 or subqueue in self._truncated
+            if remaining_jobs := self._first_jobs.pop(subqueue)[1:]:
+                self._first_jobs[subqueue] = remaining_jobs
+                order.set_first(head, remaining_jobs[0])
+                head.has_more = len(remaining_jobs) > 1 or subqueue in self._truncated
             elif subqueue not in self._truncated:
                 backlog.remove(subqueue)
 
-    def _line_up(self, heads: list[Head], *, served: set[Subqueue]) -> None:
+    def _block_unserved_subqueues(self, heads: list[Head], *, served: set[Subqueue]) -> None:
         """Put the subqueues that competed for a key's last slot in line for its next one.
 
         Among the ready subqueues, a loser's turn would pass while the key is full, every time.
         """
-        losers = [head for head in heads if head.subqueue not in served]
-        if sum(map(self._block_if_full, losers)):
+        unserved = [head for head in heads if head.subqueue not in served]
+        if sum(map(self._block_if_full, unserved)):
             for head in heads:
                 if head.subqueue in served and head.subqueue in self._backlog.heads:
                     self._block_if_full(head)
 
     # Reservations
 
-    def _reserving(self) -> list[Head]:
+    def _subqueues_with_reservations(self) -> list[Head]:
         """Return the subqueues of this level for which a slot is known to be reserved."""
         reservations = (self.ledger.capacities[key].reservation for key in self.blockers)
         owners = [each.waiter.subqueue for each in reservations if each]
@@ -310,36 +340,46 @@ class LevelSearch:
             heads[each] for each in (*owners, *sorted(self._backlog.reserving)) if each in heads
         ]
 
-    def _reserve(self) -> bool:
-        """Reserve slots for subqueues that might starve. Return whether a reservation changed."""
+    def _reserve_slots_for_starving(self) -> bool:
+        """Reserve slots for subqueues that might starve.
+
+        Return whether a reservation has changed.
+        """
         self._has_reserved = True
         backlog, capacities = self._backlog, self.ledger.capacities
-        heads = self._reserving()
-        heads += [backlog.heads[subqueue] for subqueue in islice(backlog.starving, _MAX_STARVING)]
+        heads = self._subqueues_with_reservations()
+        heads += [
+            backlog.heads[subqueue]
+            for subqueue in islice(backlog.starving, _MAX_STARVING_SUBQUEUES_PER_CLAIM)
+        ]
         for key in self.blockers:
             if key in backlog.blocked and key not in self.ledger.busy:
                 head, capacity = backlog.blocked[key].next, capacities[key]
                 is_contested = capacity.reservation or capacity.is_contested(self.level.queue)
                 heads += [head] if is_contested or len(head.waited_for) > 1 else []
-        if any(head.subqueue not in self._jobs for head in heads):
-            self._inspect(dict.fromkeys(heads), measure=False)
-        heads = [head for head in heads if head.subqueue in self._jobs]
-        self._measure(heads)
+        if any(head.subqueue not in self._first_jobs for head in heads):
+            self._read_first_jobs(dict.fromkeys(heads), measure=False)
+        heads = [head for head in heads if head.subqueue in self._first_jobs]
+        self._measure_keys_and_block(heads)
         waiters = [
             head
             for head in heads
             if self.ledger.busy.isdisjoint(head.keys)
             and self.ledger.full_keys(head.subqueue, head.keys)
         ]
-        firsts = {head.subqueue: head.first.due_at for head in waiters}
-        pause = self.now - (self.memory.searched_at or self.now)
-        within = min(2 * pause, self.request.lease_duration)
-        has_changed = bool(firsts) and self.ledger.reserve(firsts, next_claim_within=within)
+        due_since = {head.subqueue: head.first.due_at for head in waiters}
+        since_last_search = self.now - (self.memory.searched_at or self.now)
+        next_claim_within = min(2 * since_last_search, self.request.lease_duration)
+        has_changed = bool(due_since) and self.ledger.reserve(
+            due_since, next_claim_within=next_claim_within
+        )
         if has_changed:
             self.memory.contested_since = None
         for head in waiters:
             reservations = (capacities[key].reservation for key in head.keys)
-            if len(head.keys) > 1 and any(r and r.is_for(head.subqueue) for r in reservations):
+            if len(head.keys) > 1 and any(
+                reservation and reservation.is_for(head.subqueue) for reservation in reservations
+            ):
                 backlog.reserving.add(head.subqueue)
             else:
                 backlog.reserving.discard(head.subqueue)

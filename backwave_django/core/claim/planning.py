@@ -12,7 +12,10 @@ from backwave_django.core.limits.subqueues import START, Position, Subqueue
 
 
 class Start(NamedTuple):
-    """The planned start of one job of a subqueue, after which the subqueue may owe a turn."""
+    """The planned start of one job of a subqueue.
+
+    ``owes_turn`` says whether the subqueue owes a turn afterwards.
+    """
 
     subqueue: Subqueue
     keys: tuple[str, ...]
@@ -22,21 +25,21 @@ class Start(NamedTuple):
 class Budget:
     """Counts planned starts against the capacities of a ledger, without changing these.
 
-    A key that the ledger has not measured yet is assumed to have room.
+    A key that the ledger has not measured yet is assumed to have capacity.
     """
 
     def __init__(self, ledger: Ledger) -> None:
         self._capacities = ledger.capacities
-        self._planned: Counter[str] = Counter()
+        self._planned_starts: Counter[str] = Counter()
 
     def take(self, subqueue: Subqueue, keys: Sequence[str]) -> bool:
-        """Count one start if all of ``keys`` have capacity for it. Return whether they have."""
+        """Count one start if all of ``keys`` have capacity for it, and return whether they do."""
         for key in keys:
             capacity = self._capacities.get(key)
-            if capacity and capacity.free_for(subqueue) <= self._planned[key]:
+            if capacity and capacity.free_for(subqueue) <= self._planned_starts[key]:
                 return False
         for key in keys:
-            self._planned[key] += 1
+            self._planned_starts[key] += 1
         return True
 
 
@@ -50,7 +53,7 @@ def plan_starts(
 
     This plays the turns through on copies, so the backlog does not change.
     """
-    order, budget = _merge(backlog, list(heads), ledger), Budget(ledger)
+    order, budget = _build_merged_turn_order(backlog, list(heads), ledger), Budget(ledger)
     started: Counter[Subqueue] = Counter()
     while order:
         head = order.next
@@ -60,41 +63,44 @@ def plan_starts(
             continue
         started[subqueue] += 1
         yield Start(subqueue, head.keys, owes_turn=order.note_start(head))
-        if rest := jobs[subqueue][started[subqueue] :]:
-            order.set_first(head, rest[0])
-            head.has_more = len(rest) > 1
+        if remaining_jobs := jobs[subqueue][started[subqueue] :]:
+            order.set_first(head, remaining_jobs[0])
+            head.has_more = len(remaining_jobs) > 1
         else:
             order.remove(head)
 
 
-def _merge(backlog: Backlog, heads: list[Head], ledger: Ledger) -> TurnOrder:
+def _build_merged_turn_order(backlog: Backlog, heads: list[Head], ledger: Ledger) -> TurnOrder:
     """Put copies of ready and blocked subqueues into one order."""
     share_turns: Counter[str] = Counter()
     key_turns: Counter[tuple[str, str | None]] = Counter()
     shares = {head: backlog.order_of(head).shares[head.subqueue.share] for head in heads}
     for head, share in shares.items():
-        name, key = head.subqueue.share, head.first_key
-        share_turns[name] = max(share_turns[name], share.turn)
-        key_turns[name, key] = max(key_turns[name, key], share.by_turn[key].turn)
+        share_name, key = head.subqueue.share, head.first_key
+        share_turns[share_name] = max(share_turns[share_name], share.turn)
+        key_turns[share_name, key] = max(key_turns[share_name, key], share.by_turn[key].turn)
 
     def last_turns(head: Head) -> tuple[int, int, int]:
-        name = head.subqueue.share
-        return share_turns[name], key_turns[name, head.first_key], head.turn
+        share_name = head.subqueue.share
+        return share_turns[share_name], key_turns[share_name, head.first_key], head.turn
 
     order = TurnOrder(count())
     for head in sorted(heads, key=last_turns):
-        if _goes_first(backlog, head, ledger):
+        if _has_reserved_or_owed_slot(backlog, head, ledger):
             order.add(Head(head.subqueue, head.keys, START, head.turn))
         else:
             is_backlog = shares[head].is_backlog(head)
             order.add(Head(head.subqueue, head.keys, head.first, head.turn, is_backlog))
-    for name in backlog.owed & order.shares.keys():
-        order.shares[name].is_turn_owed = True
+    for share_name in backlog.owed & order.shares.keys():
+        order.shares[share_name].is_turn_owed = True
     return order
 
 
-def _goes_first(backlog: Backlog, head: Head, ledger: Ledger) -> bool:
-    """Return whether a slot is reserved for a subqueue, or owed to it by a key's other waiters."""
+def _has_reserved_or_owed_slot(backlog: Backlog, head: Head, ledger: Ledger) -> bool:
+    """Return whether a subqueue is entitled to the next slot.
+
+    The slot is either reserved for it, or owed to it by the other subqueues that wait for its key.
+    """
     for key in head.keys:
         capacity = ledger.capacities.get(key)
         if capacity and capacity.reservation and capacity.reservation.is_for(head.subqueue):

@@ -1,4 +1,4 @@
-"""One claim: it visits queues and priorities in order, and then works out when to claim again."""
+"""One claim: it visits queues and priorities in order, and works out when to claim again."""
 
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
@@ -18,7 +18,7 @@ from backwave_django.core.limits.rates import is_strict
 from backwave_django.core.limits.subqueues import START, Subqueue
 
 #: A clock that goes back by more than this has been set, and remembered times are wrong.
-_CLOCK_JITTER: Final = timedelta(seconds=1)
+_MAX_CLOCK_JITTER: Final = timedelta(seconds=1)
 
 
 class ClaimMemory:
@@ -30,20 +30,20 @@ class ClaimMemory:
 
     def keep_only(self, request: ClaimRequest, survey: Survey, *, now: datetime) -> None:
         """Forget the levels of the requested queues in which no keyed job is due."""
-        if now + _CLOCK_JITTER < self._last_claim_at:
+        if now + _MAX_CLOCK_JITTER < self._last_claim_at:
             self.levels.clear()
         self._last_claim_at = now
-        keyed = {level[:2] for level in survey.levels if level.keyed_until}
+        keyed_levels = {level[:2] for level in survey.levels if level.keyed_until}
         for pump_id, queue, priority in list(self.levels):
             is_requested = pump_id == request.pump_id and queue in request.queues
-            if is_requested and (queue, priority) not in keyed:
+            if is_requested and (queue, priority) not in keyed_levels:
                 del self.levels[pump_id, queue, priority]
 
 
 class Search:
     """Carries out one claim on a store's tables; see ``Store.claim``.
 
-    With ``exact``, a short answer never relies on what an earlier claim has seen.
+    With ``exact``, an exhausted result never relies on what an earlier claim has seen.
     """
 
     def __init__(
@@ -62,92 +62,102 @@ class Search:
         self._now = now
         self._ledger = Ledger(tables, now=now)
         self._jobs: list[LeasedJob] = []
-        self._awaited: set[str] = set()
+        self._blocking_keys: set[str] = set()
         self._is_complete = True
         self._is_scanning = self._is_survey_outdated = False
 
     @property
-    def _wanted(self) -> int:
+    def _jobs_still_needed(self) -> int:
         return self._request.size - len(self._jobs) if self._is_complete else 0
 
     def run(self, leased: Sequence[LeasedJob] = ()) -> ClaimAnswer:
-        """Lease jobs in addition to those already ``leased``, and return the claim's answer."""
+        """Lease jobs in addition to those already ``leased``, and return the claim's result."""
         self._jobs += leased
-        survey = self._survey()
-        self._visit(survey)
+        survey = self._read_survey()
+        self._lease_from_levels(survey)
         if not self._jobs and self._ledger.busy:
             # The claim that holds a key may have counted before the slot that we want was freed.
             self._ledger.retry_busy_keys()
-            self._visit(survey)
-        # Jobs that a notification announced run while the next claim looks at the rest.
+            self._lease_from_levels(survey)
+        # Jobs that a notification announced run while the next claim checks the rest.
         is_urgent = self._jobs and self._request.hinted and not self._exact
-        if not self._wanted or is_urgent or self._is_scanning:
+        if not self._jobs_still_needed or is_urgent or self._is_scanning:
             return ClaimAnswer(
                 jobs=tuple(self._jobs),
                 short=False,
                 next_due=self._now,
                 clock=survey.clock,
-                prompt=self._prompt_leases(),
+                prompt=self._leases_to_start_immediately(),
             )
-        return self._short_answer(self._survey() if self._is_survey_outdated else survey)
+        return self._build_exhausted_result(
+            self._read_survey() if self._is_survey_outdated else survey
+        )
 
     def freed_reservations(self) -> list[Subqueue]:
         """Return the subqueues of other pumps for which this claim has left a free slot."""
-        free = (each.reservation for each in self._ledger.capacities.values() if each.free)
-        owners = (reservation.waiter.subqueue for reservation in free if reservation)
+        reservations = (
+            capacity.reservation for capacity in self._ledger.capacities.values() if capacity.free
+        )
+        owners = (reservation.waiter.subqueue for reservation in reservations if reservation)
         return [owner for owner in owners if owner.queue not in self._request.queues]
 
-    def _survey(self) -> Survey:
+    def _read_survey(self) -> Survey:
         survey = self._tables.survey()
         self._memory.keep_only(self._request, survey, now=self._now)
         return survey
 
-    def _visit(self, survey: Survey) -> None:
-        """Lease jobs level by level. Adjacent levels that are plain and unlimited share a read."""
+    def _lease_from_levels(self, survey: Survey) -> None:
+        """Lease jobs level by level.
+
+        Adjacent levels that are plain and unlimited share one read.
+        """
 
         def queue_to_lock(level: Level) -> str | None:
             return level.queue if level.keyed_until or level.queue in survey.limited else None
 
         due = (level for level in survey.levels if level.is_due)
         for queue, levels in groupby(due, key=queue_to_lock):
-            if not self._wanted:
+            if not self._jobs_still_needed:
                 return
             if queue is None:
                 subqueues = [level.plain for level in levels]
-                self._jobs += self._tables.lease_unlimited(subqueues, limit=self._wanted)
+                self._jobs += self._tables.lease_unlimited(subqueues, limit=self._jobs_still_needed)
                 self._is_survey_outdated = True
             else:
                 with self._ledger.locking():
                     queue_keys = (queue_key(queue),) if queue in survey.limited else ()
-                    self._visit_queue(list(levels), queue_keys)
+                    self._lease_from_queue(list(levels), queue_keys)
 
-    def _visit_queue(self, levels: list[Level], queue_keys: tuple[str, ...]) -> None:
+    def _lease_from_queue(self, levels: list[Level], queue_keys: tuple[str, ...]) -> None:
         self._ledger.measure(dict.fromkeys(queue_keys, levels[0].plain))
         for level in levels:
-            if not (self._wanted and self._ledger.free_for(level.plain, queue_keys)):
+            if not (self._jobs_still_needed and self._ledger.free_for(level.plain, queue_keys)):
                 return
-            if not (level.keyed_until and self._take_keyed(level, queue_keys)) and level.has_plain:
-                self._take_plain(level.plain, queue_keys)
+            if (
+                not (level.keyed_until and self._lease_keyed_jobs(level, queue_keys))
+                and level.has_plain
+            ):
+                self._lease_plain_jobs(level.plain, queue_keys)
 
-    def _take_plain(self, subqueue: Subqueue, queue_keys: tuple[str, ...]) -> None:
+    def _lease_plain_jobs(self, subqueue: Subqueue, queue_keys: tuple[str, ...]) -> None:
         self._ledger.lock([(subqueue, queue_keys)])
-        if count := min(self._wanted, self._ledger.free_for(subqueue, queue_keys)):
+        if count := min(self._jobs_still_needed, self._ledger.free_for(subqueue, queue_keys)):
             jobs = self._tables.lease({subqueue: count}, limit=count).get(subqueue, ())
             self._ledger.charge([(subqueue, queue_keys)] * len(jobs))
             self._jobs += jobs
             self._is_survey_outdated = True
 
-    def _take_keyed(self, level: Level, queue_keys: tuple[str, ...]) -> bool:
+    def _lease_keyed_jobs(self, level: Level, queue_keys: tuple[str, ...]) -> bool:
         """Lease the jobs of a level. Return false if it turns out to have no keyed ones."""
-        name = (self._request.pump_id, level.queue, level.priority)
-        is_new = name not in self._memory.levels
+        memory_key = (self._request.pump_id, level.queue, level.priority)
+        is_new = memory_key not in self._memory.levels
         if is_new:
             backlog = Backlog()
-            self._memory.levels[name] = LevelMemory(backlog, Discovery(backlog))
-        memory = self._memory.levels[name]
+            self._memory.levels[memory_key] = LevelMemory(backlog, Discovery(backlog))
+        memory = self._memory.levels[memory_key]
         has_scanned = memory.discovery.update(self._tables, level, now=self._now)
         if has_scanned and memory.backlog.heads.keys() <= {level.plain}:
-            del self._memory.levels[name]
+            del self._memory.levels[memory_key]
             self._is_survey_outdated = True
             return False
         if is_new and self._request.first_turn and not self._exact:
@@ -163,36 +173,43 @@ class Search:
             has_scanned=has_scanned,
             now=self._now,
         )
-        self._is_complete = search.run(self._wanted)
+        self._is_complete = search.run(self._jobs_still_needed)
         self._jobs += search.leased
-        self._awaited.update(search.blockers)
+        self._blocking_keys.update(search.blockers)
         self._is_scanning |= memory.discovery.is_scanning
         self._is_survey_outdated |= search.has_changed
         return True
 
-    def _short_answer(self, survey: Survey) -> ClaimAnswer:
+    def _build_exhausted_result(self, survey: Survey) -> ClaimAnswer:
         now = self._now
-        times = [at for level in survey.levels for at in self._chances(level) if at is not None]
+        times = [
+            start_at
+            for level in survey.levels
+            for start_at in self._iter_possible_start_times(level)
+            if start_at is not None
+        ]
         times += [survey.opens_at] if survey.opens_at else []
         return ClaimAnswer(
             jobs=tuple(self._jobs),
             short=True,
             next_due=max(min(times), now) if times else None,
-            next_opening=min((at for at in times if at > now), default=None),
+            next_opening=min((start_at for start_at in times if start_at > now), default=None),
             clock=survey.clock,
-            prompt=self._prompt_leases(),
+            prompt=self._leases_to_start_immediately(),
         )
 
-    def _prompt_leases(self) -> frozenset[UUID]:
+    def _leases_to_start_immediately(self) -> frozenset[UUID]:
         """Return the leases under strict rates, and under keys that other jobs wait for."""
         capacities = self._ledger.capacities
-        keys = self._awaited | {key for key, each in capacities.items() if is_strict(each.cap.rate)}
+        keys = self._blocking_keys | {
+            key for key, capacity in capacities.items() if is_strict(capacity.cap.rate)
+        }
         jobs = self._jobs if keys else ()
         return frozenset(
             job.lease_id for job in jobs if not keys.isdisjoint(keys_of(job.queue, job.limit_key))
         )
 
-    def _chances(self, level: Level) -> Iterator[datetime | None]:
+    def _iter_possible_start_times(self, level: Level) -> Iterator[datetime | None]:
         """Yield the times at which jobs of a level may be able to start."""
         yield level.next_due
         if not level.is_due:

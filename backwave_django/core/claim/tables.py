@@ -84,7 +84,10 @@ class ClaimTables(Protocol):
         """
 
     def measure(self, keys: Mapping[str, Subqueue]) -> dict[str, Capacity]:
-        """Return each key's limit and use, not yet evaluated. The subqueue has jobs of the key."""
+        """Return each key's limit and usage, not yet evaluated.
+
+        ``keys`` maps each key to a subqueue that has jobs with that key.
+        """
 
     def last_operator_action(self) -> int:
         """Return a number that changes whenever an operator does something."""

@@ -4,7 +4,7 @@ Shares take turns, one start each. Jobs without a share are one more share.
 
 Within a share, the oldest job starts. But if that job has a limit key under which more jobs are
 due, it *owes a turn*: the next start goes to the key that has waited longest for one. So a job
-keeps about the place that it would have without limits, and no limited backlog locks others out.
+keeps about the position that it would have without limits, and no limited backlog locks others out.
 
 Jobs with several keys count under the first, such as their vendor. That key's subqueues, one for
 each customer, take its turns in rotation. Jobs without a limit count as one more key.
@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from backwave_django.core.limits.subqueues import Position, Subqueue
 
-_FIRST: Final = attrgetter("first")
+_BY_OLDEST_JOB: Final = attrgetter("first")
 
 
 @dataclass(slots=True, eq=False)
@@ -49,7 +49,10 @@ class Head:
 
 @dataclass(slots=True)
 class KeyTurn:
-    """The subqueues with one first key, in rotation. ``turn`` numbers the key's last turn."""
+    """The subqueues that have the same first key, in round-robin order.
+
+    ``turn`` is the sequence number of the key's last turn.
+    """
 
     turn: int
     heads: OrderedDict[Subqueue, Head] = field(default_factory=OrderedDict)
@@ -62,7 +65,10 @@ class KeyTurn:
 
 @dataclass(slots=True)
 class Share:
-    """The subqueues of one share, by age and by turn. ``turn`` numbers the share's last start."""
+    """The subqueues of one share, ordered by age and by turn.
+
+    ``turn`` is the sequence number of the share's last start.
+    """
 
     turn: int
     by_age: list[Head] = field(default_factory=list)
@@ -84,13 +90,15 @@ class Share:
         if not (with_turns or self.is_turn_owed or any(map(self.is_backlog, oldest))):
             return oldest
         keys = list(islice(self.by_turn.values(), count))
-        each = -(-count // len(keys))
-        in_turn = (head for key in keys for head in _first(key.heads.values(), each, skip=skip))
+        heads_per_key = -(-count // len(keys))
+        in_turn = (
+            head for key in keys for head in _first(key.heads.values(), heads_per_key, skip=skip)
+        )
         return list(dict.fromkeys((*oldest, *in_turn)))
 
     def unsort(self, head: Head) -> None:
         """Take ``head`` out of the order by age."""
-        start = bisect_left(self.by_age, head.first, key=_FIRST)
+        start = bisect_left(self.by_age, head.first, key=_BY_OLDEST_JOB)
         del self.by_age[self.by_age.index(head, start)]
 
 
@@ -98,7 +106,7 @@ def _first(heads: Iterable[Head], count: int, *, skip: Container[Head]) -> list[
     return list(islice((head for head in heads if head not in skip), count))
 
 
-def _rotate(order: OrderedDict[Any, Any], fraction: float) -> None:
+def _rotate_by_fraction(order: OrderedDict[Any, Any], fraction: float) -> None:
     for name in list(islice(order, int(fraction * len(order)))):
         order.move_to_end(name)
 
@@ -106,10 +114,10 @@ def _rotate(order: OrderedDict[Any, Any], fraction: float) -> None:
 class TurnOrder:
     """A set of subqueues of one level, in the order in which they start jobs."""
 
-    __slots__ = ("_size", "_turns", "shares")
+    __slots__ = ("_size", "_turn_counter", "shares")
 
     def __init__(self, turns: Iterator[int]) -> None:
-        self._turns = turns
+        self._turn_counter = turns
         self._size = 0
         self.shares: OrderedDict[str, Share] = OrderedDict()
 
@@ -129,12 +137,12 @@ class TurnOrder:
         """Add a subqueue, whose turn comes after those of the others."""
         share = self.shares.get(head.subqueue.share)
         if share is None:
-            share = self.shares[head.subqueue.share] = Share(next(self._turns))
+            share = self.shares[head.subqueue.share] = Share(next(self._turn_counter))
         key = share.by_turn.get(head.first_key)
         if key is None:
-            key = share.by_turn[head.first_key] = KeyTurn(next(self._turns))
+            key = share.by_turn[head.first_key] = KeyTurn(next(self._turn_counter))
         key.heads[head.subqueue] = head
-        insort(share.by_age, head, key=_FIRST)
+        insort(share.by_age, head, key=_BY_OLDEST_JOB)
         self._size += 1
 
     def remove(self, head: Head) -> None:
@@ -155,19 +163,22 @@ class TurnOrder:
             share = self.shares[head.subqueue.share]
             share.unsort(head)
             head.first = first
-            insort(share.by_age, head, key=_FIRST)
+            insort(share.by_age, head, key=_BY_OLDEST_JOB)
 
     def note_start(self, head: Head) -> bool:
-        """End the turn of a subqueue and of its share. Return whether the subqueue owes a turn."""
+        """End the turn of a subqueue and of its share.
+
+        Return whether the subqueue now owes a turn.
+        """
         share = self.shares[head.subqueue.share]
         share.is_turn_owed = head is share.by_age[0] and share.is_backlog(head)
         key = share.by_turn[head.first_key]
         # An old backlog must not use up the turns of the key's other subqueues.
         if head is key.next:
             share.by_turn.move_to_end(head.first_key)
-            key.turn = next(self._turns)
+            key.turn = next(self._turn_counter)
         key.heads.move_to_end(head.subqueue)
-        head.turn = next(self._turns)
+        head.turn = next(self._turn_counter)
         self.end_turn(head.subqueue.share)
         return share.is_turn_owed
 
@@ -175,19 +186,19 @@ class TurnOrder:
         """Move a share behind all others, if it has subqueues here."""
         if share in self.shares:
             self.shares.move_to_end(share)
-            self.shares[share].turn = next(self._turns)
+            self.shares[share].turn = next(self._turn_counter)
 
     def skip_turns(self, fraction: float) -> None:
         """Begin the rotations of shares and of keys at this fraction of a round."""
-        _rotate(self.shares, fraction)
+        _rotate_by_fraction(self.shares, fraction)
         for share in self.shares.values():
-            share.turn = next(self._turns)
-            _rotate(share.by_turn, fraction)
+            share.turn = next(self._turn_counter)
+            _rotate_by_fraction(share.by_turn, fraction)
             for key in share.by_turn.values():
-                key.turn = next(self._turns)
-                _rotate(key.heads, fraction)
+                key.turn = next(self._turn_counter)
+                _rotate_by_fraction(key.heads, fraction)
                 for head in key.heads.values():
-                    head.turn = next(self._turns)
+                    head.turn = next(self._turn_counter)
 
     def front(self, count: int, *, skip: Container[Head], owed: Container[str]) -> list[Head]:
         """Return the subqueues that may start the next ``count`` jobs, apart from ``skip``.

@@ -44,7 +44,10 @@ def after_fault(outcome: Outcome) -> e.AttemptReleased:
 def after_unanswered_commit(
     lease_id: UUID, *, started_at: datetime, recorded: bool
 ) -> e.AttemptCommitted | e.AttemptReleased:
-    """Return how an atomic job ended whose commit got no answer: done if ``recorded``."""
+    """Return how an atomic job ended whose commit got no response.
+
+    It has succeeded if its outcome was ``recorded``. Otherwise it is released.
+    """
     if recorded:
         return e.AttemptCommitted(lease_id=lease_id)
     return e.AttemptReleased(lease_id=lease_id, started_at=started_at, ran=True)

@@ -32,7 +32,7 @@ class Batching:
         self.until: datetime | None = None
         self._held_back: set[UUID] = set()
         self._at_most_once: set[UUID] = set()
-        self._reserve = 0
+        self._refill_threshold = 0
 
     def note_started(self, jobs: tuple[LeasedJob, ...]) -> None:
         """Remember the started ``at_most_once`` jobs, whose outcomes must be recorded promptly."""
@@ -44,27 +44,28 @@ class Batching:
         The process may die while a job waits. So ``at_most_once`` jobs, and jobs that were lost
         before, are never chosen. Nor are jobs with a deadline.
         """
-        known = self.threads
-        held = {
-            job.lease_id: known[job.wire_name]
+        threads_by_type = self.threads
+        thread_limits = {
+            job.lease_id: threads_by_type[job.wire_name]
             for job in jobs
-            if job.wire_name in known and not (job.at_most_once or job.lost or job.deadline)
+            if job.wire_name in threads_by_type
+            and not (job.at_most_once or job.lost or job.deadline)
         }
-        if held:
-            self._held_back.update(held)
-            threads = max(held.values())
-            # One thread finishes its short jobs faster than a round trip, so it gets no reserve.
-            self._reserve = 0 if threads == 1 else self._reserve_for(threads)
+        if thread_limits:
+            self._held_back.update(thread_limits)
+            threads = max(thread_limits.values())
+            # One thread finishes its short jobs faster than a round trip, so no jobs need to queue.
+            self._refill_threshold = 0 if threads == 1 else self._compute_refill_threshold(threads)
             self.until = self.until or now + GATHER
-        return held
+        return thread_limits
 
-    def _reserve_for(self, threads: int) -> int:
+    def _compute_refill_threshold(self, threads: int) -> int:
         """Return how many jobs should still be queued for ``threads`` when the pump claims more."""
         return max(threads, min(RESERVE * threads, self._pool_size // 3))
 
     def awaited(self) -> int:
         """Return how many more short jobs should end before the pump records their outcomes."""
-        return len(self._held_back) - self._reserve if self.until else 0
+        return len(self._held_back) - self._refill_threshold if self.until else 0
 
     def update(self, running: Mapping[UUID, object], *, now: datetime) -> None:
         """Forget the jobs that have ended, and stop delaying outcomes once the delay is over.
@@ -79,5 +80,7 @@ class Batching:
             self._held_back.intersection_update(running)
         if self.until and (now >= self.until or self.awaited() <= 0):
             self.until = None
-            if not self._reserve:  # Otherwise each later batch would wait for one slow job.
+            if (
+                not self._refill_threshold
+            ):  # Otherwise each later batch would wait for one slow job.
                 self._held_back.clear()

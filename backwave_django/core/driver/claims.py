@@ -46,19 +46,24 @@ class Dispatcher:
 
     def __init__(self, *, queues: tuple[str, ...], weights: Mapping[str, int] | None) -> None:
         self._queues = queues
-        known = {name: weights[name] for name in queues} if weights else {}
-        self._is_weighted = len(known) > 1
-        self._slots = RoundRobin(known)
+        queue_weights = {name: weights[name] for name in queues} if weights else {}
+        self._is_weighted = len(queue_weights) > 1
+        self._slots = RoundRobin(queue_weights)
         #: Which queue claims first, and so gets the free slots of a limit key that queues share.
-        self._first = RoundRobin(known)
+        self._first = RoundRobin(queue_weights)
         #: Which queue gets the slots that each queue cannot fill.
         self._heirs = {
-            name: RoundRobin({other: known[other] for other in known if other != name})
-            for name in known
+            name: RoundRobin(
+                {other: queue_weights[other] for other in queue_weights if other != name}
+            )
+            for name in queue_weights
         }
 
     def shares(self, free: int) -> tuple[QueueQuota, ...]:
-        """Divide ``free`` slots among the queues by weight. Other queues may fill unused slots."""
+        """Divide ``free`` slots among the queues by weight.
+
+        Other queues may fill the slots that a queue does not use.
+        """
         if not self._is_weighted:
             return (QueueQuota(self._queues, free),)
         slots = Counter(self._slots.take()[0] for _ in range(free))
@@ -69,12 +74,15 @@ class Dispatcher:
         )
 
 
-#: The most hinted lanes that are kept between claims. With more, a claim looks everywhere anyway.
+#: The most hinted queues that are kept between claims. With more, a claim searches them all anyway.
 MAX_HINTED_LANES = 64
 
 
 class Claiming:
-    """Builds a pump's claim requests, and decides when it stops claiming (``open`` is false)."""
+    """Builds a pump's claim requests, and decides when it stops claiming.
+
+    ``open`` is false once it has stopped.
+    """
 
     def __init__(self, config: DriverConfig) -> None:
         self._config = config
@@ -82,25 +90,25 @@ class Claiming:
         self._first_turn = crc32(config.pump_id.bytes) / 2**32 if is_short_lived else 0.0
         self._dispatcher = Dispatcher(queues=tuple(config.queues), weights=config.weights)
         self._hinted: dict[tuple[str, int], None] = {}
-        self._begun = 0
-        self._ends_when_idle = config.stop.when_idle
+        self._jobs_claimed = 0
+        self._stops_when_idle = config.stop.when_idle
         self._is_finished = False
         self.open = True
 
     def note_hints(self, hints: Sequence[DueHinted]) -> None:
-        """Remember the queues and priorities of wake-up notifications, to look there first."""
+        """Remember the queues and priorities of wake-up notifications, to search them first."""
         for hint in hints[: MAX_HINTED_LANES - len(self._hinted)]:
             self._hinted[(hint.queue, hint.priority)] = None
 
     def take_back(self, config: DriverConfig, *, reopen: bool) -> None:
         """Switch to ``config``, and stop counting one job that was released before it started."""
         self._config = config
-        self._begun -= 1
+        self._jobs_claimed -= 1
         self.open = reopen and not self._is_finished
 
     def finish(self, *, when_idle: bool) -> None:
         """Stop claiming now, or once the pump is idle. Options like ``max_jobs`` still apply."""
-        self._ends_when_idle = True
+        self._stops_when_idle = True
         if not when_idle:
             self._is_finished, self.open = True, False
 
@@ -108,7 +116,7 @@ class Claiming:
         """Return how many of ``free`` slots the next claims may fill."""
         size = min(free, self._config.max_claim_batch) if self.open else 0
         if self._config.stop.max_jobs is not None:
-            size = min(size, self._config.stop.max_jobs - self._begun)
+            size = min(size, self._config.stop.max_jobs - self._jobs_claimed)
         return max(0, size)
 
     def claims(self, size: int) -> tuple[Claim, ...]:
@@ -118,8 +126,8 @@ class Claiming:
             Claim(
                 request=ClaimRequest(
                     pump_id=self._config.pump_id,
-                    queues=share.queues,
-                    limit=share.limit,
+                    queues=quota.queues,
+                    limit=quota.limit,
                     lease_duration=self._config.lease_duration,
                     retries=self._config.retries,
                     declared=self._config.declared,
@@ -127,15 +135,18 @@ class Claiming:
                     first_turn=self._first_turn,
                 )
             )
-            for share in self._dispatcher.shares(size)
+            for quota in self._dispatcher.shares(size)
         )
 
     def note_answer(self, answer: ClaimAnswer, *, idle: bool, now: datetime) -> None:
-        """Count the claimed jobs, and stop claiming if the pump is done. ``idle``: it has none."""
-        self._begun += len(answer.jobs)
+        """Count the claimed jobs, and stop claiming if the pump is done.
+
+        ``idle`` is true if the pump holds no jobs.
+        """
+        self._jobs_claimed += len(answer.jobs)
         stop = self._config.stop
         nothing_due = answer.next_due is None or answer.next_due > now
-        done = idle and answer.short and not answer.jobs and nothing_due
-        spent = stop.max_jobs is not None and self._begun >= stop.max_jobs
-        if stop.once or spent or (self._ends_when_idle and done):
+        is_out_of_work = idle and answer.short and not answer.jobs and nothing_due
+        has_reached_max_jobs = stop.max_jobs is not None and self._jobs_claimed >= stop.max_jobs
+        if stop.once or has_reached_max_jobs or (self._stops_when_idle and is_out_of_work):
             self.open = False

@@ -1,10 +1,10 @@
 """The commands of a driver. Their names are imperative, and the pump runs them in order.
 
-The pump answers each store command with one event. Until all answers have arrived, the driver
+The pump answers each store command with one event. Until all results have arrived, the driver
 issues no further store command. If one fails, the pump skips those after it, so that leases can be
 renewed first. One ``StoreFaulted`` then names the failed and the skipped commands.
 
-The other commands are local and have no answer. Nothing runs after ``Exit`` or ``Halt``.
+The other commands are local and have no result. Nothing runs after ``Exit`` or ``Halt``.
 """
 
 from collections.abc import Mapping
@@ -37,7 +37,10 @@ class Report(Struct, frozen=True, kw_only=True):
 
 
 class Release(Struct, frozen=True, kw_only=True):
-    """A command to release running jobs without using an attempt. ``ReportReturned`` answers it."""
+    """A command to release running jobs without using an attempt.
+
+    The ``ReportReturned`` event answers it.
+    """
 
     outcomes: tuple[Outcome, ...]
 
@@ -53,13 +56,16 @@ class Heartbeat(Struct, frozen=True, kw_only=True):
 
 
 class Recover(Struct, frozen=True, kw_only=True):
-    """A command to release the pump's leases that are not in ``held``. ``Swept`` answers it."""
+    """A command to release the pump's leases that are not in ``held``.
+
+    The ``Swept`` event answers it.
+    """
 
     held: tuple[UUID, ...]
 
 
 class Dispose(Struct, frozen=True, kw_only=True):
-    """A command to end the leases of dead pumps early. The ``Swept`` event answers it."""
+    """A command to expire the leases of dead pumps early. The ``Swept`` event answers it."""
 
     pumps: tuple[UUID, ...]
 
@@ -71,7 +77,10 @@ class ExpireLeases(Struct, frozen=True, kw_only=True):
 
 
 class Settle(Struct, frozen=True, kw_only=True):
-    """A command to update jobs whose parents ended or deadlines passed. ``Swept`` answers it."""
+    """A command to update the jobs whose parents have ended or whose deadlines have passed.
+
+    The ``Swept`` event answers it.
+    """
 
     limit: int
 
@@ -83,7 +92,10 @@ class Purge(Struct, frozen=True, kw_only=True):
 
 
 class LoadSchedules(Struct, frozen=True, kw_only=True):
-    """A command to read a page of schedules, to find edited ones. ``SchedulesLoaded`` answers."""
+    """A command to read a page of schedules, to find edited ones.
+
+    The ``SchedulesLoaded`` event answers it.
+    """
 
     limit: int
     after: str = ""

@@ -41,7 +41,10 @@ class DriverConfig(GroupSettings):
     stop: StopRule = field(default_factory=StopRule)
 
     def timeout_of(self, job: LeasedJob) -> timedelta | None:
-        """Return the attempt's timeout: that of the job, its type or the group, in this order."""
+        """Return the timeout of an attempt.
+
+        The job's own timeout takes precedence over its type's, and that over the group's.
+        """
         if job.own_timeout_seconds is not None:
             return stored_duration(job.own_timeout_seconds)
         return self.timeouts.get(job.wire_name, self.timeout)

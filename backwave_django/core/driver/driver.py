@@ -33,7 +33,7 @@ class Driver:
 
     - Running jobs, plus the jobs that an unanswered claim may bring, fit into the pool.
     - Heartbeats renew the lease of each running job, and of each unreported outcome.
-    - The driver keeps an outcome until the store answers ``applied`` or ``stale``, or a heartbeat
+    - The driver keeps an outcome until the store returns ``applied`` or ``stale``, or a heartbeat
       finds its lease lost.
     - The driver issues no store command while another is unanswered.
     - ``wake_at`` is at or before every deadline.
@@ -52,13 +52,13 @@ class Driver:
         self._held = HeldLeases(pool_size=config.pool_size)
         self._slots = Slots(holdings=self._held, config=config)
         self._contact = StoreContact(config=config, now=now)
-        self._upkeep = Upkeep(config=config, now=now)
-        self._owed = OwedSweeps(config=config)
+        self._maintenance = Upkeep(config=config, now=now)
+        self._pending_sweeps = OwedSweeps(config=config)
         self._in_flight = InFlight()
         self._busy_retry = BusyRetry(ceiling=config.poll_interval)
         self._drain_ends_at: datetime | None = None
         self._has_released = False
-        self._over = False
+        self._has_stopped = False
 
     @property
     def config(self) -> DriverConfig:
@@ -67,8 +67,11 @@ class Driver:
 
     @property
     def over(self) -> bool:
-        """Whether the pump has been told to stop, normally (``Exit``) or by an error (``Halt``)."""
-        return self._over
+        """Whether the driver has told the pump to stop.
+
+        It does so with ``Exit`` after a graceful shutdown, and with ``Halt`` after an error.
+        """
+        return self._has_stopped
 
     @property
     def draining(self) -> bool:
@@ -82,7 +85,7 @@ class Driver:
 
     @property
     def resting(self) -> bool:
-        """Whether this idle pump delays its polls, to leave new jobs to other pumps first."""
+        """Whether this idle pump backs off, to leave new jobs to other pumps first."""
         return bool(self._pacing.resting)
 
     @property
@@ -103,15 +106,15 @@ class Driver:
     @property
     def wake_at(self) -> datetime | None:
         """When the pump must send a ``Ticked`` event if no other comes, or ``None`` for never."""
-        return None if self._over else min(self._deadlines(), default=None)
+        return None if self._has_stopped else min(self._iter_deadlines(), default=None)
 
     def step(self, event: e.Event, *, now: datetime) -> tuple[c.Command, ...]:
         """Process one event, and return the commands that the pump must run, in order."""
-        assert not self._over, "step() after Exit or Halt"
+        assert not self._has_stopped, "step() after Exit or Halt"
         if now < self._now:
-            self._shift(now - self._now)
+            self._shift_deadlines(now - self._now)
         self._now = now
-        commands = (*self._react(event), *self._overdue(), *self._next(event))
+        commands = (*self._handle_event(event), *self._handle_deadlines(), *self._next(event))
         assert len(self._held.running) + self._in_flight.reserved <= self._config.pool_size, (
             "more bodies than slots"
         )
@@ -119,7 +122,7 @@ class Driver:
 
     # Reactions
 
-    def _react(self, event: e.Event) -> tuple[c.Command, ...]:  # noqa: C901, PLR0912, PLR0915 - one dispatch
+    def _handle_event(self, event: e.Event) -> tuple[c.Command, ...]:  # noqa: C901, PLR0912, PLR0915 - one dispatch
         match event:
             case e.AttemptsEnded(ends=ends):
                 self._on_attempts_ended(*ends)
@@ -150,12 +153,12 @@ class Driver:
             case e.ProgressSaved(lease_id=lease_id, setbacks=setbacks):
                 self._slots.recount(lease_id, setbacks=setbacks)
             case e.DeadPumpsFound(pumps=pumps):
-                self._upkeep.first(c.Dispose(pumps=pumps))
+                self._maintenance.first(c.Dispose(pumps=pumps))
             case e.LostJobsFound():
-                self._owed.note_lost_jobs()
+                self._pending_sweeps.note_lost_jobs()
             case e.Registered(reachable_since=since, purges=purges):
                 self._contact.inherit(since, now=self._now)
-                self._upkeep.start(purges=purges, now=self._now)
+                self._maintenance.start(purges=purges, now=self._now)
             case e.DrainRequested():
                 return self._on_drain_requested()
             case e.FinishRequested(when_idle=when_idle):
@@ -173,9 +176,9 @@ class Driver:
                 self._slots.forget_committed(event.lease_id)
                 self._pacing.ask(now=self._now)
             elif attempt := self._held.pop_running(event.lease_id):
-                self._judge(event, attempt)
+                self._record_attempt_end(event, attempt)
 
-    def _judge(self, event: e.AttemptReported, attempt: RunningAttempt) -> None:
+    def _record_attempt_end(self, event: e.AttemptReported, attempt: RunningAttempt) -> None:
         if attempt.void:
             self._pacing.ask(now=self._now)
             return
@@ -184,39 +187,43 @@ class Driver:
             signalled = c.CancelReason.DRAIN
         self._slots.record_outcome(event, attempt.job, signalled=signalled, now=self._now)
 
-    def _on_claimed(self, answer: ClaimAnswer) -> tuple[c.Command, ...]:
-        asked = self._in_flight.pop_answered(c.Claim).request
+    def _on_claimed(self, result: ClaimAnswer) -> tuple[c.Command, ...]:
+        request = self._in_flight.pop_answered(c.Claim).request
         self._contact.note_answer(now=self._now)
-        self._pacing.note_claim(answer, limit=asked.limit, now=self._now)
+        self._pacing.note_claim(result, limit=request.limit, now=self._now)
         if self.draining:
             # The drain began while the claim was in flight, so its jobs are released without
             # starting.
-            for job in answer.jobs:
+            for job in result.jobs:
                 self._held.buffered[job.lease_id] = verdicts.judge_release(
                     job, started_at=self._now, ran=False, now=self._now
                 )
             return ()
         # The jobs of this host's dead pumps are about to be recovered, so they count as due.
-        disposing = self._in_flight.holds(c.Dispose) or self._upkeep.disposes()
-        idle = self._held.empty() and not disposing and not self._upkeep.has_more_runs
-        if answer.jobs:
-            self._owed.note_work()
+        is_expiring_dead_pumps = self._in_flight.holds(c.Dispose) or self._maintenance.disposes()
+        idle = (
+            self._held.empty()
+            and not is_expiring_dead_pumps
+            and not self._maintenance.has_more_runs
+        )
+        if result.jobs:
+            self._pending_sweeps.note_work()
         elif idle:
-            idle = not self._owed
-            for sweep in self._owed.take():
-                self._upkeep.again(sweep)
-        self._claiming.note_answer(answer, idle=idle, now=self._now)
-        return self._slots.begin(answer.jobs, prompt=answer.prompt, now=self._now)
+            idle = not self._pending_sweeps
+            for sweep in self._pending_sweeps.take():
+                self._maintenance.again(sweep)
+        self._claiming.note_answer(result, idle=idle, now=self._now)
+        return self._slots.begin(result.jobs, prompt=result.prompt, now=self._now)
 
-    def _on_report_returned(self, answer: ReportAnswer) -> None:
+    def _on_report_returned(self, result: ReportAnswer) -> None:
         self._in_flight.pop_answered(c.Report, c.Release)
         self._contact.note_answer(now=self._now)
         buffered, busy = self._held.buffered, self._held.busy
-        refused = [row.lease_id for row in answer.rows if row.verdict is Verdict.BUSY]
-        if refused:
-            self._busy_retry.note_busy(again=busy.keys() >= set(refused), now=self._now)
+        locked_leases = [row.lease_id for row in result.rows if row.verdict is Verdict.BUSY]
+        if locked_leases:
+            self._busy_retry.note_busy(again=busy.keys() >= set(locked_leases), now=self._now)
         applied = False
-        for row in answer.rows:
+        for row in result.rows:
             outcome = buffered.pop(row.lease_id, None) or busy.pop(row.lease_id, None)
             if row.verdict is Verdict.BUSY and outcome is not None:
                 busy[row.lease_id] = outcome
@@ -224,44 +231,44 @@ class Driver:
         if applied and not self._in_flight.reserved:
             self._pacing.ask(now=self._now)
 
-    def _on_heartbeat_returned(self, answer: BeatAnswer) -> tuple[c.Command, ...]:
-        asked = self._in_flight.pop_answered(c.Heartbeat)
+    def _on_heartbeat_returned(self, result: BeatAnswer) -> tuple[c.Command, ...]:
+        heartbeat = self._in_flight.pop_answered(c.Heartbeat)
         self._contact.note_answer(now=self._now)
-        if asked.renews:
-            self._contact.note_heartbeat(clock=answer.clock, now=self._now)
-            self._pacing.resting.peers = answer.peers
-        self._contact.recover = self._contact.recover or bool(answer.unlisted)
+        if heartbeat.renews:
+            self._contact.note_heartbeat(clock=result.clock, now=self._now)
+            self._pacing.resting.peers = result.peers
+        self._contact.recover = self._contact.recover or bool(result.unlisted)
         commands: tuple[c.Command, ...] = ()
-        for renewal in answer.renewals:
+        for renewal in result.renewals:
             if renewal.health is LeaseHealth.LOST:
                 commands += self._slots.lose(renewal.lease_id)
             elif renewal.cancel_requested:
                 commands += self._slots.signal(renewal.lease_id, c.CancelReason.OPERATOR)
-        return commands + self._on_drain_requested() if answer.drain_requested else commands
+        return commands + self._on_drain_requested() if result.drain_requested else commands
 
-    def _on_swept(self, answer: SweepAnswer) -> None:
+    def _on_swept(self, result: SweepAnswer) -> None:
         command = self._in_flight.pop_answered(*get_args(c.Sweep))
-        self._upkeep.failing.note_answer(command)
+        self._maintenance.failing.note_answer(command)
         self._contact.note_answer(now=self._now)
         if isinstance(command, c.Recover):
             self._contact.recover = False
-        elif answer.full:
-            self._upkeep.repeat(command)
-        was_owed = self._owed.note_sweep(command, answer, idle=self._held.empty())
-        if was_owed or (answer.count and not isinstance(command, c.Purge)):
+        elif result.full:
+            self._maintenance.repeat(command)
+        was_pending = self._pending_sweeps.note_sweep(command, result, idle=self._held.empty())
+        if was_pending or (result.count and not isinstance(command, c.Purge)):
             self._pacing.ask(now=self._now)  # swept jobs may be due
 
-    def _on_schedules_loaded(self, answer: SchedulesAnswer) -> None:
+    def _on_schedules_loaded(self, result: SchedulesAnswer) -> None:
         self._contact.note_answer(now=self._now)
-        asked = self._in_flight.pop_answered(c.LoadSchedules, c.LoadDueSchedules)
-        assert isinstance(asked, c.LoadSchedules | c.LoadDueSchedules)
-        self._upkeep.failing.note_answer(asked)
-        self._upkeep.note_schedules(asked, answer, now=self._now)
+        command = self._in_flight.pop_answered(c.LoadSchedules, c.LoadDueSchedules)
+        assert isinstance(command, c.LoadSchedules | c.LoadDueSchedules)
+        self._maintenance.failing.note_answer(command)
+        self._maintenance.note_schedules(command, result, now=self._now)
 
-    def _on_runs_enqueued(self, answer: RunsAnswer) -> None:
+    def _on_runs_enqueued(self, result: RunsAnswer) -> None:
         self._contact.note_answer(now=self._now)
-        self._upkeep.failing.note_answer(self._in_flight.pop_answered(c.EnqueueRuns))
-        if any(row.job_id is not None for row in answer.rows):
+        self._maintenance.failing.note_answer(self._in_flight.pop_answered(c.EnqueueRuns))
+        if any(row.job_id is not None for row in result.rows):
             self._pacing.ask(now=self._now)
 
     def _on_jobs_hinted(self, event: e.DueHinted | e.LanesHinted) -> None:
@@ -289,10 +296,10 @@ class Driver:
         return (c.SignalStopping(max_wait=max_wait),)
 
     def _on_store_faulted(self, event: e.StoreFaulted) -> tuple[c.Command, ...]:
-        self._upkeep.is_starting = False
+        self._maintenance.is_starting = False
         for failed in event.commands[:1]:  # The others were never sent.
             if isinstance(failed, c.UpkeepCommand):
-                self._upkeep.failing.note_fault(failed, now=self._now)
+                self._maintenance.failing.note_fault(failed, now=self._now)
         for command in event.commands:
             self._in_flight.pop_faulted(command)
             if isinstance(command, c.Claim):
@@ -301,20 +308,20 @@ class Driver:
                 self._has_released = False
                 self._busy_retry.at = self._now if self._held.busy else None
             elif isinstance(command, c.UpkeepCommand):
-                self._upkeep.note_fault(command)
+                self._maintenance.note_fault(command)
         self._contact.note_fault(now=self._now)  # This asks for a heartbeat and a recovery.
-        return self._halt(event.problem) if event.fatal else ()
+        return self._halt_with_error(event.problem) if event.fatal else ()
 
-    def _halt(self, reason: str) -> tuple[c.Command, ...]:
-        self._over = True
+    def _halt_with_error(self, reason: str) -> tuple[c.Command, ...]:
+        self._has_stopped = True
         return (*self._slots.signal_all(c.CancelReason.HALT), c.Halt(reason=reason))
 
     # Deadlines
 
-    def _overdue(self) -> tuple[c.Command, ...]:
-        if self._over:
+    def _handle_deadlines(self) -> tuple[c.Command, ...]:
+        if self._has_stopped:
             return ()
-        self._upkeep.tick(now=self._now)
+        self._maintenance.tick(now=self._now)
         self._slots.batching.update(self._held.running, now=self._now)
         if not self._in_flight.reserved:
             self._pacing.echo(now=self._now, free=self._can_claim())
@@ -322,16 +329,18 @@ class Driver:
         if commands:
             self._pacing.ask(now=self._now)  # a replaced slot is a free slot
         if len(self._held.replaced) > self._config.pool_size:
-            return commands + self._halt("more jobs ignored their timeout than there are workers")
+            return commands + self._halt_with_error(
+                "more jobs ignored their timeout than there are workers"
+            )
         if self._drain_ends_at is not None:
             commands += self._overdue_drain(self._drain_ends_at)
         return commands
 
     def _overdue_drain(self, ends_at: datetime) -> tuple[c.Command, ...]:
-        landed = self._held.empty() and not self._in_flight
+        is_drained = self._held.empty() and not self._in_flight
         # A process that was suspended across the grace has not had its chance to release yet.
         may_release = not (self._has_released or self._in_flight or self._contact.retry_at)
-        if landed or (self._now >= ends_at + EXIT_GRACE and not may_release):
+        if is_drained or (self._now >= ends_at + EXIT_GRACE and not may_release):
             return self._exit()
         commands: tuple[c.Command, ...] = ()
         if self._now >= ends_at - DRAIN_NOTICE:
@@ -344,23 +353,27 @@ class Driver:
         return commands
 
     def _exit(self) -> tuple[c.Command, ...]:
-        self._over = True
+        self._has_stopped = True
         abandoned = len(self._held.running) + len(self._held.replaced)
         return (c.Exit(abandoned=abandoned, unrecorded=len(self.unrecorded)),)
 
-    def _deadlines(self) -> Iterator[datetime]:
+    def _iter_deadlines(self) -> Iterator[datetime]:
         if self._slots.look_at is not None:
             yield self._slots.look_at
         if self._slots.batching.until is not None:
             yield self._slots.batching.until
         if self._drain_ends_at is not None:
-            yield from self._drain_deadlines(self._drain_ends_at)
+            yield from self._iter_drain_deadlines(self._drain_ends_at)
         if self._in_flight or self._has_released:
             return
         if self._contact.retry_at is not None:
             yield self._contact.retry_at
             return
-        yield self._now if self._contact.recover or self._upkeep.pending() else self._upkeep.look_at
+        yield (
+            self._now
+            if self._contact.recover or self._maintenance.pending()
+            else self._maintenance.look_at
+        )
         yield self._contact.beat_at
         yield from filter(None, (self._slots.news_at, self._busy_retry.at))
         if self._can_claim():
@@ -368,7 +381,7 @@ class Driver:
             if self._pacing.echo_at is not None:
                 yield self._pacing.echo_at
 
-    def _drain_deadlines(self, ends_at: datetime) -> Iterator[datetime]:
+    def _iter_drain_deadlines(self, ends_at: datetime) -> Iterator[datetime]:
         reasons = {c.CancelReason.DRAIN, c.CancelReason.OPERATOR}
         if any(attempt.signalled not in reasons for attempt in self._held.live()):
             yield ends_at - DRAIN_NOTICE
@@ -376,28 +389,31 @@ class Driver:
             yield ends_at
         yield ends_at + EXIT_GRACE
 
-    def _shift(self, delta: timedelta) -> None:
-        """Shift all deadlines after the clock was set back, so that each wait keeps its length."""
+    def _shift_deadlines(self, delta: timedelta) -> None:
+        """Shift all deadlines after the clock was set back.
+
+        Each wait keeps its length.
+        """
         self._pacing.shift(delta)
         self._contact.shift(delta)
-        self._upkeep.shift(delta)
+        self._maintenance.shift(delta)
         self._slots.shift(delta)
         self._busy_retry.shift(delta)
         self._drain_ends_at = self._drain_ends_at and self._drain_ends_at + delta
 
     # The next store commands
 
-    def _free(self, *, leaving: int = 0) -> int:
+    def _count_free_slots(self, *, leaving: int = 0) -> int:
         return self._held.free(leaving=leaving, reserved=self._in_flight.reserved)
 
     def _can_claim(self) -> bool:
-        return self._claiming.size(self._free()) > 0
+        return self._claiming.size(self._count_free_slots()) > 0
 
     def _next(self, event: e.Event) -> tuple[c.Command, ...]:
-        waiting = self._in_flight or self._contact.waiting(now=self._now) or self._has_released
-        if self._over or waiting:
+        must_wait = self._in_flight or self._contact.waiting(now=self._now) or self._has_released
+        if self._has_stopped or must_wait:
             return ()
-        if self.finishing and self._held.empty() and not self._upkeep.is_starting:
+        if self.finishing and self._held.empty() and not self._maintenance.is_starting:
             return self._exit()
         if self._contact.beat_at <= self._now:
             # After a fault leases are renewed before any other command is sent.
@@ -407,11 +423,13 @@ class Driver:
         if self._contact.recover:
             return self._in_flight.issue((c.Recover(held=self._held.held()),))
         report = self._report(flush=self._flush_due(event))
-        if not isinstance(event, e.StoreAnswer) and not self._upkeep.is_starting:
-            self._upkeep.resume()
-        maintenance = self._upkeep.take(may_expire=self._contact.may_expire(now=self._now))
-        news = self._slots.news(now=self._now)
-        return self._in_flight.issue((*report, *self._claims(report), *maintenance, *news))
+        if not isinstance(event, e.StoreAnswer) and not self._maintenance.is_starting:
+            self._maintenance.resume()
+        maintenance = self._maintenance.take(may_expire=self._contact.may_expire(now=self._now))
+        progress_heartbeat = self._slots.news(now=self._now)
+        return self._in_flight.issue(
+            (*report, *self._build_claim_commands(report), *maintenance, *progress_heartbeat)
+        )
 
     def _flush_due(self, event: e.Event) -> bool:
         """Return whether to report the buffered outcomes now, instead of waiting for more."""
@@ -430,12 +448,14 @@ class Driver:
             outcomes = (*outcomes, *self._held.busy.values())
         return (c.Report(outcomes=outcomes),) if outcomes else ()
 
-    def _claims(self, report: tuple[c.Report, ...]) -> tuple[c.Claim, ...]:
+    def _build_claim_commands(self, report: tuple[c.Report, ...]) -> tuple[c.Claim, ...]:
         # Outcomes in this report free their slots before the claim. Busy outcomes had no slot.
         leaving = sum(
-            outcome.lease_id in self._held.buffered for one in report for outcome in one.outcomes
+            outcome.lease_id in self._held.buffered
+            for command in report
+            for outcome in command.outcomes
         )
-        size = self._claiming.size(self._free(leaving=leaving))
+        size = self._claiming.size(self._count_free_slots(leaving=leaving))
         if not size or not (leaving or self._pacing.poll_at <= self._now):
             return ()
         self._pacing.note_poll(now=self._now, leaving=leaving > 0)

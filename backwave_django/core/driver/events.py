@@ -22,7 +22,7 @@ from backwave_django.core.schedules.schedule import RunsAnswer, SchedulesAnswer
 
 
 class Ticked(Struct, frozen=True, kw_only=True):
-    """An event that only tells a pump's decision logic that its next deadline is due, or near."""
+    """An event that only tells the driver that its next deadline is due, or near."""
 
 
 class InboxEmpty(Struct, frozen=True, kw_only=True):
@@ -48,13 +48,13 @@ class CancelHinted(Struct, frozen=True, kw_only=True):
 
 
 class Claimed(Struct, frozen=True, kw_only=True):
-    """An event with the database's answer to a pump's claim: the leased jobs, if any."""
+    """An event with the database's result for a pump's claim: the leased jobs, if any."""
 
     answer: ClaimAnswer
 
 
 class AttemptSucceeded(Struct, frozen=True):
-    """An event that says a job function returned. ``output`` and ``tags`` are JSON texts."""
+    """An event that says a job function returned. ``output`` and ``tags`` are JSON strings."""
 
     lease_id: UUID
     started_at: datetime
@@ -127,7 +127,10 @@ class AttemptUndecodable(Struct, frozen=True, kw_only=True):
 
 
 class AttemptReleased(Struct, frozen=True, kw_only=True):
-    """A job was released without using an attempt. With ``ran``, its function may have begun."""
+    """A job was released without using an attempt.
+
+    If ``ran`` is true, its function may have begun.
+    """
 
     lease_id: UUID
     started_at: datetime
@@ -155,7 +158,10 @@ class AttemptLost(Struct, frozen=True, kw_only=True):
 
 
 class AttemptBegan(Struct, frozen=True, kw_only=True):
-    """A job has started after waiting for a thread or its own process. Its timeout starts too."""
+    """A job has started after waiting for a thread or for its own process.
+
+    Its timeout starts at the same time.
+    """
 
     lease_id: UUID
     #: ``None`` means now.
@@ -188,7 +194,7 @@ class AttemptsEnded(Struct, frozen=True):
 
 
 class ReportReturned(Struct, frozen=True, kw_only=True):
-    """An event with the database's answer on whether it recorded each of a pump's outcomes."""
+    """An event with the result of a report: whether each of a pump's outcomes was recorded."""
 
     answer: ReportAnswer
 
@@ -200,7 +206,7 @@ class HeartbeatReturned(Struct, frozen=True, kw_only=True):
 
 
 class Swept(Struct, frozen=True, kw_only=True):
-    """An event with the database's answer to one maintenance command, such as a purge."""
+    """An event with the database's result for one maintenance command, such as a purge."""
 
     answer: SweepAnswer
 
@@ -212,13 +218,16 @@ class SchedulesLoaded(Struct, frozen=True, kw_only=True):
 
 
 class RunsEnqueued(Struct, frozen=True, kw_only=True):
-    """An event with the database's answer on which scheduled runs it enqueued or skipped."""
+    """An event that says which scheduled runs the store has enqueued or skipped."""
 
     answer: RunsAnswer
 
 
 class StoreFaulted(Struct, frozen=True, kw_only=True):
-    """An event that says database ``commands`` failed. With ``fatal``, a retry will not help."""
+    """An event that says the database ``commands`` have failed.
+
+    If ``fatal`` is true, a retry will not help.
+    """
 
     commands: tuple[Command, ...]
     problem: str
@@ -311,7 +320,7 @@ def merge_events(events: Iterable[Event]) -> list[Event]:
     progress: list[Event] = []
     ends: list[AttemptEnded] = []
     hints: dict[DueHinted, None] = {}
-    rest: list[Event] = []
+    other_events: list[Event] = []
     for event in events:
         if isinstance(event, DueHinted):
             hints[event] = None
@@ -319,8 +328,8 @@ def merge_events(events: Iterable[Event]) -> list[Event]:
             ends.append(event)
         elif isinstance(event, ProgressSaved):
             progress.append(event)
-        elif event not in rest:
-            rest.append(event)
+        elif event not in other_events:
+            other_events.append(event)
     if hints:
-        rest.append(LanesHinted(hints=tuple(hints)))
-    return [*progress, *([AttemptsEnded(tuple(ends))] if ends else ()), *rest]
+        other_events.append(LanesHinted(hints=tuple(hints)))
+    return [*progress, *([AttemptsEnded(tuple(ends))] if ends else ()), *other_events]

@@ -1,4 +1,4 @@
-"""What a new pump takes over from the pumps before it, so that short lives stop no maintenance.
+"""What a new pump takes over from earlier pumps, so that short-lived ones still do maintenance.
 
 A pump recovers expired leases only after the database has been reachable for a heartbeat interval,
 and it purges once a minute. A process that is recycled every few seconds never gets that far by
@@ -46,21 +46,28 @@ def take_over(
     ``lease_silence`` is the time between the first and the last pump that was seen after all leases
     had expired.
     """
-    writes = [at for each in others for at in (each.seen_at, each.stopped_at) if at and at < now]
-    since = now
-    for at in sorted(writes, reverse=True):
-        if since - at > heartbeat_interval * 1.25:
+    write_times = [
+        written_at
+        for pump in others
+        for written_at in (pump.seen_at, pump.stopped_at)
+        if written_at and written_at < now
+    ]
+    reachable_since = now
+    for written_at in sorted(write_times, reverse=True):
+        if reachable_since - written_at > heartbeat_interval * 1.25:
             break
-        since = at
+        reachable_since = written_at
     if lease_silence >= heartbeat_interval * 1.5:
-        since = min(since, now - lease_silence)
-    earlier = {_period(each.started_at) for each in others if each.started_at < started_at}
+        reachable_since = min(reachable_since, now - lease_silence)
+    earlier_periods = {
+        _purge_period_index(pump.started_at) for pump in others if pump.started_at < started_at
+    }
     return Registered(
         # A write has the time at which it was sent. It may have waited for the end of an outage.
-        reachable_since=min(since + heartbeat_interval / 2, now),
-        purges=_period(started_at) not in earlier,
+        reachable_since=min(reachable_since + heartbeat_interval / 2, now),
+        purges=_purge_period_index(started_at) not in earlier_periods,
     )
 
 
-def _period(at: datetime) -> float:
-    return at.timestamp() // _PURGE_PERIOD_SECONDS
+def _purge_period_index(instant: datetime) -> float:
+    return instant.timestamp() // _PURGE_PERIOD_SECONDS

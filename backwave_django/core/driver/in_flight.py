@@ -9,7 +9,10 @@ _C = TypeVar("_C", bound="StoreCommand")
 
 
 class InFlight:
-    """A pump's unanswered database commands. ``reserved`` counts the slots that claims may fill."""
+    """A pump's database commands that still await a result.
+
+    ``reserved`` counts the slots that the claims among them may fill.
+    """
 
     def __init__(self) -> None:
         self._commands: list[StoreCommand] = []
@@ -19,17 +22,22 @@ class InFlight:
         return bool(self._commands)
 
     def issue(self, commands: Sequence[StoreCommand]) -> tuple[StoreCommand, ...]:
-        """Record that ``commands`` await an answer from the database, and return them."""
+        """Record that ``commands`` await a result from the database, and return them."""
         self._commands += commands
-        self.reserved += sum(one.request.limit for one in commands if isinstance(one, Claim))
+        self.reserved += sum(
+            command.request.limit for command in commands if isinstance(command, Claim)
+        )
         return tuple(commands)
 
     def holds(self, kind: type[StoreCommand]) -> bool:
-        """Return whether a command of this kind still awaits the database's answer."""
+        """Return whether a command of this kind still awaits the database's result."""
         return any(isinstance(command, kind) for command in self._commands)
 
     def pop_answered(self, *kinds: type[_C]) -> _C:
-        """Remove and return the oldest pending command of these kinds, as its answer arrived."""
+        """Remove and return the oldest pending command of these kinds.
+
+        Call this when its result has arrived.
+        """
         for command in self._commands:
             if isinstance(command, kinds):
                 self._remove(command)

@@ -16,43 +16,49 @@ from backwave_django.core.contract import ClaimAnswer
 class Resting:
     """Keeps idle pumps of the same queues from all polling for each new job.
 
-    A pump with such peers *rests* after several polls that found nothing, until it finds a job.
-    While it rests, it delays polls for wake-up notifications and due times until its *turn*, a
-    fixed moment in a repeating round. The peers' turns are spread over the round, so one comes soon
-    if the last winner is full or dead. A round lasts at most ``interval``, so turns cost no more
-    than the usual polls.
+    A pump with such peers backs off after several polls that found nothing, until it finds a job.
+    Meanwhile it delays polls for wake-up notifications and due times until its *turn*, a fixed
+    moment in a repeating round. The peers' turns are spread over the round, so one comes soon if
+    the last winner is full or dead. A round lasts at most ``interval``, so turns cost no more than
+    the usual polls.
     """
 
     def __init__(self, *, interval: timedelta, place: float) -> None:
         self._interval = interval
         #: Where in each round this pump has its turn, from 0 to 1.
         self._place = place
-        self._losses = 0
+        self._empty_polls = 0
         #: How many other pumps serve the same queues.
         self.peers = 0
 
     def __bool__(self) -> bool:
-        return self.peers > 0 and self._losses >= VAIN_POLLS
+        return self.peers > 0 and self._empty_polls >= VAIN_POLLS
 
     def note_poll(self, *, was_prompted: bool) -> None:
-        """Count a poll as empty if a notification or due time prompted it, until jobs are found."""
-        self._losses += was_prompted
+        """Count a poll as empty if a notification or a due time prompted it.
+
+        The count is reset when a claim finds jobs.
+        """
+        self._empty_polls += was_prompted
 
     def note_win(self) -> None:
         """Reset the count of empty polls, because a claim has found jobs."""
-        self._losses = 0
+        self._empty_polls = 0
 
     def leaves(self, jobs: int) -> bool:
         """Return whether to leave a notification of ``jobs`` new jobs to other idle pumps."""
         return bool(self) and self._place * self.peers >= jobs - 1
 
     def turn(self, at: datetime) -> datetime:
-        """Return when to poll for a job due ``at``: later if other pumps keep being faster."""
+        """Return when to poll for a job that is due at ``at``.
+
+        The poll is delayed if other pumps keep being faster.
+        """
         if not self:
             return at
-        one_round = min(TURN_GAP * (self.peers + 1), self._interval)
+        round_length = min(TURN_GAP * (self.peers + 1), self._interval)
         midnight = at.replace(hour=0, minute=0, second=0, microsecond=0)
-        return at + (one_round * self._place - (at - midnight)) % one_round
+        return at + (round_length * self._place - (at - midnight)) % round_length
 
 
 class Pacing:
@@ -72,45 +78,56 @@ class Pacing:
     ) -> None:
         self.resting = Resting(interval=interval, place=place)
         self._interval = interval
-        self._ceiling = max(ceiling or interval, interval)
+        self._max_delay = max(ceiling or interval, interval)
         self._jitter = HINT_WINDOW * place
         self._delay = interval
         self._waited = interval
         self._found = False
         #: Another poll is wanted after the one under way: for a good reason, or because of a hint.
-        self._asked = self._has_hint = self._has_left = False
-        self._for_hint = self._for_due_time = False
+        self._asked = self._has_hint = self._has_deferred_hint = False
+        self._is_polling_for_hint = self._is_polling_for_due_time = False
         self._empty_claims = 0
-        self._issued_at = self._hints_from = self.poll_at = now
+        self._issued_at = self._hints_throttled_until = self.poll_at = now
         self.echo_at: datetime | None = None
 
     def ask(self, *, now: datetime) -> None:
-        """Make the next poll due now. If a claim is under way, poll again after its answer."""
+        """Make the next poll due now.
+
+        If a claim is in flight, the pump polls again after its result arrives.
+        """
         self.poll_at = min(self.poll_at, now)
         self._asked = True
 
     def note_poll(self, *, now: datetime, leaving: bool = False) -> None:
-        """Record that a poll was sent. ``leaving``: outcomes that free slots are sent with it."""
-        self._for_hint = self._has_hint and not self._asked and not leaving
-        self._empty_claims += self._for_hint
-        self.resting.note_poll(was_prompted=self._for_hint or self._for_due_time)
+        """Record that a poll was sent.
+
+        ``leaving`` is true if it was sent together with outcomes that free slots.
+        """
+        self._is_polling_for_hint = self._has_hint and not self._asked and not leaving
+        self._empty_claims += self._is_polling_for_hint
+        self.resting.note_poll(
+            was_prompted=self._is_polling_for_hint or self._is_polling_for_due_time
+        )
         self._waited, self._issued_at = self._delay, now
-        self._found = self._asked = self._has_hint = self._has_left = False
-        self._for_due_time = False
+        self._found = self._asked = self._has_hint = self._has_deferred_hint = False
+        self._is_polling_for_due_time = False
 
     def note_hint(self, *, now: datetime) -> None:
-        """Poll soon for a wake-up notification, and again for any that its sender suppresses."""
-        self._heed(now=now)
+        """Poll soon for a wake-up notification.
+
+        A follow-up poll covers any notifications that the sender suppresses.
+        """
+        self._schedule_poll_for_hint(now=now)
         if self.echo_at is None:
             self.echo_at = now + HINT_WINDOW + self._jitter
 
     def leave_hint(self, *, now: datetime) -> None:
         """Leave a notified job to other pumps, but poll a little later in case none takes it."""
-        self._has_left = True
+        self._has_deferred_hint = True
         self.poll_at = min(self.poll_at, self.resting.turn(now + HINT_WINDOW))
 
-    def _heed(self, *, now: datetime) -> None:
-        self.poll_at = min(self.poll_at, max(now, self._hints_from))
+    def _schedule_poll_for_hint(self, *, now: datetime) -> None:
+        self.poll_at = min(self.poll_at, max(now, self._hints_throttled_until))
         self._has_hint = True
 
     def echo(self, *, now: datetime, free: bool) -> None:
@@ -118,61 +135,64 @@ class Pacing:
         if self.echo_at is not None and self.echo_at <= now:
             self.echo_at = None
             if free:
-                self._heed(now=now)
+                self._schedule_poll_for_hint(now=now)
 
-    def note_claim(self, answer: ClaimAnswer, *, limit: int, now: datetime) -> None:
-        """Set the time of the next poll from the answer to a claim for ``limit`` jobs.
+    def note_claim(self, result: ClaimAnswer, *, limit: int, now: datetime) -> None:
+        """Set the time of the next poll from the result of a claim for ``limit`` jobs.
 
         A claim may return fewer jobs than it could, so that these start sooner. The next poll then
         waits for ``FUNCTIONS_FIRST``.
         """
-        found, next_due = bool(answer.jobs), answer.next_due
-        self._found = self._found or found
-        if found:
+        has_jobs, next_due = bool(result.jobs), result.next_due
+        self._found = self._found or has_jobs
+        if has_jobs:
             self.resting.note_win()
         self._throttle_hints(now=now)
         withheld = next_due is not None and next_due <= now
-        busy = self._found or withheld or not answer.short
+        busy = self._found or withheld or not result.short
         if busy:
             self._delay = self._interval
         elif next_due is None:
-            self._delay = min(self._waited * 2, self._ceiling)
-        if self._asked or not answer.short:
-            early = found and len(answer.jobs) < limit
-            self.poll_at = now + FUNCTIONS_FIRST if early else now
+            self._delay = min(self._waited * 2, self._max_delay)
+        if self._asked or not result.short:
+            returned_early = has_jobs and len(result.jobs) < limit
+            self.poll_at = now + FUNCTIONS_FIRST if returned_early else now
             return
         self.poll_at = now + (self._interval if busy else self._waited)
         # Jobs that wait for a free slot must not delay those that wait for a known time.
-        next_due = answer.next_opening if withheld else next_due
+        next_due = result.next_opening if withheld else next_due
         if next_due is not None:
-            sleeps = self._ceiling > self._interval and not busy
-            self._for_due_time = next_due < self.poll_at
-            turn = self.resting.turn(next_due)
+            sleeps_until_due = self._max_delay > self._interval and not busy
+            self._is_polling_for_due_time = next_due < self.poll_at
+            staggered_at = self.resting.turn(next_due)
             self.poll_at = (
-                min(max(turn, now + self._interval), now + self._ceiling)
-                if sleeps
-                else min(self.poll_at, turn)
+                min(max(staggered_at, now + self._interval), now + self._max_delay)
+                if sleeps_until_due
+                else min(self.poll_at, staggered_at)
             )
         if self._has_hint:
-            self._heed(now=now)
-        elif self._has_left:
+            self._schedule_poll_for_hint(now=now)
+        elif self._has_deferred_hint:
             self.leave_hint(now=now)
 
     def _throttle_hints(self, *, now: datetime) -> None:
-        """Delay polls for notifications if they keep finding nothing, longer for slow polls."""
-        if not self._for_hint:
+        """Delay polls for notifications if they keep finding nothing.
+
+        The slower the polls are, the longer the delay is.
+        """
+        if not self._is_polling_for_hint:
             return
         if self._found:
-            self._empty_claims, self._hints_from = 0, now
+            self._empty_claims, self._hints_throttled_until = 0, now
         elif self._empty_claims > 1:
-            rest = VAIN_HINTS_REST * (now - self._issued_at)
-            self._hints_from = now + min(rest, self._interval)
+            delay = VAIN_HINTS_REST * (now - self._issued_at)
+            self._hints_throttled_until = now + min(delay, self._interval)
 
     def shift(self, delta: timedelta) -> None:
         """Shift the stored times after the clock was set back."""
         self.poll_at += delta
         self._issued_at += delta
-        self._hints_from += delta
+        self._hints_throttled_until += delta
         if self.echo_at is not None:
             self.echo_at += delta
 
@@ -186,17 +206,23 @@ class BusyRetry:
     """
 
     def __init__(self, *, ceiling: timedelta) -> None:
-        self._ceiling = ceiling
+        self._max_delay = ceiling
         self._delay = ceiling
         self.at: datetime | None = None
 
     def note_busy(self, *, again: bool, now: datetime) -> None:
-        """Plan a retry for outcomes whose rows were locked. ``again``: all were locked before."""
-        self._delay = min(self._delay * 2 if again else BUSY_RETRY, self._ceiling)
+        """Plan a retry for outcomes whose rows were locked.
+
+        ``again`` is true if all of these rows were locked the last time too.
+        """
+        self._delay = min(self._delay * 2 if again else BUSY_RETRY, self._max_delay)
         self.at = now + self._delay
 
     def due(self, *, now: datetime) -> bool:
-        """Return whether to report the locked outcomes again now. True only once per delay."""
+        """Return whether to report the locked outcomes again now.
+
+        This returns true only once per delay.
+        """
         if self.at is None or now < self.at:
             return False
         self.at = None

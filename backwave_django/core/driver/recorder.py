@@ -21,14 +21,14 @@ from backwave_django.core.driver.driver import Driver
 #: A segment is full with this many steps, or if its payloads and outputs have this many characters.
 MAX_STEPS: Final = 100
 MAX_CHARS: Final = 1_000_000
-#: Texts that may contain a customer's data. The driver only passes them on.
+#: Strings that may contain a customer's data. The driver only passes them on.
 _PRIVATE: Final = frozenset(
     {"payload", "output", "tags", "about", "log", "message", "traceback", "trace", "waits"}
     | {"limit_key", "share", "progress", "holds"}
 )
 
 
-class _Segment(NamedTuple):
+class _RecordingSegment(NamedTuple):
     """A snapshot of a pump's decision logic, and each later event with its time and result."""
 
     driver: Driver
@@ -36,16 +36,16 @@ class _Segment(NamedTuple):
 
 
 class Recorder:
-    """Wraps a pump's decision logic (``Driver``), and keeps its recent steps for bug reports."""
+    """Wraps a pump's ``Driver``, and keeps its recent steps for bug reports."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
-        self._segments: deque[_Segment] = deque(maxlen=2)
+        self._segments: deque[_RecordingSegment] = deque(maxlen=2)
         self._begin_segment()
 
     def step(self, event: e.Event, *, now: datetime) -> tuple[Command, ...]:
         """Pass ``event`` to the pump's ``Driver``, record the step, and return its commands."""
-        if len(self._segments[-1].steps) >= MAX_STEPS or self._chars >= MAX_CHARS:
+        if len(self._segments[-1].steps) >= MAX_STEPS or self._segment_chars >= MAX_CHARS:
             self._begin_segment()
         steps = self._segments[-1].steps
         try:
@@ -54,7 +54,7 @@ class Recorder:
             steps.append((now, event, type(error).__name__))
             raise
         steps.append((now, event, commands))
-        self._chars += _chars_in(event)
+        self._segment_chars += _count_payload_chars(event)
         return commands
 
     def recording(self) -> dict[str, Any]:
@@ -67,11 +67,11 @@ class Recorder:
         return {"driver": describe(self._segments[0].driver), "steps": steps}
 
     def _begin_segment(self) -> None:
-        self._segments.append(_Segment(_copy_mutable(self._driver), []))
-        self._chars = 0
+        self._segments.append(_RecordingSegment(_copy_mutable(self._driver), []))
+        self._segment_chars = 0
 
 
-def _chars_in(event: e.Event) -> int:
+def _count_payload_chars(event: e.Event) -> int:
     if isinstance(event, e.Claimed):
         return sum([len(str(job.payload)) for job in event.answer.jobs])
     if isinstance(event, e.AttemptsEnded):
@@ -90,13 +90,16 @@ def describe(value: Any) -> Any:
 def _content(value: Any) -> Any:
     if isinstance(value, Enum):
         return value.name
-    if _is_ours(value):
-        return {name: describe(_public(name, part)) for name, part in _parts(value).items()}
+    if _is_core_type(value):
+        return {
+            name: describe(_redact_field(name, field_value))
+            for name, field_value in _parts(value).items()
+        }
     if isinstance(value, Mapping):
-        return [[describe(key), describe(each)] for key, each in value.items()]
+        return [[describe(key), describe(item)] for key, item in value.items()]
     if isinstance(value, tuple | list | deque | set | frozenset):
         ordered = sorted(value) if isinstance(value, set | frozenset) else value
-        return [describe(each) for each in ordered]
+        return [describe(item) for item in ordered]
     return value // timedelta.resolution if isinstance(value, timedelta) else str(value)
 
 
@@ -105,31 +108,34 @@ def without_rows(problem: str) -> str:
     return problem.partition("DETAIL:")[0].partition("CONTEXT:")[0].rstrip()
 
 
-def _public(name: str, part: object) -> object:
-    """Return the field value ``part``, or ``"{}"`` (valid as tags) if it may be customer data."""
-    if name.lstrip("_") in {"problem", "reason"} and type(part) is str:
-        return without_rows(part)
-    return "{}" if name.lstrip("_") in _PRIVATE and part else part
+def _redact_field(name: str, value: object) -> object:
+    """Return a field's value, without anything that may be customer data.
+
+    A redacted value becomes ``"{}"``, which is also valid as tags.
+    """
+    if name.lstrip("_") in {"problem", "reason"} and type(value) is str:
+        return without_rows(value)
+    return "{}" if name.lstrip("_") in _PRIVATE and value else value
 
 
 def _copy_mutable(value: Any) -> Any:
     """Copy the mutable parts of ``value``. ``deepcopy`` would slowly copy each job too."""
     kind = type(value)
     if kind is dict:
-        return {key: _copy_mutable(each) for key, each in value.items()}
+        return {key: _copy_mutable(item) for key, item in value.items()}
     if kind in {list, deque, set}:
         return kind(map(_copy_mutable, value))
-    if not _is_ours(value) or isinstance(value, tuple | Enum) or _is_frozen(value):
+    if not _is_core_type(value) or isinstance(value, tuple | Enum) or _is_frozen(value):
         return value
     if isinstance(value, Struct):
         return kind(**_copy_mutable(structs.asdict(value)))
     copy = object.__new__(kind)
-    for name, part in _parts(value).items():
-        setattr(copy, name, _copy_mutable(part))
+    for name, field_value in _parts(value).items():
+        setattr(copy, name, _copy_mutable(field_value))
     return copy
 
 
-def _is_ours(value: object) -> bool:
+def _is_core_type(value: object) -> bool:
     return type(value).__module__.startswith("backwave_django.core.")
 
 
@@ -143,5 +149,5 @@ def _parts(value: Any) -> dict[str, Any]:
     if isinstance(value, Struct):
         return structs.asdict(value)
     if is_dataclass(value):
-        return {each.name: getattr(value, each.name) for each in fields(value)}
+        return {field.name: getattr(value, field.name) for field in fields(value)}
     return dict(value._asdict() if hasattr(value, "_asdict") else vars(value))

@@ -68,16 +68,19 @@ class HeldLeases:
         down. Up to ``pool_size`` outcomes whose rows another transaction has locked take no slot,
         so a locked row does not stop the pump.
         """
-        waiting = len(self.buffered) - leaving + max(0, len(self.busy) - self._pool_size)
-        return max(0, self._pool_size - len(self.running) - waiting - reserved)
+        unreported = len(self.buffered) - leaving + max(0, len(self.busy) - self._pool_size)
+        return max(0, self._pool_size - len(self.running) - unreported - reserved)
 
     def leases(self) -> tuple[UUID, ...]:
         """Return the leases to renew: those of running attempts and of unconfirmed outcomes."""
-        live = [lease_id for lease_id, attempt in self.running.items() if not attempt.void]
-        return (*live, *self.buffered, *self.busy)
+        active = [lease_id for lease_id, attempt in self.running.items() if not attempt.void]
+        return (*active, *self.buffered, *self.busy)
 
     def held(self) -> tuple[UUID, ...]:
-        """Return every lease that this pump knows, even of jobs whose result will be discarded."""
+        """Return every lease that this pump knows of.
+
+        This includes the leases of jobs whose result will be discarded.
+        """
         return tuple(dict.fromkeys((*self.running, *self.buffered, *self.busy)))
 
     def live(self) -> Iterator[RunningAttempt]:
@@ -107,7 +110,7 @@ class Slots:
     def __init__(self, *, holdings: HeldLeases, config: DriverConfig) -> None:
         self._held = holdings
         self._config = config
-        self._suspicion = SuspectTracker(config.own_process, on_loop=config.on_loop)
+        self._suspect_tracker = SuspectTracker(config.own_process, on_loop=config.on_loop)
         self.look_at: datetime | None = None
         self.news_at: datetime | None = None
         self.batching = Batching(pool_size=config.pool_size)
@@ -115,7 +118,7 @@ class Slots:
     def configure(self, config: DriverConfig) -> None:
         """Use the job types of ``config`` from now on."""
         self._config = config
-        self._suspicion.configure(config.own_process, on_loop=config.on_loop)
+        self._suspect_tracker.configure(config.own_process, on_loop=config.on_loop)
 
     def begin(
         self, jobs: tuple[LeasedJob, ...], *, prompt: frozenset[UUID], now: datetime
@@ -128,45 +131,52 @@ class Slots:
             return ()
         if self.news_at is None and self._config.news_interval is not None:
             self.news_at = now + self._config.news_interval
-        apart: list[UUID] = []
-        together: list[LeasedJob] = []
+        own_process: list[UUID] = []
+        in_process: list[LeasedJob] = []
         for job in jobs:
             self._held.running[job.lease_id] = RunningAttempt(job, now)
-            if self._suspicion.is_suspect(job, now=now):
-                apart.append(job.lease_id)
+            if self._suspect_tracker.is_suspect(job, now=now):
+                own_process.append(job.lease_id)
             else:
-                together.append(job)
+                in_process.append(job)
         self.batching.note_started(jobs)
-        patient = [job for job in together if job.lease_id not in prompt] if prompt else together
-        held_back = self.batching.hold_back(patient, now=now)
-        timed = self._watch_timeouts(together, held_back=held_back, now=now)
+        may_wait = (
+            [job for job in in_process if job.lease_id not in prompt] if prompt else in_process
+        )
+        held_back = self.batching.hold_back(may_wait, now=now)
+        timed = self._watch_timeouts(in_process, held_back=held_back, now=now)
         return (
-            c.Execute(jobs=jobs, own_process=frozenset(apart), held_back=held_back, timed=timed),
+            c.Execute(
+                jobs=jobs, own_process=frozenset(own_process), held_back=held_back, timed=timed
+            ),
         )
 
     def _watch_timeouts(
         self, jobs: list[LeasedJob], *, held_back: Mapping[UUID, int], now: datetime
     ) -> tuple[UUID, ...]:
-        """Start the jobs' timeouts, except for ``held_back`` jobs. Return those jobs' leases."""
-        waiting = []
+        """Start the timeouts of the jobs that are not ``held_back``.
+
+        Return the leases of the held-back jobs that have a timeout.
+        """
+        not_started = []
         for job in jobs:
             if (timeout := self._config.timeout_of(job)) is None:
                 continue
             attempt = self._held.running[job.lease_id]
             if job.lease_id in held_back:
                 attempt.unstarted_timeout = timeout
-                waiting.append(job.lease_id)
+                not_started.append(job.lease_id)
             else:
                 attempt.timeout_at = now + timeout
-            self._look_by(now + timeout)
-        return tuple(waiting)
+            self._schedule_timeout_check(now + timeout)
+        return tuple(not_started)
 
     def start_timeout_of(self, lease_id: UUID, *, at: datetime) -> None:
         """Start the timeout of a job function that began at ``at``."""
         attempt = self._held.running.get(lease_id)
         if attempt is not None and (timeout := self._config.timeout_of(attempt.job)) is not None:
             attempt.unstarted_timeout, attempt.timeout_at = None, at + timeout
-            self._look_by(attempt.timeout_at)
+            self._schedule_timeout_check(attempt.timeout_at)
 
     def record_outcome(
         self,
@@ -179,11 +189,14 @@ class Slots:
         """Decide the outcome of an ended attempt, and buffer it for the next report."""
         outcome = verdicts.judge(event, job=job, signalled=signalled, now=now)
         if outcome.kind is OutcomeKind.CRASHED:
-            self._suspicion.suspect_type(job.wire_name, now=now)
+            self._suspect_tracker.suspect_type(job.wire_name, now=now)
         self._held.buffered[event.lease_id] = outcome
 
     def signal(self, lease_id: UUID, reason: c.CancelReason) -> tuple[c.Command, ...]:
-        """Return the command, if needed, that asks a job to stop. A cancel outranks a shutdown."""
+        """Return the command that asks a job to stop, if one is needed.
+
+        An operator's cancellation takes precedence over a shutdown.
+        """
         attempt = self._held.running.get(lease_id)
         if attempt is None or attempt.void or attempt.signalled is reason:
             return ()
@@ -201,17 +214,17 @@ class Slots:
         """Drop any outcome of a lost lease, and return the commands that stop its job."""
         self._held.buffered.pop(lease_id, None)
         self._held.busy.pop(lease_id, None)
-        signal = self.signal(lease_id, c.CancelReason.LEASE_LOST)
-        if not signal:
+        commands = self.signal(lease_id, c.CancelReason.LEASE_LOST)
+        if not commands:
             return ()
         self._held.running[lease_id].void = True
-        return (*signal, c.Abandon(lease_id=lease_id))
+        return (*commands, c.Abandon(lease_id=lease_id))
 
     def forget_committed(self, lease_id: UUID) -> None:
         """Forget an atomic job that has committed its success, and any other outcome for it."""
         holdings = self._held
-        for held in (holdings.running, holdings.buffered, holdings.busy):
-            held.pop(lease_id, None)
+        for by_lease in (holdings.running, holdings.buffered, holdings.busy):
+            by_lease.pop(lease_id, None)
         holdings.replaced.discard(lease_id)
 
     def recount(self, lease_id: UUID, *, setbacks: Setbacks) -> None:
@@ -229,7 +242,10 @@ class Slots:
             )
 
     def overdue(self, *, now: datetime) -> tuple[c.Command, ...]:
-        """Return commands that time out overdue jobs, and free the slots of jobs that run on."""
+        """Return the commands that time out overdue jobs.
+
+        They also free the slots of jobs that keep running after their timeout.
+        """
         if self.look_at is None or now < self.look_at:
             return ()
         self.look_at = None
@@ -239,31 +255,31 @@ class Slots:
                 del self._held.running[lease_id]
                 self._held.replaced.add(lease_id)
                 # The next job of this type gets its own process, which can be killed.
-                self._suspicion.suspect_type(attempt.job.wire_name, now=now)
+                self._suspect_tracker.suspect_type(attempt.job.wire_name, now=now)
                 commands.append(c.ReplaceSlot(lease_id=lease_id))
                 continue
             if attempt.timeout_at is not None and attempt.timeout_at <= now:
                 commands += self._time_out(attempt, now=now)
-            self._look_by(attempt.timeout_at)
-            self._look_by(attempt.replace_at)
+            self._schedule_timeout_check(attempt.timeout_at)
+            self._schedule_timeout_check(attempt.replace_at)
             if attempt.unstarted_timeout is not None:
-                self._look_by(now + attempt.unstarted_timeout)
+                self._schedule_timeout_check(now + attempt.unstarted_timeout)
         return tuple(commands)
 
     def news(self, *, now: datetime) -> tuple[c.Heartbeat, ...]:
         """Return a heartbeat that stores progress and reads cancellations, if one is due."""
-        every = self._config.news_interval
-        if every is None or self.news_at is None or now < self.news_at:
+        interval = self._config.news_interval
+        if interval is None or self.news_at is None or now < self.news_at:
             return ()
         oldest = next(self._held.live(), None)
         if oldest is None:
             self.news_at = None
             return ()
         # A start in the future means that the clock was set back.
-        if oldest.started_at <= now < oldest.started_at + every:
-            self.news_at = oldest.started_at + every
+        if oldest.started_at <= now < oldest.started_at + interval:
+            self.news_at = oldest.started_at + interval
             return ()
-        self.news_at = now + every
+        self.news_at = now + interval
         leases = tuple(attempt.job.lease_id for attempt in self._held.live())
         return (c.Heartbeat(leases=leases, renews=False),)
 
@@ -280,20 +296,20 @@ class Slots:
         job = attempt.job
         attempt.timeout_at = None
         attempt.replace_at = now + SLOT_GRACE
-        signal = self.signal(job.lease_id, c.CancelReason.TIMEOUT)
-        after = self._config.timeout_of(job)
-        assert after is not None, "without a timeout there is no time for it"
-        if signal:
+        commands = self.signal(job.lease_id, c.CancelReason.TIMEOUT)
+        timeout = self._config.timeout_of(job)
+        assert timeout is not None, "without a timeout there is no time for it"
+        if commands:
             attempt.void = True
             self._held.buffered[job.lease_id] = verdicts.judge_timeout(
                 job,
-                after=after,
+                after=timeout,
                 final=job.at_most_once or job.wire_name in self._config.final_timeouts,
                 started_at=attempt.started_at,
                 now=now,
             )
-        return signal
+        return commands
 
-    def _look_by(self, at: datetime | None) -> None:
-        if at is not None and (self.look_at is None or at < self.look_at):
-            self.look_at = at
+    def _schedule_timeout_check(self, deadline: datetime | None) -> None:
+        if deadline is not None and (self.look_at is None or deadline < self.look_at):
+            self.look_at = deadline

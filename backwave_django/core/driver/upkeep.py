@@ -42,22 +42,22 @@ class ScheduleWatcher:
     """
 
     def __init__(self, *, known: Mapping[str, int] | None) -> None:
-        self._known = known
-        self._owes_review = False
-        self._review = LoadSchedules(limit=SCHEDULE_BATCH)
+        self._job_versions = known
+        self._is_edit_check_due = False
+        self._edit_check_command = LoadSchedules(limit=SCHEDULE_BATCH)
         self.load = LoadDueSchedules(query=DueQuery(limit=RUN_BATCH, known=(*sorted(known or ()),)))
         #: The next scheduled time that this pump knows of.
         self.look_at: datetime | None = None
         #: Whether the pump has read some pages of the due schedules, and not yet the last.
         self.is_paging = False
 
-    def due(self, *, upkeep: bool, now: datetime) -> tuple[LoadDueSchedules, ...]:
-        """Return the command to read due schedules, if a run or the regular ``upkeep`` is due."""
-        ticks = self.look_at is not None and self.look_at <= now
-        if self._known is None or not (upkeep or ticks):
+    def due(self, *, maintenance: bool, now: datetime) -> tuple[LoadDueSchedules, ...]:
+        """Return the command to read due schedules, if a run or regular ``maintenance`` is due."""
+        is_run_due = self.look_at is not None and self.look_at <= now
+        if self._job_versions is None or not (maintenance or is_run_due):
             return ()
         self.look_at = None
-        self._owes_review |= upkeep
+        self._is_edit_check_due |= maintenance
         return () if self.is_paging else (self.load,)
 
     def decide(self, answer: SchedulesAnswer, *, now: datetime) -> tuple[Decision, ...]:
@@ -65,7 +65,7 @@ class ScheduleWatcher:
         decisions = []
         times = [self.look_at, answer.next_at]
         for schedule in answer.schedules:
-            decision = decide(schedule, now=now, known=self._known)
+            decision = decide(schedule, now=now, known=self._job_versions)
             next_at = schedule.next_at if decision is None else decision.next_at
             if decision is not None:
                 decisions.append(decision)
@@ -77,23 +77,33 @@ class ScheduleWatcher:
         return tuple(decisions)
 
     def follow_due(
-        self, asked: DueQuery, answer: SchedulesAnswer, *, now: datetime
+        self, last_query: DueQuery, result: SchedulesAnswer, *, now: datetime
     ) -> Iterator[StoreCommand]:
-        """Yield the reads after a page of due schedules: the next page, and a check for edits."""
-        self.is_paging = answer.full
-        if answer.full:
-            last = answer.schedules[-1]
-            after = (last.next_at or now, last.name)
-            yield LoadDueSchedules(query=replace(asked, after=after, until=asked.until or now))
-        if answer.has_unsaved and self._owes_review:
-            self._owes_review = False
-            yield self._review
+        """Yield the reads that follow a page of due schedules.
 
-    def follow_review(self, answer: SchedulesAnswer, *, has_found: bool) -> Iterator[StoreCommand]:
-        """Advance the paged check for edited schedules. Yield its next read if ``has_found``."""
-        self._review = replace(self._review, after=answer.schedules[-1].name if answer.full else "")
-        if answer.full and has_found:
-            yield self._review
+        These are the next page, and a check for edited schedules.
+        """
+        self.is_paging = result.full
+        if result.full:
+            last = result.schedules[-1]
+            after = (last.next_at or now, last.name)
+            yield LoadDueSchedules(
+                query=replace(last_query, after=after, until=last_query.until or now)
+            )
+        if result.has_unsaved and self._is_edit_check_due:
+            self._is_edit_check_due = False
+            yield self._edit_check_command
+
+    def follow_review(self, result: SchedulesAnswer, *, has_found: bool) -> Iterator[StoreCommand]:
+        """Advance the paged check for edited schedules.
+
+        If this page had any (``has_found``), yield the read of the next page.
+        """
+        self._edit_check_command = replace(
+            self._edit_check_command, after=result.schedules[-1].name if result.full else ""
+        )
+        if result.full and has_found:
+            yield self._edit_check_command
 
 
 #: A store that is down is asked again at least this often, however slow the polls are.
@@ -111,22 +121,22 @@ class StoreContact:
         self._interval = config.heartbeat_interval
         # A healthy pump hears from the store once in each interval. After a silence longer than
         # ``left``, it cannot know whether other pumps were able to renew their leases.
-        left = config.lease_duration - config.heartbeat_interval
-        # If the database's time in an answer is further ahead than this, a clock may have been set.
+        lease_slack = config.lease_duration - config.heartbeat_interval
+        # If the database's time in a result is further ahead than this, a clock may have been set.
         # Leases that were renewed by the old clock may have expired, so the heartbeat is repeated.
-        self._longest_trip = config.lease_duration / 4
+        self._max_clock_lead = config.lease_duration / 4
         self._sent_at = now
         self._repeated = False
-        self._longest_silence = max(self._interval * 1.25, min(self._interval * 2, left))
+        self._max_silence = max(self._interval * 1.25, min(self._interval * 2, lease_slack))
         # After an outage, a pump sweeps one interval later. By then all other pumps must have
         # noticed that the outage is over, and have renewed their leases.
         self._max_backoff = min(MAX_BACKOFF, config.heartbeat_interval / 2)
         self._first_backoff = min(config.poll_interval, self._max_backoff)
         self._backoff = self._first_backoff
         self._unbroken_since: datetime | None = None
-        self._answered_at: datetime | None = None
-        self._beaten = False
-        self._again = False
+        self._last_response_at: datetime | None = None
+        self._has_renewed_leases = False
+        self._needs_another_heartbeat = False
         self.retry_at: datetime | None = None
         self.beat_at = now
         self.recover = False
@@ -136,7 +146,7 @@ class StoreContact:
         self.retry_at = now + self._backoff
         self._backoff = min(self._backoff * 2, self._max_backoff)
         self._unbroken_since = None
-        self._beaten = False
+        self._has_renewed_leases = False
         self.beat_at = now
         self.recover = True
 
@@ -144,43 +154,52 @@ class StoreContact:
         """Record that a database call succeeded, which ends the pauses between retries."""
         self.retry_at = None
         self._backoff = self._first_backoff
-        before = self._answered_at
-        if self._unbroken_since is None or before is None or now - before > self._longest_silence:
+        last_response_at = self._last_response_at
+        if (
+            self._unbroken_since is None
+            or last_response_at is None
+            or now - last_response_at > self._max_silence
+        ):
             # A process that was stopped and continued has been out of contact, too.
             self._unbroken_since = now
-            self._beaten = False
-        self._answered_at = now
+            self._has_renewed_leases = False
+        self._last_response_at = now
 
     def inherit(self, since: datetime, *, now: datetime) -> None:
         """Record that other pumps have been in contact with the store from ``since`` until now."""
         self._unbroken_since = min(since, self._unbroken_since or now)
-        self._answered_at = now
+        self._last_response_at = now
 
     def note_hint(self, *, now: datetime) -> None:
         """Bring the next heartbeat forward, because it may return a cancellation."""
         self.beat_at = min(self.beat_at, now)
-        self._again = True
+        self._needs_another_heartbeat = True
 
     def note_heartbeat_sent(self, *, now: datetime) -> None:
         """Record that a heartbeat was sent. A later cancellation notice causes another one."""
         self._sent_at = now
-        self._again = False
+        self._needs_another_heartbeat = False
 
     def note_heartbeat(self, *, clock: datetime, now: datetime) -> None:
-        """Plan the next heartbeat after an answer, which gave the database's time as ``clock``."""
-        self._beaten = True
+        """Plan the next heartbeat after a result, which gave the database's time as ``clock``."""
+        self._has_renewed_leases = True
         # Repeat only once. Otherwise a lasting clock difference would repeat it forever.
-        self._repeated = not self._repeated and clock - self._sent_at > self._longest_trip
-        self.beat_at = now if self._again or self._repeated else now + self._interval
+        self._repeated = not self._repeated and clock - self._sent_at > self._max_clock_lead
+        self.beat_at = (
+            now if self._needs_another_heartbeat or self._repeated else now + self._interval
+        )
 
     def waiting(self, *, now: datetime) -> bool:
         """Return whether the pump must still wait before it retries after a database error."""
         return self.retry_at is not None and now < self.retry_at
 
     def may_expire(self, *, now: datetime) -> bool:
-        """Return whether to sweep leases: all pumps have had time to renew since any outage."""
+        """Return whether the pump may sweep expired leases.
+
+        It may once all pumps have had time to renew their leases since any outage.
+        """
         return (
-            self._beaten
+            self._has_renewed_leases
             and self._unbroken_since is not None
             and now - self._unbroken_since >= self._interval
         )
@@ -191,16 +210,19 @@ class StoreContact:
         self._sent_at += delta
         self.retry_at = self.retry_at and self.retry_at + delta
         self._unbroken_since = self._unbroken_since and self._unbroken_since + delta
-        self._answered_at = self._answered_at and self._answered_at + delta
+        self._last_response_at = self._last_response_at and self._last_response_at + delta
 
 
 class OwedSweeps:
-    """The sweeps that may still make jobs due. A pump that stops when idle runs them first."""
+    """The sweeps that may still make jobs due.
+
+    A pump that stops when idle runs them first.
+    """
 
     def __init__(self, *, config: DriverConfig) -> None:
-        self._applies = config.stop.when_idle
-        self._expires = False
-        self._settles = 0
+        self._stops_when_idle = config.stop.when_idle
+        self._needs_expiry_sweep = False
+        self._settle_sweeps_left = 0
         self._has_swept = False
         self.note_work()
 
@@ -208,7 +230,14 @@ class OwedSweeps:
         return bool(self._commands())
 
     def _commands(self) -> list[StoreCommand]:
-        return [each for each, owed in ((EXPIRE, self._expires), (SETTLE, self._settles)) if owed]
+        return [
+            command
+            for command, is_pending in (
+                (EXPIRE, self._needs_expiry_sweep),
+                (SETTLE, self._settle_sweeps_left),
+            )
+            if is_pending
+        ]
 
     def take(self) -> list[StoreCommand]:
         """Return the sweeps that a pump must run after an empty claim, before it stops as idle.
@@ -216,35 +245,41 @@ class OwedSweeps:
         If the last sweep found rows but made no job due, this returns none until the next poll.
         Those rows may be locked, and the pump would otherwise sweep them in a busy loop.
         """
-        waits, self._has_swept = self._has_swept, False
-        return [] if waits else self._commands()
+        must_wait, self._has_swept = self._has_swept, False
+        return [] if must_wait else self._commands()
 
     def note_work(self) -> None:
-        """Record that jobs have run, so a sweep must update their children before an idle stop."""
+        """Record that jobs have run.
+
+        A sweep must then update their children before the pump stops as idle.
+        """
         # Twice, because the store may answer one sweep from what it saw a moment ago.
-        self._settles = 2 * self._applies
+        self._settle_sweeps_left = 2 * self._stops_when_idle
         self._has_swept = False
 
     def note_lost_jobs(self) -> None:
-        """Record that leases have expired, so a sweep must recover them before an idle stop."""
-        self._expires = self._applies
+        """Record that leases have expired.
 
-    def note_sweep(self, command: StoreCommand, answer: SweepAnswer, *, idle: bool) -> bool:
-        """Record a sweep's answer. Return whether the idle pump should now claim again."""
+        A sweep must then recover their jobs before the pump stops as idle.
+        """
+        self._needs_expiry_sweep = self._stops_when_idle
+
+    def note_sweep(self, command: StoreCommand, result: SweepAnswer, *, idle: bool) -> bool:
+        """Record a sweep's result. Return whether the idle pump should now claim again."""
         if command not in self._commands():
             return False
         if command == EXPIRE:
-            self._expires = answer.full
-        if answer.count or not idle:
+            self._needs_expiry_sweep = result.full
+        if result.count or not idle:
             self.note_work()
             self._has_swept = idle
         elif command == SETTLE:
-            self._settles -= 1
+            self._settle_sweeps_left -= 1
         return idle
 
 
 #: The pause after a failed maintenance command doubles this many times.
-_MAX_DOUBLINGS = 4
+_MAX_BACKOFF_DOUBLINGS = 4
 
 
 class FailingCommands:
@@ -259,13 +294,18 @@ class FailingCommands:
         self._until: dict[str, datetime] = {}
 
     def note_fault(self, command: StoreCommand, *, now: datetime) -> None:
-        """Record a failure. The first may be an outage, so only a purge waits after that one."""
+        """Record that a command has failed.
+
+        The first failure may be an outage, so only a purge backs off after it.
+        """
         kind = type(command).__name__
         failures = self._failures[kind] = self._failures.get(kind, 0) + 1
         if isinstance(command, Purge):
-            self._until[kind] = now + PURGE_INTERVAL * 2 ** min(failures - 1, _MAX_DOUBLINGS)
+            self._until[kind] = now + PURGE_INTERVAL * 2 ** min(
+                failures - 1, _MAX_BACKOFF_DOUBLINGS
+            )
         elif failures > 1:
-            self._until[kind] = now + self._every * 2 ** min(failures - 2, _MAX_DOUBLINGS)
+            self._until[kind] = now + self._every * 2 ** min(failures - 2, _MAX_BACKOFF_DOUBLINGS)
 
     def note_answer(self, command: StoreCommand) -> None:
         """Record a success, which ends the backoff."""
@@ -315,8 +355,8 @@ class Upkeep:
             postponed, self._postponed = self._postponed, []
             for command in postponed:
                 self.again(command)
-        for look in self._schedules.due(upkeep=now >= self.due_at, now=now):
-            self.again(look)
+        for load_command in self._schedules.due(maintenance=now >= self.due_at, now=now):
+            self.again(load_command)
         if now >= self.due_at:
             self.due_at = now + self._every
             self.again(EXPIRE)
@@ -337,7 +377,10 @@ class Upkeep:
         self._repeated.append(command)
 
     def resume(self) -> None:
-        """Queue the unfinished maintenance commands again, now that other events had their turn."""
+        """Queue the unfinished maintenance commands again.
+
+        Call this once other events have had their turn.
+        """
         while self._repeated:
             self.again(self._repeated.popleft())
 
@@ -347,25 +390,31 @@ class Upkeep:
             self._due.appendleft(command)
 
     def note_schedules(
-        self, asked: LoadSchedules | LoadDueSchedules, answer: SchedulesAnswer, *, now: datetime
+        self, command: LoadSchedules | LoadDueSchedules, result: SchedulesAnswer, *, now: datetime
     ) -> None:
-        """Queue the enqueueing of the loaded schedules' due runs first, and more reads last."""
-        watcher = self._schedules
-        decisions = watcher.decide(answer, now=now)
+        """Queue the commands that follow from a page of schedules.
+
+        Enqueueing the due runs goes to the front of the queue, and further reads go to the end.
+        """
+        schedules = self._schedules
+        decisions = schedules.decide(result, now=now)
         runs = EnqueueRuns(decisions=decisions)
         if decisions and not self.failing.waits(runs, now=now):  # A later read finds them again.
             self.first(runs)
-        if isinstance(asked, LoadDueSchedules):
-            reads = watcher.follow_due(asked.query, answer, now=now)
+        if isinstance(command, LoadDueSchedules):
+            reads = schedules.follow_due(command.query, result, now=now)
         else:
-            reads = watcher.follow_review(answer, has_found=bool(decisions))
+            reads = schedules.follow_review(result, has_found=bool(decisions))
         for read in reads:
             # It replaces a read that was queued meanwhile, which would go through the same rows.
-            self._due = deque(each for each in self._due if type(each) is not type(read))
+            self._due = deque(queued for queued in self._due if type(queued) is not type(read))
             self.repeat(read)
 
     def note_fault(self, command: StoreCommand) -> None:
-        """Queue a failed maintenance command again. For ``EnqueueRuns``, reread the schedules."""
+        """Queue a failed maintenance command again.
+
+        For ``EnqueueRuns``, read the schedules again instead.
+        """
         if not isinstance(command, EnqueueRuns):
             self.again(command)
         elif not self._schedules.is_paging:
@@ -377,7 +426,10 @@ class Upkeep:
         return self._schedules.is_paging
 
     def take(self, *, may_expire: bool) -> tuple[StoreCommand, ...]:
-        """Return the next maintenance command, if any. ``ExpireLeases`` needs ``may_expire``."""
+        """Return the next maintenance command, if there is one.
+
+        ``ExpireLeases`` is skipped unless ``may_expire`` is true.
+        """
         while self._due:
             command = self._due.popleft()
             self.is_starting = self.is_starting and bool(self._due)

@@ -12,13 +12,18 @@ from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKin
 from backwave_django.core.lifecycle.retries import Retry, due_after
 from backwave_django.core.lifecycle.states import Cause, JobState
 
-_Ended: TypeAlias = e.AttemptFailed | e.AttemptCancelled | e.AttemptSnoozed | e.AttemptReleased
+_EarlyEndEvent: TypeAlias = (
+    e.AttemptFailed | e.AttemptCancelled | e.AttemptSnoozed | e.AttemptReleased
+)
 
 
 def judge(
     event: e.AttemptReported, *, job: LeasedJob, signalled: CancelReason | None, now: datetime
 ) -> Outcome:
-    """Return the outcome to record for an attempt. ``signalled`` is why it was asked to stop."""
+    """Return the outcome to record for an attempt.
+
+    ``signalled`` is the reason why the attempt was asked to stop, if it was.
+    """
     match event:
         case e.AttemptSucceeded():
             # The hot path: positional, and nothing is computed that success does not need.
@@ -46,15 +51,17 @@ def judge(
         case e.AttemptUnroutable():
             return judge_unroutable(event, job=job, now=now)
         case e.AttemptUndecodable():
-            then = NextState(JobState.QUARANTINED, cause=Cause.UNDECODABLE)
-            outcome = _end_now(job, then, event.started_at, kind=OutcomeKind.UNDECODABLE, now=now)
+            next_state = NextState(JobState.QUARANTINED, cause=Cause.UNDECODABLE)
+            outcome = _build_outcome_finishing_now(
+                job, next_state, event.started_at, kind=OutcomeKind.UNDECODABLE, now=now
+            )
             return outcome._replace(failure=event.failure)
         case _:
-            return _judge_early_end(event, job=job, signalled=signalled, now=now)
+            return _outcome_for_early_end(event, job=job, signalled=signalled, now=now)
 
 
-def _judge_early_end(
-    event: _Ended, *, job: LeasedJob, signalled: CancelReason | None, now: datetime
+def _outcome_for_early_end(
+    event: _EarlyEndEvent, *, job: LeasedJob, signalled: CancelReason | None, now: datetime
 ) -> Outcome:
     match event:
         case e.AttemptFailed():
@@ -64,18 +71,21 @@ def _judge_early_end(
             outcome = _build_outcome(event, job, OutcomeKind.SNOOZED, due_at=due_at)
             return outcome._replace(holds=event.holds)
         case e.AttemptReleased():
-            back = judge_release(job, started_at=event.started_at, ran=event.ran, now=now)
-            return back._replace(tags=event.tags, log=event.log)
+            released = judge_release(job, started_at=event.started_at, ran=event.ran, now=now)
+            return released._replace(tags=event.tags, log=event.log)
         case _:
             if signalled in {CancelReason.DRAIN, CancelReason.HALT}:
-                back = judge_release(job, started_at=event.started_at, ran=True, now=now)
-                return back._replace(output=event.output, tags=event.tags, log=event.log)
-            by = Cause.OPERATOR if signalled is CancelReason.OPERATOR else Cause.JOB
-            return _build_outcome(event, job, OutcomeKind.CANCELLED, cancelled_by=by)
+                released = judge_release(job, started_at=event.started_at, ran=True, now=now)
+                return released._replace(output=event.output, tags=event.tags, log=event.log)
+            cause = Cause.OPERATOR if signalled is CancelReason.OPERATOR else Cause.JOB
+            return _build_outcome(event, job, OutcomeKind.CANCELLED, cancelled_by=cause)
 
 
 def judge_failure(event: e.AttemptFailed, *, job: LeasedJob, now: datetime) -> Outcome:
-    """Return a failure's outcome: give up, retry as the job or policy asks, or dead-letter."""
+    """Return the outcome of a failed attempt.
+
+    The job gives up, is retried as it or its policy asks, or is dead-lettered.
+    """
     if event.gave_up:
         outcome = _build_outcome(event, job, OutcomeKind.GAVE_UP)
         return outcome._replace(failure=event.failure, holds=event.holds)
@@ -94,58 +104,72 @@ def judge_timeout(
     If ``final`` is true, the job is dead-lettered even if it has attempts left.
     """
     due_at = due_after(Retry.decode(job.retry), job_id=job.job_id, attempt=job.attempt, now=now)
-    then = NextState(JobState.SCHEDULED, due_at)
+    next_state = NextState(JobState.SCHEDULED, due_at)
     if final or due_at is None:
-        then = NextState(JobState.DEAD_LETTERED, cause=Cause.TIMED_OUT)
+        next_state = NextState(JobState.DEAD_LETTERED, cause=Cause.TIMED_OUT)
     message = f"exceeded its timeout of {after.total_seconds():g} s"
-    outcome = _end_now(job, then, started_at, kind=OutcomeKind.TIMED_OUT, now=now)
+    outcome = _build_outcome_finishing_now(
+        job, next_state, started_at, kind=OutcomeKind.TIMED_OUT, now=now
+    )
     return outcome._replace(failure=Failure("backwave_django.JobTimedOut", message))
 
 
 def judge_death(
     event: e.AttemptCrashed | e.AttemptLost, *, job: LeasedJob, now: datetime
 ) -> Outcome:
-    """Return the outcome for a dead process: a crash if the job ran alone, otherwise a loss."""
+    """Return the outcome of an attempt whose process died.
+
+    It is a crash if the job ran alone in that process, and otherwise a loss.
+    """
     if isinstance(event, e.AttemptCrashed):
-        kind, ending, failure = OutcomeKind.CRASHED, after_crash(job, now=now), event.failure
+        kind, next_state, failure = OutcomeKind.CRASHED, after_crash(job, now=now), event.failure
     else:
         loss = Loss(job.job_id, job.due_at, job.lost, job.at_most_once, job.retry)
-        kind, ending, failure = OutcomeKind.LAPSED, after_loss(loss, now=now), None
-    return _end_now(job, ending, event.started_at, kind=kind, now=now)._replace(failure=failure)
+        kind, next_state, failure = OutcomeKind.LAPSED, after_loss(loss, now=now), None
+    return _build_outcome_finishing_now(
+        job, next_state, event.started_at, kind=kind, now=now
+    )._replace(failure=failure)
 
 
 def judge_release(job: LeasedJob, *, started_at: datetime, ran: bool, now: datetime) -> Outcome:
-    """Return the outcome of a release: no attempt is used, and the job keeps its place.
+    """Return the outcome of a release, which uses no attempt.
 
-    ``ran`` means that the job function may have begun. An ``at_most_once`` job is then
-    dead-lettered.
+    The job keeps its position in the queue. ``ran`` means that the job function may have begun. An
+    ``at_most_once`` job is then dead-lettered.
     """
-    then = NextState(JobState.SCHEDULED, job.due_at)
+    next_state = NextState(JobState.SCHEDULED, job.due_at)
     if ran and job.at_most_once:
-        then = NextState(JobState.DEAD_LETTERED, cause=Cause.INTERRUPTED)
-    return _end_now(job, then, started_at, kind=OutcomeKind.RELEASED, now=now)
+        next_state = NextState(JobState.DEAD_LETTERED, cause=Cause.INTERRUPTED)
+    return _build_outcome_finishing_now(
+        job, next_state, started_at, kind=OutcomeKind.RELEASED, now=now
+    )
 
 
 def judge_unroutable(event: e.AttemptUnroutable, *, job: LeasedJob, now: datetime) -> Outcome:
-    """Return the outcome that postpones a job which this pump cannot run, longer each time."""
+    """Return the outcome that postpones a job which this pump cannot run.
+
+    The delay grows each time.
+    """
     unroutable_for = now - (job.unroutable_since or now)
-    rest = min(max(unroutable_for, MIN_UNROUTABLE_DELAY), MAX_UNROUTABLE_DELAY)
-    then = NextState(JobState.SCHEDULED, now + rest)
-    outcome = _end_now(job, then, event.started_at, kind=OutcomeKind.UNROUTABLE, now=now)
+    delay = min(max(unroutable_for, MIN_UNROUTABLE_DELAY), MAX_UNROUTABLE_DELAY)
+    next_state = NextState(JobState.SCHEDULED, now + delay)
+    outcome = _build_outcome_finishing_now(
+        job, next_state, event.started_at, kind=OutcomeKind.UNROUTABLE, now=now
+    )
     return outcome._replace(failure=event.failure, unroutable=event.reason)
 
 
-def _end_now(
-    job: LeasedJob, then: NextState, started_at: datetime, *, kind: OutcomeKind, now: datetime
+def _build_outcome_finishing_now(
+    job: LeasedJob, next_state: NextState, started_at: datetime, *, kind: OutcomeKind, now: datetime
 ) -> Outcome:
-    """Build an outcome that finishes ``now``, and moves the job to the state ``then``."""
+    """Build an outcome that finishes ``now``, and moves the job to the state ``next_state``."""
     return Outcome(
         lease_id=job.lease_id,
         job_id=job.job_id,
         kind=kind,
         started_at=started_at,
         finished_at=max(now, started_at),
-        **then._asdict(),
+        **next_state._asdict(),
     )
 
 
@@ -157,7 +181,10 @@ def _build_outcome(
     due_at: datetime | None = None,
     cancelled_by: Cause | None = None,
 ) -> Outcome:
-    """Build an outcome: scheduled if ``due_at`` is given, otherwise cancelled or dead-lettered."""
+    """Build the outcome of a job function that did not succeed.
+
+    The job is scheduled if ``due_at`` is given, and otherwise cancelled or dead-lettered.
+    """
     state, cause = JobState.SCHEDULED, None
     if due_at is None:
         state = JobState.CANCELLED if cancelled_by else JobState.DEAD_LETTERED

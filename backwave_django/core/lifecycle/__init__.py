@@ -1,1 +1,1 @@
-"""The rules of a job's life: states, outcomes, retries and workflows. Start with ``states``."""
+"""The job lifecycle: states, outcomes, retries and workflows. Start with ``states``."""

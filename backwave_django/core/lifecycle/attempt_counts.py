@@ -3,7 +3,7 @@
 Each attempt is counted twice: in its period of 5 minutes, and in a total for all time. Periods are
 purged, but metrics need totals that never fall. Waiting and running times are counted in fixed
 ranges (``STEPS``), so that the counts of different pumps can be added. A pump counts in
-memory between heartbeats. So a kill loses its latest counts, and a lost answer adds them twice.
+memory between heartbeats. So a kill loses its latest counts, and a lost response adds them twice.
 """
 
 from bisect import bisect_left
@@ -19,7 +19,7 @@ ALL_TIME: Final = datetime(2000, 1, 1, tzinfo=UTC)
 #: Stands for job types that a pump does not know. Their names are data: there may be any number.
 UNKNOWN_TYPE: Final = "(unknown)"
 #: The upper bound of each step, in seconds. The last step has none. Stored counts name steps by
-#: their place in here, so a change needs a migration.
+#: their index in this tuple, so a change needs a migration.
 STEPS: Final = (
     0.01,
     0.03,
@@ -38,7 +38,10 @@ STEPS: Final = (
 
 
 class CountKey(NamedTuple):
-    """The key of a row of attempt counts. The ``_step`` fields index time ranges in ``STEPS``."""
+    """The key of a row of attempt counts.
+
+    ``wait_step`` and ``run_step`` are indexes of the histogram buckets in ``STEPS``.
+    """
 
     period: datetime
     wire_name: str
@@ -58,7 +61,10 @@ class AttemptCount(NamedTuple):
 
 
 class Counts:
-    """Adds up ended attempts in memory. It is kept cheap, because thousands end each second."""
+    """Adds up ended attempts in memory.
+
+    This must stay cheap, because thousands of attempts end each second.
+    """
 
     def __init__(self) -> None:
         self._sums: dict[tuple[Any, ...], list[Any]] = {}
@@ -75,8 +81,8 @@ class Counts:
         finished_at: datetime,
     ) -> None:
         """Count one attempt."""
-        waited = max((started_at - due_at).total_seconds(), 0.0)
-        ran = max((finished_at - started_at).total_seconds(), 0.0)
+        wait_seconds = max((started_at - due_at).total_seconds(), 0.0)
+        run_seconds = max((finished_at - started_at).total_seconds(), 0.0)
         if not self._period <= finished_at < self._period + PERIOD:
             self._period = finished_at - (finished_at - ALL_TIME) % PERIOD
         # A plain tuple equals the ``CountKey``, and is made in a tenth of the time.
@@ -85,10 +91,10 @@ class Counts:
             wire_name,
             queue,
             kind,
-            bisect_left(STEPS, waited),
-            bisect_left(STEPS, ran),
+            bisect_left(STEPS, wait_seconds),
+            bisect_left(STEPS, run_seconds),
         )
-        self._add(key, 1, waited, ran)
+        self._add(key, 1, wait_seconds, run_seconds)
 
     def put_back(self, counts: Iterable[AttemptCount]) -> None:
         """Restore counts that ``take`` returned, but that could not be stored."""
@@ -100,14 +106,16 @@ class Counts:
         sums, self._sums = self._sums, {}
         return [AttemptCount(CountKey(*key), *values) for key, values in sums.items()]
 
-    def _add(self, key: tuple[Any, ...], number: int, waited: float, ran: float) -> None:
+    def _add(
+        self, key: tuple[Any, ...], number: int, wait_seconds: float, run_seconds: float
+    ) -> None:
         sums = self._sums.get(key)
         if sums is None:
-            self._sums[key] = [number, waited, ran]
+            self._sums[key] = [number, wait_seconds, run_seconds]
         else:
             sums[0] += number
-            sums[1] += waited
-            sums[2] += ran
+            sums[1] += wait_seconds
+            sums[2] += run_seconds
 
 
 def percentile(
@@ -121,9 +129,9 @@ def percentile(
     """
     # A row may hold anything, such as a step of a later release.
     steps = {step: n for step, n in steps.items() if n > 0 and 0 <= step <= len(STEPS)}
-    wanted = share * sum(steps.values())
+    rank = share * sum(steps.values())
     for step, number in sorted(steps.items()):
-        if wanted <= number:
+        if rank <= number:
             lower = STEPS[step - 1] if step else 0.0
             upper = STEPS[min(step, len(STEPS) - 1)]
             mean = (seconds or {}).get(step, 0) / number
@@ -131,6 +139,6 @@ def percentile(
                 return max(lower, mean)
             if lower < mean <= upper:
                 lower, upper = max(lower, 2 * mean - upper), min(upper, 2 * mean - lower)
-            return lower + (upper - lower) * wanted / number
-        wanted -= number
+            return lower + (upper - lower) * rank / number
+        rank -= number
     return None

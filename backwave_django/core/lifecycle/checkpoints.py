@@ -1,4 +1,4 @@
-"""The values that a job saves to continue later: its position, its answers and its waits."""
+"""The values that a job saves to continue later: its position, step results and waits."""
 
 from __future__ import annotations
 
@@ -68,9 +68,9 @@ class Mark(StrEnum):
 
     #: The exception of a remembered call, or ``FORGOTTEN`` if the call is to be made again.
     RAISED = "ctx.raised"
-    #: A piece of the text that says how gathered jobs had ended.
+    #: A piece of the string that says how gathered jobs had ended.
     PARTS = "ctx.parts"
-    #: A wait of an async job ended at this place in the order of its steps.
+    #: A wait of an async job ended at this point in the order of its steps.
     OVER = "ctx.over"
     #: A loop of ``ctx.chunks()`` has given all its rows.
     FINISHED = "ctx.finished"
@@ -104,12 +104,12 @@ class Wait(Struct, frozen=True):
     part: UUID | None = None
 
     def encode(self) -> str:
-        """Return the wait as the JSON text that the job's ``WAITING`` checkpoint stores."""
+        """Return the wait as the JSON string that the job's ``WAITING`` checkpoint stores."""
         return json.dumps([self.kind, self.name, self.until and self.until.isoformat()])
 
     @classmethod
     def decode(cls, text: str) -> Wait | None:
-        """Return the wait that ``encode`` wrote, or ``None`` for any other text."""
+        """Return the wait that ``encode`` wrote, or ``None`` for any other string."""
         try:
             kind, name, until = json.loads(text)
             return cls(WaitKind(kind), str(name), until and datetime.fromisoformat(until))
@@ -120,10 +120,10 @@ class Wait(Struct, frozen=True):
 def encode_waits(waits: Sequence[Wait]) -> dict[str, str]:
     """Return the checkpoints, by name, that say what a job waits for."""
     # Releases that know only one wait read this row, and should wake the job for an event.
-    first = min(waits, key=lambda wait: wait.kind is not WaitKind.EVENT)
+    primary_wait = min(waits, key=lambda wait: wait.kind is not WaitKind.EVENT)
     if len(waits) == 1:
-        return {WAITING: first.encode()}
-    return {WAITING: first.encode(), ALL_WAITS: msgspec.json.encode(waits).decode()}
+        return {WAITING: primary_wait.encode()}
+    return {WAITING: primary_wait.encode(), ALL_WAITS: msgspec.json.encode(waits).decode()}
 
 
 def decode_waits(values: Mapping[str, str]) -> tuple[Wait, ...]:
@@ -152,16 +152,20 @@ def forgotten_from(name: str, saved: Sequence[SavedValue]) -> tuple[int, list[st
     If the step is a wait that timed out, the ID is that of the timeout. Calls, sleeps and gathers
     that began during the wait stay, because they do not depend on that timeout.
     """
-    own = {row.name: row.id for row in saved if row.run}
-    first = min(own.get(key, maxsize) for key in keys_of_step(name))
-    asking = WaitKind.EVENT.key("")
-    names = [key for key, place in own.items() if place >= first and key.startswith(asking)]
+    id_by_name = {row.name: row.id for row in saved if row.run}
+    first_id = min(id_by_name.get(key, maxsize) for key in keys_of_step(name))
+    event_wait_prefix = WaitKind.EVENT.key("")
+    names = [
+        key
+        for key, checkpoint_id in id_by_name.items()
+        if checkpoint_id >= first_id and key.startswith(event_wait_prefix)
+    ]
     names += [WAITING, ALL_WAITS, event_key(name), Mark.OVER.key(name)]
-    return max(first, own.get(event_key(name), first)), names
+    return max(first_id, id_by_name.get(event_key(name), first_id)), names
 
 
 def describe_start(*, from_beginning: bool, from_step: str | None) -> dict[str, object]:
-    """Return the operator log's fields for the point at which a requeued job starts."""
+    """Return the audit log's fields for the point at which a requeued job starts."""
     if from_beginning:
         return {"from_beginning": True}
     return {} if from_step is None else {"from_step": from_step}
@@ -181,7 +185,10 @@ def why_not_from_step(name: str, saved: Sequence[SavedValue]) -> str | None:
 
 
 def read_end(text: str) -> datetime | None:
-    """Return the end time that a snooze or a wait for an event has saved. ``None`` if damaged."""
+    """Decode the end time that a snooze or a wait for an event has saved.
+
+    Return ``None`` if the stored value is corrupt.
+    """
     try:
         return datetime.fromisoformat(json.loads(text))
     except (ValueError, TypeError):
@@ -195,12 +202,14 @@ def encode_end(until: datetime) -> str:
 
 def choose_wait(waits: Sequence[Wait], name: str | None) -> Wait | str:
     """Return the sleep or event wait that an operator wants to end, or an error message."""
-    timed = {wait.name: wait for wait in waits if wait.kind is not WaitKind.GATHER}
-    if not timed:
+    timed_waits = {wait.name: wait for wait in waits if wait.kind is not WaitKind.GATHER}
+    if not timed_waits:
         return "the job is not sleeping or waiting for an event"
-    if name is None and len(timed) == 1:
-        (name,) = timed
-    return timed.get(name or "") or f"name one of its waits: {', '.join(map(repr, timed))}"
+    if name is None and len(timed_waits) == 1:
+        (name,) = timed_waits
+    return (
+        timed_waits.get(name or "") or f"name one of its waits: {', '.join(map(repr, timed_waits))}"
+    )
 
 
 class SavedValue(NamedTuple):
@@ -247,7 +256,10 @@ class Setbacks(NamedTuple):
     crashed: int = 0
 
     def after_progress(self) -> Setbacks:
-        """Return the attempt counts once a job saves progress: zero, but one earlier loss stays."""
+        """Return the failure counts after the job has saved progress.
+
+        They are reset to zero, except that one earlier loss still counts.
+        """
         return Setbacks(lost=min(self.lost, 1))
 
 
@@ -272,7 +284,10 @@ class SetbackCount(Struct, frozen=True):
         return replace(self, changed=self.changed | names if differs else self.changed - names)
 
     def correction(self, written: SetbackCount) -> Setbacks | None:
-        """Return the job's attempt counts to store, or ``None`` if unchanged since ``written``."""
+        """Return the failure counts to store for the job.
+
+        Return ``None`` if they have not changed since ``written``.
+        """
         if bool(self.changed) == bool(written.changed):
             return None
         return self.before.after_progress() if self.changed else self.before

@@ -49,7 +49,7 @@ class Loss(NamedTuple):
 def after_loss(loss: Loss, *, now: datetime) -> NextState:
     """Return a job's next state after its lease ended without an outcome, as its pump died.
 
-    The job keeps its place in the queue the first few times.
+    The job keeps its position in the queue the first few times.
     """
     lost = loss.lost + 1
     if loss.at_most_once:
@@ -77,25 +77,28 @@ class SuspectTracker:
     """
 
     def __init__(self, declared: frozenset[str], *, on_loop: frozenset[str]) -> None:
-        self._types: dict[str, datetime] = {}
+        self._suspected_until: dict[str, datetime] = {}
         self.configure(declared, on_loop=on_loop)
 
     def configure(self, declared: frozenset[str], *, on_loop: frozenset[str]) -> None:
         """Replace the job types that always get their own process, and the async types."""
         self._declared = declared
-        self._on_loop = on_loop
+        self._async_types = on_loop
 
     def suspect_type(self, wire_name: str, *, now: datetime) -> None:
-        """Give this type's jobs their own processes for an hour, after a crash or a stuck job."""
-        self._types[wire_name] = now + SUSPECTED_FOR
+        """Run each job of this type in its own process for the next hour.
+
+        This is called after one of its jobs has crashed or ignored its timeout.
+        """
+        self._suspected_until[wire_name] = now + SUSPECTED_FOR
 
     def is_suspect(self, job: LeasedJob, *, now: datetime) -> bool:
         """Return whether the next attempt at ``job`` must not share a process with others."""
         if job.wire_name in self._declared:
             return True
-        if job.wire_name in self._on_loop:
+        if job.wire_name in self._async_types:
             return job.lost > 1 or job.crashed > 0
         if job.lost or job.crashed:
             return True
-        until = self._types.get(job.wire_name)
+        until = self._suspected_until.get(job.wire_name)
         return until is not None and now < until

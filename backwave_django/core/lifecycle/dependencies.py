@@ -29,15 +29,18 @@ def is_over(parent: JobState | None) -> bool:
 
 
 def is_dead(mode: EdgeMode, parent: JobState | None) -> bool:
-    """Return whether a dependency needs its parent to succeed, but that has ended otherwise."""
+    """Return whether a dependency can no longer be met.
+
+    That is the case if it needs its parent to succeed, and the parent has ended otherwise.
+    """
     return mode is EdgeMode.ON_SUCCESS and is_over(parent) and parent is not JobState.SUCCEEDED
 
 
 def initial_state_of(edges: Iterable[tuple[EdgeMode, JobState | None]]) -> InitialState:
     """Return a new job's state, given each parent's dependency mode and current state."""
-    known = tuple(edges)
-    pending = sum(not is_over(parent) for _, parent in known)
-    if any(is_dead(mode, parent) for mode, parent in known):
+    parents = tuple(edges)
+    pending = sum(not is_over(parent) for _, parent in parents)
+    if any(is_dead(mode, parent) for mode, parent in parents):
         return InitialState(state=JobState.CANCELLED, pending=pending)
     state = JobState.AWAITING if pending else JobState.SCHEDULED
     return InitialState(state=state, pending=pending)
@@ -52,23 +55,27 @@ def resolve_edges(
     duplicate waits for that job, and inherits the duplicate's parents. An inherited parent must
     succeed if each dependency on the way to it asks for success.
     """
-    own = _first_mentions(job)
+    direct_parents = _deduplicate_parents(job)
     edges: dict[UUID, EdgeMode] = {}
-    reached, seen = list(own.items()), set(own.items())
-    for parent, mode in reached:  # The list grows meanwhile.
-        stored = holders.get(parent, parent)
-        if edges.get(stored) is not EdgeMode.ON_SUCCESS:
-            edges[stored] = mode
-        for earlier, its_mode in _first_mentions(batch[parent]).items() if stored != parent else ():
-            edge = earlier, its_mode if mode is EdgeMode.ON_SUCCESS else mode
-            if edge not in seen:
-                seen.add(edge)
-                reached.append(edge)
-    named = {holders.get(parent, parent) for parent in own if parent not in job.inherited}
-    return edges, edges.keys() - named
+    to_visit, visited = list(direct_parents.items()), set(direct_parents.items())
+    for parent, mode in to_visit:  # The list grows meanwhile.
+        stored_parent = holders.get(parent, parent)
+        if edges.get(stored_parent) is not EdgeMode.ON_SUCCESS:
+            edges[stored_parent] = mode
+        for grandparent, grandparent_mode in (
+            _deduplicate_parents(batch[parent]).items() if stored_parent != parent else ()
+        ):
+            edge = grandparent, grandparent_mode if mode is EdgeMode.ON_SUCCESS else mode
+            if edge not in visited:
+                visited.add(edge)
+                to_visit.append(edge)
+    explicit_parents = {
+        holders.get(parent, parent) for parent in direct_parents if parent not in job.inherited
+    }
+    return edges, edges.keys() - explicit_parents
 
 
-def _first_mentions(job: NewJob) -> dict[UUID, EdgeMode]:
+def _deduplicate_parents(job: NewJob) -> dict[UUID, EdgeMode]:
     edges: dict[UUID, EdgeMode] = {}
     for parent, mode in job.parents:
         edges.setdefault(parent, EdgeMode(mode))
@@ -92,19 +99,19 @@ def parents_first(
     """Return ``ids`` with every parent before its children.
 
     Ties keep the order of ``ids``. Parents that are not among them are ignored, and a repeated ID
-    appears once. Raises ``InvalidOption`` for jobs that wait for each other in a circle.
+    appears once. Raises ``InvalidOption`` for jobs that wait for each other in a cycle.
     """
-    chosen = dict.fromkeys(ids)
+    unique_ids = dict.fromkeys(ids)
     sorter: TopologicalSorter[UUID] = TopologicalSorter()
     # All of them before any edge: so ties keep the caller's order.
-    for child in chosen:
+    for child in unique_ids:
         sorter.add(child)
-    for child in chosen:
-        sorter.add(child, *(parent for parent in parents.get(child, ()) if parent in chosen))
+    for child in unique_ids:
+        sorter.add(child, *(parent for parent in parents.get(child, ()) if parent in unique_ids))
     try:
         return tuple(sorter.static_order())
     except CycleError as error:
-        circle = [str(member) for member in error.args[1]]
+        cycle = [str(member) for member in error.args[1]]
         raise InvalidOption(
-            "parents", circle, "these jobs wait for each other in a circle: remove one dependency"
+            "parents", cycle, "these jobs wait for each other in a circle: remove one dependency"
         ) from error

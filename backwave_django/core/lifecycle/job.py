@@ -1,6 +1,6 @@
 """A new job for the store, and a leased job from the store.
 
-Payloads, outputs and tags are JSON texts here: the core never looks inside them.
+Payloads, outputs and tags are JSON strings here: the core never looks inside them.
 """
 
 from datetime import datetime, timedelta
@@ -46,7 +46,10 @@ class EdgeMode(StrEnum):
 
 
 class Debounce(Struct, frozen=True):
-    """A job is due ``quiet`` after its last enqueue, but at most ``max_wait`` after its first."""
+    """The timing of a debounced job.
+
+    The job is due ``quiet`` after its last enqueue, but at most ``max_wait`` after its first.
+    """
 
     quiet: timedelta
     max_wait: timedelta | None = None
@@ -105,7 +108,7 @@ class NewJob(Struct, frozen=True, kw_only=True):
 
 
 class Enqueued(NamedTuple):
-    """The store's answer for one new job, in the order of the request.
+    """The store's result for one new job, in the order of the request.
 
     If ``created`` is false, the job was a duplicate: ``id`` is the job that has its unique key, and
     ``created_at`` is ``None``. Otherwise ``created_at`` is the database's time of the insert.

@@ -1,4 +1,4 @@
-"""Heartbeats: the leases and status that a pump sends, and the store's answer."""
+"""Heartbeats: the leases and status that a pump sends, and the store's result."""
 
 import json
 from collections.abc import Mapping
@@ -27,7 +27,7 @@ class LeaseHealth(StrEnum):
 
 
 class Renewal(NamedTuple):
-    """A heartbeat's answer for one lease."""
+    """A heartbeat's result for one lease."""
 
     lease_id: UUID
     health: LeaseHealth
@@ -40,7 +40,7 @@ class PumpInfo(Struct, frozen=True, kw_only=True):
     ``boot_id`` and ``pid_namespace`` identify the system in which ``pid`` is valid, so that a
     starting process can tell which pumps of its own host are dead. ``wire_names`` pairs every wire
     name the pump can run (aliases too) with the newest payload version it understands. ``settings``
-    has the group's settings that differ from the defaults, as texts.
+    has the group's settings that differ from the defaults, as strings.
     """
 
     id: UUID
@@ -110,7 +110,7 @@ class Progress(Struct, frozen=True, kw_only=True):
     message: str = ""
 
     def encode(self) -> str:
-        """Return the progress as the text that is stored with the job after the attempt."""
+        """Return the progress as the string that is stored with the job after the attempt."""
         return json.dumps([self.done, self.total, self.message])
 
 
@@ -128,7 +128,7 @@ class Beat(Struct, frozen=True, kw_only=True):
 
 
 class BeatAnswer(Struct, frozen=True, kw_only=True):
-    """The store's answer to a heartbeat, with one renewal for each listed lease, in order.
+    """The store's result for a heartbeat, with one renewal for each listed lease, in order.
 
     ``unlisted`` are leases that this pump owns in the database but did not list. ``registered`` is
     false when the pump's row is gone and must be written again. ``stored`` is false when the

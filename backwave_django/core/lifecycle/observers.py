@@ -47,7 +47,10 @@ class OutcomeEvent:
 
 
 class Ended(Struct, frozen=True):
-    """The facts about an ended job from which its observers' jobs are made. ``tags`` is JSON."""
+    """The facts about an ended job from which its observers' jobs are built.
+
+    ``tags`` is a JSON string.
+    """
 
     job_id: UUID
     wire_name: str

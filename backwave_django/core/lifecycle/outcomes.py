@@ -1,4 +1,4 @@
-"""The ways in which attempts end, and the store's answers to a report.
+"""The ways in which attempts end, and the results of a report.
 
 A pump reports an ``Outcome``. The driver has chosen the state in it, but the store may override
 that: see ``Store.report``. Two such rules are defined here for every store: a requested
@@ -98,7 +98,7 @@ class Unroutable(StrEnum):
 
 
 class Failure(NamedTuple):
-    """The exception of a failed attempt, as texts that are already truncated and cleaned."""
+    """The exception of a failed attempt, as strings that are already truncated and cleaned."""
 
     error_class: str
     message: str
@@ -153,38 +153,44 @@ class Outcome(NamedTuple):
 def after_request(
     state: JobState, cause: Cause | None, *, cancel_requested: bool
 ) -> tuple[JobState, Cause | None]:
-    """Return the final state and cause. A requested cancellation overrides all but a success."""
+    """Return a job's final state and cause.
+
+    A requested cancellation overrides every outcome except a success.
+    """
     if cancel_requested and state is not JobState.SUCCEEDED:
         return JobState.CANCELLED, Cause.OPERATOR
     return state, cause
 
 
 def unroutable_since(
-    kind: OutcomeKind, known: datetime | None, *, now: datetime
+    kind: OutcomeKind, previous: datetime | None, *, now: datetime
 ) -> datetime | None:
     """Return since when no pump could run a job, after an outcome of ``kind``, or ``None``.
 
-    ``known`` is the earlier value. The first ``unroutable`` outcome sets the time, and it is
+    ``previous`` is the earlier value. The first ``unroutable`` outcome sets the time, and it is
     cleared once the job function has run.
     """
     if kind is OutcomeKind.UNROUTABLE:
-        return known or now
-    return known if kind in NOT_STARTED else None
+        return previous or now
+    return previous if kind in NOT_STARTED else None
 
 
 def should_quarantine(
-    why: Unroutable, *, since: datetime, grace: timedelta, is_known: bool, now: datetime
+    reason: Unroutable, *, since: datetime, grace: timedelta, is_known: bool, now: datetime
 ) -> bool:
     """Return whether to quarantine a job that no pump has been able to run ``since`` then.
 
     The grace period must be over. Then a job whose arguments do not fit is always quarantined. Any
     other job is quarantined unless a running pump of its queue knows its type (``is_known``).
     """
-    return now - since >= grace and (why is Unroutable.ARGUMENTS or not is_known)
+    return now - since >= grace and (reason is Unroutable.ARGUMENTS or not is_known)
 
 
 class Verdict(StrEnum):
-    """Whether an outcome was recorded, refused as its lease is gone, or met a locked row."""
+    """What the store did with a reported outcome.
+
+    It recorded the outcome, refused it because its lease is gone, or found its row locked.
+    """
 
     APPLIED = "applied"
     STALE = "stale"
@@ -192,7 +198,10 @@ class Verdict(StrEnum):
 
 
 class Reported(Struct, frozen=True):
-    """The store's answer for one outcome. ``state`` is the job's new state, if it was recorded."""
+    """The store's result for one outcome.
+
+    ``state`` is the job's new state, if the outcome was recorded.
+    """
 
     lease_id: UUID
     verdict: Verdict

@@ -12,20 +12,22 @@ from backwave_django.core.settings.validators import duration, optional
 
 WEEK: Final = timedelta(days=7)
 MONTH: Final = timedelta(days=30)
-_AGE: Final = optional(duration())
+_validate_max_age: Final = optional(duration())
 
 
 @dataclass(frozen=True, kw_only=True)
 class JobRetention(Section):
     """Ages at which a purge may delete ended jobs. ``None`` keeps them forever."""
 
-    succeeded: timedelta | None = setting(_AGE, WEEK, meaning="Jobs that succeeded.")
-    cancelled: timedelta | None = setting(_AGE, WEEK, meaning="Cancelled jobs.")
+    succeeded: timedelta | None = setting(_validate_max_age, WEEK, meaning="Jobs that succeeded.")
+    cancelled: timedelta | None = setting(_validate_max_age, WEEK, meaning="Cancelled jobs.")
     expired: timedelta | None = setting(
-        _AGE, WEEK, meaning="Jobs that had not started when their deadline passed."
+        _validate_max_age, WEEK, meaning="Jobs that had not started when their deadline passed."
     )
-    dead_lettered: timedelta | None = setting(_AGE, MONTH, meaning="Dead-lettered jobs.")
-    quarantined: timedelta | None = setting(_AGE, MONTH, meaning="Quarantined jobs.")
+    dead_lettered: timedelta | None = setting(
+        _validate_max_age, MONTH, meaning="Dead-lettered jobs."
+    )
+    quarantined: timedelta | None = setting(_validate_max_age, MONTH, meaning="Quarantined jobs.")
 
     @classmethod
     def standing_for(cls, value: object) -> Self | None:
@@ -35,7 +37,7 @@ class JobRetention(Section):
         """
         if value is not None:
             return super().standing_for(value)
-        return cls(**{each.attribute: None for each in settings_of(cls)})
+        return cls(**{declaration.attribute: None for declaration in settings_of(cls)})
 
     @property
     def deletes(self) -> bool:
@@ -46,28 +48,33 @@ class JobRetention(Section):
         """Return the retention that keeps each job for the longer of both times."""
         ages = self.values(JobRetention)
         return JobRetention(
-            **{state: _longer(age, getattr(other, state)) for state, age in ages.items()}
+            **{state: _longer_retention(age, getattr(other, state)) for state, age in ages.items()}
         )
 
 
-def _longer(one: timedelta | None, other: timedelta | None) -> timedelta | None:
-    return None if one is None or other is None else max(one, other)
+def _longer_retention(first: timedelta | None, second: timedelta | None) -> timedelta | None:
+    return None if first is None or second is None else max(first, second)
 
 
 @dataclass(frozen=True, kw_only=True)
 class Retention(JobRetention):
-    """The project's retention of jobs and records. ``by_queue`` overrides it for some queues."""
+    """The project's retention of jobs and records.
+
+    ``by_queue`` overrides it for some queues.
+    """
 
     operator_actions: timedelta | None = setting(
-        _AGE,
+        _validate_max_age,
         timedelta(days=365),
         meaning="Entries of the operator log, and what is known of past failures and pumps.",
     )
     dead_pumps: timedelta | None = setting(
-        _AGE, timedelta(days=1), meaning="Pumps that no longer run, in the list of pumps."
+        _validate_max_age,
+        timedelta(days=1),
+        meaning="Pumps that no longer run, in the list of pumps.",
     )
     attempt_counts: timedelta | None = setting(
-        _AGE,
+        _validate_max_age,
         WEEK,
         meaning="Counts of attempts in periods of 5 minutes. Totals for "
         "[metrics](../how-to/operate/monitor.md#metrics) are kept.",
@@ -77,16 +84,23 @@ class Retention(JobRetention):
     @property
     def deletes(self) -> bool:
         """Whether anything is ever deleted."""
-        return super().deletes or any(own.deletes for _, own in self.by_queue)
+        return super().deletes or any(retention.deletes for _, retention in self.by_queue)
 
     def with_groups(self, groups: Iterable[tuple[Iterable[str], JobRetention]]) -> Retention:
-        """Return a copy with each group's retention for its queues. The longest time counts."""
-        own: dict[str, JobRetention] = {}
+        """Return a copy that uses each worker group's retention for that group's queues.
+
+        If groups share a queue, the longest retention applies.
+        """
+        retention_by_queue: dict[str, JobRetention] = {}
         for queues, retention in groups:
             for queue in queues:
-                own[queue] = retention.or_longer(own.get(queue, retention))
-        plain = JobRetention(**self.values(JobRetention))
-        return replace(self, by_queue=tuple(each for each in own.items() if each[1] != plain))
+                retention_by_queue[queue] = retention.or_longer(
+                    retention_by_queue.get(queue, retention)
+                )
+        default = JobRetention(**self.values(JobRetention))
+        return replace(
+            self, by_queue=tuple(item for item in retention_by_queue.items() if item[1] != default)
+        )
 
     def horizon(self, kind: str, *, queue: str = "", now: datetime) -> datetime | None:
         """Return the time before which rows of ``kind`` are deleted, or ``None`` to keep all.

@@ -1,7 +1,7 @@
-"""Retry policies: how often a failed job is tried again, and after which waits.
+"""Retry policies: how often a failed job is tried again, and after which delays.
 
-The waits grow exponentially, with a jitter that follows from the job's ID and the attempt. The same
-attempt always waits equally long, so that a replay of the same events gives the same decisions.
+They use exponential backoff, with jitter that is derived from the job's ID and the attempt. The
+same attempt always waits equally long, so a replay of the same events gives the same decisions.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from backwave_django.core.settings.validators import duration, number, whole
 MAX_ATTEMPTS = 32_000
 
 
-def _reaches_initial(retry: Retry) -> str:
+def _check_maximum_covers_initial(retry: Retry) -> str:
     if retry.maximum >= retry.initial:
         return ""
     return f"the initial wait ({in_words(retry.initial)}) or more"
@@ -60,7 +60,10 @@ class Retry(Section):
         number(minimum=1), 3.0, meaning="How much longer each further wait is than the one before."
     )
     maximum: timedelta = setting(
-        duration(), timedelta(hours=1), rule=_reaches_initial, meaning="The longest wait."
+        duration(),
+        timedelta(hours=1),
+        rule=_check_maximum_covers_initial,
+        meaning="The longest wait.",
     )
     jitter: float = setting(
         number(minimum=0, maximum=1),
@@ -81,11 +84,11 @@ class Retry(Section):
 
     else:
 
-        def __new__(cls, *_args: object, **given: object) -> Retry:
+        def __new__(cls, *_args: object, **options: object) -> Retry:
             """Refuse an unknown option with advice, which the generated ``__init__`` lacks."""
-            for name in given.keys() - cls.__dataclass_fields__.keys():
+            for name in options.keys() - cls.__dataclass_fields__.keys():
                 hint = habits.not_an_option(name, cls.__dataclass_fields__, habits.RETRY)
-                raise InvalidOptionType(name, given[name], hint)
+                raise InvalidOptionType(name, options[name], hint)
             return super().__new__(cls)
 
     def __post_init__(self) -> None:
@@ -100,27 +103,27 @@ class Retry(Section):
         """Return the wait after ``attempt`` (1 is the first) of this job."""
         # The maximum leaves room for the jitter. Otherwise half of all long waits would be equal.
         seconds = self.maximum.total_seconds() / (1 + self.jitter)
-        first = self.initial.total_seconds()
-        steps = attempt - 1
-        if not first:
+        initial_seconds = self.initial.total_seconds()
+        exponent = attempt - 1
+        if not initial_seconds:
             seconds = 0.0
         # By logarithms, since the power itself may be more than a float or a timedelta holds.
-        elif steps * log(self.multiplier) < log(seconds / first):
-            seconds = first * self.multiplier**steps
-        swing = 2 * _share(job_id, attempt) - 1
-        jittered = seconds * (1 + self.jitter * swing)
+        elif exponent * log(self.multiplier) < log(seconds / initial_seconds):
+            seconds = initial_seconds * self.multiplier**exponent
+        jitter_factor = 2 * _share(job_id, attempt) - 1
+        jittered = seconds * (1 + self.jitter * jitter_factor)
         return min(timedelta(seconds=jittered), self.maximum)
 
     def encode(self) -> str:
-        """Return the policy as a short text, which is stored with a lease."""
-        return _encode(self)
+        """Return the policy as a short string, which is stored with a lease."""
+        return _encode_policy_cached(self)
 
     @staticmethod
     @lru_cache(maxsize=1024)
     def decode(text: str, *, instead: Retry | None = None) -> Retry:
         """Parse a policy that ``encode`` wrote. Extra numbers from a newer release are ignored.
 
-        An unreadable text gives ``instead``, or else the default policy, because each job has to
+        An unreadable string gives ``instead``, or else the default policy, because each job has to
         end somehow.
         """
         try:
@@ -141,7 +144,7 @@ update_wrapper(Retry.__new__, Retry.__init__, assigned=())
 
 
 @lru_cache(maxsize=1024)
-def _encode(policy: Retry) -> str:
+def _encode_policy_cached(policy: Retry) -> str:
     return (
         f"{policy.max_attempts};{policy.initial.total_seconds()!r};{policy.multiplier!r};"
         f"{policy.maximum.total_seconds()!r};{policy.jitter!r}"

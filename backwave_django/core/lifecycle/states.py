@@ -10,7 +10,7 @@ from enum import StrEnum
 from typing import Final
 
 #: The names that an earlier release used for some causes, in code and in rows.
-_OLD_CAUSES: Final = {
+_RENAMED_CAUSES: Final = {
     "returned": "succeeded",
     "attempts": "failed",
     "timeout": "timed_out",
@@ -18,14 +18,16 @@ _OLD_CAUSES: Final = {
     "deadline": "expired",
 }
 #: What users call the states by mistake, mostly after other job systems.
-_MISTAKEN_STATES: Final = {
+_MISTAKEN_NAMES_BY_STATE: Final = {
     "scheduled": ("pending", "queued", "enqueued", "ready", "waiting", "retry", "retrying"),
     "leased": ("running", "started", "active"),
     "succeeded": ("success", "successful", "done", "finished", "complete", "completed"),
     "dead_lettered": ("failed", "failure", "error", "dead", "dead_letter", "deadlettered"),
     "cancelled": ("canceled", "revoked"),
 }
-_MEANT: Final = {word: state for state, words in _MISTAKEN_STATES.items() for word in words}
+_STATE_BY_MISTAKEN_NAME: Final = {
+    word: state for state, words in _MISTAKEN_NAMES_BY_STATE.items() for word in words
+}
 
 
 class JobState(StrEnum):
@@ -48,12 +50,12 @@ class JobState(StrEnum):
 
     def __eq__(self, other: object) -> bool:
         if type(other) is str and other not in _STATE_NAMES:
-            _warn_if_mistaken(other)
+            _warn_if_mistaken_state_name(other)
         return str.__eq__(self, other)
 
     def __ne__(self, other: object) -> bool:
         if type(other) is str and other not in _STATE_NAMES:
-            _warn_if_mistaken(other)
+            _warn_if_mistaken_state_name(other)
         return str.__ne__(self, other)
 
     __hash__ = str.__hash__
@@ -62,10 +64,14 @@ class JobState(StrEnum):
 _STATE_NAMES: Final = frozenset(state.value for state in JobState)
 
 
-def _warn_if_mistaken(name: str) -> None:
-    word = name.lower().replace("-", "_").replace(" ", "_")
-    if meant := word if word in _STATE_NAMES else _MEANT.get(word):
-        warnings.warn(f'no job has the state "{name}": did you mean "{meant}"?', stacklevel=3)
+def _warn_if_mistaken_state_name(name: str) -> None:
+    normalized = name.lower().replace("-", "_").replace(" ", "_")
+    if (
+        intended := normalized
+        if normalized in _STATE_NAMES
+        else _STATE_BY_MISTAKEN_NAME.get(normalized)
+    ):
+        warnings.warn(f'no job has the state "{name}": did you mean "{intended}"?', stacklevel=3)
 
 
 class Cause(StrEnum):
@@ -106,12 +112,16 @@ class Cause(StrEnum):
     @classmethod
     def _missing_(cls, value: object) -> Cause | None:
         """Read the names that an earlier release has written into rows and events."""
-        return cls(_OLD_CAUSES[value]) if isinstance(value, str) and value in _OLD_CAUSES else None
+        return (
+            cls(_RENAMED_CAUSES[value])
+            if isinstance(value, str) and value in _RENAMED_CAUSES
+            else None
+        )
 
     def __eq__(self, other: object) -> bool:
-        if type(other) is str and str.__eq__(self, _OLD_CAUSES.get(other, "")):
-            text = f'The cause "{other}" is deprecated: use "{self}".'
-            warnings.warn(text, DeprecationWarning, stacklevel=2)
+        if type(other) is str and str.__eq__(self, _RENAMED_CAUSES.get(other, "")):
+            message = f'The cause "{other}" is deprecated: use "{self}".'
+            warnings.warn(message, DeprecationWarning, stacklevel=2)
             return True
         return str.__eq__(self, other)
 

@@ -22,7 +22,10 @@ BEAT_TYPE: Final = "backwave.celery_beat"
 
 
 class NewWorkflow(Struct, frozen=True, kw_only=True):
-    """A workflow to be inserted with its jobs. ``steps`` maps the names of steps to job IDs."""
+    """A workflow to be inserted with its jobs.
+
+    ``steps`` maps step names to job IDs.
+    """
 
     id: UUID
     name: str
@@ -52,7 +55,10 @@ FAILURES = frozenset({JobState.DEAD_LETTERED, JobState.QUARANTINED, JobState.EXP
 
 
 def status_of(counts: Mapping[JobState, int]) -> WorkflowStatus | None:
-    """Return a workflow's status from its number of jobs in each state, or ``None`` if empty."""
+    """Return a workflow's status, given its number of jobs in each state.
+
+    Return ``None`` if it has no jobs.
+    """
     present = {state for state, count in counts.items() if count}
     if not present:
         return None
@@ -107,31 +113,37 @@ def to_retry(
     ``outside`` holds the states of parents outside the workflow. A job that was cancelled by a
     failed parent is requeued only if all the failed parents that it needs are requeued.
     """
-    into: dict[UUID, list[Edge]] = {}
+    edges_by_child: dict[UUID, list[Edge]] = {}
     for edge in edges:
-        into.setdefault(edge.child, []).append(edge)
+        edges_by_child.setdefault(edge.child, []).append(edge)
     ordered = parents_first(
-        sorted(members), parents={child: [e.parent for e in found] for child, found in into.items()}
+        sorted(members),
+        parents={
+            child: [parent_edge.parent for parent_edge in parent_edges]
+            for child, parent_edges in edges_by_child.items()
+        },
     )
-    chosen: set[UUID] = set()
+    retried: set[UUID] = set()
     for job_id in ordered:
-        found = into.get(job_id, ())
-        doomed = any(
-            is_dead(e.mode, _state(e.parent, members, outside))
-            for e in found
-            if e.parent not in chosen
+        parent_edges = edges_by_child.get(job_id, ())
+        has_failed_parent = any(
+            is_dead(parent_edge.mode, _state(parent_edge.parent, members, outside))
+            for parent_edge in parent_edges
+            if parent_edge.parent not in retried
         )
-        below = any(e.parent in chosen for e in found)
-        if not doomed and _is_retried(members[job_id], below=below, scope=scope):
-            chosen.add(job_id)
-    return tuple(job_id for job_id in ordered if job_id in chosen)
+        has_retried_parent = any(parent_edge.parent in retried for parent_edge in parent_edges)
+        if not has_failed_parent and _should_retry_member(
+            members[job_id], has_retried_parent=has_retried_parent, scope=scope
+        ):
+            retried.add(job_id)
+    return tuple(job_id for job_id in ordered if job_id in retried)
 
 
-def _is_retried(member: Standing, *, below: bool, scope: RetryScope) -> bool:
+def _should_retry_member(member: Standing, *, has_retried_parent: bool, scope: RetryScope) -> bool:
     if member.state in FAILURES or member.cause is Cause.PARENT:
         return True
-    ended = member.state in TERMINAL and member.cause is not Cause.SUPERSEDED
-    return ended and below and scope is RetryScope.FAILED_AND_BELOW
+    has_ended = member.state in TERMINAL and member.cause is not Cause.SUPERSEDED
+    return has_ended and has_retried_parent and scope is RetryScope.FAILED_AND_BELOW
 
 
 def requeued_parent(
@@ -144,8 +156,8 @@ def requeued_parent(
     """
     if any(is_dead(edge.mode, states.get(edge.parent)) for edge in edges):
         return None
-    needed = (edge.parent for edge in edges if edge.mode is EdgeMode.ON_SUCCESS)
-    return next((parent for parent in needed if parent in requeued), None)
+    required_parents = (edge.parent for edge in edges if edge.mode is EdgeMode.ON_SUCCESS)
+    return next((parent for parent in required_parents if parent in requeued), None)
 
 
 def _state(
@@ -180,16 +192,19 @@ def key_is_held(job_id: UUID, holder: UUID | str) -> str:
 
 
 def shared_key(keys: Iterable[tuple[UUID, str | None]]) -> tuple[UUID, UUID] | None:
-    """Return the first job that repeats a unique key, and the earlier job with it, or ``None``."""
-    seen: dict[str, UUID] = {}
+    """Return the first job that repeats a unique key, and the earlier job with that key.
+
+    Return ``None`` if no key is repeated.
+    """
+    first_job_by_key: dict[str, UUID] = {}
     for job_id, key in keys:
-        if key is not None and seen.setdefault(key, job_id) != job_id:
-            return job_id, seen[key]
+        if key is not None and first_job_by_key.setdefault(key, job_id) != job_id:
+            return job_id, first_job_by_key[key]
     return None
 
 
 def to_start_over(
-    chosen: Iterable[UUID],
+    retried_ids: Iterable[UUID],
     members: Mapping[UUID, Standing],
     edges: Iterable[Edge],
     *,
@@ -200,6 +215,12 @@ def to_start_over(
     These are the jobs that had succeeded. With ``failed_and_below``, they also include each job
     whose parent is retried.
     """
-    retried = set(chosen)
-    below = {e.child for e in edges if e.parent in retried and scope is not RetryScope.FAILED}
-    return sorted(j for j in retried if j in below or members[j].state is JobState.SUCCEEDED)
+    retried = set(retried_ids)
+    downstream = {
+        edge.child for edge in edges if edge.parent in retried and scope is not RetryScope.FAILED
+    }
+    return sorted(
+        job_id
+        for job_id in retried
+        if job_id in downstream or members[job_id].state is JobState.SUCCEEDED
+    )

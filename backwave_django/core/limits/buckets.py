@@ -19,9 +19,9 @@ from backwave_django.core.limits.rates import Rate, UnreadableRate, is_strict, s
 
 _COUNTERS_PER_PERIOD: Final = 100
 _MARGIN: Final = 0.03
-_MAX_MARGIN: Final = timedelta(minutes=1)
+_MAX_WINDOW_MARGIN: Final = timedelta(minutes=1)
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_TICK: Final = timedelta(microseconds=1)
+_MICROSECOND: Final = timedelta(microseconds=1)
 
 
 class Starts(NamedTuple):
@@ -48,7 +48,10 @@ class Bucket(NamedTuple):
 def allowed_starts(rate: Rate | UnreadableRate, bucket: Bucket | None, *, now: datetime) -> int:
     """Return how many jobs may start ``now``. The bucket must be adapted to the rate."""
     if is_strict(rate):
-        return max(0, rate.number - sum(each.number for each in _live(rate, bucket, now)))
+        return max(
+            0,
+            rate.number - sum(counter.number for counter in _unexpired_counters(rate, bucket, now)),
+        )
     return rate.tokens(bucket and bucket.full_at, now=now)
 
 
@@ -57,10 +60,10 @@ def next_start(rate: Rate | UnreadableRate, bucket: Bucket | None, *, now: datet
     if not is_strict(rate):
         return rate.next_token(bucket and bucket.full_at, now=now)
     count = 0
-    for starts in reversed(_live(rate, bucket, now)):
-        count += starts.number
+    for counter in reversed(_unexpired_counters(rate, bucket, now)):
+        count += counter.number
         if count >= rate.number:
-            return starts.at + _window(rate)
+            return counter.at + _window_length(rate)
     return now
 
 
@@ -68,7 +71,9 @@ def charge(rate: Rate, bucket: Bucket | None, count: int, *, queue: str, now: da
     """Return the bucket after ``count`` jobs of ``queue`` have started ``now``."""
     if not rate.strict:
         return Bucket(rate.taken(bucket and bucket.full_at, count, now=now), str(rate), now, queue)
-    return _sliding_window(rate, _add(rate, _live(rate, bucket, now), Starts(now, count)), queue)
+    return _build_sliding_window_bucket(
+        rate, _add(rate, _unexpired_counters(rate, bucket, now), Starts(now, count)), queue
+    )
 
 
 def refund(rate: Rate, bucket: Bucket, *, claimed_at: datetime, now: datetime) -> Bucket:
@@ -98,16 +103,16 @@ def adapt(rate: Rate, bucket: Bucket | None, *, now: datetime) -> tuple[Bucket |
     stored = rate if bucket.rate == str(rate) else stored_rate(bucket.rate)
     previous = stored if isinstance(stored, Rate) else rate
     # If the two do not match, a pump of an earlier release has written the row since.
-    if bucket.starts and bucket.full_at != bucket.starts[-1].at + 2 * _window(previous):
+    if bucket.starts and bucket.full_at != bucket.starts[-1].at + 2 * _window_length(previous):
         bucket = bucket._replace(taken_at=None, starts=())
     if rate.strict:
-        return _adapt_to_window(rate, previous, bucket, now)
+        return _adapt_to_strict_rate(rate, previous, bucket, now)
     full_at = bucket.full_at
     if previous != rate and bucket.taken_at is not None:
         full_at = min(full_at, bucket.taken_at + _refill_time(rate, previous, bucket))
-    latest = now + rate.number * rate.interval + MAX_RATE_SKEW
-    if full_at > latest:
-        return Bucket(latest, str(rate), now, bucket.queue), True
+    latest_full_at = now + rate.number * rate.interval + MAX_RATE_SKEW
+    if full_at > latest_full_at:
+        return Bucket(latest_full_at, str(rate), now, bucket.queue), True
     return Bucket(full_at, str(rate), bucket.taken_at, bucket.queue), False
 
 
@@ -115,40 +120,46 @@ def _refill_time(rate: Rate, previous: Rate, bucket: Bucket) -> timedelta:
     """Return how long ``rate`` takes to give back what was used under the ``previous`` rate."""
     assert bucket.taken_at is not None
     if bucket.starts:
-        used = float(sum(each.number for each in bucket.starts))
+        used = float(sum(counter.number for counter in bucket.starts))
     else:
         used = (bucket.full_at - bucket.taken_at) / previous.interval
     return min(used, rate.number) * rate.interval
 
 
-def _adapt_to_window(
+def _adapt_to_strict_rate(
     rate: Rate, previous: Rate, bucket: Bucket, now: datetime
 ) -> tuple[Bucket, bool]:
     if not bucket.starts:
         # A token bucket does not know when its tokens were taken.
         used = previous.number - previous.tokens(bucket.full_at, now=now)
-        return _sliding_window(rate, (Starts(now, used),), bucket.queue), True
+        return _build_sliding_window_bucket(rate, (Starts(now, used),), bucket.queue), True
     if bucket.starts[-1].at > now + MAX_RATE_SKEW:
-        ahead = sum(each.number for each in bucket.starts if each.at >= now)
-        past = tuple(each for each in bucket.starts if each.at < now)
-        return _sliding_window(rate, (*past, Starts(now, ahead)), bucket.queue), True
+        future_starts = sum(counter.number for counter in bucket.starts if counter.at >= now)
+        past = tuple(counter for counter in bucket.starts if counter.at < now)
+        return _build_sliding_window_bucket(
+            rate, (*past, Starts(now, future_starts)), bucket.queue
+        ), True
     # A longer period must also keep the row for longer.
-    return _sliding_window(rate, bucket.starts, bucket.queue), rate.period > previous.period
+    return _build_sliding_window_bucket(
+        rate, bucket.starts, bucket.queue
+    ), rate.period > previous.period
 
 
-def _sliding_window(rate: Rate, starts: tuple[Starts, ...], queue: str | None) -> Bucket:
+def _build_sliding_window_bucket(
+    rate: Rate, starts: tuple[Starts, ...], queue: str | None
+) -> Bucket:
     last = starts[-1].at
-    return Bucket(last + 2 * _window(rate), str(rate), last, queue, starts)
+    return Bucket(last + 2 * _window_length(rate), str(rate), last, queue, starts)
 
 
-def _window(rate: Rate) -> timedelta:
+def _window_length(rate: Rate) -> timedelta:
     """Return how long a start counts under a strict rate."""
-    return rate.period + min(rate.period * _MARGIN, _MAX_MARGIN)
+    return rate.period + min(rate.period * _MARGIN, _MAX_WINDOW_MARGIN)
 
 
-def _live(rate: Rate, bucket: Bucket | None, now: datetime) -> tuple[Starts, ...]:
-    expired = now - _window(rate)
-    return tuple(each for each in bucket.starts if each.at > expired) if bucket else ()
+def _unexpired_counters(rate: Rate, bucket: Bucket | None, now: datetime) -> tuple[Starts, ...]:
+    cutoff = now - _window_length(rate)
+    return tuple(counter for counter in bucket.starts if counter.at > cutoff) if bucket else ()
 
 
 def _add(rate: Rate, starts: tuple[Starts, ...], new: Starts) -> tuple[Starts, ...]:
@@ -160,14 +171,17 @@ def _add(rate: Rate, starts: tuple[Starts, ...], new: Starts) -> tuple[Starts, .
 
 
 def encode_starts(starts: tuple[Starts, ...]) -> str | None:
-    """Return counters as the text to store: ``MICROSECONDS:NUMBER``, separated by spaces."""
-    return " ".join(f"{(at - _EPOCH) // _TICK}:{number}" for at, number in starts) or None
+    """Return counters as the string to store: ``MICROSECONDS:NUMBER``, separated by spaces."""
+    return " ".join(f"{(at - _EPOCH) // _MICROSECOND}:{number}" for at, number in starts) or None
 
 
 def decode_starts(text: str | None) -> tuple[Starts, ...]:
-    """Read stored counters. There are none if somebody has edited the text into nonsense."""
-    pairs = (each.split(":") for each in (text or "").split())
+    """Decode stored counters. Return none if the string is corrupt, as after a manual edit."""
+    pairs = (item.split(":") for item in (text or "").split())
     try:
-        return tuple(Starts(_EPOCH + int(at) * _TICK, int(number)) for at, number in pairs)
+        return tuple(
+            Starts(_EPOCH + int(microseconds) * _MICROSECOND, int(number))
+            for microseconds, number in pairs
+        )
     except (ValueError, OverflowError):
         return ()

@@ -78,16 +78,20 @@ class Capacity(Struct):
 
     def free_for(self, subqueue: Subqueue) -> int:
         """Return how many jobs of ``subqueue`` may start, less a slot reserved for others."""
-        reserved = self.reservation
-        if not reserved or reserved.is_for(subqueue) or reserved.yields_to(subqueue, now=self.now):
+        reservation = self.reservation
+        if (
+            not reservation
+            or reservation.is_for(subqueue)
+            or reservation.yields_to(subqueue, now=self.now)
+        ):
             return self.free
         return max(0, self.free - 1)
 
     def is_contested(self, queue: str) -> bool:
         """Return whether another queue has this key's running jobs, last start or next slot."""
-        last = self.bucket and self.bucket.queue
-        following = self.reservation and self.reservation.waiter.subqueue.queue
-        return not {last, following, *self.queues} <= {None, queue}
+        last_start_queue = self.bucket and self.bucket.queue
+        reserved_queue = self.reservation and self.reservation.waiter.subqueue.queue
+        return not {last_start_queue, reserved_queue, *self.queues} <= {None, queue}
 
     def opens_at(self) -> datetime:
         """Return when the rate and any hold allow the next start, at the earliest ``now``."""

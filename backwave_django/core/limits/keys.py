@@ -33,13 +33,13 @@ from backwave_django.core.bounds import MAX_CAP
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.rates import Rate, UnreadableRate, is_strict
 
-_QUEUE: Final = "queue:"
+_QUEUE_KEY_PREFIX: Final = "queue:"
 #: The limit key of jobs that have a share and no limit. It looks like a queue's, so that no limit
 #: applies to it. It also keeps these jobs apart from plain jobs, whose claims never meet them.
-NO_LIMIT: Final = _QUEUE
+NO_LIMIT: Final = _QUEUE_KEY_PREFIX
 
 _MARK: Final = "backwave.keys|"
-#: In each collation, all joined keys lie between these two texts.
+#: In each collation, all joined keys lie between these two strings.
 JOINED_RANGE: Final = ("backwave.keys", "backwave.keyt")
 #: A migration limits this pattern to 0, so that pumps which cannot split keys leave these jobs.
 OLD_PUMPS_PATTERN: Final = f"{_MARK}*"
@@ -73,12 +73,12 @@ class CapChange(TypedDict, total=False):
 def changed_cap(before: Cap, change: CapChange) -> Cap:
     """Return an operator's limit after ``change``. Raises ``InvalidOption``."""
     number = validate_number(change.get("number", before.number))
-    given, strict = change.get("rate", before.rate), change.get("strict")
-    if given is None or isinstance(given, UnreadableRate):
+    new_rate, strict = change.get("rate", before.rate), change.get("strict")
+    if new_rate is None or isinstance(new_rate, UnreadableRate):
         if strict is not None:
             raise InvalidOption("strict", strict, "applies only to a rate: set a rate too")
-        return Cap(number, given)
-    rate = Rate.parse(str(given), strict=is_strict(before.rate) if strict is None else strict)
+        return Cap(number, new_rate)
+    rate = Rate.parse(str(new_rate), strict=is_strict(before.rate) if strict is None else strict)
     if strict is False and rate.strict and "rate" in change:
         raise InvalidOption("strict", strict, f'contradicts the rate "{rate}"')
     return Cap(number, replace(rate, strict=False) if strict is False else rate)
@@ -105,7 +105,7 @@ class Limits(Struct, frozen=True, dict=True):
     caps: Mapping[str, Cap] = {}
 
     @cached_property
-    def _patterns(self) -> list[str]:
+    def _patterns_longest_first(self) -> list[str]:
         return sorted(filter(is_pattern, self.caps.keys() - {OLD_PUMPS_PATTERN}), key=len)[::-1]
 
     def concerning(self, key: str) -> Iterator[str]:
@@ -113,7 +113,7 @@ class Limits(Struct, frozen=True, dict=True):
         if key in self.caps:
             yield key
         if queue_of(key) is None:
-            for pattern in self._patterns:
+            for pattern in self._patterns_longest_first:
                 if pattern != key and key.startswith(pattern[:-1]):
                     yield pattern
 
@@ -130,8 +130,8 @@ class Declared(Struct, frozen=True):
 
     def limits_of(self, job_types: Mapping[str, str]) -> Limits:
         """Return the declared limits, plus those of ``job_types`` (wire names by limit key)."""
-        own = {key: self.by_job_type[name] for key, name in job_types.items()}
-        return Limits({**own, **self.limits.caps}) if own else self.limits
+        job_type_limits = {key: self.by_job_type[name] for key, name in job_types.items()}
+        return Limits({**job_type_limits, **self.limits.caps}) if job_type_limits else self.limits
 
 
 def resolve_limit(key: str, *, chosen: Limits, declared: Limits) -> EffectiveLimit:
@@ -151,12 +151,12 @@ def resolve_limit(key: str, *, chosen: Limits, declared: Limits) -> EffectiveLim
 
 def queue_key(queue: str) -> str:
     """Return the key under which a queue's own limit is stored: ``queue:NAME``."""
-    return f"{_QUEUE}{queue}"
+    return f"{_QUEUE_KEY_PREFIX}{queue}"
 
 
 def queue_of(key: str) -> str | None:
     """Return ``NAME`` if ``key`` is ``queue:NAME``, otherwise ``None``."""
-    return key[len(_QUEUE) :] if key.startswith(_QUEUE) else None
+    return key[len(_QUEUE_KEY_PREFIX) :] if key.startswith(_QUEUE_KEY_PREFIX) else None
 
 
 def own_key(limit_key: str | None) -> str | None:
@@ -179,7 +179,7 @@ def keys_of(queue: str, limit_key: str | None) -> tuple[str, ...]:
 
 
 def join_keys(keys: Sequence[str], *, common: int = 1) -> str | None:
-    """Join a job's limit keys into one text, which sorts by the first ``common`` of them."""
+    """Join a job's limit keys into one string, which sorts by the first ``common`` of them."""
     keys = tuple(dict.fromkeys(keys))
     if len(keys) < 2 and not any(map(is_joined, keys)):  # noqa: PLR2004 - One key stays as it is.
         return keys[0] if keys else None
@@ -188,13 +188,13 @@ def join_keys(keys: Sequence[str], *, common: int = 1) -> str | None:
 
 
 def is_joined(stored: str) -> bool:
-    """Return whether a job's stored ``limit_key`` holds several keys, joined into one text."""
+    """Return whether a job's stored ``limit_key`` holds several keys, joined into one string."""
     return stored.startswith(_MARK)
 
 
 @lru_cache(maxsize=4_096)
 def split_keys(stored: str) -> tuple[str, ...]:
-    """Return the separate limit keys in a stored text, which may join several of them."""
+    """Return the separate limit keys in a stored string, which may join several of them."""
     return tuple(map(unquote, stored.split("|")[2:-1])) if is_joined(stored) else (stored,)
 
 
@@ -222,5 +222,5 @@ def source_of(key: str) -> str:
 
 
 def cap_view(cap: Cap) -> dict[str, object]:
-    """Return a limit as the operator log shows it."""
+    """Return a limit as the audit log shows it."""
     return {"limit": cap.number, "rate": None if cap.rate is None else str(cap.rate)}

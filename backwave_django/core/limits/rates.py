@@ -31,30 +31,30 @@ from backwave_django.core.durations import DIGITS, ZERO, unit_of
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.texts import trim
 
-_UNITS: Final = {
+_UNIT_LENGTHS: Final = {
     "second": timedelta(seconds=1),
     "minute": timedelta(minutes=1),
     "hour": timedelta(hours=1),
     "day": timedelta(days=1),
 }
-_NAMES: Final = {length: name for name, length in _UNITS.items()}
-_NUMBER: Final = rf"{DIGITS}(?:\.\d{{1,18}})?|\.\d{{1,18}}"
+_UNIT_NAME_BY_LENGTH: Final = {length: name for name, length in _UNIT_LENGTHS.items()}
+_NUMBER_PATTERN: Final = rf"{DIGITS}(?:\.\d{{1,18}})?|\.\d{{1,18}}"
 # Only known nouns may follow the number, so that "10k/day" is not read as 10 per day.
-_SHAPE: Final = rf"""(?aix)
-    (?P<number>{_NUMBER}) \s*
+_RATE_PATTERN: Final = rf"""(?aix)
+    (?P<number>{_NUMBER_PATTERN}) \s*
     (?:
         (?:(?:r|(?:req|request|call|job|task|start|message|time)s?) \s*)?
-        (?:/|(?:per|an?|each|every|in)\b) \s* (?:(?P<count>{_NUMBER}) \s*)? (?P<unit>[a-z]+)
+        (?:/|(?:per|an?|each|every|in)\b) \s* (?:(?P<count>{_NUMBER_PATTERN}) \s*)? (?P<unit>[a-z]+)
         | [rq]p(?P<letter>[smhd])
     )
     (?P<strict>,? \s+ strict)?
 """
 #: In many languages, "10.000" means ten thousand.
-_AMBIGUOUS: Final = r"[1-9]\d{0,2}\.\d{3}"
+_AMBIGUOUS_NUMBER_PATTERN: Final = r"[1-9]\d{0,2}\.\d{3}"
 #: A fraction is scaled to integers, which may raise the burst by at most this factor.
-_MAX_SCALE: Final = 10
+_MAX_BURST_FACTOR: Final = 10
 _HINT: Final = 'use starts and a period: "10/second", "100/minute", "500/hour" or "1/30 seconds"'
-_TICK: Final = timedelta(microseconds=1)
+_MICROSECOND: Final = timedelta(microseconds=1)
 
 
 class Rate(Struct, frozen=True):
@@ -63,8 +63,9 @@ class Rate(Struct, frozen=True):
     ``unit`` is ``second``, ``minute``, ``hour`` or ``day``. Raises ``InvalidOption`` outside of 1
     to 1,000,000 starts in up to 366 days.
 
-    A ``strict`` rate allows at most ``number`` starts in any period. Its text ends with the word
-    ``strict``, so a pump that cannot enforce it cannot read it either, and starts nothing under it.
+    A ``strict`` rate allows at most ``number`` starts in any period. Its string form ends with the
+    word ``strict``, so a pump that cannot enforce it cannot read it either, and starts nothing
+    under it.
     """
 
     number: int
@@ -75,7 +76,7 @@ class Rate(Struct, frozen=True):
     def __post_init__(self) -> None:
         if not 1 <= self.number <= MAX_RATE:
             raise InvalidOption("rate", str(self), f"use 1 to {MAX_RATE:,} starts")
-        if not 1 <= self.count <= MAX_RATE_PERIOD / _UNITS[self.unit]:
+        if not 1 <= self.count <= MAX_RATE_PERIOD / _UNIT_LENGTHS[self.unit]:
             days = MAX_RATE_PERIOD.days
             raise InvalidOption("rate", str(self), f"use a period of 1 second to {days} days")
 
@@ -85,21 +86,21 @@ class Rate(Struct, frozen=True):
 
         The rate is strict if ``strict`` is true, or if the text says so.
         """
-        found = re.fullmatch(_SHAPE, trim(text)) if isinstance(text, str) else None
-        unit = None if found is None else unit_of(found["unit"] or found["letter"].lower())
-        if found is None or unit is None:
+        match = re.fullmatch(_RATE_PATTERN, trim(text)) if isinstance(text, str) else None
+        unit = None if match is None else unit_of(match["unit"] or match["letter"].lower())
+        if match is None or unit is None:
             raise InvalidOption("rate", text, _HINT)
-        if re.fullmatch(_AMBIGUOUS, found["number"]):
+        if re.fullmatch(_AMBIGUOUS_NUMBER_PATTERN, match["number"]):
             hint = "the point is ambiguous: write 10000 or 10,000, or use fewer decimal places"
             raise InvalidOption("rate", text, hint)
         number, count = (
-            Fraction(digits.replace(",", "")) for digits in (found["number"], found["count"] or "1")
+            Fraction(digits.replace(",", "")) for digits in (match["number"], match["count"] or "1")
         )
         try:
-            rate = _in_integers(number, count, unit)
+            rate = _build_integer_rate(number, count, unit)
         except InvalidOption as error:
             raise InvalidOption("rate", text, error.hint) from None
-        if not (strict or found["strict"]):
+        if not (strict or match["strict"]):
             return rate
         # Other conversions keep the average, but allow more starts in the period that was written.
         if rate.number != max(number, 1):
@@ -108,14 +109,14 @@ class Rate(Struct, frozen=True):
         return replace(rate, strict=True)
 
     def __str__(self) -> str:
-        """Return the text that ``parse`` reads, in one spelling."""
+        """Return the string that ``parse`` reads, in one spelling."""
         period = self.unit if self.count == 1 else f"{self.count} {self.unit}s"
         return f"{self.number}/{period}{' strict' if self.strict else ''}"
 
     @property
     def period(self) -> timedelta:
         """The time in which ``number`` jobs may start."""
-        return self.count * _UNITS[self.unit]
+        return self.count * _UNIT_LENGTHS[self.unit]
 
     @property
     def interval(self) -> timedelta:
@@ -124,22 +125,22 @@ class Rate(Struct, frozen=True):
         This is rounded up to a whole microsecond. So a batch of starts costs the same as single
         starts, and rounding never allows an extra one.
         """
-        return -(-self.period // (self.number * _TICK)) * _TICK
+        return -(-self.period // (self.number * _MICROSECOND)) * _MICROSECOND
 
     def tokens(self, full_at: datetime | None, *, now: datetime) -> int:
-        """Return how many jobs may start ``now``. The rate's allowance is full at ``full_at``."""
-        return max(0, self.number - -(-self._missing(full_at, now) // self.interval))
+        """Return how many jobs may start ``now``, if the bucket is full at ``full_at``."""
+        return max(0, self.number - -(-self._time_until_full(full_at, now) // self.interval))
 
     def next_token(self, full_at: datetime | None, *, now: datetime) -> datetime:
         """Return the earliest next start, if the rate's allowance is full at ``full_at``."""
-        wait = self._missing(full_at, now) - (self.number - 1) * self.interval
+        wait = self._time_until_full(full_at, now) - (self.number - 1) * self.interval
         return now + max(wait, ZERO)
 
     def taken(self, full_at: datetime | None, count: int, *, now: datetime) -> datetime:
         """Return when the rate's allowance is full again if ``count`` jobs start ``now``."""
-        return now + self._missing(full_at, now) + count * self.interval
+        return now + self._time_until_full(full_at, now) + count * self.interval
 
-    def _missing(self, full_at: datetime | None, now: datetime) -> timedelta:
+    def _time_until_full(self, full_at: datetime | None, now: datetime) -> timedelta:
         """Return how long it takes until the rate's allowance of starts is full again.
 
         The result is at most the time for a complete refill, plus ``MAX_RATE_SKEW``. Otherwise jobs
@@ -150,19 +151,22 @@ class Rate(Struct, frozen=True):
         return min(full_at - now, self.number * self.interval + MAX_RATE_SKEW)
 
 
-def _in_integers(number: Fraction, count: Fraction, unit: timedelta) -> Rate:
+def _build_integer_rate(number: Fraction, count: Fraction, unit: timedelta) -> Rate:
     """Return the rate of ``number`` starts per ``count`` units, with integers for both."""
-    if number.denominator == count.denominator == 1 and unit in _NAMES:
-        return Rate(int(number), int(count), _NAMES[unit])
-    starts, seconds = number, count * Fraction(unit // _TICK, _UNITS["second"] // _TICK)
+    if number.denominator == count.denominator == 1 and unit in _UNIT_NAME_BY_LENGTH:
+        return Rate(int(number), int(count), _UNIT_NAME_BY_LENGTH[unit])
+    starts, seconds = (
+        number,
+        count * Fraction(unit // _MICROSECOND, _UNIT_LENGTHS["second"] // _MICROSECOND),
+    )
     if seconds and (starts.denominator > 1 or seconds.denominator > 1):
         starts, seconds = map(Fraction, (starts / seconds).as_integer_ratio())
-    if starts > _MAX_SCALE * ceil(number):
+    if starts > _MAX_BURST_FACTOR * ceil(number):
         hint = (
             'use an integer and a period of whole seconds, such as "1/3 seconds" or "1000/minute"'
         )
         raise InvalidOption("rate", number, hint)
-    lengths = {name: int(length.total_seconds()) for name, length in _UNITS.items()}
+    lengths = {name: int(length.total_seconds()) for name, length in _UNIT_LENGTHS.items()}
     name = next(name for name in reversed(lengths) if seconds % lengths[name] == 0)
     return Rate(int(starts), seconds // lengths[name], name)
 
@@ -178,7 +182,7 @@ class UnreadableRate(Struct, frozen=True):
         return 0
 
     def next_token(self, _full_at: datetime | None, *, now: datetime) -> datetime:
-        """Return when to read the stored text again: somebody may have corrected it."""
+        """Return when to read the stored string again: somebody may have corrected it."""
         return now + UNREADABLE_FOR
 
     def __str__(self) -> str:
@@ -191,7 +195,7 @@ def is_strict(rate: Rate | UnreadableRate | None) -> TypeGuard[Rate]:
 
 
 def stored_rate(text: str | None) -> Rate | UnreadableRate | None:
-    """Parse a rate from the database. An invalid text gives an ``UnreadableRate``."""
+    """Parse a rate from the database. An invalid string gives an ``UnreadableRate``."""
     if text is None:
         return None
     try:

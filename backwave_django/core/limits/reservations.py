@@ -22,12 +22,12 @@ from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.subqueues import QueueAndKey
 
 #: A job that cannot start within this time keeps no slot idle.
-_LONG: Final = timedelta(seconds=1)
+_MAX_SLOT_IDLE_TIME: Final = timedelta(seconds=1)
 #: A reservation ends after this long unless its pump renews it. So a slot does not stand idle for
 #: a pump that has no free worker, or whose queue is closed.
-_BRIEF: Final = timedelta(seconds=3)
+_RESERVATION_TTL: Final = timedelta(seconds=3)
 #: After this long, jobs keep a slot until their pump's next claim, even if that takes longer.
-_PATIENCE: Final = timedelta(minutes=1)
+_EXTEND_RESERVATION_AFTER: Final = timedelta(minutes=1)
 
 
 def plan_reservations(
@@ -43,34 +43,39 @@ def plan_reservations(
     ``last_used`` has the last start in a reserved slot for each queue and key, single or joined.
     """
     changes: dict[str, Reservation | None] = {}
-    restarted = [
-        _restart(each, _keys_that_restart(each, capacities), last_used) for each in waiters
+    adjusted_waiters = [
+        _reset_wait_time(blocked, _keys_that_reset_wait_time(blocked, capacities), last_used)
+        for blocked in waiters
     ]
-    for waiter in sorted(restarted, key=lambda waiter: waiter.since):
-        wanted, start_at = _keys_to_reserve(waiter, capacities, now=now)
-        lasts = max(next_claim_within, _BRIEF) if waiter.since <= now - _PATIENCE else _BRIEF
+    for waiter in sorted(adjusted_waiters, key=lambda waiter: waiter.since):
+        keys_to_reserve, start_at = _keys_to_reserve(waiter, capacities, now=now)
+        ttl = (
+            max(next_claim_within, _RESERVATION_TTL)
+            if waiter.since <= now - _EXTEND_RESERVATION_AFTER
+            else _RESERVATION_TTL
+        )
         for key in own_keys(waiter.subqueue.key):
             current = changes.get(key, capacities[key].reservation)
             if current is None or not current.is_for(waiter.subqueue):
                 rival = current and current.waiter
                 if rival and rival.subqueue.queue != waiter.subqueue.queue:
-                    rival = _restart(rival, [key], last_used)
-                if key in wanted and (rival is None or _outranks(waiter, rival, now)):
-                    changes[key] = Reservation(waiter, start_at + lasts)
-            elif key not in wanted:
+                    rival = _reset_wait_time(rival, [key], last_used)
+                if key in keys_to_reserve and (rival is None or _outranks(waiter, rival, now)):
+                    changes[key] = Reservation(waiter, start_at + ttl)
+            elif key not in keys_to_reserve:
                 changes[key] = None
-            elif current.until <= start_at + lasts * 2 / 3:
-                changes[key] = Reservation(waiter, start_at + lasts)
+            elif current.until <= start_at + ttl * 2 / 3:
+                changes[key] = Reservation(waiter, start_at + ttl)
     return changes
 
 
-def _keys_that_restart(waiter: Waiter, capacities: Mapping[str, Capacity]) -> list[str]:
+def _keys_that_reset_wait_time(waiter: Waiter, capacities: Mapping[str, Capacity]) -> list[str]:
     """Return the keys under which a reserved start in a waiter's queue restarts its wait."""
     queue, stored = waiter.subqueue.queue, waiter.subqueue.key or ""
     return [stored, *(key for key in own_keys(stored) if capacities[key].is_contested(queue))]
 
 
-def _restart(
+def _reset_wait_time(
     waiter: Waiter, keys: Iterable[str], last_used: Mapping[QueueAndKey, datetime]
 ) -> Waiter:
     starts = (last_used.get((waiter.subqueue.queue, key), waiter.since) for key in keys)
@@ -79,14 +84,16 @@ def _restart(
 
 def _outranks(waiter: Waiter, other: Waiter, now: datetime) -> bool:
     """Return whether ``waiter`` takes a reservation over from ``other``."""
-    ours, theirs = waiter.subqueue, other.subqueue
+    subqueue, other_subqueue = waiter.subqueue, other.subqueue
     is_starving = waiter.is_starving(now=now) or other.is_starving(now=now)
-    if ours.priority != theirs.priority and (ours.queue == theirs.queue or not is_starving):
-        return ours.priority < theirs.priority
-    return (waiter.since, ours.key or "", ours.queue) < (
+    if subqueue.priority != other_subqueue.priority and (
+        subqueue.queue == other_subqueue.queue or not is_starving
+    ):
+        return subqueue.priority < other_subqueue.priority
+    return (waiter.since, subqueue.key or "", subqueue.queue) < (
         other.since,
-        theirs.key or "",
-        theirs.queue,
+        other_subqueue.key or "",
+        other_subqueue.queue,
     )
 
 
@@ -101,13 +108,21 @@ def _keys_to_reserve(
     if any(capacity.held_until or capacity.cap.number == 0 for capacity in limits):
         return set(), start_at
     reservations = {key: capacities[key].reservation for key in keys}
-    reserved = {key for key, found in reservations.items() if found and found.is_for(subqueue)}
+    reserved = {
+        key
+        for key, reservation in reservations.items()
+        if reservation and reservation.is_for(subqueue)
+    }
     full = {key for key in keys if not capacities[key].free_for(subqueue)}
-    if start_at > now + _LONG:
+    if start_at > now + _MAX_SLOT_IDLE_TIME:
         # Only slow rates stay reserved, because the job would otherwise never get two of them.
         rates = {key: capacities[key].cap.rate for key in reserved | full}
-        slow = {k for k, rate in rates.items() if isinstance(rate, Rate) and rate.interval > _LONG}
-        reserved, full = reserved & slow, full & slow
+        slow_keys = {
+            rate_key
+            for rate_key, rate in rates.items()
+            if isinstance(rate, Rate) and rate.interval > _MAX_SLOT_IDLE_TIME
+        }
+        reserved, full = reserved & slow_keys, full & slow_keys
     if full and not full & reserved and (reserved or waiter.since <= now - RESERVE_AFTER):
         reserved.add(min(full, key=lambda key: (capacities[key].cap.number or MAX_CAP, key)))
     return reserved, start_at

@@ -19,7 +19,7 @@ class Subqueue(NamedTuple):
 
 
 class Position(NamedTuple):
-    """A job's place in the order of due times. ``id`` is its UUID as an integer."""
+    """A job's position in the order of due times. ``id`` is its UUID as an integer."""
 
     due_at: datetime
     id: int = 0

@@ -28,8 +28,8 @@ class Interval(Struct, frozen=True):
 
     def last_by(self, until: datetime, *, since: datetime) -> datetime | None:
         """Return the last scheduled time after ``since`` and up to ``until``, or ``None``."""
-        tick = self.anchor + self._number(until) * self.every
-        return tick if tick > max(since, self.anchor) else None
+        run_at = self.anchor + self._number(until) * self.every
+        return run_at if run_at > max(since, self.anchor) else None
 
     def count(self, *, since: datetime, before: datetime, maximum: int) -> int:
         """Count the scheduled times after ``since`` and before ``before``, up to ``maximum``."""
@@ -62,7 +62,7 @@ class Rule(Struct, frozen=True, kw_only=True):
         if (self.cron is None) == (self.every_seconds is None):
             raise InvalidOption("cron", self.cron, "pass a cron expression or an interval")
         if self.cron is not None:
-            return _cron(str(self.cron), self.timezone)
+            return _cached_cron(str(self.cron), self.timezone)
         zone_of(self.timezone)
         return Interval(_interval(self.every_seconds or 0.0), anchor.replace(microsecond=0))
 
@@ -78,14 +78,14 @@ def first_plan(rule: Rule, *, created_at: datetime, now: datetime) -> datetime |
 def in_words(span: timedelta) -> str:
     """Return a span in the largest unit that measures it without a remainder."""
     for unit in ("day", "hour", "minute"):
-        one = timedelta(**{f"{unit}s": 1})
-        if not span % one:
-            return f"{span // one} {unit}s" if span > one else unit
+        unit_length = timedelta(**{f"{unit}s": 1})
+        if not span % unit_length:
+            return f"{span // unit_length} {unit}s" if span > unit_length else unit
     seconds = span.total_seconds()
     return "second" if seconds == 1 else f"{seconds:g} seconds"
 
 
-_cron = lru_cache(maxsize=1024)(Cron)
+_cached_cron = lru_cache(maxsize=1024)(Cron)
 
 
 def _interval(seconds: float) -> timedelta:

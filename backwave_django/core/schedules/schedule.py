@@ -54,7 +54,7 @@ class SkipReason(StrEnum):
 class ScheduleSpec(Struct, frozen=True, kw_only=True):
     """A schedule as code or an operator declares it: a rule, and the job of each run.
 
-    ``priority`` is what a caller writes, high first. ``payload`` and ``tags`` are JSON texts.
+    ``priority`` is what a caller writes, high first. ``payload`` and ``tags`` are JSON strings.
     """
 
     name: str
@@ -130,7 +130,10 @@ class ScheduleRow(Struct, frozen=True, kw_only=True):
         return self.enabled and self.retired_at is None
 
     def job(self, job_id: UUID, *, tick: datetime | None, now: datetime) -> NewJob:
-        """Return the new job for the scheduled time ``tick``, or for a manual run if ``None``."""
+        """Return the job to enqueue for the scheduled time ``tick``.
+
+        For a manual run, ``tick`` is ``None``.
+        """
         spec = self.spec
         return NewJob(
             id=job_id,
@@ -185,56 +188,78 @@ def decide(
     try:
         schedule.spec.check()
         timetable = schedule.spec.rule.timetable(anchor=schedule.created_at)
-        return _decide(schedule, timetable, now=now, known=known)
+        return _decide_for_valid_schedule(schedule, timetable, now=now, known=known)
     except (ValueError, OverflowError) as error:
-        return _note_problem(schedule, str(error))
+        return _decision_to_record_problem(schedule, str(error))
 
 
-def _decide(
+def _decide_for_valid_schedule(
     schedule: ScheduleRow, timetable: Timetable, *, now: datetime, known: Mapping[str, int] | None
 ) -> Decision | None:
     if schedule.cursor is None:
-        return _plan(schedule, timetable, cursor=now)
-    expected = timetable.next_after(schedule.cursor)
-    if schedule.next_at != expected:
-        begin = expected is not None and expected <= now
-        plan = _plan(schedule, timetable, cursor=now if begin else schedule.cursor)
+        return _replan_from_cursor(schedule, timetable, cursor=now)
+    expected_next_at = timetable.next_after(schedule.cursor)
+    if schedule.next_at != expected_next_at:
+        restarts_now = expected_next_at is not None and expected_next_at <= now
+        replanned = _replan_from_cursor(
+            schedule, timetable, cursor=now if restarts_now else schedule.cursor
+        )
         # The run was due by both rules, as when an update of time zones has moved it.
-        is_lost = begin and schedule.next_at is not None and schedule.next_at <= now
-        return replace(plan, skipped=1, skipped_at=schedule.next_at) if is_lost else plan
+        skips_due_run = restarts_now and schedule.next_at is not None and schedule.next_at <= now
+        return (
+            replace(replanned, skipped=1, skipped_at=schedule.next_at)
+            if skips_due_run
+            else replanned
+        )
     if schedule.next_at is None or now < schedule.next_at:
-        return _note_problem(schedule, describe_clock_problem(schedule.cursor, now=now))
+        return _decision_to_record_problem(
+            schedule, describe_clock_problem(schedule.cursor, now=now)
+        )
     if known is not None and known.get(schedule.spec.wire_name, 0) < schedule.spec.payload_version:
-        overdue = now - schedule.next_at > UNKNOWN_FOR
-        return _note_problem(schedule, _unknown(schedule)) if overdue else None
-    return _decide_due_run(schedule, timetable, first=schedule.next_at, now=now)
+        is_overdue = now - schedule.next_at > UNKNOWN_FOR
+        return (
+            _decision_to_record_problem(schedule, _describe_unknown_job_type(schedule))
+            if is_overdue
+            else None
+        )
+    return _decide_due_run(schedule, timetable, first_due_at=schedule.next_at, now=now)
 
 
 def _decide_due_run(
-    schedule: ScheduleRow, timetable: Timetable, *, first: datetime, now: datetime
+    schedule: ScheduleRow, timetable: Timetable, *, first_due_at: datetime, now: datetime
 ) -> Decision:
     """Decide to enqueue the latest due run, unless it is too late, and to skip earlier runs."""
-    tick, following, missed, before = first, timetable.next_after(first), 0, None
-    if following is not None and following <= now:
-        tick = timetable.last_by(now, since=first) or first
-        following = timetable.next_after(tick)
-        missed = 1 + timetable.count(since=first, before=tick, maximum=MAX_COUNTED - 1)
-        before = timetable.last_by(tick - timedelta(microseconds=1), since=first) or first
-    if now - tick > LATE and schedule.spec.catch_up == CatchUp.SKIP:
+    run_at, next_run_at, missed, last_skipped_at = (
+        first_due_at,
+        timetable.next_after(first_due_at),
+        0,
+        None,
+    )
+    if next_run_at is not None and next_run_at <= now:
+        run_at = timetable.last_by(now, since=first_due_at) or first_due_at
+        next_run_at = timetable.next_after(run_at)
+        missed = 1 + timetable.count(since=first_due_at, before=run_at, maximum=MAX_COUNTED - 1)
+        last_skipped_at = (
+            timetable.last_by(run_at - timedelta(microseconds=1), since=first_due_at)
+            or first_due_at
+        )
+    if now - run_at > LATE and schedule.spec.catch_up == CatchUp.SKIP:
         return Decision(
-            seen=schedule, cursor=tick, next_at=following, skipped=missed + 1, skipped_at=tick
+            seen=schedule, cursor=run_at, next_at=next_run_at, skipped=missed + 1, skipped_at=run_at
         )
     return Decision(
         seen=schedule,
-        cursor=tick,
-        next_at=following,
-        tick=tick,
+        cursor=run_at,
+        next_at=next_run_at,
+        tick=run_at,
         skipped=missed,
-        skipped_at=before,
+        skipped_at=last_skipped_at,
     )
 
 
-def _plan(schedule: ScheduleRow, timetable: Timetable, *, cursor: datetime) -> Decision:
+def _replan_from_cursor(
+    schedule: ScheduleRow, timetable: Timetable, *, cursor: datetime
+) -> Decision:
     """Return a decision that restarts a new or edited schedule from ``cursor``.
 
     Past runs of an edited rule are not caught up, because nobody asked for them.
@@ -242,8 +267,11 @@ def _plan(schedule: ScheduleRow, timetable: Timetable, *, cursor: datetime) -> D
     return Decision(seen=schedule, cursor=cursor, next_at=timetable.next_after(cursor))
 
 
-def _note_problem(schedule: ScheduleRow, problem: str) -> Decision | None:
-    """Return a decision that only stores or clears a problem; ``None`` if that is unchanged."""
+def _decision_to_record_problem(schedule: ScheduleRow, problem: str) -> Decision | None:
+    """Return a decision that only stores or clears a problem.
+
+    Return ``None`` if the problem has not changed.
+    """
     if problem == schedule.problem:
         return None
     return Decision(
@@ -261,11 +289,11 @@ def describe_clock_problem(cursor: datetime, *, now: datetime) -> str:
     )
 
 
-def _unknown(schedule: ScheduleRow) -> str:
+def _describe_unknown_job_type(schedule: ScheduleRow) -> str:
     version = schedule.spec.payload_version
-    newer = f" (payload version {version})" if version > 1 else ""
+    version_note = f" (payload version {version})" if version > 1 else ""
     return (
-        f"no pump knows the job type {schedule.spec.wire_name!r}{newer}: "
+        f"no pump knows the job type {schedule.spec.wire_name!r}{version_note}: "
         "deploy the code that declares it, or pause the schedule"
     )
 
@@ -310,7 +338,10 @@ class RunResult(StrEnum):
 
 
 class RunRow(Struct, frozen=True):
-    """The store's answer for one schedule's due run. ``job_id`` is the enqueued job, if any."""
+    """The result for one schedule's due run.
+
+    ``job_id`` is the enqueued job, if there is one.
+    """
 
     name: str
     result: RunResult
@@ -318,7 +349,7 @@ class RunRow(Struct, frozen=True):
 
 
 class RunsAnswer(Struct, frozen=True, kw_only=True):
-    """The store's answer to ``enqueue_runs``: one row for each decision, in the same order."""
+    """The store's result for ``enqueue_runs``: one row for each decision, in the same order."""
 
     rows: tuple[RunRow, ...]
     clock: datetime
@@ -338,7 +369,10 @@ class DeclareResult(StrEnum):
 
 
 class DeclareRow(Struct, frozen=True):
-    """The result of syncing one declared schedule. ``detail`` says what differs, or why not."""
+    """The result of syncing one declared schedule.
+
+    ``detail`` says which fields differ, or why the declaration was refused.
+    """
 
     name: str
     result: DeclareResult

@@ -1,4 +1,7 @@
-"""Changes to the row of a schedule. A store locks a row, calls these, and writes the result."""
+"""Changes to the row of a schedule.
+
+A store locks the row, calls one of these functions, and writes the result.
+"""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -23,14 +26,18 @@ from backwave_django.core.schedules.schedule import (
 def apply_decision(
     row: ScheduleRow | None, decision: Decision, *, overlaps: bool, taken: bool
 ) -> tuple[ScheduleRow | None, RunResult]:
-    """Return a schedule's row after a pump's ``decision`` (``None``: unchanged), and the result.
+    """Apply a pump's ``decision`` to a schedule, and return the new row and the result.
 
-    ``overlaps`` is true if a job of the schedule is unfinished. ``taken`` is true if the scheduled
-    time already has a job.
+    The row is ``None`` if it is unchanged. ``overlaps`` is true if a job of the schedule is
+    unfinished. ``taken`` is true if the scheduled time already has a job.
     """
-    if row is None or not row.is_active or _compared(row) != _compared(decision.seen):
+    if (
+        row is None
+        or not row.is_active
+        or _optimistic_lock_values(row) != _optimistic_lock_values(decision.seen)
+    ):
         return None, RunResult.STALE
-    moved = replace(
+    updated = replace(
         row,
         cursor=decision.cursor,
         next_at=decision.next_at,
@@ -38,49 +45,60 @@ def apply_decision(
         skipped=row.skipped + decision.skipped,
     )
     if decision.skipped_at is not None:
-        moved = _note_skip(moved, decision.skipped_at, SkipReason.MISSED)
+        updated = _with_last_skip(updated, decision.skipped_at, SkipReason.MISSED)
         if decision.tick is None:
-            moved = replace(moved, missed_at=decision.skipped_at)
+            updated = replace(updated, missed_at=decision.skipped_at)
     if decision.tick is None or taken:
-        return moved, RunResult.NOTED
+        return updated, RunResult.NOTED
     if row.spec.no_overlap and overlaps:
-        moved = replace(moved, skipped=moved.skipped + 1)
-        return _note_skip(moved, decision.tick, SkipReason.OVERLAP), RunResult.OVERLAPPED
-    return replace(moved, missed_at=None), RunResult.MINTED
+        updated = replace(updated, skipped=updated.skipped + 1)
+        return _with_last_skip(updated, decision.tick, SkipReason.OVERLAP), RunResult.OVERLAPPED
+    return replace(updated, missed_at=None), RunResult.MINTED
 
 
 def apply_declaration(
     row: ScheduleRow | None, spec: ScheduleSpec, *, owner: str, now: datetime
 ) -> tuple[ScheduleRow | None, DeclareRow]:
-    """Return a schedule's row as code declares it (``None``: unchanged), and what happened."""
+    """Apply a declaration from code to a schedule, and return the new row and the result.
+
+    The row is ``None`` if it is unchanged.
+    """
     if row is None:
-        made = ScheduleRow(spec=spec, owner=owner, created_at=now)
-        return restart(made, now=now), DeclareRow(spec.name, DeclareResult.CREATED)
+        created = ScheduleRow(spec=spec, owner=owner, created_at=now)
+        return restart(created, now=now), DeclareRow(spec.name, DeclareResult.CREATED)
     if row.owner != owner:
         return None, DeclareRow(spec.name, DeclareResult.REFUSED, whose(row))
-    differs = differences(row, spec)
-    if not differs:
+    changed_fields = differences(row, spec)
+    if not changed_fields:
         return None, DeclareRow(spec.name, DeclareResult.UNCHANGED)
     if row.retired_at is None:
-        moved = _change(row, spec, now=now)
+        updated = _change(row, spec, now=now)
     else:
-        moved = restart(replace(row, spec=spec, retired_at=None, missed_at=None), now=now)
-    return moved, DeclareRow(spec.name, DeclareResult.UPDATED, ", ".join(differs))
+        updated = restart(replace(row, spec=spec, retired_at=None, missed_at=None), now=now)
+    return updated, DeclareRow(spec.name, DeclareResult.UPDATED, ", ".join(changed_fields))
 
 
 def apply_save(
     row: ScheduleRow | None, spec: ScheduleSpec, *, owner: str, now: datetime
 ) -> tuple[ScheduleRow | None, ScheduleAnswer]:
-    """Return a schedule's row as saved at run time (``None``: unchanged), and the answer."""
-    answer = check_owner(row, spec.name, owner=owner)
-    if answer.result is ActionResult.REFUSED:
-        return None, answer
-    moved, _declared = apply_declaration(row, spec, owner=owner, now=now)
-    return moved and replace(moved, shape=_shape(spec)), replace(answer, result=ActionResult.DONE)
+    """Apply a save at run time to a schedule, and return the new row and the result.
+
+    The row is ``None`` if it is unchanged.
+    """
+    result = check_owner(row, spec.name, owner=owner)
+    if result.result is ActionResult.REFUSED:
+        return None, result
+    updated, _sync_result = apply_declaration(row, spec, owner=owner, now=now)
+    return updated and replace(updated, shape=_hash_call_shape(spec)), replace(
+        result, result=ActionResult.DONE
+    )
 
 
 def check_owner(row: ScheduleRow | None, name: str, *, owner: str) -> ScheduleAnswer:
-    """Return an answer that is ``done`` only if the schedule exists and belongs to ``owner``."""
+    """Check that the schedule exists and belongs to ``owner``.
+
+    The result is ``done`` only if both are true.
+    """
     if row is None:
         return ScheduleAnswer(name=name, result=ActionResult.GONE)
     if row.owner != owner:
@@ -116,7 +134,7 @@ def declare(
     now: datetime,
     aliases: Mapping[str, Sequence[str]] | None = None,
 ) -> tuple[dict[str, ScheduleRow], list[DeclareRow]]:
-    """Compare an owner's schedules with ``specs``. Return the rows to write, and the answers.
+    """Compare an owner's schedules with ``specs``. Return the rows to write, and the results.
 
     ``rows`` has the stored schedules that ``specs`` name or ``owner`` owns. With ``only_missing``,
     these stay unchanged, and a row that differs is ``DRIFTED``. A schedule without a row takes over
@@ -124,60 +142,74 @@ def declare(
     lost or repeated.
     """
     changed: dict[str, ScheduleRow] = {}
-    answers: list[DeclareRow] = []
-    kept = {spec.name for spec in specs}
-    dropped = {
+    results: list[DeclareRow] = []
+    declared_names = {spec.name for spec in specs}
+    undeclared = {
         name: row
         for name, row in rows.items()
-        if row.owner == owner and row.retired_at is None and name not in kept
+        if row.owner == owner and row.retired_at is None and name not in declared_names
     }
     for spec in specs:
-        earlier = (dropped[name] for name in (aliases or {}).get(spec.name, ()) if name in dropped)
-        stored = rows.get(spec.name) or next(earlier, None)
-        moved, answer = apply_declaration(stored, spec, owner=owner, now=now)
-        if only_missing and answer.result is DeclareResult.UPDATED:
-            moved, answer = None, replace(answer, result=DeclareResult.DRIFTED)
-        answers.append(answer)
-        if moved is not None:
-            changed[spec.name] = moved
+        aliased_rows = (
+            undeclared[name] for name in (aliases or {}).get(spec.name, ()) if name in undeclared
+        )
+        stored = rows.get(spec.name) or next(aliased_rows, None)
+        updated, result = apply_declaration(stored, spec, owner=owner, now=now)
+        if only_missing and result.result is DeclareResult.UPDATED:
+            updated, result = None, replace(result, result=DeclareResult.DRIFTED)
+        results.append(result)
+        if updated is not None:
+            changed[spec.name] = updated
     if not only_missing:
-        for name, row in sorted(dropped.items()):
+        for name, row in sorted(undeclared.items()):
             changed[name] = replace(row, retired_at=now)
-            answers.append(DeclareRow(name, DeclareResult.RETIRED))
-    return changed, answers
+            results.append(DeclareRow(name, DeclareResult.RETIRED))
+    return changed, results
 
 
 def differences(row: ScheduleRow, spec: ScheduleSpec) -> list[str]:
     """Return the names of the fields in which a row and its declaration differ."""
-    found = [
+    changed_fields = [
         name
         for name in ScheduleSpec.__struct_fields__
-        if _comparable(row.spec, name) != _comparable(spec, name)
+        if _comparable_field_value(row.spec, name) != _comparable_field_value(spec, name)
     ]
-    return [*found, "retired"] if row.retired_at is not None else found
+    return [*changed_fields, "retired"] if row.retired_at is not None else changed_fields
 
 
 def apply_edit(
     row: ScheduleRow | None, spec: ScheduleSpec, *, now: datetime
 ) -> tuple[ScheduleRow | None, ActionResult, str]:
-    """Return the row after an operator's edit (``None`` if refused), the result and the reason."""
+    """Apply an operator's edit to a schedule.
+
+    Return the new row, the result and the reason for a refusal. The row is ``None`` if the edit
+    is refused.
+    """
     if row is None:
-        made = ScheduleRow(spec=spec, created_at=now)
-        return restart(made, now=now), ActionResult.DONE, ""
+        created = ScheduleRow(spec=spec, created_at=now)
+        return restart(created, now=now), ActionResult.DONE, ""
     if row.owner is not None:
         return None, ActionResult.REFUSED, "the schedule is declared in code: change it there"
     return _change(row, spec, now=now), ActionResult.DONE, ""
 
 
 def acknowledge(row: ScheduleRow) -> tuple[ScheduleRow | None, ActionResult, str]:
-    """Return the row without its missed-run alert (``None`` if it has none), result and reason."""
+    """Clear a schedule's alert about a missed run.
+
+    Return the new row, the result and the reason for a refusal. The row is ``None`` if the
+    schedule has no such alert.
+    """
     if row.missed_at is None:
         return None, ActionResult.REFUSED, "the schedule has no skipped run to acknowledge"
     return replace(row, missed_at=None), ActionResult.DONE, ""
 
 
 def pause(row: ScheduleRow) -> tuple[ScheduleRow | None, ActionResult, str]:
-    """Return the paused schedule's row (``None`` if refused), the result and the reason."""
+    """Pause a schedule.
+
+    Return the new row, the result and the reason for a refusal. The row is ``None`` if the
+    action is refused.
+    """
     if row.retired_at is not None:
         return None, ActionResult.REFUSED, "the schedule is retired"
     if not row.enabled:
@@ -186,7 +218,11 @@ def pause(row: ScheduleRow) -> tuple[ScheduleRow | None, ActionResult, str]:
 
 
 def resume(row: ScheduleRow, *, now: datetime) -> tuple[ScheduleRow | None, ActionResult, str]:
-    """Return the schedule's row resumed from ``now`` (``None`` if refused), result and reason."""
+    """Resume a paused schedule from ``now``.
+
+    Return the new row, the result and the reason for a refusal. The row is ``None`` if the
+    action is refused.
+    """
     if row.retired_at is not None:
         return None, ActionResult.REFUSED, "the schedule is retired"
     if row.enabled:
@@ -208,14 +244,20 @@ def triggerable(row: ScheduleRow, *, overlaps: bool) -> tuple[ActionResult, str]
 
 
 def deletable(row: ScheduleRow) -> tuple[ActionResult, str]:
-    """Return whether a schedule may be deleted, and if not, why: code still declares it."""
+    """Return whether a schedule may be deleted, and the reason if not.
+
+    A schedule cannot be deleted while code still declares it.
+    """
     if row.owner is not None and row.retired_at is None and not row.shape:
         return ActionResult.REFUSED, "the schedule is declared in code: remove it there"
     return ActionResult.DONE, ""
 
 
 def restart(row: ScheduleRow, *, now: datetime) -> ScheduleRow:
-    """Return the row planned from ``now``, without missed runs. A bad rule sets ``problem``."""
+    """Return the row with its next run planned from ``now``.
+
+    Earlier runs do not count as missed. If the rule is invalid, this sets ``problem``.
+    """
     try:
         next_at = first_plan(row.spec.rule, created_at=row.created_at, now=now)
     except (ValueError, OverflowError) as error:
@@ -224,7 +266,10 @@ def restart(row: ScheduleRow, *, now: datetime) -> ScheduleRow:
 
 
 def view(row: ScheduleRow | None) -> Mapping[str, object]:
-    """Return a schedule's values as the operator log records them, or none without a ``row``."""
+    """Return a schedule's values as the audit log records them.
+
+    The result is empty if ``row`` is ``None``.
+    """
     if row is None:
         return {}
     spec = row.spec
@@ -242,38 +287,41 @@ def view(row: ScheduleRow | None) -> Mapping[str, object]:
 
 
 def _change(row: ScheduleRow, spec: ScheduleSpec, *, now: datetime) -> ScheduleRow:
-    """Return the schedule's row with ``spec``. A new rule starts now, and skips a due run."""
-    moved = replace(row, spec=spec)
+    """Return the schedule's row with the new ``spec``.
+
+    If the rule has changed, the schedule restarts from ``now``, and skips a run that is due.
+    """
+    updated = replace(row, spec=spec)
     if row.spec.rule == spec.rule:
-        return moved
+        return updated
     if row.enabled and row.next_at is not None and row.next_at <= now:
-        moved = replace(moved, skipped=row.skipped + 1, missed_at=row.next_at)
-        moved = _note_skip(moved, row.next_at, SkipReason.CHANGED)
-    return restart(moved, now=now)
+        updated = replace(updated, skipped=row.skipped + 1, missed_at=row.next_at)
+        updated = _with_last_skip(updated, row.next_at, SkipReason.CHANGED)
+    return restart(updated, now=now)
 
 
-def _shape(spec: ScheduleSpec) -> str:
+def _hash_call_shape(spec: ScheduleSpec) -> str:
     call = json.loads(spec.payload)
     arguments = len(call.get("args", ())), sorted(call.get("kwargs", ()))
     parts = json.dumps([spec.wire_name, spec.payload_version, spec.queue, arguments])
     return sha256(parts.encode()).hexdigest()[:16]
 
 
-def _compared(row: ScheduleRow) -> object:
-    """Return the schedule's values that must not change between a pump's read and its write."""
+def _optimistic_lock_values(row: ScheduleRow) -> object:
+    """Return the values that must not change between a pump's read and its write."""
     return row.cursor, row.next_at, row.spec.rule
 
 
-def _note_skip(row: ScheduleRow, tick: datetime, reason: SkipReason) -> ScheduleRow:
-    return replace(row, last_skipped_at=tick, last_skip_reason=reason.value)
+def _with_last_skip(row: ScheduleRow, skipped_at: datetime, reason: SkipReason) -> ScheduleRow:
+    return replace(row, last_skipped_at=skipped_at, last_skip_reason=reason.value)
 
 
-def _comparable(spec: ScheduleSpec, name: str) -> object:
+def _comparable_field_value(spec: ScheduleSpec, name: str) -> object:
     value: object = getattr(spec, name)
     if name != "tags":
         return value
     try:
-        found: object = json.loads(spec.tags)
+        tags: object = json.loads(spec.tags)
     except ValueError:
         return spec.tags
-    return found
+    return tags

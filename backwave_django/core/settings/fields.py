@@ -23,7 +23,7 @@ from backwave_django.core.settings.validators import Reader, names, refusal
 T = TypeVar("T")
 S = TypeVar("S", bound="Section")
 
-_DECLARED: Final = "setting"
+_METADATA_KEY: Final = "setting"
 
 
 class Derived(Struct, frozen=True):
@@ -37,7 +37,7 @@ class Setting(Struct, frozen=True, kw_only=True):
     """The declaration of one setting. ``check`` is the ID of its system check.
 
     ``rule`` compares the setting with others. It gets the group of settings, and returns a
-    description of the valid values, or an empty text if the value is valid.
+    description of the valid values, or an empty string if the value is valid.
     """
 
     attribute: str = ""
@@ -58,7 +58,10 @@ class Setting(Struct, frozen=True, kw_only=True):
 
     @property
     def is_derived(self) -> bool:
-        """Whether the default is computed from other settings. ``None`` selects that default."""
+        """Whether the default is computed from other settings.
+
+        The value ``None`` selects such a default.
+        """
         return isinstance(self.default, Derived)
 
 
@@ -75,8 +78,8 @@ def setting(
     Its key in the settings is the name of the field, in capitals. ``default`` is a value that
     ``read`` takes, or a ``Derived``. With a ``Derived``, the value ``None`` selects the default.
     """
-    declared = Setting(read=read, default=default, meaning=meaning, check=check, rule=rule)
-    metadata = {_DECLARED: declared}
+    declaration = Setting(read=read, default=default, meaning=meaning, check=check, rule=rule)
+    metadata = {_METADATA_KEY: declaration}
     value = None if isinstance(default, Derived) else default
     if isinstance(value, Mapping):
         return field(default_factory=lambda: value, metadata=metadata)  # type: ignore[return-value]  # as dataclasses want it
@@ -88,30 +91,36 @@ class Section:
 
     def __post_init__(self) -> None:
         """Validate and convert each value, so that code may pass the same forms as settings."""
-        declared = settings_of(type(self))
-        for each in declared:
-            value = getattr(self, each.attribute)
-            if value is None and each.is_derived:
-                value = each.default_in(self)
-            object.__setattr__(self, each.attribute, each.read(value, each.attribute))
-        for each in declared:
-            valid = each.rule(self)
-            if valid:
-                raise refusal(each.attribute, getattr(self, each.attribute), valid)
+        declarations = settings_of(type(self))
+        for declaration in declarations:
+            value = getattr(self, declaration.attribute)
+            if value is None and declaration.is_derived:
+                value = declaration.default_in(self)
+            object.__setattr__(
+                self, declaration.attribute, declaration.read(value, declaration.attribute)
+            )
+        for declaration in declarations:
+            expected = declaration.rule(self)
+            if expected:
+                raise refusal(declaration.attribute, getattr(self, declaration.attribute), expected)
 
     def values(self, section: type[Section] | None = None) -> dict[str, Any]:
         """Return the values by attribute name. With ``section``, return only its settings."""
         return {
-            each.attribute: getattr(self, each.attribute)
-            for each in settings_of(section or type(self))
+            declaration.attribute: getattr(self, declaration.attribute)
+            for declaration in settings_of(section or type(self))
         }
 
     def by_key(self, *, changed: bool = False) -> dict[str, str]:
-        """Return the formatted values by key. With ``changed``, omit those at their default."""
+        """Return the formatted values by setting name.
+
+        With ``changed``, omit the settings that have their default value.
+        """
         return {
-            each.key: format_value(value)
-            for each in settings_of(type(self))
-            if (value := getattr(self, each.attribute)) != each.default_in(self) or not changed
+            declaration.key: format_value(value)
+            for declaration in settings_of(type(self))
+            if (value := getattr(self, declaration.attribute)) != declaration.default_in(self)
+            or not changed
         }
 
     @classmethod
@@ -127,11 +136,14 @@ class Nested(Generic[S]):
         self.section = section
 
     def __call__(self, value: object, name: str) -> S:
-        """Return ``value`` as this group of settings. Raises ``InvalidOption`` if it is not one."""
-        found = self.section.standing_for(value)
-        if found is None:
+        """Return ``value`` as this group of settings.
+
+        Raises ``InvalidOption`` if it is not one.
+        """
+        section = self.section.standing_for(value)
+        if section is None:
             raise refusal(name, value, f"a {self.section.__name__}")
-        return found
+        return section
 
 
 class NestedByName(Generic[S]):
@@ -155,15 +167,15 @@ class NestedByName(Generic[S]):
 
 def settings_of(section: type[Section]) -> tuple[Setting, ...]:
     """Return the declarations of a settings class's fields, in their order."""
-    return _settings_of(section)  # type: ignore[arg-type]  # mypy takes a class for its instance
+    return _collect_settings_cached(section)  # type: ignore[arg-type]  # mypy takes a class for its instance
 
 
 @cache
-def _settings_of(section: Any) -> tuple[Setting, ...]:
+def _collect_settings_cached(section: Any) -> tuple[Setting, ...]:
     return tuple(
-        replace(each.metadata[_DECLARED], attribute=each.name)
-        for each in fields(section)
-        if _DECLARED in each.metadata
+        replace(dataclass_field.metadata[_METADATA_KEY], attribute=dataclass_field.name)
+        for dataclass_field in fields(section)
+        if _METADATA_KEY in dataclass_field.metadata
     )
 
 
@@ -177,12 +189,12 @@ def format_value(value: object) -> str:
         case tuple():
             return f"[{', '.join(map(format_value, value))}]"
         case Section():
-            return _dict(value.by_key())
+            return _format_dict(value.by_key())
         case Mapping():
-            return _dict({key: format_value(each) for key, each in value.items()})
+            return _format_dict({key: format_value(item) for key, item in value.items()})
         case _:
             return str(value)
 
 
-def _dict(values: Mapping[str, str]) -> str:
+def _format_dict(values: Mapping[str, str]) -> str:
     return "{" + ", ".join(f'"{key}": {value}' for key, value in values.items()) + "}"

@@ -137,8 +137,8 @@ DRIVER = (
     Mutation(
         "a drain never runs out of patience",
         "driver.driver:Driver._overdue_drain",
-        "landed or (self._now >= ends_at + EXIT_GRACE and not may_release)",
-        "landed",
+        "is_drained or (self._now >= ends_at + EXIT_GRACE and not may_release)",
+        "is_drained",
         first=3,
     ),
     Mutation(
