@@ -24,7 +24,7 @@ _NAMES_PER_QUERY: Final = 500
 
 # Each task runs this statement, and the ORM would take longer to write it than a short
 # task runs.
-_READ: Final = "SELECT name, value FROM backwave_celeryvalue WHERE name IN ({})"
+_SELECT_VALUES_SQL: Final = "SELECT name, value FROM backwave_celeryvalue WHERE name IN ({})"
 
 
 def transaction() -> AbstractContextManager[None]:
@@ -34,13 +34,13 @@ def transaction() -> AbstractContextManager[None]:
 
 def read(names: Sequence[str]) -> dict[str, bytes]:
     """Return the stored results and markers of Celery's tasks by name, omitting missing ones."""
-    found: dict[str, bytes] = {}
+    values: dict[str, bytes] = {}
     with connections[get_config().database].cursor() as cursor:
-        for first in range(0, len(names), _NAMES_PER_QUERY):
-            some = names[first : first + _NAMES_PER_QUERY]
-            cursor.execute(_READ.format(", ".join(["%s"] * len(some))), some)
-            found.update((name, bytes(value)) for name, value in cursor.fetchall())
-    return found
+        for start in range(0, len(names), _NAMES_PER_QUERY):
+            chunk = names[start : start + _NAMES_PER_QUERY]
+            cursor.execute(_SELECT_VALUES_SQL.format(", ".join(["%s"] * len(chunk))), chunk)
+            values.update((name, bytes(value)) for name, value in cursor.fetchall())
+    return values
 
 
 def names_between(first: str, last: str) -> list[str]:
@@ -50,20 +50,26 @@ def names_between(first: str, last: str) -> list[str]:
 
 
 def write(name: str, value: bytes, *, is_final: bool, keep_for: timedelta | None) -> bool:
-    """Store a Celery result or marker. Return false, unchanged, if ``name`` has a final value."""
+    """Store a Celery result or marker.
+
+    Return false, unchanged, if ``name`` has a final value.
+    """
     expires_at = None if keep_for is None else timezone.now() + keep_for
     row = {"name": name, "value": value, "is_final": is_final, "expires_at": expires_at}
     executor = DjangoExecutor(get_config().database)
-    return bool(executor.execute(WRITE, row | {"hex": _in_hex(value)}))
+    return bool(executor.execute(WRITE, row | {"hex": _to_hex_on_mysql(value)}))
 
 
-def _in_hex(value: bytes) -> str | None:
+def _to_hex_on_mysql(value: bytes) -> str | None:
     """Return ``value`` as hex on MySQL, where bytes may get two prefixes; elsewhere ``None``."""
     return value.hex() if load_database(get_config().database).is_stepwise else None
 
 
 def mark(name: str) -> bool:
-    """Store an empty value as a marker under ``name``. Return false if it already exists."""
+    """Store an empty value as a marker under ``name``.
+
+    Return false if it already exists.
+    """
     return write(name, b"", is_final=True, keep_for=REMEMBERED_FOR)
 
 
@@ -73,7 +79,10 @@ def delete(name: str) -> None:
 
 
 class Part(Struct, frozen=True, kw_only=True):
-    """How one task of a Celery chord ended. Results without a ``position`` are sorted last."""
+    """How one task of a Celery chord ended.
+
+    Results without a ``position`` are sorted last.
+    """
 
     task: str
     position: int | None
@@ -82,11 +91,14 @@ class Part(Struct, frozen=True, kw_only=True):
 
 
 def size_chord(name: str, size: int) -> None:
-    """Set how many tasks a Celery chord waits for. A chord that has ended begins again."""
+    """Set how many tasks a Celery chord waits for.
+
+    A chord that has ended begins again.
+    """
     with transaction():
         chord = _lock_chord(name)
         if chord.expires_at is not None:
-            _parts(name).delete()
+            _query_chord_parts(name).delete()
             chord = CeleryChord(name=name)
         chord.size = size
         chord.save(using=get_config().database)
@@ -106,14 +118,14 @@ def add_part(name: str, part: Part) -> list[bytes] | None:
     Call this in a transaction. A member that failed and then succeeds completes the chord again,
     unless others have failed too.
     """
-    chord, parts = _lock_chord(name), _parts(name)
+    chord, parts = _lock_chord(name), _query_chord_parts(name)
     if chord.is_done:
         return None
-    digits = _in_hex(part.value)
+    hex_value = _to_hex_on_mysql(part.value)
     value = (
         part.value
-        if digits is None
-        else Func(Value(digits), function="UNHEX", output_field=BinaryField())
+        if hex_value is None
+        else Func(Value(hex_value), function="UNHEX", output_field=BinaryField())
     )
     fields = {"value": value, "has_failed": part.has_failed}
     had_failed = parts.filter(task=part.task).values_list("has_failed", flat=True).first()
@@ -129,7 +141,9 @@ def add_part(name: str, part: Part) -> list[bytes] | None:
         chord.is_done = not parts.filter(has_failed=True).exists()
         if chord.is_done or chord.expires_at is None:
             ordered = parts.order_by(F("position").asc(nulls_last=True), "id")
-            values = [bytes(each) for each in ordered.values_list("value", flat=True)]
+            values = [
+                bytes(stored_value) for stored_value in ordered.values_list("value", flat=True)
+            ]
         chord.expires_at = timezone.now() + REMEMBERED_FOR
     if chord.is_done:
         parts.delete()
@@ -146,7 +160,7 @@ def _lock_chord(name: str) -> CeleryChord:
     return chords.get_or_create(name=name)[0]
 
 
-def _parts(name: str) -> QuerySet[CeleryPart]:
+def _query_chord_parts(name: str) -> QuerySet[CeleryPart]:
     return CeleryPart.objects.using(get_config().database).filter(chord_id=name)
 
 
@@ -161,32 +175,42 @@ def purge(*, now: datetime) -> None:
             expired.filter(name__in=names).delete()
 
 
-def _jobs(prefix: str) -> QuerySet[Job]:
+def _query_jobs_by_name_prefix(prefix: str) -> QuerySet[Job]:
     return Job.objects.using(get_config().database).filter(wire_name__startswith=prefix)
 
 
 def unfinished(prefix: str, about: str) -> list[tuple[UUID, str]]:
     """Return the ID and state of each unfinished job of the Celery task with the ID ``about``."""
-    return list(_jobs(prefix).filter(about=about, terminal_at=None).values_list("id", "state"))
+    return list(
+        _query_jobs_by_name_prefix(prefix)
+        .filter(about=about, terminal_at=None)
+        .values_list("id", "state")
+    )
 
 
-def _waiting(prefix: str, queue: str) -> list[QuerySet[Job]]:
-    jobs = _jobs(prefix).filter(queue=queue, state="scheduled")
+def _query_scheduled_jobs(prefix: str, queue: str) -> list[QuerySet[Job]]:
+    jobs = _query_jobs_by_name_prefix(prefix).filter(queue=queue, state="scheduled")
     # Each half has an index of its own.
-    return [jobs.filter(limit_key__isnull=each) for each in (True, False)]
+    return [jobs.filter(limit_key__isnull=is_null) for is_null in (True, False)]
 
 
 def waiting(prefix: str, queue: str) -> list[UUID]:
-    """Return the IDs of a queue's scheduled jobs whose wire names begin with ``prefix``."""
-    return [each for half in _waiting(prefix, queue) for each in half.values_list("id", flat=True)]
+    """Return the IDs of a queue's scheduled jobs whose job names begin with ``prefix``."""
+    return [
+        job_id
+        for jobs in _query_scheduled_jobs(prefix, queue)
+        for job_id in jobs.values_list("id", flat=True)
+    ]
 
 
 def count_due(prefix: str, queue: str, *, now: datetime) -> int:
-    """Count a queue's due jobs whose wire names begin with ``prefix``."""
-    return sum(half.filter(due_at__lte=now).count() for half in _waiting(prefix, queue))
+    """Count a queue's due jobs whose job names begin with ``prefix``."""
+    return sum(
+        jobs.filter(due_at__lte=now).count() for jobs in _query_scheduled_jobs(prefix, queue)
+    )
 
 
 def running(prefix: str) -> Iterable[tuple[UUID, str, str, UUID, datetime]]:
-    """Return the ID, wire name, payload, pump and start of each running Celery job."""
+    """Return the ID, job name, payload, pump and start of each running Celery job."""
     columns = ("id", "wire_name", "payload", "lease__pump_id", "lease__acquired_at")
-    return _jobs(prefix).filter(state="leased").values_list(*columns)
+    return _query_jobs_by_name_prefix(prefix).filter(state="leased").values_list(*columns)

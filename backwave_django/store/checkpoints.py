@@ -19,26 +19,26 @@ from backwave_django.core.lifecycle.checkpoints import (
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
-_HANDLE: Final = re.compile(r'"created":\w+\},"\$uuid":"(\w{8}(?:-\w{4}){3}-\w{12})"')
-_READ: Final = """
+_JOB_HANDLE_PATTERN: Final = re.compile(r'"created":\w+\},"\$uuid":"(\w{8}(?:-\w{4}){3}-\w{12})"')
+_SELECT_CHECKPOINTS_SQL: Final = """
 SELECT c.id, c.name, VALUE AS value, length(c.value) AS size, c.version, c.saves, c.run, c.saved_at
 FROM {checkpoint} c WHERE c.job_id = %(job)s
 """
 # Python sorts them, because an order by ID would tempt the planner to walk over the whole table.
-READ_ALL: Final = Statement(_READ.replace("VALUE", "''"), SavedValue)
+READ_ALL: Final = Statement(_SELECT_CHECKPOINTS_SQL.replace("VALUE", "''"), SavedValue)
 READ_NAMED: Final = Statement(
-    _READ.replace("VALUE", "c.value") + "AND c.name {any:names}", SavedValue
+    _SELECT_CHECKPOINTS_SQL.replace("VALUE", "c.value") + "AND c.name {any:names}", SavedValue
 )
 
 
-class _Saved(NamedTuple):
+class _SavedJobIdRow(NamedTuple):
     job_id: UUID
 
 
-_INSERT: Final = """
+_INSERT_CHECKPOINT_SQL: Final = """
 INSERT INTO {checkpoint} (job_id, name, value, version, run, saves, saved_at)
 """
-_OR_UPDATE: Final = """
+_ON_CONFLICT_UPDATE_SQL: Final = """
 ON CONFLICT (job_id, name) DO UPDATE SET value = excluded.value, version = excluded.version,
   run = excluded.run, saves = {checkpoint}.saves + 1, saved_at = excluded.saved_at
 WHERE {checkpoint}.saves = %(saves)s
@@ -48,7 +48,7 @@ RETURNING job_id
 # job over, so the server ends a session that stays idle. FOR KEY SHARE does not block heartbeats,
 # because they change no key.
 SAVE: Final = Statement(
-    _INSERT  # noqa: S608 - constants
+    _INSERT_CHECKPOINT_SQL  # noqa: S608 - constants
     + """
 SELECT l.job_id, %(name)s, %(value)s, %(version)s, l.run, 1, %(now)s
 FROM (
@@ -61,16 +61,16 @@ CROSS JOIN LATERAL (  -- s comes first, because the lease is asked for by what i
   SELECT h.job_id, h.run FROM {lease} h
   WHERE h.id = %(lease)s AND s.waits <> '' AND s.idles <> '' FOR KEY SHARE) l
 """
-    + _OR_UPDATE,
-    _Saved,
-    without_lateral=_INSERT
+    + _ON_CONFLICT_UPDATE_SQL,
+    _SavedJobIdRow,
+    without_lateral=_INSERT_CHECKPOINT_SQL
     + """
 SELECT l.job_id, %(name)s, %(value)s, %(version)s, l.run, 1, %(now)s
 FROM {lease} l WHERE l.id = %(lease)s
 """
-    + _OR_UPDATE,
+    + _ON_CONFLICT_UPDATE_SQL,
 )
-_RECOUNT: Final = Statement(
+_UPDATE_FAILURE_COUNTS: Final = Statement(
     """
 UPDATE {job} SET spent = %(spent)s, lost = %(lost)s, crashed = %(crashed)s, deadline = NULL
 WHERE id = %(job)s
@@ -78,7 +78,7 @@ WHERE id = %(job)s
 )
 
 
-class _Value(NamedTuple):
+class _CheckpointValueRow(NamedTuple):
     job_id: UUID
     name: str
     value: str
@@ -90,24 +90,30 @@ SELECT c.job_id, c.name, c.value FROM {checkpoint} c
 WHERE c.job_id {any:jobs} AND c.name {any:names}
   AND c.run = (SELECT j.run FROM {job} j WHERE j.id = c.job_id)
 """,
-    _Value,
+    _CheckpointValueRow,
 )
 
 
 def read_waits(session: Session, job_ids: Collection[UUID]) -> dict[UUID, tuple[Wait, ...]]:
-    """Return, by job ID, the waits that each job's last run has saved. Omit jobs without any."""
+    """Return, by job ID, the waits that each job's last run has saved.
+
+    Omit jobs without any.
+    """
     values: dict[UUID, dict[str, str]] = {}
     for row in session.executor.fetch(
         WAITS, {"jobs": list(job_ids), "names": [WAITING, ALL_WAITS]}
     ):
         values.setdefault(row.job_id, {})[row.name] = row.value
-    return {job_id: decode_waits(found) for job_id, found in values.items()}
+    return {job_id: decode_waits(by_name) for job_id, by_name in values.items()}
 
 
 def read_checkpoints(
     session: Session, *, job_id: UUID, names: Sequence[str] | None = None
 ) -> list[SavedValue]:
-    """Return a job's checkpoints with these ``names``, or all of them without their values."""
+    """Return a job's checkpoints with these ``names``.
+
+    Without ``names``, return all of its checkpoints, but without their values.
+    """
     if names is None:
         return sorted(session.executor.fetch(READ_ALL, {"job": job_id}))
     return sorted(session.executor.fetch(READ_NAMED, {"job": job_id, "names": list(names)}))
@@ -122,13 +128,16 @@ def save_checkpoint(
     max_wait: timedelta | None,
     now: datetime,
 ) -> bool:
-    """Save a checkpoint in the open transaction. If this returns false, roll that back."""
+    """Save a checkpoint in the open transaction.
+
+    If this returns false, roll that back.
+    """
     values = checkpoint._asdict() | {"lease": lease_id, "now": now}
     job_id = session.database.save(session, values, max_wait=max_wait)
     if job_id is not None and setbacks is not None:
-        session.executor.execute(_RECOUNT, {"job": job_id, **setbacks._asdict()})
-    for other in sorted({*_HANDLE.findall(checkpoint.value)}) if job_id else ():
-        row = {"name": HANDLE_PREFIX + other, "value": UUID(other).hex, "saves": 0}
+        session.executor.execute(_UPDATE_FAILURE_COUNTS, {"job": job_id, **setbacks._asdict()})
+    for referenced_id in sorted({*_JOB_HANDLE_PATTERN.findall(checkpoint.value)}) if job_id else ():
+        row = {"name": HANDLE_PREFIX + referenced_id, "value": UUID(referenced_id).hex, "saves": 0}
         session.database.save(session, values | row, max_wait=max_wait)
     return job_id is not None
 
@@ -136,7 +145,10 @@ def save_checkpoint(
 def save_at_once(
     session: Session, values: Mapping[str, Any], *, max_wait: timedelta | None
 ) -> UUID | None:
-    """Save a checkpoint in one statement. Return its job's ID, or ``None`` if it was refused."""
+    """Save a checkpoint in one statement.
+
+    Return its job's ID, or ``None`` if it was refused.
+    """
     milliseconds = None if max_wait is None else f"{int(max_wait.total_seconds() * 1000)}ms"
     saved = session.executor.fetch(SAVE, {**values, "patience": milliseconds})
     return saved[0].job_id if saved else None

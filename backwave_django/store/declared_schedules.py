@@ -38,36 +38,45 @@ def sync_schedules(
     release = config.schedule_release if release is None else release
     if release is None or only_missing:
         rows = store.declare_schedules(
-            specs, owner=owner, only_missing=only_missing, now=now, aliases=_aliases()
+            specs,
+            owner=owner,
+            only_missing=only_missing,
+            now=now,
+            aliases=_collect_job_type_aliases(),
         )
     else:
-        rows = _sync_release(owner=owner, release=release, now=now)
+        rows = _sync_unless_newer_release(owner=owner, release=release, now=now)
     for row in rows:
-        _log(row)
+        _log_sync_result(row)
     return rows
 
 
-def _aliases() -> dict[str, tuple[str, ...]]:
+def _collect_job_type_aliases() -> dict[str, tuple[str, ...]]:
     """Return the earlier names of schedules that are named after their job types."""
-    return {each.wire_name: each.aliases for each in registry.all() if each.aliases}
+    return {job_type.wire_name: job_type.aliases for job_type in registry.all() if job_type.aliases}
 
 
-def _sync_release(*, owner: str, release: int, now: datetime) -> tuple[DeclareRow, ...]:
-    """Write declared schedules and their ``release`` atomically, unless a higher one has synced."""
+def _sync_unless_newer_release(
+    *, owner: str, release: int, now: datetime
+) -> tuple[DeclareRow, ...]:
+    """Write the declared schedules and their ``release`` atomically.
+
+    Existing schedules stay unchanged if a higher release has already synced.
+    """
     store = default_store()
-    own = Schedule.objects.using(store.executor.using).filter(owner=owner)
+    owned = Schedule.objects.using(store.executor.using).filter(owner=owner)
     with store.executor.transaction():
-        releases = own.select_for_update().order_by("name").values_list("release", flat=True)
+        releases = owned.select_for_update().order_by("name").values_list("release", flat=True)
         newest = max(filter(None, releases), default=0)
         rows = store.declare_schedules(
             schedules.specs(),
             owner=owner,
             only_missing=newest > release,
             now=now,
-            aliases=_aliases(),
+            aliases=_collect_job_type_aliases(),
         )
         if newest <= release:
-            own.update(release=release)
+            owned.update(release=release)
             return rows
     detail = f"release {newest} has written it"
     return tuple(
@@ -79,7 +88,10 @@ def _sync_release(*, owner: str, release: int, now: datetime) -> tuple[DeclareRo
 
 
 def sync_at_start(store: Store, *, only_missing: bool, now: datetime) -> None:
-    """Sync schedules for a starting pump. An invalid declaration is logged, not raised."""
+    """Sync schedules for a starting pump.
+
+    An invalid declaration is logged, not raised.
+    """
     try:
         sync_schedules(store, only_missing=only_missing, now=now)
     except UsageError:
@@ -87,7 +99,7 @@ def sync_at_start(store: Store, *, only_missing: bool, now: datetime) -> None:
         logger.exception("could not declare the schedules of this code")
 
 
-def _log(row: DeclareRow) -> None:
+def _log_sync_result(row: DeclareRow) -> None:
     if row.result is DeclareResult.DRIFTED:
         logger.warning(
             "schedule %r differs from this code (%s): run migrate to update it",

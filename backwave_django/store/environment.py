@@ -16,16 +16,18 @@ from backwave_django.store.sql.statements import Statement
 
 logger = SafeLogger("backwave.store")
 
-_READ: Final = Statement(
+_SELECT_ENVIRONMENT: Final = Statement(
     """
 SELECT COALESCE((SELECT min(e.name) FROM {environment} e WHERE e.name <> %(name)s),
   (SELECT min(e.name) FROM {environment} e)), {environment_is_loaded}
 """
 )
-_REMEMBER: Final = Statement("INSERT INTO {environment} (name) VALUES (%(name)s) {or_nothing:name}")
-_FORGET: Final = Statement("DELETE FROM {environment}")
+_INSERT_ENVIRONMENT: Final = Statement(
+    "INSERT INTO {environment} (name) VALUES (%(name)s) {or_nothing:name}"
+)
+_DELETE_ENVIRONMENT: Final = Statement("DELETE FROM {environment}")
 # These rows were copied. Their pumps run elsewhere.
-_DISMISS_PUMPS: Final = Statement(
+_MARK_PUMPS_STOPPED: Final = Statement(
     "UPDATE {pump} SET drain_requested = {true}, health = 'stopped', stopped_at = %(now)s"
     " WHERE stopped_at IS NULL"
 )
@@ -37,16 +39,16 @@ def check_environment(session: Session, name: str | None, *, remember: bool = Fa
     With ``remember``, a database that belongs to none belongs to ``name`` from now on. Raises
     ``StoreUnavailable`` while a restore has yet to load the name.
     """
-    owner = _read_owner(session, name)
+    owner = _read_owning_environment(session, name)
     if owner is None and name is not None and remember:
-        session.executor.execute(_REMEMBER, {"name": name})
+        session.executor.execute(_INSERT_ENVIRONMENT, {"name": name})
         logger.warning("this database now belongs to the environment %r", name)
-        owner = _read_owner(session, name)  # Another environment may have been faster.
+        owner = _read_owning_environment(session, name)  # Another environment may have been faster.
     if owner not in {None, name}:
-        ours = "is not set" if name is None else f"is {name!r}"
+        setting_description = "is not set" if name is None else f"is {name!r}"
         raise ConfigurationError(
             f"The database belongs to the environment {owner!r}, "
-            f'but BACKWAVE["ENVIRONMENT"] {ours}.',
+            f'but BACKWAVE["ENVIRONMENT"] {setting_description}.',
             "If it is a copy, run manage.py backwave_adopt, which pauses all of its jobs. "
             "Otherwise, correct the setting.",
         )
@@ -59,19 +61,19 @@ def adopt(session: Session, name: str | None, *, actor: Actor, now: datetime) ->
     so that ends one lease duration after the dump was taken.
     """
     with audited(session, actor, now) as audit:
-        owner = _read_owner(session, name)
+        owner = _read_owning_environment(session, name)
         if owner in {None, name}:
             return None
-        _refuse_running_pumps(session, owner, now=now)
+        _raise_if_pumps_running(session, owner, now=now)
         pause(session, ALL_QUEUES, until=None, actor=actor, now=now)
-        session.executor.execute(_DISMISS_PUMPS, {"now": now})
-        session.executor.execute(_FORGET, {})
+        session.executor.execute(_MARK_PUMPS_STOPPED, {"now": now})
+        session.executor.execute(_DELETE_ENVIRONMENT, {})
         check_environment(session, name, remember=True)
         audit.note("adopt", ("queue", ALL_QUEUES), {"environment": owner}, {"environment": name})
     return owner
 
 
-def _refuse_running_pumps(session: Session, owner: str | None, *, now: datetime) -> None:
+def _raise_if_pumps_running(session: Session, owner: str | None, *, now: datetime) -> None:
     if pumps := running_pumps(session, now=now):
         wait = in_words(max(pump.lease_duration for pump in pumps))
         raise ConfigurationError(
@@ -82,9 +84,9 @@ def _refuse_running_pumps(session: Session, owner: str | None, *, now: datetime)
         )
 
 
-def _read_owner(session: Session, name: str | None) -> str | None:
+def _read_owning_environment(session: Session, name: str | None) -> str | None:
     """Return the database's environment. If it has several, return one that is not ``name``."""
-    ((owner, is_loaded),) = session.executor.fetch(_READ, {"name": name or ""})
+    ((owner, is_loaded),) = session.executor.fetch(_SELECT_ENVIRONMENT, {"name": name or ""})
     if not is_loaded:
         raise StoreUnavailable(
             "the table backwave_environment has no primary key, so a restore has not finished"

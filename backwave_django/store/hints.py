@@ -27,10 +27,10 @@ logger = SafeLogger("backwave.store")
 #: The channel of NOTIFY. A channel belongs to one database, so its name need not.
 CHANNEL: Final = "backwave"
 #: The prefix of the payload that a process sends to itself, to find out whether hints arrive.
-_PROBE: Final = '{"probe": '
+_PROBE_PREFIX: Final = '{"probe": '
 #: PostgreSQL refuses a payload of 8,000 bytes.
-_LONGEST_PAYLOAD: Final = 7_999
-_PRIORITIES: Final = range(MIN_PRIORITY, MAX_PRIORITY + 1)
+_MAX_PAYLOAD_BYTES: Final = 7_999
+_VALID_PRIORITIES: Final = range(MIN_PRIORITY, MAX_PRIORITY + 1)
 
 
 class Hint(NamedTuple):
@@ -55,24 +55,24 @@ def encode(hint: Hint) -> str:
     if hint.cancel:
         return '{"cancel": true}'
     payload = json.dumps({"q": hint.queue, "p": hint.priority, "n": hint.jobs})
-    return payload if len(payload) <= _LONGEST_PAYLOAD else "{}"
+    return payload if len(payload) <= _MAX_PAYLOAD_BYTES else "{}"
 
 
 def probe(token: str) -> str:
     """Return the payload of a NOTIFY that only tests delivery to its own sender."""
-    return f'{_PROBE}"{token}"}}'
+    return f'{_PROBE_PREFIX}"{token}"}}'
 
 
 def is_probe(payload: str) -> bool:
     """Return whether a ``NOTIFY`` payload only tests delivery, and announces no job."""
-    return payload.startswith(_PROBE)
+    return payload.startswith(_PROBE_PREFIX)
 
 
 @lru_cache(maxsize=256)
 def decode(payload: str) -> Hint:
     """Parse a ``NOTIFY`` payload as a wake-up notification. An invalid one wakes all queues.
 
-    Any database role may send a NOTIFY, so this accepts every text.
+    Any database role may send a NOTIFY, so this accepts every string.
     """
     try:
         fields = json.loads(payload)
@@ -83,7 +83,7 @@ def decode(payload: str) -> Hint:
     if fields.get("cancel") is True:
         return Hint(None, cancel=True)
     queue, priority, jobs = fields.get("q"), fields.get("p"), fields.get("n", 1)
-    if isinstance(queue, str) and isinstance(priority, int) and priority in _PRIORITIES:
+    if isinstance(queue, str) and isinstance(priority, int) and priority in _VALID_PRIORITIES:
         return Hint(queue, priority, jobs=jobs if isinstance(jobs, int) else MAX_CAP)
     return ANY
 
@@ -110,12 +110,15 @@ class Hub:
 
         def unsubscribe() -> None:
             with self._lock:
-                self._listeners = tuple(each for each in self._listeners if each is not listener)
+                self._listeners = tuple(other for other in self._listeners if other is not listener)
 
         return unsubscribe
 
     def publish(self, hint: Hint) -> None:
-        """Pass a wake-up notification to this process's listeners. Their errors are only logged."""
+        """Pass a wake-up notification to this process's listeners.
+
+        Their errors are only logged.
+        """
         for listener in self._listeners:
             try:
                 listener(hint)
@@ -123,14 +126,17 @@ class Hub:
                 logger.exception("a listener for notifications failed on %r", hint)
 
     def may_send(self, using: str, hint: Hint) -> bool:
-        """Return whether to notify other processes: not twice in a moment for the same queue."""
+        """Return whether to notify other processes.
+
+        Hints for one queue are throttled to one per ``HINT_WINDOW``. Cancel requests are not.
+        """
         sent_at = self._sent.get((using, hint.queue))
         return (
             hint.cancel or sent_at is None or self._clock() - sent_at >= HINT_WINDOW.total_seconds()
         )
 
     def sent(self, using: str, hint: Hint) -> None:
-        """Record that a queue's wake-up notification was sent, to suppress more for a moment."""
+        """Record that a queue's wake-up notification was sent, which starts its throttling."""
         self._sent[using, hint.queue] = self._clock()
 
 
@@ -138,13 +144,13 @@ class Hub:
 hub: Final = Hub()
 
 
-def announce(session: Session, lanes: Iterable[tuple[str, int]]) -> None:
+def announce(session: Session, levels: Iterable[tuple[str, int]]) -> None:
     """Notify pumps after the commit that jobs are due.
 
-    ``lanes`` has one pair of queue and priority for each job, and higher priorities are more
+    ``levels`` has one pair of queue and priority for each job, and higher priorities are more
     urgent.
     """
-    hints = [Hint(queue, priority) for queue, priority in lanes]
+    hints = [Hint(queue, priority) for queue, priority in levels]
     if hints and session.hints:
         _send_on_commit(session, hints)
 
@@ -161,8 +167,11 @@ def announce_cancel(session: Session) -> None:
         _send_on_commit(session, [Hint(None, cancel=True)])
 
 
-class _Announcement:
-    """A commit callback that sends wake-up notifications. More may be added until the commit."""
+class _SendHintsCallback:
+    """A commit callback that sends wake-up notifications.
+
+    More may be added until the commit.
+    """
 
     def __init__(self, session: Session, hints: list[Hint]) -> None:
         self._session = session
@@ -170,23 +179,29 @@ class _Announcement:
 
     def __call__(self) -> None:
         # Other processes get only the first hint of a queue, so each counts all of its jobs.
-        jobs: Counter[str | None] = Counter()
+        jobs_per_queue: Counter[str | None] = Counter()
         for hint, count in self.hints.items():
-            jobs[hint.queue] += count
-        hints = [one._replace(jobs=max(one.jobs, jobs[one.queue])) for one in self.hints]
-        _broadcast(self._session, hints)
+            jobs_per_queue[hint.queue] += count
+        hints = [
+            pending._replace(jobs=max(pending.jobs, jobs_per_queue[pending.queue]))
+            for pending in self.hints
+        ]
+        _broadcast_hints(self._session, hints)
 
 
 def _send_on_commit(session: Session, hints: list[Hint]) -> None:
-    """Send each distinct wake-up notification once at the commit, however many jobs it covers."""
-    waiting = session.executor.last_commit_callback()
-    if isinstance(waiting, _Announcement):
-        waiting.hints.update(hints)
+    """Send wake-up notifications at the commit.
+
+    Each distinct one is sent once, however many jobs it covers.
+    """
+    callback = session.executor.last_commit_callback()
+    if isinstance(callback, _SendHintsCallback):
+        callback.hints.update(hints)
     else:
-        session.executor.on_commit(_Announcement(session, hints))
+        session.executor.on_commit(_SendHintsCallback(session, hints))
 
 
-def _broadcast(session: Session, hints: Iterable[Hint]) -> None:
+def _broadcast_hints(session: Session, hints: Iterable[Hint]) -> None:
     for hint in hints:
         hub.publish(hint)
     notify = session.database.notify
@@ -194,10 +209,10 @@ def _broadcast(session: Session, hints: Iterable[Hint]) -> None:
         using = session.executor.using
         for hint in hints:
             if hub.may_send(using, hint):
-                _send(session, notify, hint)
+                _send_notify(session, notify, hint)
 
 
-def _send(session: Session, notify: Statement[Any], hint: Hint) -> None:
+def _send_notify(session: Session, notify: Statement[Any], hint: Hint) -> None:
     try:
         session.executor.fetch(notify, {"channel": CHANNEL, "payload": encode(hint)})
     except database_errors() as error:

@@ -12,7 +12,10 @@ from backwave_django.store.tenant_jobs import foreign_jobs
 
 
 def store_input(job_id: UUID, parts: Sequence[str], *, label: str = "", now: datetime) -> None:
-    """Keep oversized arguments of a job until it is deleted. Each call needs its own ``label``."""
+    """Keep oversized arguments of a job until it is deleted.
+
+    Each call needs its own ``label``.
+    """
     if foreign_jobs(pk=job_id):
         raise JobGone(job_id)
     rows = (
@@ -38,5 +41,5 @@ def read_input(job_id: UUID, *, label: str = "") -> list[str]:
     if foreign_jobs(pk=job_id):
         return []
     rows = Checkpoint.objects.using(get_config().database).filter(job_id=job_id)
-    found = rows.filter(name__startswith=INPUT_PREFIX + label).values_list("name", "value")
-    return [value for name, value in sorted(found) if label or name[len(INPUT_PREFIX) :].isdigit()]
+    parts = rows.filter(name__startswith=INPUT_PREFIX + label).values_list("name", "value")
+    return [value for name, value in sorted(parts) if label or name[len(INPUT_PREFIX) :].isdigit()]

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     NewRow = Mapping[str, Any]
 
 #: The columns that a new job may set, with their types on PostgreSQL. The rest is 0 or NULL.
-_COLUMNS: Final = {
+_COLUMN_TYPES: Final = {
     "id": "uuid",
     "wire_name": "text",
     "queue": "text",
@@ -47,26 +47,35 @@ _COLUMNS: Final = {
     "terminal_at": "timestamptz",
 }
 #: The placeholders for types whose parameter needs a cast.
-_WRITTEN: Final = {"timestamptz": "{instant:?}", "jsonb": "{json:?}"}
-_RETURNING: Final = "\nRETURNING id, created_at"
-_IF_FREE: Final = "\nON CONFLICT (unique_live) WHERE unique_live IS NOT NULL DO NOTHING"
+_CAST_PLACEHOLDERS: Final = {"timestamptz": "{instant:?}", "jsonb": "{json:?}"}
+_RETURNING_SQL: Final = "\nRETURNING id, created_at"
+_SKIP_DUPLICATE_KEYS_SQL: Final = (
+    "\nON CONFLICT (unique_live) WHERE unique_live IS NOT NULL DO NOTHING"
+)
 
 
-class _New(NamedTuple):
+class _InsertedJobRow(NamedTuple):
     id: UUID
     created_at: datetime
 
 
-class _Moment(NamedTuple):
+class _CreatedAtRow(NamedTuple):
     created_at: datetime
 
 
 def insert_plain(session: Session, jobs: Sequence[NewJob]) -> list[datetime]:
-    """Insert jobs without unique keys and parents, all or none. Return their creation times."""
+    """Insert jobs without unique keys and parents, all or none.
+
+    Return their creation times.
+    """
     now = session.present()
     if len(jobs) == 1 and now is None:  # most requests enqueue one job, so this is a shortcut
         row = job_row(jobs[0], now=None)
-        return [session.executor.fetch(_alone(_given([row])), row)[0].created_at]
+        return [
+            session.executor.fetch(
+                _build_single_insert_returning_time(_non_null_columns([row])), row
+            )[0].created_at
+        ]
     created = session.database.insert(session, [job_row(job, now=now) for job in jobs], keyed=False)
     return [created[job.id] for job in jobs]
 
@@ -87,19 +96,19 @@ def insert_related(
     """
     rows = []
     for job in sorted(jobs, key=lambda job: job.unique_key or ""):
-        held = None if job.id in followed else job.unique_key
-        row = job_row(job, now=clock) | {"unique_key": job.unique_key, "unique_live": held}
+        held_key = None if job.id in followed else job.unique_key
+        row = job_row(job, now=clock) | {"unique_key": job.unique_key, "unique_live": held_key}
         policy = "debounce" if job.debounce else job.if_duplicate.value
         row["if_duplicate"] = policy if job.unique_key else None
         if job.id in superseded:
-            row |= _SUPERSEDED | {"terminal_at": clock}
+            row |= _SUPERSEDED_COLUMNS | {"terminal_at": clock}
         elif job.parents:
             row["state"] = JobState.AWAITING.value
         rows.append(row)
     return set(session.database.insert(session, rows, keyed=True))
 
 
-_SUPERSEDED: Final = {
+_SUPERSEDED_COLUMNS: Final = {
     "state": JobState.CANCELLED.value,
     "cause": Cause.SUPERSEDED.value,
     "unique_live": None,
@@ -107,7 +116,10 @@ _SUPERSEDED: Final = {
 
 
 def job_row(job: NewJob, *, now: datetime | None) -> dict[str, Any]:
-    """Return the column values of a new job. Without ``now``, the database's clock is used."""
+    """Return the column values of a new job.
+
+    Without ``now``, the database's clock is used.
+    """
     return {
         "id": job.id,
         "wire_name": job.wire_name,
@@ -140,11 +152,18 @@ def job_row(job: NewJob, *, now: datetime | None) -> dict[str, Any]:
 def insert_one_by_one(
     session: Session, rows: Sequence[NewRow], *, keyed: bool
 ) -> dict[UUID, datetime]:
-    """Insert the jobs whose unique keys are free, singly. Return their creation times by ID."""
+    """Insert the jobs whose unique keys are free, singly.
+
+    Return their creation times by ID.
+    """
     executor = session.executor
-    statement = _one(_given(rows))
+    statement = _build_single_insert(_non_null_columns(rows))
     if keyed:
-        return dict(new for row in rows for new in executor.fetch(_keyed(statement.text), row))
+        return dict(
+            new
+            for row in rows
+            for new in executor.fetch(_insert_skipping_duplicate_keys(statement.text), row)
+        )
     if len(rows) == 1:
         executor.execute(statement, rows[0])
     else:
@@ -153,29 +172,29 @@ def insert_one_by_one(
     return {row["id"]: row["created_at"] for row in rows}
 
 
-def _given(rows: Iterable[NewRow]) -> tuple[str, ...]:
-    given = {name for row in rows for name, value in row.items() if value is not None}
-    return tuple(filter(given.__contains__, _COLUMNS))
+def _non_null_columns(rows: Iterable[NewRow]) -> tuple[str, ...]:
+    names = {name for row in rows for name, value in row.items() if value is not None}
+    return tuple(filter(names.__contains__, _COLUMN_TYPES))
 
 
 @cache
-def _alone(given: tuple[str, ...]) -> Statement[_Moment]:
-    return Statement(_one(given).text + "\nRETURNING created_at", _Moment)
+def _build_single_insert_returning_time(columns: tuple[str, ...]) -> Statement[_CreatedAtRow]:
+    return Statement(_build_single_insert(columns).text + "\nRETURNING created_at", _CreatedAtRow)
 
 
 @cache
-def _one(given: tuple[str, ...]) -> Statement[Any]:
-    """Return the INSERT for one job that has values for the ``given`` columns.
+def _build_single_insert(columns: tuple[str, ...]) -> Statement[Any]:
+    """Return the INSERT for one job that has values for the ``columns`` columns.
 
     On Django's connection, the server parses and plans it for each enqueue. So it names only the
     columns that have values, and the rest stay NULL.
     """
     values = {
-        name: _WRITTEN.get(kind, "%(?)s").replace("?", name)
-        for name, kind in _COLUMNS.items()
-        if name in given
+        name: _CAST_PLACEHOLDERS.get(sql_type, "%(?)s").replace("?", name)
+        for name, sql_type in _COLUMN_TYPES.items()
+        if name in columns
     }
-    _without_null(values)
+    _coalesce_share_column(values)
     values.setdefault("created_at", "{now}")
     values.setdefault("due_at", values["created_at"])
     return Statement(
@@ -184,7 +203,7 @@ def _one(given: tuple[str, ...]) -> Statement[Any]:
     )
 
 
-def _without_null(values: dict[str, str]) -> None:
+def _coalesce_share_column(values: dict[str, str]) -> None:
     """Turn a NULL share into an empty one, because the column does not take NULL."""
     if "share" in values:
         values["share"] = f"COALESCE({values['share']}, '')"
@@ -200,65 +219,70 @@ def insert_at_once(
     if len(rows) == 1:
         return insert_one_by_one(session, rows, keyed=keyed)
     if len(rows) <= ENQUEUE_CHUNK:
-        return _insert_many(session, rows, keyed=keyed)
+        return _insert_job_chunk(session, rows, keyed=keyed)
     created: dict[UUID, datetime] = {}
     # All of them or none, also where every statement commits.
     with session.executor.transaction():
-        for at in range(0, len(rows), ENQUEUE_CHUNK):
-            created |= _insert_many(session, rows[at : at + ENQUEUE_CHUNK], keyed=keyed)
+        for start in range(0, len(rows), ENQUEUE_CHUNK):
+            created |= _insert_job_chunk(session, rows[start : start + ENQUEUE_CHUNK], keyed=keyed)
     return created
 
 
-def _insert_many(session: Session, rows: Sequence[NewRow], *, keyed: bool) -> dict[UUID, datetime]:
+def _insert_job_chunk(
+    session: Session, rows: Sequence[NewRow], *, keyed: bool
+) -> dict[UUID, datetime]:
     """Insert jobs in one statement, and return their creation times by ID."""
-    columns = {name: [row[name] for row in rows] for name in _given(rows)}
-    varying = tuple(n for n, found in columns.items() if found.count(found[0]) < len(rows))
+    columns = {name: [row[name] for row in rows] for name in _non_null_columns(rows)}
+    varying = tuple(n for n, values in columns.items() if values.count(values[0]) < len(rows))
     parameters: dict[str, Any] = {
-        name: found if name in varying else found[0] for name, found in columns.items()
+        name: values if name in varying else values[0] for name, values in columns.items()
     }
-    # One text: a list of identifiers takes as long to write as all the rest.
+    # One string: a list of identifiers takes as long to write as all the rest.
     parameters["id"] = ",".join([row["id"].hex for row in rows])
-    text = _many(tuple(columns), varying)
+    sql = _build_bulk_insert_sql(tuple(columns), varying)
     if keyed:
-        return dict(session.executor.fetch(_keyed(text), parameters))
-    (moment,) = session.executor.fetch(_plain(text), parameters)
-    return dict.fromkeys((row["id"] for row in rows), moment.created_at)
+        return dict(session.executor.fetch(_insert_skipping_duplicate_keys(sql), parameters))
+    (inserted,) = session.executor.fetch(_insert_returning_created_at(sql), parameters)
+    return dict.fromkeys((row["id"] for row in rows), inserted.created_at)
 
 
 @cache
-def _keyed(text: str) -> Statement[_New]:
-    return Statement(text + _IF_FREE + _RETURNING, _New)
+def _insert_skipping_duplicate_keys(sql: str) -> Statement[_InsertedJobRow]:
+    return Statement(sql + _SKIP_DUPLICATE_KEYS_SQL + _RETURNING_SQL, _InsertedJobRow)
 
 
 @cache
-def _plain(text: str) -> Statement[_Moment]:
-    """Return the INSERT ``text``, changed to return the one creation time that its rows share."""
+def _insert_returning_created_at(sql: str) -> Statement[_CreatedAtRow]:
+    """Return the INSERT ``sql``, changed to return the creation time that its rows share."""
     return Statement(
-        f"WITH new AS ({text}\nRETURNING created_at)"  # noqa: S608 - names of columns
+        f"WITH new AS ({sql}\nRETURNING created_at)"  # noqa: S608 - names of columns
         " SELECT created_at FROM new LIMIT 1",
-        _Moment,
+        _CreatedAtRow,
     )
 
 
-#: psycopg knows no lists of JSON texts.
-_AS_TEXT: Final = {"jsonb": "text"}
+#: psycopg knows no lists of JSON strings.
+_ARRAY_TYPE_OVERRIDES: Final = {"jsonb": "text"}
 
 
 @cache
-def _many(given: tuple[str, ...], varying: tuple[str, ...]) -> str:
-    """Return the INSERT for many jobs: ``varying`` columns are arrays, the rest single values."""
+def _build_bulk_insert_sql(columns: tuple[str, ...], varying: tuple[str, ...]) -> str:
+    """Return the INSERT for many jobs.
+
+    The ``varying`` columns are passed as arrays, and the others as single values.
+    """
     arrays = {"id": "string_to_array(%(id)s, ',')::uuid[]"}
     arrays |= {
-        name: f"%({name})s::{_AS_TEXT.get(kind, kind)}[]"
-        for name, kind in _COLUMNS.items()
+        name: f"%({name})s::{_ARRAY_TYPE_OVERRIDES.get(sql_type, sql_type)}[]"
+        for name, sql_type in _COLUMN_TYPES.items()
         if name in varying and name != "id"
     }
     values = {
-        name: f"n.{name}::{kind}" if name in arrays else f"%({name})s::{kind}"
-        for name, kind in _COLUMNS.items()
-        if name in given
+        name: f"n.{name}::{sql_type}" if name in arrays else f"%({name})s::{sql_type}"
+        for name, sql_type in _COLUMN_TYPES.items()
+        if name in columns
     }
-    _without_null(values)
+    _coalesce_share_column(values)
     created_at = values.setdefault("created_at", "statement_timestamp()")
     due_at = values.get("due_at")
     values["due_at"] = created_at if due_at is None else f"COALESCE({due_at}, {created_at})"

@@ -19,7 +19,7 @@ MAX_DURATION: Final = timedelta(minutes=5)
 FORGET_AFTER: Final = timedelta(minutes=15)
 
 
-def _notices() -> QuerySet[Notice]:
+def _query_notices() -> QuerySet[Notice]:
     return Notice.objects.using(get_config().database)
 
 
@@ -29,17 +29,17 @@ def turn_to_check(*, late: timedelta, now: datetime) -> Iterator[bool]:
 
     Only one of several concurrent callers gets true, and only if the check is overdue by ``late``.
     """
-    last, _created = _notices().get_or_create(
+    last, _created = _query_notices().get_or_create(
         cause="", defaults={"seen_at": now, "next_check_at": now}
     )
-    election = _notices().filter(cause="")
+    election = _query_notices().filter(cause="")
     is_due = last.next_check_at is None or last.next_check_at + late <= now
     unchanged = election.filter(next_check_at=last.next_check_at)
     if not (is_due and unchanged.update(seen_at=now, next_check_at=now + MAX_DURATION)):
         yield False
         return
     try:
-        missed = _notices().filter(seen_at__lt=last.seen_at).exclude(cause="")
+        missed = _query_notices().filter(seen_at__lt=last.seen_at).exclude(cause="")
         missed.filter(Q(reported_at=None) | Q(seen_at__lte=now - FORGET_AFTER)).delete()
         yield True
     finally:
@@ -51,18 +51,22 @@ def note(causes: Iterable[str], *, now: datetime) -> list[str]:
 
     A cause is reported once, when two checks in a row have seen it.
     """
-    seen = {_key(cause): cause for cause in causes}
-    known = _notices().filter(pk__in=seen)
+    causes_by_key = {_hash_cause(cause): cause for cause in causes}
+    known = _query_notices().filter(pk__in=causes_by_key)
     reported = dict(known.values_list("cause", "reported_at"))
     known.update(seen_at=now)
-    _notices().bulk_create(Notice(cause=key, seen_at=now) for key in seen.keys() - reported.keys())
-    return [cause for key, cause in seen.items() if key in reported and reported[key] is None]
+    _query_notices().bulk_create(
+        Notice(cause=key, seen_at=now) for key in causes_by_key.keys() - reported.keys()
+    )
+    return [
+        cause for key, cause in causes_by_key.items() if key in reported and reported[key] is None
+    ]
 
 
 def mark_reported(causes: Iterable[str], *, now: datetime) -> None:
     """Record that these causes of alerts were reported."""
-    _notices().filter(pk__in=[*map(_key, causes)]).update(reported_at=now)
+    _query_notices().filter(pk__in=[*map(_hash_cause, causes)]).update(reported_at=now)
 
 
-def _key(cause: str) -> str:
+def _hash_cause(cause: str) -> str:
     return sha256(cause.encode(errors="replace")).hexdigest()

@@ -45,9 +45,9 @@ class DjangoExecutor(Executor):
     @contextmanager
     def transaction(self) -> Iterator[None]:
         """Open a transaction, or a savepoint inside the caller's transaction."""
-        is_ours = connections[self.using].get_autocommit()
+        is_outermost = connections[self.using].get_autocommit()
         with _with_write_lock(self, transaction.atomic(using=self.using)):
-            if is_ours and self.database.read_committed is not None:
+            if is_outermost and self.database.read_committed is not None:
                 self.execute(self.database.read_committed, {})
             yield
 
@@ -56,8 +56,8 @@ class DjangoExecutor(Executor):
         if statement.steps is not None and self.database.is_stepwise:
             return statement.steps(self, parameters)
         with self._cursor() as cursor:
-            reading = statement.on(self.database)
-            cursor.execute(reading.named, self.values.bound(parameters, reading.names))
+            rendered = statement.on(self.database)
+            cursor.execute(rendered.named, self.values.bound(parameters, rendered.names))
             return self.values.rows(statement, cursor)
 
     def execute(self, statement: Statement[Any], parameters: Mapping[str, object]) -> int:
@@ -65,8 +65,8 @@ class DjangoExecutor(Executor):
         if statement.steps is not None and self.database.is_stepwise:
             return len(statement.steps(self, parameters))
         with self._cursor() as cursor:
-            reading = statement.on(self.database)
-            cursor.execute(reading.named, self.values.bound(parameters, reading.names))
+            rendered = statement.on(self.database)
+            cursor.execute(rendered.named, self.values.bound(parameters, rendered.names))
             changed: int = cursor.rowcount
             return changed
 
@@ -75,17 +75,21 @@ class DjangoExecutor(Executor):
     ) -> None:
         """Run one statement for each of ``parameters``."""
         if statement.steps is not None and self.database.is_stepwise:
-            for each in parameters:
-                statement.steps(self, each)
+            for row in parameters:
+                statement.steps(self, row)
         elif parameters:
             with self._cursor() as cursor:
-                reading = statement.on(self.database)
-                bound = [self.values.bound(each, reading.names) for each in parameters]
-                cursor.executemany(reading.named, bound)
+                rendered = statement.on(self.database)
+                bound = [self.values.bound(row, rendered.names) for row in parameters]
+                cursor.executemany(rendered.named, bound)
 
     def _cursor(self) -> AbstractContextManager[Any]:
         wrapper = connections[self.using]
-        return _watched_cursor(wrapper) if self.database.loses_transactions else wrapper.cursor()
+        return (
+            _cursor_marking_rollback(wrapper)
+            if self.database.loses_transactions
+            else wrapper.cursor()
+        )
 
     def on_commit(self, callback: Callable[[], object]) -> None:
         """Call ``callback`` after the caller's transaction, or now if there is none."""
@@ -113,8 +117,11 @@ class DjangoExecutor(Executor):
 
 
 @contextmanager
-def _watched_cursor(wrapper: BaseDatabaseWrapper) -> Iterator[Any]:
-    """Yield a cursor. After an error that may have ended the transaction, mark that as broken."""
+def _cursor_marking_rollback(wrapper: BaseDatabaseWrapper) -> Iterator[Any]:
+    """Yield a cursor.
+
+    After an error that may have ended the transaction, mark that as broken.
+    """
     from backwave_django.store.sql.faults import is_outage  # noqa: PLC0415
 
     try:
@@ -149,29 +156,32 @@ PumpStore: TypeAlias = "DatabaseStore"
 
 
 def load_database(using: str) -> Database:
-    """Return Backwave's backend for an alias. Raises ``ConfigurationError`` if it cannot work."""
+    """Return Backwave's backend for an alias.
+
+    Raises ``ConfigurationError`` if it cannot work.
+    """
     from backwave_django.store.backends import database_of  # noqa: PLC0415
 
     return database_of(using)
 
 
 #: The clocks that replace those of databases, by alias.
-_clocks: Final[dict[str, Callable[[], datetime]]] = {}
+_clock_overrides: Final[dict[str, Callable[[], datetime]]] = {}
 
 
 @contextmanager
 def override_clock(using: str, clock: Callable[[], datetime]) -> Iterator[None]:
     """Let each store on Django's connection ``using`` take its time from ``clock``, in tests."""
-    before = dict(_clocks)
-    _clocks[using] = clock
+    previous = dict(_clock_overrides)
+    _clock_overrides[using] = clock
     try:
         yield
     finally:
-        _clocks.clear()
-        _clocks.update(before)
+        _clock_overrides.clear()
+        _clock_overrides.update(previous)
 
 
-def _open(executor: Executor, settings: StoreSettings, **options: Any) -> DatabaseStore:
+def _create_store(executor: Executor, settings: StoreSettings, **options: Any) -> DatabaseStore:
     from backwave_django.store.store import DatabaseStore  # noqa: PLC0415
 
     return DatabaseStore(executor, settings, **options)
@@ -185,8 +195,10 @@ def default_store(using: str | None = None, *, config: Config | None = None) -> 
     """
     config = config or get_config()
     executor = DjangoExecutor(using or config.database)
-    settings, clock = with_observers(config.store_settings), _clocks.get(executor.using)
-    return _open(executor, settings, hints=config.hints and clock is None, fixed_clock=clock)
+    settings, clock = with_observers(config.store_settings), _clock_overrides.get(executor.using)
+    return _create_store(
+        executor, settings, hints=config.hints and clock is None, fixed_clock=clock
+    )
 
 
 @lru_cache(maxsize=4)
@@ -202,7 +214,10 @@ def open_pump_store(
     application_name: str,
     lease_duration: timedelta,
 ) -> PumpStore:
-    """Return a store on a connection of its own. Nothing is opened before the first call."""
+    """Return a store on a connection of its own.
+
+    Nothing is opened before the first call.
+    """
     config = get_config()
     executor = load_database(using).open_pump(
         using,
@@ -211,4 +226,4 @@ def open_pump_store(
         pooler=config.is_pooled,
         is_named_direct=config.direct_database == using,
     )
-    return _open(executor, settings, hints=config.hints)
+    return _create_store(executor, settings, hints=config.hints)

@@ -37,15 +37,15 @@ class Pause(NamedTuple):
 
 SELECT_PAUSES: Final = "SELECT p.name, p.paused_until, p.is_finished FROM {type_pause} p"
 _LOCK_PAUSE: Final = Statement(SELECT_PAUSES + " WHERE p.name = %(name)s {lock:p}", Pause)
-_LOCK_JOBS: Final = Statement(lock_found("job", among="jobs"), Id)
-_LOCK_DUE_JOBS: Final = Statement(
+_TRY_LOCK_JOBS: Final = Statement(lock_found("job", among="jobs"), Id)
+_TRY_LOCK_DUE_JOBS: Final = Statement(
     lock_found(
         "job", among="jobs", still="AND (t.state = 'scheduled' AND t.due_at <= %(now)s) IS TRUE"
     ),
     Id,
 )
-_PARKED_BEFORE: Final = Statement("SELECT p.id FROM {parked} p WHERE p.id {any:jobs}", Id)
-_EXTEND: Final = Statement(
+_SELECT_ALREADY_PARKED: Final = Statement("SELECT p.id FROM {parked} p WHERE p.id {any:jobs}", Id)
+_EXTEND_PARKING: Final = Statement(
     "UPDATE {parked} SET pause = %(name)s, parked_until = %(until)s WHERE id {any:jobs}"
 )
 _SAVE_DUE_TIMES: Final = Statement(
@@ -55,26 +55,28 @@ SELECT j.id, %(name)s, j.priority, j.due_at, {instant:until}
 FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs}
 """
 )
-_POSTPONE: Final = Statement(
+_POSTPONE_JOBS: Final = Statement(
     "UPDATE {job}{index:PRIMARY} SET due_at = %(until)s WHERE id {any:jobs}"
 )
-_FIRST_PARKED: Final = Statement(
+_SELECT_FIRST_PARKED_JOBS: Final = Statement(
     """
 SELECT p.id FROM {parked} p {in_index_order}
 WHERE p.pause = %(name)s ORDER BY p.priority, p.due_at LIMIT %(limit)s
 """,
     Id,
 )
-_EXISTING: Final = Statement("SELECT j.id FROM {job} j WHERE j.id {any:jobs}", Id)
+_SELECT_EXISTING_JOBS: Final = Statement("SELECT j.id FROM {job} j WHERE j.id {any:jobs}", Id)
 # A job that has got another due time meanwhile, for example from a debounce, keeps that one.
-_RESTORE: Final = Statement(
+_RESTORE_DUE_TIMES: Final = Statement(
     """
 UPDATE {job}{index:PRIMARY} SET due_at = (SELECT p.due_at FROM {parked} p WHERE p.id = {job}.id)
 WHERE id {any:jobs} AND due_at = (SELECT p.parked_until FROM {parked} p WHERE p.id = {job}.id)
 """
 )
-_FORGET: Final = Statement("{delete:parked jobs}")
-_FINISH: Final = Statement("UPDATE {type_pause} SET is_finished = {true} WHERE name = %(name)s")
+_DELETE_PARKED_ROWS: Final = Statement("{delete:parked jobs}")
+_MARK_PAUSE_FINISHED: Final = Statement(
+    "UPDATE {type_pause} SET is_finished = {true} WHERE name = %(name)s"
+)
 
 
 def lock_pause(session: Session, name: str) -> Pause:
@@ -83,22 +85,25 @@ def lock_pause(session: Session, name: str) -> Pause:
 
 
 def park(session: Session, name: str, job_ids: Sequence[UUID], *, now: datetime) -> None:
-    """Park due jobs under the pause ``name``, if it has not ended. Locked jobs are skipped."""
+    """Park due jobs under the pause ``name``, if it has not ended.
+
+    Locked jobs are skipped.
+    """
     executor = session.executor
     with executor.transaction():
         pause = lock_pause(session, name)
         if not pause.is_active(now=now):
             return
-        if not (locked := _select_ids(session, _LOCK_DUE_JOBS, job_ids, now=now)):
+        if not (locked := _select_ids(session, _TRY_LOCK_DUE_JOBS, job_ids, now=now)):
             return
         until = pause.paused_until or UNTIL_RESUMED
         # A parked job is due again if the pause was extended, or if an operator chose "Run now".
-        parked_before = _select_ids(session, _PARKED_BEFORE, locked)
+        parked_before = _select_ids(session, _SELECT_ALREADY_PARKED, locked)
         if parked_before:
-            executor.execute(_EXTEND, {"jobs": parked_before, "name": name, "until": until})
+            executor.execute(_EXTEND_PARKING, {"jobs": parked_before, "name": name, "until": until})
         if new := list(set(locked).difference(parked_before)):
             executor.execute(_SAVE_DUE_TIMES, {"jobs": new, "name": name, "until": until})
-        executor.execute(_POSTPONE, {"jobs": locked, "until": until})
+        executor.execute(_POSTPONE_JOBS, {"jobs": locked, "until": until})
 
 
 def restore(session: Session, name: str, *, now: datetime) -> bool:
@@ -110,17 +115,22 @@ def restore(session: Session, name: str, *, now: datetime) -> bool:
     with executor.transaction():
         if lock_pause(session, name).is_active(now=now):
             return False
-        parked = [row.id for row in executor.fetch(_FIRST_PARKED, {"name": name, "limit": BATCH})]
-        locked = _select_ids(session, _LOCK_JOBS, parked)
-        skipped = set(_select_ids(session, _EXISTING, list(set(parked).difference(locked))))
+        parked = [
+            row.id
+            for row in executor.fetch(_SELECT_FIRST_PARKED_JOBS, {"name": name, "limit": BATCH})
+        ]
+        locked = _select_ids(session, _TRY_LOCK_JOBS, parked)
+        skipped = set(
+            _select_ids(session, _SELECT_EXISTING_JOBS, list(set(parked).difference(locked)))
+        )
         if locked:
-            executor.execute(_RESTORE, {"jobs": locked})
+            executor.execute(_RESTORE_DUE_TIMES, {"jobs": locked})
             announce_any(session)
-        if done := [job_id for job_id in parked if job_id not in skipped]:
-            executor.execute(_FORGET, {"jobs": done})
+        if restored := [job_id for job_id in parked if job_id not in skipped]:
+            executor.execute(_DELETE_PARKED_ROWS, {"jobs": restored})
         if len(parked) < BATCH and not skipped:
-            executor.execute(_FINISH, {"name": name})
-    return len(parked) == BATCH and bool(done)
+            executor.execute(_MARK_PAUSE_FINISHED, {"name": name})
+    return len(parked) == BATCH and bool(restored)
 
 
 def _select_ids(

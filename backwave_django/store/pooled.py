@@ -35,12 +35,12 @@ def returning_connection(call: Callable[P, T], *, using: str) -> Callable[P, T]:
 
     @wraps(call)
     def function(*args: P.args, **kwargs: P.kwargs) -> T:
-        with _returning(using):
+        with _release_new_connection(using):
             return call(*args, **kwargs)
 
     @wraps(call)
     def generator(*args: P.args, **kwargs: P.kwargs) -> Any:
-        with _returning(using):
+        with _release_new_connection(using):
             yield from cast("Iterator[object]", call(*args, **kwargs))
 
     return generator if isgeneratorfunction(call) else function
@@ -57,23 +57,30 @@ def returns_connection(call: Callable[P, T]) -> Callable[P, T]:
 
 
 @contextmanager
-def _returning(using: str) -> Iterator[None]:
+def _release_new_connection(using: str) -> Iterator[None]:
     connection = connections[using]
-    had_none = connection.connection is None
+    was_disconnected = connection.connection is None
     try:
         yield
     finally:
-        if had_none and connection.connection is not None and connection.autocommit:
+        if was_disconnected and connection.connection is not None and connection.autocommit:
             connection.close()
 
 
 class ReturningConnections:
-    """A proxy for an object or a module, whose functions return the connections that they take."""
+    """A proxy for an object or a module.
+
+    Its functions return the connections that they take to the pool.
+    """
 
     def __init__(self, target: object, *, using: str) -> None:
         self._target = target
         self._using = using
 
     def __getattr__(self, name: str) -> Any:
-        found = getattr(self._target, name)
-        return returning_connection(found, using=self._using) if isroutine(found) else found
+        attribute = getattr(self._target, name)
+        return (
+            returning_connection(attribute, using=self._using)
+            if isroutine(attribute)
+            else attribute
+        )

@@ -23,7 +23,7 @@ from backwave_django.core.texts import make_storable, names_in, object_in
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
-_REGISTER: Final = Statement(
+_UPSERT_PUMP: Final = Statement(
     """
 INSERT INTO {pump} (id, "group", node, hostname, pid, boot_id, pid_namespace, version, queues,
   wire_names, settings, pool_size, lease_seconds, health, problem, executing, abandoned,
@@ -42,7 +42,7 @@ VALUES (%(id)s, %(group)s, %(node)s, %(hostname)s, %(pid)s, %(boot_id)s, %(pid_n
   started_at = {new:started_at}, seen_at = {new:seen_at}, stopped_at = NULL
 """
 )
-_RETIRE: Final = Statement(
+_MARK_PUMP_STOPPED: Final = Statement(
     """
 UPDATE {pump} SET
   health = CASE WHEN %(has_died)s AND (drain_requested OR health = 'stopped'
@@ -54,7 +54,7 @@ WHERE id = %(id)s
 )
 
 
-class _Seen(NamedTuple):
+class _PumpHeartbeatRow(NamedTuple):
     id: UUID
     seen_at: datetime
     lease_seconds: float
@@ -62,30 +62,30 @@ class _Seen(NamedTuple):
     wire_names: str
 
 
-_SEEN: Final = Statement(
+_SELECT_UNSTOPPED_PUMPS: Final = Statement(
     """
 SELECT p.id, p.seen_at, p.lease_seconds, {text:p.queues} AS queues,
   {text:p.wire_names} AS wire_names
 FROM {pump} p WHERE p.stopped_at IS NULL
 """,
-    _Seen,
+    _PumpHeartbeatRow,
 )
-_RECENT: Final = Statement(
+_SELECT_RECENT_OTHER_PUMPS: Final = Statement(
     "SELECT p.started_at, p.seen_at, p.stopped_at FROM {pump} p"
     " WHERE p.seen_at > %(since)s AND p.id <> %(pump)s",
     Predecessor,
 )
 
 
-class _Span(NamedTuple):
+class _TimeSpanRow(NamedTuple):
     first_at: datetime | None
     last_at: datetime | None
 
 
-_SEEN_AFTER_LEASES: Final = Statement(
+_SELECT_HEARTBEATS_AFTER_LAST_LEASE: Final = Statement(
     "SELECT min(p.seen_at) AS first_at, max(p.seen_at) AS last_at FROM {pump} p"
     " WHERE p.seen_at > (SELECT max(l.expires_at) FROM {lease} l) AND p.id <> %(pump)s",
-    _Span,
+    _TimeSpanRow,
 )
 
 
@@ -103,7 +103,10 @@ class RunningPump(NamedTuple):
 
 
 def register(session: Session, pump: PumpInfo, *, now: datetime) -> datetime:
-    """Create or overwrite the pump's row in the table of pumps. Return the database's time."""
+    """Create or overwrite the pump's row in the table of pumps.
+
+    Return the database's time.
+    """
     row = asdict(pump) | {
         "queues": json.dumps(list(pump.queues)),
         "wire_names": json.dumps(dict(pump.wire_names)),
@@ -112,7 +115,7 @@ def register(session: Session, pump: PumpInfo, *, now: datetime) -> datetime:
         "health": PumpHealth.HEALTHY.value,
         "now": now,
     }
-    session.executor.execute(_REGISTER, row)
+    session.executor.execute(_UPSERT_PUMP, row)
     return session.clock()
 
 
@@ -129,28 +132,30 @@ def retire(
     row = {"id": pump_id, "health": health.value, "problem": make_storable(problem), "now": now}
     counts = {name: getattr(status, name, None) for name in ("executing", "succeeded", "failed")}
     session.executor.execute(
-        _RETIRE, {**row, **counts, "has_died": problem == DIED, "finishing": FINISHING}
+        _MARK_PUMP_STOPPED, {**row, **counts, "has_died": problem == DIED, "finishing": FINISHING}
     )
 
 
 def find_predecessors(session: Session, *, pump_id: UUID, since: datetime) -> list[Predecessor]:
     """Return the times of the other pumps, running or not, that were seen after ``since``."""
-    return session.executor.fetch(_RECENT, {"pump": pump_id, "since": since})
+    return session.executor.fetch(_SELECT_RECENT_OTHER_PUMPS, {"pump": pump_id, "since": since})
 
 
 def measure_lease_silence(session: Session, *, pump_id: UUID) -> timedelta:
     """Return for how long other pumps have been seen since the last of all leases expired."""
-    ((first_at, last_at),) = session.executor.fetch(_SEEN_AFTER_LEASES, {"pump": pump_id})
+    ((first_at, last_at),) = session.executor.fetch(
+        _SELECT_HEARTBEATS_AFTER_LAST_LEASE, {"pump": pump_id}
+    )
     return last_at - first_at if first_at and last_at else timedelta(0)
 
 
 def running_pumps(session: Session, *, now: datetime) -> list[RunningPump]:
     """Return the pumps that run at ``now``."""
-    found = []
-    for row in session.executor.fetch(_SEEN, {}):
+    pumps = []
+    for row in session.executor.fetch(_SELECT_UNSTOPPED_PUMPS, {}):
         duration = stored_duration(row.lease_seconds)
         if is_running(seen_at=row.seen_at, lease_duration=duration, stopped_at=None, now=now):
             queues = tuple(names_in(json.loads(row.queues)))
             wire_names = object_in(json.loads(row.wire_names))
-            found.append(RunningPump(row.id, duration, queues, wire_names))
-    return found
+            pumps.append(RunningPump(row.id, duration, queues, wire_names))
+    return pumps

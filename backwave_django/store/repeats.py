@@ -11,7 +11,7 @@ from backwave_django.store.sql.statements import Statement
 from backwave_django.store.tenant_jobs import tenant_in
 
 
-class _Job(NamedTuple):
+class _RepeatCandidateRow(NamedTuple):
     id: UUID
     wire_name: str
     if_duplicate: str | None
@@ -19,22 +19,28 @@ class _Job(NamedTuple):
     tags: str
 
 
-_SELECT: Final = """SELECT DISTINCT j.id, j.wire_name, j.if_duplicate, j.key_has_succeeded,
+_COLUMNS_SQL: Final = """SELECT DISTINCT j.id, j.wire_name, j.if_duplicate, j.key_has_succeeded,
   {text:%s.tags} AS tags FROM """
 # An older job counts if it was requeued and succeeded later, unless it had older arguments.
 # IS TRUE hides the indexes of ended jobs, which look empty to a planner with old statistics.
-_SUCCESSES: Final = """ {job} s{index:backwave_job_unique_last}
+_LATER_SUCCESSES_SQL: Final = """ {job} s{index:backwave_job_unique_last}
 WHERE s.unique_key = j.unique_key AND (s.state = 'succeeded') IS TRUE
   AND COALESCE(s.if_duplicate, '') <> 'wait' AND (s.id > j.id
     OR (s.run > 1 OR s.terminal_at > j.terminal_at)
     AND s.terminal_at >= j.created_at AND COALESCE(j.if_duplicate, '') <> 'debounce')"""
-_FAILED: Final = """{job} j{index:PRIMARY} WHERE j.id {any:jobs} AND j.state <> 'succeeded'
+_FAILED_JOBS_SQL: Final = """{job} j{index:PRIMARY} WHERE j.id {any:jobs} AND j.state <> 'succeeded'
   AND COALESCE(j.if_duplicate, '') <> 'wait' AND (j.key_has_succeeded IS TRUE OR (SELECT 1 FROM"""
-REPEATS: Final = Statement(_SELECT % "j" + _FAILED + _SUCCESSES + " LIMIT 1) IS NOT NULL)", _Job)
-_TAGS: Final = Statement(_SELECT % "s" + "{job} j," + _SUCCESSES + " AND j.id = %(job)s", _Job)
+REPEATS: Final = Statement(
+    _COLUMNS_SQL % "j" + _FAILED_JOBS_SQL + _LATER_SUCCESSES_SQL + " LIMIT 1) IS NOT NULL)",
+    _RepeatCandidateRow,
+)
+_SELECT_LATER_SUCCESS_TAGS: Final = Statement(
+    _COLUMNS_SQL % "s" + "{job} j," + _LATER_SUCCESSES_SQL + " AND j.id = %(job)s",
+    _RepeatCandidateRow,
+)
 
 
-class _Debounced(NamedTuple):
+class _DebouncedJobRow(NamedTuple):
     id: UUID
     wire_name: str
     if_duplicate: str | None
@@ -43,7 +49,7 @@ class _Debounced(NamedTuple):
 
 
 # A job that was cancelled on purpose does not replace one that has failed.
-_DEBOUNCED: Final = Statement(
+_SELECT_FAILED_DEBOUNCED_JOBS: Final = Statement(
     """
 SELECT j.id, j.wire_name, j.if_duplicate, {text:j.tags} AS tags, (
   SELECT {text:n.tags} FROM {job} n{index:backwave_job_unique_last}
@@ -53,43 +59,50 @@ SELECT j.id, j.wire_name, j.if_duplicate, {text:j.tags} AS tags, (
 FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} AND j.unique_key IS NOT NULL
   AND j.cause <> 'succeeded' AND COALESCE(j.if_duplicate, 'debounce') = 'debounce'
 """,
-    _Debounced,
+    _DebouncedJobRow,
 )
 
 
 def find_outdated(session: Session, job_ids: Collection[UUID]) -> set[UUID]:
     """Return the failed debounced jobs after which a newer job with their key has failed too."""
-    found = session.executor.fetch(_DEBOUNCED, {"jobs": list(job_ids)}) if job_ids else ()
-    return {job.id for job in found if _is_outdated(job)}
+    candidates = (
+        session.executor.fetch(_SELECT_FAILED_DEBOUNCED_JOBS, {"jobs": list(job_ids)})
+        if job_ids
+        else ()
+    )
+    return {job.id for job in candidates if _is_outdated(job)}
 
 
-def _is_outdated(job: _Debounced) -> bool:
+def _is_outdated(job: _DebouncedJobRow) -> bool:
     # Earlier releases stored no policy.
     rule = getattr(registry.declared(job.wire_name), "unique", None)
     if job.newer_tags is None or not (job.if_duplicate or (rule and rule.debounce)):
         return False
-    return _shares_keys(tenant_in(json.loads(job.tags)), job.newer_tags)
+    return _is_same_or_public_tenant(tenant_in(json.loads(job.tags)), job.newer_tags)
 
 
 def find_repeats(session: Session, job_ids: Collection[UUID]) -> set[UUID]:
-    """Return the jobs whose work is done: a job of the same tenant succeeded with their key."""
-    found = session.executor.fetch(REPEATS, {"jobs": list(job_ids)}) if job_ids else ()
-    return {job.id for job in found if _is_same_work(session, job)}
+    """Return the jobs whose work is already done.
+
+    That is the case if a job of the same tenant has succeeded with their unique key.
+    """
+    candidates = session.executor.fetch(REPEATS, {"jobs": list(job_ids)}) if job_ids else ()
+    return {job.id for job in candidates if _has_succeeded_in_same_tenant(session, job)}
 
 
-def _is_same_work(session: Session, job: _Job) -> bool:
+def _has_succeeded_in_same_tenant(session: Session, job: _RepeatCandidateRow) -> bool:
     # Earlier releases stored no policy.
     rule = None if job.if_duplicate else getattr(registry.declared(job.wire_name), "unique", None)
     if rule and rule.if_duplicate == "wait" and not rule.debounce:
         return False
-    own = tenant_in(json.loads(job.tags))
-    if job.key_has_succeeded or not own:
+    tenant = tenant_in(json.loads(job.tags))
+    if job.key_has_succeeded or not tenant:
         return True
-    successes = session.executor.fetch(_TAGS, {"job": job.id})
-    return any(_shares_keys(own, row.tags) for row in successes)
+    successes = session.executor.fetch(_SELECT_LATER_SUCCESS_TAGS, {"job": job.id})
+    return any(_is_same_or_public_tenant(tenant, row.tags) for row in successes)
 
 
-def _shares_keys(tenant: Mapping[str, object], other_tags: str) -> bool:
+def _is_same_or_public_tenant(tenant: Mapping[str, object], other_tags: str) -> bool:
     # As at an enqueue, a job of the public schema counts for all tenants.
     other = tenant_in(json.loads(other_tags))
     return all(tenant[name] == other[name] for name in tenant.keys() & other.keys())

@@ -1,4 +1,7 @@
-"""The jobs that the current tenant of django-tenants may reach. The public schema reaches all."""
+"""The jobs that the current tenant of django-tenants may reach.
+
+The public schema reaches all.
+"""
 
 from collections.abc import Mapping
 from uuid import UUID
@@ -12,19 +15,28 @@ from backwave_django.models import Job
 
 def foreign_jobs(**lookups: object) -> set[UUID]:
     """Return the IDs of matching jobs that belong to other tenants, except the running job."""
-    if not (own := tenant_tags()):
+    if not (current_tenant := tenant_tags()):
         return set()
     rows = Job.objects.using(get_config().database).filter(**lookups).values_list("pk", "tags")
     # Jobs of earlier releases have only the carried tag.
-    assumed = {name: value for name, value in own.items() if CARRIED not in name}
-    found = {job_id for job_id, tags in rows if not own.items() <= (assumed | tags).items()}
-    return found - {getattr(current(), "job_id", None)}
+    assumed = {name: value for name, value in current_tenant.items() if CARRIED not in name}
+    foreign = {
+        job_id for job_id, tags in rows if not current_tenant.items() <= (assumed | tags).items()
+    }
+    return foreign - {getattr(current(), "job_id", None)}
 
 
 def tenant_in(tags: Mapping[str, object]) -> dict[str, object]:
-    """Return the tags of a job that say which tenant it belongs to; none for the public schema."""
+    """Return the tags of a job that say which tenant it belongs to.
+
+    A job of the public schema has none.
+    """
     tenants = load_tenants()
     names, public = ({tenants.KEY}, {tenants.public_schema()}) if tenants else (set(), set())
     carried = {CARRIED + entry[0]: repr(entry).lower() for entry in get_config().carry.items()}
-    names |= {name for name, words in carried.items() if "tenant" in words or "schema" in words}
+    names |= {
+        name
+        for name, description in carried.items()
+        if "tenant" in description or "schema" in description
+    }
     return {name: value for name, value in tags.items() if name in names and value not in public}

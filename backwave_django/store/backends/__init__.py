@@ -20,12 +20,18 @@ DATABASES: Final = {database.name: database for database in (PostgreSQL(), SQLit
 
 
 def behind(connection: BaseDatabaseWrapper) -> Database | None:
-    """Return Backwave's backend for a Django connection's vendor, or ``None`` if unsupported."""
+    """Return Backwave's backend for a Django connection.
+
+    Return ``None`` if the connection's vendor is not supported.
+    """
     return DATABASES.get(connection.vendor)
 
 
 def database_of(using: str) -> Database:
-    """Return Backwave's backend for an alias. Raises ``ConfigurationError`` if it cannot work."""
+    """Return Backwave's backend for an alias.
+
+    Raises ``ConfigurationError`` if it cannot work.
+    """
     connection = connections[using]
     database = behind(connection)
     if database is None:

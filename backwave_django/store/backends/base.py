@@ -20,7 +20,7 @@ from backwave_django.store.sql.statements import Word
 from backwave_django.store.sql.transactions import atomic_keeping_error
 from backwave_django.store.sql.values import Values
 
-#: The words that PostgreSQL and SQLite share.
+#: The SQL placeholders that PostgreSQL and SQLite share.
 COMMON_WORDS: Final = {
     "key_of": Word(f"('{queue_key('')}' || ?)"),  # the key of a queue's limit
     "name": Word("?"),  # a name that some database reserves
@@ -60,7 +60,10 @@ class Database(Operations):
         return bool(getattr(raw, "in_transaction", False))
 
     def end_session(self, raw: Any) -> None:
-        """Close the raw connection early, on databases whose server is slow to notice a close."""
+        """Close the raw connection early.
+
+        Only databases whose server is slow to notice a closed connection need this.
+        """
 
     def job_transaction(
         self, connection: BaseDatabaseWrapper, *, durable: bool
@@ -72,15 +75,15 @@ class Database(Operations):
     def reading(self, connection: BaseDatabaseWrapper) -> Iterator[None]:
         """Open a transaction that refuses writes, where the database can do that."""
         # MySQL cannot change a transaction that has begun.
-        is_possible = self.read_only and (connection.get_autocommit() or not self.is_stepwise)
+        can_set_read_only = self.read_only and (connection.get_autocommit() or not self.is_stepwise)
         with transaction.atomic(using=connection.alias):
-            if is_possible:
+            if can_set_read_only:
                 with connection.cursor() as cursor:
                     cursor.execute(self.read_only)
             yield
 
     def exact_collation(self, connection: BaseDatabaseWrapper) -> str | None:  # noqa: ARG002 - others ask it
-        """Return the collation for exact comparisons of computed texts, if one is needed."""
+        """Return the collation for exact comparisons of computed strings, if one is needed."""
         return None
 
     def problem(self, connection: BaseDatabaseWrapper) -> ConfigurationError | None:  # noqa: ARG002 - MySQL needs it.
@@ -91,7 +94,10 @@ class Database(Operations):
     def time_limit(
         self, connection: BaseDatabaseWrapper, *, seconds: float
     ) -> AbstractContextManager[None]:
-        """Limit reads on Django's connection to ``seconds``. Raises ``StatementTimeout``."""
+        """Limit reads on Django's connection to ``seconds``.
+
+        Raises ``StatementTimeout``.
+        """
 
     @abstractmethod
     def values(self, zone: tzinfo | None) -> Values:
@@ -107,4 +113,7 @@ class Database(Operations):
         pooler: bool,
         is_named_direct: bool = False,
     ) -> Executor:
-        """Return a pump's own connection. Nothing is opened before its first statement."""
+        """Return a pump's own connection.
+
+        Nothing is opened before its first statement.
+        """

@@ -28,8 +28,11 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
 
-class _Row(NamedTuple):
-    """A fact about a key. ``kind`` says which, and so what ``number`` and ``at`` mean."""
+class _LimitUsageRow(NamedTuple):
+    """A fact about a key.
+
+    ``kind`` says which, and so what ``number`` and ``at`` mean.
+    """
 
     kind: str
     key: str
@@ -69,7 +72,7 @@ SELECT 'joined', l.limit_key, count(*), NULL, l.queue, NULL, NULL, NULL FROM {le
 WHERE l.limit_key > %(low)s AND l.limit_key < %(high)s AND l.limit_key IS NOT NULL
 GROUP BY l.limit_key, l.queue
 """,
-    _Row,
+    _LimitUsageRow,
 )
 FIRST_TYPE: Final = Statement(
     """
@@ -80,7 +83,7 @@ WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL
 ORDER BY j.due_at LIMIT 1
 """
 )
-_SAVE_BUCKET: Final = Statement(
+_UPSERT_RATE_BUCKET: Final = Statement(
     """
 INSERT INTO {bucket} ({name:key}, full_at, rate, taken_at, queue, starts)
 VALUES (%(key)s, %(full_at)s, %(rate)s, %(taken_at)s, %(queue)s, %(starts)s)
@@ -102,26 +105,36 @@ def measure(
         **dict(zip(("low", "high"), JOINED_RANGE, strict=True)),
     }
     rows = session.executor.fetch(MEASURE, parameters)
-    chosen = Limits({r.key: Cap(r.number, stored_rate(r.rate)) for r in rows if r.kind == "limit"})
-    in_code = declared.limits_of(_job_types_of(session, declared, keys))
-    capacities = {key: Capacity(_cap_of(key, chosen, in_code), now) for key in keys}
+    operator_limits = Limits(
+        {r.key: Cap(r.number, stored_rate(r.rate)) for r in rows if r.kind == "limit"}
+    )
+    declared_limits = declared.limits_of(_find_declaring_job_types(session, declared, keys))
+    capacities = {
+        key: Capacity(_resolve_limit_or_warn(key, operator_limits, declared_limits), now)
+        for key in keys
+    }
     for row in rows:
-        _note_use(capacities, row, now=now)
+        _add_usage_to_capacities(capacities, row, now=now)
     reserved = [row.key for row in rows if row.kind == "reservation" and row.at and row.at > now]
     for key, reservation in read_reservations(session, reserved, now=now).items():
         capacities[key].reservation = reservation
     return capacities
 
 
-def _cap_of(key: str, chosen: Limits, declared: Limits) -> Cap:
+def _resolve_limit_or_warn(key: str, chosen: Limits, declared: Limits) -> Cap:
     cap = resolve_limit(key, chosen=chosen, declared=declared).cap
     if isinstance(cap.rate, UnreadableRate):
         warn(f"nothing starts under {key}", f"rate {cap.rate.text!r}", cap.rate.problem)
     return cap
 
 
-def _note_use(capacities: Mapping[str, Capacity], row: _Row, *, now: datetime) -> None:
-    """Add what a row says about running jobs, a bucket or a hold to the capacities of its keys."""
+def _add_usage_to_capacities(
+    capacities: Mapping[str, Capacity], row: _LimitUsageRow, *, now: datetime
+) -> None:
+    """Add a row's usage to the capacities of its keys.
+
+    The row describes running jobs, a rate bucket or a hold.
+    """
     if row.kind == "lease" or (row.kind == "joined" and is_joined(row.key)):
         for key in split_keys(row.key) if row.kind == "joined" else (row.key,):
             if capacity := capacities.get(key):
@@ -134,17 +147,20 @@ def _note_use(capacities: Mapping[str, Capacity], row: _Row, *, now: datetime) -
         capacities[row.key].held_until = row.at
 
 
-def _job_types_of(
+def _find_declaring_job_types(
     session: Session, declared: Declared, keys: Mapping[str, Subqueue]
 ) -> dict[str, str]:
-    """Map each limit key to the wire name of its first job, if that job type declares the limit."""
-    names, found = declared.by_job_type, {}
+    """Map each limit key to the name of its first job's type.
+
+    A key is included only if that job type declares the limit.
+    """
+    names, job_types = declared.by_job_type, {}
     for key, subqueue in keys.items() if names else ():
         is_only_key = key == own_key(subqueue.key)
         rows = session.executor.fetch(FIRST_TYPE, subqueue._asdict()) if is_only_key else []
         if rows and rows[0][0] in names:
-            found[key] = rows[0][0]
-    return found
+            job_types[key] = rows[0][0]
+    return job_types
 
 
 def save_buckets(session: Session, changed: Mapping[str, Bucket]) -> None:
@@ -153,17 +169,24 @@ def save_buckets(session: Session, changed: Mapping[str, Bucket]) -> None:
         {**bucket._asdict(), "key": key, "starts": buckets.encode_starts(bucket.starts)}
         for key, bucket in changed.items()
     ]
-    session.executor.execute_many(_SAVE_BUCKET, rows)
+    session.executor.execute_many(_UPSERT_RATE_BUCKET, rows)
 
 
 def return_tokens(
     session: Session, declared: Declared, job: LeasedJob, *, claimed_at: datetime, now: datetime
 ) -> bool:
-    """Refund the rate limits for a claimed job that will not start. False if a key is locked."""
+    """Refund the rate limit tokens of a claimed job that will not start.
+
+    Return false if another transaction has locked one of the keys.
+    """
     subqueue = Subqueue(job.queue, job.priority, key=job.limit_key)
     keys = dict.fromkeys(keys_of(job.queue, job.limit_key), subqueue)
     limits = measure(session, declared, keys, now=now)
-    rates = {key: each.cap.rate for key, each in limits.items() if isinstance(each.cap.rate, Rate)}
+    rates = {
+        key: key_capacity.cap.rate
+        for key, key_capacity in limits.items()
+        if isinstance(key_capacity.cap.rate, Rate)
+    }
     if not rates:
         return True
     with session.executor.transaction():

@@ -38,17 +38,17 @@ def complete(
     now: datetime,
     has_freed_slots: bool,
 ) -> ClaimAnswer:
-    """Return the answer to a claim that has leased ``jobs``, after a search for more if needed.
+    """Return the result of a claim that has leased ``jobs``, after searching for more if needed.
 
     A full batch is returned immediately, and so are jobs that a wake-up notification announced.
     If the pump ``has_freed_slots`` that are reserved for other pumps' jobs, it wakes those pumps.
     """
     if jobs and (len(jobs) >= request.size or request.hinted):
-        return _answer_early(session, jobs, now=now)
+        return _result_without_search(session, jobs, now=now)
     tables, memory = SqlTables(session, request, now=now), session.memory(ClaimMemory)
     search = Search(tables, memory, request, exact=session.exact, now=now)
     try:
-        answer = search.run(jobs)
+        result = search.run(jobs)
     except database_errors() as error:
         memory.levels.clear()  # It may count on starts that were rolled back.
         if not (jobs or tables.committed):
@@ -56,12 +56,17 @@ def complete(
         # These jobs are leased, so their pump must receive them. Otherwise they idle until it
         # recovers them.
         logger.warning("a claim was cut short: %s", error)
-        return _answer_early(session, [*jobs, *tables.committed], now=now)
+        return _result_without_search(session, [*jobs, *tables.committed], now=now)
     if has_freed_slots:
-        announce(session, [(each.queue, -each.priority) for each in search.freed_reservations()])
-    return replace(answer, short=False, next_due=now) if tables.is_parking else answer
+        announce(
+            session,
+            [(subqueue.queue, -subqueue.priority) for subqueue in search.freed_reservations()],
+        )
+    return replace(result, short=False, next_due=now) if tables.is_parking else result
 
 
-def _answer_early(session: Session, jobs: Sequence[LeasedJob], *, now: datetime) -> ClaimAnswer:
-    """Return a claim's answer with ``jobs``, which tells the pump to claim again immediately."""
+def _result_without_search(
+    session: Session, jobs: Sequence[LeasedJob], *, now: datetime
+) -> ClaimAnswer:
+    """Return a result with ``jobs`` that tells the pump to claim again immediately."""
     return ClaimAnswer(jobs=tuple(jobs), short=False, next_due=now, clock=session.last_clock or now)

@@ -20,13 +20,16 @@ from backwave_django.store.sql.session import Session
 #: How long a pump that finds full batches may trust its floors and its list of levels.
 TRUST_FOR: Final = timedelta(seconds=1)
 #: A pump spends at most 1/20 of its time on surveys while it finds full batches.
-_TRUST_PER_COST: Final = 20
+_CACHE_TTL_PER_SURVEY_COST: Final = 20
 
-_LOWEST: Final = (START.due_at, UUID(int=0))
+_LOWEST_POSITION: Final = (START.due_at, UUID(int=0))
 
 
 class KnownLevels(Struct):
-    """A pump's cache of which queues and priorities have jobs. It only makes claims faster."""
+    """A pump's cache of which queues and priorities have jobs.
+
+    It only makes claims faster.
+    """
 
     floors: dict[tuple[str, int], tuple[datetime, UUID]] = field(default_factory=dict)
     #: The queues of the last survey. Empty if it found limits or due keyed jobs, which need a
@@ -41,21 +44,26 @@ class KnownLevels(Struct):
     def known(
         self, queues: Sequence[str], hinted: Iterable[tuple[str, int]] = (), *, now: datetime
     ) -> list[Subqueue]:
-        """Return the plain subqueues of ``queues`` in claim order, or none if the cache is old.
+        """Return the plain subqueues of ``queues`` in claim order.
 
-        ``hinted`` has the queues and priorities (high first) from wake-up notifications.
+        The list is empty if the cache is stale. ``hinted`` has the queues and priorities (high
+        first) from wake-up notifications.
         """
         if not self.queues.issuperset(queues):
             return []
-        news = {(queue, -priority): _LOWEST for queue, priority in hinted if queue in queues}
-        if not (news if self.idle else now < self.trusted_until):
+        hinted_floors = {
+            (queue, -priority): _LOWEST_POSITION for queue, priority in hinted if queue in queues
+        }
+        if not (hinted_floors if self.idle else now < self.trusted_until):
             return []
         # An idle pump trusts one hint, however old the survey is. Further hints must not delay the
         # next survey.
         self.idle = False
-        self.floors = news | self.floors
+        self.floors = hinted_floors | self.floors
         subqueues = [Subqueue(*level) for level in self.floors if level[0] in queues]
-        return sorted(subqueues, key=lambda each: (queues.index(each.queue), each.priority))
+        return sorted(
+            subqueues, key=lambda subqueue: (queues.index(subqueue.queue), subqueue.priority)
+        )
 
     def learn(
         self, queues: Sequence[str], survey: Survey, *, cost: timedelta, now: datetime
@@ -63,14 +71,17 @@ class KnownLevels(Struct):
         """Cache the levels of a survey that took ``cost``, and forget the last claimed jobs."""
         is_plain = not survey.limited and not any(level.keyed_until for level in survey.levels)
         self.queues = frozenset(queues if is_plain else ())
-        self.floors = {(level.queue, level.priority): _LOWEST for level in survey.levels}
+        self.floors = {(level.queue, level.priority): _LOWEST_POSITION for level in survey.levels}
         self.idle = not any(level.is_due for level in survey.levels)
-        self.trusted_until = now + max(TRUST_FOR, _TRUST_PER_COST * cost)
+        self.trusted_until = now + max(TRUST_FOR, _CACHE_TTL_PER_SURVEY_COST * cost)
         self.keyed_after = now - TRUST_FOR
 
     def floor(self, subqueue: Subqueue) -> tuple[datetime, UUID]:
-        """Return the due time and ID of the last job claimed in a subqueue, or a lower bound."""
-        return self.floors.get((subqueue.queue, subqueue.priority), _LOWEST)
+        """Return the due time and ID of the last job claimed in a subqueue.
+
+        If none was claimed, return a lower bound for all jobs.
+        """
+        return self.floors.get((subqueue.queue, subqueue.priority), _LOWEST_POSITION)
 
 
 def known_subqueues(session: Session, request: ClaimRequest, *, now: datetime) -> list[Subqueue]:

@@ -29,7 +29,7 @@ def lease_step_by_step(
 ) -> dict[Subqueue, list[LeasedJob]]:
     """Lease the first jobs of subqueues; see ``ClaimTables.lease``."""
     executor = session.executor
-    common = {
+    common_parameters = {
         "now": now,
         "others": session.memory(LeftToOthers).by(request.pump_id, now=now),
         "paused": session.memory(PausedTypes).names,
@@ -37,18 +37,20 @@ def lease_step_by_step(
     locked: dict[UUID, Subqueue] = {}
     with nullcontext() if executor.in_transaction else executor.transaction():
         for subqueue, count in counts.items():
-            if wanted := min(count, limit - len(locked)):
+            if lock_limit := min(count, limit - len(locked)):
                 statement = LOCK_PLAIN if subqueue.key is None else LOCK_KEYED
-                rows = executor.fetch(statement, {**subqueue._asdict(), **common, "limit": wanted})
+                rows = executor.fetch(
+                    statement, {**subqueue._asdict(), **common_parameters, "limit": lock_limit}
+                )
                 locked |= {row.id: subqueue for row in rows}
-        jobs = _lease_locked(session, request, list(locked), now=now) if locked else []
+        jobs = _lease_locked_jobs(session, request, list(locked), now=now) if locked else []
     leased: dict[Subqueue, list[LeasedJob]] = {}
     for job in jobs:
         leased.setdefault(locked[job.job_id], []).append(job)
     return leased
 
 
-class _Read(NamedTuple):
+class _JobToLeaseRow(NamedTuple):
     """A job to be leased, and the retry options that were set for this job alone."""
 
     job: LeasedJob
@@ -57,7 +59,7 @@ class _Read(NamedTuple):
 
 
 # The lease's columns here are placeholders for the values that are made below.
-_READ: Final = Statement(
+_SELECT_JOBS_TO_LEASE: Final = Statement(
     """
 SELECT j.id AS lease_id, j.id AS job_id, j.wire_name, j.queue, j.run + 1 AS run, j.spent, j.payload,
   j.payload_version, {text:j.tags} AS tags, j.due_at, j.deadline, j.limit_key, j.unroutable_since,
@@ -66,16 +68,16 @@ SELECT j.id AS lease_id, j.id AS job_id, j.wire_name, j.queue, j.run + 1 AS run,
   j.own_retry, j.own_attempts
 FROM {job} j WHERE j.id {any:ids}
 """,
-    _Read,
+    _JobToLeaseRow,
 )
-_MARK: Final = Statement(
+_MARK_JOB_LEASED: Final = Statement(
     """
 UPDATE {job} SET state = 'leased', run = run + 1, max_attempts = %(most)s,
   at_most_once = CASE WHEN %(once)s THEN {true} ELSE {false} END
 WHERE id {each:job}
 """
 )
-_LEASE: Final = Statement(
+_INSERT_LEASE: Final = Statement(
     """
 INSERT INTO {lease} (id, job_id, queue, limit_key, pump_id, run, acquired_at, expires_at,
   cancel_requested, retry)
@@ -85,27 +87,27 @@ VALUES (%(lease)s, %(job)s, %(queue)s, %(key)s, %(pump)s, %(run)s, %(now)s, %(ex
 )
 
 
-def _lease_locked(
+def _lease_locked_jobs(
     session: Session, request: ClaimRequest, ids: Sequence[UUID], *, now: datetime
 ) -> list[LeasedJob]:
     """Lease jobs that this transaction has locked, in the order of ``ids``."""
-    rows = session.executor.fetch(_READ, {"ids": list(ids)})
-    found = {row.job.job_id: row.job for row in rows}
+    rows = session.executor.fetch(_SELECT_JOBS_TO_LEASE, {"ids": list(ids)})
+    jobs_by_id = {row.job.job_id: row.job for row in rows}
     policies = {
         job.job_id: request.retries.of(job.wire_name, own_retry=own_retry, own_attempts=attempts)
         for job, own_retry, attempts in rows
     }
     expires_at = now + request.lease_duration
     jobs = [
-        found[job_id]._replace(
+        jobs_by_id[job_id]._replace(
             lease_id=session.new_id(),
             retry=policies[job_id].encode(),
             expires_at=expires_at,
-            at_most_once=found[job_id].wire_name in request.retries.at_most_once,
+            at_most_once=jobs_by_id[job_id].wire_name in request.retries.at_most_once,
         )
         for job_id in ids
     ]
-    lines = [
+    lease_rows = [
         {
             "lease": job.lease_id,
             "job": job.job_id,
@@ -121,6 +123,6 @@ def _lease_locked(
         }
         for job in jobs
     ]
-    session.update_each(_MARK, lines)
-    session.executor.execute_many(_LEASE, lines)
+    session.update_each(_MARK_JOB_LEASED, lease_rows)
+    session.executor.execute_many(_INSERT_LEASE, lease_rows)
     return jobs

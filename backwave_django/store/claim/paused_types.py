@@ -21,13 +21,13 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
 #: How often a pump that has read all due jobs of a level reads those that have become due since.
-_READ_EVERY: Final = timedelta(seconds=1)
+_NEW_JOBS_SCAN_INTERVAL: Final = timedelta(seconds=1)
 #: A scan starts again this long after it has reached the end, to find jobs that were locked or
 #: committed late. Each page adds to the wait, so that long scans take a fixed share of the time.
 _RESCAN_AFTER: Final = timedelta(seconds=10)
 _RESCAN_AFTER_PER_PAGE: Final = timedelta(milliseconds=200)
 #: One claim restores this many batches. Until then the jobs are in no count, and take no turns.
-_RESTORED_BATCHES: Final = 10
+_MAX_RESTORE_BATCHES_PER_CLAIM: Final = 10
 
 #: SQL that is true if a claim has to deal with pauses.
 ANY_UNFINISHED: Final = "EXISTS (SELECT 1 FROM {type_pause} u WHERE u.is_finished = {false})"
@@ -35,38 +35,40 @@ ANY_UNFINISHED: Final = "EXISTS (SELECT 1 FROM {type_pause} u WHERE u.is_finishe
 NO_UNKNOWN_PAUSE: Final = """NOT EXISTS (SELECT FROM {type_pause} u WHERE u.is_finished = false
       AND (u.paused_until IS NULL OR u.paused_until > %(now)s)
       AND (u.name = ANY (%(paused)s::text[])) IS NOT TRUE)"""
-_UNFINISHED: Final = Statement(SELECT_PAUSES + " WHERE p.is_finished = {false}", Pause)
+_SELECT_UNFINISHED_PAUSES: Final = Statement(
+    SELECT_PAUSES + " WHERE p.is_finished = {false}", Pause
+)
 
 
-class _DueJob(NamedTuple):
+class _DueJobRow(NamedTuple):
     due_at: datetime
     id: UUID
     wire_name: str
 
 
-def _page_of(jobs: str) -> Statement[_DueJob]:
+def _build_due_page_query(jobs: str) -> Statement[_DueJobRow]:
     text = f"""
 SELECT j.due_at, j.id, j.wire_name FROM {jobs} AND j.queue = %(queue)s AND j.priority = %(priority)s
   AND j.due_at <= %(now)s AND AFTER
 ORDER BY j.due_at, j.id LIMIT %(size)s"""  # noqa: S608 - constants
     return Statement(
         text.replace("AFTER", "(j.due_at, j.id) > (%(due_at)s, %(id)s)"),
-        _DueJob,
+        _DueJobRow,
         stepwise=text.replace(
             "AFTER", "(j.due_at > %(due_at)s OR j.due_at = %(due_at)s AND j.id > %(id)s)"
         ),
     )
 
 
-PLAIN_PAGE: Final = _page_of(
+PLAIN_PAGE: Final = _build_due_page_query(
     "{job} j{index:backwave_job_claim} WHERE j.state = 'scheduled' AND j.limit_key IS NULL"
 )
-KEYED_PAGE: Final = _page_of(
+KEYED_PAGE: Final = _build_due_page_query(
     "{job} j{index:backwave_job_claim_due} {in_index_order} WHERE {by_due_time:j}"
 )
 
 
-class _Scan(Struct):
+class _ParkingScanPosition(Struct):
     """A pump's progress through the plain or the keyed due jobs of one level."""
 
     due_at: datetime = START.due_at
@@ -76,7 +78,7 @@ class _Scan(Struct):
     caught_up_at: datetime | None = None
     expires_at: datetime | None = None
 
-    def advance(self, page: Sequence[_DueJob], *, now: datetime) -> None:
+    def advance(self, page: Sequence[_DueJobRow], *, now: datetime) -> None:
         self.pages += 1
         if page:
             self.due_at, self.id, _name = page[-1]
@@ -86,11 +88,14 @@ class _Scan(Struct):
 
 
 class PausedTypes(Struct):
-    """The names of the paused job types as a connection last read them, and its scans for jobs."""
+    """The paused job types, as a connection last read them.
+
+    It also keeps the position of each scan for jobs to park.
+    """
 
     #: Each name and alias of a paused type, with the name of its pause.
     pauses: dict[str, str] = field(default_factory=dict)
-    scans: dict[tuple[str, int, bool], _Scan] = field(default_factory=dict)
+    scans: dict[tuple[str, int, bool], _ParkingScanPosition] = field(default_factory=dict)
 
     @property
     def names(self) -> list[str]:
@@ -115,8 +120,11 @@ class Parking(NamedTuple):
 
 
 def read_pauses(session: Session, *, any_unfinished: bool, now: datetime) -> list[Pause]:
-    """Return the unfinished pauses, and remember which types the connection's claims must skip."""
-    pauses = session.executor.fetch(_UNFINISHED, {}) if any_unfinished else []
+    """Return the unfinished pauses of job types.
+
+    This also caches which types the connection's claims must skip.
+    """
+    pauses = session.executor.fetch(_SELECT_UNFINISHED_PAUSES, {}) if any_unfinished else []
     active = sorted(pause.name for pause in pauses if pause.is_active(now=now))
     # A deploy may have renamed the type since it was paused.
     by_alias = {alias: name for name in active for alias in registry.names_of(name)}
@@ -125,10 +133,13 @@ def read_pauses(session: Session, *, any_unfinished: bool, now: datetime) -> lis
 
 
 def restore_resumed(session: Session, pauses: Sequence[Pause], *, now: datetime) -> bool:
-    """Restore some jobs of each pause that has ended. Return whether there was such a pause."""
+    """Restore some jobs of each pause that has ended.
+
+    Return whether there was such a pause.
+    """
     ended = [pause.name for pause in pauses if not pause.is_active(now=now)]
     for name in ended:
-        for _batch in count() if session.exact else range(_RESTORED_BATCHES):
+        for _batch in count() if session.exact else range(_MAX_RESTORE_BATCHES_PER_CLAIM):
             if not restore(session, name, now=now):
                 break
             give_way(session)
@@ -139,16 +150,16 @@ def park_paused(session: Session, levels: Sequence[Level], *, now: datetime) -> 
     """Park the paused jobs in the next page of each level."""
     memory = session.memory(PausedTypes)
     has_more, crowded = False, set()
-    for level, is_keyed in _due_kinds(levels) if memory.pauses else ():
+    for level, is_keyed in _iter_levels_to_scan(levels) if memory.pauses else ():
         key = (level.queue, level.priority, is_keyed)
-        scan = memory.scans.setdefault(key, _Scan())
+        scan = memory.scans.setdefault(key, _ParkingScanPosition())
         if session.exact or (scan.expires_at and scan.expires_at <= now):
-            scan = memory.scans[key] = _Scan()
-        elif scan.caught_up_at and abs(now - scan.caught_up_at) < _READ_EVERY:
+            scan = memory.scans[key] = _ParkingScanPosition()
+        elif scan.caught_up_at and abs(now - scan.caught_up_at) < _NEW_JOBS_SCAN_INTERVAL:
             continue
-        parked = _park_page(session, level, scan, is_keyed=is_keyed, now=now)
+        parked = _park_next_page(session, level, scan, is_keyed=is_keyed, now=now)
         while session.exact and not scan.caught_up_at:
-            parked = _park_page(session, level, scan, is_keyed=is_keyed, now=now)
+            parked = _park_next_page(session, level, scan, is_keyed=is_keyed, now=now)
         if not scan.caught_up_at:
             has_more = True
             if is_keyed and parked > BATCH // 2:
@@ -156,7 +167,7 @@ def park_paused(session: Session, levels: Sequence[Level], *, now: datetime) -> 
     return Parking(has_more, frozenset(crowded))
 
 
-def _due_kinds(levels: Sequence[Level]) -> Iterator[tuple[Level, bool]]:
+def _iter_levels_to_scan(levels: Sequence[Level]) -> Iterator[tuple[Level, bool]]:
     for level in levels:
         if level.has_plain:
             yield level, False
@@ -164,8 +175,8 @@ def _due_kinds(levels: Sequence[Level]) -> Iterator[tuple[Level, bool]]:
             yield level, True
 
 
-def _park_page(
-    session: Session, level: Level, scan: _Scan, *, is_keyed: bool, now: datetime
+def _park_next_page(
+    session: Session, level: Level, scan: _ParkingScanPosition, *, is_keyed: bool, now: datetime
 ) -> int:
     """Park the paused jobs in the scan's next page, and return their number."""
     parameters = {

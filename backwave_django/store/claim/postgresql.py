@@ -34,7 +34,7 @@ class ClaimedRow(NamedTuple):
     clock: datetime
 
 
-_PICK_UNLIMITED: Final = """
+_PICK_UNLIMITED_JOBS_SQL: Final = """
 WITH asked AS MATERIALIZED (
   SELECT * FROM unnest(%(queues)s::text[], %(priorities)s::smallint[], %(floors)s::timestamptz[],
     %(floor_ids)s::uuid[]) WITH ORDINALITY AS l(queue, priority, floor_due, floor_id, ord)),
@@ -67,7 +67,7 @@ pick AS MATERIALIZED (
 # Keyed jobs are read as in ``subqueues.READ_JOBS``, and locked if they are unchanged. The lock
 # finds them by their address, because a plan made over an empty table may look IDs up in any index.
 # The read goes further than the count, to get past the jobs that other claims have locked.
-_PICK_COUNTED: Final = """
+_PICK_JOBS_PER_SUBQUEUE_SQL: Final = """
 WITH pick AS MATERIALIZED (
   SELECT j.id, s.ord, gen_random_uuid() AS lease_id
   FROM unnest(%(queues)s::text[], %(priorities)s::smallint[], %(shares)s::text[], %(keys)s::text[],
@@ -100,7 +100,7 @@ WITH pick AS MATERIALIZED (
   WHERE IS_OWN
   LIMIT %(size)s),
 """
-_LEASE: Final = """
+_LEASE_PICKED_JOBS_SQL: Final = """
 claimed AS (  -- the numbers that govern an attempt are the job's own, its type's, or the group's
   UPDATE {job} j SET state = 'leased', run = LEAST(j.run, 2147483646) + 1,
     max_attempts = COALESCE(j.own_attempts, split_part(
@@ -124,8 +124,12 @@ SELECT lease_id, id AS job_id, wire_name, queue, run, spent, payload, payload_ve
   priority, lost, crashed, at_most_once, ord, clock_timestamp() AS clock
 FROM claimed ORDER BY ord, due_at, id
 """
-CLAIM: Final = Statement(_PICK_UNLIMITED.replace("IS_OWN", IS_OWN) + _LEASE, ClaimedRow)
-LEASE: Final = Statement(_PICK_COUNTED.replace("IS_OWN", IS_OWN) + _LEASE, ClaimedRow)
+CLAIM: Final = Statement(
+    _PICK_UNLIMITED_JOBS_SQL.replace("IS_OWN", IS_OWN) + _LEASE_PICKED_JOBS_SQL, ClaimedRow
+)
+LEASE: Final = Statement(
+    _PICK_JOBS_PER_SUBQUEUE_SQL.replace("IS_OWN", IS_OWN) + _LEASE_PICKED_JOBS_SQL, ClaimedRow
+)
 
 
 def claim_known(
@@ -135,8 +139,8 @@ def claim_known(
     subqueues = known_subqueues(session, request, now=now)
     if not subqueues:
         return None
-    query = _fast_query(session, request, subqueues, now=now)
-    return _read_leased_jobs(session, session.executor.fetch(*query))
+    query = _build_fast_path_query(session, request, subqueues, now=now)
+    return _unpack_claimed_rows(session, session.executor.fetch(*query))
 
 
 def lease_unlimited(
@@ -149,10 +153,10 @@ def lease_unlimited(
 ) -> list[LeasedJob]:
     """Lease up to ``limit`` jobs from plain subqueues, except in paused or limited queues."""
     query = claim_query(session, request, subqueues, limit=limit, keyed_after=now, now=now)
-    return _read_leased_jobs(session, session.executor.fetch(*query))
+    return _unpack_claimed_rows(session, session.executor.fetch(*query))
 
 
-def _fast_query(
+def _build_fast_path_query(
     session: Session, request: ClaimRequest, subqueues: Sequence[Subqueue], *, now: datetime
 ) -> Query:
     after = session.memory(KnownLevels).keyed_after
@@ -216,16 +220,19 @@ def turn(
     subqueues = known_subqueues(session, request, now=now)
     if not subqueues:
         return None
-    answers, claimed = session.executor.fetch_all(
+    report_rows, claimed = session.executor.fetch_all(
         report_query(outcomes, fence=ANY_LEASE, now=now),
-        _fast_query(session, request, subqueues, now=now),
+        _build_fast_path_query(session, request, subqueues, now=now),
     )
-    session.clock_of(answers[-1].clock)
-    return read_applied(outcomes, answers), _read_leased_jobs(session, claimed)
+    session.clock_of(report_rows[-1].clock)
+    return read_applied(outcomes, report_rows), _unpack_claimed_rows(session, claimed)
 
 
-def _read_leased_jobs(session: Session, rows: Sequence[ClaimedRow]) -> list[LeasedJob]:
-    """Return the claimed jobs, and remember the last ones, where the next claim starts reading."""
+def _unpack_claimed_rows(session: Session, rows: Sequence[ClaimedRow]) -> list[LeasedJob]:
+    """Return the claimed jobs.
+
+    This also caches the last job of each level, where the next claim starts reading.
+    """
     last = {(job.queue, job.priority): (job.due_at, job.job_id) for job, _, _ in rows}
     session.memory(KnownLevels).floors.update(last)
     if rows:
@@ -236,8 +243,11 @@ def _read_leased_jobs(session: Session, rows: Sequence[ClaimedRow]) -> list[Leas
 def _lease_parameters(
     session: Session, request: ClaimRequest, *, limit: int, now: datetime
 ) -> dict[str, Any]:
-    """Return the parameters for leasing jobs. Empty ones are NULL, which needs no parsing."""
-    own = request.retries.own
+    """Return the parameters for leasing jobs.
+
+    Empty ones are NULL, which needs no parsing.
+    """
+    policies = request.retries.own
     return {
         **own_environment(session),
         "size": limit,
@@ -247,11 +257,13 @@ def _lease_parameters(
         "expires": now + request.lease_duration,
         "pump": request.pump_id,
         "retry": request.retries.default.encode(),
-        "own": _as_json(tuple((name, own[name].encode()) for name in own)) if own else None,
+        "own": _retry_policies_to_json(tuple((name, policies[name].encode()) for name in policies))
+        if policies
+        else None,
         "once": list(request.retries.at_most_once) or None,
     }
 
 
 @lru_cache(maxsize=64)
-def _as_json(policies: tuple[tuple[str, str], ...]) -> str:
+def _retry_policies_to_json(policies: tuple[tuple[str, str], ...]) -> str:
     return json.dumps(dict(policies))

@@ -1,4 +1,4 @@
-"""Updates the limit keys of stored jobs, when their job type got a limit after their enqueue."""
+"""Backfills the limit keys of jobs that were enqueued before their job type got a limit."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
@@ -27,27 +27,27 @@ class StoredCall(NamedTuple):
     tags: str
 
 
-_BEHIND: Final = """
+_FOLLOWING_JOBS_SQL: Final = """
 SELECT j.id, j.wire_name FROM {{job}} j{{index:{index}}} WHERE j.state = 'scheduled' AND {key}
   AND j.queue = %(queue)s AND j.priority = %(priority)s AND j.due_at >= %(due_at)s
 ORDER BY j.due_at, j.id LIMIT %(limit)s
 """
 BEHIND: Final = Statement(
-    _BEHIND.format(index="backwave_job_claim", key="j.limit_key IS NULL"), Neighbour
+    _FOLLOWING_JOBS_SQL.format(index="backwave_job_claim", key="j.limit_key IS NULL"), Neighbour
 )
 BEHIND_IN_KEY: Final = Statement(
-    _BEHIND.format(
+    _FOLLOWING_JOBS_SQL.format(
         index="backwave_job_claim_keyed", key="j.limit_key IS NOT NULL AND j.limit_key = %(key)s"
     ),
     Neighbour,
 )
-_CALLS: Final = Statement(
+_SELECT_STORED_CALLS: Final = Statement(
     "SELECT j.id, j.wire_name, j.payload, j.payload_version, {text:j.tags} AS tags"
     " FROM {job} j WHERE j.id {any:jobs}",
     StoredCall,
 )
-_LOCK: Final = Statement(lock_found("job", among="jobs"), Id)
-_REFILE: Final = Statement("UPDATE {job} SET limit_key = %(key)s WHERE id {any:jobs}")
+_TRY_LOCK_JOBS: Final = Statement(lock_found("job", among="jobs"), Id)
+_UPDATE_LIMIT_KEY: Final = Statement("UPDATE {job} SET limit_key = %(key)s WHERE id {any:jobs}")
 
 
 def read_behind(session: Session, job: LeasedJob, *, limit: int) -> list[Neighbour]:
@@ -59,20 +59,21 @@ def read_behind(session: Session, job: LeasedJob, *, limit: int) -> list[Neighbo
 
 def read_calls(session: Session, job_ids: Sequence[UUID]) -> list[StoredCall]:
     """Return the arguments and tags of jobs."""
-    return session.executor.fetch(_CALLS, {"jobs": list(job_ids)})
+    return session.executor.fetch(_SELECT_STORED_CALLS, {"jobs": list(job_ids)})
 
 
 def set_limit_keys(session: Session, keys: Mapping[UUID, str]) -> int:
-    """Give jobs these limit keys, and return how many got theirs. Locked jobs are skipped.
+    """Give jobs these limit keys, and return how many were updated.
 
-    The state of a job does not matter, because limits count leases, and those keep their key.
+    Locked jobs are skipped. The state of a job does not matter, because limits count leases, and
+    those keep their key.
     """
     if not keys:
         return 0
     by_key: dict[str, list[UUID]] = {}
     with session.executor.transaction():
-        for row in session.executor.fetch(_LOCK, {"jobs": list(keys)}):
+        for row in session.executor.fetch(_TRY_LOCK_JOBS, {"jobs": list(keys)}):
             by_key.setdefault(keys[row.id], []).append(row.id)
         for key, job_ids in by_key.items():
-            session.executor.execute(_REFILE, {"key": key, "jobs": job_ids})
+            session.executor.execute(_UPDATE_LIMIT_KEY, {"key": key, "jobs": job_ids})
     return sum(map(len, by_key.values()))

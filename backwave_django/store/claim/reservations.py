@@ -14,8 +14,11 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
 
-class _Row(NamedTuple):
-    """A reserved start under a limit key. ``first_due`` is ``None`` if no job is due for it."""
+class _ReservationRow(NamedTuple):
+    """A reserved start under a limit key.
+
+    ``first_due`` is ``None`` if no job is due for it.
+    """
 
     key: str
     queue: str
@@ -27,7 +30,7 @@ class _Row(NamedTuple):
     first_due: datetime | None
 
 
-class _Used(NamedTuple):
+class _LastUsedRow(NamedTuple):
     key: str
     used_at: datetime
 
@@ -41,13 +44,13 @@ SELECT r.key, r.queue, r.priority, r.share, r.limit_key, r.since, r.until,
       AND j.due_at <= %(now)s ORDER BY j.due_at LIMIT 1) AS first_due
 FROM {reservation} r WHERE r.until > %(now)s AND r.key {any:keys}
 """,
-    _Row,
+    _ReservationRow,
 )
-_LAST_USED: Final = Statement(
+_SELECT_LAST_USED_TIMES: Final = Statement(
     "SELECT r.key, r.used_at FROM {reservation} r WHERE r.key {any:keys} AND r.used_at IS NOT NULL",
-    _Used,
+    _LastUsedRow,
 )
-_RESERVE: Final = Statement(
+_UPSERT_RESERVATION: Final = Statement(
     """
 INSERT INTO {reservation} ({name:key}, priority, since, limit_key, queue, share, until)
 VALUES (%(reserved)s, %(priority)s, %(since)s, %(key)s, %(queue)s, %(share)s, %(until)s)
@@ -55,10 +58,10 @@ VALUES (%(reserved)s, %(priority)s, %(since)s, %(key)s, %(queue)s, %(share)s, %(
   queue = {new:queue}, share = {new:share}, until = {new:until}
 """
 )
-_END: Final = Statement(
+_END_RESERVATION: Final = Statement(
     "UPDATE {reservation} SET until = %(now)s, limit_key = NULL WHERE {name:key} = %(key)s"
 )
-_USE: Final = Statement(
+_MARK_RESERVATION_USED: Final = Statement(
     "INSERT INTO {reservation} ({name:key}, until, used_at) VALUES (%(key)s, %(now)s, %(now)s)"
     " {or_update:key} used_at = {new:used_at}, until = {new:until}"
 )
@@ -81,32 +84,37 @@ def save_reservations(
 ) -> None:
     """Store the reservations of locked keys. ``None`` ends one."""
     ended = [{"key": key, "now": now} for key, reservation in changes.items() if not reservation]
-    made = [
-        {"reserved": key, "since": each.waiter.since, "until": each.until}
-        | each.waiter.subqueue._asdict()
-        for key, each in changes.items()
-        if each
+    upserted = [
+        {"reserved": key, "since": new.waiter.since, "until": new.until}
+        | new.waiter.subqueue._asdict()
+        for key, new in changes.items()
+        if new
     ]
-    session.executor.execute_many(_END, ended)
-    session.executor.execute_many(_RESERVE, made)
+    session.executor.execute_many(_END_RESERVATION, ended)
+    session.executor.execute_many(_UPSERT_RESERVATION, upserted)
 
 
 def last_reserved_starts(
     session: Session, keys: Collection[QueueAndKey]
 ) -> dict[QueueAndKey, datetime]:
     """Return when jobs of these queues and limit keys last started in a reserved slot."""
-    by_row = {_row_key(*each): each for each in keys}
-    rows = session.executor.fetch(_LAST_USED, {"keys": list(by_row)})
-    return {by_row[row.key]: row.used_at for row in rows}
+    by_row_key = {_hash_queue_and_key(*queue_and_key): queue_and_key for queue_and_key in keys}
+    rows = session.executor.fetch(_SELECT_LAST_USED_TIMES, {"keys": list(by_row_key)})
+    return {by_row_key[row.key]: row.used_at for row in rows}
 
 
 def note_reserved_starts(session: Session, keys: Collection[QueueAndKey], *, now: datetime) -> None:
     """Record that jobs of these queues and locked keys have started in a reserved slot."""
-    rows = [{"key": _row_key(*each), "now": now} for each in sorted(keys)]
-    session.executor.execute_many(_USE, rows)
+    rows = [
+        {"key": _hash_queue_and_key(*queue_and_key), "now": now} for queue_and_key in sorted(keys)
+    ]
+    session.executor.execute_many(_MARK_RESERVATION_USED, rows)
 
 
-def _row_key(queue: str, key: str) -> str:
-    """Return a name for a queue and a limit key together, which could be too long for a row."""
+def _hash_queue_and_key(queue: str, key: str) -> str:
+    """Return the row key for a queue and a limit key.
+
+    It is a hash, because the two together could be too long for the column.
+    """
     digest = blake2b(f"{queue}\0{key}".encode(), digest_size=16)
     return f"backwave.turn|{digest.hexdigest()}"

@@ -24,7 +24,7 @@ from backwave_django.store.sql.steps import SkipScan, for_each
 logger = SafeLogger("backwave.store")
 
 
-class _Row(NamedTuple):
+class _SurveyRow(NamedTuple):
     """A queue that is not paused, with one priority of its plain or its keyed jobs, if it has any.
 
     ``limited`` means that an operator has set a limit or a window. ``hours`` is that window. No due
@@ -44,17 +44,17 @@ class _Row(NamedTuple):
     began: datetime
 
 
-class _Due(NamedTuple):
+class _PriorityDueRow(NamedTuple):
     priority: int
     due_at: datetime
 
 
-_PLAIN: Final = (
+_PLAIN_JOBS: Final = (
     "{job} j{index:backwave_job_claim} WHERE j.state = 'scheduled' AND j.limit_key IS NULL"
 )
-_KEYED: Final = "{job} j{index:backwave_job_claim_due} {in_index_order} WHERE {by_due_time:j}"
+_KEYED_JOBS: Final = "{job} j{index:backwave_job_claim_due} {in_index_order} WHERE {by_due_time:j}"
 
-_MAY_START: Final = (
+_QUEUE_IS_ACTIVE_SQL: Final = (
     f"(q.name IS NULL OR NOT q.paused OR q.paused_until <= %(now)s)\n    AND {unless_all_paused()}"
     f"\n    AND {IS_OWN}"
 )
@@ -74,51 +74,55 @@ SELECT s.value AS name,
   {clock} AS clock, {clock} AS began
 FROM (SELECT %(value)s AS value) s LEFT JOIN {queue} q ON q.name = %(value)s
 WHERE MAY_START
-""".replace("MAY_START", _MAY_START).replace("ANY_TYPE_PAUSE", ANY_UNFINISHED),
-    _Row,
+""".replace("MAY_START", _QUEUE_IS_ACTIVE_SQL).replace("ANY_TYPE_PAUSE", ANY_UNFINISHED),
+    _SurveyRow,
 )
 
 
-class _LevelsInSteps:
+class _StepwiseLevelReader:
     """Reads the levels of one queue's plain or keyed ``jobs`` on MySQL."""
 
     def __init__(self, jobs: str, *, is_keyed: bool) -> None:
         select = f"SELECT j.priority, j.due_at FROM {jobs} AND j.queue = %(name)s"  # noqa: S608 - constants
         self._is_keyed = is_keyed
-        self._first_jobs = SkipScan(select, _Due, by=("priority",), then=("due_at",), page=8)
+        self._first_jobs = SkipScan(
+            select, _PriorityDueRow, by=("priority",), then=("due_at",), page=8
+        )
         future = " AND j.priority = %(value)s AND j.due_at > %(now)s ORDER BY j.due_at LIMIT 1"
-        self._next_jobs = for_each("priorities", select + future, _Due)
+        self._next_jobs = for_each("priorities", select + future, _PriorityDueRow)
 
-    def __call__(self, executor: Executor, queue: _Row, *, now: datetime) -> list[_Row]:
-        firsts = dict(self._first_jobs(executor, {"name": queue.name}))
-        due = [priority for priority, due_at in firsts.items() if due_at <= now]
-        later = {priority: due_at for priority, due_at in firsts.items() if due_at > now}
-        later.update(self._next_jobs(executor, {"name": queue.name, "priorities": due, "now": now}))
+    def __call__(self, executor: Executor, queue: _SurveyRow, *, now: datetime) -> list[_SurveyRow]:
+        first_due = dict(self._first_jobs(executor, {"name": queue.name}))
+        due = [priority for priority, due_at in first_due.items() if due_at <= now]
+        next_due = {priority: due_at for priority, due_at in first_due.items() if due_at > now}
+        next_due.update(
+            self._next_jobs(executor, {"name": queue.name, "priorities": due, "now": now})
+        )
         return [
             queue._replace(
                 is_keyed=self._is_keyed,
                 priority=priority,
                 last_due=now if priority in due else None,
-                next_due=later.get(priority),
+                next_due=next_due.get(priority),
             )
-            for priority in firsts
+            for priority in first_due
         ]
 
 
-_PLAIN_LEVELS: Final = _LevelsInSteps(_PLAIN, is_keyed=False)
-_KEYED_LEVELS: Final = _LevelsInSteps(_KEYED, is_keyed=True)
+_PLAIN_LEVEL_READER: Final = _StepwiseLevelReader(_PLAIN_JOBS, is_keyed=False)
+_KEYED_LEVEL_READER: Final = _StepwiseLevelReader(_KEYED_JOBS, is_keyed=True)
 
 
-def _survey_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[_Row]:
+def _survey_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[_SurveyRow]:
     rows = SERVED(executor, parameters)
     for queue in list(rows):
-        rows += _PLAIN_LEVELS(executor, queue, now=parameters["now"])
+        rows += _PLAIN_LEVEL_READER(executor, queue, now=parameters["now"])
         if queue.is_keyed:
-            rows += _KEYED_LEVELS(executor, queue, now=parameters["now"])
+            rows += _KEYED_LEVEL_READER(executor, queue, now=parameters["now"])
     return rows
 
 
-def _levels(name: str, jobs: str, *, is_keyed: str) -> str:
+def _build_level_ctes(name: str, jobs: str, *, is_keyed: str) -> str:
     """Return the common table expressions that list the levels of plain or keyed ``jobs``.
 
     They avoid ``max()``, for which a plan made over an empty table reads all rows.
@@ -139,8 +143,8 @@ def _levels(name: str, jobs: str, *, is_keyed: str) -> str:
   FROM {name}_priority p WHERE p.priority IS NOT NULL)"""  # noqa: S608 - constants
 
 
-_PLAIN_CTES: Final = _levels("plain", _PLAIN, is_keyed="{false}")
-_KEYED_CTES: Final = _levels("keyed", _KEYED, is_keyed="{true}")
+_PLAIN_CTES: Final = _build_level_ctes("plain", _PLAIN_JOBS, is_keyed="{false}")
+_KEYED_CTES: Final = _build_level_ctes("keyed", _KEYED_JOBS, is_keyed="{true}")
 SURVEY: Final = Statement(
     """
 WITH RECURSIVE served(name, limited, hours) AS (
@@ -152,10 +156,10 @@ WITH RECURSIVE served(name, limited, hours) AS (
 SELECT served.name, served.limited, served.hours, l.is_keyed, l.priority, l.last_due, l.next_due,
   ANY_TYPE_PAUSE AS any_type_pause, {clock} AS clock, COALESCE({now}, {clock}) AS began
 FROM served LEFT JOIN (SELECT * FROM plain UNION ALL SELECT * FROM keyed) l ON l.queue = served.name
-""".replace("MAY_START", _MAY_START)
+""".replace("MAY_START", _QUEUE_IS_ACTIVE_SQL)
     .replace("ANY_TYPE_PAUSE", ANY_UNFINISHED)
     .replace("LEVELS", f"{_PLAIN_CTES},{_KEYED_CTES}"),
-    _Row,
+    _SurveyRow,
     stepwise=_survey_in_steps,
 )
 
@@ -163,9 +167,10 @@ FROM served LEFT JOIN (SELECT * FROM plain UNION ALL SELECT * FROM keyed) l ON l
 def survey(
     session: Session, queues: Sequence[str], *, declared: Declared, now: datetime
 ) -> tuple[Survey, timedelta]:
-    """Find the levels of ``queues`` that are open and not paused. Also return the time taken.
+    """Find the levels of ``queues`` that are open and not paused.
 
-    This also reads which job types are paused, and restores some jobs of those that were resumed.
+    Return them with the time that the query took. This also reads which job types are paused, and
+    restores some jobs of those that were resumed.
     """
     parameters = {"queues": list(queues), "now": now, **own_environment(session)}
     rows = session.executor.fetch(SURVEY, parameters)
@@ -179,16 +184,21 @@ def survey(
     )
     windows = {row.name: row.hours or declared.windows.get(row.name) for row in rows}
     closed = _find_closed_queues(windows, now=now)
-    levels = sorted(_merge(rows), key=lambda level: (queues.index(level.queue), level.priority))
-    opens_at = min((closed[each.queue] for each in levels if each.queue in closed), default=None)
+    levels = sorted(
+        _merge_rows_into_levels(rows), key=lambda level: (queues.index(level.queue), level.priority)
+    )
+    opens_at = min(
+        (closed[queued_level.queue] for queued_level in levels if queued_level.queue in closed),
+        default=None,
+    )
     # The last row's clock was read when the whole survey was done.
     last = rows[-1]
     open_levels = [level for level in levels if level.queue not in closed]
-    found = Survey(open_levels, limited, clock=session.clock_of(last.clock), opens_at=opens_at)
-    return found, last.clock - last.began
+    result = Survey(open_levels, limited, clock=session.clock_of(last.clock), opens_at=opens_at)
+    return result, last.clock - last.began
 
 
-def _merge(rows: Sequence[_Row]) -> list[Level]:
+def _merge_rows_into_levels(rows: Sequence[_SurveyRow]) -> list[Level]:
     """Join the rows about plain jobs and about keyed jobs into levels."""
     levels: dict[tuple[str, int], Level] = {}
     for row in rows:
@@ -211,12 +221,12 @@ def _has_declared_limit(queue: str, declared: Declared) -> bool:
 
 def _find_closed_queues(windows: Mapping[str, str | None], *, now: datetime) -> dict[str, datetime]:
     """Return the queues that are outside their windows, with when they open."""
-    known = {queue: stored_window(text) for queue, text in windows.items() if text is not None}
-    for queue, window in known.items():
+    parsed = {queue: stored_window(text) for queue, text in windows.items() if text is not None}
+    for queue, window in parsed.items():
         if isinstance(window, UnreadableWindow):
             warn(f"queue {queue} stays closed", f"window {window.text!r}", window.problem)
-    opening = {queue: window.opens_at(now) for queue, window in known.items()}
-    return {queue: at for queue, at in opening.items() if at is not None}
+    opening = {queue: window.opens_at(now) for queue, window in parsed.items()}
+    return {queue: opens_at for queue, opens_at in opening.items() if opens_at is not None}
 
 
 @cache

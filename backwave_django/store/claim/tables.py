@@ -2,7 +2,7 @@
 
 A lock on a limit key is separate from the rows of limits. So a key needs no row, and a claim never
 waits for an operator who changes a limit. A claim locks only the keys of the jobs that it plans to
-start, because PostgreSQL has room for only a few thousand locks.
+start, because PostgreSQL can hold only a few thousand locks.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -27,18 +27,24 @@ from backwave_django.store.sql.faults import database_errors, is_lock_timeout
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
-_LAST_ACTION: Final = Statement("SELECT COALESCE(max(a.id), 0) FROM {action} a")
-_NO_WAITS_FOR: Final = timedelta(seconds=10)
+_SELECT_LAST_AUDIT_ID: Final = Statement("SELECT COALESCE(max(a.id), 0) FROM {action} a")
+_LOCK_WAIT_COOLDOWN: Final = timedelta(seconds=10)
 
 
-class _LockWaits(Struct):
-    """When a connection's wait for a limit key last timed out. The key's holder may be frozen."""
+class _LastLockTimeout(Struct):
+    """When a connection's wait for a limit key last timed out.
+
+    The key's holder may be frozen.
+    """
 
     timed_out_at: datetime | None = None
 
 
 class SqlTables(ClaimTables):
-    """``ClaimTables`` on a session. ``committed`` has the jobs whose leases have been committed."""
+    """``ClaimTables`` on a session.
+
+    ``committed`` has the jobs whose leases have been committed.
+    """
 
     def __init__(self, session: Session, request: ClaimRequest, *, now: datetime) -> None:
         self._session = session
@@ -57,14 +63,14 @@ class SqlTables(ClaimTables):
         While a job type is paused, this also parks some of its jobs.
         """
         queues = tuple(dict.fromkeys(self._request.queues))
-        found, cost = survey(self._session, queues, declared=self._request.declared, now=self._now)
-        self._session.memory(KnownLevels).learn(queues, found, cost=cost, now=self._now)
-        self.is_parking, crowded = park_paused(self._session, found.levels, now=self._now)
+        result, cost = survey(self._session, queues, declared=self._request.declared, now=self._now)
+        self._session.memory(KnownLevels).learn(queues, result, cost=cost, now=self._now)
+        self.is_parking, crowded = park_paused(self._session, result.levels, now=self._now)
         levels = [
             level._replace(keyed_until=None) if (level.queue, level.priority) in crowded else level
-            for level in found.levels
+            for level in result.levels
         ]
-        return found._replace(levels=levels)
+        return result._replace(levels=levels)
 
     def read_page(self, level: Level, *, after: Position, size: int) -> Page:
         """Read the next due keyed jobs of a level."""
@@ -86,7 +92,7 @@ class SqlTables(ClaimTables):
 
     def last_operator_action(self) -> int:
         """Return the ID of the newest entry in the audit log."""
-        return int(self._session.executor.fetch(_LAST_ACTION, {})[0][0])
+        return int(self._session.executor.fetch(_SELECT_LAST_AUDIT_ID, {})[0][0])
 
     def last_reserved_starts(self, keys: Collection[QueueAndKey]) -> Mapping[QueueAndKey, datetime]:
         """Return when jobs of these queues and limit keys last started in a reserved slot."""
@@ -106,35 +112,40 @@ class SqlTables(ClaimTables):
 
     def lock(self, keys: Collection[str], *, wait_for: str | None = None) -> set[str]:
         """Lock the keys that no other claim holds, until the end of the scope."""
-        session, won = self._session, set()
+        session, acquired = self._session, set()
         if not self._has_begun:
             # A claim that waits only for its first lock cannot deadlock.
-            if wait_for is not None and self._begin_by_waiting(wait_for):
-                won.add(wait_for)
+            if wait_for is not None and self._begin_with_blocking_lock(wait_for):
+                acquired.add(wait_for)
             else:
                 self._transaction.enter_context(session.executor.transaction())
             self._has_begun = True
-        others = [key for key in keys if key not in won]
-        return won | session.database.try_locks(session.executor, others) if others else won
-
-    def _begin_by_waiting(self, key: str) -> bool:
-        """Begin a transaction that holds ``key``, if the database can wait a moment for it."""
-        executor, waits = self._session.executor, self._session.memory(_LockWaits)
-        statement = self._session.database.wait_for_limit
-        has_just_failed = (
-            waits.timed_out_at and abs(self._now - waits.timed_out_at) <= _NO_WAITS_FOR
+        remaining = [key for key in keys if key not in acquired]
+        return (
+            acquired | session.database.try_locks(session.executor, remaining)
+            if remaining
+            else acquired
         )
-        if statement is None or has_just_failed:
+
+    def _begin_with_blocking_lock(self, key: str) -> bool:
+        """Begin a transaction that holds ``key``, if the database can wait a moment for it."""
+        executor, last_timeout = self._session.executor, self._session.memory(_LastLockTimeout)
+        statement = self._session.database.wait_for_limit
+        is_in_cooldown = (
+            last_timeout.timed_out_at
+            and abs(self._now - last_timeout.timed_out_at) <= _LOCK_WAIT_COOLDOWN
+        )
+        if statement is None or is_in_cooldown:
             return False
         try:
-            with ExitStack() as attempt:
-                attempt.enter_context(executor.transaction())
+            with ExitStack() as stack:
+                stack.enter_context(executor.transaction())
                 executor.fetch(statement, {"key": key})
-                self._transaction.enter_context(attempt.pop_all())
+                self._transaction.enter_context(stack.pop_all())
         except database_errors() as error:
             if not is_lock_timeout(error):
                 raise
-            waits.timed_out_at = self._now
+            last_timeout.timed_out_at = self._now
             return False
         return True
 

@@ -18,9 +18,9 @@ from backwave_django.store.sql.session import Session
 def turn(
     session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
 ) -> tuple[ReportAnswer, ClaimAnswer]:
-    """Record ``outcomes``, then claim jobs, and return both answers; see ``Store.turn``."""
-    done = _report_and_claim(session, outcomes, request, now=now)
-    reported, jobs = done or (report(session, outcomes, now=now), None)
+    """Record ``outcomes``, then claim jobs, and return both results; see ``Store.turn``."""
+    combined = _try_report_and_claim_together(session, outcomes, request, now=now)
+    reported, jobs = combined or (report(session, outcomes, now=now), None)
     try:
         if jobs is None:
             return reported, claim(session, request, now=now, has_freed_slots=True)
@@ -30,28 +30,29 @@ def turn(
 
 
 @repair_and_retry
-def _report_and_claim(
+def _try_report_and_claim_together(
     session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
 ) -> tuple[ReportAnswer, list[LeasedJob]] | None:
     """Record outcomes and claim in one transaction, or return ``None`` if that is impossible."""
-    once = len({outcome.lease_id for outcome in outcomes}) == len(outcomes)
+    has_unique_leases = len({outcome.lease_id for outcome in outcomes}) == len(outcomes)
     # Unroutable and snoozed jobs, and holds, need statements of their own.
-    plain = all(
-        not (one.unroutable or one.holds or one.kind is OutcomeKind.SNOOZED) for one in outcomes
+    are_simple = all(
+        not (candidate.unroutable or candidate.holds or candidate.kind is OutcomeKind.SNOOZED)
+        for candidate in outcomes
     )
-    if not (outcomes and once and plain) or is_watched(session, outcomes):
+    if not (outcomes and has_unique_leases and are_simple) or is_watched(session, outcomes):
         return None
     remember_failures(session, outcomes, now=now)
     try:
-        done = session.database.turn(session, outcomes, request, now=now)
+        combined = session.database.turn(session, outcomes, request, now=now)
     except Exception as error:
         if not is_refused_data(error):
             raise
         return None
-    if done is None:
+    if combined is None:
         return None
-    answers, jobs = done
-    rows = tuple(answer.reported for answer in answers)
+    results, jobs = combined
+    rows = tuple(result.reported for result in results)
     reported = ReportAnswer(rows=rows, clock=session.last_clock or now)
-    settle_applied(session, answers, now=now)
+    settle_applied(session, results, now=now)
     return reported, jobs

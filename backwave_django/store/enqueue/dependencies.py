@@ -25,19 +25,21 @@ from backwave_django.store.sql.steps import in_parts, reachable
 Edges = dict["UUID", EdgeMode]
 
 
-class _State(NamedTuple):
+class _JobStateRow(NamedTuple):
     id: UUID
     state: JobState
 
 
-_STATES: Final = in_parts("SELECT id, state FROM {job} WHERE id {any:jobs}", _State)
-_LINK: Final = Statement(
+_SELECT_JOB_STATES: Final = in_parts(
+    "SELECT id, state FROM {job} WHERE id {any:jobs}", _JobStateRow
+)
+_INSERT_DEPENDENCY: Final = Statement(
     """
 INSERT INTO {dependency} (parent_id, child_id, mode, settled, kind)
 VALUES (%(parent)s, %(child)s, %(mode)s, {false}, %(kind)s)
 """
 )
-_SETTLED: Final = Statement(
+_MARK_DEPENDENCY_SETTLED: Final = Statement(
     "UPDATE {dependency} SET settled = {true} WHERE parent_id = %(parent)s AND child_id = %(child)s"
 )
 _SET_INITIAL_STATE: Final = Statement(
@@ -48,36 +50,38 @@ UPDATE {job} SET state = CASE WHEN state = 'cancelled' THEN state ELSE %(state)s
 )
 
 
-_LOCK: Final = Statement("SELECT j.id FROM {job} j WHERE j.id = %(job)s {lock:j}", Id)
-_PARENTS: Final = Statement("SELECT parent_id AS id FROM {dependency} WHERE child_id = %(job)s", Id)
-_OPEN_PARENTS: Final = Statement(
+_LOCK_JOB: Final = Statement("SELECT j.id FROM {job} j WHERE j.id = %(job)s {lock:j}", Id)
+_SELECT_PARENTS: Final = Statement(
+    "SELECT parent_id AS id FROM {dependency} WHERE child_id = %(job)s", Id
+)
+_SELECT_UNSETTLED_PARENTS: Final = Statement(
     "SELECT parent_id AS id FROM {dependency} WHERE child_id {any:jobs} AND settled IS NOT TRUE", Id
 )
-_GATHER: Final = Statement(
+_INSERT_GATHER_DEPENDENCIES: Final = Statement(
     """
 INSERT INTO {dependency} (parent_id, child_id, mode, settled, kind)
 SELECT o.id, %(job)s, 'on_any', {true}, 'gather' FROM {ids:parents} ORDER BY o.place
 """
 )
-_REOPEN: Final = Statement(
+_REOPEN_DEPENDENCIES: Final = Statement(
     "UPDATE {dependency} SET settled = {false}"
     " WHERE child_id = %(job)s AND parent_id {any:parents} AND settled IS TRUE"
 )
-_CLOSE_OTHERS: Final = Statement(
+_SETTLE_OLD_GATHER_DEPENDENCIES: Final = Statement(
     "UPDATE {dependency} SET settled = {true} WHERE child_id = %(job)s AND kind = 'gather'"
     " AND settled IS NOT TRUE AND parent_id {any:parents}"
 )
-_MAY_CLOSE_CIRCLE: Final = Statement(
+_SELECT_CYCLE_CANDIDATE: Final = Statement(
     "SELECT j.id FROM {job} j WHERE j.id {any:jobs}"
     " AND (j.unique_key IS NOT NULL OR j.pending_parents > 0 OR j.run > 0) LIMIT 1",
     Id,
 )
-_COUNT_PENDING: Final = Statement(
+_ADD_TO_PENDING_PARENTS: Final = Statement(
     "UPDATE {job} SET pending_parents = pending_parents + %(count)s WHERE id = %(job)s"
 )
 
 
-_DECLARED_PARENTS: Final = Statement(
+_SELECT_DECLARED_PARENTS: Final = Statement(
     "SELECT parent_id AS id FROM {dependency}"
     " WHERE child_id {any:jobs} AND COALESCE(kind, 'inherited') = 'inherited'",
     Id,
@@ -85,8 +89,11 @@ _DECLARED_PARENTS: Final = Statement(
 
 
 def ancestors_of(session: Session, job_id: UUID) -> set[UUID]:
-    """Return a job's parents, their parents, and so on. Each generation takes one statement."""
-    return reachable(session.executor, _DECLARED_PARENTS, [job_id])
+    """Return a job's parents, their parents, and so on.
+
+    Each generation takes one statement.
+    """
+    return reachable(session.executor, _SELECT_DECLARED_PARENTS, [job_id])
 
 
 def await_jobs(session: Session, job_id: UUID, gathered: Sequence[UUID]) -> None:
@@ -94,26 +101,34 @@ def await_jobs(session: Session, job_id: UUID, gathered: Sequence[UUID]) -> None
     executor, job = session.executor, {"job": job_id}
     with executor.transaction():
         # Under this lock, no other transaction settles an edge into the job.
-        executor.fetch(_LOCK, job)
+        executor.fetch(_LOCK_JOB, job)
         states = read_states(session, gathered)
-        live = [each for each, state in states.items() if not is_over(state)]
-        _refuse_circle(session, job_id, live)
-        linked = {row.id for row in executor.fetch(_PARENTS, job)}
-        new = [each for each in dict.fromkeys(gathered) if each in states and each not in linked]
-        executor.execute(_GATHER, job | {"parents": new})
-        count = executor.execute(_REOPEN, job | {"parents": live})
-        if others := sorted(linked - set(gathered)):
-            count -= executor.execute(_CLOSE_OTHERS, job | {"parents": others})
-        executor.execute(_COUNT_PENDING, job | {"count": count})
+        unfinished = [parent_id for parent_id, state in states.items() if not is_over(state)]
+        _raise_if_gather_cycle(session, job_id, unfinished)
+        linked = {row.id for row in executor.fetch(_SELECT_PARENTS, job)}
+        new = [
+            parent_id
+            for parent_id in dict.fromkeys(gathered)
+            if parent_id in states and parent_id not in linked
+        ]
+        executor.execute(_INSERT_GATHER_DEPENDENCIES, job | {"parents": new})
+        count = executor.execute(_REOPEN_DEPENDENCIES, job | {"parents": unfinished})
+        if no_longer_gathered := sorted(linked - set(gathered)):
+            count -= executor.execute(
+                _SETTLE_OLD_GATHER_DEPENDENCIES, job | {"parents": no_longer_gathered}
+            )
+        executor.execute(_ADD_TO_PENDING_PARENTS, job | {"count": count})
         # One of them may end before we commit, and its report cannot see these edges.
-        queue_parents(session, sorted(live))
+        queue_parents(session, sorted(unfinished))
 
 
-def _refuse_circle(session: Session, job_id: UUID, parents: Sequence[UUID]) -> None:
+def _raise_if_gather_cycle(session: Session, job_id: UUID, parents: Sequence[UUID]) -> None:
     # Two jobs that gather each other at the same moment would each miss the other's new edge.
-    if parents and session.executor.fetch(_MAY_CLOSE_CIRCLE, {"jobs": list(parents)}):
+    if parents and session.executor.fetch(_SELECT_CYCLE_CANDIDATE, {"jobs": list(parents)}):
         session.database.lock_gathers(session.executor)
-    if job_id in parents or job_id in reachable(session.executor, _OPEN_PARENTS, parents):
+    if job_id in parents or job_id in reachable(
+        session.executor, _SELECT_UNSETTLED_PARENTS, parents
+    ):
         raise circle_error(job_id)
 
 
@@ -121,18 +136,21 @@ def enqueue_related(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued,
     """Insert a batch in which some jobs have a unique key or a parent; see ``Store.enqueue``."""
     try:
         return session.retry_atomic(
-            lambda last_try: _enqueue(session, jobs, last_try=last_try), again_on=HoldersChanged
+            lambda last_try: _try_enqueue_with_dependencies(session, jobs, last_try=last_try),
+            again_on=HoldersChanged,
         )
     except HoldersChanged as changed:
         raise StoreUnavailable(f"holders of these unique keys come and go: {changed}") from changed
 
 
-def _enqueue(session: Session, jobs: Sequence[NewJob], *, last_try: bool) -> tuple[Enqueued, ...]:
+def _try_enqueue_with_dependencies(
+    session: Session, jobs: Sequence[NewJob], *, last_try: bool
+) -> tuple[Enqueued, ...]:
     if session.database.take_write_lock is not None:
         # In a transaction of the caller's that has only read so far.
         session.executor.execute(session.database.take_write_lock, {})
     clock = session.clock()
-    known = _known_parents(session, jobs)
+    parent_states = _read_existing_parent_states(session, jobs)
     keys = resolve_keys(session, jobs, clock=clock, last_try=last_try)
     batch = {job.id: job for job in jobs}
     edges: dict[UUID, Edges] = {}
@@ -141,51 +159,54 @@ def _enqueue(session: Session, jobs: Sequence[NewJob], *, last_try: bool) -> tup
         if job.id not in keys.holders:
             edges[job.id], inherited[job.id] = resolve_edges(job, holders=keys.holders, batch=batch)
     order = parents_first(
-        tuple(edges), parents={child: tuple(found) for child, found in edges.items()}
+        tuple(edges), parents={child: tuple(parent_modes) for child, parent_modes in edges.items()}
     )
-    keys.states = known | keys.states
-    _link(session, edges, inherited)
-    states = _begin(session, edges, order, keys, clock=clock)
-    return tuple(_answer(job, keys, states, clock=clock) for job in jobs)
+    keys.states = parent_states | keys.states
+    _insert_dependencies(session, edges, inherited)
+    states = _initialize_states_from_parents(session, edges, order, keys, clock=clock)
+    return tuple(_build_enqueue_result(job, keys, states, clock=clock) for job in jobs)
 
 
-def _known_parents(session: Session, jobs: Sequence[NewJob]) -> dict[UUID, JobState]:
-    """Return the states of parents outside of the batch. Raises ``UnknownParent``."""
+def _read_existing_parent_states(session: Session, jobs: Sequence[NewJob]) -> dict[UUID, JobState]:
+    """Return the states of parents outside of the batch.
+
+    Raises ``UnknownParent``.
+    """
     batch = {job.id for job in jobs}
-    named = dict.fromkeys(parent for job in jobs for parent, _ in job.parents)
-    outside = [parent for parent in named if parent not in batch]
-    known = read_states(session, outside)
-    missing = [parent for parent in outside if parent not in known]
+    parents = dict.fromkeys(parent for job in jobs for parent, _ in job.parents)
+    outside = [parent for parent in parents if parent not in batch]
+    states = read_states(session, outside)
+    missing = [parent for parent in outside if parent not in states]
     if missing:
         raise UnknownParent(missing)
-    return known
+    return states
 
 
 def read_states(session: Session, ids: Iterable[UUID]) -> dict[UUID, JobState]:
     """Return the state of each job by its ID. Jobs that do not exist are left out."""
-    wanted = list(ids)
-    if not wanted:
+    job_ids = list(ids)
+    if not job_ids:
         return {}
-    return dict(session.executor.fetch(_STATES, {"jobs": wanted}))
+    return dict(session.executor.fetch(_SELECT_JOB_STATES, {"jobs": job_ids}))
 
 
-def _link(
+def _insert_dependencies(
     session: Session, edges: Mapping[UUID, Edges], inherited: Mapping[UUID, set[UUID]]
 ) -> None:
-    lines = [
+    rows = [
         {
             "parent": parent,
             "child": child,
             "mode": mode.value,
             "kind": "inherited" if parent in inherited[child] else None,
         }
-        for child, found in edges.items()
-        for parent, mode in found.items()
+        for child, parent_modes in edges.items()
+        for parent, mode in parent_modes.items()
     ]
-    session.executor.execute_many(_LINK, lines)
+    session.executor.execute_many(_INSERT_DEPENDENCY, rows)
 
 
-def _begin(
+def _initialize_states_from_parents(
     session: Session,
     edges: Mapping[UUID, Edges],
     order: Sequence[UUID],
@@ -193,10 +214,13 @@ def _begin(
     *,
     clock: datetime,
 ) -> dict[UUID, JobState]:
-    """Set each new job's initial state from its parents. Return the states of both, by ID."""
-    # Looked at after the edges are written: a parent that ends from here on is found again by
+    """Set each new job's initial state from its parents.
+
+    Return the states of both, by ID.
+    """
+    # Read after the edges are written: a parent that ends from here on is found again by
     # way of the settle queue, because its report cannot see these edges.
-    outside = {parent for found in edges.values() for parent in found} - edges.keys()
+    outside = {parent for parent_modes in edges.values() for parent in parent_modes} - edges.keys()
     # A job that was purged since the first read keeps the state that it had then.
     states = keys.states | read_states(session, outside | set(keys.holders.values()))
     initial_states: dict[UUID, InitialState] = {}
@@ -207,10 +231,13 @@ def _begin(
         superseded = job_id in keys.superseded
         states[job_id] = JobState.CANCELLED if superseded else initial_states[job_id].state
     _write_initial_states(session, edges, initial_states, states, keys, clock=clock)
-    live = {
-        parent for found in edges.values() for parent in found if not is_over(states.get(parent))
+    unfinished = {
+        parent
+        for parent_modes in edges.values()
+        for parent in parent_modes
+        if not is_over(states.get(parent))
     }
-    queue_parents(session, sorted(live))
+    queue_parents(session, sorted(unfinished))
     return states
 
 
@@ -225,12 +252,12 @@ def _write_initial_states(
 ) -> None:
     settled = [
         {"parent": parent, "child": child}
-        for child, found in edges.items()
-        for parent in found
+        for child, parent_modes in edges.items()
+        for parent in parent_modes
         if is_over(states.get(parent))
     ]
-    session.executor.execute_many(_SETTLED, settled)
-    doomed = [
+    session.executor.execute_many(_MARK_DEPENDENCY_SETTLED, settled)
+    to_cancel = [
         job_id
         for job_id, initial in initial_states.items()
         if initial.state is JobState.CANCELLED and job_id not in keys.superseded
@@ -239,17 +266,17 @@ def _write_initial_states(
         {
             "job": job_id,
             # A job without a parent began as scheduled; one to be cancelled is cancelled below.
-            "state": JobState.AWAITING.value if job_id in doomed else initial.state.value,
+            "state": JobState.AWAITING.value if job_id in to_cancel else initial.state.value,
             "pending": initial.pending,
         }
         for job_id, initial in initial_states.items()
         if edges[job_id]
     ]
     session.executor.execute_many(_SET_INITIAL_STATE, changed)
-    cancel_rows(session, doomed, cause=Cause.PARENT, now=clock)
+    cancel_rows(session, to_cancel, cause=Cause.PARENT, now=clock)
 
 
-def _answer(
+def _build_enqueue_result(
     job: NewJob, keys: Keys, states: Mapping[UUID, JobState], *, clock: datetime
 ) -> Enqueued:
     holder = keys.holders.get(job.id, job.id)

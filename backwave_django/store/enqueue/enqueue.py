@@ -16,25 +16,25 @@ def enqueue(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
     if not jobs:
         return ()
     if any(job.unique_key is not None or job.parents for job in jobs):
-        answers = _enqueue_keyed(session, jobs)
+        results = _enqueue_unique_or_dependent(session, jobs)
     else:
-        answers = tuple(
-            Enqueued(job.id, created=True, state=JobState.SCHEDULED, created_at=instant)
-            for job, instant in zip(jobs, insert_plain(session, jobs), strict=True)
+        results = tuple(
+            Enqueued(job.id, created=True, state=JobState.SCHEDULED, created_at=created_at)
+            for job, created_at in zip(jobs, insert_plain(session, jobs), strict=True)
         )
     # A job that is due later wakes no pump. The job of a schedule is always due.
     announce(
         session,
         [
             (job.queue, job.priority)
-            for job, answer in zip(jobs, answers, strict=True)
-            if answer.created and (job.due_at is None or job.schedule is not None)
+            for job, result in zip(jobs, results, strict=True)
+            if result.created and (job.due_at is None or job.schedule is not None)
         ],
     )
-    return answers
+    return results
 
 
-def _enqueue_keyed(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+def _enqueue_unique_or_dependent(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
     if any(job.if_duplicate is IfDuplicate.WAIT and job.unique_key for job in jobs):
         return enqueue_in_line(session, jobs)
     return enqueue_related(session, jobs)

@@ -4,7 +4,7 @@ A new job takes the key from its unfinished holder, and waits for that job. So t
 always holds the key. The holder's row stays locked until the enqueue commits. Meanwhile the holder
 can neither start nor end, and the next enqueue waits: the line has the order of the commits.
 
-The key itself is not locked, because PostgreSQL has room for only a few thousand advisory locks.
+The key itself is not locked, because PostgreSQL can hold only a few thousand advisory locks.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -26,10 +26,10 @@ from backwave_django.store.sql.statements import Id, Statement
 from backwave_django.store.sql.steps import delete_where, in_parts, lock_found
 
 #: A try fails only if another transaction has joined the line, so some enqueue always succeeds.
-_TRIES: Final = 10_000
+_MAX_ENQUEUE_TRIES: Final = 10_000
 
 
-class _Last(NamedTuple):
+class _LastInLineRow(NamedTuple):
     """The newest unfinished job with a unique key, behind which the next job waits."""
 
     unique_live: str
@@ -51,22 +51,26 @@ LAST_IN_LINE: Final = in_parts(
 SELECT j.unique_live, j.id, j.wire_name, j.state, j.run, j.workflow, j.created_at
 FROM {job} j WHERE j.unique_live {any:keys}
 """,
-    _Last,
+    _LastInLineRow,
 )
-_JOBS: Final = "SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} ORDER BY j.id "
-_LOCK: Final = in_parts(
-    _JOBS + "{lock:j}", Id, stepwise=lock_found("job", among="jobs", how="lock")
+_SELECT_JOBS_SQL: Final = (
+    "SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} ORDER BY j.id "
 )
-_LOCK_FREE: Final = in_parts(_JOBS + "{skip_locked:j}", Id)
-_PASS_ON: Final = in_parts("UPDATE {job} SET unique_live = NULL WHERE id {any:jobs}")
-_LINK: Final = Statement(
+_LOCK_JOBS: Final = in_parts(
+    _SELECT_JOBS_SQL + "{lock:j}", Id, stepwise=lock_found("job", among="jobs", how="lock")
+)
+_TRY_LOCK_JOBS: Final = in_parts(_SELECT_JOBS_SQL + "{skip_locked:j}", Id)
+_RELEASE_UNIQUE_KEYS: Final = in_parts("UPDATE {job} SET unique_live = NULL WHERE id {any:jobs}")
+_INSERT_LINE_DEPENDENCY: Final = Statement(
     """
 INSERT INTO {dependency} (parent_id, child_id, mode, settled, kind)
 VALUES (%(parent)s, %(child)s, 'on_any', {false}, 'line')
 """
 )
-_SET_PENDING: Final = in_parts("UPDATE {job} SET pending_parents = %(count)s WHERE id {any:jobs}")
-_OVERWRITE: Final = Statement(
+_SET_PENDING_PARENTS: Final = in_parts(
+    "UPDATE {job} SET pending_parents = %(count)s WHERE id {any:jobs}"
+)
+_OVERWRITE_DEBOUNCED_JOB: Final = Statement(
     """
 UPDATE {job} SET payload = %(payload)s, payload_version = %(payload_version)s, tags = {json:tags},
   due_at = %(due_at)s, queue = %(queue)s, priority = %(priority)s, limit_key = %(limit_key)s,
@@ -77,7 +81,7 @@ WHERE id = %(id)s
 )
 
 
-class _Plan(Struct):
+class _LineEnqueuePlan(Struct):
     """The changes that a batch of new jobs makes to the lines of its unique keys.
 
     ``jobs`` are to be inserted, and ``overwritten`` are stored jobs that get new arguments.
@@ -85,7 +89,7 @@ class _Plan(Struct):
     be overwritten.
     """
 
-    lasts: dict[str, _Last]
+    lasts: dict[str, _LastInLineRow]
     closed: Collection[UUID]
     clock: datetime
     jobs: dict[UUID, NewJob] = field(default_factory=dict)
@@ -93,109 +97,128 @@ class _Plan(Struct):
     before: dict[UUID, UUID] = field(default_factory=dict)
 
     def add(self, job: NewJob) -> Enqueued:
-        """Plan to put ``job`` in its line, or to overwrite a debounced job. Return the result."""
+        """Plan to put ``job`` in its line, or to overwrite a debounced job.
+
+        Return the result.
+        """
         assert not job.parents, "a job in line has no parents"
         key = job.unique_key
         assert key is None or job.if_duplicate is IfDuplicate.WAIT, "a batch has one policy"
         last = None if key is None else self.lasts.get(key)
         if last is not None and last.can_take(job) and last.id not in self.closed:
             jobs = self.jobs if last.id in self.jobs else self.overwritten
-            jobs[last.id] = replace(self._due(job, first=last.created_at), id=last.id)
+            jobs[last.id] = replace(
+                self._with_debounced_due_time(job, first_enqueued_at=last.created_at), id=last.id
+            )
             return Enqueued(last.id, created=False, state=last.state, created_at=None)
-        self.jobs[job.id] = self._due(job, first=self.clock)
+        self.jobs[job.id] = self._with_debounced_due_time(job, first_enqueued_at=self.clock)
         state = JobState.SCHEDULED if last is None else JobState.AWAITING
         if last is not None:
             self.before[job.id] = last.id
         if key is not None:
-            self.lasts[key] = _Last(key, job.id, job.wire_name, state, 0, None, self.clock)
+            self.lasts[key] = _LastInLineRow(key, job.id, job.wire_name, state, 0, None, self.clock)
         return Enqueued(job.id, created=True, state=state, created_at=self.clock)
 
-    def _due(self, job: NewJob, *, first: datetime) -> NewJob:
+    def _with_debounced_due_time(self, job: NewJob, *, first_enqueued_at: datetime) -> NewJob:
         if job.debounce is None:
             return job
-        return replace(job, due_at=job.debounce.due_at(first=first, last=self.clock))
+        return replace(job, due_at=job.debounce.due_at(first=first_enqueued_at, last=self.clock))
 
 
 def enqueue_in_line(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
     """Insert jobs that wait in line behind others with their unique key; see ``Store.enqueue``."""
     try:
         return session.retry_atomic(
-            lambda _last_try: _enqueue(session, jobs), again_on=HoldersChanged, tries=_TRIES
+            lambda _last_try: _try_enqueue_in_line(session, jobs),
+            again_on=HoldersChanged,
+            tries=_MAX_ENQUEUE_TRIES,
         )
     except HoldersChanged as changed:
         raise StoreUnavailable(f"others keep joining these lines first: {changed}") from changed
 
 
-def _enqueue(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+def _try_enqueue_in_line(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
     if session.database.take_write_lock is not None:
         session.executor.execute(session.database.take_write_lock, {})
     keys = sorted({job.unique_key for job in jobs if job.unique_key is not None})
-    lasts = _read_lasts(session, keys)
-    closed = _kept_from_starting(session, jobs, lasts)
+    last_by_key = _read_last_job_per_key(session, keys)
+    protected = _find_overdue_locked_debounced_jobs(session, jobs, last_by_key)
     if session.database.hold_keys(session.executor, keys, started=True):
-        lasts = _read_lasts(session, keys)
-    elif lasts:
-        locked = _lock(session, _LOCK, [last.id for last in lasts.values()])
-        lasts = _read_lasts(session, keys)
-        if late := [key for key, last in lasts.items() if last.id not in locked]:
-            raise HoldersChanged(late)
-    plan = _Plan(dict(lasts), closed, session.clock())
-    answers = tuple(map(plan.add, jobs))
+        last_by_key = _read_last_job_per_key(session, keys)
+    elif last_by_key:
+        locked = _lock_job_ids(session, _LOCK_JOBS, [last.id for last in last_by_key.values()])
+        last_by_key = _read_last_job_per_key(session, keys)
+        if changed_keys := [key for key, last in last_by_key.items() if last.id not in locked]:
+            raise HoldersChanged(changed_keys)
+    plan = _LineEnqueuePlan(dict(last_by_key), protected, session.clock())
+    results = tuple(map(plan.add, jobs))
     rows = [job_row(job, now=plan.clock) for job in plan.overwritten.values()]
-    session.executor.execute_many(_OVERWRITE, rows)
+    session.executor.execute_many(_OVERWRITE_DEBOUNCED_JOB, rows)
     if plan.jobs:
-        _insert(session, plan, lasts.values())
-    return answers
+        _insert_and_link_jobs(session, plan, last_by_key.values())
+    return results
 
 
-def _read_lasts(session: Session, keys: Sequence[str]) -> dict[str, _Last]:
+def _read_last_job_per_key(session: Session, keys: Sequence[str]) -> dict[str, _LastInLineRow]:
     return {last.unique_live: last for last in session.executor.fetch(LAST_IN_LINE, {"keys": keys})}
 
 
-def _lock(session: Session, statement: Statement[Id], ids: Collection[UUID]) -> set[UUID]:
+def _lock_job_ids(session: Session, statement: Statement[Id], ids: Collection[UUID]) -> set[UUID]:
     return {row.id for row in session.executor.fetch(statement, {"jobs": sorted(ids)})}
 
 
-def _kept_from_starting(
-    session: Session, jobs: Sequence[NewJob], lasts: Mapping[str, _Last]
+def _find_overdue_locked_debounced_jobs(
+    session: Session, jobs: Sequence[NewJob], last_by_key: Mapping[str, _LastInLineRow]
 ) -> set[UUID]:
     """Return the debounced jobs past their ``max_wait`` that another transaction has locked.
 
     Pumps skip locked rows. If enqueues kept overwriting these jobs, the rows could stay locked, and
     the jobs would never start.
     """
-    ends = {
+    deadlines = {
         last.id: last.created_at + job.debounce.max_wait
         for job in jobs
-        if job.debounce and job.debounce.max_wait and (last := lasts.get(job.unique_key or ""))
+        if job.debounce
+        and job.debounce.max_wait
+        and (last := last_by_key.get(job.unique_key or ""))
     }
-    clock = session.clock() if ends else None
-    late = {job_id for job_id, end in ends.items() if clock and end <= clock}
-    return late - _lock(session, _LOCK_FREE, late) if late else late
+    clock = session.clock() if deadlines else None
+    overdue = {job_id for job_id, deadline in deadlines.items() if clock and deadline <= clock}
+    return overdue - _lock_job_ids(session, _TRY_LOCK_JOBS, overdue) if overdue else overdue
 
 
-def _insert(session: Session, plan: _Plan, holders: Collection[_Last]) -> None:
-    executor, before = session.executor, plan.before
-    followed = set(before.values())
+def _insert_and_link_jobs(
+    session: Session, plan: _LineEnqueuePlan, holders: Collection[_LastInLineRow]
+) -> None:
+    executor, predecessors = session.executor, plan.before
+    followed = set(predecessors.values())
     if stored := [last.id for last in holders if last.id in followed]:
-        executor.execute(_PASS_ON, {"jobs": stored})
+        executor.execute(_RELEASE_UNIQUE_KEYS, {"jobs": stored})
     jobs = [
-        replace(job, parents=((before[job.id], EdgeMode.ON_ANY),)) if job.id in before else job
+        replace(job, parents=((predecessors[job.id], EdgeMode.ON_ANY),))
+        if job.id in predecessors
+        else job
         for job in plan.jobs.values()
     ]
-    won = insert_related(session, jobs, superseded=(), followed=followed, clock=plan.clock)
-    if len(won) < len(jobs):
-        raise HoldersChanged(str(job.unique_key) for job in jobs if job.id not in won)
-    if before:
-        executor.execute_many(_LINK, [{"parent": before[each], "child": each} for each in before])
-        executor.execute(_SET_PENDING, {"jobs": list(before), "count": 1})
+    inserted = insert_related(session, jobs, superseded=(), followed=followed, clock=plan.clock)
+    if len(inserted) < len(jobs):
+        raise HoldersChanged(str(job.unique_key) for job in jobs if job.id not in inserted)
+    if predecessors:
+        executor.execute_many(
+            _INSERT_LINE_DEPENDENCY,
+            [{"parent": predecessors[child], "child": child} for child in predecessors],
+        )
+        executor.execute(_SET_PENDING_PARENTS, {"jobs": list(predecessors), "count": 1})
     # A report that began before our commit does not see the new edge.
     running = (last.id for last in holders if last.state is JobState.LEASED)
     queue_parents(session, sorted(followed.intersection(running)))
 
 
-class _Place(NamedTuple):
-    """A job in a line, and the unfinished job ``before`` it. Only the last has ``unique_live``."""
+class _LinePositionRow(NamedTuple):
+    """A job in a line, and the unfinished job ``before`` it.
+
+    Only the last has ``unique_live``.
+    """
 
     id: UUID
     before: UUID
@@ -209,52 +232,68 @@ FROM {job} j JOIN {dependency} d ON d.child_id = j.id AND d.kind = 'line'
 WHERE j.id {any:jobs} AND d.settled IS NOT TRUE
   AND (SELECT p.state FROM {job} p WHERE p.id = d.parent_id) NOT IN {terminal}
 """,
-    _Place,
+    _LinePositionRow,
 )
-_UNLINK: Final = delete_where("dependency", "child_id {any:jobs} AND kind = 'line'")
-_RELINK: Final = Statement(
+_DELETE_LINE_DEPENDENCIES: Final = delete_where(
+    "dependency", "child_id {any:jobs} AND kind = 'line'"
+)
+_REPOINT_LINE_DEPENDENCY: Final = Statement(
     """
 UPDATE {dependency} SET parent_id = %(before)s
 WHERE parent_id = %(job)s AND kind = 'line' AND settled IS NOT TRUE
 """
 )
-_TAKE_BACK: Final = Statement("UPDATE {job} SET unique_live = unique_key WHERE id {any:jobs}")
+_RESTORE_UNIQUE_KEYS: Final = Statement(
+    "UPDATE {job} SET unique_live = unique_key WHERE id {any:jobs}"
+)
 
 
 def cancel_in_line(session: Session, jobs: Sequence[UUID], *, cause: Cause, now: datetime) -> None:
     """Cancel locked jobs, and relink their lines, so that no later job starts early."""
-    places = _lock_places(session, jobs)
+    positions = _lock_line_predecessors(session, jobs)
     cancel_rows(session, jobs, cause=cause, now=now)
-    if not places:
+    if not positions:
         return
-    ahead = _remaining_ahead(places, cancelled=set(jobs))
+    ahead = _find_surviving_predecessors(positions, cancelled=set(jobs))
     executor = session.executor
-    executor.execute(_UNLINK, {"jobs": list(places)})
-    executor.execute(_SET_PENDING, {"jobs": list(places), "count": 0})
-    executor.execute_many(_RELINK, [{"job": job, "before": ahead[job]} for job in ahead])
-    executor.execute(_TAKE_BACK, {"jobs": [ahead[job] for job in ahead if places[job].unique_live]})
+    executor.execute(_DELETE_LINE_DEPENDENCIES, {"jobs": list(positions)})
+    executor.execute(_SET_PENDING_PARENTS, {"jobs": list(positions), "count": 0})
+    executor.execute_many(
+        _REPOINT_LINE_DEPENDENCY, [{"job": job, "before": ahead[job]} for job in ahead]
+    )
+    executor.execute(
+        _RESTORE_UNIQUE_KEYS, {"jobs": [ahead[job] for job in ahead if positions[job].unique_live]}
+    )
     queue_parents(session, sorted(set(ahead.values())))
 
 
-def _lock_places(session: Session, jobs: Sequence[UUID]) -> dict[UUID, _Place]:
-    """Lock the job ahead of each of ``jobs`` in its line. Return these links by job ID."""
+def _lock_line_predecessors(session: Session, jobs: Sequence[UUID]) -> dict[UUID, _LinePositionRow]:
+    """Lock the job ahead of each of ``jobs`` in its line.
+
+    Return these links by job ID.
+    """
     locked = set(jobs)
     while True:
-        places = {row.id: row for row in session.executor.fetch(PLACES, {"jobs": list(jobs)})}
-        others = {place.before for place in places.values()} - locked
-        if not others:
-            return places
-        _lock(session, _LOCK, others)
-        locked |= others
+        positions = {row.id: row for row in session.executor.fetch(PLACES, {"jobs": list(jobs)})}
+        unlocked = {position.before for position in positions.values()} - locked
+        if not unlocked:
+            return positions
+        _lock_job_ids(session, _LOCK_JOBS, unlocked)
+        locked |= unlocked
 
 
-def _remaining_ahead(places: Mapping[UUID, _Place], *, cancelled: set[UUID]) -> dict[UUID, UUID]:
-    """Map the last of each series of cancelled jobs in a line to the job ahead of that series."""
+def _find_surviving_predecessors(
+    positions: Mapping[UUID, _LinePositionRow], *, cancelled: set[UUID]
+) -> dict[UUID, UUID]:
+    """Find the job that remains ahead of each series of cancelled jobs in a line.
+
+    The result maps the last job of each series to that predecessor.
+    """
     ahead = {}
-    for job in places.keys() - {place.before for place in places.values()}:
-        before = job
-        while before in places:
-            before = places[before].before
-        if before not in cancelled:
-            ahead[job] = before
+    for job in positions.keys() - {position.before for position in positions.values()}:
+        predecessor = job
+        while predecessor in positions:
+            predecessor = positions[predecessor].before
+        if predecessor not in cancelled:
+            ahead[job] = predecessor
     return ahead

@@ -31,56 +31,70 @@ def insert_apart(insert: Insert, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]
     write, because only the write waits for other transactions with the same key. For such a parent,
     whose output the job could read, this raises ``UnknownParent``.
     """
-    if parents := {each for job in jobs for each, _mode in job.parents} - {job.id for job in jobs}:
+    if parents := {parent for job in jobs for parent, _mode in job.parents} - {
+        job.id for job in jobs
+    }:
         with tenants.as_registered():
             public = [{name: tenants.public_schema()} for name in tenant_tags()]
-            others = foreign_jobs(pk__in=parents, tags__has_any_keys=list(tenant_tags()))
-            if others.difference(*(foreign_jobs(pk__in=others, tags__contains=x) for x in public)):
-                raise UnknownParent(sorted(others))
+            foreign = foreign_jobs(pk__in=parents, tags__has_any_keys=list(tenant_tags()))
+            if foreign.difference(
+                *(foreign_jobs(pk__in=foreign, tags__contains=tags) for tags in public)
+            ):
+                raise UnknownParent(sorted(foreign))
     if not any(job.unique_key is not None and CARRIED in job.tags for job in jobs):
         return insert(jobs)
     rows = Job.objects.using(get_config().database)
     # Debouncing overwrites the tags of the waiting job, so those are read before.
     debounced = [job.unique_key for job in jobs if job.debounce is not None]
-    known = dict(rows.filter(unique_live__in=debounced).values_list("pk", "tags"))
-    may_undo = len(jobs) > 1 or debounced or jobs[0].if_duplicate is IfDuplicate.REPLACE
+    tags_by_job = dict(rows.filter(unique_live__in=debounced).values_list("pk", "tags"))
+    may_roll_back = len(jobs) > 1 or debounced or jobs[0].if_duplicate is IfDuplicate.REPLACE
     while True:
-        with transaction.atomic(using=rows.db) if may_undo else nullcontext():
-            answers = insert(jobs)
-            met = _met(rows, list(zip(jobs, answers, strict=True)))
-            unknown = rows.filter(pk__in={other for _job, other in met} - known.keys())
-            if all(job.debounce is None or other in known for job, other in met):
-                _check_tenants(met, known | dict(unknown.values_list("pk", "tags")))
-                return answers
+        with transaction.atomic(using=rows.db) if may_roll_back else nullcontext():
+            results = insert(jobs)
+            collisions = _pair_with_existing_jobs(rows, list(zip(jobs, results, strict=True)))
+            unknown = rows.filter(
+                pk__in={stored_id for _job, stored_id in collisions} - tags_by_job.keys()
+            )
+            if all(
+                job.debounce is None or stored_id in tags_by_job for job, stored_id in collisions
+            ):
+                _raise_if_tenants_differ(
+                    collisions, tags_by_job | dict(unknown.values_list("pk", "tags"))
+                )
+                return results
             transaction.set_rollback(True, using=rows.db)  # The waiting job came just now.
-        known |= dict(unknown.values_list("pk", "tags"))
+        tags_by_job |= dict(unknown.values_list("pk", "tags"))
 
 
-def _met(
+def _pair_with_existing_jobs(
     rows: QuerySet[Job], pairs: Sequence[tuple[NewJob, Enqueued]]
 ) -> list[tuple[NewJob, UUID]]:
     """Return each new job that duplicates or replaces a stored job, with that job's ID."""
-    own = {job.id for job, _answer in pairs}
-    met = [(job, answer.id) for job, answer in pairs if answer.id not in own]
-    new = {job.id: job for job, answer in pairs if answer.created}
+    new_ids = {job.id for job, _result in pairs}
+    collisions = [(job, result.id) for job, result in pairs if result.id not in new_ids]
+    new = {job.id: job for job, result in pairs if result.created}
     if replacing := [key for key, job in new.items() if job.if_duplicate is IfDuplicate.REPLACE]:
         earlier = rows.filter(unique_key=OuterRef("unique_key")).exclude(pk__in=replacing)
         last = Subquery(earlier.order_by("-pk").values("pk")[:1])
-        before = dict(rows.filter(pk__in=replacing).values_list(last, "pk"))
-        replaced = rows.filter(pk__in=before, cause=Cause.SUPERSEDED).values_list("pk", flat=True)
-        met += [(new[before[each]], each) for each in replaced]
-    return met
+        new_by_previous = dict(rows.filter(pk__in=replacing).values_list(last, "pk"))
+        replaced = rows.filter(pk__in=new_by_previous, cause=Cause.SUPERSEDED).values_list(
+            "pk", flat=True
+        )
+        collisions += [(new[new_by_previous[job_id]], job_id) for job_id in replaced]
+    return collisions
 
 
-def _check_tenants(met: Sequence[tuple[NewJob, UUID]], stored: Mapping[UUID, Any]) -> None:
+def _raise_if_tenants_differ(
+    collisions: Sequence[tuple[NewJob, UUID]], stored: Mapping[UUID, Any]
+) -> None:
     """Raise if a new job and the stored job with its unique key have different tenants."""
-    if not met:
+    if not collisions:
         return
     names, public = {tenants.KEY, *tenant_tags()}, {None, tenants.public_schema()}
-    for job, other in met:
-        own, others = json.loads(job.tags), stored.get(other, {})
+    for job, stored_id in collisions:
+        new_tags, stored_tags = json.loads(job.tags), stored.get(stored_id, {})
         for name in names:
-            if len({own.get(name), others.get(name)} - public) > 1:
+            if len({new_tags.get(name), stored_tags.get(name)} - public) > 1:
                 hint = (
                     "another tenant's job has this key: put the tenant's ID into it, or enqueue "
                     "a job for all tenants in the public schema"

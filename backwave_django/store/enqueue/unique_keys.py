@@ -36,8 +36,11 @@ from backwave_django.store.sql.steps import in_parts
 logger = SafeLogger("backwave.store")
 
 
-class _Live(NamedTuple):
-    """An unfinished job with a unique key. ``is_awaited`` means it has children or is in a line."""
+class _UnfinishedHolderRow(NamedTuple):
+    """An unfinished job with a unique key.
+
+    ``is_awaited`` means that it has children or is in a line.
+    """
 
     unique_live: str
     id: UUID
@@ -47,14 +50,14 @@ class _Live(NamedTuple):
     wire_name: str
 
 
-class _Terminal(NamedTuple):
+class _EndedHolderRow(NamedTuple):
     unique_key: str
     id: UUID
     state: JobState
     wire_name: str
 
 
-_LIVE: Final = in_parts(
+_SELECT_UNFINISHED_HOLDERS: Final = in_parts(
     """
 SELECT j.unique_live, j.id, j.run,
   EXISTS (SELECT 1 FROM {dependency} d WHERE d.parent_id = j.id)
@@ -62,17 +65,17 @@ SELECT j.unique_live, j.id, j.run,
   AS is_awaited, j.state, j.wire_name
 FROM {job} j WHERE j.unique_live {any:keys}
 """,
-    _Live,
+    _UnfinishedHolderRow,
 )
-_TERMINAL: Final = in_parts(
+_SELECT_ENDED_HOLDERS: Final = in_parts(
     """
 SELECT j.unique_key, j.id, j.state, j.wire_name FROM {job} j{index:backwave_job_unique_last}
 WHERE j.unique_key {any:keys} AND j.state IN {terminal}
   AND (j.state = 'succeeded' OR j.unique_key {any:strict})
 """,
-    _Terminal,
+    _EndedHolderRow,
 )
-_LAST: Final = """
+_LAST_ENDED_SQL: Final = """
 SELECT j.unique_key, j.id, j.state, j.wire_name FROM {texts:keys} JOIN {job} j ON j.id = (
   SELECT n.id FROM {job} n{index:backwave_job_unique_last}
   WHERE n.unique_key = s.value AND n.state IN {terminal}
@@ -81,11 +84,11 @@ SELECT j.unique_key, j.id, j.state, j.wire_name FROM {texts:keys} JOIN {job} j O
 #: The last job of each key that has ended. On PostgreSQL, two comparisons stand for the "=": with
 #: that, walking back through all jobs looks as good where many have a key.
 LAST: Final = in_parts(
-    _LAST.replace("= s.value", ">= s.value AND n.unique_key <= s.value"),
-    _Terminal,
-    without_lateral=_LAST,
+    _LAST_ENDED_SQL.replace("= s.value", ">= s.value AND n.unique_key <= s.value"),
+    _EndedHolderRow,
+    without_lateral=_LAST_ENDED_SQL,
 )
-_MAKE_ROOM: Final = in_parts(
+_LOCK_REPLACEABLE_JOBS: Final = in_parts(
     """
 SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} AND j.run = 0
   AND j.state IN ('scheduled', 'awaiting')
@@ -94,7 +97,7 @@ ORDER BY j.id {lock:j}
 """,
     Id,
 )
-_REMOVE: Final = in_parts("{delete:job jobs}")
+_DELETE_JOBS: Final = in_parts("{delete:job jobs}")
 
 
 class HoldersChanged(Exception):
@@ -115,11 +118,11 @@ class Keys(Struct):
     holders: dict[UUID, UUID] = field(default_factory=dict)
     superseded: set[UUID] = field(default_factory=set)
     states: dict[UUID, JobState] = field(default_factory=dict)
-    #: The wire names of the holders.
+    #: The job names of the holders.
     types: dict[UUID, str] = field(default_factory=dict)
 
 
-class _Plan(Struct):
+class _DeduplicationPlan(Struct):
     """Decides which jobs of a batch are inserted, and which are duplicates or replace a job."""
 
     live: dict[str, tuple[UUID, bool]]
@@ -135,7 +138,7 @@ class _Plan(Struct):
         """Record ``job`` as a duplicate of its key's holder, or plan to insert it."""
         key = job.unique_key
         assert key is not None
-        holder = self._holder(job, key)
+        holder = self._find_holder_or_supersede(job, key)
         if holder is not None:
             self.holders[job.id] = holder
             if job.id in self.awaited:
@@ -147,17 +150,19 @@ class _Plan(Struct):
     def answer_with(self, holder: UUID, *, instead_of: UUID) -> None:
         """Make a new job, and the jobs that duplicate it, duplicates of ``holder``."""
         self.holders[instead_of] = holder
-        for other, answer in self.holders.items():
-            if answer == instead_of:
-                self.holders[other] = holder
+        for duplicate, current_holder in self.holders.items():
+            if current_holder == instead_of:
+                self.holders[duplicate] = holder
 
-    def _holder(self, job: NewJob, key: str) -> UUID | None:
+    def _find_holder_or_supersede(self, job: NewJob, key: str) -> UUID | None:
         replaces = job.if_duplicate is IfDuplicate.REPLACE
-        mine = self.winners.get(key)
-        live, may_go = (mine, True) if mine else self.live.get(key, (None, False))
+        batch_holder = self.winners.get(key)
+        live, is_replaceable = (
+            (batch_holder, True) if batch_holder else self.live.get(key, (None, False))
+        )
         if live is None:
             return self.terminal.get((key, job.if_duplicate))
-        if replaces and may_go and live not in self.awaited:
+        if replaces and is_replaceable and live not in self.awaited:
             self.superseded.add(live)
             return None
         return live
@@ -179,12 +184,12 @@ def resolve_keys(
     keyed = [job for job in jobs if job.unique_key is not None]
     if keyed:
         awaited = {parent for job in jobs for parent, _mode in job.parents}
-        _resolve(session, keyed, keys, awaited, clock=clock, last_try=last_try)
-        _warn_of_other_types(keyed, keys)
+        _deduplicate_and_insert(session, keyed, keys, awaited, clock=clock, last_try=last_try)
+        _warn_about_cross_type_duplicates(keyed, keys)
     return keys
 
 
-def _warn_of_other_types(jobs: Sequence[NewJob], keys: Keys) -> None:
+def _warn_about_cross_type_duplicates(jobs: Sequence[NewJob], keys: Keys) -> None:
     types = keys.types | {job.id: job.wire_name for job in jobs}
     for duplicate, holder in keys.holders.items():
         if types[duplicate] != types[holder]:
@@ -201,7 +206,7 @@ def _warn_of_pair(dropped: str, holder: str) -> None:
     )
 
 
-def _resolve(
+def _deduplicate_and_insert(
     session: Session,
     jobs: Sequence[NewJob],
     keys: Keys,
@@ -210,122 +215,164 @@ def _resolve(
     clock: datetime,
     last_try: bool,
 ) -> None:
-    replacing = _names(job for job in jobs if job.if_duplicate is IfDuplicate.REPLACE)
+    replacing = _sorted_unique_keys(job for job in jobs if job.if_duplicate is IfDuplicate.REPLACE)
     held = session.database.hold_keys(session.executor, replacing, started=False)
-    live = _live(session, jobs, keys)
+    live = _read_unfinished_holders(session, jobs, keys)
     locked: set[UUID] = set()
-    replaceable = _replaceable(jobs, live)
+    replaceable = _find_replaceable_jobs(jobs, live)
     if replaceable:
         # A holder cannot start under our lock. One that started just before is no longer replaced.
-        rows = session.executor.fetch(_MAKE_ROOM, {"jobs": sorted(replaceable.values())})
+        rows = session.executor.fetch(
+            _LOCK_REPLACEABLE_JOBS, {"jobs": sorted(replaceable.values())}
+        )
         locked = {row.id for row in rows}
-        live = _live(session, jobs, keys)
-        _check_came_later(jobs, live, locked, last_try=last_try)
-    plan = _Plan(live, _terminal(session, jobs, keys), awaited)
+        live = _read_unfinished_holders(session, jobs, keys)
+        _raise_if_holders_not_locked(jobs, live, locked, last_try=last_try)
+    plan = _DeduplicationPlan(live, _read_blocking_ended_jobs(session, jobs, keys), awaited)
     for job in jobs:
         plan.decide(job)
     cancel_rows(session, sorted(locked & plan.superseded), cause=Cause.SUPERSEDED, now=clock)
     keys.superseded = plan.superseded - locked
     if plan.inserted:
         session.database.lock_keys(session.executor, plan.winners.keys() - live.keys() - held)
-        won = insert_related(session, plan.inserted, superseded=keys.superseded, clock=clock)
-        if lost := [job for job in plan.inserted if job.id not in won]:
-            _yield_to_live(session, plan, lost, keys, last_try=last_try)
-        _yield_to_terminal(session, plan, won, keys)
+        inserted_ids = insert_related(
+            session, plan.inserted, superseded=keys.superseded, clock=clock
+        )
+        if not_inserted := [job for job in plan.inserted if job.id not in inserted_ids]:
+            _mark_race_losers_as_duplicates(session, plan, not_inserted, keys, last_try=last_try)
+        _delete_duplicates_of_ended_jobs(session, plan, inserted_ids, keys)
     keys.holders = plan.holders
     append_cancelled(session, sorted(keys.superseded), cause=Cause.SUPERSEDED, now=clock)
 
 
-def _live(session: Session, jobs: Sequence[NewJob], keys: Keys) -> dict[str, tuple[UUID, bool]]:
+def _read_unfinished_holders(
+    session: Session, jobs: Sequence[NewJob], keys: Keys
+) -> dict[str, tuple[UUID, bool]]:
     """Return, by unique key, the unfinished job that has it, and whether it may be replaced."""
-    found: dict[str, tuple[UUID, bool]] = {}
-    for holder in session.executor.fetch(_LIVE, {"keys": _names(jobs)}):
+    holders: dict[str, tuple[UUID, bool]] = {}
+    for holder in session.executor.fetch(
+        _SELECT_UNFINISHED_HOLDERS, {"keys": _sorted_unique_keys(jobs)}
+    ):
         keys.states[holder.id], keys.types[holder.id] = holder.state, holder.wire_name
-        found[holder.unique_live] = holder.id, holder.run == 0 and not holder.is_awaited
-    return found
+        holders[holder.unique_live] = holder.id, holder.run == 0 and not holder.is_awaited
+    return holders
 
 
-def _terminal(
+def _read_blocking_ended_jobs(
     session: Session, jobs: Sequence[NewJob], keys: Keys
 ) -> dict[tuple[str, IfDuplicate], UUID]:
-    """Map each unique key and ``if_duplicate`` to the ID of the newest ended job that blocks it."""
-    found: dict[tuple[str, IfDuplicate], UUID] = {}
-    strict = _names(job for job in jobs if job.if_duplicate is IfDuplicate.REJECT)
-    mild = _names(job for job in jobs if job.if_duplicate is IfDuplicate.ALLOW_AFTER_FAILURE)
-    if strict or mild:
+    """Find the ended jobs that block new jobs with their unique key.
+
+    The result maps each unique key and ``if_duplicate`` to the ID of the newest such job.
+    """
+    blockers: dict[tuple[str, IfDuplicate], UUID] = {}
+    reject_keys = _sorted_unique_keys(job for job in jobs if job.if_duplicate is IfDuplicate.REJECT)
+    allow_after_failure_keys = _sorted_unique_keys(
+        job for job in jobs if job.if_duplicate is IfDuplicate.ALLOW_AFTER_FAILURE
+    )
+    if reject_keys or allow_after_failure_keys:
         # The strict keys come first, so that each part of the two lists has the same ones.
-        parameters = {"keys": [*strict, *mild], "strict": strict}
-        for key, job_id, state, wire_name in session.executor.fetch(_TERMINAL, parameters):
+        parameters = {"keys": [*reject_keys, *allow_after_failure_keys], "strict": reject_keys}
+        for key, job_id, state, wire_name in session.executor.fetch(
+            _SELECT_ENDED_HOLDERS, parameters
+        ):
             keys.states[job_id], keys.types[job_id] = state, wire_name
             policies = [IfDuplicate.REJECT]
             if state is JobState.SUCCEEDED:
                 policies.append(IfDuplicate.ALLOW_AFTER_FAILURE)
             for policy in policies:
-                found[key, policy] = max(found.get((key, policy), job_id), job_id)
-    last = _names(job for job in jobs if job.if_duplicate is IfDuplicate.REJECT_AFTER_FAILURE)
+                blockers[key, policy] = max(blockers.get((key, policy), job_id), job_id)
+    reject_after_failure_keys = _sorted_unique_keys(
+        job for job in jobs if job.if_duplicate is IfDuplicate.REJECT_AFTER_FAILURE
+    )
     for key, job_id, state, wire_name in (
-        session.executor.fetch(LAST, {"keys": last}) if last else ()
+        session.executor.fetch(LAST, {"keys": reject_after_failure_keys})
+        if reject_after_failure_keys
+        else ()
     ):
         keys.states[job_id], keys.types[job_id] = state, wire_name
         if state in FAILURES:
-            found[key, IfDuplicate.REJECT_AFTER_FAILURE] = job_id
-    return found
+            blockers[key, IfDuplicate.REJECT_AFTER_FAILURE] = job_id
+    return blockers
 
 
-def _names(jobs: Iterable[NewJob]) -> list[str]:
+def _sorted_unique_keys(jobs: Iterable[NewJob]) -> list[str]:
     return sorted({job.unique_key for job in jobs if job.unique_key is not None})
 
 
-def _replaceable(jobs: Sequence[NewJob], live: Mapping[str, tuple[UUID, bool]]) -> dict[str, UUID]:
+def _find_replaceable_jobs(
+    jobs: Sequence[NewJob], live: Mapping[str, tuple[UUID, bool]]
+) -> dict[str, UUID]:
     """Return, by unique key, the stored jobs that a new job asks to replace and may replace."""
     replacing = {job.unique_key for job in jobs if job.if_duplicate is IfDuplicate.REPLACE}
-    return {key: job_id for key, (job_id, may_go) in live.items() if may_go and key in replacing}
+    return {
+        key: job_id
+        for key, (job_id, is_replaceable) in live.items()
+        if is_replaceable and key in replacing
+    }
 
 
-def _check_came_later(
+def _raise_if_holders_not_locked(
     jobs: Sequence[NewJob],
     live: dict[str, tuple[UUID, bool]],
     locked: Collection[UUID],
     *,
     last_try: bool,
 ) -> None:
-    """Raise if a job to replace appeared after the locking. On the last try, leave it alone."""
-    late = {k: job_id for k, job_id in _replaceable(jobs, live).items() if job_id not in locked}
-    if late and not last_try:
-        raise HoldersChanged(late)
-    live.update({key: (job_id, False) for key, job_id in late.items()})
+    """Raise if a job to replace appeared after the locking.
+
+    On the last try, leave it alone.
+    """
+    unlocked = {
+        k: job_id
+        for k, job_id in _find_replaceable_jobs(jobs, live).items()
+        if job_id not in locked
+    }
+    if unlocked and not last_try:
+        raise HoldersChanged(unlocked)
+    live.update({key: (job_id, False) for key, job_id in unlocked.items()})
 
 
-def _yield_to_live(
-    session: Session, plan: _Plan, lost: Sequence[NewJob], keys: Keys, *, last_try: bool
+def _mark_race_losers_as_duplicates(
+    session: Session,
+    plan: _DeduplicationPlan,
+    not_inserted: Sequence[NewJob],
+    keys: Keys,
+    *,
+    last_try: bool,
 ) -> None:
-    """Make ``lost`` jobs duplicates of the jobs that just took their keys, or raise to retry."""
-    live = _live(session, lost, keys)
+    """Make the jobs that were not inserted duplicates of the jobs that just took their keys.
+
+    Raises ``HoldersChanged`` if the enqueue must try again instead.
+    """
+    live = _read_unfinished_holders(session, not_inserted, keys)
     changed = {
         key
-        for job in lost
+        for job in not_inserted
         if (key := str(job.unique_key)) not in live
         or (job.if_duplicate is IfDuplicate.REPLACE and not last_try)
     }
     if changed:
         raise HoldersChanged(changed)
-    for job in lost:
+    for job in not_inserted:
         plan.answer_with(live[str(job.unique_key)][0], instead_of=job.id)
 
 
-def _yield_to_terminal(session: Session, plan: _Plan, won: set[UUID], keys: Keys) -> None:
+def _delete_duplicates_of_ended_jobs(
+    session: Session, plan: _DeduplicationPlan, inserted_ids: set[UUID], keys: Keys
+) -> None:
     """Delete new jobs that duplicate a holder which ended between our read and our insert."""
-    mine = [
+    key_winners = [
         job
         for job in plan.inserted
-        if job.id in won and plan.winners[str(job.unique_key)] == job.id
+        if job.id in inserted_ids and plan.winners[str(job.unique_key)] == job.id
     ]
-    found = _terminal(session, mine, keys)
-    late = []
-    for job in mine:
-        holder = found.get((str(job.unique_key), job.if_duplicate))
+    blockers = _read_blocking_ended_jobs(session, key_winners, keys)
+    duplicates = []
+    for job in key_winners:
+        holder = blockers.get((str(job.unique_key), job.if_duplicate))
         if holder is not None:
             plan.answer_with(holder, instead_of=job.id)
-            late.append(job.id)
-    if late:
-        session.executor.execute(_REMOVE, {"jobs": late})
+            duplicates.append(job.id)
+    if duplicates:
+        session.executor.execute(_DELETE_JOBS, {"jobs": duplicates})

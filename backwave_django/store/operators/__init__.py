@@ -1,1 +1,4 @@
-"""Operator actions. Each checks a state, changes it and logs that, in one transaction."""
+"""Operator actions.
+
+Each checks a state, changes it and logs that, in one transaction.
+"""

@@ -1,4 +1,4 @@
-"""The operator log: one entry for each action, written in the action's transaction."""
+"""The audit log: one entry for each action, written in the action's transaction."""
 
 import json
 from collections.abc import Iterator, Mapping
@@ -13,7 +13,7 @@ from backwave_django.models import OperatorAction
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
-_WRITE: Final = Statement(
+_INSERT_AUDIT_ENTRY: Final = Statement(
     """
 INSERT INTO {action} (at, actor_name, actor_id, source, action, target_kind, target, reason,
   {name:before}, after, result, part_of_id)
@@ -24,7 +24,7 @@ VALUES (%(at)s, %(actor_name)s, %(actor_id)s, %(source)s, %(action)s, %(target_k
 
 
 class Audit(Struct):
-    """The entries for the operator log that one transaction has collected."""
+    """The entries for the audit log that one transaction has collected."""
 
     actor: Actor | None
     now: datetime
@@ -38,14 +38,17 @@ class Audit(Struct):
         after: Mapping[str, object],
         result: ActionResult = ActionResult.DONE,
     ) -> None:
-        """Add an operator log entry, unless there is no actor. ``target`` is a kind and a name."""
+        """Add an audit log entry, unless there is no actor.
+
+        ``target`` is a kind and a name.
+        """
         if self.actor is None:
             return
         self.rows.append(
             {
                 "at": self.now,
                 "actor_name": self.actor.name,
-                "actor_id": _user_key(self.actor.user_id),
+                "actor_id": _parse_user_pk(self.actor.user_id),
                 "source": self.actor.source,
                 "action": action,
                 "target_kind": target[0],
@@ -61,14 +64,14 @@ class Audit(Struct):
 
 @contextmanager
 def audited(session: Session, actor: Actor | None, now: datetime) -> Iterator[Audit]:
-    """Open a transaction, and yield a collector of operator log entries that commit with it."""
+    """Open a transaction, and yield a collector of audit log entries that commit with it."""
     with session.executor.transaction():
         audit = Audit(actor, now)
         yield audit
-        session.executor.execute_many(_WRITE, audit.rows)
+        session.executor.execute_many(_INSERT_AUDIT_ENTRY, audit.rows)
 
 
-def _user_key(user_id: str | None) -> object:
+def _parse_user_pk(user_id: str | None) -> object:
     """Convert a user's ID from text to the type of the user model's primary key."""
     if user_id is None:
         return None

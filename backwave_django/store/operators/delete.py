@@ -19,9 +19,9 @@ from backwave_django.store.upkeep.purge import (
     find_unfinished,
 )
 
-_NEEDED: Final = "others that have not ended depend on it, or belong to its workflow"
+_STILL_NEEDED_MESSAGE: Final = "others that have not ended depend on it, or belong to its workflow"
 # Asked for ended states, SQLite would read all ended jobs.
-_ENDED: Final = Statement(
+_SELECT_DELETABLE_JOBS: Final = Statement(
     "SELECT j.id, j.workflow FROM {job} j WHERE j.id {any:jobs} AND j.terminal_at IS NOT NULL AND "  # noqa: S608 - constants
     + CHILDREN_HAVE_ENDED,
     EndedJob,
@@ -33,30 +33,34 @@ def delete(
 ) -> tuple[ActionAnswer, ...]:
     """Delete ended jobs; see ``Store.delete``."""
     with audited(session, actor, now) as audit:
-        found = lock_jobs(session, job_ids)
-        ended = session.executor.fetch(_ENDED, {"jobs": list(found)}) if found else []
+        locked = lock_jobs(session, job_ids)
+        ended = (
+            session.executor.fetch(_SELECT_DELETABLE_JOBS, {"jobs": list(locked)}) if locked else []
+        )
         unfinished = find_unfinished(session, (job.workflow for job in ended))
         unneeded = [job for job in ended if job.workflow not in unfinished]
-        free = {job.id for job in unneeded}
-        answers = {}
+        deletable_ids = {job.id for job in unneeded}
+        results = {}
         for job_id in dict.fromkeys(job_ids):
-            job = found.get(job_id)
-            answers[job_id] = answer = _answer(job_id, job, unneeded=job_id in free)
-            if answer.result is not ActionResult.DONE:
+            job = locked.get(job_id)
+            results[job_id] = result = _build_delete_result(
+                job_id, job, unneeded=job_id in deletable_ids
+            )
+            if result.result is not ActionResult.DONE:
                 before = {} if job is None else {"state": str(job.state)}
-                audit.note("delete", ("job", str(job_id)), before, {}, answer.result)
+                audit.note("delete", ("job", str(job_id)), before, {}, result.result)
             elif actor.part_of is None:  # else the entry on the whole action counts it
-                audit.note("delete", ("job", ""), {}, {}, answer.result)
+                audit.note("delete", ("job", ""), {}, {}, result.result)
         delete_jobs(session, unneeded)
-    return answers_to(job_ids, answers)
+    return answers_to(job_ids, results)
 
 
-def _answer(job_id: UUID, job: Locked | None, *, unneeded: bool) -> ActionAnswer:
+def _build_delete_result(job_id: UUID, job: Locked | None, *, unneeded: bool) -> ActionAnswer:
     if unneeded:
         return ActionAnswer(job_id=job_id, result=ActionResult.DONE, state=None)
-    answer = answer_for(job_id, job, TERMINAL, "deleted")
+    result = answer_for(job_id, job, TERMINAL, "deleted")
     return (
-        replace(answer, result=ActionResult.REFUSED, detail=_NEEDED)
-        if answer.result.changed
-        else answer
+        replace(result, result=ActionResult.REFUSED, detail=_STILL_NEEDED_MESSAGE)
+        if result.result.changed
+        else result
     )

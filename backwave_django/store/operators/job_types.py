@@ -10,20 +10,22 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
 # The row begins as a pause that ended long ago, so that there is always one to lock.
-_ADD: Final = Statement(
+_ENSURE_PAUSE_ROW: Final = Statement(
     """
 INSERT INTO {type_pause} (name, paused_at, paused_until, paused_by, pause_reason, is_finished)
 VALUES (%(name)s, %(never)s, %(never)s, '', '', {true}) {or_nothing:name}
 """
 )
-_NEVER: Final = datetime.fromisoformat("2000-01-01T00:00Z")
-_PAUSE: Final = Statement(
+_DISTANT_PAST: Final = datetime.fromisoformat("2000-01-01T00:00Z")
+_START_PAUSE: Final = Statement(
     """
 UPDATE {type_pause} SET paused_at = %(now)s, paused_until = %(until)s, paused_by = %(who)s,
   pause_reason = %(reason)s, is_finished = {false} WHERE name = %(name)s
 """
 )
-_END: Final = Statement("UPDATE {type_pause} SET paused_until = %(now)s WHERE name = %(name)s")
+_END_PAUSE: Final = Statement(
+    "UPDATE {type_pause} SET paused_until = %(now)s WHERE name = %(name)s"
+)
 
 
 def pause_job_type(
@@ -36,39 +38,42 @@ def pause_job_type(
     """
     target = ("job_type", name)
     with audited(session, actor, now) as audit:
-        pause = _lock(session, name)
-        before = _describe(pause, now=now)
+        pause = _ensure_and_lock_pause(session, name)
+        before = _pause_to_audit_values(pause, now=now)
         if until is not None and pause.is_active(now=until):
             audit.note("pause", target, before, before, ActionResult.REFUSED)
             return False
         row = {"name": name, "until": until, "who": actor.name, "reason": actor.reason, "now": now}
-        session.executor.execute(_PAUSE, row)
-        audit.note("pause", target, before, _describe(Pause(name, until), now=now))
+        session.executor.execute(_START_PAUSE, row)
+        audit.note("pause", target, before, _pause_to_audit_values(Pause(name, until), now=now))
     return True
 
 
 def resume_job_type(session: Session, name: str, *, actor: Actor, now: datetime) -> bool:
-    """End the pause of the type ``name``, and return whether it was paused. Audited."""
+    """End the pause of the type ``name``, and return whether it was paused.
+
+    Audited.
+    """
     target = ("job_type", name)
     with audited(session, actor, now) as audit:
-        pause = _lock(session, name)
-        before = _describe(pause, now=now)
+        pause = _ensure_and_lock_pause(session, name)
+        before = _pause_to_audit_values(pause, now=now)
         if not pause.is_active(now=now):
             audit.note("resume", target, before, before, ActionResult.REFUSED)
             return False
-        session.executor.execute(_END, {"name": name, "now": now})
+        session.executor.execute(_END_PAUSE, {"name": name, "now": now})
         # Pumps restore the other jobs. An autoscaler starts no pump unless some jobs are due.
         restore(session, name, now=now)
-        audit.note("resume", target, before, _describe(Pause(name, now), now=now))
+        audit.note("resume", target, before, _pause_to_audit_values(Pause(name, now), now=now))
     return True
 
 
-def _lock(session: Session, name: str) -> Pause:
-    session.executor.execute(_ADD, {"name": name, "never": _NEVER})
+def _ensure_and_lock_pause(session: Session, name: str) -> Pause:
+    session.executor.execute(_ENSURE_PAUSE_ROW, {"name": name, "never": _DISTANT_PAST})
     return lock_pause(session, name)
 
 
-def _describe(pause: Pause, *, now: datetime) -> dict[str, object]:
+def _pause_to_audit_values(pause: Pause, *, now: datetime) -> dict[str, object]:
     is_paused = pause.is_active(now=now)
     until = pause.paused_until if is_paused else None
     return {"paused": is_paused, "until": until and until.isoformat()}

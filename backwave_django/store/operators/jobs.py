@@ -20,23 +20,29 @@ from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import in_turn, lock_found
 
 
-class _Lease(NamedTuple):
+class _LeaseRow(NamedTuple):
     id: UUID
     job_id: UUID
 
 
-_FIND: Final = "SELECT l.id, l.job_id FROM {lease} l WHERE l.job_id {any:jobs} ORDER BY l.id"
-_LEASES, _FREE_LEASES = (
+_SELECT_LEASES_SQL: Final = (
+    "SELECT l.id, l.job_id FROM {lease} l WHERE l.job_id {any:jobs} ORDER BY l.id"
+)
+_LOCK_LEASES, _TRY_LOCK_LEASES = (
     Statement(
-        f"{_FIND} {{{how}:l}}",
-        _Lease,
-        stepwise=in_turn(_FIND, lock_found("lease", how=how, columns=", t.job_id"), rows=_Lease),
+        f"{_SELECT_LEASES_SQL} {{{how}:l}}",
+        _LeaseRow,
+        stepwise=in_turn(
+            _SELECT_LEASES_SQL, lock_found("lease", how=how, columns=", t.job_id"), rows=_LeaseRow
+        ),
     )
     for how in ("lock", "skip_locked")
 )
-_ASK: Final = Statement("UPDATE {lease} SET cancel_requested = {true} WHERE id {any:leases}")
+_SET_CANCEL_REQUESTED: Final = Statement(
+    "UPDATE {lease} SET cancel_requested = {true} WHERE id {any:leases}"
+)
 MAKE_DUE: Final = Statement("UPDATE {job} SET due_at = %(due)s WHERE id = %(job)s")
-_MOVE: Final = Statement(
+_UPDATE_QUEUE_AND_PRIORITY: Final = Statement(
     "UPDATE {job} SET queue = %(queue)s, priority = %(priority)s WHERE id = %(job)s"
 )
 
@@ -58,7 +64,7 @@ class Locked(NamedTuple):
     cause: Cause | None
 
 
-_JOBS: Final = Statement(
+_LOCK_JOBS: Final = Statement(
     """
 SELECT j.id, j.state, j.spent, j.queue, j.priority, j.due_at, j.unique_key, j.cause
 FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} ORDER BY j.id {lock:j}
@@ -69,37 +75,43 @@ FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} ORDER BY j.id {lock:j}
 
 def lock_jobs(session: Session, ids: Iterable[UUID]) -> dict[UUID, Locked]:
     """Lock jobs in the order of their ids, waiting for other transactions."""
-    wanted = sorted(set(ids))
-    if not wanted:
+    job_ids = sorted(set(ids))
+    if not job_ids:
         return {}
-    return {job.id: job for job in session.executor.fetch(_JOBS, {"jobs": wanted})}
+    return {job.id: job for job in session.executor.fetch(_LOCK_JOBS, {"jobs": job_ids})}
 
 
-def answer_refused(state: JobState, what: str) -> tuple[ActionResult, str]:
-    """Return ``refused``, with a message that a job in ``state`` cannot be ``what`` ("moved")."""
-    return ActionResult.REFUSED, f"a job that is {state} cannot be {what}"
+def answer_refused(state: JobState, action: str) -> tuple[ActionResult, str]:
+    """Return ``refused``, with a message that a job in ``state`` does not allow ``action``.
+
+    ``action`` is a past participle, such as "moved".
+    """
+    return ActionResult.REFUSED, f"a job that is {state} cannot be {action}"
 
 
 def answer_for(
-    job_id: UUID, job: Locked | None, states: Container[JobState], what: str
+    job_id: UUID, job: Locked | None, allowed_states: Container[JobState], action: str
 ) -> ActionAnswer:
-    """Return ``done`` if the job's state is in ``states``, otherwise ``refused`` or ``gone``."""
+    """Return ``done`` if the job's state is in ``allowed_states``.
+
+    Otherwise return ``refused``, or ``gone`` if there is no job.
+    """
     if job is None:
         return answer_not_found(job_id)
     done = ActionResult.DONE, ""
-    result, detail = done if job.state in states else answer_refused(job.state, what)
+    result, detail = done if job.state in allowed_states else answer_refused(job.state, action)
     return ActionAnswer(job_id=job_id, result=result, state=job.state, detail=detail)
 
 
 def answers_to(
-    job_ids: Sequence[UUID], answers: Mapping[UUID, ActionAnswer]
+    job_ids: Sequence[UUID], results: Mapping[UUID, ActionAnswer]
 ) -> tuple[ActionAnswer, ...]:
-    """Return an operator action's ``answers`` as a tuple, in the order of ``job_ids``."""
-    return tuple(answers[job_id] for job_id in job_ids)
+    """Return an operator action's ``results`` as a tuple, in the order of ``job_ids``."""
+    return tuple(results[job_id] for job_id in job_ids)
 
 
 def answer_not_found(job_id: UUID) -> ActionAnswer:
-    """Return the answer for a job that is not in the database."""
+    """Return the result for a job that is not in the database."""
     return ActionAnswer(job_id=job_id, result=ActionResult.GONE, state=None)
 
 
@@ -108,20 +120,20 @@ def cancel(
 ) -> tuple[ActionAnswer, ...]:
     """Cancel waiting jobs; ask running ones to stop; see ``Store.cancel``."""
     with audited(session, actor, now) as audit:
-        before, asked = cancel_each(session, dict.fromkeys(job_ids), now=now)
-        done = [job.id for job in before.values() if job.state in CANCELLABLE]
-        settle_dependents(session, done, now=now)
-        answers = {}
+        before, requested = cancel_each(session, dict.fromkeys(job_ids), now=now)
+        cancelled = [job.id for job in before.values() if job.state in CANCELLABLE]
+        settle_dependents(session, cancelled, now=now)
+        results = {}
         for job_id in dict.fromkeys(job_ids):
             job = before.get(job_id)
-            answers[job_id] = answer = _answer_cancel(job_id, job, asked)
-            state = JobState.LEASED if job_id in asked else job and job.state
-            view = {"state": str(state)} if state else {}
-            after = {"state": str(answer.state)} if answer.state else {}
-            audit.note("cancel", ("job", str(job_id)), view, after, answer.result)
-        if asked:
+            results[job_id] = result = _build_cancel_result(job_id, job, requested)
+            state = JobState.LEASED if job_id in requested else job and job.state
+            state_before = {"state": str(state)} if state else {}
+            after = {"state": str(result.state)} if result.state else {}
+            audit.note("cancel", ("job", str(job_id)), state_before, after, result.result)
+        if requested:
             announce_cancel(session)
-    return answers_to(job_ids, answers)
+    return answers_to(job_ids, results)
 
 
 def cancel_each(
@@ -135,45 +147,47 @@ def cancel_each(
     # This is rolled back when a job was claimed meanwhile and its lease is locked. Waiting for that
     # lease while we hold jobs would deadlock, because all other transactions lock leases first.
     return session.retry_atomic(
-        lambda last_try: _cancel_each(session, ids, now=now, last_try=last_try),
+        lambda last_try: _try_cancel_jobs(session, ids, now=now, last_try=last_try),
         again_on=_ClaimedMeanwhile,
     )
 
 
-def _cancel_each(
+def _try_cancel_jobs(
     session: Session, job_ids: Sequence[UUID], *, now: datetime, last_try: bool
 ) -> tuple[dict[UUID, Locked], set[UUID]]:
-    asked = _ask(session, job_ids, _LEASES)
-    found = lock_jobs(session, [job_id for job_id in job_ids if job_id not in asked])
-    claimed = {job.id for job in found.values() if job.state is JobState.LEASED}
-    asked |= _ask(session, sorted(claimed), _FREE_LEASES)
-    if claimed - asked and not last_try:
+    requested = _request_cancel_of_running_jobs(session, job_ids, _LOCK_LEASES)
+    locked = lock_jobs(session, [job_id for job_id in job_ids if job_id not in requested])
+    claimed = {job.id for job in locked.values() if job.state is JobState.LEASED}
+    requested |= _request_cancel_of_running_jobs(session, sorted(claimed), _TRY_LOCK_LEASES)
+    if claimed - requested and not last_try:
         raise _ClaimedMeanwhile
-    waiting = [job.id for job in found.values() if job.state in CANCELLABLE]
-    if any(job.state is JobState.AWAITING and job.unique_key for job in found.values()):
+    waiting = [job.id for job in locked.values() if job.state in CANCELLABLE]
+    if any(job.state is JobState.AWAITING and job.unique_key for job in locked.values()):
         cancel_in_line(session, waiting, cause=Cause.OPERATOR, now=now)
     else:
         cancel_rows(session, waiting, cause=Cause.OPERATOR, now=now)
-    return found, asked
+    return locked, requested
 
 
-def _ask(session: Session, job_ids: Sequence[UUID], leases: Statement[_Lease]) -> set[UUID]:
-    found = session.executor.fetch(leases, {"jobs": list(job_ids)}) if job_ids else []
-    if found:
-        session.executor.execute(_ASK, {"leases": [lease.id for lease in found]})
-    return {lease.job_id for lease in found}
+def _request_cancel_of_running_jobs(
+    session: Session, job_ids: Sequence[UUID], lock_statement: Statement[_LeaseRow]
+) -> set[UUID]:
+    locked = session.executor.fetch(lock_statement, {"jobs": list(job_ids)}) if job_ids else []
+    if locked:
+        session.executor.execute(_SET_CANCEL_REQUESTED, {"leases": [lease.id for lease in locked]})
+    return {lease.job_id for lease in locked}
 
 
-def _answer_cancel(job_id: UUID, job: Locked | None, asked: set[UUID]) -> ActionAnswer:
-    if job_id in asked:
+def _build_cancel_result(job_id: UUID, job: Locked | None, requested: set[UUID]) -> ActionAnswer:
+    if job_id in requested:
         return ActionAnswer(
             job_id=job_id,
             result=ActionResult.REQUESTED,
             state=JobState.LEASED,
             detail="it is running, and was asked to stop",
         )
-    answer = answer_for(job_id, job, CANCELLABLE, "cancelled")
-    return replace(answer, state=JobState.CANCELLED) if answer.result.changed else answer
+    result = answer_for(job_id, job, CANCELLABLE, "cancelled")
+    return replace(result, state=JobState.CANCELLED) if result.result.changed else result
 
 
 def run_now(
@@ -181,22 +195,28 @@ def run_now(
 ) -> tuple[ActionAnswer, ...]:
     """Make scheduled jobs due now; see ``Store.run_now``."""
     with audited(session, actor, now) as audit:
-        found = lock_jobs(session, job_ids)
-        answers, due = {}, {}
+        locked = lock_jobs(session, job_ids)
+        results, due = {}, {}
         for job_id in dict.fromkeys(job_ids):
-            after = job = found.get(job_id)
-            answers[job_id] = answer = answer_for(job_id, job, {JobState.SCHEDULED}, "made due")
-            if job is not None and answer.result is ActionResult.DONE:
+            after = job = locked.get(job_id)
+            results[job_id] = result = answer_for(job_id, job, {JobState.SCHEDULED}, "made due")
+            if job is not None and result.result is ActionResult.DONE:
                 after = due[job_id] = job._replace(due_at=min(job.due_at, now))
             target = ("job", str(job_id))
-            audit.note("run_now", target, _due_view(job), _due_view(after), answer.result)
+            audit.note(
+                "run_now",
+                target,
+                _due_time_audit_values(job),
+                _due_time_audit_values(after),
+                result.result,
+            )
         rows = [{"job": job.id, "due": job.due_at} for job in due.values()]
         session.executor.execute_many(MAKE_DUE, rows)
         announce(session, [(job.queue, -job.priority) for job in due.values()])
-    return answers_to(job_ids, answers)
+    return answers_to(job_ids, results)
 
 
-def _due_view(job: Locked | None) -> dict[str, object]:
+def _due_time_audit_values(job: Locked | None) -> dict[str, object]:
     return {} if job is None else {"state": str(job.state), "due_at": job.due_at.isoformat()}
 
 
@@ -211,25 +231,27 @@ def move(
 ) -> tuple[ActionAnswer, ...]:
     """Change the queue or priority of waiting jobs; see ``Store.move``."""
     with audited(session, actor, now) as audit:
-        found = lock_jobs(session, job_ids)
-        answers, moved = {}, {}
+        locked = lock_jobs(session, job_ids)
+        results, moved = {}, {}
         for job_id in dict.fromkeys(job_ids):
-            job = found.get(job_id)
-            answers[job_id] = answer = answer_for(job_id, job, CANCELLABLE, "moved")
+            job = locked.get(job_id)
+            results[job_id] = result = answer_for(job_id, job, CANCELLABLE, "moved")
             after = job
-            if job is not None and answer.result is ActionResult.DONE:
+            if job is not None and result.result is ActionResult.DONE:
                 after = moved[job_id] = job._replace(
                     queue=job.queue if queue is None else queue,
                     priority=job.priority if priority is None else -priority,
                 )
             target = ("job", str(job_id))
-            audit.note("move", target, _queue_view(job), _queue_view(after), answer.result)
+            audit.note(
+                "move", target, _queue_audit_values(job), _queue_audit_values(after), result.result
+            )
         rows = [{"job": j.id, "queue": j.queue, "priority": j.priority} for j in moved.values()]
-        session.executor.execute_many(_MOVE, rows)
+        session.executor.execute_many(_UPDATE_QUEUE_AND_PRIORITY, rows)
         due = [job for job in moved.values() if job.state is JobState.SCHEDULED]
         announce(session, [(job.queue, -job.priority) for job in due])
-    return answers_to(job_ids, answers)
+    return answers_to(job_ids, results)
 
 
-def _queue_view(job: Locked | None) -> dict[str, object]:
+def _queue_audit_values(job: Locked | None) -> dict[str, object]:
     return {} if job is None else {"queue": job.queue, "priority": -job.priority}

@@ -21,14 +21,14 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
 # A row that two operators make at once is there for both, so neither loses what the other chose.
-_ADD: Final = Statement(
+_ENSURE_LIMIT_ROW: Final = Statement(
     "INSERT INTO {limit} ({name:key}, source) VALUES (%(key)s, %(source)s) {or_nothing:key}"
 )
-_READ: Final = Statement(
+_LOCK_LIMIT: Final = Statement(
     'SELECT c."limit", c.rate FROM {limit} c'
     " WHERE c.key = %(key)s AND c.source = %(source)s {lock:c}"
 )
-_SET: Final = Statement(
+_UPSERT_LIMIT: Final = Statement(
     """
 INSERT INTO {limit} ({name:key}, "limit", rate, source)
 VALUES (%(key)s, %(limit)s, %(rate)s, %(source)s)
@@ -36,17 +36,25 @@ VALUES (%(key)s, %(limit)s, %(rate)s, %(source)s)
   source = {new:source}
 """
 )
-_FORGET: Final = Statement("DELETE FROM {limit} WHERE {name:key} = %(key)s AND source = %(source)s")
-_WINDOW: Final = Statement('SELECT q."window" FROM {queue} q WHERE q.name = %(queue)s {lock:q}')
-_SET_WINDOW: Final = Statement('UPDATE {queue} SET "window" = %(window)s WHERE name = %(queue)s')
+_DELETE_LIMIT: Final = Statement(
+    "DELETE FROM {limit} WHERE {name:key} = %(key)s AND source = %(source)s"
+)
+_LOCK_QUEUE_WINDOW: Final = Statement(
+    'SELECT q."window" FROM {queue} q WHERE q.name = %(queue)s {lock:q}'
+)
+_UPDATE_QUEUE_WINDOW: Final = Statement(
+    'UPDATE {queue} SET "window" = %(window)s WHERE name = %(queue)s'
+)
 
 
-class _Until(NamedTuple):
+class _HoldRow(NamedTuple):
     until: datetime
 
 
-_HELD: Final = Statement("SELECT h.until FROM {hold} h WHERE h.key = %(key)s {lock:h}", _Until)
-_LIFT: Final = Statement("DELETE FROM {hold} WHERE {name:key} = %(key)s")
+_LOCK_HOLD: Final = Statement(
+    "SELECT h.until FROM {hold} h WHERE h.key = %(key)s {lock:h}", _HoldRow
+)
+_DELETE_HOLD: Final = Statement("DELETE FROM {hold} WHERE {name:key} = %(key)s")
 
 
 def set_limit(
@@ -55,31 +63,31 @@ def set_limit(
     """Limit a queue, a limit key or a pattern; see ``Store.set_limit``."""
     row = {"key": key, "source": source_of(key)}
     with audited(session, actor, now) as audit:
-        session.executor.execute(_ADD, row)
-        found = session.executor.fetch(_READ, row)
-        before = Cap(found[0][0], stored_rate(found[0][1])) if found else UNLIMITED
+        session.executor.execute(_ENSURE_LIMIT_ROW, row)
+        stored = session.executor.fetch(_LOCK_LIMIT, row)
+        before = Cap(stored[0][0], stored_rate(stored[0][1])) if stored else UNLIMITED
         after = changed_cap(before, change)
         if after == UNLIMITED:
-            session.executor.execute(_FORGET, row)
+            session.executor.execute(_DELETE_LIMIT, row)
         else:
-            session.executor.execute(_SET, {**row, **cap_view(after)})
+            session.executor.execute(_UPSERT_LIMIT, {**row, **cap_view(after)})
         audit.note("set_limit", audit_target(key), cap_view(before), cap_view(after))
 
 
 def lift_hold(session: Session, key: str, *, actor: Actor, now: datetime) -> bool:
     """End the hold on a limit key, and return whether there was one; see ``Store.lift_hold``."""
     with audited(session, actor, now) as audit:
-        found = session.executor.fetch(_HELD, {"key": key})
-        if not found or found[0].until <= now:
+        holds = session.executor.fetch(_LOCK_HOLD, {"key": key})
+        if not holds or holds[0].until <= now:
             return False
-        session.executor.execute(_LIFT, {"key": key})
-        before = {"held_until": found[0].until.isoformat()}
+        session.executor.execute(_DELETE_HOLD, {"key": key})
+        before = {"held_until": holds[0].until.isoformat()}
         audit.note("lift_hold", audit_target(key), before, {"held_until": None})
     return True
 
 
 def audit_target(key: str) -> tuple[str, str]:
-    """Return the kind and name under which the operator log lists a limit's key."""
+    """Return the kind and name under which the audit log lists a limit's key."""
     queue = queue_of(key)
     return ("limit_key", key) if queue is None else ("queue", queue)
 
@@ -88,9 +96,9 @@ def set_window(
     session: Session, queue: str, window: str | None, *, actor: Actor, now: datetime
 ) -> None:
     """Set the times at which a queue is served; see ``Store.set_window``."""
-    text = None if window is None else str(Window.parse(window))
+    normalized = None if window is None else str(Window.parse(window))
     with audited(session, actor, now) as audit:
         session.executor.execute(ADD_QUEUE, {"queue": queue})
-        ((before,),) = session.executor.fetch(_WINDOW, {"queue": queue})
-        session.executor.execute(_SET_WINDOW, {"queue": queue, "window": text})
-        audit.note("set_window", ("queue", queue), {"window": before}, {"window": text})
+        ((before,),) = session.executor.fetch(_LOCK_QUEUE_WINDOW, {"queue": queue})
+        session.executor.execute(_UPDATE_QUEUE_WINDOW, {"queue": queue, "window": normalized})
+        audit.note("set_window", ("queue", queue), {"window": before}, {"window": normalized})

@@ -16,7 +16,7 @@ ADD_QUEUE: Final = Statement(
 )
 
 
-class _Pause(NamedTuple):
+class _QueuePauseRow(NamedTuple):
     paused: bool
     paused_until: datetime | None
 
@@ -24,16 +24,17 @@ class _Pause(NamedTuple):
         return {"paused": self.paused, "until": self.paused_until and self.paused_until.isoformat()}
 
 
-_QUEUE: Final = Statement(
-    "SELECT q.paused, q.paused_until FROM {queue} q WHERE q.name = %(queue)s {lock:q}", _Pause
+_LOCK_QUEUE: Final = Statement(
+    "SELECT q.paused, q.paused_until FROM {queue} q WHERE q.name = %(queue)s {lock:q}",
+    _QueuePauseRow,
 )
-_PAUSE: Final = Statement(
+_PAUSE_QUEUE: Final = Statement(
     """
 UPDATE {queue} SET paused = {true}, paused_at = %(now)s, paused_until = %(until)s,
   paused_by = %(who)s, pause_reason = %(reason)s WHERE name = %(queue)s
 """
 )
-_RESUME: Final = Statement(
+_RESUME_QUEUE: Final = Statement(
     """
 UPDATE {queue} SET paused = {false}, paused_at = NULL, paused_until = NULL, paused_by = NULL,
   pause_reason = NULL WHERE name = %(queue)s
@@ -41,21 +42,23 @@ UPDATE {queue} SET paused = {false}, paused_at = NULL, paused_until = NULL, paus
 )
 
 
-class _Pump(NamedTuple):
+class _PumpRow(NamedTuple):
     drain_requested: bool
     seen_at: datetime
     lease_seconds: float
     stopped_at: datetime | None
 
 
-_PUMP: Final = Statement(
+_LOCK_PUMP: Final = Statement(
     """
 SELECT p.drain_requested, p.seen_at, p.lease_seconds, p.stopped_at FROM {pump} p
 WHERE p.id = %(pump)s {lock:p}
 """,
-    _Pump,
+    _PumpRow,
 )
-_DRAIN: Final = Statement("UPDATE {pump} SET drain_requested = {true} WHERE id = %(pump)s")
+_SET_DRAIN_REQUESTED: Final = Statement(
+    "UPDATE {pump} SET drain_requested = {true} WHERE id = %(pump)s"
+)
 
 
 def pause(
@@ -71,7 +74,7 @@ def pause(
             )
         else:
             row = {"queue": queue, "until": until, "who": actor.name, "reason": actor.reason}
-            session.executor.execute(_PAUSE, row | {"now": now})
+            session.executor.execute(_PAUSE_QUEUE, row | {"now": now})
             audit.note("pause", ("queue", queue), before.view(), _lock_queue(session, queue).view())
 
 
@@ -79,14 +82,17 @@ def resume(session: Session, queue: str, *, actor: Actor, now: datetime) -> None
     """Let ``queue`` be claimed again; see ``Store.resume``."""
     with audited(session, actor, now) as audit:
         before = _lock_queue(session, queue)
-        session.executor.execute(_RESUME, {"queue": queue})
+        session.executor.execute(_RESUME_QUEUE, {"queue": queue})
         audit.note("resume", ("queue", queue), before.view(), _lock_queue(session, queue).view())
 
 
-def _lock_queue(session: Session, queue: str) -> _Pause:
-    """Return whether the queue is paused. This creates its row if needed, and locks it."""
+def _lock_queue(session: Session, queue: str) -> _QueuePauseRow:
+    """Return whether the queue is paused.
+
+    This creates its row if needed, and locks it.
+    """
     session.executor.execute(ADD_QUEUE, {"queue": queue})
-    return session.executor.fetch(_QUEUE, {"queue": queue})[0]
+    return session.executor.fetch(_LOCK_QUEUE, {"queue": queue})[0]
 
 
 def request_drain(session: Session, pump_id: UUID, *, actor: Actor, now: datetime) -> bool:
@@ -94,7 +100,7 @@ def request_drain(session: Session, pump_id: UUID, *, actor: Actor, now: datetim
     with audited(session, actor, now) as audit:
         running = [
             pump
-            for pump in session.executor.fetch(_PUMP, {"pump": pump_id})
+            for pump in session.executor.fetch(_LOCK_PUMP, {"pump": pump_id})
             if is_running(
                 seen_at=pump.seen_at,
                 lease_duration=stored_duration(pump.lease_seconds),
@@ -104,7 +110,7 @@ def request_drain(session: Session, pump_id: UUID, *, actor: Actor, now: datetim
         ]
         target = ("pump", str(pump_id))
         for pump in running:
-            session.executor.execute(_DRAIN, {"pump": pump_id})
+            session.executor.execute(_SET_DRAIN_REQUESTED, {"pump": pump_id})
             before = {"drain_requested": pump.drain_requested}
             audit.note("drain", target, before, {"drain_requested": True})
         if not running:

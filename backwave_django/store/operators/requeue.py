@@ -37,15 +37,17 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
 from backwave_django.store.sql.steps import reachable
 
-_INTO: Final = """
+_PARENT_EDGES_SQL: Final = """
 SELECT parent_id AS parent, child_id AS child, mode FROM {dependency} WHERE child_id {any:jobs}
 """
-_EDGES: Final = Statement(_INTO + "AND COALESCE(kind, '') <> 'gather' ORDER BY id", Edge)
-_DECLARED_EDGES: Final = Statement(
-    _INTO + "AND COALESCE(kind, 'inherited') = 'inherited' ORDER BY id", Edge
+_SELECT_PARENT_EDGES: Final = Statement(
+    _PARENT_EDGES_SQL + "AND COALESCE(kind, '') <> 'gather' ORDER BY id", Edge
+)
+_SELECT_DECLARED_PARENT_EDGES: Final = Statement(
+    _PARENT_EDGES_SQL + "AND COALESCE(kind, 'inherited') = 'inherited' ORDER BY id", Edge
 )
 # Whatever the planner believes of the tables, edges are looked up parent by parent.
-_BELOW: Final = """
+_CANCELLED_DESCENDANTS_SQL: Final = """
 WITH RECURSIVE below (id) AS (
   SELECT j.id FROM {job} j WHERE j.id {any:jobs} AND j.cause <> 'succeeded'
   UNION
@@ -55,10 +57,10 @@ WITH RECURSIVE below (id) AS (
     FROM {job} c WHERE c.id = d.child_id))
 SELECT id FROM below ORDER BY id
 """
-_FAILED: Final = Statement(
+_SELECT_UNSUCCESSFUL_JOBS: Final = Statement(
     "SELECT j.id FROM {job} j WHERE j.id {any:jobs} AND j.cause <> 'succeeded'", Id
 )
-_NEXT_BELOW: Final = Statement(
+_SELECT_CANCELLED_CHILDREN: Final = Statement(
     """
 SELECT c.id FROM {dependency} d {join_in_order} {job} c{index:PRIMARY} ON c.id = d.child_id
 WHERE d.parent_id {any:jobs} AND d.mode = 'on_success'
@@ -68,30 +70,39 @@ WHERE d.parent_id {any:jobs} AND d.mode = 'on_success'
 )
 
 
-def _below_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[Id]:
-    failed = {row.id for row in executor.fetch(_FAILED, parameters)}
-    return list(map(Id, sorted(failed | reachable(executor, _NEXT_BELOW, failed, **parameters))))
+def _find_cancelled_descendants_in_steps(
+    executor: Executor, parameters: Mapping[str, Any]
+) -> list[Id]:
+    failed = {row.id for row in executor.fetch(_SELECT_UNSUCCESSFUL_JOBS, parameters)}
+    return list(
+        map(
+            Id,
+            sorted(failed | reachable(executor, _SELECT_CANCELLED_CHILDREN, failed, **parameters)),
+        )
+    )
 
 
 CANCELLED_BELOW: Final = Statement(
-    _BELOW.replace(
+    _CANCELLED_DESCENDANTS_SQL.replace(
         "EDGES",
         "LATERAL (SELECT e.child_id, e.mode FROM {dependency} e"
         " WHERE e.parent_id = b.id OFFSET 0) d",
     ),
     Id,
-    without_lateral=_BELOW.replace("EDGES", "{dependency} d ON d.parent_id = b.id"),
-    stepwise=_below_in_steps,
+    without_lateral=_CANCELLED_DESCENDANTS_SQL.replace(
+        "EDGES", "{dependency} d ON d.parent_id = b.id"
+    ),
+    stepwise=_find_cancelled_descendants_in_steps,
 )
-_HOLDER: Final = Statement("SELECT id FROM {job} WHERE unique_live = %(key)s", Id)
-_REQUEUE: Final = Statement(
+_SELECT_KEY_HOLDER: Final = Statement("SELECT id FROM {job} WHERE unique_live = %(key)s", Id)
+_REQUEUE_JOB: Final = Statement(
     """
 UPDATE {job} SET state = %(state)s, spent = 0, lost = 0, crashed = 0, due_at = %(due)s,
   deadline = NULL, cause = NULL, terminal_at = NULL, unroutable_since = NULL, output = NULL,
   progress = NULL, pending_parents = %(pending)s, unique_live = unique_key WHERE id = %(job)s
 """
 )
-_REOPEN: Final = Statement(
+_RESET_DEPENDENCY: Final = Statement(
     """
 UPDATE {dependency} SET settled = CASE WHEN %(over)s THEN {true} ELSE {false} END
 WHERE parent_id = %(parent)s AND child_id = %(child)s
@@ -100,7 +111,7 @@ WHERE parent_id = %(parent)s AND child_id = %(child)s
 
 
 # A requeued job gathers again by itself, and may have other waits that end first.
-_END_GATHERS: Final = Statement(
+_SETTLE_GATHER_DEPENDENCIES: Final = Statement(
     "UPDATE {dependency} SET settled = {true} WHERE child_id {any:jobs} AND kind = 'gather'"
     " AND settled IS NOT TRUE"
 )
@@ -122,13 +133,16 @@ class Requeuer(Struct):
     #: The debounced jobs that must leave their key to a job with newer arguments.
     outdated: Collection[UUID] = ()
     #: Writes that cannot conflict. They are sent in one batch.
-    _jobs_left: list[dict[str, Any]] = field(default_factory=list)
-    _edges_left: list[dict[str, Any]] = field(default_factory=list)
+    _pending_job_rows: list[dict[str, Any]] = field(default_factory=list)
+    _pending_edge_rows: list[dict[str, Any]] = field(default_factory=list)
     _requeued: list[UUID] = field(default_factory=list)
     _locked_keys: set[str] = field(default_factory=set)
 
     def requeue(self, job_id: UUID, *, keeps_due: bool) -> tuple[ActionResult, str]:
-        """Requeue one job if it is allowed. Return the result, and a message for the operator."""
+        """Requeue one job if it is allowed.
+
+        Return the result, and a message for the operator.
+        """
         job = self.jobs[job_id]
         if self.states[job_id] not in REQUEUEABLE:
             return answer_refused(self.states[job_id], "requeued")
@@ -139,8 +153,8 @@ class Requeuer(Struct):
             return ActionResult.REFUSED, f"requeue its parent first: {names}"
         # The holder is read first, because it may succeed at any moment.
         holder: UUID | str | None = self.holder(job)
-        is_checked = job.unique_key and not holder and self.may_repeat is not None
-        repeats = is_checked and find_repeats(self.session, [job_id])
+        should_check_repeats = job.unique_key and not holder and self.may_repeat is not None
+        repeats = should_check_repeats and find_repeats(self.session, [job_id])
         if repeats and job_id not in (self.may_repeat or ()):
             return ActionResult.CONFLICT, KEY_SUCCEEDED
         if job_id in self.outdated:
@@ -155,11 +169,14 @@ class Requeuer(Struct):
             return None
         self.session.database.lock_keys(self.session.executor, {job.unique_key} - self._locked_keys)
         self._locked_keys.add(job.unique_key)
-        rows = self.session.executor.fetch(_HOLDER, {"key": job.unique_key})
+        rows = self.session.executor.fetch(_SELECT_KEY_HOLDER, {"key": job.unique_key})
         return rows[0].id if rows else None
 
     def reschedule(self, job: Locked, *, keeps_due: bool) -> UUID | str | None:
-        """Requeue a job in any state and return ``None``, or return who holds its unique key."""
+        """Requeue a job in any state, and return ``None``.
+
+        If another job holds its unique key, return that holder instead.
+        """
         if holder := self.holder(job):
             return holder
         edges = self.edges.get(job.id, [])
@@ -168,16 +185,16 @@ class Requeuer(Struct):
         due = due_after_release(job.due_at, now=self.now) if keeps_due else self.now
         row = {"job": job.id, "state": initial.state.value, "pending": initial.pending, "due": due}
         if job.unique_key is None:
-            self._jobs_left.append(row)
+            self._pending_job_rows.append(row)
         else:
             try:
                 with executor.transaction():
-                    executor.execute(_REQUEUE, row)
+                    executor.execute(_REQUEUE_JOB, row)
             except Exception as error:
                 if not is_duplicate(error):
                     raise
                 return self.holder(job) or "that has just ended"
-        self._edges_left += [
+        self._pending_edge_rows += [
             {"parent": e.parent, "child": job.id, "over": is_over(self.states.get(e.parent))}
             for e in edges
         ]
@@ -187,11 +204,11 @@ class Requeuer(Struct):
 
     def write(self) -> None:
         """Write the requeued jobs and their dependencies that were collected for one batch."""
-        self.session.executor.execute_many(_REQUEUE, self._jobs_left)
-        self.session.executor.execute_many(_REOPEN, self._edges_left)
+        self.session.executor.execute_many(_REQUEUE_JOB, self._pending_job_rows)
+        self.session.executor.execute_many(_RESET_DEPENDENCY, self._pending_edge_rows)
         if self._requeued:
-            self.session.executor.execute(_END_GATHERS, {"jobs": self._requeued})
-        self._jobs_left, self._edges_left, self._requeued = [], [], []
+            self.session.executor.execute(_SETTLE_GATHER_DEPENDENCIES, {"jobs": self._requeued})
+        self._pending_job_rows, self._pending_edge_rows, self._requeued = [], [], []
 
 
 def requeue(
@@ -210,82 +227,101 @@ def requeue(
         ids, edges, jobs = _lock_with_dependents(session, job_ids)
         requeuer = Requeuer(session, now, jobs, edges, {job.id: job.state for job in jobs.values()})
         requeuer.may_repeat, requeuer.outdated = may_repeat, outdated
-        more = describe_start(from_beginning=from_beginning, from_step=from_step)
-        order = _parents_first(in_key_order(ids, jobs), edges)
-        answers = _requeue_each(requeuer, order, named=set(job_ids), audit=audit, more=more)
+        audit_fields = describe_start(from_beginning=from_beginning, from_step=from_step)
+        order = _order_parents_first(in_key_order(ids, jobs), edges)
+        results = _requeue_in_order(
+            requeuer, order, named=set(job_ids), audit=audit, audit_fields=audit_fields
+        )
         requeuer.write()
-        back = [job_id for job_id, a in answers.items() if a.result is ActionResult.DONE]
+        requeued = [
+            job_id for job_id, result in results.items() if result.result is ActionResult.DONE
+        ]
         if from_beginning:
-            forget_all(session, back)
+            forget_all(session, requeued)
         elif from_step is not None:
-            for job_id in back:
+            for job_id in requeued:
                 forget_from(session, job_id, from_step)
-        due = (jobs[job_id] for job_id, a in answers.items() if a.state is JobState.SCHEDULED)
+        due = (
+            jobs[job_id] for job_id, result in results.items() if result.state is JobState.SCHEDULED
+        )
         announce(session, [(job.queue, -job.priority) for job in due])
-    return answers_to(job_ids, answers)
+    return answers_to(job_ids, results)
 
 
 def count_dependents(session: Session, job_ids: Sequence[UUID]) -> int:
-    """Count the cancelled dependents that a requeue of ``job_ids`` would include. No locks."""
-    named, ids = set(job_ids), _with_dependents(session, job_ids)
-    if len(ids) == len(named):
+    """Count the cancelled dependents that a requeue of ``job_ids`` would include.
+
+    No locks.
+    """
+    requested, ids = set(job_ids), _add_cancelled_descendants(session, job_ids)
+    if len(ids) == len(requested):
         return 0
     edges = edges_into(session, ids)
-    states = read_states(session, _with_parents(ids, edges))
-    back: set[UUID] = set()
-    for job_id in _parents_first(ids, edges):
-        found = edges.get(job_id, [])
-        if job_id in named:
-            doomed = any(is_dead(edge.mode, states.get(edge.parent)) for edge in found)
-            comes_back = states.get(job_id) in REQUEUEABLE and not doomed
+    states = read_states(session, _add_parent_ids(ids, edges))
+    requeued: set[UUID] = set()
+    for job_id in _order_parents_first(ids, edges):
+        parent_edges = edges.get(job_id, [])
+        if job_id in requested:
+            has_failed_parent = any(
+                is_dead(edge.mode, states.get(edge.parent)) for edge in parent_edges
+            )
+            is_requeued = states.get(job_id) in REQUEUEABLE and not has_failed_parent
         else:
-            comes_back = requeued_parent(found, states, requeued=back) is not None
-        if comes_back:
-            back.add(job_id)
+            is_requeued = requeued_parent(parent_edges, states, requeued=requeued) is not None
+        if is_requeued:
+            requeued.add(job_id)
             states[job_id] = JobState.AWAITING
-    return len(back - named)
+    return len(requeued - requested)
 
 
-def _with_dependents(session: Session, job_ids: Sequence[UUID]) -> list[UUID]:
+def _add_cancelled_descendants(session: Session, job_ids: Sequence[UUID]) -> list[UUID]:
     """Return the jobs, then all their descendants that were cancelled because of a parent."""
     rows = session.executor.fetch(CANCELLED_BELOW, {"jobs": list(job_ids), "trial": TRIAL_TYPE})
     return list(dict.fromkeys([*job_ids, *(row.id for row in rows)]))
 
 
-def _with_parents(ids: Iterable[UUID], edges: Mapping[UUID, list[Edge]]) -> set[UUID]:
-    return {*ids, *(edge.parent for found in edges.values() for edge in found)}
+def _add_parent_ids(ids: Iterable[UUID], edges: Mapping[UUID, list[Edge]]) -> set[UUID]:
+    return {*ids, *(edge.parent for parent_edges in edges.values() for edge in parent_edges)}
 
 
-def _parents_first(ids: Sequence[UUID], edges: Mapping[UUID, list[Edge]]) -> tuple[UUID, ...]:
-    parents = {child: [edge.parent for edge in found] for child, found in edges.items()}
+def _order_parents_first(ids: Sequence[UUID], edges: Mapping[UUID, list[Edge]]) -> tuple[UUID, ...]:
+    parents = {
+        child: [edge.parent for edge in parent_edges] for child, parent_edges in edges.items()
+    }
     return parents_first(ids, parents=parents)
 
 
 def _lock_with_dependents(
     session: Session, job_ids: Sequence[UUID]
 ) -> tuple[list[UUID], dict[UUID, list[Edge]], dict[UUID, Locked]]:
-    """Lock jobs and their cancelled dependents. Return their IDs, dependencies and rows."""
-    ids = _with_dependents(session, job_ids)
+    """Lock jobs and their cancelled dependents.
+
+    Return their IDs, dependencies and rows.
+    """
+    ids = _add_cancelled_descendants(session, job_ids)
     while True:
         edges = edges_into(session, ids)
-        # Parents too: one that ends while we look would leave the job waiting forever.
-        jobs = lock_jobs(session, _with_parents(ids, edges))
+        # Parents too: one that ends during this read would leave the job waiting forever.
+        jobs = lock_jobs(session, _add_parent_ids(ids, edges))
         # A job that failed while we waited for its lock has cancelled more dependents.
-        before, ids = ids, _with_dependents(session, job_ids)
+        before, ids = ids, _add_cancelled_descendants(session, job_ids)
         if set(ids) <= set(before):
             return ids, edges, jobs
 
 
-def _requeue_each(
+def _requeue_in_order(
     requeuer: Requeuer,
     order: Sequence[UUID],
     *,
     named: set[UUID],
     audit: Audit,
-    more: Mapping[str, object],
+    audit_fields: Mapping[str, object],
 ) -> dict[UUID, ActionAnswer]:
-    """Requeue jobs in ``order``. Return each ``named`` job's answer, which lists its dependents."""
-    answers: dict[UUID, ActionAnswer] = {}
+    """Requeue jobs in ``order``.
+
+    Return each ``named`` job's result, which lists its dependents.
+    """
+    results: dict[UUID, ActionAnswer] = {}
     dependents: dict[UUID, list[ActionAnswer]] = {job_id: [] for job_id in named}
     # Maps each requeued job to the named job that caused its requeue.
     roots: dict[UUID, UUID] = {}
@@ -293,21 +329,24 @@ def _requeue_each(
         edges = requeuer.edges.get(job_id, [])
         if job_id in named:
             root = job_id
-            answer = answers[job_id] = _requeue_one(requeuer, job_id, audit, more)
+            result = results[job_id] = _requeue_and_audit(requeuer, job_id, audit, audit_fields)
         elif parent := requeued_parent(edges, requeuer.states, requeued=roots):
             root = roots[parent]
-            answer = _requeue_one(requeuer, job_id, audit, {}, root=root)
-            dependents[root].append(answer)
+            result = _requeue_and_audit(requeuer, job_id, audit, {}, root=root)
+            dependents[root].append(result)
         else:
             continue
-        if answer.result is ActionResult.DONE:
+        if result.result is ActionResult.DONE:
             roots[job_id] = root
-    return {each: replace(answers[each], dependents=tuple(dependents[each])) for each in answers}
+    return {
+        named_id: replace(results[named_id], dependents=tuple(dependents[named_id]))
+        for named_id in results
+    }
 
 
 def in_key_order(job_ids: Sequence[UUID], jobs: Mapping[UUID, Locked]) -> list[UUID]:
     """Sort jobs by unique key, because taking keys in any other order could deadlock."""
-    return sorted(job_ids, key=lambda each: (each in jobs and jobs[each].unique_key) or "")
+    return sorted(job_ids, key=lambda job_id: (job_id in jobs and jobs[job_id].unique_key) or "")
 
 
 def edges_into(
@@ -317,18 +356,18 @@ def edges_into(
 
     Those from ``ctx.gather()`` are left out. With ``declared``, so are those from waiting in line.
     """
-    found: dict[UUID, list[Edge]] = {}
-    statement = _DECLARED_EDGES if declared else _EDGES
+    by_child: dict[UUID, list[Edge]] = {}
+    statement = _SELECT_DECLARED_PARENT_EDGES if declared else _SELECT_PARENT_EDGES
     for edge in session.executor.fetch(statement, {"jobs": list(job_ids)}):
-        found.setdefault(edge.child, []).append(edge)
-    return found
+        by_child.setdefault(edge.child, []).append(edge)
+    return by_child
 
 
-def _requeue_one(
+def _requeue_and_audit(
     requeuer: Requeuer,
     job_id: UUID,
     audit: Audit,
-    more: Mapping[str, object],
+    audit_fields: Mapping[str, object],
     *,
     root: UUID | None = None,
 ) -> ActionAnswer:
@@ -337,13 +376,13 @@ def _requeue_one(
         audit.note("requeue", target, {}, {}, ActionResult.GONE)
         return answer_not_found(job_id)
     before = {"state": str(requeuer.states[job_id])}
-    step = more.get("from_step")
-    if isinstance(step, str) and (why_not := check_step(requeuer.session, job_id, step)):
-        result, detail = ActionResult.REFUSED, why_not
+    step = audit_fields.get("from_step")
+    if isinstance(step, str) and (refusal := check_step(requeuer.session, job_id, step)):
+        result, detail = ActionResult.REFUSED, refusal
     else:
         result, detail = requeuer.requeue(job_id, keeps_due=root is not None)
     state = requeuer.states[job_id]
-    after = {"state": str(state), **(more if result is ActionResult.DONE else {})}
+    after = {"state": str(state), **(audit_fields if result is ActionResult.DONE else {})}
     if root is not None:
         after["with"] = str(root)
     audit.note("requeue", target, before, after, result)

@@ -1,4 +1,4 @@
-"""Actions on the steps of a job: send an event, end a wait, forget steps, find gathered jobs."""
+"""Actions on the steps of a job: send an event, end a wait, delete steps, find gathered jobs."""
 
 from collections.abc import Collection, Sequence
 from datetime import datetime
@@ -39,18 +39,18 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import delete_where
 
-_SAVE: Final = Statement(
+_INSERT_CHECKPOINT: Final = Statement(
     """
 INSERT INTO {checkpoint} (job_id, name, value, version, run, saves, saved_at)
 VALUES (%(job)s, %(name)s, %(value)s, %(version)s, %(run)s, 1, %(now)s)
 """
 )
-_REWRITE: Final = Statement(
+_UPDATE_CHECKPOINT_VALUE: Final = Statement(
     "UPDATE {checkpoint} SET value = %(value)s WHERE job_id = %(job)s AND name = %(name)s"
 )
 # Rows that no run has saved came from outside, such as events. Nobody would send them again.
-_FORGET_ALL: Final = delete_where("checkpoint", "job_id {any:jobs} AND run > 0")
-_FORGET_FROM: Final = delete_where(
+_DELETE_ALL_CHECKPOINTS: Final = delete_where("checkpoint", "job_id {any:jobs} AND run > 0")
+_DELETE_CHECKPOINTS_FROM_STEP: Final = delete_where(
     "checkpoint", "job_id = %(job)s AND run > 0 AND (id + 0 >= %(first)s OR name {any:names})"
 )
 
@@ -69,10 +69,10 @@ def save_late(
         runs = {row.name: row.run for row in read_checkpoints(session, job_id=job_id)}
         if max(runs.values(), default=0) > run:
             return False
-        for each in values:
-            if each.name not in runs:
-                row = {"job": job_id, "run": run, "now": now, **each._asdict()}
-                session.executor.execute(_SAVE, row)
+        for checkpoint in values:
+            if checkpoint.name not in runs:
+                row = {"job": job_id, "run": run, "now": now, **checkpoint._asdict()}
+                session.executor.execute(_INSERT_CHECKPOINT, row)
     return True
 
 
@@ -86,15 +86,17 @@ def send_event(
         # A report of the job comes either before this lock, or after our commit.
         job = lock_jobs(session, [job_id]).get(job_id)
         if job is None:
-            answer = answer_not_found(job_id)
+            action_result = answer_not_found(job_id)
         else:
-            result, detail = _deliver(session, job, name, value, now=now)
-            answer = ActionAnswer(job_id=job_id, result=result, state=job.state, detail=detail)
-        audit.note("send_event", ("job", str(job_id)), {}, {"event": name}, answer.result)
-    return answer
+            result, detail = _save_event_and_wake_job(session, job, name, value, now=now)
+            action_result = ActionAnswer(
+                job_id=job_id, result=result, state=job.state, detail=detail
+            )
+        audit.note("send_event", ("job", str(job_id)), {}, {"event": name}, action_result.result)
+    return action_result
 
 
-def _deliver(
+def _save_event_and_wake_job(
     session: Session, job: Locked, name: str, value: str, *, now: datetime
 ) -> tuple[ActionResult, str]:
     if job.state is JobState.SUCCEEDED:
@@ -108,13 +110,16 @@ def _deliver(
     try:  # The timeout is saved without the job's lock, so the unique index decides.
         with session.executor.transaction():
             event = {"job": job.id, "name": key, "value": value, "now": now}
-            session.executor.execute(_SAVE, event | {"version": 1, "run": 0})
+            session.executor.execute(_INSERT_CHECKPOINT, event | {"version": 1, "run": 0})
     except database_errors() as error:
         if not is_duplicate(error):
             raise
         return conflict
-    if any((wait.kind, wait.name) == (WaitKind.EVENT, name) for wait in _waits_of(session, job)):
-        _wake(session, job, now=now)
+    if any(
+        (wait.kind, wait.name) == (WaitKind.EVENT, name)
+        for wait in _read_current_waits(session, job)
+    ):
+        _make_job_due(session, job, now=now)
     return ActionResult.DONE, ""
 
 
@@ -125,44 +130,48 @@ def end_wait(
     with audited(session, actor, now) as audit:
         job, after = lock_jobs(session, [job_id]).get(job_id), {}
         if job is None:
-            answer = answer_not_found(job_id)
+            action_result = answer_not_found(job_id)
         else:
-            waits = _waits_of(session, job)
+            waits = _read_current_waits(session, job)
             result, detail, wait = ActionResult.DONE, "", choose_wait(waits, name)
             if isinstance(wait, str):
                 result, detail = ActionResult.REFUSED, wait
-            elif _is_over(session, job, wait, now=now):
+            elif _is_wait_over(session, job, wait, now=now):
                 result, detail = ActionResult.CONFLICT, "the wait is over already"
             else:
                 after = {"wait": wait.name}
-                _end(session, job, waits, wait, now=now)
-            answer = ActionAnswer(job_id=job_id, result=result, state=job.state, detail=detail)
-        audit.note("end_wait", ("job", str(job_id)), {}, after, answer.result)
-    return answer
+                _expire_wait_and_wake_job(session, job, waits, wait, now=now)
+            action_result = ActionAnswer(
+                job_id=job_id, result=result, state=job.state, detail=detail
+            )
+        audit.note("end_wait", ("job", str(job_id)), {}, after, action_result.result)
+    return action_result
 
 
-def _is_over(session: Session, job: Locked, wait: Wait, *, now: datetime) -> bool:
+def _is_wait_over(session: Session, job: Locked, wait: Wait, *, now: datetime) -> bool:
     if wait.until is not None and wait.until <= now:
         return True
     is_event = wait.kind is WaitKind.EVENT
     return is_event and bool(read_checkpoints(session, job_id=job.id, names=[event_key(wait.name)]))
 
 
-def _end(
+def _expire_wait_and_wake_job(
     session: Session, job: Locked, waits: Sequence[Wait], wait: Wait, *, now: datetime
 ) -> None:
-    values = encode_waits([replace(each, until=now) if each == wait else each for each in waits])
+    values = encode_waits(
+        [replace(other, until=now) if other == wait else other for other in waits]
+    )
     values[wait.kind.key(wait.name)] = encode_end(now)
     rows = [{"job": job.id, "name": name, "value": value} for name, value in values.items()]
-    session.executor.execute_many(_REWRITE, rows)
-    _wake(session, job, now=now)
+    session.executor.execute_many(_UPDATE_CHECKPOINT_VALUE, rows)
+    _make_job_due(session, job, now=now)
 
 
-def _waits_of(session: Session, job: Locked) -> Sequence[Wait]:
+def _read_current_waits(session: Session, job: Locked) -> Sequence[Wait]:
     return read_waits(session, [job.id]).get(job.id, ()) if job.state is JobState.SCHEDULED else ()
 
 
-def _wake(session: Session, job: Locked, *, now: datetime) -> None:
+def _make_job_due(session: Session, job: Locked, *, now: datetime) -> None:
     session.executor.execute(MAKE_DUE, {"job": job.id, "due": min(job.due_at, now)})
     announce(session, [(job.queue, -job.priority)])
 
@@ -176,16 +185,18 @@ def check_step(session: Session, job_id: UUID, name: str) -> str | None:
 def forget_from(session: Session, job_id: UUID, name: str) -> None:
     """Delete the checkpoint of a job's step, and the checkpoints saved after it."""
     first, names = forgotten_from(name, read_checkpoints(session, job_id=job_id))
-    session.executor.execute(_FORGET_FROM, {"job": job_id, "first": first, "names": names})
+    session.executor.execute(
+        _DELETE_CHECKPOINTS_FROM_STEP, {"job": job_id, "first": first, "names": names}
+    )
 
 
 def forget_all(session: Session, job_ids: Sequence[UUID]) -> None:
     """Delete the checkpoints that these jobs have saved. Their events stay."""
     if job_ids:
-        session.executor.execute(_FORGET_ALL, {"jobs": list(job_ids)})
+        session.executor.execute(_DELETE_ALL_CHECKPOINTS, {"jobs": list(job_ids)})
 
 
-class _Part(NamedTuple):
+class _GatheredJobRow(NamedTuple):
     """An unfinished job that a job of the type ``gatherer`` waits for in ``ctx.gather()``.
 
     If this part has no unique key, the gathering job has enqueued it. Otherwise it may have existed
@@ -199,7 +210,7 @@ class _Part(NamedTuple):
     others: int
 
 
-_PARTS: Final = Statement(
+_SELECT_GATHERED_JOBS: Final = Statement(
     """
 SELECT p.id, c.wire_name AS gatherer, p.unique_key,
   (SELECT w.name FROM {workflow} w WHERE w.id = p.workflow) AS workflow,
@@ -208,7 +219,7 @@ SELECT p.id, c.wire_name AS gatherer, p.unique_key,
 FROM {dependency} d JOIN {job} c ON c.id = d.child_id JOIN {job} p ON p.id = d.parent_id
 WHERE d.child_id {any:jobs} AND d.kind = 'gather' AND p.state NOT IN {terminal}
 """,
-    _Part,
+    _GatheredJobRow,
 )
 
 
@@ -218,13 +229,13 @@ def find_parts(session: Session, job_ids: Collection[UUID]) -> list[UUID]:
     A job with a unique key is left out if it existed before the gather, or if others wait for it
     too.
     """
-    found = dict.fromkeys(job_ids)
-    left = list(found)
-    while left:
-        batch, left = left[:MAX_BATCH], left[MAX_BATCH:]
-        for part in session.executor.fetch(_PARTS, {"jobs": batch}):
+    visited = dict.fromkeys(job_ids)
+    pending = list(visited)
+    while pending:
+        batch, pending = pending[:MAX_BATCH], pending[MAX_BATCH:]
+        for part in session.executor.fetch(_SELECT_GATHERED_JOBS, {"jobs": batch}):
             is_own = (part.workflow or "").startswith(f"{part.gatherer} ") and not part.others
-            if part.id not in found and (part.unique_key is None or is_own):
-                found[part.id] = None
-                left.append(part.id)
-    return list(found)[len(set(job_ids)) :]
+            if part.id not in visited and (part.unique_key is None or is_own):
+                visited[part.id] = None
+                pending.append(part.id)
+    return list(visited)[len(set(job_ids)) :]

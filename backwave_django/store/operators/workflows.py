@@ -40,7 +40,7 @@ from backwave_django.store.report.dependents import settle_dependents
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
-_INSERT: Final = Statement(
+_INSERT_WORKFLOW: Final = Statement(
     """
 INSERT INTO {workflow} (id, name, created_at, steps, size)
 VALUES (%(id)s, %(name)s, %(created_at)s, {json:steps}, %(size)s)
@@ -48,21 +48,24 @@ VALUES (%(id)s, %(name)s, %(created_at)s, {json:steps}, %(size)s)
 )
 
 
-class _Workflow(NamedTuple):
-    """A workflow's row. ``steps`` maps names to IDs, as JSON. Old rows have no ``size``."""
+class _WorkflowRow(NamedTuple):
+    """A workflow's row.
+
+    ``steps`` maps names to IDs, as JSON. Old rows have no ``size``.
+    """
 
     name: str
     size: int | None
     steps: str | None
 
 
-class _Member(NamedTuple):
+class _WorkflowJobRow(NamedTuple):
     id: UUID
     state: JobState
     cause: Cause | None
 
 
-class _Original(NamedTuple):
+class _JobToCopyRow(NamedTuple):
     """The columns of a job that a workflow's restart copies."""
 
     id: UUID
@@ -81,32 +84,32 @@ class _Original(NamedTuple):
     about: str | None
 
 
-_WORKFLOW: Final = Statement(
+_SELECT_WORKFLOW: Final = Statement(
     "SELECT w.name, w.size, {text:w.steps} AS steps FROM {workflow} w WHERE w.id = %(id)s",
-    _Workflow,
+    _WorkflowRow,
 )
-_MEMBERS: Final = Statement(
-    "SELECT id, state, cause FROM {job} WHERE workflow = %(id)s ORDER BY id", _Member
+_SELECT_WORKFLOW_JOBS: Final = Statement(
+    "SELECT id, state, cause FROM {job} WHERE workflow = %(id)s ORDER BY id", _WorkflowJobRow
 )
-_ORIGINALS: Final = Statement(
+_SELECT_JOBS_TO_COPY: Final = Statement(
     """
 SELECT j.id, j.wire_name, j.queue, j.priority, j.payload, j.payload_version, {text:j.tags} AS tags,
   j.limit_key, j.unique_key, j.own_retry, j.own_attempts, j.own_timeout_seconds,
   j.share, j.about
 FROM {job} j WHERE j.workflow = %(id)s ORDER BY j.id
 """,
-    _Original,
+    _JobToCopyRow,
 )
 
 
-class _Inherited(NamedTuple):
+class _InheritedEdgeRow(NamedTuple):
     child_id: UUID
     parent_id: UUID
 
 
-_INHERITED: Final = Statement(
+_SELECT_INHERITED_EDGES: Final = Statement(
     "SELECT child_id, parent_id FROM {dependency} WHERE child_id {any:jobs} AND kind = 'inherited'",
-    _Inherited,
+    _InheritedEdgeRow,
 )
 
 
@@ -115,16 +118,18 @@ def start_workflow(
 ) -> tuple[Enqueued, ...]:
     """Insert a workflow with its jobs; see ``Store.start_workflow``."""
     with session.executor.transaction():
-        answers = enqueue(session, jobs) if jobs else ()
-        created = sum(answer.created for answer in answers)
+        results = enqueue(session, jobs) if jobs else ()
+        created = sum(result.created for result in results)
         if created:
-            stands_for = {job.id: answer.id for job, answer in zip(jobs, answers, strict=True)}
-            steps = {name: stands_for[step] for name, step in workflow.steps.items()}
-            _insert(session, workflow.id, name=workflow.name, steps=steps, size=created)
-    return answers
+            stored_ids = {job.id: result.id for job, result in zip(jobs, results, strict=True)}
+            steps = {name: stored_ids[step] for name, step in workflow.steps.items()}
+            _insert_workflow_row(
+                session, workflow.id, name=workflow.name, steps=steps, size=created
+            )
+    return results
 
 
-def _insert(
+def _insert_workflow_row(
     session: Session, workflow_id: UUID, *, name: str, steps: Mapping[str, UUID], size: int
 ) -> None:
     row = {
@@ -134,32 +139,38 @@ def _insert(
         "steps": json.dumps({step: str(job_id) for step, job_id in steps.items()}),
         "size": size,
     }
-    session.executor.execute(_INSERT, row)
+    session.executor.execute(_INSERT_WORKFLOW, row)
 
 
 def cancel_workflow(
     session: Session, workflow_id: UUID, *, actor: Actor, now: datetime
 ) -> WorkflowAnswer:
     """Cancel the unfinished jobs of a workflow; see ``Store.cancel_workflow``."""
-    return _Action(session, workflow_id, actor, now).run("cancel", _cancel)
+    return _WorkflowAction(session, workflow_id, actor, now).run("cancel", _cancel_unfinished_jobs)
 
 
 def retry_workflow(
-    session: Session, workflow_id: UUID, *, scope: RetryScope, **by: Any
+    session: Session, workflow_id: UUID, *, scope: RetryScope, **options: Any
 ) -> WorkflowAnswer:
     """Requeue the failed jobs of a workflow; see ``Store.retry_workflow``."""
-    action = _Action(session, workflow_id, **by)
-    return action.run("retry", lambda it: _retry(it, scope), scope=scope.value)
+    action = _WorkflowAction(session, workflow_id, **options)
+    return action.run(
+        "retry",
+        lambda running_action: _requeue_failed_jobs(running_action, scope),
+        scope=scope.value,
+    )
 
 
 def restart_workflow(
-    session: Session, workflow_id: UUID, *, new_id: Callable[[], UUID], **by: Any
+    session: Session, workflow_id: UUID, *, new_id: Callable[[], UUID], **options: Any
 ) -> WorkflowAnswer:
     """Insert a copy of an ended workflow; see ``Store.restart_workflow``."""
-    return _Action(session, workflow_id, **by).run("restart", lambda it: _restart(it, new_id))
+    return _WorkflowAction(session, workflow_id, **options).run(
+        "restart", lambda action: _restart_as_copy(action, new_id)
+    )
 
 
-class _CannotBeDone(Exception):
+class _WorkflowActionRefused(Exception):
     """Raised to roll back an action on a workflow, and to return ``answer`` instead."""
 
     def __init__(self, answer: WorkflowAnswer) -> None:
@@ -167,7 +178,7 @@ class _CannotBeDone(Exception):
         self.answer = answer
 
 
-class _Action(Struct):
+class _WorkflowAction(Struct):
     """One operator action on one workflow."""
 
     session: Session
@@ -177,42 +188,47 @@ class _Action(Struct):
     repeat_succeeded: bool = True
 
     def run(
-        self, name: str, act: Callable[[_Action], WorkflowAnswer], **more: object
+        self, name: str, act: Callable[[_WorkflowAction], WorkflowAnswer], **audit_fields: object
     ) -> WorkflowAnswer:
-        """Call ``act`` unless the workflow is gone, and write the result to the operator log."""
+        """Call ``act`` unless the workflow is gone, and write the result to the audit log."""
         with audited(self.session, self.actor, self.now) as audit:
             before = self.members()
-            known = self.session.executor.fetch(_WORKFLOW, {"id": self.workflow_id})
-            answer = self._attempt(act) if known else self.answer(ActionResult.GONE)
-            after = _view(self.members()) | more
+            exists = self.session.executor.fetch(_SELECT_WORKFLOW, {"id": self.workflow_id})
+            answer = self._run_in_savepoint(act) if exists else self.answer(ActionResult.GONE)
+            after = _state_counts_for_audit(self.members()) | audit_fields
             if answer.restarted_as is not None:
                 after["restarted_as"] = str(answer.restarted_as)
             target = ("workflow", str(self.workflow_id))
-            audit.note(name, target, _view(before), after, answer.result)
+            audit.note(name, target, _state_counts_for_audit(before), after, answer.result)
         return answer
 
-    def _attempt(self, act: Callable[[_Action], WorkflowAnswer]) -> WorkflowAnswer:
+    def _run_in_savepoint(
+        self, perform: Callable[[_WorkflowAction], WorkflowAnswer]
+    ) -> WorkflowAnswer:
         try:
             with self.session.executor.transaction():
-                return act(self)
-        except _CannotBeDone as refusal:
+                return perform(self)
+        except _WorkflowActionRefused as refusal:
             return refusal.answer
 
     def members(self) -> dict[UUID, Standing]:
         """Return the state and cause of each job of the workflow."""
-        members = self.session.executor.fetch(_MEMBERS, {"id": self.workflow_id})
+        members = self.session.executor.fetch(_SELECT_WORKFLOW_JOBS, {"id": self.workflow_id})
         return {member.id: Standing(member.state, member.cause) for member in members}
 
     def answer(
-        self, result: ActionResult, detail: str = "", *, jobs: Sequence[UUID] = (), **more: Any
+        self, result: ActionResult, detail: str = "", *, jobs: Sequence[UUID] = (), **fields: Any
     ) -> WorkflowAnswer:
         """Return the action's result for this workflow, with the ``jobs`` that it changed."""
         return WorkflowAnswer(
-            workflow_id=self.workflow_id, result=result, detail=detail, jobs=tuple(jobs), **more
+            workflow_id=self.workflow_id, result=result, detail=detail, jobs=tuple(jobs), **fields
         )
 
     def repeats(self, job_ids: Sequence[UUID]) -> tuple[set[UUID], str]:
-        """Return the jobs to skip because their unique key has since succeeded, and a message."""
+        """Return the jobs to skip because their unique key has since succeeded.
+
+        The second value is a message about them for the operator.
+        """
         ids = set() if self.repeat_succeeded else find_repeats(self.session, job_ids)
         jobs = "1 job" if len(ids) == 1 else f"{len(ids):,} jobs"
         return ids, f"skipped {jobs} whose unique key has succeeded since" if ids else ""
@@ -223,49 +239,55 @@ class _Action(Struct):
         if shared is not None:
             raise self.conflict(*shared)
 
-    def conflict(self, job_id: UUID, holder: UUID | str) -> _CannotBeDone:
+    def conflict(self, job_id: UUID, holder: UUID | str) -> _WorkflowActionRefused:
         """Return the exception for a job whose unique key another job, ``holder``, has."""
-        return _CannotBeDone(self.answer(ActionResult.CONFLICT, key_is_held(job_id, holder)))
+        return _WorkflowActionRefused(
+            self.answer(ActionResult.CONFLICT, key_is_held(job_id, holder))
+        )
 
 
-def _view(members: Mapping[UUID, Standing]) -> dict[str, object]:
+def _state_counts_for_audit(members: Mapping[UUID, Standing]) -> dict[str, object]:
     counts = tally(member.state for member in members.values())
     return {str(state): count for state, count in counts.items()}
 
 
-def _cancel(action: _Action) -> WorkflowAnswer:
+def _cancel_unfinished_jobs(action: _WorkflowAction) -> WorkflowAnswer:
     session, now = action.session, action.now
-    alive = [job_id for job_id, member in action.members().items() if member.state not in TERMINAL]
-    before, asked = cancel_each(session, alive, now=now)
-    done = sorted(job.id for job in before.values() if job.state in CANCELLABLE)
-    settle_dependents(session, done, now=now)
-    if asked:
+    unfinished = [
+        job_id for job_id, member in action.members().items() if member.state not in TERMINAL
+    ]
+    before, requested = cancel_each(session, unfinished, now=now)
+    cancelled = sorted(job.id for job in before.values() if job.state in CANCELLABLE)
+    settle_dependents(session, cancelled, now=now)
+    if requested:
         announce_cancel(session)
-    if not done and not asked:
+    if not cancelled and not requested:
         return action.answer(ActionResult.REFUSED, NOTHING_TO_CANCEL)
-    result = ActionResult.DONE if done else ActionResult.REQUESTED
-    return action.answer(result, jobs=sorted({*done, *asked}))
+    result = ActionResult.DONE if cancelled else ActionResult.REQUESTED
+    return action.answer(result, jobs=sorted({*cancelled, *requested}))
 
 
-def _retry(action: _Action, scope: RetryScope) -> WorkflowAnswer:
+def _requeue_failed_jobs(action: _WorkflowAction, scope: RetryScope) -> WorkflowAnswer:
     session = action.session
-    known = list(action.members())
-    edges = edges_into(session, known)
-    flat: list[Edge] = [edge for found in edges.values() for edge in found]
-    # Parents too: one that ends while we look would leave a job waiting forever.
-    jobs = lock_jobs(session, {*known, *(edge.parent for edge in flat)})
+    member_ids = list(action.members())
+    edges = edges_into(session, member_ids)
+    all_edges: list[Edge] = [edge for parent_edges in edges.values() for edge in parent_edges]
+    # Parents too: one that ends during this read would leave a job waiting forever.
+    jobs = lock_jobs(session, {*member_ids, *(edge.parent for edge in all_edges)})
     members = action.members()
     outside = {job.id: job.state for job in jobs.values() if job.id not in members}
-    chosen = to_retry(members, flat, outside, scope=scope)
+    chosen = to_retry(members, all_edges, outside, scope=scope)
     repeats, detail = action.repeats(chosen)
     members |= dict.fromkeys(repeats, Standing(JobState.CANCELLED, Cause.SUPERSEDED))
-    if not (chosen := to_retry(members, flat, outside, scope=scope) if repeats else chosen):
+    if not (chosen := to_retry(members, all_edges, outside, scope=scope) if repeats else chosen):
         return action.answer(ActionResult.REFUSED, detail or NOTHING_TO_RETRY)
     action.refuse_shared_key((job_id, jobs[job_id].unique_key) for job_id in chosen)
     requeuer = Requeuer(
         session, action.now, jobs, edges, {job.id: job.state for job in jobs.values()}
     )
-    parents = {child: [edge.parent for edge in found] for child, found in edges.items()}
+    parents = {
+        child: [edge.parent for edge in parent_edges] for child, parent_edges in edges.items()
+    }
     for job_id in parents_first(in_key_order(chosen, jobs), parents=parents):
         holder = requeuer.reschedule(jobs[job_id], keeps_due=jobs[job_id].cause is Cause.PARENT)
         if holder is not None:
@@ -274,57 +296,63 @@ def _retry(action: _Action, scope: RetryScope) -> WorkflowAnswer:
     # Only now that the jobs hold their keys can no other job succeed with one.
     for job_id in action.repeats([j for j in chosen if jobs[j].cause is not Cause.SUCCEEDED])[0]:
         raise action.conflict(job_id, "that has just succeeded")
-    forget_all(session, to_start_over(chosen, members, flat, scope=scope))
+    forget_all(session, to_start_over(chosen, members, all_edges, scope=scope))
     due = (jobs[job_id] for job_id in chosen if requeuer.states[job_id] is JobState.SCHEDULED)
     announce(session, [(job.queue, -job.priority) for job in due])
     return action.answer(ActionResult.DONE, detail, jobs=sorted(chosen))
 
 
-def _restart(action: _Action, new_id: Callable[[], UUID]) -> WorkflowAnswer:
+def _restart_as_copy(action: _WorkflowAction, new_id: Callable[[], UUID]) -> WorkflowAnswer:
     session = action.session
     # A retry that runs at the same time moves all members or none: the second action waits.
     locked = lock_jobs(session, action.members())
     members = action.members()
-    ((name, size, steps),) = session.executor.fetch(_WORKFLOW, {"id": action.workflow_id})
+    ((name, size, steps),) = session.executor.fetch(_SELECT_WORKFLOW, {"id": action.workflow_id})
     size = len(members) if size is None else size
     if any(member.state not in TERMINAL for member in members.values()):
         return action.answer(ActionResult.REFUSED, STILL_ALIVE)
     if len(members) < size:
         return action.answer(ActionResult.REFUSED, partly_purged(size - len(members), size))
     # Another step took the place of a superseded one.
-    again = [job_id for job_id in locked if members[job_id].cause is not Cause.SUPERSEDED]
-    action.refuse_shared_key((job_id, locked[job_id].unique_key) for job_id in sorted(again))
-    new = new_id()
-    ids = {job_id: new_id() for job_id in sorted(again)}
-    jobs = _copies(action, ids, new)
-    for job_id, answer in zip(ids, enqueue(session, jobs), strict=True):
-        if not answer.created:
-            raise action.conflict(job_id, answer.id)
-    if detail := action.repeats(again)[1]:
-        raise _CannotBeDone(action.answer(ActionResult.CONFLICT, f"a restart would have {detail}"))
-    named = json.loads(steps or "{}")
-    by_text = {str(job_id): again_as for job_id, again_as in ids.items()}
-    kept = {step: by_text.get(job_id, job_id) for step, job_id in named.items()}
-    _insert(session, new, name=name, steps=kept, size=len(ids))
-    return action.answer(ActionResult.DONE, jobs=sorted(ids.values()), restarted_as=new)
+    to_copy = [job_id for job_id in locked if members[job_id].cause is not Cause.SUPERSEDED]
+    action.refuse_shared_key((job_id, locked[job_id].unique_key) for job_id in sorted(to_copy))
+    new_workflow_id = new_id()
+    ids = {job_id: new_id() for job_id in sorted(to_copy)}
+    jobs = _build_job_copies(action, ids, new_workflow_id)
+    for job_id, result in zip(ids, enqueue(session, jobs), strict=True):
+        if not result.created:
+            raise action.conflict(job_id, result.id)
+    if detail := action.repeats(to_copy)[1]:
+        raise _WorkflowActionRefused(
+            action.answer(ActionResult.CONFLICT, f"a restart would have {detail}")
+        )
+    old_steps = json.loads(steps or "{}")
+    new_ids = {str(job_id): copy_id for job_id, copy_id in ids.items()}
+    new_steps = {step: new_ids.get(job_id, job_id) for step, job_id in old_steps.items()}
+    _insert_workflow_row(session, new_workflow_id, name=name, steps=new_steps, size=len(ids))
+    return action.answer(ActionResult.DONE, jobs=sorted(ids.values()), restarted_as=new_workflow_id)
 
 
-def _copies(action: _Action, ids: Mapping[UUID, UUID], workflow: UUID) -> list[NewJob]:
+def _build_job_copies(
+    action: _WorkflowAction, ids: Mapping[UUID, UUID], workflow: UUID
+) -> list[NewJob]:
     session = action.session
     edges = edges_into(session, list(ids), declared=True)
-    found = session.executor.fetch(_ORIGINALS, {"id": action.workflow_id})
-    originals = {job.id: job for job in found}
+    rows = session.executor.fetch(_SELECT_JOBS_TO_COPY, {"id": action.workflow_id})
+    originals = {job.id: job for job in rows}
     inherited: dict[UUID, set[UUID]] = {}
-    for child, parent in session.executor.fetch(_INHERITED, {"jobs": list(ids)}):
+    for child, parent in session.executor.fetch(_SELECT_INHERITED_EDGES, {"jobs": list(ids)}):
         inherited.setdefault(child, set()).add(ids.get(parent, parent))
     return [
         NewJob(
-            **originals[job_id]._replace(id=new, priority=-originals[job_id].priority)._asdict(),
+            **originals[job_id]
+            ._replace(id=copy_id, priority=-originals[job_id].priority)
+            ._asdict(),
             due_at=action.now,
             if_duplicate=IfDuplicate.ALLOW,
             parents=tuple((ids.get(e.parent, e.parent), e.mode) for e in edges.get(job_id, ())),
             inherited=frozenset(inherited.get(job_id, ())),
             workflow=workflow,
         )
-        for job_id, new in ids.items()
+        for job_id, copy_id in ids.items()
     ]

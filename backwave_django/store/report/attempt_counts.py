@@ -13,7 +13,7 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import delete_where
 
-_ADD: Final = Statement(
+_UPSERT_ATTEMPT_COUNT: Final = Statement(
     """
 INSERT INTO {attempt_count} (period, wire_name, queue, kind, wait_step, run_step, number,
   wait_seconds, run_seconds)
@@ -25,7 +25,9 @@ VALUES (%(period)s, %(wire_name)s, %(queue)s, %(kind)s, %(wait_step)s, %(run_ste
   run_seconds = {attempt_count}.run_seconds + {new:run_seconds}
 """
 )
-_FORGET: Final = delete_where("attempt_count", "period > %(all_time)s AND period < %(horizon)s")
+_DELETE_OLD_ATTEMPT_COUNTS: Final = delete_where(
+    "attempt_count", "period > %(all_time)s AND period < %(horizon)s"
+)
 
 
 def add_attempts(session: Session, counts: Iterable[AttemptCount]) -> None:
@@ -34,14 +36,19 @@ def add_attempts(session: Session, counts: Iterable[AttemptCount]) -> None:
     rows += [count._replace(key=count.key._replace(period=ALL_TIME)) for count in rows]
     if rows:
         with session.executor.transaction():
-            session.executor.execute_many(_ADD, [_parameters(row) for row in sorted(rows)])
+            session.executor.execute_many(
+                _UPSERT_ATTEMPT_COUNT, [_count_to_parameters(row) for row in sorted(rows)]
+            )
 
 
 def forget_attempts(session: Session, *, before: datetime) -> None:
-    """Delete the counts of periods before ``before``. The totals for all time stay."""
-    session.executor.execute(_FORGET, {"all_time": ALL_TIME, "horizon": before})
+    """Delete the counts of periods before ``before``.
+
+    The totals for all time stay.
+    """
+    session.executor.execute(_DELETE_OLD_ATTEMPT_COUNTS, {"all_time": ALL_TIME, "horizon": before})
 
 
-def _parameters(count: AttemptCount) -> dict[str, object]:
+def _count_to_parameters(count: AttemptCount) -> dict[str, object]:
     sums = {name: getattr(count, name) for name in ("number", "wait_seconds", "run_seconds")}
     return {**count.key._asdict(), "kind": count.key.kind.value, **sums}

@@ -28,8 +28,11 @@ from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import delete_found, in_parts, in_turn, lock_found
 
 
-class _Edge(NamedTuple):
-    """An open dependency on a parent that has ended. ``child`` is ``None`` if it was deleted."""
+class _OpenEdgeRow(NamedTuple):
+    """An open dependency on a parent that has ended.
+
+    ``child`` is ``None`` if it was deleted.
+    """
 
     id: int
     parent: UUID
@@ -39,7 +42,7 @@ class _Edge(NamedTuple):
     child: UUID | None
 
 
-class _Child(NamedTuple):
+class _ChildJobRow(NamedTuple):
     id: UUID
     state: JobState
     pending_parents: int
@@ -58,13 +61,13 @@ class Queued(NamedTuple):
 # These texts force a lookup of edges by parent, and of jobs by key, whatever the statistics say.
 # Parents keep their given order, and children go by ID. On PostgreSQL, >= and <= stand for "=".
 # With "=", the planner could scan all edges in child order, and would keep that plan as they grow.
-_COLUMNS: Final = """
+_EDGE_COLUMNS_SQL: Final = """
 SELECT d.id, o.id AS parent, d.child_id, d.mode,
   (SELECT p.state FROM {job} p WHERE p.id = o.id) AS parent_state,
   (SELECT c.id FROM {job} c WHERE c.id = d.child_id) AS child
 """
 OPEN: Final = Statement(
-    _COLUMNS  # noqa: S608 - constants
+    _EDGE_COLUMNS_SQL  # noqa: S608 - constants
     + """
 FROM {ids:parents} CROSS JOIN LATERAL (
   SELECT e.id, e.child_id, e.mode FROM {dependency} e
@@ -72,13 +75,13 @@ FROM {ids:parents} CROSS JOIN LATERAL (
   ORDER BY e.parent_id, e.child_id LIMIT %(limit)s) d
 ORDER BY o.place, d.child_id LIMIT %(limit)s
 """,
-    _Edge,
-    without_lateral=_COLUMNS
+    _OpenEdgeRow,
+    without_lateral=_EDGE_COLUMNS_SQL
     + """
 FROM {ids:parents} CROSS JOIN {dependency} d ON d.parent_id = o.id AND {open:d}
 ORDER BY o.place, d.child_id LIMIT %(limit)s
 """,
-    stepwise=_COLUMNS
+    stepwise=_EDGE_COLUMNS_SQL
     + """
 FROM {ids:parents} {join_in_order} {dependency} d{index:backwave_dependency_open}
   ON d.parent_id = o.id AND {open:d}
@@ -90,7 +93,7 @@ _CHILDREN: Final = Statement(
 SELECT j.id, j.state, j.pending_parents, j.due_at, j.queue, j.priority
 FROM {job} j{index:PRIMARY} WHERE j.id {any:children} ORDER BY j.id {skip_locked:j}
 """,
-    _Child,
+    _ChildJobRow,
 )
 # We have locked the children, so any transaction that marked an edge before us has committed. IS
 # NOT TRUE keeps the planner from scanning the index of open edges, whose condition differs.
@@ -111,29 +114,32 @@ _RELEASE: Final = Statement(
 )
 # A parent that is already in the settle queue needs no new row, if we can lock the old one until
 # our commit. A row that another transaction has locked may be about to be deleted.
-_QUEUE_ALL: Final = """
+_QUEUE_PARENTS_SQL: Final = """
 INSERT INTO {settle} (parent_id) SELECT o.id FROM {ids:parents}
 WHERE NOT EXISTS (SELECT 1 FROM {settle} s WHERE s.parent_id = o.id {skip_locked:s})
 """
-_QUEUED: Final = in_turn(
+_LOCK_QUEUED_PARENTS: Final = in_turn(
     "SELECT id FROM {settle} WHERE parent_id {any:parents}",
     lock_found("settle", columns=", t.parent_id"),
     rows=Queued,
 )
-_ADD_ROWS: Final = "INSERT INTO {settle} (parent_id) SELECT o.id FROM {ids:parents}"
-_ADD: Final = Statement(_ADD_ROWS)
+_INSERT_SETTLE_ROWS_SQL: Final = "INSERT INTO {settle} (parent_id) SELECT o.id FROM {ids:parents}"
+_INSERT_SETTLE_ROWS: Final = Statement(_INSERT_SETTLE_ROWS_SQL)
 
 
-def _queue_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:
-    kept = {row.parent_id for row in _QUEUED(executor, parameters)}
-    executor.execute(_ADD, {"parents": [p for p in parameters["parents"] if p not in kept]})
+def _queue_parents_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:
+    already_queued = {row.parent_id for row in _LOCK_QUEUED_PARENTS(executor, parameters)}
+    executor.execute(
+        _INSERT_SETTLE_ROWS,
+        {"parents": [p for p in parameters["parents"] if p not in already_queued]},
+    )
     return []
 
 
-_QUEUE: Final = in_parts(_QUEUE_ALL, stepwise=_queue_in_steps)
+_QUEUE_PARENTS: Final = in_parts(_QUEUE_PARENTS_SQL, stepwise=_queue_parents_in_steps)
 # Each gets a new row even if it has an old one, because sweeps find new rows first.
 _QUEUE_OPEN: Final = in_parts(
-    _ADD_ROWS  # noqa: S608 - constants
+    _INSERT_SETTLE_ROWS_SQL  # noqa: S608 - constants
     + """
 WHERE (SELECT d.id FROM {dependency} d WHERE d.parent_id = o.id AND {open:d} LIMIT 1) IS NOT NULL
 """
@@ -160,52 +166,58 @@ def settle_dependents(
     now: datetime,
     bound: int = MAX_SETTLED_IN_REPORT,
 ) -> None:
-    """Schedule or cancel the children of ended ``parents``. Cancellations cascade."""
-    level = list(parents)
-    while level:
+    """Schedule or cancel the children of ended ``parents``.
+
+    Cancellations cascade.
+    """
+    generation = list(parents)
+    while generation:
         # One more than may be settled shows whether any is left.
-        found = session.executor.fetch(OPEN, {"parents": level, "limit": bound + 1})
-        edges = found[:bound]
+        open_edges = session.executor.fetch(OPEN, {"parents": generation, "limit": bound + 1})
+        edges = open_edges[:bound]
         bound -= len(edges)
         locked = _lock_children(session, edges)
-        free = [edge for edge in edges if edge.child is None or edge.child in locked]
-        mine = _mark_settled(session, free)
-        if len(free) < len(found):
+        available = [edge for edge in edges if edge.child is None or edge.child in locked]
+        settled = _mark_edges_settled(session, available)
+        if len(available) < len(open_edges):
             # Some parents have more edges than may be settled here, or a child that is locked.
-            session.executor.execute(_QUEUE_OPEN, {"parents": level})
-        level = _move_children(session, mine, locked, now=now)
+            session.executor.execute(_QUEUE_OPEN, {"parents": generation})
+        generation = _schedule_or_cancel_children(session, settled, locked, now=now)
 
 
 # A row that is locked by an open transaction that links a child is left to the sweep.
-_FREE_ROWS: Final = "SELECT s.id FROM {settle} s WHERE s.id {any:rows} {skip_locked:s}"
-_LEAVE: Final = Statement(
+_TRY_LOCK_ROWS_SQL: Final = "SELECT s.id FROM {settle} s WHERE s.id {any:rows} {skip_locked:s}"
+_DELETE_SETTLE_ROWS: Final = Statement(
     # With IN, PostgreSQL may run the subquery again for each row of the table.
-    f"DELETE FROM {{settle}} WHERE id = ANY(ARRAY({_FREE_ROWS}))",  # noqa: S608 - constants
-    without_lateral=f"DELETE FROM {{settle}} WHERE id IN ({_FREE_ROWS})",  # noqa: S608 - constants
+    f"DELETE FROM {{settle}} WHERE id = ANY(ARRAY({_TRY_LOCK_ROWS_SQL}))",  # noqa: S608 - constants
+    without_lateral=f"DELETE FROM {{settle}} WHERE id IN ({_TRY_LOCK_ROWS_SQL})",  # noqa: S608 - constants
     stepwise=in_turn(lock_found("settle", among="rows"), delete_found("settle")),
 )
 
 
 def leave_queue(session: Session, rows: Sequence[int]) -> None:
     """Delete ``SettleQueue`` rows, in the transaction that updates their parents' children."""
-    session.executor.execute(_LEAVE, {"rows": list(rows)})
+    session.executor.execute(_DELETE_SETTLE_ROWS, {"rows": list(rows)})
 
 
 def queue_parents(session: Session, parents: Sequence[UUID]) -> None:
     """Queue ``parents``, so that a sweep schedules or cancels their children once they end."""
     if parents:
-        session.executor.execute(_QUEUE, {"parents": list(parents)})
+        session.executor.execute(_QUEUE_PARENTS, {"parents": list(parents)})
 
 
-def _lock_children(session: Session, edges: Sequence[_Edge]) -> dict[UUID, _Child]:
+def _lock_children(session: Session, edges: Sequence[_OpenEdgeRow]) -> dict[UUID, _ChildJobRow]:
     children = sorted({edge.child for edge in edges if edge.child is not None})
     if not children:
         return {}
     return {row.id: row for row in session.executor.fetch(_CHILDREN, {"children": children})}
 
 
-def _mark_settled(session: Session, edges: Sequence[_Edge]) -> list[_Edge]:
-    """Mark dependencies as resolved. Return those that were still open and whose child exists."""
+def _mark_edges_settled(session: Session, edges: Sequence[_OpenEdgeRow]) -> list[_OpenEdgeRow]:
+    """Mark dependencies as resolved.
+
+    Return those that were still open and whose child exists.
+    """
     if not edges:
         return []
     rows = session.executor.fetch(_MARK, {"edges": [edge.id for edge in edges]})
@@ -213,24 +225,31 @@ def _mark_settled(session: Session, edges: Sequence[_Edge]) -> list[_Edge]:
     return [edge for edge in edges if edge.id in marked and edge.child is not None]
 
 
-def _move_children(
-    session: Session, edges: Sequence[_Edge], locked: Mapping[UUID, _Child], *, now: datetime
+def _schedule_or_cancel_children(
+    session: Session,
+    edges: Sequence[_OpenEdgeRow],
+    locked: Mapping[UUID, _ChildJobRow],
+    *,
+    now: datetime,
 ) -> list[UUID]:
-    """Schedule or cancel children whose parents have ended. Return the IDs of those cancelled."""
+    """Schedule or cancel children whose parents have ended.
+
+    Return the IDs of those cancelled.
+    """
     settled = Counter(edge.child_id for edge in edges)
-    doomed = {edge.child_id for edge in edges if is_dead(edge.mode, edge.parent_state)}
+    to_cancel = {edge.child_id for edge in edges if is_dead(edge.mode, edge.parent_state)}
     session.executor.execute_many(_COUNT, _group_by_value("settled", settled))
     wake_for_parts(session, [c for c in settled if locked[c].state is JobState.SCHEDULED], now=now)
     awaiting = [locked[child] for child in settled if locked[child].state is JobState.AWAITING]
-    free = [
+    ready = [
         child
         for child in awaiting
-        if child.id not in doomed and child.pending_parents == settled[child.id]
+        if child.id not in to_cancel and child.pending_parents == settled[child.id]
     ]
-    due = {child.id: due_after_release(child.due_at, now=now) for child in free}
+    due = {child.id: due_after_release(child.due_at, now=now) for child in ready}
     session.executor.execute_many(_RELEASE, _group_by_value("due", due))
-    announce(session, [(child.queue, -child.priority) for child in free if due[child.id] <= now])
-    cancelled = [child.id for child in awaiting if child.id in doomed]
+    announce(session, [(child.queue, -child.priority) for child in ready if due[child.id] <= now])
+    cancelled = [child.id for child in awaiting if child.id in to_cancel]
     cancel_rows(session, cancelled, cause=Cause.PARENT, now=now)
     return cancelled
 
@@ -240,7 +259,7 @@ def _group_by_value(name: str, values: Mapping[UUID, object]) -> list[dict[str, 
     jobs: dict[object, list[UUID]] = {}
     for job, value in values.items():
         jobs.setdefault(value, []).append(job)
-    return [{name: value, "jobs": found} for value, found in jobs.items()]
+    return [{name: value, "jobs": job_ids} for value, job_ids in jobs.items()]
 
 
 def cancel_rows(session: Session, jobs: Sequence[UUID], *, cause: Cause, now: datetime) -> None:
@@ -254,7 +273,10 @@ def cancel_rows(session: Session, jobs: Sequence[UUID], *, cause: Cause, now: da
 def append_cancelled(
     session: Session, jobs: Sequence[UUID], *, cause: Cause, now: datetime
 ) -> None:
-    """Write an outcome for each cancelled job that was not running, and enqueue its observers."""
+    """Write an outcome for each cancelled job that was not running.
+
+    This also enqueues the jobs' observers.
+    """
     if jobs:
         observe_ends(session, jobs, among=(JobState.CANCELLED,), now=now)
         parameters = {"jobs": list(jobs), "cause": cause.value, "now": now}

@@ -17,7 +17,7 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
 
 
-class _Failing(NamedTuple):
+class _FailingJobRow(NamedTuple):
     """A failing job, joined with one stored kind of failure of its job type, if any."""
 
     id: UUID
@@ -35,7 +35,7 @@ SELECT j.id, j.wire_name, j.spent, f.fingerprint, f.last_at, f.acknowledged_at
 FROM (SELECT id, wire_name, spent FROM {job} WHERE id {any:jobs} LIMIT 2147483647) j
 LEFT JOIN {failure} f ON f.wire_name = j.wire_name AND f.fingerprint {any:fingerprints}
 """,
-    _Failing,
+    _FailingJobRow,
 )
 # Reads only the newest jobs, because the question is whether the type works again. >= and <= stand
 # for "=", with which the planner might scan the primary key through the jobs of all types.
@@ -49,7 +49,7 @@ WHERE n.state = 'succeeded' AND n.terminal_at > %(last_at)s LIMIT 1
 """,
     Id,
 )
-_NOTE: Final = Statement(
+_UPSERT_FAILURE_GROUP: Final = Statement(
     """
 INSERT INTO {failure} (wire_name, fingerprint, error_class, first_at, last_at,
   acknowledged_by, note)
@@ -61,7 +61,10 @@ VALUES (%(wire_name)s, %(fingerprint)s, %(error_class)s, %(now)s, %(now)s, '', '
 
 
 def remember_failures(session: Session, outcomes: Sequence[Outcome], *, now: datetime) -> None:
-    """Record when each kind of failure in ``outcomes`` was seen. Successes cost no query."""
+    """Record when each kind of failure in ``outcomes`` was seen.
+
+    Successes cost no query.
+    """
     failed = {
         outcome.job_id: (make_storable(fingerprint), outcome.failure)
         for outcome in outcomes
@@ -70,33 +73,37 @@ def remember_failures(session: Session, outcomes: Sequence[Outcome], *, now: dat
     if not failed:
         return
     fingerprints = sorted({fingerprint for fingerprint, _failure in failed.values()})
-    found = session.executor.fetch(_FAILING, {"jobs": list(failed), "fingerprints": fingerprints})
+    rows = session.executor.fetch(_FAILING, {"jobs": list(failed), "fingerprints": fingerprints})
     known = {
         (row.wire_name, row.fingerprint): KnownFailure(row.last_at, row.acknowledged_at is not None)
-        for row in found
+        for row in rows
         if row.last_at is not None
     }
-    notes: dict[tuple[str, str], dict[str, Any]] = {}
-    for row in found:
+    upserts: dict[tuple[str, str], dict[str, Any]] = {}
+    for row in rows:
         fingerprint, failure = failed[row.id]
         key = (row.wire_name, fingerprint)
-        if key in notes or not is_worth_noting(known.get(key), now=now):
+        if key in upserts or not is_worth_noting(known.get(key), now=now):
             continue
-        notes[key] = {
+        upserts[key] = {
             "wire_name": row.wire_name,
             "fingerprint": fingerprint,
             "error_class": make_storable(failure.error_class) if failure else "",
-            "is_back": _is_back(session, row, known.get(key), now=now),
+            "is_back": _is_regression(session, row, known.get(key), now=now),
             "now": now,
         }
-    if notes:
+    if upserts:
         with session.executor.transaction():
-            session.executor.execute_many(_NOTE, [notes[key] for key in sorted(notes)])
+            session.executor.execute_many(
+                _UPSERT_FAILURE_GROUP, [upserts[key] for key in sorted(upserts)]
+            )
 
 
-def _is_back(session: Session, job: _Failing, known: KnownFailure | None, *, now: datetime) -> bool:
+def _is_regression(
+    session: Session, job: _FailingJobRow, known: KnownFailure | None, *, now: datetime
+) -> bool:
     """Return whether a failure recurs after it was acknowledged, or after jobs succeeded."""
     if known is None or not may_be_back(known, spent=job.spent, now=now):
         return False
-    about = {"wire_name": job.wire_name, "last_at": known.last_at}
-    return known.is_acknowledged or bool(session.executor.fetch(_WORKED, about))
+    parameters = {"wire_name": job.wire_name, "last_at": known.last_at}
+    return known.is_acknowledged or bool(session.executor.fetch(_WORKED, parameters))

@@ -18,7 +18,7 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.steps import in_parts
 
 
-class _Ended(NamedTuple):
+class _EndedJobRow(NamedTuple):
     id: UUID
     wire_name: str
     queue: str
@@ -33,13 +33,13 @@ class _Ended(NamedTuple):
     scheduled_for: datetime | None
 
 
-_ENDED: Final = in_parts(
+_SELECT_ENDED_JOBS: Final = in_parts(
     """
 SELECT j.id, j.wire_name, j.queue, j.state, j.cause, j.spent, j.run, {text:j.tags} AS tags,
   j.about, j.trace, j.schedule, j.scheduled_for
 FROM {job} j WHERE j.id {any:jobs}
 """,
-    _Ended,
+    _EndedJobRow,
 )
 
 
@@ -54,20 +54,21 @@ def is_watched(session: Session, outcomes: Iterable[Outcome]) -> bool:
 
 
 def observe_applied(
-    session: Session, outcomes: Sequence[Outcome], answers: Sequence[Applied], *, now: datetime
+    session: Session, outcomes: Sequence[Outcome], results: Sequence[Applied], *, now: datetime
 ) -> None:
     """Enqueue the observers of the jobs that these outcomes ended, in the same transaction."""
     states = _watched_states(session)
     by_job = {
-        answer.job_id: outcome
-        for outcome, answer in zip(outcomes, answers, strict=True)
-        if answer.reported.state in states
+        result.job_id: outcome
+        for outcome, result in zip(outcomes, results, strict=True)
+        if result.reported.state in states
     }
     if by_job:
-        ends = [
-            _merge_outcome(row, by_job[row.job_id]) for row in _read(session, list(by_job), now)
+        ended_jobs = [
+            _add_outcome_details(row, by_job[row.job_id])
+            for row in _read_ended_jobs(session, list(by_job), now)
         ]
-        _insert(session, ends)
+        _insert(session, ended_jobs)
 
 
 def observe_ends(
@@ -77,17 +78,21 @@ def observe_ends(
 
     ``among`` lists the states in which these jobs may have ended.
     """
-    wanted = list(jobs)
+    job_ids = list(jobs)
     states = _watched_states(session)
-    if wanted and not states.isdisjoint(among):
-        ends = (
-            replace(row, run=None, attempt=row.attempt + 1) for row in _read(session, wanted, now)
+    if job_ids and not states.isdisjoint(among):
+        ended_jobs = (
+            replace(row, run=None, attempt=row.attempt + 1)
+            for row in _read_ended_jobs(session, job_ids, now)
         )
-        _insert(session, [end for end in ends if end.state in states])
+        _insert(session, [ended for ended in ended_jobs if ended.state in states])
 
 
-def _read(session: Session, jobs: Sequence[UUID], at: datetime) -> list[Ended]:
-    """Read ended jobs. ``attempt`` is set to the number of attempts that each has used."""
+def _read_ended_jobs(session: Session, jobs: Sequence[UUID], finished_at: datetime) -> list[Ended]:
+    """Read ended jobs.
+
+    ``attempt`` is set to the number of attempts that each has used.
+    """
     return [
         Ended(
             job_id=row.id,
@@ -97,31 +102,31 @@ def _read(session: Session, jobs: Sequence[UUID], at: datetime) -> list[Ended]:
             cause=row.cause,
             attempt=row.spent,
             run=row.run,
-            finished_at=at,
+            finished_at=finished_at,
             tags=row.tags,
             about=row.about,
             trace=row.trace,
             schedule=row.schedule,
             scheduled_for=row.scheduled_for,
         )
-        for row in session.executor.fetch(_ENDED, {"jobs": list(jobs)})
+        for row in session.executor.fetch(_SELECT_ENDED_JOBS, {"jobs": list(jobs)})
     ]
 
 
-def _merge_outcome(end: Ended, outcome: Outcome) -> Ended:
+def _add_outcome_details(ended: Ended, outcome: Outcome) -> Ended:
     failure = outcome.failure
     return replace(
-        end,
-        attempt=end.attempt if outcome.kind in SPENDING else end.attempt + 1,
+        ended,
+        attempt=ended.attempt if outcome.kind in SPENDING else ended.attempt + 1,
         finished_at=outcome.finished_at,
         error_class=None if failure is None else failure.error_class,
         message=None if failure is None else failure.message,
     )
 
 
-def _insert(session: Session, ends: Sequence[Ended]) -> None:
-    report_to_sentry(session, ends)
-    jobs = [job for end in ends for job in session.settings.observers.jobs(end)]
+def _insert(session: Session, ended_jobs: Sequence[Ended]) -> None:
+    report_to_sentry(session, ended_jobs)
+    jobs = [job for ended in ended_jobs for job in session.settings.observers.jobs(ended)]
     if jobs:
         insert_plain(session, jobs)
         announce(session, [(job.queue, job.priority) for job in jobs if job.due_at is None])

@@ -47,17 +47,17 @@ WHERE l.id {any:leases} ORDER BY l.id {skip_locked:l, j}
 """,
     Held,
 )
-_THERE: Final = Statement(
+_SELECT_EXISTING_LEASES: Final = Statement(
     "SELECT l.id FROM {lease} l JOIN {job} j ON j.id = l.job_id WHERE l.id {any:leases}", Id
 )
-_LOCK: Final = Statement(
+_LOCK_LEASE_AND_JOB: Final = Statement(
     """
 SELECT l.id FROM {lease} l{index:PRIMARY} {join_in_order} {job} j{index:PRIMARY} ON j.id = l.job_id
 WHERE l.id = %(lease)s {lock:l, j}
 """
 )
-_RELEASE: Final = Statement("{delete:lease leases}")
-_APPLY: Final = Statement(
+_DELETE_LEASES: Final = Statement("{delete:lease leases}")
+_UPDATE_JOB_FROM_OUTCOME: Final = Statement(
     """
 UPDATE {job} SET state = %(state)s, cause = %(cause)s, spent = spent + %(spends)s,
   lost = CASE WHEN %(kind)s IN {survived} THEN 0
@@ -75,94 +75,112 @@ UPDATE {job} SET state = %(state)s, cause = %(cause)s, spent = spent + %(spends)
 WHERE id {each:job}
 """
 )
-_ADD: Final = "INSERT INTO {settle} (parent_id) VALUES (%(parent)s)"
-_QUEUE: Final = Statement(_ADD + " RETURNING id", stepwise=in_turn(_ADD, "SELECT LAST_INSERT_ID()"))
+_INSERT_SETTLE_ROW_SQL: Final = "INSERT INTO {settle} (parent_id) VALUES (%(parent)s)"
+_INSERT_SETTLE_ROW: Final = Statement(
+    _INSERT_SETTLE_ROW_SQL + " RETURNING id",
+    stepwise=in_turn(_INSERT_SETTLE_ROW_SQL, "SELECT LAST_INSERT_ID()"),
+)
 
 
 def apply(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Applied], datetime]:
-    """Record outcomes whose leases meet ``fence``. Return the results and the database's time."""
+    """Record outcomes whose leases meet ``fence``.
+
+    Return the results and the database's time.
+    """
     executor = session.executor
     with executor.transaction():
-        found = executor.fetch(HELD, {"leases": [outcome.lease_id for outcome in outcomes]})
-        held = {
+        rows = executor.fetch(HELD, {"leases": [outcome.lease_id for outcome in outcomes]})
+        locked = {
             row.id: row
-            for row in found
+            for row in rows
             if fence.lapsed_by is None or row.expires_at <= fence.lapsed_by
         }
         changes = {
-            outcome.lease_id: _change(outcome, held[outcome.lease_id], fence=fence, now=now)
+            outcome.lease_id: _outcome_to_column_values(
+                outcome, locked[outcome.lease_id], fence=fence, now=now
+            )
             for outcome in outcomes
-            if outcome.lease_id in held
+            if outcome.lease_id in locked
         }
-        executor.execute(_RELEASE, {"leases": list(held)})
-        session.update_each(_APPLY, list(changes.values()))
+        executor.execute(_DELETE_LEASES, {"leases": list(locked)})
+        session.update_each(_UPDATE_JOB_FROM_OUTCOME, list(changes.values()))
         executor.execute_many(APPEND, list(changes.values()))
         queued = {
-            lease_id: executor.fetch(_QUEUE, {"parent": held[lease_id].job_id})[0][0]
+            lease_id: executor.fetch(_INSERT_SETTLE_ROW, {"parent": locked[lease_id].job_id})[0][0]
             for lease_id, change in changes.items()
-            if held[lease_id].is_waited_for and change["terminal_at"] is not None
+            if locked[lease_id].is_waited_for and change["terminal_at"] is not None
         }
         # A lease that still exists is locked by another transaction, or does not meet the fence.
-        missed = [outcome.lease_id for outcome in outcomes if outcome.lease_id not in held]
-        there = {row.id for row in executor.fetch(_THERE, {"leases": missed})} if missed else ()
+        missed = [outcome.lease_id for outcome in outcomes if outcome.lease_id not in locked]
+        existing = (
+            {row.id for row in executor.fetch(_SELECT_EXISTING_LEASES, {"leases": missed})}
+            if missed
+            else ()
+        )
     return [
         Applied(
             outcome.job_id,
-            _to_reported(outcome.lease_id, changes, there),
+            _build_reported_outcome(outcome.lease_id, changes, existing),
             queued.get(outcome.lease_id),
         )
         for outcome in outcomes
     ], session.clock()
 
 
-def _change(outcome: Outcome, held: Held, *, fence: Fence, now: datetime) -> dict[str, object]:
+def _outcome_to_column_values(
+    outcome: Outcome, lease: Held, *, fence: Fence, now: datetime
+) -> dict[str, object]:
     """Return the column values that an outcome writes to its job and to its own row."""
     state, cause = after_request(
-        outcome.state, outcome.cause, cancel_requested=held.cancel_requested
+        outcome.state, outcome.cause, cancel_requested=lease.cancel_requested
     )
-    over = state in TERMINAL
-    written = line(
-        job=held.job_id,
-        spent=held.spent,
+    has_ended = state in TERMINAL
+    outcome_row = line(
+        job=lease.job_id,
+        spent=lease.spent,
         kind=outcome.kind,
         state=state,
         cause=cause,
         finished=outcome.finished_at,
-        run=held.run,
-        pump=held.pump_id,
+        run=lease.run,
+        pump=lease.pump_id,
         started=outcome.started_at,
         failure=outcome.failure,
         log=outcome.log,
-        next_due=None if over else outcome.due_at or now,
+        next_due=None if has_ended else outcome.due_at or now,
     )
-    since = held.unroutable_since
-    return written | {
+    since = lease.unroutable_since
+    return outcome_row | {
         "now": now,
         "spends": int(outcome.spends),
-        "terminal_at": now if over else None,
+        "terminal_at": now if has_ended else None,
         "output": outcome.output,
         "progress": outcome.progress,
-        "tags": _merge_tags(held.tags, outcome.tags),
+        "tags": _merge_tags(lease.tags, outcome.tags),
         "unroutable_since": (
             since if fence.keeps_clock else unroutable_since(outcome.kind, since, now=now)
         ),
     }
 
 
-def _merge_tags(tags: str, more: str | None) -> str:
-    return tags if more is None else json.dumps({**object_in(json.loads(tags)), **json.loads(more)})
+def _merge_tags(tags: str, new_tags: str | None) -> str:
+    return (
+        tags
+        if new_tags is None
+        else json.dumps({**object_in(json.loads(tags)), **json.loads(new_tags)})
+    )
 
 
-def _to_reported(
-    lease_id: UUID, changes: Mapping[UUID, Mapping[str, object]], there: Collection[UUID]
+def _build_reported_outcome(
+    lease_id: UUID, changes: Mapping[UUID, Mapping[str, object]], existing: Collection[UUID]
 ) -> Reported:
     if lease_id in changes:
         return Reported(lease_id, Verdict.APPLIED, JobState(str(changes[lease_id]["state"])))
-    return Reported(lease_id, Verdict.BUSY if lease_id in there else Verdict.STALE)
+    return Reported(lease_id, Verdict.BUSY if lease_id in existing else Verdict.STALE)
 
 
 def lock_lease(session: Session, lease_id: UUID, *, max_wait: timedelta | None) -> None:  # noqa: ARG001 - not to be had in plain SQL
     """Lock a lease and its job, waiting for other transactions as long as the database allows."""
-    session.executor.fetch(_LOCK, {"lease": lease_id})
+    session.executor.fetch(_LOCK_LEASE_AND_JOB, {"lease": lease_id})

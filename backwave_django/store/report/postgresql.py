@@ -114,7 +114,7 @@ LEFT JOIN queued q ON q.parent_id = v.job_id ORDER BY i.ord
 _NO_FAILURE: Final = (None,) * 4
 # The server ends a session that stays idle from here on, because a frozen process would keep the
 # locks, and no pump could recover the job.
-_LOCK: Final = Statement(
+_LOCK_LEASE_AND_JOB: Final = Statement(
     """
 SELECT l.job_id FROM (
   SELECT set_config('lock_timeout',
@@ -133,54 +133,60 @@ CROSS JOIN LATERAL (SELECT j.id FROM {job} j WHERE j.id = l.job_id FOR UPDATE) j
 def apply(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Applied], datetime]:
-    """Record outcomes whose leases meet ``fence``. Return the results and the database's time."""
+    """Record outcomes whose leases meet ``fence``.
+
+    Return the results and the database's time.
+    """
     rows = session.fetch_alone(*report_query(outcomes, fence=fence, now=now))
     return read_applied(outcomes, rows), session.clock_of(rows[-1].clock)
 
 
 def report_query(outcomes: Sequence[Outcome], *, fence: Fence, now: datetime) -> Query:
-    """Return the SQL that records ``outcomes``, and its parameters: an array for each field."""
+    """Return the statement that records ``outcomes``, and its parameters.
+
+    The parameters have an array for each field of an outcome.
+    """
     failures = zip(*[outcome.failure or _NO_FAILURE for outcome in outcomes], strict=True)
-    classes, messages, tracebacks, fingerprints = map(_column, failures)
+    classes, messages, tracebacks, fingerprints = map(_list_unless_all_null, failures)
     return REPORT, {
         "lease_ids": [outcome.lease_id for outcome in outcomes],
         "kinds": [outcome.kind for outcome in outcomes],
         "states": [outcome.state for outcome in outcomes],
-        "causes": _column([outcome.cause for outcome in outcomes]),
-        "due": _column([outcome.due_at for outcome in outcomes]),
-        "outputs": _column([outcome.output for outcome in outcomes]),
-        "tags": _column([outcome.tags for outcome in outcomes]),
+        "causes": _list_unless_all_null([outcome.cause for outcome in outcomes]),
+        "due": _list_unless_all_null([outcome.due_at for outcome in outcomes]),
+        "outputs": _list_unless_all_null([outcome.output for outcome in outcomes]),
+        "tags": _list_unless_all_null([outcome.tags for outcome in outcomes]),
         "started": [outcome.started_at for outcome in outcomes],
         "finished": [outcome.finished_at for outcome in outcomes],
         "error_classes": classes,
         "messages": messages,
         "tracebacks": tracebacks,
         "fingerprints": fingerprints,
-        "logs": _column([outcome.log for outcome in outcomes]),
-        "progress": _column([outcome.progress for outcome in outcomes]),
+        "logs": _list_unless_all_null([outcome.log for outcome in outcomes]),
+        "progress": _list_unless_all_null([outcome.progress for outcome in outcomes]),
         "lapsed_by": fence.lapsed_by,
         "keeps_clock": fence.keeps_clock,
         "now": now,
     }
 
 
-def _column(values: Sequence[object]) -> list[object] | None:
+def _list_unless_all_null(values: Sequence[object]) -> list[object] | None:
     """Return a column, or ``None`` if it has only NULLs, which ``unnest`` fills in."""
     return None if values.count(None) == len(values) else list(values)
 
 
-def read_applied(outcomes: Sequence[Outcome], answers: Sequence[ReportRow]) -> list[Applied]:
+def read_applied(outcomes: Sequence[Outcome], rows: Sequence[ReportRow]) -> list[Applied]:
     """Return whether each outcome was recorded, from the rows that the SQL has returned."""
     return [
-        Applied(outcome.job_id, _to_reported(outcome.lease_id, answer), answer.queued)
-        for outcome, answer in zip(outcomes, answers, strict=True)
+        Applied(outcome.job_id, _build_reported_outcome(outcome.lease_id, row), row.queued)
+        for outcome, row in zip(outcomes, rows, strict=True)
     ]
 
 
-def _to_reported(lease_id: UUID, answer: ReportRow) -> Reported:
-    if answer.final is not None:
-        return Reported(lease_id, Verdict.APPLIED, answer.final)
-    return Reported(lease_id, Verdict.BUSY if answer.busy else Verdict.STALE)
+def _build_reported_outcome(lease_id: UUID, row: ReportRow) -> Reported:
+    if row.final is not None:
+        return Reported(lease_id, Verdict.APPLIED, row.final)
+    return Reported(lease_id, Verdict.BUSY if row.busy else Verdict.STALE)
 
 
 def lock_lease(session: Session, lease_id: UUID, *, max_wait: timedelta | None) -> None:
@@ -190,4 +196,4 @@ def lock_lease(session: Session, lease_id: UUID, *, max_wait: timedelta | None) 
     that cannot retry recording an outcome if these rows are locked.
     """
     milliseconds = None if max_wait is None else f"{int(max_wait.total_seconds() * 1000)}ms"
-    session.executor.fetch(_LOCK, {"lease": lease_id, "patience": milliseconds})
+    session.executor.fetch(_LOCK_LEASE_AND_JOB, {"lease": lease_id, "patience": milliseconds})

@@ -24,11 +24,11 @@ from backwave_django.store.sql.statements import Statement
 
 logger = SafeLogger("backwave.store")
 
-_RECORDED: Final = Statement(
+_SELECT_OUTCOME_OF_RUN: Final = Statement(
     "SELECT o.id FROM {outcome} o"
     " WHERE o.job_id = %(job)s AND o.run = %(run)s AND o.kind = %(kind)s"
 )
-_HOLD: Final = Statement(
+_UPSERT_HOLD: Final = Statement(
     """
 INSERT INTO {hold} ({name:key}, job_id, until) VALUES (%(key)s, %(job)s, %(until)s)
 {or_update:key}
@@ -47,27 +47,30 @@ def report(session: Session, outcomes: Sequence[Outcome], *, now: datetime) -> R
 def apply(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Reported], datetime]:
-    """Record outcomes, isolating any that the database refuses. Return results and its time."""
+    """Record outcomes, and isolate any that the database refuses.
+
+    Return the results and the database's time.
+    """
     outcomes = resolve_unroutable(session, outcomes, now=now)
     remember_failures(session, outcomes, now=now)
-    first = {outcome.lease_id: outcome for outcome in reversed(outcomes)}
+    first_by_lease = {outcome.lease_id: outcome for outcome in reversed(outcomes)}
     # A lease that is reported twice ends once: the second outcome is stale.
-    kept = [outcome for outcome in outcomes if first[outcome.lease_id] is outcome]
-    rows, clock = _apply_or_split(session, kept, fence=fence, now=now)
-    notify_other_pumps(session, kept, now=now)
-    if len(kept) == len(outcomes):
+    distinct = [outcome for outcome in outcomes if first_by_lease[outcome.lease_id] is outcome]
+    rows, clock = _apply_or_bisect_batch(session, distinct, fence=fence, now=now)
+    notify_other_pumps(session, distinct, now=now)
+    if len(distinct) == len(outcomes):
         return rows, clock
-    answers = iter(rows)
+    results = iter(rows)
     return [
-        next(answers)
-        if first[outcome.lease_id] is outcome
+        next(results)
+        if first_by_lease[outcome.lease_id] is outcome
         else Reported(outcome.lease_id, Verdict.STALE)
         for outcome in outcomes
     ], clock
 
 
 @repair_and_retry
-def _apply_or_split(
+def _apply_or_bisect_batch(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Reported], datetime]:
     if not outcomes:
@@ -79,48 +82,54 @@ def _apply_or_split(
             raise
         problem = " ".join(str(error).split())
     if len(outcomes) == 1:
-        return _apply_refused(session, outcomes[0], problem, fence=fence, now=now)
+        return _apply_without_refused_values(session, outcomes[0], problem, fence=fence, now=now)
     middle = len(outcomes) // 2
-    left, _ = _apply_or_split(session, outcomes[:middle], fence=fence, now=now)
-    right, clock = _apply_or_split(session, outcomes[middle:], fence=fence, now=now)
+    left, _ = _apply_or_bisect_batch(session, outcomes[:middle], fence=fence, now=now)
+    right, clock = _apply_or_bisect_batch(session, outcomes[middle:], fence=fence, now=now)
     return [*left, *right], clock
 
 
 def apply_and_settle(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Reported], datetime]:
-    """Record outcomes and update the jobs' children. Return the results and the database's time.
+    """Record outcomes and update the jobs' children.
 
-    If the database refuses one value, the whole batch fails.
+    Return the results and the database's time. If the database refuses one value, the whole batch
+    fails.
     """
-    answers, clock = _apply_and_observe(session, outcomes, fence=fence, now=now)
-    settle_applied(session, answers, now=now)
-    return [answer.reported for answer in answers], clock
+    results, clock = _apply_with_side_effects(session, outcomes, fence=fence, now=now)
+    settle_applied(session, results, now=now)
+    return [result.reported for result in results], clock
 
 
-def _apply_and_observe(
+def _apply_with_side_effects(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Applied], datetime]:
-    """Record outcomes with their holds, observers and waits. Return the results and the time."""
-    snoozed = [one.job_id for one in outcomes if one.kind is OutcomeKind.SNOOZED]
-    if not (snoozed or any(one.holds for one in outcomes) or is_watched(session, outcomes)):
+    """Record outcomes with their holds, observers and waits.
+
+    Return the results and the time.
+    """
+    snoozed = [item.job_id for item in outcomes if item.kind is OutcomeKind.SNOOZED]
+    if not (snoozed or any(item.holds for item in outcomes) or is_watched(session, outcomes)):
         return session.database.apply(session, outcomes, fence=fence, now=now)
     with session.executor.transaction():
-        answers, clock = session.database.apply(session, outcomes, fence=fence, now=now)
-        _write_holds(session, outcomes, answers)
-        observe_applied(session, outcomes, answers, now=now)
+        results, clock = session.database.apply(session, outcomes, fence=fence, now=now)
+        _write_holds(session, outcomes, results)
+        observe_applied(session, outcomes, results, now=now)
         if snoozed:
-            back = {one.job_id for one in answers if one.reported.state is JobState.SCHEDULED}
-            resume_or_await(session, back.intersection(snoozed), now=now)
-    return answers, clock
+            rescheduled = {
+                item.job_id for item in results if item.reported.state is JobState.SCHEDULED
+            }
+            resume_or_await(session, rescheduled.intersection(snoozed), now=now)
+    return results, clock
 
 
-def settle_applied(session: Session, answers: Sequence[Applied], *, now: datetime) -> None:
-    """Schedule or cancel the children of the jobs that ``answers`` ended, in a new transaction.
+def settle_applied(session: Session, results: Sequence[Applied], *, now: datetime) -> None:
+    """Schedule or cancel the children of the jobs that ``results`` ended, in a new transaction.
 
     If this fails, the next sweep does it, because the parents are in ``SettleQueue``.
     """
-    ended = {answer.job_id: answer.queued for answer in answers if answer.queued is not None}
+    ended = {result.job_id: result.queued for result in results if result.queued is not None}
     if not ended:
         return
     try:
@@ -131,7 +140,7 @@ def settle_applied(session: Session, answers: Sequence[Applied], *, now: datetim
         logger.warning("dependents of %d jobs are left to the sweep: %s", len(ended), error)
 
 
-def _apply_refused(
+def _apply_without_refused_values(
     session: Session, outcome: Outcome, problem: str, *, fence: Fence, now: datetime
 ) -> tuple[list[Reported], datetime]:
     """Apply an outcome whose values the database refused, without output, tags and log."""
@@ -143,9 +152,9 @@ def _apply_refused(
             failure=Failure(REFUSED, make_storable(problem)),
         )
     failure = outcome.failure and Failure(*map(make_storable, outcome.failure))
-    bare = outcome._replace(output=None, tags=None, log=None, failure=failure)
-    remember_failures(session, [bare], now=now)
-    return apply_and_settle(session, [bare], fence=fence, now=now)
+    stripped = outcome._replace(output=None, tags=None, log=None, failure=failure)
+    remember_failures(session, [stripped], now=now)
+    return apply_and_settle(session, [stripped], fence=fence, now=now)
 
 
 def report_inside(
@@ -164,16 +173,16 @@ def report_inside(
 def is_recorded(session: Session, *, job_id: UUID, run: int) -> bool:
     """Return whether a run of a job has succeeded."""
     parameters = {"job": job_id, "run": run, "kind": OutcomeKind.SUCCEEDED.value}
-    return bool(session.executor.fetch(_RECORDED, parameters))
+    return bool(session.executor.fetch(_SELECT_OUTCOME_OF_RUN, parameters))
 
 
-def _write_holds(session: Session, outcomes: Sequence[Outcome], answers: Sequence[Applied]) -> None:
+def _write_holds(session: Session, outcomes: Sequence[Outcome], results: Sequence[Applied]) -> None:
     """Store the holds that recorded outcomes request, in key order, which avoids deadlocks."""
     holds = sorted(
         (key, outcome.finished_at + delay, outcome.job_id)
-        for outcome, answer in zip(outcomes, answers, strict=True)
-        if answer.reported.verdict is Verdict.APPLIED
+        for outcome, result in zip(outcomes, results, strict=True)
+        if result.reported.verdict is Verdict.APPLIED
         for key, delay in outcome.holds
     )
     for key, until, job_id in holds:
-        session.executor.execute(_HOLD, {"key": key, "until": until, "job": job_id})
+        session.executor.execute(_UPSERT_HOLD, {"key": key, "until": until, "job": job_id})

@@ -15,20 +15,24 @@ from backwave_django.store.sql.session import Session
 
 #: The error class of a job whose output the database has refused.
 REFUSED: Final = "backwave_django.RefusedByDatabase"
-_STATES: Final = frozenset({JobState.DEAD_LETTERED, JobState.QUARANTINED})
-_CAUSES: Final = frozenset({Cause.LAPSED, Cause.INTERRUPTED, Cause.EXPIRED, Cause.UNROUTABLE})
+_REPORTED_STATES: Final = frozenset({JobState.DEAD_LETTERED, JobState.QUARANTINED})
+_REPORTED_CAUSES: Final = frozenset(
+    {Cause.LAPSED, Cause.INTERRUPTED, Cause.EXPIRED, Cause.UNROUTABLE}
+)
 
 
 def reported_states() -> frozenset[JobState]:
     """Return the states whose jobs ``report_to_sentry`` needs to see: none without Sentry."""
-    return _STATES if telemetry.reports_to_sentry() else frozenset()
+    return _REPORTED_STATES if telemetry.reports_to_sentry() else frozenset()
 
 
-def report_to_sentry(session: Session, ends: Iterable[Ended]) -> None:
-    """Report those of ``ends`` that no attempt reports, once the transaction has committed."""
+def report_to_sentry(session: Session, ended_jobs: Iterable[Ended]) -> None:
+    """Report the ended jobs that no attempt reports, once the transaction has committed."""
     states = reported_states()
-    for end in ends:
-        if end.state in states and (end.cause in _CAUSES or end.error_class == REFUSED):
+    for ended in ended_jobs:
+        if ended.state in states and (
+            ended.cause in _REPORTED_CAUSES or ended.error_class == REFUSED
+        ):
             from backwave_django.sentry.events import report_end  # noqa: PLC0415
 
-            session.executor.on_commit(partial(report_end, end))
+            session.executor.on_commit(partial(report_end, ended))

@@ -17,7 +17,7 @@ from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import in_turn, lock_found
 
 
-class _UnroutableJob(NamedTuple):
+class _UnroutableJobRow(NamedTuple):
     """A claimed job whose type, version or arguments its pump could not run."""
 
     id: UUID
@@ -29,12 +29,12 @@ class _UnroutableJob(NamedTuple):
     pump_id: UUID
 
 
-_UNROUTABLE_JOBS: Final = Statement(
+_SELECT_UNROUTABLE_JOBS: Final = Statement(
     """
 SELECT j.id, j.queue, j.wire_name, j.payload_version, j.unroutable_since, j.due_at, l.pump_id
 FROM {job} j JOIN {lease} l ON l.job_id = j.id WHERE j.id {any:jobs}
 """,
-    _UnroutableJob,
+    _UnroutableJobRow,
 )
 RETRY_UNROUTABLE: Final = Statement(
     """
@@ -63,12 +63,12 @@ def retry_unroutable(session: Session, queues: Sequence[str], *, now: datetime) 
 class LeftToOthers(Struct):
     """Job types that a pump leaves alone for a while, because it cannot run them and others can.
 
-    Each entry has the pump's ID, the text ``name version``, and the time at which it expires.
+    Each entry has the pump's ID, the string ``name version``, and the time at which it expires.
     """
 
     _until: dict[tuple[UUID, str], datetime] = field(default_factory=dict)
 
-    def leave(self, job: _UnroutableJob, *, until: datetime) -> None:
+    def leave(self, job: _UnroutableJobRow, *, until: datetime) -> None:
         """Keep the pump that could not run ``job`` from claiming its type before ``until``."""
         self._until[job.pump_id, f"{job.wire_name} {job.payload_version}"] = until
 
@@ -88,37 +88,37 @@ def resolve_unroutable(
     If another running pump can run the job, the job keeps its due time. The reporting pump then
     skips its type for a while. A job for which ``should_quarantine`` is true is quarantined.
     """
-    back = {outcome.job_id for outcome in outcomes if outcome.unroutable}
-    if not back:
+    job_ids = {outcome.job_id for outcome in outcomes if outcome.unroutable}
+    if not job_ids:
         return outcomes
     pumps = running_pumps(session, now=now)
-    rows = session.executor.fetch(_UNROUTABLE_JOBS, {"jobs": list(back)})
+    rows = session.executor.fetch(_SELECT_UNROUTABLE_JOBS, {"jobs": list(job_ids)})
     jobs = {row.id: row for row in rows}
     return [
-        _resolve_one(session, outcome, jobs[outcome.job_id], pumps, now=now)
+        _resolve_unroutable_outcome(session, outcome, jobs[outcome.job_id], pumps, now=now)
         if outcome.unroutable and outcome.job_id in jobs
         else outcome
         for outcome in outcomes
     ]
 
 
-def _resolve_one(
+def _resolve_unroutable_outcome(
     session: Session,
     outcome: Outcome,
-    job: _UnroutableJob,
+    job: _UnroutableJobRow,
     pumps: Sequence[RunningPump],
     *,
     now: datetime,
 ) -> Outcome:
-    why = outcome.unroutable
-    assert why is not None, "only what was handed back is judged"
-    able = [
+    reason = outcome.unroutable
+    assert reason is not None, "only what was handed back is judged"
+    capable_pumps = [
         pump.id for pump in pumps if pump.can_run(job.queue, job.wire_name, job.payload_version)
     ]
     since, grace = job.unroutable_since or now, session.settings.unroutable_grace
-    if should_quarantine(why, since=since, grace=grace, is_known=bool(able), now=now):
+    if should_quarantine(reason, since=since, grace=grace, is_known=bool(capable_pumps), now=now):
         return outcome._replace(state=JobState.QUARANTINED, cause=Cause.UNROUTABLE, due_at=None)
-    if why is Unroutable.ARGUMENTS or not able or job.pump_id in able:
+    if reason is Unroutable.ARGUMENTS or not capable_pumps or job.pump_id in capable_pumps:
         return outcome
     session.memory(LeftToOthers).leave(job, until=now + MAX_UNROUTABLE_DELAY)
     return outcome._replace(due_at=job.due_at)
@@ -126,5 +126,5 @@ def _resolve_one(
 
 def notify_other_pumps(session: Session, outcomes: Sequence[Outcome], *, now: datetime) -> None:
     """Wake the pumps if a job that this pump cannot run is still due, as another can run it."""
-    if any(one.unroutable and one.due_at is not None and one.due_at <= now for one in outcomes):
+    if any(item.unroutable and item.due_at is not None and item.due_at <= now for item in outcomes):
         announce_any(session)

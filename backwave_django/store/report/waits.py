@@ -16,73 +16,86 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
 
-class _Event(NamedTuple):
+class _EventRow(NamedTuple):
     job_id: UUID
     name: str
 
 
-_EVENTS: Final = Statement(
+_SELECT_EVENTS: Final = Statement(
     "SELECT c.job_id, c.name FROM {checkpoint} c WHERE c.job_id {any:jobs} AND c.name {any:names}",
-    _Event,
+    _EventRow,
 )
-_MAKE_DUE: Final = Statement(
+_MAKE_JOBS_DUE: Final = Statement(
     "UPDATE {job} SET due_at = %(now)s WHERE id {any:jobs} AND due_at > %(now)s"
 )
-_AWAIT: Final = Statement(
+_MARK_JOBS_AWAITING: Final = Statement(
     "UPDATE {job} SET state = 'awaiting' WHERE id {any:jobs} AND pending_parents > 0"
 )
 
 
-class _Edge(NamedTuple):
+class _EdgeRow(NamedTuple):
     parent_id: UUID
     child_id: UUID
 
 
-_OPEN_EDGES: Final = Statement(
+_SELECT_OPEN_EDGES: Final = Statement(
     "SELECT d.parent_id, d.child_id FROM {dependency} d"
     " WHERE d.parent_id {any:parts} AND d.child_id {any:jobs} AND d.settled IS NOT TRUE",
-    _Edge,
+    _EdgeRow,
 )
 
 
 def resume_or_await(session: Session, snoozed: Collection[UUID], *, now: datetime) -> None:
     """Make snoozed jobs due if their wait is over, or ``awaiting`` if they only gather jobs."""
     waits = read_waits(session, snoozed)
-    gathering = [job for job, found in waits.items() if is_only_gathering(found)]
-    others = {job: found for job, found in waits.items() if job not in gathering}
-    due = {*gathering, *_have_event(session, others), *_have_ended_part(session, others)}
+    gathering = [job for job, job_waits in waits.items() if is_only_gathering(job_waits)]
+    others = {job: job_waits for job, job_waits in waits.items() if job not in gathering}
+    due = {
+        *gathering,
+        *_find_jobs_with_received_event(session, others),
+        *_find_jobs_with_ended_part(session, others),
+    }
     if due:
-        session.executor.execute(_MAKE_DUE, {"jobs": sorted(due), "now": now})
-        awaiting = session.executor.execute(_AWAIT, {"jobs": gathering}) if gathering else 0
+        session.executor.execute(_MAKE_JOBS_DUE, {"jobs": sorted(due), "now": now})
+        awaiting = (
+            session.executor.execute(_MARK_JOBS_AWAITING, {"jobs": gathering}) if gathering else 0
+        )
         if awaiting < len(due):
             announce_any(session)
 
 
 def wake_for_parts(session: Session, scheduled: Collection[UUID], *, now: datetime) -> None:
-    """Wake each gathering job whose awaited part has ended. The caller has locked these jobs."""
-    if scheduled and (due := _have_ended_part(session, read_waits(session, scheduled))):
-        session.executor.execute(_MAKE_DUE, {"jobs": sorted(due), "now": now})
+    """Wake each gathering job whose awaited part has ended.
+
+    The caller has locked these jobs.
+    """
+    if scheduled and (due := _find_jobs_with_ended_part(session, read_waits(session, scheduled))):
+        session.executor.execute(_MAKE_JOBS_DUE, {"jobs": sorted(due), "now": now})
         announce_any(session)
 
 
-def _have_event(session: Session, waits: Mapping[UUID, Sequence[Wait]]) -> set[UUID]:
-    wanted = {
+def _find_jobs_with_received_event(
+    session: Session, waits: Mapping[UUID, Sequence[Wait]]
+) -> set[UUID]:
+    awaited = {
         (job, event_key(wait.name))
-        for job, found in waits.items()
-        for wait in found
+        for job, job_waits in waits.items()
+        for wait in job_waits
         if wait.kind is WaitKind.EVENT
     }
-    if not wanted:
+    if not awaited:
         return set()
-    jobs, names = (sorted(set(each)) for each in zip(*wanted, strict=True))
-    events = session.executor.fetch(_EVENTS, {"jobs": jobs, "names": names})
-    return {event.job_id for event in events if event in wanted}
+    jobs, names = (sorted(set(column)) for column in zip(*awaited, strict=True))
+    events = session.executor.fetch(_SELECT_EVENTS, {"jobs": jobs, "names": names})
+    return {event.job_id for event in events if event in awaited}
 
 
-def _have_ended_part(session: Session, waits: Mapping[UUID, Sequence[Wait]]) -> set[UUID]:
-    wanted = {(wait.part, job) for job, found in waits.items() for wait in found if wait.part}
-    if not wanted:
+def _find_jobs_with_ended_part(session: Session, waits: Mapping[UUID, Sequence[Wait]]) -> set[UUID]:
+    awaited = {
+        (wait.part, job) for job, job_waits in waits.items() for wait in job_waits if wait.part
+    }
+    if not awaited:
         return set()
-    parts, jobs = (sorted(set(each)) for each in zip(*wanted, strict=True))
-    still_open = session.executor.fetch(_OPEN_EDGES, {"parts": parts, "jobs": jobs})
-    return {job for _part, job in wanted.difference(still_open)}
+    parts, jobs = (sorted(set(column)) for column in zip(*awaited, strict=True))
+    still_open = session.executor.fetch(_SELECT_OPEN_EDGES, {"parts": parts, "jobs": jobs})
+    return {job for _part, job in awaited.difference(still_open)}

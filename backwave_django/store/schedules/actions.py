@@ -26,7 +26,7 @@ from backwave_django.store.sql.session import Session
 
 logger = SafeLogger("backwave.store")
 
-_GONE = (ActionResult.GONE, "")
+_GONE_RESULT = (ActionResult.GONE, "")
 
 
 def declare_schedules(
@@ -41,17 +41,19 @@ def declare_schedules(
     """Bring schedules in line with their declarations; see ``Store.declare_schedules``."""
     with session.executor.transaction():
         rows = lock_schedules(session, [spec.name for spec in specs], owner=owner)
-        changed, answers = transitions.declare(
+        changed, results = transitions.declare(
             rows, specs, owner=owner, only_missing=only_missing, now=now, aliases=aliases
         )
-        _rewrite(session, [(rows[name], changed[name]) for name in sorted(changed.keys() & rows)])
+        _save_changes_and_log_skips(
+            session, [(rows[name], changed[name]) for name in sorted(changed.keys() & rows)]
+        )
         for name, row in sorted(changed.items()):
             if name not in rows:
                 # Pumps that start together make the same rows: the first of them wins.
                 insert_schedule(session, row)
         for old, new in transitions.renamed(rows, changed, aliases).items():
             rename_unfinished_jobs(session, old=old, new=new)
-    return tuple(answers)
+    return tuple(results)
 
 
 def put_schedule(
@@ -62,19 +64,19 @@ def put_schedule(
     assert new is not None
     with session.executor.transaction():
         row = lock_or_insert(session, new)
-        moved, answer = transitions.apply_save(row, spec, owner=owner, now=now)
-        if moved is not None:
-            _rewrite(session, [(row, moved)])
-    return answer
+        updated, result = transitions.apply_save(row, spec, owner=owner, now=now)
+        if updated is not None:
+            _save_changes_and_log_skips(session, [(row, updated)])
+    return result
 
 
 def drop_schedule(session: Session, name: str, *, owner: str) -> ScheduleAnswer:
     """Delete a schedule that code has saved; see ``Store.drop_schedule``."""
     with session.executor.transaction():
-        answer = transitions.check_owner(_lock_one(session, name), name, owner=owner)
-        if answer.result is ActionResult.DONE:
+        result = transitions.check_owner(_lock_schedule(session, name), name, owner=owner)
+        if result.result is ActionResult.DONE:
             remove_schedule(session, name)
-    return answer
+    return result
 
 
 def save_schedule(
@@ -82,101 +84,116 @@ def save_schedule(
 ) -> ScheduleAnswer:
     """Create or change a schedule; see ``Store.save_schedule``."""
     with audited(session, actor, now) as audit:
-        row = _lock_one(session, spec.name)
-        moved, result, detail = transitions.apply_edit(row, spec, now=now)
-        if moved is not None and row is not None:
-            _rewrite(session, [(row, moved)])
-        elif moved is not None and not insert_schedule(session, moved):
-            moved, result, detail = None, ActionResult.CONFLICT, "the name was just taken"
+        row = _lock_schedule(session, spec.name)
+        updated, result, detail = transitions.apply_edit(row, spec, now=now)
+        if updated is not None and row is not None:
+            _save_changes_and_log_skips(session, [(row, updated)])
+        elif updated is not None and not insert_schedule(session, updated):
+            updated, result, detail = None, ActionResult.CONFLICT, "the name was just taken"
         action = "create" if row is None else "change"
-        before, after = transitions.view(row), transitions.view(moved or row)
-        return _audit(audit, action, spec.name, (result, detail), before=before, after=after)
+        before, after = transitions.view(row), transitions.view(updated or row)
+        return _audit_and_build_result(
+            audit, action, spec.name, (result, detail), before=before, after=after
+        )
 
 
 def delete_schedule(session: Session, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Delete a schedule; see ``Store.delete_schedule``."""
     with audited(session, actor, now) as audit:
-        row = _lock_one(session, name)
+        row = _lock_schedule(session, name)
         if row is None:
-            return _audit(audit, "delete", name, _GONE)
+            return _audit_and_build_result(audit, "delete", name, _GONE_RESULT)
         result, detail = transitions.deletable(row)
         before = after = transitions.view(row)
         if result is ActionResult.DONE:
             remove_schedule(session, name)
             after = {}
-        return _audit(audit, "delete", name, (result, detail), before=before, after=after)
+        return _audit_and_build_result(
+            audit, "delete", name, (result, detail), before=before, after=after
+        )
 
 
 def trigger_schedule(session: Session, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Enqueue one job of a schedule now; see ``Store.trigger_schedule``."""
     with audited(session, actor, now) as audit:
-        row = _lock_one(session, name)
+        row = _lock_schedule(session, name)
         if row is None:
-            return _audit(audit, "trigger", name, _GONE)
+            return _audit_and_build_result(audit, "trigger", name, _GONE_RESULT)
         overlaps = bool(overlapping_schedules(session, [name]))
         outcome = transitions.triggerable(row, overlaps=overlaps)
         if outcome[0] is not ActionResult.DONE:
-            return _audit(audit, "trigger", name, outcome)
+            return _audit_and_build_result(audit, "trigger", name, outcome)
         job = prepare_run(row).job(session.new_id(), tick=None, now=now)
         add_jobs(session, [job])
-        if (moved := transitions.acknowledge(row)[0]) is not None:
-            update_schedules(session, [moved])
-        _audit(audit, "trigger", name, outcome, after={"job": str(job.id)})
+        if (updated := transitions.acknowledge(row)[0]) is not None:
+            update_schedules(session, [updated])
+        _audit_and_build_result(audit, "trigger", name, outcome, after={"job": str(job.id)})
         return ScheduleAnswer(name=name, result=outcome[0], job_id=job.id)
 
 
 def pause_schedule(session: Session, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Stop a schedule from enqueueing jobs; see ``Store.pause_schedule``."""
-    return _switch(session, "pause", name, transitions.pause, actor=actor, now=now)
+    return _apply_audited_transition(
+        session, "pause", name, transitions.pause, actor=actor, now=now
+    )
 
 
 def resume_schedule(session: Session, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Let a schedule enqueue jobs again; see ``Store.resume_schedule``."""
     resumed = partial(transitions.resume, now=now)
-    return _switch(session, "resume", name, resumed, actor=actor, now=now)
+    return _apply_audited_transition(session, "resume", name, resumed, actor=actor, now=now)
 
 
 def acknowledge_schedule(
     session: Session, name: str, *, actor: Actor, now: datetime
 ) -> ScheduleAnswer:
     """Stop reporting a schedule's skipped run; see ``Store.acknowledge_schedule``."""
-    return _switch(session, "acknowledge", name, transitions.acknowledge, actor=actor, now=now)
+    return _apply_audited_transition(
+        session, "acknowledge", name, transitions.acknowledge, actor=actor, now=now
+    )
 
 
-def _switch(
+def _apply_audited_transition(
     session: Session,
     action: str,
     name: str,
-    change: Callable[[ScheduleRow], tuple[ScheduleRow | None, ActionResult, str]],
+    transition: Callable[[ScheduleRow], tuple[ScheduleRow | None, ActionResult, str]],
     *,
     actor: Actor,
     now: datetime,
 ) -> ScheduleAnswer:
     with audited(session, actor, now) as audit:
-        row = _lock_one(session, name)
+        row = _lock_schedule(session, name)
         if row is None:
-            return _audit(audit, action, name, _GONE)
-        moved, result, detail = change(row)
-        if moved is not None:
-            update_schedules(session, [moved])
-        before, after = {"enabled": row.enabled}, {"enabled": (moved or row).enabled}
-        return _audit(audit, action, name, (result, detail), before=before, after=after)
+            return _audit_and_build_result(audit, action, name, _GONE_RESULT)
+        updated, result, detail = transition(row)
+        if updated is not None:
+            update_schedules(session, [updated])
+        before, after = {"enabled": row.enabled}, {"enabled": (updated or row).enabled}
+        return _audit_and_build_result(
+            audit, action, name, (result, detail), before=before, after=after
+        )
 
 
-def _rewrite(session: Session, changes: Sequence[tuple[ScheduleRow, ScheduleRow]]) -> None:
-    """Save each changed schedule, given as (old, new), and log due runs that a new rule skips."""
-    update_schedules(session, [moved for _row, moved in changes])
-    for row, moved in changes:
-        if moved.skipped > row.skipped:
-            text = "schedule %r skipped its run of %s, because its rule was changed"
-            logger.warning(text, row.name, row.next_at)
+def _save_changes_and_log_skips(
+    session: Session, changes: Sequence[tuple[ScheduleRow, ScheduleRow]]
+) -> None:
+    """Save changed schedules, and log the due runs that a new rule skips.
+
+    Each change is a pair of the old and the new row.
+    """
+    update_schedules(session, [updated for _row, updated in changes])
+    for row, updated in changes:
+        if updated.skipped > row.skipped:
+            message = "schedule %r skipped its run of %s, because its rule was changed"
+            logger.warning(message, row.name, row.next_at)
 
 
-def _lock_one(session: Session, name: str) -> ScheduleRow | None:
+def _lock_schedule(session: Session, name: str) -> ScheduleRow | None:
     return lock_schedules(session, [name]).get(name)
 
 
-def _audit(
+def _audit_and_build_result(
     audit: Audit,
     action: str,
     name: str,
@@ -185,7 +202,7 @@ def _audit(
     before: Mapping[str, object] | None = None,
     after: Mapping[str, object] | None = None,
 ) -> ScheduleAnswer:
-    """Add an entry to the operator log, and return the answer for the operator."""
+    """Add an entry to the audit log, and return the result for the operator."""
     result, detail = outcome
     audit.note(action, ("schedule", name), before or {}, after or {}, result)
     return ScheduleAnswer(name=name, result=result, detail=detail)

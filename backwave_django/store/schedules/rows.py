@@ -1,4 +1,7 @@
-"""Rows of schedules: read under a lock, written whole. The core decides how they change."""
+"""Rows of schedules: read under a lock, written whole.
+
+The core decides how they change.
+"""
 
 from collections.abc import Iterable, Sequence
 from datetime import datetime
@@ -11,7 +14,7 @@ from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import in_turn, unless_taken
 
 
-class _Stored(NamedTuple):
+class _StoredSchedule(NamedTuple):
     name: str
     cron: str | None
     every_seconds: float | None
@@ -41,100 +44,120 @@ class _Stored(NamedTuple):
     shape: str
 
 
-class _Next(NamedTuple):
+class _NextRunRow(NamedTuple):
     next_at: datetime
 
 
-_VALUES: Final = {name: f"%({name})s" for name in _Stored._fields} | {"tags": "{json:tags}"}
+_COLUMN_PLACEHOLDERS: Final = {name: f"%({name})s" for name in _StoredSchedule._fields} | {
+    "tags": "{json:tags}"
+}
 # Tags are read as text: invalid JSON must affect only its own schedule.
-_SELECT: Final = "SELECT " + ", ".join(
-    "{text:s.tags} AS tags" if name == "tags" else f's."{name}"' for name in _Stored._fields
+_SELECT_SQL: Final = "SELECT " + ", ".join(
+    "{text:s.tags} AS tags" if name == "tags" else f's."{name}"' for name in _StoredSchedule._fields
 )
-_OWN: Final = " FROM {schedule} s WHERE s.name {any:names} OR s.owner = %(owner)s"
-_LOCKED: Final = Statement(
-    _SELECT + _OWN + " ORDER BY s.name {lock:s}",
-    _Stored,
+_BY_NAME_OR_OWNER_SQL: Final = " FROM {schedule} s WHERE s.name {any:names} OR s.owner = %(owner)s"
+_LOCK_SCHEDULES: Final = Statement(
+    _SELECT_SQL + _BY_NAME_OR_OWNER_SQL + " ORDER BY s.name {lock:s}",
+    _StoredSchedule,
     stepwise=in_turn(
-        "SELECT s.name" + _OWN,
-        _SELECT + " FROM {schedule} s{index:PRIMARY} WHERE s.name {any:found}"
+        "SELECT s.name" + _BY_NAME_OR_OWNER_SQL,
+        _SELECT_SQL + " FROM {schedule} s{index:PRIMARY} WHERE s.name {any:found}"
         " ORDER BY s.name {lock:s}",
-        rows=_Stored,
+        rows=_StoredSchedule,
     ),
 )
-_FREE: Final = Statement(
-    _SELECT + " FROM {schedule} s WHERE s.name {any:names} ORDER BY s.name {skip_locked:s}", _Stored
+_TRY_LOCK_SCHEDULES: Final = Statement(
+    _SELECT_SQL + " FROM {schedule} s WHERE s.name {any:names} ORDER BY s.name {skip_locked:s}",
+    _StoredSchedule,
 )
-_ONE: Final = Statement(_SELECT + " FROM {schedule} s WHERE s.name = %(name)s {lock:s}", _Stored)
-_ACTIVE: Final = " FROM {schedule} s WHERE s.enabled = {true} AND s.retired_at IS NULL AND "
-_UNSAVED: Final = Statement(
-    _SELECT + " FROM {schedule} s WHERE s.shape = '' AND s.name > %(after)s"
+_LOCK_SCHEDULE: Final = Statement(
+    _SELECT_SQL + " FROM {schedule} s WHERE s.name = %(name)s {lock:s}", _StoredSchedule
+)
+_FROM_ACTIVE_SQL: Final = (
+    " FROM {schedule} s WHERE s.enabled = {true} AND s.retired_at IS NULL AND "
+)
+_SELECT_NON_RUNTIME_SCHEDULES: Final = Statement(
+    _SELECT_SQL + " FROM {schedule} s WHERE s.shape = '' AND s.name > %(after)s"
     " AND s.enabled AND s.retired_at IS NULL ORDER BY s.name LIMIT %(limit)s",
-    _Stored,
+    _StoredSchedule,
 )
-_DUE: Final = Statement(
-    _SELECT
-    + _ACTIVE
+_SELECT_DUE_SCHEDULES: Final = Statement(
+    _SELECT_SQL
+    + _FROM_ACTIVE_SQL
     + """s.next_at >= %(since)s AND s.next_at <= %(until)s
   AND (s.next_at > %(since)s OR s.name > %(after)s) AND (s.problem = '' OR s.wire_name {any:known})
 ORDER BY s.next_at, s.name LIMIT %(limit)s
 """,
-    _Stored,
+    _StoredSchedule,
 )
-_NEXT: Final = Statement(
-    "SELECT s.next_at" + _ACTIVE + "s.next_at > %(after)s ORDER BY s.next_at LIMIT 1", _Next
+_SELECT_NEXT_RUN: Final = Statement(
+    "SELECT s.next_at" + _FROM_ACTIVE_SQL + "s.next_at > %(after)s ORDER BY s.next_at LIMIT 1",
+    _NextRunRow,
 )
-_ADD: Final = (
+_INSERT_SQL: Final = (
     "INSERT INTO {schedule} ("  # noqa: S608 - constants
-    + ", ".join(f'"{name}"' for name in _VALUES)
-    + f") VALUES ({', '.join(_VALUES.values())})"
+    + ", ".join(f'"{name}"' for name in _COLUMN_PLACEHOLDERS)
+    + f") VALUES ({', '.join(_COLUMN_PLACEHOLDERS.values())})"
 )
-_INSERT: Final = Statement(_ADD + " {or_nothing:name}", stepwise=unless_taken(_ADD))
+_INSERT_SCHEDULE: Final = Statement(
+    _INSERT_SQL + " {or_nothing:name}", stepwise=unless_taken(_INSERT_SQL)
+)
 # On MySQL, this locks a row that exists for writing. A failed INSERT would share the lock with
 # other writers, and they would deadlock.
-_ENSURE: Final = Statement(_INSERT.text)
-_UPDATE: Final = Statement(
+_ENSURE_SCHEDULE_ROW: Final = Statement(_INSERT_SCHEDULE.text)
+_UPDATE_SCHEDULE: Final = Statement(
     "UPDATE {schedule} SET "  # noqa: S608 - constants
-    + ", ".join(f'"{name}" = {value}' for name, value in _VALUES.items())
+    + ", ".join(f'"{name}" = {value}' for name, value in _COLUMN_PLACEHOLDERS.items())
     + " WHERE name = %(name)s"
 )
-_DELETE: Final = Statement("DELETE FROM {schedule} WHERE name = %(name)s")
+_DELETE_SCHEDULE: Final = Statement("DELETE FROM {schedule} WHERE name = %(name)s")
 
 
-def select_active(condition: str) -> Statement[_Stored]:
+def select_active(condition: str) -> Statement[_StoredSchedule]:
     """Return a SELECT of the active schedules that meet ``condition``, with the alias ``s``."""
-    return Statement(_SELECT + _ACTIVE + condition, _Stored)
+    return Statement(_SELECT_SQL + _FROM_ACTIVE_SQL + condition, _StoredSchedule)
 
 
 def read_schedules(
-    session: Session, statement: Statement[_Stored], **given: object
+    session: Session, statement: Statement[_StoredSchedule], **parameters: object
 ) -> list[ScheduleRow]:
     """Return the schedules that a statement selects."""
-    return [_row_of(stored) for stored in session.executor.fetch(statement, given)]
+    return [_to_schedule_row(stored) for stored in session.executor.fetch(statement, parameters)]
 
 
 def read_unsaved_schedules(session: Session, *, after: str, limit: int) -> list[ScheduleRow]:
     """Return the active schedules after the name ``after``, except those saved at run time."""
-    return read_schedules(session, _UNSAVED, after=after, limit=limit)
+    return read_schedules(session, _SELECT_NON_RUNTIME_SCHEDULES, after=after, limit=limit)
 
 
 def read_due_schedules(
     session: Session, query: DueQuery, *, after: tuple[datetime, str], until: datetime
 ) -> list[ScheduleRow]:
-    """Return a page of active schedules due by ``until``, after the due time and name ``after``."""
-    given = {"since": after[0], "after": after[1], "until": until}
-    return read_schedules(session, _DUE, known=list(query.known), limit=query.limit, **given)
+    """Return a page of the active schedules that are due by ``until``.
+
+    The page starts after the due time and name in ``after``.
+    """
+    page_bounds = {"since": after[0], "after": after[1], "until": until}
+    return read_schedules(
+        session, _SELECT_DUE_SCHEDULES, known=list(query.known), limit=query.limit, **page_bounds
+    )
 
 
 def read_next_run(session: Session, *, after: datetime) -> datetime | None:
     """Return the first time past ``after`` at which an active schedule is due."""
-    return next((row.next_at for row in session.executor.fetch(_NEXT, {"after": after})), None)
+    return next(
+        (row.next_at for row in session.executor.fetch(_SELECT_NEXT_RUN, {"after": after})), None
+    )
 
 
 def lock_or_insert(session: Session, row: ScheduleRow) -> ScheduleRow:
-    """Lock and return the schedule with the name of ``row``. If there is none, insert ``row``."""
+    """Lock and return the schedule with the name of ``row``.
+
+    If there is none, insert ``row``.
+    """
     while True:  # Another transaction may delete the schedule between the two statements.
-        session.executor.execute(_ENSURE, _parameters(row))
-        for stored in read_schedules(session, _ONE, name=row.name):
+        session.executor.execute(_ENSURE_SCHEDULE_ROW, _schedule_to_parameters(row))
+        for stored in read_schedules(session, _LOCK_SCHEDULE, name=row.name):
             return stored
 
 
@@ -142,44 +165,46 @@ def lock_schedules(
     session: Session, names: Iterable[str], *, owner: str | None = None
 ) -> dict[str, ScheduleRow]:
     """Lock schedules of these names, and all of ``owner``, waiting for other transactions."""
-    found = session.executor.fetch(_LOCKED, {"names": sorted(set(names)), "owner": owner})
-    return {stored.name: _row_of(stored) for stored in found}
+    rows = session.executor.fetch(_LOCK_SCHEDULES, {"names": sorted(set(names)), "owner": owner})
+    return {stored.name: _to_schedule_row(stored) for stored in rows}
 
 
 def lock_free_schedules(session: Session, names: Iterable[str]) -> dict[str, ScheduleRow]:
     """Lock and return the named schedules, skipping those locked by another transaction."""
-    found = session.executor.fetch(_FREE, {"names": sorted(set(names))})
-    return {stored.name: _row_of(stored) for stored in found}
+    rows = session.executor.fetch(_TRY_LOCK_SCHEDULES, {"names": sorted(set(names))})
+    return {stored.name: _to_schedule_row(stored) for stored in rows}
 
 
 def insert_schedule(session: Session, row: ScheduleRow) -> bool:
     """Insert a schedule, and return true, or false if another transaction just took its name."""
-    return session.executor.execute(_INSERT, _parameters(row)) > 0
+    return session.executor.execute(_INSERT_SCHEDULE, _schedule_to_parameters(row)) > 0
 
 
 def update_schedules(session: Session, rows: Sequence[ScheduleRow]) -> None:
     """Write schedules whose rows are locked."""
-    session.executor.execute_many(_UPDATE, [_parameters(row) for row in rows])
+    session.executor.execute_many(_UPDATE_SCHEDULE, [_schedule_to_parameters(row) for row in rows])
 
 
 def remove_schedule(session: Session, name: str) -> None:
     """Delete a schedule. Its jobs keep its name."""
-    session.executor.execute(_DELETE, {"name": name})
+    session.executor.execute(_DELETE_SCHEDULE, {"name": name})
 
 
-def _row_of(stored: _Stored) -> ScheduleRow:
+def _to_schedule_row(stored: _StoredSchedule) -> ScheduleRow:
     tags = "{}" if stored.tags in {None, "null"} else stored.tags
     values = stored._replace(tags=tags)._asdict()
     rule = Rule(**{name: values.pop(name) for name in Rule.__struct_fields__})
-    of_spec = [name for name in ScheduleSpec.__struct_fields__ if name != "rule"]
-    spec = ScheduleSpec(rule=rule, **{name: values.pop(name) for name in of_spec})
+    spec_fields = [name for name in ScheduleSpec.__struct_fields__ if name != "rule"]
+    spec = ScheduleSpec(rule=rule, **{name: values.pop(name) for name in spec_fields})
     return ScheduleRow(spec=spec, **values)
 
 
-def _parameters(row: ScheduleRow) -> dict[str, Any]:
+def _schedule_to_parameters(row: ScheduleRow) -> dict[str, Any]:
     values = {
         name: getattr(part, name)
         for part in (row, row.spec, row.spec.rule)
         for name in part.__struct_fields__
     }
-    return {name: values[name] for name in _Stored._fields} | {"catch_up": str(row.spec.catch_up)}
+    return {name: values[name] for name in _StoredSchedule._fields} | {
+        "catch_up": str(row.spec.catch_up)
+    }

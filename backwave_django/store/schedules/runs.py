@@ -40,29 +40,29 @@ from backwave_django.store.upkeep.due import find_due_sweeps
 logger = SafeLogger("backwave.store")
 
 
-class _Run(NamedTuple):
+class _ScheduledRunKey(NamedTuple):
     schedule: str
     scheduled_for: datetime | None
 
 
-_OVERLAPPING: Final = Statement(
+_SELECT_SCHEDULES_WITH_UNFINISHED_JOBS: Final = Statement(
     """
 SELECT DISTINCT j.schedule FROM {job} j
 WHERE j.schedule {any:names} AND j.state IN ('scheduled', 'awaiting', 'leased')
 """
 )
-_RENAME: Final = Statement(
+_RENAME_SCHEDULE_IN_JOBS: Final = Statement(
     """
 UPDATE {job} SET schedule = %(new)s
 WHERE schedule = %(old)s AND state IN ('scheduled', 'awaiting', 'leased')
 """
 )
-_TAKEN: Final = Statement(
+_SELECT_ENQUEUED_RUNS: Final = Statement(
     """
 SELECT j.schedule, j.scheduled_for FROM {job} j
 WHERE j.schedule {any:names} AND j.scheduled_for {any:ticks}
 """,
-    _Run,
+    _ScheduledRunKey,
 )
 
 
@@ -70,13 +70,17 @@ def load_due_schedules(session: Session, query: DueQuery, *, now: datetime) -> S
     """Return a page of due schedules; see ``Store.load_due_schedules``."""
     until, after, has_unsaved = query.until or now, query.after, False
     if after is None:
-        seen = find_due_sweeps(session, now=None)
-        first, has_unsaved = seen.first_run, bool(seen.scheduled)
-        if first is None or first > until:
+        pending = find_due_sweeps(session, now=None)
+        first_run_at, has_unsaved = pending.first_run, bool(pending.scheduled)
+        if first_run_at is None or first_run_at > until:
             return SchedulesAnswer(
-                schedules=(), full=False, clock=seen.clock, next_at=first, has_unsaved=has_unsaved
+                schedules=(),
+                full=False,
+                clock=pending.clock,
+                next_at=first_run_at,
+                has_unsaved=has_unsaved,
             )
-        after = (first, "")
+        after = (first_run_at, "")
     rows = read_due_schedules(session, query, after=after, until=until)
     full = len(rows) == query.limit
     return SchedulesAnswer(
@@ -97,14 +101,16 @@ def load_schedules(session: Session, *, after: str, limit: int) -> SchedulesAnsw
 def enqueue_runs(session: Session, decisions: Sequence[Decision], *, now: datetime) -> RunsAnswer:
     """Enqueue or skip the due runs of schedules, as decided; see ``Store.enqueue_runs``."""
     # This calls the author's code, which must neither hold the locks nor break the transaction.
-    specs = {one.seen.spec: prepare_run(one.seen).spec for one in decisions if one.tick}
+    specs = {
+        due_run.seen.spec: prepare_run(due_run.seen).spec for due_run in decisions if due_run.tick
+    }
     with session.executor.transaction():
         rows = lock_free_schedules(session, [decision.name for decision in decisions])
         overlapping = overlapping_schedules(
             session, [name for name, row in rows.items() if row.spec.no_overlap]
         )
         taken = _find_enqueued_runs(session, decisions)
-        answers, moved, jobs = [], [], []
+        results, updated, jobs = [], [], []
         for decision in decisions:
             row, result = transitions.apply_decision(
                 rows.get(decision.name),
@@ -117,28 +123,28 @@ def enqueue_runs(session: Session, decisions: Sequence[Decision], *, now: dateti
                 # A schedule that was saved again meanwhile already has current keys.
                 row, job_id = replace(row, spec=specs.get(row.spec, row.spec)), session.new_id()
                 jobs.append(row.job(job_id, tick=decision.tick, now=now))
-            moved += [] if row is None else [row]
-            answers.append(RunRow(decision.name, result, job_id))
-        update_schedules(session, moved)
+            updated += [] if row is None else [row]
+            results.append(RunRow(decision.name, result, job_id))
+        update_schedules(session, updated)
         add_jobs(session, jobs)
-    for decision, answer in zip(decisions, answers, strict=True):
-        _log_skips(decision, answer.result)
-    return RunsAnswer(rows=tuple(answers), clock=session.clock())
+    for decision, run_result in zip(decisions, results, strict=True):
+        _log_skipped_runs(decision, run_result.result)
+    return RunsAnswer(rows=tuple(results), clock=session.clock())
 
 
-def _log_skips(decision: Decision, result: RunResult) -> None:
+def _log_skipped_runs(decision: Decision, result: RunResult) -> None:
     if decision.skipped and result is not RunResult.STALE:
-        then = "enqueued a later run" if result is RunResult.MINTED else "enqueued no job"
-        text = "schedule %r skipped %d late run(s), the last of %s, and %s"
-        logger.warning(text, decision.name, decision.skipped, decision.skipped_at, then)
+        consequence = "enqueued a later run" if result is RunResult.MINTED else "enqueued no job"
+        message = "schedule %r skipped %d late run(s), the last of %s, and %s"
+        logger.warning(message, decision.name, decision.skipped, decision.skipped_at, consequence)
     if result is RunResult.MINTED and decision.tick and decision.next_at:
         rule = decision.seen.spec.rule.timetable(anchor=decision.seen.created_at)
         if isinstance(rule, Cron) and rule.loses_run(decision.tick, decision.next_at):
-            text = "schedule %r loses runs before %s, because the clock skips their local times"
-            logger.warning(text, decision.name, decision.next_at)
+            message = "schedule %r loses runs before %s, because the clock skips their local times"
+            logger.warning(message, decision.name, decision.next_at)
     if result is RunResult.OVERLAPPED:
-        text = "schedule %r skipped its run of %s, because an earlier job has not ended"
-        logger.info(text, decision.name, decision.tick)
+        message = "schedule %r skipped its run of %s, because an earlier job has not ended"
+        logger.info(message, decision.name, decision.tick)
 
 
 def add_jobs(session: Session, jobs: Sequence[NewJob]) -> None:
@@ -150,22 +156,31 @@ def add_jobs(session: Session, jobs: Sequence[NewJob]) -> None:
 
 def rename_unfinished_jobs(session: Session, *, old: str, new: str) -> None:
     """Move unfinished jobs to a schedule's new name, so that ``no_overlap`` sees them."""
-    session.executor.execute(_RENAME, {"old": old, "new": new})
+    session.executor.execute(_RENAME_SCHEDULE_IN_JOBS, {"old": old, "new": new})
 
 
 def overlapping_schedules(session: Session, names: Iterable[str]) -> set[str]:
     """Return the names of the given schedules that have an unfinished job."""
-    wanted = sorted(names)
-    if not wanted:
+    sorted_names = sorted(names)
+    if not sorted_names:
         return set()
-    return {name for (name,) in session.executor.fetch(_OVERLAPPING, {"names": wanted})}
+    return {
+        name
+        for (name,) in session.executor.fetch(
+            _SELECT_SCHEDULES_WITH_UNFINISHED_JOBS, {"names": sorted_names}
+        )
+    }
 
 
-def _find_enqueued_runs(session: Session, decisions: Iterable[Decision]) -> set[_Run]:
+def _find_enqueued_runs(session: Session, decisions: Iterable[Decision]) -> set[_ScheduledRunKey]:
     """Return the runs of ``decisions`` that already have a job, as (schedule, time)."""
-    ticks = {_Run(one.name, one.tick) for one in decisions if one.tick is not None}
-    if not ticks:
+    runs = {
+        _ScheduledRunKey(decision.name, decision.tick)
+        for decision in decisions
+        if decision.tick is not None
+    }
+    if not runs:
         return set()
-    names = sorted({tick.schedule for tick in ticks})
-    instants = sorted({tick.scheduled_for for tick in ticks if tick.scheduled_for is not None})
-    return set(session.executor.fetch(_TAKEN, {"names": names, "ticks": instants}))
+    names = sorted({run.schedule for run in runs})
+    times = sorted({run.scheduled_for for run in runs if run.scheduled_for is not None})
+    return set(session.executor.fetch(_SELECT_ENQUEUED_RUNS, {"names": names, "ticks": times}))

@@ -1,1 +1,4 @@
-"""How the store runs SQL: sessions, statements and errors. ``backends`` has each database's own."""
+"""How the store runs SQL: sessions, statements and errors.
+
+``backends`` has each database's own.
+"""

@@ -28,10 +28,10 @@ def connect_as_django(
     ``options`` override the project's ``OPTIONS``. ``on_open`` gets the connection before Django
     sends anything. Raises database errors and ``ImproperlyConfigured``.
     """
-    usual = connections[using]
-    options = {**usual.settings_dict["OPTIONS"], **options}
+    original = connections[using]
+    options = {**original.settings_dict["OPTIONS"], **options}
     options.pop("pool", None)
-    settings = {**usual.settings_dict, "OPTIONS": options, "AUTOCOMMIT": True}
+    settings = {**original.settings_dict, "OPTIONS": options, "AUTOCOMMIT": True}
     wrapper = load_backend(settings["ENGINE"]).DatabaseWrapper(settings, using)
     get_new_connection = wrapper.get_new_connection
 
@@ -50,8 +50,8 @@ def connect_as_django(
     except BaseException as error:
         if wrapper.connection is not None:
             wrapper.connection.close()
-        known = (*database_errors(), ImproperlyConfigured)
-        if isinstance(error, known) or not isinstance(error, Exception):
+        expected_errors = (*database_errors(), ImproperlyConfigured)
+        if isinstance(error, expected_errors) or not isinstance(error, Exception):
             raise
         # A service that issues tokens may be down for a while, like the database itself.
         raise wrapper.Database.OperationalError(f"could not connect: {error!r}") from error
@@ -59,7 +59,7 @@ def connect_as_django(
         return wrapper.connection
     finally:
         wrapper.connection = None
-        connections[using] = usual
+        connections[using] = original
 
 
 @cache

@@ -21,26 +21,26 @@ logger = SafeLogger("backwave.store")
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_RENUMBER: Final = Statement(
+_RENUMBER_LEASE_RUNS: Final = Statement(
     """
 UPDATE {lease} SET run = (SELECT max(o.run) + 1 FROM {outcome} o WHERE o.job_id = {lease}.job_id)
 WHERE EXISTS (SELECT 1 FROM {outcome} o WHERE o.job_id = {lease}.job_id AND o.run = {lease}.run)
 """
 )
-_FOLLOW: Final = """
+_SYNC_JOB_SQL: Final = """
 UPDATE {job} SET state = 'leased', run = (SELECT l.run FROM {lease} l WHERE l.job_id = {job}.id)
 WHERE state IN ('scheduled', 'leased') AND id """
-_BEHIND: Final = """
+_STALE_JOBS_SQL: Final = """
   SELECT l.job_id FROM {lease} l JOIN {job} j ON j.id = l.job_id
   WHERE j.state = 'scheduled' OR j.run < l.run"""
-_FOLLOW_LEASE: Final = Statement(
-    f"{_FOLLOW}IN ({_BEHIND}) RETURNING id",
+_SYNC_JOBS_WITH_LEASES: Final = Statement(
+    f"{_SYNC_JOB_SQL}IN ({_STALE_JOBS_SQL}) RETURNING id",
     Id,
     stepwise=in_turn(
-        _BEHIND,
+        _STALE_JOBS_SQL,
         lock_found("job", how="lock"),
-        _BEHIND.replace("l.job_id FROM", "j.id FROM") + " HAVING id {any:found}",
-        _FOLLOW + "{any:found}",
+        _STALE_JOBS_SQL.replace("l.job_id FROM", "j.id FROM") + " HAVING id {any:found}",
+        _SYNC_JOB_SQL + "{any:found}",
         rows=Id,
     ),
 )
@@ -49,7 +49,10 @@ _FOLLOW_LEASE: Final = Statement(
 def repair_and_retry(
     method: Callable[Concatenate[Session, P], R],
 ) -> Callable[Concatenate[Session, P], R]:
-    """Decorate a function: on a unique violation, repair hand-edited jobs and call it again."""
+    """Decorate a function, so that it survives jobs that were edited by hand.
+
+    After a unique violation, those jobs are repaired and the function is called again.
+    """
 
     @wraps(method)
     def call(session: Session, /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -59,8 +62,8 @@ def repair_and_retry(
             if not is_duplicate(error):
                 raise
         with session.executor.transaction():
-            session.executor.execute(_RENUMBER, {})
-            repaired = session.executor.fetch(_FOLLOW_LEASE, {})
+            session.executor.execute(_RENUMBER_LEASE_RUNS, {})
+            repaired = session.executor.fetch(_SYNC_JOBS_WITH_LEASES, {})
         for job in repaired:
             logger.warning("job %s was changed by hand, repaired it to match its lease", job.id)
         return method(session, *args, **kwargs)

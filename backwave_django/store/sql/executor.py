@@ -72,7 +72,10 @@ class Executor(ABC):
     def try_many(
         self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
     ) -> bool:
-        """Run a statement for each of ``parameters``. On SQLite, return false if it is locked."""
+        """Run a statement for each of ``parameters``.
+
+        On SQLite, return false if it is locked.
+        """
         self.execute_many(statement, parameters)
         return True
 
@@ -106,8 +109,8 @@ class OwnConnection(Executor):
         self.using = using
         self.database = database
         self._inside = False
-        self._savepoints = 0
-        self._after: list[Callable[[], object]] = []
+        self._savepoint_count = 0
+        self._commit_callbacks: list[Callable[[], object]] = []
 
     @property
     def in_transaction(self) -> bool:
@@ -122,7 +125,7 @@ class OwnConnection(Executor):
     def drop(self) -> None:
         """Close the connection; the next statement opens a new one."""
         self._inside = False
-        self._after.clear()
+        self._commit_callbacks.clear()
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
@@ -132,29 +135,29 @@ class OwnConnection(Executor):
                 yield
             return
         self.command(self.begin)
-        self._inside, self._savepoints = True, 0
+        self._inside, self._savepoint_count = True, 0
         try:
             self._on_begin()
             yield
             self.command("COMMIT")
         except BaseException:
-            self._after.clear()
+            self._commit_callbacks.clear()
             with suppress(Exception):
                 self.command("ROLLBACK")
             raise
         finally:
             self._inside = False
-        self._run_callbacks()
+        self._run_commit_callbacks()
 
     def on_commit(self, callback: Callable[[], object]) -> None:
         """Call ``callback`` after the transaction, or now if there is none."""
-        self._after.append(callback)
+        self._commit_callbacks.append(callback)
         if not self._inside:
-            self._run_callbacks()
+            self._run_commit_callbacks()
 
     def last_commit_callback(self) -> Callable[[], object] | None:
         """Return the last ``on_commit`` callback of the open transaction, or ``None``."""
-        return self._after[-1] if self._after else None
+        return self._commit_callbacks[-1] if self._commit_callbacks else None
 
     def _on_begin(self) -> None:
         """Prepare a transaction that has just begun."""
@@ -162,8 +165,8 @@ class OwnConnection(Executor):
     @contextmanager
     def _savepoint(self) -> Iterator[None]:
         # Each has a name of its own, because one of the same name would hide or replace it.
-        self._savepoints += 1
-        name = f"SAVEPOINT part_{self._savepoints}"
+        self._savepoint_count += 1
+        name = f"SAVEPOINT part_{self._savepoint_count}"
         self.command(name)
         try:
             yield
@@ -175,7 +178,7 @@ class OwnConnection(Executor):
             raise
         self.command(f"RELEASE {name}")
 
-    def _run_callbacks(self) -> None:
-        callbacks, self._after = self._after, []
+    def _run_commit_callbacks(self) -> None:
+        callbacks, self._commit_callbacks = self._commit_callbacks, []
         for callback in callbacks:
             callback()

@@ -21,8 +21,8 @@ from backwave_django.core.errors import StoreBroken, StoreError, StoreUnavailabl
 from backwave_django.core.texts import without_passwords
 
 #: Connection trouble, and resources that run out for a while (connections, memory, disk).
-_TRANSIENT_CLASSES: Final = frozenset({"08", "53"})
-_TRANSIENT_STATES: Final = frozenset(
+_TRANSIENT_SQLSTATE_CLASSES: Final = frozenset({"08", "53"})
+_TRANSIENT_SQLSTATES: Final = frozenset(
     {
         # A prepared statement is older than an ALTER TABLE: the next connection prepares it again.
         # The server supports whatever else our statements do.
@@ -41,10 +41,10 @@ _TRANSIENT_STATES: Final = frozenset(
     }
 )
 #: A statement is wrong, or does not fit the tables, their rows or the state of its session.
-_FAULT_CLASSES: Final = frozenset(
+_PERMANENT_SQLSTATE_CLASSES: Final = frozenset(
     {"0B", "0F", "21", "22", "23", "24", "25", "26", "2B", "2D", "34", "3B", "3F", "42", "44", "54"}
 )
-_SQLITE_FAULTS: Final = frozenset(
+_SQLITE_PERMANENT_CODES: Final = frozenset(
     {
         *(sqlite3.SQLITE_ERROR, sqlite3.SQLITE_INTERNAL, sqlite3.SQLITE_MISUSE),
         *(sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_MISMATCH, sqlite3.SQLITE_RANGE),
@@ -52,9 +52,9 @@ _SQLITE_FAULTS: Final = frozenset(
     }
 )
 #: The database read the statement and refuses a value in it.
-_DATA_CLASSES: Final = frozenset({"22", "54"})
+_DATA_ERROR_SQLSTATE_CLASSES: Final = frozenset({"22", "54"})
 #: Primary codes (the low byte of an extended code): busy, locked, interrupted, full, protocol.
-_SQLITE_TRANSIENT: Final = frozenset(
+_SQLITE_TRANSIENT_CODES: Final = frozenset(
     {
         sqlite3.SQLITE_BUSY,
         sqlite3.SQLITE_LOCKED,
@@ -64,7 +64,7 @@ _SQLITE_TRANSIENT: Final = frozenset(
     }
 )
 #: The error numbers of MySQL and MariaDB. Those of the client are all about the connection.
-_MYSQL_TRANSIENT: Final = frozenset(
+_MYSQL_TRANSIENT_CODES: Final = frozenset(
     {
         *(0, *range(2000, 3000)),
         *(1021, 1037, 1038, 1041, 1114, 1135),  # out of disk, memory or threads
@@ -78,14 +78,14 @@ _MYSQL_TRANSIENT: Final = frozenset(
     }
 )
 #: The last one is any failed check of MariaDB, which also tests JSON that way.
-_MYSQL_DATA: Final = frozenset({1264, 1292, 1300, 1366, 1406, 3140, 3141, 3157, 4025})
-_MYSQL_REFERENCED: Final = frozenset({1217, 1451})
-_MYSQL_UNMIGRATED: Final = frozenset({1054, 1146, 1176})
+_MYSQL_DATA_ERROR_CODES: Final = frozenset({1264, 1292, 1300, 1366, 1406, 3140, 3141, 3157, 4025})
+_MYSQL_FOREIGN_KEY_CODES: Final = frozenset({1217, 1451})
+_MYSQL_UNMIGRATED_CODES: Final = frozenset({1054, 1146, 1176})
 #: Faults that the driver raises as ``OperationalError``, like any number that it does not know.
-_MYSQL_FAULTS: Final = frozenset(
+_MYSQL_PERMANENT_CODES: Final = frozenset(
     {
-        *_MYSQL_DATA,
-        *_MYSQL_UNMIGRATED,
+        *_MYSQL_DATA_ERROR_CODES,
+        *_MYSQL_UNMIGRATED_CODES,
         *(1052, 1093, 1136, 1241, 1242, 1305, 1582, 1630),  # a wrong statement
         *(1267, 1270, 1271, 1364, 1690, 3819),  # collations, defaults, ranges and checks
         *(1142, 1143, 1175, 1665),  # privileges and settings
@@ -94,21 +94,23 @@ _MYSQL_FAULTS: Final = frozenset(
 _MYSQL_DUPLICATE, _MYSQL_LOCK_TIMEOUT, _MYSQL_DEADLOCK, MYSQL_NO_SAVEPOINT = 1062, 1205, 1213, 1305
 
 #: States that have one cause in all likelihood, and what to do about it.
-_PREPARED: Final = (
+_POOLER_ADVICE: Final = (
     '; a transaction pooler sits in between: set "DISABLE_SERVER_SIDE_CURSORS": True in DATABASES '
     'and BACKWAVE["DIRECT_DATABASE"]'
 )
-_ALTERED: Final = "; a table was altered: statements are prepared again"
-_MIGRATE: Final = "; run `manage.py migrate backwave`, and pass --database for a separate database"
-_ADVICE: Final = {
-    "0A000": _ALTERED,
-    "26000": _PREPARED,
-    "42P05": _PREPARED,
-    "42P01": _MIGRATE,  # no such table
-    "42703": _MIGRATE,  # no such column
+_ALTERED_TABLE_ADVICE: Final = "; a table was altered: statements are prepared again"
+_MIGRATE_ADVICE: Final = (
+    "; run `manage.py migrate backwave`, and pass --database for a separate database"
+)
+_ADVICE_BY_SQLSTATE: Final = {
+    "0A000": _ALTERED_TABLE_ADVICE,
+    "26000": _POOLER_ADVICE,
+    "42P05": _POOLER_ADVICE,
+    "42P01": _MIGRATE_ADVICE,  # no such table
+    "42703": _MIGRATE_ADVICE,  # no such column
 }
 #: SQLite has no codes for these. Only the advice depends on its words.
-_SQLITE_UNMIGRATED: Final = ("no such table", "no such column", "has no column")
+_SQLITE_UNMIGRATED_MESSAGES: Final = ("no such table", "no such column", "has no column")
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
@@ -116,93 +118,98 @@ _R = TypeVar("_R")
 
 def database_errors() -> tuple[type[Exception], ...]:
     """Return the exception classes that Django and the drivers raise, for ``except``."""
-    return (DjangoError, sqlite3.Error, *_psycopg("Error"), *_mysql())
+    return (DjangoError, sqlite3.Error, *_psycopg_error_classes("Error"), *_mysql_error_classes())
 
 
-def _psycopg(*names: str) -> tuple[type[Exception], ...]:
+def _psycopg_error_classes(*names: str) -> tuple[type[Exception], ...]:
     # No error is psycopg's unless something has imported it. On SQLite nothing should: that takes
     # a fifth of the time in which a process starts.
     psycopg = sys.modules.get("psycopg")
     return () if psycopg is None else tuple(getattr(psycopg, name) for name in names)
 
 
-def _mysql() -> tuple[type[Exception], ...]:
+def _mysql_error_classes() -> tuple[type[Exception], ...]:
     driver = sys.modules.get("MySQLdb")
     return () if driver is None else (driver.Error,)
 
 
 def error_number(error: BaseException) -> int | None:
     """Return the number that MySQL or MariaDB has given to ``error`` or its cause."""
-    return _number(_origin(error))
+    return _mysql_errno_in_args(_unwrap_driver_error(error))
 
 
-def _number(error: BaseException) -> int | None:
-    is_numbered = isinstance(error, _mysql()) and error.args and isinstance(error.args[0], int)
+def _mysql_errno_in_args(error: BaseException) -> int | None:
+    is_numbered = (
+        isinstance(error, _mysql_error_classes()) and error.args and isinstance(error.args[0], int)
+    )
     return error.args[0] if is_numbered else None
 
 
 def sqlstate(error: BaseException) -> str | None:
     """Return the SQLSTATE of ``error`` or of its cause."""
-    found: object = getattr(_origin(error), "sqlstate", None)
-    return found if isinstance(found, str) else None
+    state: object = getattr(_unwrap_driver_error(error), "sqlstate", None)
+    return state if isinstance(state, str) else None
 
 
 def is_transient(error: BaseException) -> bool:
     """Return whether ``error`` is of a kind known to be temporary, such as a deadlock."""
-    origin = _origin(error)
+    origin = _unwrap_driver_error(error)
     if isinstance(origin, sqlite3.Error):
         code: int | None = getattr(origin, "sqlite_errorcode", None)
-        return code is not None and code & 0xFF in _SQLITE_TRANSIENT
-    if (number := _number(origin)) is not None:
-        return number in _MYSQL_TRANSIENT
+        return code is not None and code & 0xFF in _SQLITE_TRANSIENT_CODES
+    if (number := _mysql_errno_in_args(origin)) is not None:
+        return number in _MYSQL_TRANSIENT_CODES
     state = sqlstate(origin)
     if state is not None:
-        return state[:2] in _TRANSIENT_CLASSES or state in _TRANSIENT_STATES
+        return state[:2] in _TRANSIENT_SQLSTATE_CLASSES or state in _TRANSIENT_SQLSTATES
     # Without a SQLSTATE it was the driver that noticed: the connection is gone or never came.
-    lost = _psycopg("OperationalError", "InterfaceError")
-    return isinstance(origin, (OperationalError, InterfaceError, *lost))
+    connection_errors = _psycopg_error_classes("OperationalError", "InterfaceError")
+    return isinstance(origin, (OperationalError, InterfaceError, *connection_errors))
 
 
 def is_outage(error: BaseException) -> bool:
     """Return whether a retry may help: true unless ``error`` is known to be permanent."""
-    origin = _origin(error)
+    origin = _unwrap_driver_error(error)
     if is_transient(origin):
         return True
     if isinstance(origin, sqlite3.Error):
         code: int | None = getattr(origin, "sqlite_errorcode", None)
-        return code is not None and code & 0xFF not in _SQLITE_FAULTS
-    if (number := _number(origin)) is not None:
-        is_open = type(origin).__name__ in {"OperationalError", "InternalError"}
-        return is_open and number not in _MYSQL_FAULTS
+        return code is not None and code & 0xFF not in _SQLITE_PERMANENT_CODES
+    if (number := _mysql_errno_in_args(origin)) is not None:
+        is_unclassified = type(origin).__name__ in {"OperationalError", "InternalError"}
+        return is_unclassified and number not in _MYSQL_PERMANENT_CODES
     state = sqlstate(origin)
-    return state is not None and state[:2] not in _FAULT_CLASSES
+    return state is not None and state[:2] not in _PERMANENT_SQLSTATE_CLASSES
 
 
 def is_refused_data(error: BaseException) -> bool:
-    """Return whether the database or its driver rejected a value, such as an invalid text."""
-    origin = _origin(error)
+    """Return whether the database or its driver rejected a value, such as an invalid string."""
+    origin = _unwrap_driver_error(error)
     if isinstance(origin, UnicodeEncodeError | OverflowError | sqlite3.DataError):
         return True
     state = sqlstate(origin)
     if state is not None:
-        return state[:2] in _DATA_CLASSES
-    return isinstance(origin, _psycopg("DataError")) or _number(origin) in _MYSQL_DATA
+        return state[:2] in _DATA_ERROR_SQLSTATE_CLASSES
+    return (
+        isinstance(origin, _psycopg_error_classes("DataError"))
+        or _mysql_errno_in_args(origin) in _MYSQL_DATA_ERROR_CODES
+    )
 
 
 def is_duplicate(error: BaseException) -> bool:
     """Return whether ``error`` means that a unique value is taken."""
-    origin = _origin(error)
+    origin = _unwrap_driver_error(error)
     if isinstance(origin, sqlite3.Error):
         return getattr(origin, "sqlite_errorcode", None) == sqlite3.SQLITE_CONSTRAINT_UNIQUE
-    return sqlstate(origin) == "23505" or _number(origin) == _MYSQL_DUPLICATE
+    return sqlstate(origin) == "23505" or _mysql_errno_in_args(origin) == _MYSQL_DUPLICATE
 
 
 def is_still_referenced(error: BaseException) -> bool:
     """Return whether ``error`` means that a foreign key forbids deleting a row."""
-    origin = _origin(error)
+    origin = _unwrap_driver_error(error)
     if isinstance(origin, sqlite3.Error):
         return getattr(origin, "sqlite_errorcode", None) == sqlite3.SQLITE_CONSTRAINT_FOREIGNKEY
-    return sqlstate(origin) == "23503" or _number(origin) in _MYSQL_REFERENCED
+    return sqlstate(origin) == "23503" or _mysql_errno_in_args(origin) in _MYSQL_FOREIGN_KEY_CODES
 
 
 def is_deadlock(error: BaseException) -> bool:
@@ -217,19 +224,23 @@ def is_lock_timeout(error: BaseException) -> bool:
 
 def translate_error(error: Exception) -> StoreError:
     """Return ``StoreUnavailable`` or ``StoreBroken`` for a database error, with advice."""
-    kind = StoreUnavailable if is_outage(error) else StoreBroken
+    error_class = StoreUnavailable if is_outage(error) else StoreBroken
     state = sqlstate(error)
     number = error_number(error)
-    text = str(error if number is None else _origin(error))
+    text = str(error if number is None else _unwrap_driver_error(error))
     if state and state[:2] in {"22", "23"}:
         # After its first line, PostgreSQL quotes the refused row, which has a job's arguments.
         text = text.partition("\n")[0]
-    words = without_passwords(" ".join(text.split())) or type(_origin(error)).__name__
+    message = (
+        without_passwords(" ".join(text.split())) or type(_unwrap_driver_error(error)).__name__
+    )
     if state:
-        words += f" [{state}]{_ADVICE.get(state, '')}"
-    elif number in _MYSQL_UNMIGRATED or any(each in words for each in _SQLITE_UNMIGRATED):
-        words += _MIGRATE
-    return kind(words)
+        message += f" [{state}]{_ADVICE_BY_SQLSTATE.get(state, '')}"
+    elif number in _MYSQL_UNMIGRATED_CODES or any(
+        phrase in message for phrase in _SQLITE_UNMIGRATED_MESSAGES
+    ):
+        message += _MIGRATE_ADVICE
+    return error_class(message)
 
 
 def translate_errors(method: Callable[_P, _R]) -> Callable[_P, _R]:
@@ -245,11 +256,11 @@ def translate_errors(method: Callable[_P, _R]) -> Callable[_P, _R]:
     return call
 
 
-def _origin(error: BaseException) -> BaseException:
+def _unwrap_driver_error(error: BaseException) -> BaseException:
     """Return the driver's own exception, which Django wraps and keeps as the cause."""
     if isinstance(error, DjangoError | StoreError) and error.__cause__ is not None:
-        return _origin(error.__cause__)
-    if _number(error) == MYSQL_NO_SAVEPOINT and error.__context__ is not None:
+        return _unwrap_driver_error(error.__cause__)
+    if _mysql_errno_in_args(error) == MYSQL_NO_SAVEPOINT and error.__context__ is not None:
         # The savepoint was lost with its transaction, by the error that Django was handling.
-        return _origin(error.__context__)
+        return _unwrap_driver_error(error.__context__)
     return error

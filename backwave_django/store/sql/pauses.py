@@ -23,7 +23,7 @@ _PAUSE_SECONDS: Final = 0.11
 _pause: Final = threading.Event().wait
 
 
-class _Work(Struct):
+class _WorkSinceLastPause(Struct):
     since: float | None = None
 
 
@@ -34,7 +34,7 @@ def give_way(session: Session) -> None:
     """
     if not session.database.has_one_writer or connections[session.executor.using].in_atomic_block:
         return
-    work, now = session.memory(_Work), time.perf_counter()
+    work, now = session.memory(_WorkSinceLastPause), time.perf_counter()
     work.since = work.since or now
     if now - work.since >= WORK_SECONDS:
         _pause(_PAUSE_SECONDS)

@@ -24,17 +24,17 @@ T = TypeVar("T")
 
 #: A conflict may have changed at each try. When many transactions compete for a few keys, a plain
 #: enqueue can see that three times in a row.
-_TRIES: Final = 10
+_DEFAULT_MAX_TRIES: Final = 10
 
 #: Few deadlocks are retried, because a server takes a second to notice each.
 _MAX_DEADLOCKS: Final = 3
 
 
-class _Clock(NamedTuple):
+class _ClockRow(NamedTuple):
     clock: datetime
 
 
-_CLOCK: Final = Statement("SELECT {clock} AS clock", _Clock)
+_SELECT_CLOCK: Final = Statement("SELECT {clock} AS clock", _ClockRow)
 _TRY_LOCKS: Final = Statement("SELECT k.key FROM {locked:keys}")
 
 
@@ -48,21 +48,33 @@ class Operations(Dialect, ABC):
     def insert(
         self, session: Session, rows: Sequence[Mapping[str, Any]], *, keyed: bool
     ) -> dict[UUID, datetime]:
-        """Insert the jobs whose unique keys are free. Return their creation times by ID."""
+        """Insert the jobs whose unique keys are free.
+
+        Return their creation times by ID.
+        """
 
     def lock_gathers(self, executor: Executor) -> None:
         """Take the lock that keeps two ``ctx.gather()`` calls from forming a cycle together."""
         self.lock_keys(executor, ["ctx.gather"])
 
     def lock_keys(self, executor: Executor, keys: Collection[str]) -> None:
-        """Lock unique keys until the commit. By default, the unique index is enough."""
+        """Lock unique keys until the commit.
+
+        By default, the unique index is enough.
+        """
 
     def hold_keys(self, executor: Executor, keys: Collection[str], *, started: bool) -> set[str]:  # noqa: ARG002 - MySQL needs them
-        """On MySQL, lock unique keys or the jobs that hold them. Return the locked keys."""
+        """On MySQL, lock unique keys or the jobs that hold them.
+
+        Return the locked keys.
+        """
         return set()
 
     def try_locks(self, executor: Executor, keys: Sequence[str]) -> set[str]:
-        """Try to lock limit keys until the transaction ends. Return the keys that were locked."""
+        """Try to lock limit keys until the transaction ends.
+
+        Return the keys that were locked.
+        """
         return {key for (key,) in executor.fetch(_TRY_LOCKS, {"keys": keys})}
 
     @abstractmethod
@@ -99,7 +111,10 @@ class Operations(Dialect, ABC):
     def apply(
         self, session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
     ) -> tuple[list[Applied], datetime]:
-        """Record outcomes whose leases meet ``fence``. Return the results and the server's time."""
+        """Record outcomes whose leases meet ``fence``.
+
+        Return the results and the server's time.
+        """
 
     @abstractmethod
     def lock_lease(self, session: Session, lease_id: UUID, *, max_wait: timedelta | None) -> None:
@@ -109,7 +124,10 @@ class Operations(Dialect, ABC):
     def save(
         self, session: Session, values: Mapping[str, Any], *, max_wait: timedelta | None
     ) -> UUID | None:
-        """Save a checkpoint if its lease exists. Return the job's ID, or ``None`` if refused."""
+        """Save a checkpoint if its lease exists.
+
+        Return the job's ID, or ``None`` if refused.
+        """
 
     def turn(
         self, session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
@@ -133,9 +151,9 @@ class Session:
     hints: bool = True
     fixed_clock: Callable[[], datetime] | None = None
     new_id: Callable[[], UUID] = new_id
-    #: The clock of the last answer that carried one.
+    #: The clock of the last result that carried one.
     last_clock: datetime | None = None
-    _memories: dict[type, Any] = field(default_factory=dict)
+    _state_by_class: dict[type, Any] = field(default_factory=dict)
 
     @property
     def database(self) -> Operations:
@@ -144,13 +162,17 @@ class Session:
 
     def memory(self, kind: type[T]) -> T:
         """Return this session's instance of ``kind``, which keeps state between calls."""
-        found: T | None = self._memories.get(kind)
-        if found is None:
-            found = self._memories[kind] = kind()
-        return found
+        state: T | None = self._state_by_class.get(kind)
+        if state is None:
+            state = self._state_by_class[kind] = kind()
+        return state
 
     def retry_atomic(
-        self, act: Callable[[bool], T], *, again_on: type[Exception], tries: int = _TRIES
+        self,
+        act: Callable[[bool], T],
+        *,
+        again_on: type[Exception],
+        tries: int = _DEFAULT_MAX_TRIES,
     ) -> T:
         """Call ``act`` in a transaction and return its result. Retry up to ``tries`` times in all.
 
@@ -161,8 +183,8 @@ class Session:
         Inside the caller's transaction, a retry cannot end a deadlock on the caller's own locks. On
         MySQL, a deadlock ends that whole transaction, so it is not retried.
         """
-        is_fatal = self.database.loses_transactions and self.executor.in_transaction
-        deadlocks_left = 1 if is_fatal else _MAX_DEADLOCKS
+        is_deadlock_fatal = self.database.loses_transactions and self.executor.in_transaction
+        deadlocks_left = 1 if is_deadlock_fatal else _MAX_DEADLOCKS
         for tries_left in reversed(range(tries)):
             try:
                 with self.executor.transaction():
@@ -191,10 +213,15 @@ class Session:
         """
         if self.database.has_one_writer:
             names = [name for name in statement.on(self.database).names if name != "job"]
-            alike: dict[tuple[object, ...], list[object]] = {}
+            jobs_by_values: dict[tuple[object, ...], list[object]] = {}
             for row in rows:
-                alike.setdefault(tuple([row[name] for name in names]), []).append(row["job"])
-            rows = [dict(zip(names, each, strict=True), job=jobs) for each, jobs in alike.items()]
+                jobs_by_values.setdefault(tuple([row[name] for name in names]), []).append(
+                    row["job"]
+                )
+            rows = [
+                dict(zip(names, values, strict=True), job=jobs)
+                for values, jobs in jobs_by_values.items()
+            ]
         self.executor.execute_many(statement, rows)
 
     def close(self) -> None:
@@ -213,10 +240,13 @@ class Session:
         """Return the database's clock."""
         if self.fixed_clock is not None:
             return self.fixed_clock()
-        return self.clock_of(self.executor.fetch(_CLOCK, {})[0].clock)
+        return self.clock_of(self.executor.fetch(_SELECT_CLOCK, {})[0].clock)
 
     def clock_of(self, value: datetime) -> datetime:
-        """Remember and return a time that the database sent. A ``fixed_clock`` replaces it."""
+        """Remember and return a time that the database sent.
+
+        A ``fixed_clock`` replaces it.
+        """
         if self.fixed_clock is not None:
             return self.fixed_clock()
         self.last_clock = value
@@ -224,5 +254,5 @@ class Session:
 
     def present(self) -> datetime | None:
         """Return the database's time, or ``None`` if statements can read it themselves."""
-        own = self.fixed_clock is None and self.database.has_now
-        return None if own else self.clock()
+        has_sql_clock = self.fixed_clock is None and self.database.has_now
+        return None if has_sql_clock else self.clock()

@@ -51,7 +51,7 @@ Steps: TypeAlias = "Callable[[Any, Mapping[str, Any]], list[Any]]"
 
 R_co = TypeVar("R_co", bound=tuple[Any, ...], covariant=True)
 
-_MODELS: Final[dict[str, type[models.Model]]] = {
+_MODELS_BY_PLACEHOLDER: Final[dict[str, type[models.Model]]] = {
     "job": Job,
     "lease": Lease,
     "checkpoint": Checkpoint,
@@ -74,9 +74,9 @@ _MODELS: Final[dict[str, type[models.Model]]] = {
     "schedule": Schedule,
     "attempt_count": AttemptCount,
 }
-_TABLES: Final[dict[str, object]] = {
+_TABLE_NAMES: Final[dict[str, object]] = {
     word: f'"{model._meta.db_table}"'  # noqa: SLF001 - the documented way to a table's name
-    for word, model in _MODELS.items()
+    for word, model in _MODELS_BY_PLACEHOLDER.items()
 }
 
 
@@ -85,7 +85,7 @@ def _sql_list(words: Iterable[str]) -> str:
 
 
 #: Lists that are rules of the core, so that no statement has a copy of one.
-_SETS: Final[dict[str, object]] = {
+_VALUE_LISTS: Final[dict[str, object]] = {
     # As the model has it: SQLite takes a partial index only if its condition stands in the text.
     "terminal": _sql_list(TERMINAL_STATES),
     "may_fail": _sql_list(FAILING_STATES),
@@ -94,7 +94,7 @@ _SETS: Final[dict[str, object]] = {
     "failing": _sql_list(sorted(FAILING)),
     "survived": _sql_list(sorted(SURVIVED)),
 }
-_COMMENT: Final = re.compile(r"^ *--.*\n| *--.*", re.MULTILINE)
+_SQL_COMMENT_PATTERN: Final = re.compile(r"^ *--.*\n| *--.*", re.MULTILINE)
 
 
 class Dialect:
@@ -113,7 +113,7 @@ class Dialect:
     quote: ClassVar[str] = '"'
     #: Whether a deadlock rolls back the whole transaction, with its savepoints.
     loses_transactions: ClassVar[bool] = False
-    #: Whether ``{now}`` is its clock, in the form in which instants are kept.
+    #: Whether ``{now}`` is its clock, in the form in which times are kept.
     has_now: ClassVar[bool] = False
     #: Whether one transaction at a time can write.
     has_one_writer: ClassVar[bool] = False
@@ -134,7 +134,10 @@ class Dialect:
 
 
 class Word:
-    """One database's SQL for a placeholder ``{word:argument}``. The argument replaces ``?``."""
+    """One database's SQL for a placeholder ``{word:argument}``.
+
+    The argument replaces ``?``.
+    """
 
     def __init__(self, template: str) -> None:
         self._template = template
@@ -147,18 +150,18 @@ class Delete(Word):
     """The SQL placeholder ``{delete:table ids}``, which deletes the rows with the listed IDs."""
 
     def __format__(self, argument: str) -> str:
-        word, ids = argument.split()
-        return self._template.format(table=_TABLES.get(word, word), ids=ids)
+        short_name, ids = argument.split()
+        return self._template.format(table=_TABLE_NAMES.get(short_name, short_name), ids=ids)
 
 
-class _Colons(dict[str, str]):
+class _ColonParameters(dict[str, str]):
     """Turns ``%(name)s`` into ``:name``."""
 
     def __missing__(self, name: str) -> str:
         return f":{name}"
 
 
-class _Numbers(dict[str, str]):
+class _NumberedParameters(dict[str, str]):
     """Turns ``%(name)s`` into ``$1``, ``$2``, ..., the same name into the same number."""
 
     def __missing__(self, name: str) -> str:
@@ -232,25 +235,27 @@ class Statement(Generic[R_co]):
 
     def on(self, database: Dialect) -> Reading:
         """Return the statement's SQL for ``database``, with its placeholders filled in."""
-        found = self._readings.get(database)
-        if found is None:
-            other = self._stepwise if database.is_stepwise else self._without_lateral
-            text = self.text if database.has_lateral else other
-            found = self._readings[database] = read(text, database)
-        return found
+        rendered = self._readings.get(database)
+        if rendered is None:
+            fallback = self._stepwise if database.is_stepwise else self._without_lateral
+            text = self.text if database.has_lateral else fallback
+            rendered = self._readings[database] = read(text, database)
+        return rendered
 
 
 def read(text: str, database: Dialect) -> Reading:
     """Fill in the placeholders of an SQL text for ``database``."""
-    plain = _COMMENT.sub("", text)
+    uncommented = _SQL_COMMENT_PATTERN.sub("", text)
     loaded = {"environment_is_loaded": database.environment_is_loaded}
-    named = plain.format_map({**_TABLES, **_SETS, **loaded, **database.words}).strip()
+    named = uncommented.format_map(
+        {**_TABLE_NAMES, **_VALUE_LISTS, **loaded, **database.words}
+    ).strip()
     named = named.replace('"', database.quote)
-    numbers = _Numbers()
+    numbers = _NumberedParameters()
     numbered = (named % numbers).encode()
-    return Reading(named, named % _Colons(), numbered, tuple(numbers))
+    return Reading(named, named % _ColonParameters(), numbered, tuple(numbers))
 
 
-def table(word: str) -> str:
+def table(short_name: str) -> str:
     """Return the quoted name of the table that a short name such as ``job`` stands for."""
-    return str(_TABLES[word])
+    return str(_TABLE_NAMES[short_name])

@@ -19,27 +19,29 @@ from backwave_django.store.sql.statements import Id, Statement, Steps
 def in_turn(*texts: str, rows: type[Any] = tuple) -> Steps:
     """Return a function that runs the SQL ``texts`` in order, in one transaction.
 
-    Each SELECT passes its first column to the later texts, as the list ``found``. If a SELECT finds
-    nothing, the function stops. It returns the rows of the last SELECT that ran.
+    Each SELECT passes its first column to the later statements, as the list parameter ``found``. If
+    a SELECT finds nothing, the function stops. It returns the rows of the last SELECT that ran.
     """
-    last = max(place for place, text in enumerate(texts) if _reads(text))
-    steps = [Statement(text, rows if place == last else tuple) for place, text in enumerate(texts)]
+    last_select = max(index for index, text in enumerate(texts) if _is_select(text))
+    steps = [
+        Statement(text, rows if index == last_select else tuple) for index, text in enumerate(texts)
+    ]
 
     def run(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:
-        found: list[Any] = []
+        selected: list[Any] = []
         with nullcontext() if executor.in_transaction else executor.transaction():
             for step in steps:
-                given = {**parameters, "found": [row[0] for row in found]}
-                if not _reads(step.text):
-                    executor.execute(step, given)
-                elif not (found := executor.fetch(step, given)):
+                step_parameters = {**parameters, "found": [row[0] for row in selected]}
+                if not _is_select(step.text):
+                    executor.execute(step, step_parameters)
+                elif not (selected := executor.fetch(step, step_parameters)):
                     break
-        return found
+        return selected
 
     return run
 
 
-def _reads(text: str) -> bool:
+def _is_select(text: str) -> bool:
     return text.lstrip().startswith("SELECT")
 
 
@@ -50,19 +52,26 @@ def in_parts(text: str, rows: type[Any] = tuple, **forms: Any) -> Statement[Any]
     index for a long list. The statement must treat each item by itself. The caller's transaction
     holds the parts together.
     """
-    one, reads = Statement(text, rows, **forms), _reads(text)
+    statement, is_select = Statement(text, rows, **forms), _is_select(text)
 
     def run(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:
-        lists = {name: each for name, each in parameters.items() if isinstance(each, list)}
-        found: list[Any] = []
-        for at in range(0, max(map(len, lists.values())), MAX_BATCH):
-            part = {**parameters, **{name: lists[name][at : at + MAX_BATCH] for name in lists}}
-            found += executor.fetch(one, part) if reads else [()] * executor.execute(one, part)
-        return found
+        lists = {name: value for name, value in parameters.items() if isinstance(value, list)}
+        results: list[Any] = []
+        for start in range(0, max(map(len, lists.values())), MAX_BATCH):
+            chunk = {
+                **parameters,
+                **{name: lists[name][start : start + MAX_BATCH] for name in lists},
+            }
+            results += (
+                executor.fetch(statement, chunk)
+                if is_select
+                else [()] * executor.execute(statement, chunk)
+            )
+        return results
 
-    parted = copy(one)
-    parted.steps = run
-    return parted
+    chunked = copy(statement)
+    chunked.steps = run
+    return chunked
 
 
 def lock_found(
@@ -116,14 +125,14 @@ def for_each(name: str, text: str, rows: type[Any], *, fields: tuple[str, ...] =
 
     @cache
     def statement(count: int) -> Statement[Any]:
-        own = re.compile(rf"%\(({'|'.join(names)})\)s")
-        parts = (own.sub(rf"%(\g<1>_{place})s", text) for place in range(count))
+        item_parameter = re.compile(rf"%\(({'|'.join(names)})\)s")
+        parts = (item_parameter.sub(rf"%(\g<1>_{index})s", text) for index in range(count))
         return Statement("(" + ") UNION ALL (".join(parts) + ")", rows)
 
     def run(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:
         values = {
-            f"{field}_{place}": value
-            for place, item in enumerate(parameters[name])
+            f"{field}_{index}": value
+            for index, item in enumerate(parameters[name])
             for field, value in zip(names, item if fields else [item], strict=True)
         }
         count = len(parameters[name])
@@ -152,12 +161,14 @@ def reachable(
     executor: Executor, step: Statement[Id], start: Iterable[UUID], **parameters: object
 ) -> set[UUID]:
     """Return all jobs reached from ``start`` by repeating the query ``step`` on its results."""
-    seen: set[UUID] = set()
-    level = set(start)
-    while level:
-        level = {row.id for row in executor.fetch(step, parameters | {"jobs": list(level)})} - seen
-        seen |= level
-    return seen
+    visited: set[UUID] = set()
+    frontier = set(start)
+    while frontier:
+        frontier = {
+            row.id for row in executor.fetch(step, parameters | {"jobs": list(frontier)})
+        } - visited
+        visited |= frontier
+    return visited
 
 
 class SkipScan(Generic[R]):
@@ -178,29 +189,32 @@ class SkipScan(Generic[R]):
         then: tuple[str, ...],
         page: int = 32,
     ) -> None:
-        self._by, self._page = by, page
+        self._group_by, self._page_size = by, page
         # As a comparison of rows, this would read all entries before the one that it wants.
-        beyond = " OR ".join(
+        after_last_group = " OR ".join(
             " AND ".join(
-                [*(f"j.{name} = %(last_{name})s" for name in by[:at]), f"j.{one} > %(last_{one})s"]
+                [
+                    *(f"j.{name} = %(last_{name})s" for name in by[:index]),
+                    f"j.{column} > %(last_{column})s",
+                ]
             )
-            for at, one in enumerate(by)
+            for index, column in enumerate(by)
         )
         order = f" ORDER BY {', '.join(f'j.{name}' for name in (*by, *then))} LIMIT {page}"
-        self._first = Statement(select + order, rows)
-        self._next = Statement(f"{select} AND ({beyond}){order}", rows)
+        self._first_page = Statement(select + order, rows)
+        self._next_page = Statement(f"{select} AND ({after_last_group}){order}", rows)
 
     def __call__(self, executor: Executor, parameters: Mapping[str, object]) -> Iterator[R]:
         """Yield each group's first row in index order, fetching further pages as needed."""
-        statement = self._first
+        statement = self._first_page
         last: dict[str, object] = {}
         while True:
             page = executor.fetch(statement, {**parameters, **last})
             for row in page:
-                group = {f"last_{name}": getattr(row, name) for name in self._by}
+                group = {f"last_{name}": getattr(row, name) for name in self._group_by}
                 if group != last:
                     last = group
                     yield row
-            if len(page) < self._page:
+            if len(page) < self._page_size:
                 return
-            statement = self._next
+            statement = self._next_page

@@ -11,11 +11,11 @@ from django.db import OperationalError, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.utils.translation import gettext as _
 
-_QUERY_CANCELED: Final = "57014"
-_TIMED_OUT: Final = frozenset({1969, 3024})
+_QUERY_CANCELED_SQLSTATE: Final = "57014"
+_MYSQL_TIMEOUT_CODES: Final = frozenset({1969, 3024})
 #: SQLite counts the steps of its virtual machine, about 20 million of which take a second.
-_STEPS_PER_CALL: Final = 1_000_000
-_CALLS_PER_SECOND: Final = 20
+_STEPS_PER_PROGRESS_CALL: Final = 1_000_000
+_PROGRESS_CALLS_PER_SECOND: Final = 20
 
 
 class StatementTimeout(Exception):
@@ -36,31 +36,36 @@ def by_timeout(connection: BaseDatabaseWrapper, *, seconds: float) -> Iterator[N
     is_nested = not connection.get_autocommit()
     try:
         with transaction.atomic(using=connection.alias):
-            before = _swap_settings(connection, f"{int(seconds * 1000)}ms", "off")
+            previous = _swap_timeout_and_jit(connection, f"{int(seconds * 1000)}ms", "off")
             yield
             # A caller's own transaction continues after this with the limit that it had.
             if is_nested:
-                _swap_settings(connection, *before)
+                _swap_timeout_and_jit(connection, *previous)
     except OperationalError as error:
-        if getattr(error.__cause__, "sqlstate", None) != _QUERY_CANCELED:
+        if getattr(error.__cause__, "sqlstate", None) != _QUERY_CANCELED_SQLSTATE:
             raise
         raise StatementTimeout(seconds) from error
 
 
-def _swap_settings(connection: BaseDatabaseWrapper, timeout: str, jit: str) -> tuple[str, str]:
+def _swap_timeout_and_jit(
+    connection: BaseDatabaseWrapper, timeout: str, jit: str
+) -> tuple[str, str]:
     with connection.cursor() as cursor:
         cursor.execute(
             "SELECT current_setting('statement_timeout'), current_setting('jit'), "
             "set_config('statement_timeout', %s, true), set_config('jit', %s, true)",
             [timeout, jit],
         )
-        before = cursor.fetchone()
-        return before[0], before[1]
+        previous = cursor.fetchone()
+        return previous[0], previous[1]
 
 
 @contextmanager
 def by_variable(connection: Any, *, seconds: float) -> Iterator[None]:
-    """Limit MySQL's reads in the block to ``seconds``. Raises ``StatementTimeout``."""
+    """Limit MySQL's reads in the block to ``seconds``.
+
+    Raises ``StatementTimeout``.
+    """
     name, value = "max_execution_time", float(int(seconds * 1000))
     if connection.mysql_is_mariadb:
         name, value = "max_statement_time", seconds
@@ -71,7 +76,7 @@ def by_variable(connection: Any, *, seconds: float) -> Iterator[None]:
         with transaction.atomic(using=connection.alias):
             yield
     except OperationalError as error:
-        if error.args[0] not in _TIMED_OUT:
+        if error.args[0] not in _MYSQL_TIMEOUT_CODES:
             raise
         raise StatementTimeout(seconds) from error
     finally:
@@ -82,10 +87,15 @@ def by_variable(connection: Any, *, seconds: float) -> Iterator[None]:
 
 @contextmanager
 def by_steps(connection: BaseDatabaseWrapper, *, seconds: float) -> Iterator[None]:
-    """Limit SQLite's work in the block to about ``seconds``. Raises ``StatementTimeout``."""
+    """Limit SQLite's work in the block to about ``seconds``.
+
+    Raises ``StatementTimeout``.
+    """
     connection.ensure_connection()
-    calls, most = count(1), int(_CALLS_PER_SECOND * seconds)
-    connection.connection.set_progress_handler(lambda: next(calls) > most, _STEPS_PER_CALL)
+    calls, max_calls = count(1), int(_PROGRESS_CALLS_PER_SECOND * seconds)
+    connection.connection.set_progress_handler(
+        lambda: next(calls) > max_calls, _STEPS_PER_PROGRESS_CALL
+    )
     try:
         yield
     except OperationalError as error:

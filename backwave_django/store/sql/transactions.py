@@ -18,7 +18,7 @@ def atomic_keeping_error(using: str, *, durable: bool) -> Iterator[None]:
     """
     raised: list[BaseException] = []
     # Cancelled ends the wait for a connection.
-    of_reconnecting: tuple[type[BaseException], ...] = (*database_errors(), Cancelled)
+    reconnect_errors: tuple[type[BaseException], ...] = (*database_errors(), Cancelled)
     try:
         with transaction.atomic(using=using, durable=durable):
             try:
@@ -26,7 +26,7 @@ def atomic_keeping_error(using: str, *, durable: bool) -> Iterator[None]:
             except BaseException as error:
                 raised.append(error)
                 raise
-    except of_reconnecting as error:
+    except reconnect_errors as error:
         if not raised or error is raised[0]:
             raise
     if raised:

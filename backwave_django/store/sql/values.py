@@ -1,4 +1,7 @@
-"""Values on their way into a database and out of it. Rows are read by the names of columns."""
+"""Values on their way into a database and out of it.
+
+Rows are read by the names of columns.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from backwave_django.store.sql.statements import Statement
 R = TypeVar("R", bound=tuple[Any, ...])
 Converter = Callable[[Any], Any]
 
-_PLAIN: Final = frozenset({str, int, float, bool, type(None)})
+_UNCONVERTED_TYPES: Final = frozenset({str, int, float, bool, type(None)})
 
 
 class Values:
@@ -26,30 +29,35 @@ class Values:
     converters: Mapping[type, Converter] = {}
 
     def __init__(self) -> None:
-        self._makers: dict[Statement[Any], Callable[[Sequence[Any]], Any]] = {}
+        self._row_factories: dict[Statement[Any], Callable[[Sequence[Any]], Any]] = {}
 
     def bound(self, parameters: Mapping[str, object], names: Sequence[str]) -> Mapping[str, Any]:  # noqa: ARG002 - others pick them
-        """Return the parameters for the driver. The statement uses only those in ``names``."""
+        """Return the parameters for the driver.
+
+        The statement uses only those in ``names``.
+        """
         return parameters
 
     def rows(self, statement: Statement[R], cursor: Any) -> list[R]:
         """Fetch all rows from ``cursor``, as instances of the statement's row class."""
-        found: list[R] = cursor.fetchall()
+        raw_rows: list[R] = cursor.fetchall()
         if statement.rows is tuple:
-            return list(found)
-        make = self._makers.get(statement)
+            return list(raw_rows)
+        make = self._row_factories.get(statement)
         if make is None:
             # Read this only now, because psycopg builds the description again on each access.
-            columns = [each[0] for each in cursor.description]
-            make = self._makers[statement] = row_maker(statement.rows, columns, self.converters)
-        return list(map(make, found))
+            columns = [column[0] for column in cursor.description]
+            make = self._row_factories[statement] = row_maker(
+                statement.rows, columns, self.converters
+            )
+        return list(map(make, raw_rows))
 
     def instant(self, value: Any) -> datetime:
         """Return a datetime that was read from the database as an aware one, assuming UTC."""
-        found: datetime = value
+        parsed: datetime = value
         # Without USE_TZ Django reads instants without a zone; its connection's zone is UTC then
         # only if the project says so, which a system check asks for.
-        return found if found.tzinfo is not None else found.replace(tzinfo=UTC)
+        return parsed if parsed.tzinfo is not None else parsed.replace(tzinfo=UTC)
 
 
 class DjangosValues(Values):
@@ -70,16 +78,16 @@ class TextValues(Values):
     def __init__(self, zone: tzinfo | None = None) -> None:
         super().__init__()
         self._zone = UTC if zone is None else zone
-        self._utc = self._zone is UTC or str(self._zone) == "UTC"
+        self._is_utc = self._zone is UTC or str(self._zone) == "UTC"
         # Many rows of one statement have the same instants.
-        self._instant = lru_cache(maxsize=64)(self._write_instant)
+        self._format_datetime_cached = lru_cache(maxsize=64)(self._format_datetime)
         self.converters = {UUID: UUID, datetime: self.instant, bool: bool}
 
     def bound(self, parameters: Mapping[str, object], names: Sequence[str]) -> Mapping[str, Any]:
         """Return the ``parameters`` listed in ``names``, converted for the driver."""
         write = self.write
         return {
-            name: value if type(value := parameters[name]) in _PLAIN else write(value)
+            name: value if type(value := parameters[name]) in _UNCONVERTED_TYPES else write(value)
             for name in names
         }
 
@@ -88,23 +96,23 @@ class TextValues(Values):
         if isinstance(value, UUID):
             return value.hex
         if isinstance(value, datetime):
-            return self._instant(value)
+            return self._format_datetime_cached(value)
         if isinstance(value, list | tuple):
-            return json.dumps([self.write(each) for each in value])
+            return json.dumps([self.write(item) for item in value])
         return str(value) if isinstance(value, str) else value
 
-    def _write_instant(self, value: datetime) -> str:
+    def _format_datetime(self, value: datetime) -> str:
         return str(value.astimezone(self._zone).replace(tzinfo=None))
 
     def instant(self, value: Any) -> datetime:
-        """Return a stored time in UTC. ``value`` is a text, or a datetime that Django parsed."""
-        if self._utc:
+        """Return a stored time in UTC. ``value`` is a string, or a datetime that Django parsed."""
+        if self._is_utc:
             if isinstance(value, str):
                 return datetime.fromisoformat(value if value[-1:] == "Z" else value + "Z")
             parsed: datetime = value
             return parsed.replace(tzinfo=UTC)
-        found: datetime = datetime.fromisoformat(value) if isinstance(value, str) else value
-        return found.replace(tzinfo=found.tzinfo or self._zone).astimezone(UTC)
+        stored: datetime = datetime.fromisoformat(value) if isinstance(value, str) else value
+        return stored.replace(tzinfo=stored.tzinfo or self._zone).astimezone(UTC)
 
 
 def row_maker(
@@ -114,52 +122,62 @@ def row_maker(
 
     The first field may be a named tuple itself: its columns come first.
     """
-    kinds, make = _kinds(rows), _make_of(rows)
-    first = next(iter(kinds.values()))
-    if hasattr(first, "_fields"):
-        _, *others = kinds.items()
-        kinds, size, begin = _kinds(first) | dict(others), len(first._fields), _make_of(first)
+    field_types, make = _get_field_types(rows), _get_namedtuple_constructor(rows)
+    first_type = next(iter(field_types.values()))
+    if hasattr(first_type, "_fields"):
+        _, *others = field_types.items()
+        field_types, size, make_nested = (
+            _get_field_types(first_type) | dict(others),
+            len(first_type._fields),
+            _get_namedtuple_constructor(first_type),
+        )
 
         def make(row: Sequence[Any]) -> R:
-            return rows(begin(row[:size]), *row[size:])
+            return rows(make_nested(row[:size]), *row[size:])
 
-    assert list(kinds) == list(columns), f"{rows.__name__} is read from columns {list(columns)}"
-    found = [
-        (place, convert)
-        for place, kind in enumerate(kinds.values())
-        if (convert := _converter(kind, converters)) is not None
+    assert list(field_types) == list(columns), (
+        f"{rows.__name__} is read from columns {list(columns)}"
+    )
+    conversions = [
+        (index, convert)
+        for index, field_type in enumerate(field_types.values())
+        if (convert := _find_column_converter(field_type, converters)) is not None
     ]
 
     def converted(row: Sequence[Any]) -> R:
         values = list(row)
-        for place, convert in found:
-            if values[place] is not None:
-                values[place] = convert(values[place])
+        for index, convert in conversions:
+            if values[index] is not None:
+                values[index] = convert(values[index])
         return make(values)
 
-    return converted if found else make
+    return converted if conversions else make
 
 
-def _make_of(rows: type[R]) -> Callable[[Sequence[Any]], R]:
+def _get_namedtuple_constructor(rows: type[R]) -> Callable[[Sequence[Any]], R]:
     make: Callable[[Sequence[Any]], R] = rows._make  # type: ignore[attr-defined]  # of named tuples
     return make
 
 
-def _kinds(rows: type[Any]) -> dict[str, Any]:
+def _get_field_types(rows: type[Any]) -> dict[str, Any]:
     hints = get_type_hints(rows)
     return {name: hints[name] for name in rows._fields}
 
 
-def _converter(kind: Any, converters: Mapping[type, Converter]) -> Converter | None:
-    """Return the converter from a column to type ``kind``, which may be ``... | None``."""
-    if NoneType in get_args(kind):
-        (kind,) = [each for each in get_args(kind) if each is not NoneType]
-    if isinstance(kind, type) and issubclass(kind, Enum):
-        members = {member.value: member for member in kind}
+def _find_column_converter(
+    field_type: Any, converters: Mapping[type, Converter]
+) -> Converter | None:
+    """Return the converter from a column to type ``field_type``, which may be ``... | None``."""
+    if NoneType in get_args(field_type):
+        (field_type,) = [arg for arg in get_args(field_type) if arg is not NoneType]
+    if isinstance(field_type, type) and issubclass(field_type, Enum):
+        members = {member.value: member for member in field_type}
         # A row may contain anything. A value that this release does not know reads as the first
         # member.
-        first = next(iter(kind))
+        first = next(iter(field_type))
         return lambda value: members.get(value, first)
     # Subclasses count, because freezegun replaces ``datetime`` in modules with a class of its own.
-    bases = (base for base in converters if isinstance(kind, type) and issubclass(kind, base))
-    return converters.get(kind) or next((converters[base] for base in bases), None)
+    bases = (
+        base for base in converters if isinstance(field_type, type) and issubclass(field_type, base)
+    )
+    return converters.get(field_type) or next((converters[base] for base in bases), None)

@@ -1,1 +1,1 @@
-"""Upkeep: renew leases, recover expired ones, settle, and purge."""
+"""Maintenance: renew leases, recover expired ones, settle, and purge."""

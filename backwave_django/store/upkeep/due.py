@@ -15,7 +15,7 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
 #: The sweeps of one round follow each other within milliseconds; a round comes every few seconds.
-_FRESH: Final = timedelta(seconds=1)
+_PENDING_SWEEPS_TTL: Final = timedelta(seconds=1)
 
 
 class Sweep(Enum):
@@ -50,7 +50,7 @@ class PendingSweeps(NamedTuple):
     clock: datetime
 
 
-_LOOK: Final = Statement(
+_SELECT_PENDING_SWEEPS: Final = Statement(
     """
 SELECT EXISTS (SELECT 1 FROM {lease} l WHERE l.expires_at <= COALESCE({instant:now}, {now}))
     AS lapsed,
@@ -74,33 +74,42 @@ SELECT EXISTS (SELECT 1 FROM {lease} l WHERE l.expires_at <= COALESCE({instant:n
 
 
 class DueSweeps(Struct):
-    """The cached result of the last query for pending work. Each sweep may use it once."""
+    """The cached result of the last query for pending work.
+
+    Each sweep may use it once.
+    """
 
     pending: PendingSweeps | None = None
     at: datetime | None = None
     unused: set[Sweep] = field(default_factory=set)
 
     def use(self, sweep: Sweep, *, now: datetime) -> PendingSweeps | None:
-        """Return the cached check for work, or ``None`` if it is old or ``sweep`` has used it."""
-        if self.at is None or sweep not in self.unused or abs(now - self.at) >= _FRESH:
+        """Return the cached check for work.
+
+        Return ``None`` if it is stale, or if ``sweep`` has already used it.
+        """
+        if self.at is None or sweep not in self.unused or abs(now - self.at) >= _PENDING_SWEEPS_TTL:
             return None
         self.unused.remove(sweep)
         return self.pending
 
 
 def find_due_sweeps(
-    session: Session, *, by: Sweep | None = None, now: datetime | None
+    session: Session, *, used_by: Sweep | None = None, now: datetime | None
 ) -> PendingSweeps:
     """Query which sweeps have work at ``now``, which defaults to the database's time."""
     parameters = {"now": session.present() if now is None else now, **own_environment(session)}
-    (seen,) = session.executor.fetch(_LOOK, parameters)
-    seen = seen._replace(clock=session.clock_of(seen.clock))
-    last = session.memory(DueSweeps)
-    last.pending, last.at, last.unused = seen, now or seen.clock, set(Sweep) - {by}
-    return seen
+    (pending,) = session.executor.fetch(_SELECT_PENDING_SWEEPS, parameters)
+    pending = pending._replace(clock=session.clock_of(pending.clock))
+    cache = session.memory(DueSweeps)
+    cache.pending, cache.at, cache.unused = pending, now or pending.clock, set(Sweep) - {used_by}
+    return pending
 
 
 def find_due_sweep(session: Session, sweep: Sweep, *, now: datetime) -> PendingSweeps:
-    """Return which sweeps have work. ``sweep`` may reuse a check from the last second, once."""
-    seen = None if session.exact else session.memory(DueSweeps).use(sweep, now=now)
-    return seen or find_due_sweeps(session, by=sweep, now=now)
+    """Return which sweeps have work.
+
+    ``sweep`` may reuse a check from the last second, once.
+    """
+    cached = None if session.exact else session.memory(DueSweeps).use(sweep, now=now)
+    return cached or find_due_sweeps(session, used_by=sweep, now=now)

@@ -37,7 +37,10 @@ def has_expired_leases(*, using: str, besides: Collection[UUID], now: datetime) 
 
 
 def held_by(pumps: Collection[UUID], *, using: str) -> list[tuple[Any, ...]]:
-    """Return the wire name, own timeout, start, stop request and group of each job of ``pumps``."""
+    """Return a row for each job that ``pumps`` have leased.
+
+    It has the job's name, own timeout, start time and stop request, and the pump's group.
+    """
     group = Subquery(Pump.objects.filter(id=OuterRef("pump_id")).values("group"))
     leases = Lease.objects.using(using).filter(pump_id__in=pumps)
     columns = ("job__wire_name", "job__own_timeout_seconds", "acquired_at", "cancel_requested")
@@ -45,7 +48,10 @@ def held_by(pumps: Collection[UUID], *, using: str) -> list[tuple[Any, ...]]:
 
 
 def renew_leases_of(pumps: Collection[UUID], *, until: datetime, using: str, now: datetime) -> bool:
-    """Renew the pumps' leases, except those asked to stop. Return whether any was renewed."""
+    """Renew the pumps' leases, except those asked to stop.
+
+    Return whether any was renewed.
+    """
     leases = Lease.objects.using(using).filter(pump_id__in=pumps, cancel_requested=False)
     if not leases.update(expires_at=until):
         return False

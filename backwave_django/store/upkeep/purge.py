@@ -23,7 +23,7 @@ from backwave_django.store.sql.statements import Id, Statement
 from backwave_django.store.sql.steps import SkipScan, delete_found, delete_where, in_turn
 
 
-class _Oldest(NamedTuple):
+class _OldestRecordRow(NamedTuple):
     """The time of the oldest row of one ``kind``, which names a retention setting."""
 
     kind: str
@@ -32,26 +32,26 @@ class _Oldest(NamedTuple):
     clock: datetime
 
 
-class _First(NamedTuple):
+class _OldestJobRow(NamedTuple):
     state: str
     queue: str
     at: datetime
     clock: datetime
 
 
-_FIRST_JOBS: Final = SkipScan(
+_OLDEST_JOB_PER_QUEUE_SCAN: Final = SkipScan(
     "SELECT j.state, j.queue, j.terminal_at AS at, {clock} AS clock"
     " FROM {job} j{index:backwave_job_retention} WHERE j.state = %(state)s",
-    _First,
+    _OldestJobRow,
     by=("queue",),
     then=("terminal_at",),
 )
-_FIRST_RECORDS: Final = Statement(
+_SELECT_OLDEST_RECORDS: Final = Statement(
     """
 SELECT 'operator_actions' AS kind, '' AS queue, min(a.at) AS at, {clock} AS clock FROM {action} a
 UNION ALL SELECT 'dead_pumps', '', min(p.seen_at), {clock} FROM {pump} p
 """,
-    _Oldest,
+    _OldestRecordRow,
 )
 
 
@@ -76,19 +76,19 @@ FROM ended e WHERE e.queue IS NOT NULL
 UNION ALL SELECT 'operator_actions', '', (SELECT min(a.at) FROM {{action}} a), {{clock}}
 UNION ALL SELECT 'dead_pumps', '', (SELECT min(p.seen_at) FROM {{pump}} p), {{clock}}
 """,  # noqa: S608 - constants
-    _Oldest,
+    _OldestRecordRow,
     stepwise=lambda executor, none: [
         *(
-            _Oldest(*row)
+            _OldestRecordRow(*row)
             for one in TERMINAL_STATES
-            for row in _FIRST_JOBS(executor, {"state": one})
+            for row in _OLDEST_JOB_PER_QUEUE_SCAN(executor, {"state": one})
         ),
-        *executor.fetch(_FIRST_RECORDS, none),
+        *executor.fetch(_SELECT_OLDEST_RECORDS, none),
     ],
 )
 
 
-class _Past(NamedTuple):
+class _PurgeCandidateRow(NamedTuple):
     terminal_at: datetime
     id: UUID
     workflow: UUID | None
@@ -98,18 +98,22 @@ class _Past(NamedTuple):
 CHILDREN_HAVE_ENDED: Final = """(SELECT 1 FROM {dependency} d WHERE d.parent_id = j.id
   AND (SELECT c.state FROM {job} c WHERE c.id = d.child_id) NOT IN {terminal} LIMIT 1) IS NULL
 """
-_OLD: Final = (
+_PURGE_CANDIDATES_SQL: Final = (
     """
 SELECT j.terminal_at, j.id, j.workflow FROM {job} j{index:backwave_job_retention} {in_index_order}
 WHERE j.state = %(state)s AND j.state IN {terminal} AND j.queue = %(queue)s
   AND j.terminal_at < %(horizon)s AND (j.kept_until IS NULL OR j.kept_until <= %(now)s) AND """
     + CHILDREN_HAVE_ENDED
 )
-_AFTER: Final = "  AND j.terminal_at >= %(at)s AND (j.terminal_at > %(at)s OR j.id > %(id)s)\n"
-_IN_ORDER: Final = "ORDER BY j.terminal_at, j.id LIMIT %(limit)s"
-OLD: Final = Statement(_OLD + _IN_ORDER, _Past)
-_MORE_OLD: Final = Statement(_OLD + _AFTER + _IN_ORDER, _Past)
-_UNFINISHED: Final = Statement(
+_AFTER_LAST_ROW_SQL: Final = (
+    "  AND j.terminal_at >= %(at)s AND (j.terminal_at > %(at)s OR j.id > %(id)s)\n"
+)
+_OLDEST_FIRST_SQL: Final = "ORDER BY j.terminal_at, j.id LIMIT %(limit)s"
+OLD: Final = Statement(_PURGE_CANDIDATES_SQL + _OLDEST_FIRST_SQL, _PurgeCandidateRow)
+_SELECT_MORE_PURGE_CANDIDATES: Final = Statement(
+    _PURGE_CANDIDATES_SQL + _AFTER_LAST_ROW_SQL + _OLDEST_FIRST_SQL, _PurgeCandidateRow
+)
+_SELECT_UNFINISHED_WORKFLOWS: Final = Statement(
     "SELECT DISTINCT w.workflow AS id FROM {job} w{index:backwave_job_workflow}"
     " WHERE w.workflow {any:flows} AND w.state NOT IN {terminal}",
     Id,
@@ -123,17 +127,20 @@ class EndedJob(NamedTuple):
     workflow: UUID | None
 
 
-# Locked and looked at once more: an operator may have requeued one meanwhile. Asked for ended
+# Locked and checked again: an operator may have requeued one meanwhile. Asked for ended
 # states, SQLite would read all ended jobs.
-_LOCK: Final = Statement(
+_TRY_LOCK_ENDED_JOBS: Final = Statement(
     "SELECT j.id, j.workflow FROM {job} j{index:PRIMARY}"
     " WHERE j.id {any:jobs} AND j.terminal_at IS NOT NULL ORDER BY j.id {skip_locked:j}",
     EndedJob,
 )
 
 
-class _Need(NamedTuple):
-    """A reason to keep a job or workflow (``needed``): the job ``id`` may still run and need it."""
+class _KeepReasonRow(NamedTuple):
+    """A reason to keep the job or workflow ``needed``.
+
+    The job ``id`` may still run, and would need it.
+    """
 
     id: UUID
     state: str
@@ -142,8 +149,10 @@ class _Need(NamedTuple):
     needed: UUID
 
 
-def _select_needs(select: str, *, job: str, where: str, by: str, index: str) -> Statement[_Need]:
-    """Return a SELECT that finds rows ``by`` a column, and their ``job`` by its key, as ``j``.
+def _build_keep_reasons_query(
+    select: str, *, job: str, where: str, column: str, index: str
+) -> Statement[_KeepReasonRow]:
+    """Return a SELECT that finds rows ``column`` a column, and their ``job`` by its key, as ``j``.
 
     ``index`` is the index on that column. PostgreSQL takes no hints, so the query asks for its
     order. With a plain join, a plan that was made for small tables would read all jobs.
@@ -152,50 +161,50 @@ def _select_needs(select: str, *, job: str, where: str, by: str, index: str) -> 
     lookup = f"CROSS JOIN LATERAL (SELECT * FROM {{job}} WHERE id = {job} LIMIT 1) j"  # noqa: S608 - constants
     join = f"{{join_in_order}} {{job}} j{{index:PRIMARY}} ON j.id = {job} WHERE {where}"
     return Statement(
-        f"{start} {lookup} {{in_index_order}} WHERE {where} ORDER BY {by}",
-        _Need,
+        f"{start} {lookup} {{in_index_order}} WHERE {where} ORDER BY {column}",
+        _KeepReasonRow,
         without_lateral=f"{start} {join}",
         stepwise=f"{start}{{index:{index}}} {join}",
     )
 
 
 # A job needs its parents and parts, the dependents that it cancelled, and its workflow.
-_NEEDS: Final = (
-    _select_needs(
+_KEEP_REASON_QUERIES: Final = (
+    _build_keep_reasons_query(
         "d.parent_id AS needed FROM {dependency} d",
         job="d.child_id",
         where="d.parent_id {any:ids} AND COALESCE(d.kind, '') <> 'line'",
-        by="d.parent_id",
+        column="d.parent_id",
         index="backwave_dependency_edge",
     ),
-    _select_needs(
+    _build_keep_reasons_query(
         "d.child_id AS needed FROM {dependency} d",
         job="d.parent_id",
         where="d.child_id {any:ids} AND d.mode = 'on_success' AND j.state <> 'succeeded'"
         " AND (SELECT c.cause FROM {job} c WHERE c.id = d.child_id) = 'parent'",
-        by="d.child_id",
+        column="d.child_id",
         index="backwave_dependency_child",
     ),
     Statement(
         "SELECT j.id, j.state, j.queue, j.terminal_at AS ended_at, j.workflow AS needed"
         " FROM {job} j{index:backwave_job_workflow}"
         " WHERE j.workflow {any:ids} AND j.state <> 'succeeded'",
-        _Need,
+        _KeepReasonRow,
     ),
 )
-_BY_HANDLES: Final = _select_needs(
+_SELECT_HANDLE_REFERENCES: Final = _build_keep_reasons_query(
     "c.value AS needed FROM {checkpoint} c",
     job="c.job_id",
     where="c.name {any:names}",
-    by="c.name",
+    column="c.name",
     index="backwave_checkpoint_by_name",
 )
 #: Without this bound, an endless chain would keep all its jobs.
 GENERATIONS: Final = 100
-_KEEP: Final = Statement("UPDATE {job} SET kept_until = %(until)s WHERE id {any:jobs}")
+_POSTPONE_PURGE: Final = Statement("UPDATE {job} SET kept_until = %(until)s WHERE id {any:jobs}")
 # While a later success with the same tags stays, a busy key need not be searched. See ``LAST``.
 # IS TRUE hides the indexes of ended jobs, which look empty to a planner with old statistics.
-_KEYS: Final = """
+_SUCCEEDED_KEYS_SQL: Final = """
 SELECT j.id FROM (SELECT DISTINCT s.unique_key FROM {job} s{index:PRIMARY}
   WHERE s.id {any:jobs} AND (s.state = 'succeeded' AND s.unique_key IS NOT NULL) IS TRUE
     AND COALESCE(s.if_duplicate, '') <> 'wait' AND (SELECT n.tags = s.tags
@@ -204,28 +213,38 @@ SELECT j.id FROM (SELECT DISTINCT s.unique_key FROM {job} s{index:PRIMARY}
       AND COALESCE(n.if_duplicate, '') <> 'wait'
     ORDER BY n.unique_key DESC, n.id DESC LIMIT 1) IS NOT TRUE) k
 """
-_UNMARKED: Final = (
+_UNMARKED_SQL: Final = (
     "j.unique_key = k.unique_key AND j.state <> 'succeeded' AND j.key_has_succeeded IS NULL"
 )
-_OF_EACH_KEY: Final = (
-    f"CROSS JOIN LATERAL (SELECT j.id FROM {{job}} j WHERE {_UNMARKED} OFFSET 0) j"  # noqa: S608 - constants
+_LATERAL_JOBS_OF_KEY_SQL: Final = (
+    f"CROSS JOIN LATERAL (SELECT j.id FROM {{job}} j WHERE {_UNMARKED_SQL} OFFSET 0) j"  # noqa: S608 - constants
 )
-_JOINED: Final = "{join_in_order} {job} j{index:backwave_job_unique_last} ON " + _UNMARKED
-_RANGE: Final = _KEYS.replace("= s.unique_key", ">= s.unique_key AND n.unique_key <= s.unique_key")
-_OF_SAME_KEYS: Final = Statement(_RANGE + _OF_EACH_KEY, Id, without_lateral=_KEYS + _JOINED)
-_UNLOCKED: Final = Statement(
+_JOIN_JOBS_OF_KEY_SQL: Final = (
+    "{join_in_order} {job} j{index:backwave_job_unique_last} ON " + _UNMARKED_SQL
+)
+_SUCCEEDED_KEYS_BY_RANGE_SQL: Final = _SUCCEEDED_KEYS_SQL.replace(
+    "= s.unique_key", ">= s.unique_key AND n.unique_key <= s.unique_key"
+)
+_SELECT_JOBS_SHARING_SUCCEEDED_KEYS: Final = Statement(
+    _SUCCEEDED_KEYS_BY_RANGE_SQL + _LATERAL_JOBS_OF_KEY_SQL,
+    Id,
+    without_lateral=_SUCCEEDED_KEYS_SQL + _JOIN_JOBS_OF_KEY_SQL,
+)
+_TRY_LOCK_JOBS: Final = Statement(
     "SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} {skip_locked:j}", Id
 )
-_WITH_KEYS_OF: Final = Statement(
+_SELECT_JOBS_WITH_SAME_KEYS: Final = Statement(
     """
 SELECT s.id FROM {job} s{index:PRIMARY} WHERE s.id {any:jobs}
   AND s.unique_key IN (SELECT j.unique_key FROM {job} j{index:PRIMARY} WHERE j.id {any:ids})
 """,
     Id,
 )
-_MARK: Final = Statement("UPDATE {job} SET key_has_succeeded = {true} WHERE id {any:jobs}")
+_MARK_KEY_SUCCEEDED: Final = Statement(
+    "UPDATE {job} SET key_has_succeeded = {true} WHERE id {any:jobs}"
+)
 
-_EDGES_TO: Final = delete_where(
+_DELETE_PARENT_EDGES: Final = delete_where(
     "dependency", "child_id {any:jobs}", index="backwave_dependency_child"
 )
 _DELETE_WITH_RELATED: Final = (
@@ -236,25 +255,25 @@ _DELETE_WITH_RELATED: Final = (
     Statement(
         "DELETE FROM {dependency} WHERE id = ANY(ARRAY(SELECT d.id FROM {dependency} d"
         " {in_index_order} WHERE d.child_id {any:jobs} ORDER BY d.child_id))",
-        without_lateral=_EDGES_TO.text,
-        stepwise=_EDGES_TO.steps,
+        without_lateral=_DELETE_PARENT_EDGES.text,
+        stepwise=_DELETE_PARENT_EDGES.steps,
     ),
     delete_where("settle", "parent_id {any:jobs}", index="backwave_settle_parent"),
     Statement("{delete:job jobs}"),
 )
-_WORKFLOWS: Final = delete_where(
+_DELETE_EMPTY_WORKFLOWS: Final = delete_where(
     "workflow",
     """id {any:flows} AND (SELECT 1 FROM {job} j{index:backwave_job_workflow}
   WHERE j.workflow = {workflow}.id LIMIT 1) IS NULL""",
 )
-_OLD_ACTIONS: Final = (
+_OLD_AUDIT_ENTRIES_SQL: Final = (
     f" SELECT a.id FROM {{action}} a WHERE a.at < %(horizon)s ORDER BY a.at LIMIT {PURGE_BATCH}"  # noqa: S608 - a constant
 )
 #: The records that are deleted along with jobs, by the setting that says when.
-_RECORDS: Final = {
+_DELETE_RECORDS_BY_KIND: Final = {
     "operator_actions": Statement(
-        f"DELETE FROM {{action}} WHERE id IN ({_OLD_ACTIONS})",  # noqa: S608 - a constant
-        stepwise=in_turn(_OLD_ACTIONS, delete_found("action")),
+        f"DELETE FROM {{action}} WHERE id IN ({_OLD_AUDIT_ENTRIES_SQL})",  # noqa: S608 - a constant
+        stepwise=in_turn(_OLD_AUDIT_ENTRIES_SQL, delete_found("action")),
     ),
     "dead_pumps": delete_where(
         "pump",
@@ -264,16 +283,17 @@ _RECORDS: Final = {
     ),
 }
 
-_NAMES: Final = """
+_ARCHIVE_PUMPS_SQL: Final = """
 INSERT INTO {former_pump} (id, "group", hostname, pid, seen_at)
 SELECT p.id, p."group", p.hostname, p.pid, p.seen_at FROM {pump} p WHERE p.seen_at < %(horizon)s
 ORDER BY p.id """
-_KEEP_NAMES: Final = Statement(
-    _NAMES + "{or_nothing:id}", stepwise=_NAMES + "{or_update} {former_pump}.id = {former_pump}.id"
+_ARCHIVE_PUMP_NAMES: Final = Statement(
+    _ARCHIVE_PUMPS_SQL + "{or_nothing:id}",
+    stepwise=_ARCHIVE_PUMPS_SQL + "{or_update} {former_pump}.id = {former_pump}.id",
 )
-_FORGET_NAMES: Final = Statement("DELETE FROM {former_pump} WHERE seen_at < %(horizon)s")
+_DELETE_OLD_PUMP_NAMES: Final = Statement("DELETE FROM {former_pump} WHERE seen_at < %(horizon)s")
 # A pump may wait for this when it takes tokens, so it is not part of the larger transaction.
-_BY_KEY: Final = tuple(
+_LIMIT_STATE_CLEANUPS: Final = tuple(
     (
         Statement(
             f"DELETE FROM {table} WHERE {end} < %(horizon)s AND key IN ("  # noqa: S608 - constants
@@ -289,7 +309,7 @@ _BY_KEY: Final = tuple(
     )
 )
 # As long as jobs fail like that, people want to know since when.
-_FAILURES: Final = delete_where(
+_DELETE_OLD_FAILURE_GROUPS: Final = delete_where(
     "failure",
     """last_at < %(horizon)s AND (
   SELECT 1 FROM {job} j{index:backwave_job_failing} WHERE j.wire_name = {failure}.wire_name
@@ -298,8 +318,11 @@ _FAILURES: Final = delete_where(
 )
 
 
-class _Old(NamedTuple):
-    """A kind of row, named as its retention setting, with rows before the cutoff ``horizon``."""
+class _PurgeTarget(NamedTuple):
+    """A kind of row that has rows older than its retention allows.
+
+    ``kind`` is the name of the retention setting, and ``horizon`` is the cutoff time.
+    """
 
     kind: str
     queue: str
@@ -308,53 +331,53 @@ class _Old(NamedTuple):
 
 def past_retention(
     executor: Executor, retention: Retention, *, now: datetime
-) -> tuple[list[_Old], datetime]:
+) -> tuple[list[_PurgeTarget], datetime]:
     """Return the kinds of rows and the queues with rows to purge, and the database's time."""
     rows = executor.fetch(OLDEST, {})
-    old = []
+    targets = []
     for kind, queue, oldest, _clock in rows:
-        horizon = retention.horizon(kind, queue=queue, now=now)
-        if oldest is not None and horizon is not None and oldest < horizon:
-            old.append(_Old(kind, queue, horizon))
-    return old, rows[0].clock
+        cutoff = retention.horizon(kind, queue=queue, now=now)
+        if oldest is not None and cutoff is not None and oldest < cutoff:
+            targets.append(_PurgeTarget(kind, queue, cutoff))
+    return targets, rows[0].clock
 
 
 def purge(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
     """Delete rows past their retention; see ``Store.purge``."""
-    for statement, kept_for in _BY_KEY:
+    for statement, kept_for in _LIMIT_STATE_CLEANUPS:
         session.executor.execute(statement, {"horizon": now - kept_for, "most": PURGE_BATCH})
     counted_until = session.settings.retention.horizon("attempt_counts", now=now)
     if counted_until is not None:
         forget_attempts(session, before=counted_until)
-    _forget_failures(session, now=now)
-    old, clock = past_retention(session.executor, session.settings.retention, now=now)
-    if not old:
+    _delete_old_failure_groups(session, now=now)
+    targets, clock = past_retention(session.executor, session.settings.retention, now=now)
+    if not targets:
         return SweepAnswer(count=0, full=False, clock=session.clock_of(clock))
-    count, full = _purge_around_references(session, old, limit=limit, now=now)
+    count, full = _purge_batch_halving_on_fk_error(session, targets, limit=limit, now=now)
     if full:
         give_way(session)
     return SweepAnswer(count=count, full=full, clock=session.clock())
 
 
-class _BatchSize(Struct):
+class _ReducedBatchSize(Struct):
     """The size of the next batch, while foreign keys keep it below the caller's limit."""
 
     reduced: int | None = None
 
 
-def _purge_around_references(
-    session: Session, old: list[_Old], *, limit: int, now: datetime
+def _purge_batch_halving_on_fk_error(
+    session: Session, targets: list[_PurgeTarget], *, limit: int, now: datetime
 ) -> tuple[int, bool]:
-    """Purge one batch. Return how many jobs went, and whether the batch was full.
+    """Purge one batch. Return how many jobs were deleted, and whether the batch was full.
 
     A foreign key of the project may refuse the commit, without saying for which jobs. The batch is
     then halved until it succeeds or has a single job, which stays for a day.
     """
-    batch = session.memory(_BatchSize)
+    batch = session.memory(_ReducedBatchSize)
     size, is_referenced = min(batch.reduced or limit, limit), False
     while True:
         try:
-            count, kept = _purge_batch(session, old, limit=size, keep=is_referenced, now=now)
+            count, kept = _purge_batch(session, targets, limit=size, keep=is_referenced, now=now)
         except database_errors() as error:
             if is_referenced or not is_still_referenced(error):
                 raise
@@ -366,54 +389,64 @@ def _purge_around_references(
 
 
 def _purge_batch(
-    session: Session, old: list[_Old], *, limit: int, keep: bool, now: datetime
+    session: Session, targets: list[_PurgeTarget], *, limit: int, keep: bool, now: datetime
 ) -> tuple[int, int]:
-    """Delete old jobs and records in one transaction. With ``keep``, the jobs stay for a day."""
+    """Delete old jobs and records in one transaction.
+
+    With ``keep``, the jobs stay for a day.
+    """
     with session.executor.transaction():
-        jobs = [each for each in old if each.kind not in _RECORDS]
-        counts = _purge_jobs(session, jobs, limit=limit, keep=keep, now=now)
-        for each in old:
-            if each.kind == "dead_pumps":
-                _keep_names(session, before=each.horizon, now=now)
-            if each.kind in _RECORDS:
-                session.executor.execute(_RECORDS[each.kind], {"horizon": each.horizon})
+        job_targets = [target for target in targets if target.kind not in _DELETE_RECORDS_BY_KIND]
+        counts = _purge_jobs(session, job_targets, limit=limit, keep=keep, now=now)
+        for target in targets:
+            if target.kind == "dead_pumps":
+                _archive_pump_names(session, before=target.horizon, now=now)
+            if target.kind in _DELETE_RECORDS_BY_KIND:
+                session.executor.execute(
+                    _DELETE_RECORDS_BY_KIND[target.kind], {"horizon": target.horizon}
+                )
     return counts
 
 
-def _keep_names(session: Session, *, before: datetime, now: datetime) -> None:
-    """Keep the names of pumps that are about to be deleted, for as long as the operator log."""
-    session.executor.execute(_KEEP_NAMES, {"horizon": before})
-    horizon = session.settings.retention.horizon("operator_actions", now=now)
-    if horizon is not None:
-        session.executor.execute(_FORGET_NAMES, {"horizon": horizon})
+def _archive_pump_names(session: Session, *, before: datetime, now: datetime) -> None:
+    """Keep the names of pumps that are about to be deleted, for as long as the audit log."""
+    session.executor.execute(_ARCHIVE_PUMP_NAMES, {"horizon": before})
+    cutoff = session.settings.retention.horizon("operator_actions", now=now)
+    if cutoff is not None:
+        session.executor.execute(_DELETE_OLD_PUMP_NAMES, {"horizon": cutoff})
 
 
-def _forget_failures(session: Session, *, now: datetime) -> None:
-    """Delete records of failures that are older than the operator log's retention."""
-    horizon = session.settings.retention.horizon("operator_actions", now=now)
-    if horizon is not None:
+def _delete_old_failure_groups(session: Session, *, now: datetime) -> None:
+    """Delete records of failures that are older than the audit log's retention."""
+    cutoff = session.settings.retention.horizon("operator_actions", now=now)
+    if cutoff is not None:
         # A failure is remembered just before its first job is written.
         latest = now - PURGE_INTERVAL
-        session.executor.execute(_FAILURES, {"horizon": min(horizon, latest)})
+        session.executor.execute(_DELETE_OLD_FAILURE_GROUPS, {"horizon": min(cutoff, latest)})
 
 
 def _purge_jobs(
-    session: Session, old: list[_Old], *, limit: int, keep: bool, now: datetime
+    session: Session, targets: list[_PurgeTarget], *, limit: int, keep: bool, now: datetime
 ) -> tuple[int, int]:
-    """Delete old jobs. Return how many went, and how many stay a day because others need them."""
-    backlog = _Backlog() if session.exact else session.memory(_Backlog)
-    chosen = _choose_jobs(session, old, backlog, limit=limit, now=now)
+    """Delete old jobs.
+
+    Return how many were deleted, and how many stay for a day because others need them.
+    """
+    scan = _PurgeScanPosition() if session.exact else session.memory(_PurgeScanPosition)
+    chosen = _choose_jobs_to_purge(session, targets, scan, limit=limit, now=now)
     if not chosen:
         return 0, 0
-    locked = session.executor.fetch(_LOCK, {"jobs": chosen})
-    needed = _find_needed(session, locked, backlog.findings.is_needed, now=now)
+    locked = session.executor.fetch(_TRY_LOCK_ENDED_JOBS, {"jobs": chosen})
+    needed = _find_jobs_still_needed(session, locked, scan.findings.is_needed, now=now)
     if kept := {job.id for job in locked} if keep else needed:
-        session.executor.execute(_KEEP, {"jobs": sorted(kept), "until": now + timedelta(days=1)})
+        session.executor.execute(
+            _POSTPONE_PURGE, {"jobs": sorted(kept), "until": now + timedelta(days=1)}
+        )
     unneeded = [job for job in locked if job.id not in kept]
     return delete_jobs(session, unneeded, may_wait=False), len(kept)
 
 
-class _Findings(Struct):
+class _PurgeDependencyCache(Struct):
     """What earlier batches have found out about workflows, and about jobs that others wait for.
 
     Without it, each batch of a large workflow would read the whole workflow again.
@@ -424,68 +457,82 @@ class _Findings(Struct):
     is_needed: dict[UUID, bool] = field(default_factory=dict)
 
 
-class _Backlog(Struct):
-    """When the oldest job that could go had ended, by state and queue, as of the last full batch.
+class _PurgeScanPosition(Struct):
+    """Where the next purge batch starts, by state and queue.
 
-    Older jobs have to stay, so the next batch need not pass them again. ``None`` means all jobs.
+    ``starts`` has the end time of the oldest deletable job, as of the last full batch. Older jobs
+    have to stay, so the next batch need not scan them again. ``None`` means that all jobs stay.
     """
 
     starts: dict[tuple[str, str], datetime | None] = field(default_factory=dict)
-    findings: _Findings = field(default_factory=_Findings)
+    findings: _PurgeDependencyCache = field(default_factory=_PurgeDependencyCache)
 
 
-def _choose_jobs(
-    session: Session, old: list[_Old], backlog: _Backlog, *, limit: int, now: datetime
+def _choose_jobs_to_purge(
+    session: Session,
+    targets: list[_PurgeTarget],
+    scan: _PurgeScanPosition,
+    *,
+    limit: int,
+    now: datetime,
 ) -> list[UUID]:
     """Return the oldest ``limit`` jobs whose children and workflows have ended."""
-    starts, backlog.starts = backlog.starts, {}
-    if not starts or now >= (backlog.findings.until or now):
-        backlog.findings = _Findings(until=now + PURGE_INTERVAL)
-    finished = backlog.findings.finished_workflows
-    found: dict[tuple[str, str], list[_Past]] = {}
-    for each in old:
-        key = (each.kind, each.queue)
+    starts, scan.starts = scan.starts, {}
+    if not starts or now >= (scan.findings.until or now):
+        scan.findings = _PurgeDependencyCache(until=now + PURGE_INTERVAL)
+    finished = scan.findings.finished_workflows
+    candidates: dict[tuple[str, str], list[_PurgeCandidateRow]] = {}
+    for target in targets:
+        key = (target.kind, target.queue)
         since = starts.get(key)
         is_done = key in starts and since is None
-        found[key] = (
-            [] if is_done else _find_old(session, each, finished, since=since, limit=limit, now=now)
+        candidates[key] = (
+            []
+            if is_done
+            else _find_purge_candidates(
+                session, target, finished, since=since, limit=limit, now=now
+            )
         )
-    chosen = [job.id for job in sorted(chain(*found.values()))[:limit]]
+    chosen = [job.id for job in sorted(chain(*candidates.values()))[:limit]]
     if len(chosen) == limit:
-        backlog.starts = {key: jobs[0].terminal_at if jobs else None for key, jobs in found.items()}
+        scan.starts = {
+            key: jobs[0].terminal_at if jobs else None for key, jobs in candidates.items()
+        }
     elif starts:  # The backlog ends here, unless jobs that had to stay are free by now.
-        return _choose_jobs(session, old, backlog, limit=limit, now=now)
+        return _choose_jobs_to_purge(session, targets, scan, limit=limit, now=now)
     return chosen
 
 
-def _find_old(
+def _find_purge_candidates(
     session: Session,
-    old: _Old,
+    target: _PurgeTarget,
     finished: set[UUID],
     *,
     since: datetime | None,
     limit: int,
     now: datetime,
-) -> list[_Past]:
-    """Return at least the oldest ``limit`` jobs of one state and queue that may go, if any.
+) -> list[_PurgeCandidateRow]:
+    """Return at least the oldest ``limit`` deletable jobs of one state and queue, if any.
 
     The workflows in ``finished`` are not read again, and newly found ones are added to it.
     """
-    parameters = {"state": old.kind, "queue": old.queue, "horizon": old.horizon}
+    parameters = {"state": target.kind, "queue": target.queue, "horizon": target.horizon}
     parameters |= {"limit": limit, "now": now}
-    found: list[_Past] = []
+    candidates: list[_PurgeCandidateRow] = []
     unfinished = set[UUID]()
     first = {"at": since, "id": UUID(int=0)}
-    page = session.executor.fetch(OLD if since is None else _MORE_OLD, parameters | first)
+    page = session.executor.fetch(
+        OLD if since is None else _SELECT_MORE_PURGE_CANDIDATES, parameters | first
+    )
     while True:
         workflows = {job.workflow for job in page if job.workflow} - finished - unfinished
         unfinished |= find_unfinished(session, workflows)
         finished |= workflows - unfinished
-        found += [job for job in page if job.workflow not in unfinished]
-        if not page or len(page) < limit or len(found) >= limit:
-            return found
+        candidates += [job for job in page if job.workflow not in unfinished]
+        if not page or len(page) < limit or len(candidates) >= limit:
+            return candidates
         after = {"at": page[-1].terminal_at, "id": page[-1].id}
-        page = session.executor.fetch(_MORE_OLD, parameters | after)
+        page = session.executor.fetch(_SELECT_MORE_PURGE_CANDIDATES, parameters | after)
 
 
 def find_unfinished(session: Session, workflows: Iterable[UUID | None]) -> set[UUID]:
@@ -493,41 +540,50 @@ def find_unfinished(session: Session, workflows: Iterable[UUID | None]) -> set[U
 
     This reads each workflow once. As a condition on jobs, it would do so for each of its jobs.
     """
-    flows = sorted({each for each in workflows if each is not None})
-    rows = session.executor.fetch(_UNFINISHED, {"flows": flows}) if flows else ()
+    workflow_ids = sorted({workflow for workflow in workflows if workflow is not None})
+    rows = (
+        session.executor.fetch(_SELECT_UNFINISHED_WORKFLOWS, {"flows": workflow_ids})
+        if workflow_ids
+        else ()
+    )
     return {row.id for row in rows}
 
 
-def _find_needed(
+def _find_jobs_still_needed(
     session: Session, jobs: Sequence[EndedJob], known: dict[UUID, bool], *, now: datetime
 ) -> set[UUID]:
     """Return the ``jobs`` that an unfinished or requeueable job still needs.
 
     ``known`` says for workflows and other jobs whether they are needed. New findings are added.
     """
-    needed, seen, rows = set[UUID](), set[UUID](), list[_Need]()
-    own = {job.id for job in jobs}
-    left, fetch = {key for job in jobs for key in job if key}, session.executor.fetch
+    needed, visited, rows = set[UUID](), set[UUID](), list[_KeepReasonRow]()
+    batch_ids = {job.id for job in jobs}
+    frontier, fetch = {key for job in jobs for key in job if key}, session.executor.fetch
     for _ in range(GENERATIONS):
-        seen |= left
-        settled = (left - own) & known.keys()
-        needed |= {key for key in settled if known[key]}
-        left -= settled
-        if not left:
+        visited |= frontier
+        cached = (frontier - batch_ids) & known.keys()
+        needed |= {key for key in cached if known[key]}
+        frontier -= cached
+        if not frontier:
             break
-        held = fetch(_BY_HANDLES, {"names": [f"{HANDLE_PREFIX}{x}" for x in left]})
-        found = [row._replace(needed=UUID(str(row.needed))) for row in held]
-        found += [row for each in _NEEDS for row in fetch(each, {"ids": sorted(left)})]
-        rows += found
-        for job_id, state, queue, at, _key in found:
-            horizon = at and session.settings.retention.horizon(state, queue=queue, now=now)
-            if at is None or (state != "succeeded" and at >= (horizon or at)):
+        handle_rows = fetch(
+            _SELECT_HANDLE_REFERENCES,
+            {"names": [f"{HANDLE_PREFIX}{referenced_id}" for referenced_id in frontier]},
+        )
+        reasons = [row._replace(needed=UUID(str(row.needed))) for row in handle_rows]
+        reasons += [
+            row for query in _KEEP_REASON_QUERIES for row in fetch(query, {"ids": sorted(frontier)})
+        ]
+        rows += reasons
+        for job_id, state, queue, ended_at, _key in reasons:
+            cutoff = ended_at and session.settings.retention.horizon(state, queue=queue, now=now)
+            if ended_at is None or (state != "succeeded" and ended_at >= (cutoff or ended_at)):
                 needed.add(job_id)
-        left = {row.id for row in found} - seen - needed
+        frontier = {row.id for row in reasons} - visited - needed
     for _ in range(GENERATIONS if needed else 0):
         needed |= {row.needed for row in rows if row.id in needed}
-    if not left:  # A search that was cut short says nothing about its last generations.
-        known.update({key: key in needed for key in seen - own})
+    if not frontier:  # A search that was cut short says nothing about its last generations.
+        known.update({key: key in needed for key in visited - batch_ids})
     return {job.id for job in jobs if not needed.isdisjoint(job)}
 
 
@@ -538,19 +594,25 @@ def delete_jobs(session: Session, jobs: Sequence[EndedJob], *, may_wait: bool = 
     """
     fetch, ids = session.executor.fetch, [job.id for job in jobs]
     # Keeping a success for these others would keep its key from being used again.
-    repeats = sorted(find_repeats(session, [row.id for row in fetch(_OF_SAME_KEYS, {"jobs": ids})]))
+    repeats = sorted(
+        find_repeats(
+            session, [row.id for row in fetch(_SELECT_JOBS_SHARING_SUCCEEDED_KEYS, {"jobs": ids})]
+        )
+    )
     if repeats and not may_wait:
-        free = {row.id for row in fetch(_UNLOCKED, {"jobs": repeats})}
-        busy, repeats = sorted(set(repeats) - free), sorted(free)
+        locked = {row.id for row in fetch(_TRY_LOCK_JOBS, {"jobs": repeats})}
+        busy, repeats = sorted(set(repeats) - locked), sorted(locked)
         staying = (
-            {row.id for row in fetch(_WITH_KEYS_OF, {"jobs": ids, "ids": busy})} if busy else ()
+            {row.id for row in fetch(_SELECT_JOBS_WITH_SAME_KEYS, {"jobs": ids, "ids": busy})}
+            if busy
+            else ()
         )
         jobs = [job for job in jobs if job.id not in staying]
     if repeats:
-        session.executor.execute(_MARK, {"jobs": repeats})
+        session.executor.execute(_MARK_KEY_SUCCEEDED, {"jobs": repeats})
     for statement in _DELETE_WITH_RELATED:
         session.executor.execute(statement, {"jobs": [job.id for job in jobs]})
     workflows = {job.workflow for job in jobs if job.workflow is not None}
     if workflows:
-        session.executor.execute(_WORKFLOWS, {"flows": sorted(workflows)})
+        session.executor.execute(_DELETE_EMPTY_WORKFLOWS, {"flows": sorted(workflows)})
     return len(jobs)

@@ -29,20 +29,21 @@ from backwave_django.store.sql.transactions import atomic_keeping_error
 from backwave_django.store.sql.values import TextValues, Values
 
 #: A healthy server gives up on a lock before its client gives up on the server, and reports why.
-_SERVERS_SHARE: Final = 0.8
+_SERVER_TIMEOUT_FRACTION: Final = 0.8
 #: How long a pump's session may be idle outside of transactions.
-_IDLE_SECONDS: Final = 28_800
+_IDLE_TIMEOUT_SECONDS: Final = 28_800
 #: The server sees no deadlock between a named lock and a row. It lasts this long at most.
-_GATE_SECONDS: Final = 3
-_IN_TRANSACTION: Final = 1568
+_LOCK_WAIT_SECONDS: Final = 3
+_IN_TRANSACTION_ERRNO: Final = 1568
 #: No limit. In a session, ``DEFAULT`` would mean the server's limit.
-_ALL_ROWS: Final = 2**64 - 1
+_NO_SELECT_LIMIT: Final = 2**64 - 1
 
 
 class MySQLValues(TextValues):
-    """Converts values for MySQL. A list becomes a tuple for ``IN``, or JSON for ``name.json``.
+    """Converts values for MySQL.
 
-    The driver returns sums as decimals, so integers are converted.
+    A list becomes a tuple for ``IN``, or JSON for ``name.json``. The driver returns sums as
+    decimals, so integers are converted.
     """
 
     def __init__(self) -> None:
@@ -51,29 +52,32 @@ class MySQLValues(TextValues):
 
     def bound(self, parameters: Mapping[str, object], names: Sequence[str]) -> Mapping[str, Any]:
         """Return the ``parameters`` listed in ``names``, converted for the driver."""
-        found: dict[str, Any] = {}
+        converted: dict[str, Any] = {}
         for name in names:
-            given, _dot, form = name.partition(".")
-            value = parameters[given]
+            parameter, _dot, suffix = name.partition(".")
+            value = parameters[parameter]
             if not isinstance(value, list | tuple):
-                found[name] = self.write(value)
-            elif form:
-                found[name] = json.dumps(list(map(self.write, value)), ensure_ascii=False)
+                converted[name] = self.write(value)
+            elif suffix:
+                converted[name] = json.dumps(list(map(self.write, value)), ensure_ascii=False)
             else:  # An empty list is not valid, and nothing equals NULL.
-                found[name] = tuple(map(self.write, value)) or (None,)
-        return found
+                converted[name] = tuple(map(self.write, value)) or (None,)
+        return converted
 
 
 VALUES: Final = MySQLValues()
 
 
 def has_begun(raw: Any) -> bool:
-    """Return whether a raw connection is in a transaction, which takes a test statement."""
+    """Return whether a raw connection is in a transaction.
+
+    Finding that out takes a test statement.
+    """
     try:
         # The server refuses this inside a transaction. Otherwise the COMMIT takes it back.
         raw.query("SET TRANSACTION READ WRITE")
     except raw.Error as error:
-        return error_number(error) == _IN_TRANSACTION
+        return error_number(error) == _IN_TRANSACTION_ERRNO
     raw.commit()
     return False
 
@@ -83,15 +87,17 @@ def one_at_a_time(connection: Any, row: int) -> Iterator[None]:
     """Hold a named lock in the block, so that one connection at a time waits to insert ``row``.
 
     If a row is rolled back or purged, all inserts that wait for it get a lock on its gap, and two
-    of them deadlock. A session waits ``_GATE_SECONDS`` at most for the named lock, and then
-    continues without it. The lock is released after the block, even in a broken transaction.
+    of them deadlock. A session waits ``_LOCK_WAIT_SECONDS`` at most for the named lock, and
+    then continues without it. The lock is released after the block, even in a broken transaction.
     """
     raw = connection.connection
     name = f"'backwave:{crc32(str(connection.settings_dict['NAME']).encode())}:{row}'"
     try:
         # A cluster may refuse named locks. If the connection is lost, the block says so.
         with suppress(raw.Error):
-            raw.query(f"DO GET_LOCK({name}, LEAST(@@innodb_lock_wait_timeout, {_GATE_SECONDS}))")
+            raw.query(
+                f"DO GET_LOCK({name}, LEAST(@@innodb_lock_wait_timeout, {_LOCK_WAIT_SECONDS}))"
+            )
         yield
     finally:
         with suppress(raw.Error):
@@ -100,9 +106,11 @@ def one_at_a_time(connection: Any, row: int) -> Iterator[None]:
 
 def isolation_problem(connection: Any) -> ConfigurationError | None:
     """Return an error if the connection is not really at READ COMMITTED, otherwise ``None``."""
-    is_old = connection.mysql_is_mariadb and connection.mysql_version < (11, 1)
+    is_old_mariadb = connection.mysql_is_mariadb and connection.mysql_version < (11, 1)
     with connection.cursor() as cursor:
-        cursor.execute("SELECT @@tx_isolation" if is_old else "SELECT @@transaction_isolation")
+        cursor.execute(
+            "SELECT @@tx_isolation" if is_old_mariadb else "SELECT @@transaction_isolation"
+        )
         (level,) = cursor.fetchone()
     if level == "READ-COMMITTED":
         return None
@@ -123,10 +131,12 @@ class MySQLPump(OwnConnection):
 
     def __init__(self, using: str, database: Dialect, *, lease_duration: timedelta) -> None:
         super().__init__(using, database)
-        self._max_wait = whole_seconds(lease_duration.total_seconds() / 6 * _SERVERS_SHARE)
+        self._max_wait_seconds = whole_seconds(
+            lease_duration.total_seconds() / 6 * _SERVER_TIMEOUT_FRACTION
+        )
         self._cursor: Any = None
         #: The error that may have ended the open transaction. Later statements would each commit.
-        self._fault: Exception | None = None
+        self._transaction_error: Exception | None = None
         self.values: Values = VALUES
 
     def command(self, text: str) -> object:
@@ -135,19 +145,21 @@ class MySQLPump(OwnConnection):
         A frozen pump must not keep its locks, but MySQL has no timeout for idle transactions. So
         this shortens the session's ``wait_timeout`` at BEGIN, and restores it afterwards.
         """
-        parts = [text]
+        statements = [text]
         if text == self.begin:
-            parts.insert(0, f"SET wait_timeout = {self._max_wait}")
+            statements.insert(0, f"SET wait_timeout = {self._max_wait_seconds}")
         elif text in {"COMMIT", "ROLLBACK"}:
-            self._fault = self._fault if text == "COMMIT" else None
-            parts.append(f"SET wait_timeout = {_IDLE_SECONDS}")
+            self._transaction_error = self._transaction_error if text == "COMMIT" else None
+            statements.append(f"SET wait_timeout = {_IDLE_TIMEOUT_SECONDS}")
 
         def send(cursor: Any) -> None:
-            for each in ["; ".join(parts)] if cursor.executemany_fallback == "multi" else parts:
-                cursor.execute(each)
+            for sql in (
+                ["; ".join(statements)] if cursor.executemany_fallback == "multi" else statements
+            ):
+                cursor.execute(sql)
                 cursor.nextset()
 
-        return self._send(send)
+        return self._call_with_cursor(send)
 
     def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
         """Run one statement and return its rows."""
@@ -160,39 +172,39 @@ class MySQLPump(OwnConnection):
         """Run one statement and return how many rows it changed."""
         if statement.steps is not None:
             return len(statement.steps(self, parameters))
-        reading = statement.on(self.database)
-        bound = self.values.bound(parameters, reading.names)
-        return int(self._send(lambda cursor: cursor.execute(reading.named, bound)))
+        rendered = statement.on(self.database)
+        bound = self.values.bound(parameters, rendered.names)
+        return int(self._call_with_cursor(lambda cursor: cursor.execute(rendered.named, bound)))
 
     def execute_many(
         self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
     ) -> None:
         """Run one statement for each of ``parameters``, in few round trips."""
         if statement.steps is not None:
-            for each in parameters:
-                statement.steps(self, each)
+            for row in parameters:
+                statement.steps(self, row)
         elif parameters:
-            reading = statement.on(self.database)
-            bound = [self.values.bound(each, reading.names) for each in parameters]
-            self._send(lambda cursor: cursor.executemany(reading.named, bound))
+            rendered = statement.on(self.database)
+            bound = [self.values.bound(row, rendered.names) for row in parameters]
+            self._call_with_cursor(lambda cursor: cursor.executemany(rendered.named, bound))
 
     def drop(self) -> None:
         """Close the connection; the next statement opens a new one."""
         super().drop()
-        cursor, self._cursor, self._fault = self._cursor, None, None
+        cursor, self._cursor, self._transaction_error = self._cursor, None, None
         if cursor is not None:
             with suppress(*database_errors()):
                 cursor.connection.close()
 
-    def _send(self, call: Callable[[Any], Any]) -> Any:
-        if self._fault is not None:
-            raise self._fault
+    def _call_with_cursor(self, call: Callable[[Any], Any]) -> Any:
+        if self._transaction_error is not None:
+            raise self._transaction_error
         self._cursor = self._cursor or self._connect()
         try:
             return call(self._cursor)
         except database_errors() as error:
             if self._inside and is_outage(error):
-                self._fault = error
+                self._transaction_error = error
             raise
 
     @contextmanager
@@ -203,13 +215,13 @@ class MySQLPump(OwnConnection):
                 yield
         finally:
             if not self._inside:
-                self._fault = None
+                self._transaction_error = None
 
     def _connect(self) -> Any:
         options = {
-            "connect_timeout": self._max_wait + 1,
-            "read_timeout": self._max_wait + 1,
-            "write_timeout": self._max_wait + 1,
+            "connect_timeout": self._max_wait_seconds + 1,
+            "read_timeout": self._max_wait_seconds + 1,
+            "write_timeout": self._max_wait_seconds + 1,
             "isolation_level": "read committed",
             "charset": "utf8mb4",
             "multi_statements": True,
@@ -219,7 +231,12 @@ class MySQLPump(OwnConnection):
             cursor.execute(
                 "SET sql_mode = 'STRICT_ALL_TABLES', innodb_lock_wait_timeout = %s,"
                 " lock_wait_timeout = %s, wait_timeout = %s, sql_select_limit = %s",
-                [self._max_wait, self._max_wait, _IDLE_SECONDS, _ALL_ROWS],
+                [
+                    self._max_wait_seconds,
+                    self._max_wait_seconds,
+                    _IDLE_TIMEOUT_SECONDS,
+                    _NO_SELECT_LIMIT,
+                ],
             )
             # A receiver of connection_created may have set another level.
             cursor.execute("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
@@ -240,22 +257,22 @@ SET @backwave_idle = COALESCE(@backwave_idle, @@wait_timeout),
   @backwave_wait = COALESCE(@backwave_wait, @@innodb_lock_wait_timeout),
   wait_timeout = %(seconds)s, innodb_lock_wait_timeout = %(seconds)s
 """
-_END_LIMITS: Final = """
+_RESTORE_TIMEOUTS_SQL: Final = """
 SET wait_timeout = CAST(COALESCE(@backwave_idle, @@wait_timeout) AS UNSIGNED),
   innodb_lock_wait_timeout = CAST(COALESCE(@backwave_wait, @@innodb_lock_wait_timeout) AS UNSIGNED),
   @backwave_idle = NULL, @backwave_wait = NULL
 """
 
 
-_ROLLED_BACK: Final = (
+_EARLY_ROLLBACK_MESSAGE: Final = (
     "the database ended the job's transaction early: do not catch a deadlock or lock timeout in it"
 )
-_COMMITTED: Final = (
+_EARLY_COMMIT_MESSAGE: Final = (
     "the database ended the job's transaction early, and may have committed its writes: do not "
     "change or truncate tables inside it"
 )
 #: A statement that commits before it runs, and so even if it fails.
-_COMMITS: Final = re.compile(
+_IMPLICIT_COMMIT_PATTERN: Final = re.compile(
     r"(?:\s|/\*.*?\*/|(?:--|#)[^\n]*\n)*+"
     r"(?:ALTER|ANALYZE|BEGIN|COMMIT|LOCK|OPTIMIZE|RENAME|REPAIR|START|TRUNCATE"
     r"|(?:CREATE|DROP)(?!\s+(?:OR\s+REPLACE\s+)?TEMPORARY))\b",
@@ -264,7 +281,10 @@ _COMMITS: Final = re.compile(
 
 
 class PartlyCommitted(transaction.TransactionManagementError, GiveUp):
-    """A statement has committed a job's transaction early. A retry would repeat its writes."""
+    """A statement has committed a job's transaction early.
+
+    A retry would repeat its writes.
+    """
 
     # Outcomes and groups of failures have stored the class under this name.
     __module__ = "backwave_django.store.database.mysql"
@@ -277,23 +297,23 @@ def job_transaction(connection: Any, *, durable: bool) -> Iterator[None]:
     Without this, a job that catches a deadlock would commit only its later writes, and succeed.
     """
 
-    def end_limits() -> None:
+    def restore_timeouts() -> None:
         if connection.connection is not None:
             with suppress(connection.Database.Error):
-                connection.connection.query(_END_LIMITS)
+                connection.connection.query(_RESTORE_TIMEOUTS_SQL)
 
     try:
         with atomic_keeping_error(connection.alias, durable=durable):
-            connection.on_commit(end_limits)
-            with _unbroken(connection):
+            connection.on_commit(restore_timeouts)
+            with _raise_if_transaction_ends(connection):
                 yield
     except BaseException:
-        end_limits()
+        restore_timeouts()
         raise
 
 
 @contextmanager
-def _unbroken(connection: Any) -> Iterator[None]:
+def _raise_if_transaction_ends(connection: Any) -> Iterator[None]:
     """Raise if the server ended the transaction inside the block, even if the block raises too.
 
     The server does not say whether it has committed or rolled back. So this watches the statements.
@@ -301,38 +321,43 @@ def _unbroken(connection: Any) -> Iterator[None]:
     """
     has_committed = has_failed = False
 
-    def watch(execute: Callable[..., Any], text: Any, *arguments: Any) -> Any:
+    def watch_statement(execute: Callable[..., Any], sql: Any, *arguments: Any) -> Any:
         nonlocal has_committed, has_failed
-        has_committed |= isinstance(text, str) and _COMMITS.match(text) is not None
+        has_committed |= isinstance(sql, str) and _IMPLICIT_COMMIT_PATTERN.match(sql) is not None
         try:
-            return execute(text, *arguments)
+            return execute(sql, *arguments)
         except database_errors() as error:
             has_failed |= is_transient(error)
             raise
 
-    start = connection.savepoint()
+    savepoint = connection.savepoint()
     try:
-        with connection.execute_wrapper(watch):
+        with connection.execute_wrapper(watch_statement):
             yield
     except BaseException as error:
-        if (has_committed or not has_failed) and _has_lost(connection, start, guess=has_committed):
-            raise PartlyCommitted(_COMMITTED) from error
+        if (has_committed or not has_failed) and _is_savepoint_lost(
+            connection, savepoint, default=has_committed
+        ):
+            raise PartlyCommitted(_EARLY_COMMIT_MESSAGE) from error
         raise
-    if _has_lost(connection, start, guess=has_committed):
+    if _is_savepoint_lost(connection, savepoint, default=has_committed):
         raise (
-            transaction.TransactionManagementError(_ROLLED_BACK)
+            transaction.TransactionManagementError(_EARLY_ROLLBACK_MESSAGE)
             if has_failed and not has_committed
-            else PartlyCommitted(_COMMITTED)
+            else PartlyCommitted(_EARLY_COMMIT_MESSAGE)
         )
     connection.validate_no_broken_transaction()  # Otherwise Django would roll back silently.
 
 
-def _has_lost(connection: Any, savepoint: str, *, guess: bool) -> bool:
-    """Return whether ``savepoint`` no longer exists, or ``guess`` if the connection is lost."""
+def _is_savepoint_lost(connection: Any, savepoint: str, *, default: bool) -> bool:
+    """Return whether ``savepoint`` no longer exists.
+
+    Return ``default`` if the connection is lost.
+    """
     if connection.connection is None:
-        return guess
+        return default
     try:
         connection.connection.query(f"RELEASE SAVEPOINT `{savepoint}`")
     except connection.Database.Error as error:
-        return guess or error.args[0] == MYSQL_NO_SAVEPOINT
+        return default or error.args[0] == MYSQL_NO_SAVEPOINT
     return False

@@ -22,16 +22,18 @@ from backwave_django.store.sql.statements import Delete, Word
 from backwave_django.store.sql.values import Values
 
 
-def _json_table(parameter: str, columns: str) -> str:
+def _json_table_sql(parameter: str, columns: str) -> str:
     return f"JSON_TABLE(%({parameter}.json)s, '$[*]' COLUMNS ({columns}))"
 
 
 # Each of the two servers reads one of these comments.
-_EXACT: Final = "CHARSET utf8mb4 COLLATE /*!80000 utf8mb4_0900_bin */ /*M! utf8mb4_nopad_bin */"
+_EXACT_COLLATION: Final = (
+    "CHARSET utf8mb4 COLLATE /*!80000 utf8mb4_0900_bin */ /*M! utf8mb4_nopad_bin */"
+)
 #: MariaDB returns IDs with dashes.
-_IDS: Final = f"id varchar(36) {_EXACT} PATH '$', place FOR ORDINALITY"
-_INSTANTS: Final = "until datetime(6) PATH '$', place FOR ORDINALITY"
-_SERVER: Final = "CONCAT(@@hostname, ':', @@port)"
+_ID_COLUMNS: Final = f"id varchar(36) {_EXACT_COLLATION} PATH '$', place FOR ORDINALITY"
+_TIME_COLUMNS: Final = "until datetime(6) PATH '$', place FOR ORDINALITY"
+_SERVER_ADDRESS: Final = "CONCAT(@@hostname, ':', @@port)"
 
 
 class MySQL(Database):
@@ -48,11 +50,13 @@ class MySQL(Database):
         "lock": Word("FOR UPDATE"),
         "any": Word("IN %(?)s"),
         "each": Word("= %(?)s"),
-        "texts": Word(_json_table("?", f"value varchar(255) {_EXACT} PATH '$'") + " AS s"),
-        "ids": Word(_json_table("?", _IDS) + " AS o"),
+        "texts": Word(
+            _json_table_sql("?", f"value varchar(255) {_EXACT_COLLATION} PATH '$'") + " AS s"
+        ),
+        "ids": Word(_json_table_sql("?", _ID_COLUMNS) + " AS o"),
         "key_of": Word(f"CONCAT('{queue_key('')}', ?)"),
-        "spared": f"(SELECT p.id AS pump, u.until FROM {_json_table('pumps', _IDS)} p"  # noqa: S608 - constants
-        f" JOIN {_json_table('untils', _INSTANTS)} u ON u.place = p.place) AS s",
+        "spared": f"(SELECT p.id AS pump, u.until FROM {_json_table_sql('pumps', _ID_COLUMNS)} p"  # noqa: S608 - constants
+        f" JOIN {_json_table_sql('untils', _TIME_COLUMNS)} u ON u.place = p.place) AS s",
         "instant": Word("%(?)s"),
         "now": "NULL",
         "clock": "UTC_TIMESTAMP(6)",
@@ -68,7 +72,7 @@ class MySQL(Database):
         "index": Word(" FORCE INDEX (?)"),
         # With IN, both servers scan a small table despite the hint, and wait for all its rows.
         "delete": Delete(
-            f"DELETE t FROM {_json_table('{ids}', _IDS)} AS o"
+            f"DELETE t FROM {_json_table_sql('{ids}', _ID_COLUMNS)} AS o"
             " STRAIGHT_JOIN {table} t FORCE INDEX (PRIMARY) ON t.id = o.id"
         ),
         "in_index_order": "",
@@ -81,8 +85,8 @@ class MySQL(Database):
         "bigint": "signed",
         "varchar": "char",
         "length": "char_length",
-        "note_server": f", server_since = IF(server = {_SERVER}, server_since, %(now)s),"
-        f" server = {_SERVER}",
+        "note_server": f", server_since = IF(server = {_SERVER_ADDRESS}, server_since, %(now)s),"
+        f" server = {_SERVER_ADDRESS}",
     }
     quote = "`"
     is_stepwise = True
@@ -102,25 +106,25 @@ class MySQL(Database):
     timeouts = {"connect_timeout": 10}
 
     def exact_collation(self, connection: Any) -> str:
-        """Return the collation for exact comparisons of computed texts."""
+        """Return the collation for exact comparisons of computed strings."""
         return "utf8mb4_nopad_bin" if connection.mysql_is_mariadb else "utf8mb4_0900_bin"
 
     def problem(self, connection: BaseDatabaseWrapper) -> ConfigurationError | None:
         """Return an error if the connection's settings would give wrong results, or ``None``."""
-        where, options = f'DATABASES["{connection.alias}"]', connection.settings_dict["OPTIONS"]
+        setting, options = f'DATABASES["{connection.alias}"]', connection.settings_dict["OPTIONS"]
         if str(options.get("isolation_level", "read committed")).lower() != "read committed":
             return ConfigurationError(
-                f"{where} is not at READ COMMITTED, so two jobs could get one unique key.",
+                f"{setting} is not at READ COMMITTED, so two jobs could get one unique key.",
                 'Remove "isolation_level" from its OPTIONS.',
             )
         if connection.settings_dict["TIME_ZONE"] not in {None, "UTC"}:
             return ConfigurationError(
-                f"{where} stores local times, which repeat when clocks change.",
+                f"{setting} stores local times, which repeat when clocks change.",
                 'Remove its "TIME_ZONE", or set BACKWAVE["DATABASE"] to an alias without one.',
             )
         if options.get("charset", "utf8mb4").lower() != "utf8mb4":
             return ConfigurationError(
-                f"{where} has a character set that cannot carry every text.",
+                f"{setting} has a character set that cannot carry every text.",
                 'Set "charset": "utf8mb4" in its OPTIONS.',
             )
         return None
@@ -130,5 +134,8 @@ class MySQL(Database):
         return VALUES
 
     def open_pump(self, using: str, *, lease_duration: timedelta, **_unused: object) -> Executor:
-        """Return a pump's own connection. The other options apply only to PostgreSQL."""
+        """Return a pump's own connection.
+
+        The other options apply only to PostgreSQL.
+        """
         return MySQLPump(using, self, lease_duration=lease_duration)

@@ -36,35 +36,39 @@ from backwave_django.store.sql.statements import Id, Statement
 from backwave_django.store.sql.steps import in_parts, in_turn, lock_found
 
 #: The distance between the fixed rows, as in ``migrations._mysql``.
-_SLOT: Final = 2**53
-_TAKE: Final = Statement(
+_FIXED_ROW_SPACING: Final = 2**53
+_INSERT_LOCK_ROW: Final = Statement(
     "INSERT INTO backwave_lock (id) VALUES (%(id)s) ON DUPLICATE KEY UPDATE id = id"
 )
-_REMOVE: Final = Statement("{delete:backwave_lock ids}")
-_SLOTS: Final = "SELECT id FROM backwave_lock{index:PRIMARY} WHERE id {any:ids}"
-_THERE: Final = Statement(_SLOTS)
-_TRY: Final = Statement(_SLOTS + " {skip_locked}")
-_HELD: Final = in_parts("SELECT unique_live, id, run FROM {job} WHERE unique_live {any:keys}")
+_DELETE_LOCK_ROWS: Final = Statement("{delete:backwave_lock ids}")
+_LOCK_ROWS_SQL: Final = "SELECT id FROM backwave_lock{index:PRIMARY} WHERE id {any:ids}"
+_SELECT_LOCK_ROWS: Final = Statement(_LOCK_ROWS_SQL)
+_TRY_LOCK_ROWS: Final = Statement(_LOCK_ROWS_SQL + " {skip_locked}")
+_SELECT_KEY_HOLDERS: Final = in_parts(
+    "SELECT unique_live, id, run FROM {job} WHERE unique_live {any:keys}"
+)
 _LOCK_JOBS: Final = in_parts(lock_found("job", among="jobs", how="lock"))
 # This finds and locks nothing, unless the caller has set its transaction to read from a snapshot.
-_HELD_NOW: Final = in_parts(
+_SELECT_CURRENTLY_HELD_KEYS: Final = in_parts(
     # With only the index's own columns, the server might scan all of it.
     "SELECT unique_live FROM {job}{index:backwave_job_live_key}"
     " WHERE unique_live {any:keys} AND run >= 0 LOCK IN SHARE MODE"
 )
-_COUNTERS: Final = {"run": 0, "spent": 0, "pending_parents": 0}
-_LIMIT_WAITS: Final = Statement(LIMIT_WAITS)
-_JOB_OF_LEASE: Final = "SELECT job_id AS id FROM {lease} WHERE id = %(lease)s"
+_INITIAL_COUNTERS: Final = {"run": 0, "spent": 0, "pending_parents": 0}
+_SET_TIMEOUTS: Final = Statement(LIMIT_WAITS)
+_JOB_OF_LEASE_SQL: Final = "SELECT job_id AS id FROM {lease} WHERE id = %(lease)s"
 # Nobody ends a lease without the lock of its job, and heartbeats do not need that lock.
-_FENCE: Final = in_turn(_JOB_OF_LEASE, lock_found("job", how="lock"), _JOB_OF_LEASE, rows=Id)
-_SAVE_AGAIN: Final = Statement(
+_LOCK_JOB_OF_LEASE: Final = in_turn(
+    _JOB_OF_LEASE_SQL, lock_found("job", how="lock"), _JOB_OF_LEASE_SQL, rows=Id
+)
+_UPDATE_CHECKPOINT: Final = Statement(
     """
 UPDATE {checkpoint} SET value = %(value)s, version = %(version)s, saves = saves + 1,
   run = (SELECT l.run FROM {lease} l WHERE l.id = %(lease)s), saved_at = %(now)s
 WHERE job_id = %(job)s AND name = %(name)s AND saves = %(saves)s
 """
 )
-_SAVE_FIRST: Final = Statement(
+_INSERT_CHECKPOINT: Final = Statement(
     """
 INSERT INTO {checkpoint} (job_id, name, value, version, run, saves, saved_at)
 SELECT l.job_id, %(name)s, %(value)s, %(version)s, l.run, 1, %(now)s FROM {lease} l
@@ -74,21 +78,25 @@ WHERE l.id = %(lease)s
 )
 
 
-def _hash(key: str) -> int:
+def _hash_lock_key(key: str) -> int:
     return int.from_bytes(blake2b(key.encode(), digest_size=8).digest()) >> 1
 
 
 def lock_keys(executor: Executor, keys: Collection[str]) -> None:
     """Lock unique keys in sorted order until the transaction ends, waiting if necessary."""
-    ids = [_hash(key) | 1 for key in sorted(keys)]
+    ids = [_hash_lock_key(key) | 1 for key in sorted(keys)]
     # A deadlock ends the caller's transaction, which the store cannot repeat. So enqueues of a
     # single key, which most are, wait their turn.
-    is_gated = executor.guards_statements and len(ids) == 1
-    for at in range(0, len(ids), ENQUEUE_CHUNK):
-        some = ids[at : at + ENQUEUE_CHUNK]
-        with one_at_a_time(connections[executor.using], some[0]) if is_gated else nullcontext():
-            executor.execute_many(_TAKE, [{"id": each} for each in some])
-        executor.execute(_REMOVE, {"ids": some})
+    needs_named_lock = executor.guards_statements and len(ids) == 1
+    for start in range(0, len(ids), ENQUEUE_CHUNK):
+        chunk = ids[start : start + ENQUEUE_CHUNK]
+        with (
+            one_at_a_time(connections[executor.using], chunk[0])
+            if needs_named_lock
+            else nullcontext()
+        ):
+            executor.execute_many(_INSERT_LOCK_ROW, [{"id": row_id} for row_id in chunk])
+        executor.execute(_DELETE_LOCK_ROWS, {"ids": chunk})
 
 
 def hold_keys(executor: Executor, keys: Collection[str], *, started: bool) -> set[str]:
@@ -99,8 +107,8 @@ def hold_keys(executor: Executor, keys: Collection[str], *, started: bool) -> se
     again. On MySQL, a rollback would give the key up to all transactions that wait for it.
     """
 
-    def holders() -> dict[str, UUID | None]:
-        rows = executor.fetch(_HELD, {"keys": sorted(keys)})
+    def read_holders() -> dict[str, UUID | None]:
+        rows = executor.fetch(_SELECT_KEY_HOLDERS, {"keys": sorted(keys)})
         return {key: job_id if started or not run else None for key, job_id, run in rows}
 
     # From a snapshot, the holders would never seem to change, and the caller would try forever.
@@ -110,30 +118,37 @@ def hold_keys(executor: Executor, keys: Collection[str], *, started: bool) -> se
         and (problem := isolation_problem(connections[executor.using]))
     ):
         raise problem
-    now, unsettled = holders(), keys
+    current, changed_keys = read_holders(), keys
     locked: set[str] = set()
-    while unsettled:
-        before = now
-        if jobs := [job_id for key in unsettled if (job_id := before.get(key))]:
+    while changed_keys:
+        previous = current
+        if jobs := [job_id for key in changed_keys if (job_id := previous.get(key))]:
             executor.fetch(_LOCK_JOBS, {"jobs": sorted(jobs)})
-        free = {key for key in unsettled if key not in before} - locked
-        lock_keys(executor, free)
-        locked |= free
-        now = holders()
-        unsettled = [key for key in keys if now.get(key, key) != before.get(key, key)]
-    return locked | {key for key, job_id in now.items() if job_id}
+        unheld_keys = {key for key in changed_keys if key not in previous} - locked
+        lock_keys(executor, unheld_keys)
+        locked |= unheld_keys
+        current = read_holders()
+        changed_keys = [key for key in keys if current.get(key, key) != previous.get(key, key)]
+    return locked | {key for key, job_id in current.items() if job_id}
 
 
 def try_locks(executor: Executor, keys: Sequence[str]) -> set[str]:
-    """Try to lock limit keys until the transaction ends. Return the keys that were locked."""
-    slots = {key: _hash(key) // _SLOT * _SLOT for key in keys}
-    locked = {slot for (slot,) in executor.fetch(_TRY, {"ids": list(slots.values())})}
-    if missed := {*slots.values()} - locked:
+    """Try to lock limit keys until the transaction ends.
+
+    Return the keys that were locked.
+    """
+    row_ids = {key: _hash_lock_key(key) // _FIXED_ROW_SPACING * _FIXED_ROW_SPACING for key in keys}
+    locked = {
+        row_id for (row_id,) in executor.fetch(_TRY_LOCK_ROWS, {"ids": list(row_ids.values())})
+    }
+    if missed := {*row_ids.values()} - locked:
         # A copy of the schema without its data has no fixed rows.
-        absent = missed - {slot for (slot,) in executor.fetch(_THERE, {"ids": list(missed)})}
-        executor.execute_many(_TAKE, [{"id": slot} for slot in sorted(absent)])
+        absent = missed - {
+            row_id for (row_id,) in executor.fetch(_SELECT_LOCK_ROWS, {"ids": list(missed)})
+        }
+        executor.execute_many(_INSERT_LOCK_ROW, [{"id": row_id} for row_id in sorted(absent)])
         locked |= absent
-    return {key for key, slot in slots.items() if slot in locked}
+    return {key for key, row_id in row_ids.items() if row_id in locked}
 
 
 def insert(
@@ -144,44 +159,56 @@ def insert(
     The caller has locked the keys, or the jobs that have passed them on.
     """
     if keyed and (keys := {row["unique_live"] for row in rows} - {None}):
-        held = {key for key, *_ in session.executor.fetch(_HELD, {"keys": sorted(keys)})}
-        held |= {key for (key,) in session.executor.fetch(_HELD_NOW, {"keys": sorted(keys - held)})}
+        held = {
+            key for key, *_ in session.executor.fetch(_SELECT_KEY_HOLDERS, {"keys": sorted(keys)})
+        }
+        held |= {
+            key
+            for (key,) in session.executor.fetch(
+                _SELECT_CURRENTLY_HELD_KEYS, {"keys": sorted(keys - held)}
+            )
+        }
         rows = [row for row in rows if row["unique_live"] not in held]
     # The driver joins rows into statements of a safe size, if all their values are parameters.
-    complete = [{**row, "share": row["share"] or "", **_COUNTERS} for row in rows]
-    if len(complete) == 1:
-        session.executor.execute(_insert(tuple(complete[0])), complete[0])
-    elif complete:
+    full_rows = [{**row, "share": row["share"] or "", **_INITIAL_COUNTERS} for row in rows]
+    if len(full_rows) == 1:
+        session.executor.execute(_build_job_insert(tuple(full_rows[0])), full_rows[0])
+    elif full_rows:
         with session.executor.transaction():
-            session.executor.execute_many(_insert(tuple(complete[0])), complete)
+            session.executor.execute_many(_build_job_insert(tuple(full_rows[0])), full_rows)
     return {row["id"]: row["created_at"] for row in rows}
 
 
 @cache
-def _insert(columns: tuple[str, ...]) -> Statement[Any]:
+def _build_job_insert(columns: tuple[str, ...]) -> Statement[Any]:
     values = ", ".join(f"%({name})s" for name in columns)
     return Statement(f"INSERT INTO {{job}} ({', '.join(columns)}) VALUES ({values})")  # noqa: S608 - names of columns
 
 
-def _limit_waits(executor: Executor, max_wait: timedelta | None) -> None:
+def _set_session_timeouts(executor: Executor, max_wait: timedelta | None) -> None:
     """Limit lock waits and idle time to ``max_wait`` for the rest of a job's transaction."""
     if max_wait is not None:
-        executor.execute(_LIMIT_WAITS, {"seconds": whole_seconds(max_wait.total_seconds())})
+        executor.execute(_SET_TIMEOUTS, {"seconds": whole_seconds(max_wait.total_seconds())})
 
 
 def lock_lease(session: Session, lease_id: UUID, *, max_wait: timedelta | None) -> None:
     """Lock a lease and its job, waiting up to ``max_wait``."""
-    _limit_waits(session.executor, max_wait)
+    _set_session_timeouts(session.executor, max_wait)
     portable.lock_lease(session, lease_id, max_wait=max_wait)
 
 
 def save(session: Session, values: Mapping[str, Any], *, max_wait: timedelta | None) -> UUID | None:
-    """Save a checkpoint while its job is locked. Return the job's ID, or ``None`` if refused."""
+    """Save a checkpoint while its job is locked.
+
+    Return the job's ID, or ``None`` if refused.
+    """
     executor = session.executor
-    _limit_waits(executor, max_wait)
+    _set_session_timeouts(executor, max_wait)
     with nullcontext() if executor.in_transaction else executor.transaction():
-        for job in _FENCE(executor, values):
+        for job in _LOCK_JOB_OF_LEASE(executor, values):
             row = {**values, "job": job.id}
-            if executor.execute(_SAVE_AGAIN, row) or executor.execute(_SAVE_FIRST, row):
+            if executor.execute(_UPDATE_CHECKPOINT, row) or executor.execute(
+                _INSERT_CHECKPOINT, row
+            ):
                 return cast("UUID", job.id)
     return None

@@ -43,15 +43,15 @@ ENDS_WHEN_CUT: Final = {
     "tcp_keepalives_count": "3",
     "tcp_user_timeout": "30000",
 }
-_MAX_STATEMENTS: Final = 400
-_SHORTEST_WAIT_MS: Final = 100
-_LONGEST_WAIT_MS: Final = 2**31 - 1
-_HAS_TRANSACTION_TIMEOUT: Final = 170_000
+_MAX_PREPARED_STATEMENTS: Final = 400
+_MIN_TIMEOUT_MS: Final = 100
+_MAX_TIMEOUT_MS: Final = 2**31 - 1
+_FIRST_VERSION_WITH_TRANSACTION_TIMEOUT: Final = 170_000
 #: A healthy server cancels a statement before its client gives up, and reports why.
-_SERVERS_SHARE: Final = 0.8
+_SERVER_TIMEOUT_FRACTION: Final = 0.8
 #: On a busy pooler, a client may get the same session again by chance.
 _SESSION_CHECKS: Final = 20
-_FULL_POOL: Final = (
+_FULL_POOL_ADVICE: Final = (
     "the pooler may have no free connection, and then leases expire and jobs run twice: make its "
     "pool larger than the number of jobs that run at the same time, or connect pumps directly"
 )
@@ -72,24 +72,24 @@ def connect(
 
     The connection prepares no statements. ``options`` override the project's ``OPTIONS``.
     """
-    limits_waits = False
+    is_timeout_installed = False
 
-    def limit_waits(connection: Any) -> None:
+    def install_timeout(connection: Any) -> None:
         def wait(gen: PQGen[Any], *args: Any, **kwargs: Any) -> Any:
-            nonlocal limits_waits
-            limits_waits = True
-            return wait_for_ever(with_timeout(gen, max_wait_seconds), *args, **kwargs)
+            nonlocal is_timeout_installed
+            is_timeout_installed = True
+            return original_wait(with_timeout(gen, max_wait_seconds), *args, **kwargs)
 
         with suppress(AttributeError):
-            wait_for_ever = connection.wait
+            original_wait = connection.wait
             # Not in a subclass: after OpenTelemetry's uninstrument(), connect() ignores subclasses.
             connection.wait = wait
 
     options = {**options, "prepare_threshold": None}
-    connection: psycopg.Connection[Any] = connect_as_django(using, options, on_open=limit_waits)
+    connection: psycopg.Connection[Any] = connect_as_django(using, options, on_open=install_timeout)
     # psycopg changes this in wait(), so it is also the probe.
     connection.autocommit = True
-    if not limits_waits:
+    if not is_timeout_installed:
         log_fallback("psycopg's Connection.wait", "only TCP notices a server that hangs")
     return connection
 
@@ -100,7 +100,7 @@ def is_behind_pooler(connection: psycopg.Connection[Any]) -> bool:
     The server tells a new client its process ID, with which the client can cancel statements. A
     pooler has not chosen a server session at that time, so it has to make an ID up.
     """
-    return _server_pid(connection) != connection.info.backend_pid
+    return _query_backend_pid(connection) != connection.info.backend_pid
 
 
 def keeps_session(connection: psycopg.Connection[Any], *, other: psycopg.Connection[Any]) -> bool:
@@ -109,19 +109,19 @@ def keeps_session(connection: psycopg.Connection[Any], *, other: psycopg.Connect
     A client cannot ask a pooler for its mode, so this only checks what the project has stated. A
     pooler that shares sessions makes one of the two clients move, or gives both the same session.
     """
-    own, others = _server_pid(connection), _server_pid(other)
+    own_pid, other_pid = _query_backend_pid(connection), _query_backend_pid(other)
     for _ in range(_SESSION_CHECKS):
         with other.transaction():
-            if (_server_pid(other), _server_pid(connection)) != (others, own):
+            if (_query_backend_pid(other), _query_backend_pid(connection)) != (other_pid, own_pid):
                 return False
         # Taking turns alone, both could keep their sessions, whichever one a pooler hands out
         # first: the one that was released last, or the one that has waited longest.
-        if {_server_pid(connection), _server_pid(connection)} != {own}:
+        if {_query_backend_pid(connection), _query_backend_pid(connection)} != {own_pid}:
             return False
-    return own != others
+    return own_pid != other_pid
 
 
-def _server_pid(connection: psycopg.Connection[Any]) -> int:
+def _query_backend_pid(connection: psycopg.Connection[Any]) -> int:
     """Return the ID of the server process that runs the connection's statements at the moment."""
     ((pid,),) = _cursor(connection).execute("SELECT pg_backend_pid()")
     return int(pid)
@@ -131,15 +131,15 @@ def with_timeout(gen: PQGen[Any], seconds: float) -> PQGen[Any]:
     """Wrap psycopg's wait generator, and raise if the socket is silent for over ``seconds``."""
     send = gen.send
     try:
-        wanted = next(gen)
-        heard_at = time.perf_counter()
+        wait_state = next(gen)
+        last_ready_at = time.perf_counter()
         while True:
-            answer = yield wanted
-            if answer:
-                heard_at = time.perf_counter()
-            elif time.perf_counter() - heard_at > seconds:
+            ready = yield wait_state
+            if ready:
+                last_ready_at = time.perf_counter()
+            elif time.perf_counter() - last_ready_at > seconds:
                 raise ServerSilent(f"the server has been silent for {seconds:g} s")
-            wanted = send(answer)
+            wait_state = send(ready)
     except StopIteration as done:
         return done.value
 
@@ -169,10 +169,10 @@ class PostgresPump(OwnConnection):
     ) -> None:
         super().__init__(using, database)
         self._application_name = application_name
-        self._max_wait_ms = max(int(lease_duration.total_seconds() * 1000 / 6), _SHORTEST_WAIT_MS)
+        self._max_wait_ms = max(int(lease_duration.total_seconds() * 1000 / 6), _MIN_TIMEOUT_MS)
         self._expects_pooler = pooler
         self._is_named_direct = is_named_direct
-        self._pooler = pooler
+        self._is_behind_pooler = pooler
         self._connection: psycopg.Connection[Any] | None = None
         self._cursor: psycopg.Cursor[Any] | None = None
         #: One for each statement and place in a pipeline. A cursor that repeats itself keeps its
@@ -185,8 +185,10 @@ class PostgresPump(OwnConnection):
         try:
             return self._open().execute(text.encode())
         except ServerSilent as error:
-            if self._pooler and text == self.begin:  # This is when a pooler assigns a session.
-                raise ServerSilent(f"{error}; {_FULL_POOL}") from None
+            if (
+                self._is_behind_pooler and text == self.begin
+            ):  # This is when a pooler assigns a session.
+                raise ServerSilent(f"{error}; {_FULL_POOL_ADVICE}") from None
             raise
 
     def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
@@ -202,7 +204,7 @@ class PostgresPump(OwnConnection):
             return super().fetch_all(*queries)
         # Between two syncs the server makes all statements one transaction.
         with self._open().connection.pipeline():
-            cursors = [self._run(*query, place=place) for place, query in enumerate(queries)]
+            cursors = [self._run(*query, place=position) for position, query in enumerate(queries)]
         return [
             self.values.rows(statement, cursor)
             for cursor, (statement, _) in zip(cursors, queries, strict=True)
@@ -223,14 +225,14 @@ class PostgresPump(OwnConnection):
             with self.transaction():
                 self.execute_many(statement, parameters)
         elif parameters:
-            reading = statement.on(self.database)
-            *rows, last = ([each[name] for name in reading.names] for each in parameters)
+            rendered = statement.on(self.database)
+            *rows, last = ([row[name] for name in rendered.names] for row in parameters)
             cursor = self._open()
             if rows:
-                cursor.executemany(reading.numbered, rows)
+                cursor.executemany(rendered.numbered, rows)
             # The last row goes outside the pipeline. After a pipeline, the server forgets its idle
             # timeout, and a pump that freezes then would hold its locks forever.
-            cursor.execute(reading.numbered, last)
+            cursor.execute(rendered.numbered, last)
 
     def drop(self) -> None:
         """Close the connection; the next statement opens a new one."""
@@ -246,35 +248,35 @@ class PostgresPump(OwnConnection):
     ) -> psycopg.Cursor[Any]:
         cursor = self._cursors.get((statement, place))
         if cursor is None:
-            if len(self._cursors) >= _MAX_STATEMENTS:
+            if len(self._cursors) >= _MAX_PREPARED_STATEMENTS:
                 self._cursors.clear()
             cursor = self._cursors[statement, place] = _cursor(self._open().connection)
-        reading = statement.on(self.database)
-        values = [parameters[name] for name in reading.names]
+        rendered = statement.on(self.database)
+        values = [parameters[name] for name in rendered.names]
         return cursor.execute(
-            reading.numbered, [array(each) if type(each) is list else each for each in values]
+            rendered.numbered, [array(value) if type(value) is list else value for value in values]
         )
 
     def _needs_transaction(self) -> bool:
         """Return whether a statement must open a transaction to get the pump's settings."""
-        if self._cursor is None and not self._pooler:
+        if self._cursor is None and not self._is_behind_pooler:
             self._open()
-        return self._pooler and not self._inside
+        return self._is_behind_pooler and not self._inside
 
     def _on_begin(self) -> None:
-        if self._pooler:
-            self._make_settings(self._open(), local=True)
+        if self._is_behind_pooler:
+            self._apply_session_settings(self._open(), local=True)
 
     def _open(self) -> psycopg.Cursor[Any]:
         if self._cursor is None:
             self._connection = connection = self._connect()
             cursor = _cursor(connection)
             try:
-                self._pooler = self._expects_pooler or self._may_share_session(connection)
-                if not self._pooler:
+                self._is_behind_pooler = self._expects_pooler or self._may_share_session(connection)
+                if not self._is_behind_pooler:
                     connection.prepare_threshold = 0
-                    connection.prepared_max = _MAX_STATEMENTS
-                    self._make_settings(cursor, local=False)
+                    connection.prepared_max = _MAX_PREPARED_STATEMENTS
+                    self._apply_session_settings(cursor, local=False)
             except BaseException:
                 self.drop()  # nobody may use it as it is
                 raise
@@ -290,7 +292,7 @@ class PostgresPump(OwnConnection):
             with suppress(psycopg.OperationalError), closing(self._connect()) as other:
                 if keeps_session(connection, other=other):
                     return False
-        if not self._pooler:
+        if not self._is_behind_pooler:
             logger.warning(
                 "DATABASES[%r] is behind a pooler that may share sessions, so this pump prepares "
                 'no statements: in session mode, set BACKWAVE["DIRECT_DATABASE"] to %r; in '
@@ -312,8 +314,8 @@ class PostgresPump(OwnConnection):
         }
         return connect(self.using, options, max_wait_seconds=self._max_wait_ms / 1000)
 
-    def _make_settings(self, cursor: psycopg.Cursor[Any], *, local: bool) -> None:
-        max_wait = f"{int(self._max_wait_ms * _SERVERS_SHARE)}ms"
+    def _apply_session_settings(self, cursor: psycopg.Cursor[Any], *, local: bool) -> None:
+        max_wait = f"{int(self._max_wait_ms * _SERVER_TIMEOUT_FRACTION)}ms"
         settings = {
             **PLANNER,
             # Not an option of the connection, which PgBouncer would leave on its server sessions.
@@ -324,10 +326,10 @@ class PostgresPump(OwnConnection):
             "statement_timeout": max_wait,
             "idle_in_transaction_session_timeout": max_wait,
         }
-        if cursor.connection.info.server_version >= _HAS_TRANSACTION_TIMEOUT:
+        if cursor.connection.info.server_version >= _FIRST_VERSION_WITH_TRANSACTION_TIMEOUT:
             # No other timeout applies between the statements of a pipeline. Without this, a pump
             # that is frozen there keeps its leases locked, and nobody can recover its jobs.
-            settings["transaction_timeout"] = f"{min(6 * self._max_wait_ms, _LONGEST_WAIT_MS)}ms"
+            settings["transaction_timeout"] = f"{min(6 * self._max_wait_ms, _MAX_TIMEOUT_MS)}ms"
         if not local:
             settings.update(ENDS_WHEN_CUT)
         role = connections[self.using].settings_dict["OPTIONS"].get("assume_role")
@@ -350,7 +352,7 @@ def array(items: list[Any]) -> str:
         # Without an escape in it, only the brackets differ from JSON.
         if "\\" not in (text := json.encode(items).decode()):
             return "{" + text[1:-1] + "}"
-    written = [
+    literals = [
         "NULL"
         if item is None
         else item.hex
@@ -358,7 +360,7 @@ def array(items: list[Any]) -> str:
         else '"' + str(item).replace("\\", "\\\\").replace('"', '\\"') + '"'
         for item in items
     ]
-    return "{" + ",".join(written) + "}"
+    return "{" + ",".join(literals) + "}"
 
 
 def _cursor(connection: psycopg.Connection[Any]) -> psycopg.Cursor[Any]:

@@ -15,13 +15,13 @@ from backwave_django.store.sql.statements import Delete, Statement, Word, table
 from backwave_django.store.sql.values import DjangosValues, Values
 
 #: libpq's states of a transaction: active, open, failed.
-_BEGUN: Final = range(1, 4)
+_IN_TRANSACTION_STATUSES: Final = range(1, 4)
 #: How long PostgreSQL may take to end a session; it takes a millisecond.
-_CLOSE_SECONDS: Final = 0.25
+_CLOSE_WAIT_SECONDS: Final = 0.25
 _LOCK_GATHERS: Final = Statement(
     f"SELECT 1 FROM pg_advisory_xact_lock('{table('dependency')}'::regclass::oid::int, 0)"  # noqa: S608 - a constant
 )
-_DJANGOS_VALUES: Final = DjangosValues()
+_DJANGO_CONVERTER: Final = DjangosValues()
 
 
 class PostgreSQL(Database):
@@ -97,7 +97,7 @@ class PostgreSQL(Database):
 
     def has_begun(self, raw: Any) -> bool:
         """Return whether the raw psycopg connection ``raw`` is in a transaction."""
-        return raw.info.transaction_status in _BEGUN
+        return raw.info.transaction_status in _IN_TRANSACTION_STATUSES
 
     def end_session(self, raw: Any) -> None:
         """Close a raw connection, and wait briefly until the server has closed its side."""
@@ -105,14 +105,14 @@ class PostgreSQL(Database):
             with socket.socket(fileno=socket.dup(raw.fileno())) as other_end:
                 # Closed here, because Django would give it back to its pool as it is.
                 raw.close()
-                other_end.settimeout(_CLOSE_SECONDS)
+                other_end.settimeout(_CLOSE_WAIT_SECONDS)
                 with suppress(OSError):
                     while other_end.recv(4096):
                         continue
 
     def values(self, zone: tzinfo | None) -> Values:  # noqa: ARG002 - instants know their own
         """Return the object that converts values read from Django's PostgreSQL connection."""
-        return _DJANGOS_VALUES
+        return _DJANGO_CONVERTER
 
     def open_pump(
         self,
@@ -123,7 +123,10 @@ class PostgreSQL(Database):
         pooler: bool,
         is_named_direct: bool = False,
     ) -> Executor:
-        """Return a pump's own connection. ``pooler`` is true behind a transaction pooler."""
+        """Return a pump's own connection.
+
+        ``pooler`` is true behind a transaction pooler.
+        """
         # This import is late, because a project on SQLite has no psycopg.
         from backwave_django.store.backends.postgresql.connection import PostgresPump  # noqa: PLC0415
 
@@ -137,5 +140,8 @@ class PostgreSQL(Database):
         )
 
     def lock_gathers(self, executor: Executor) -> None:
-        """Lock out other ``ctx.gather()`` calls until the commit, so that two form no cycle."""
+        """Lock out other ``ctx.gather()`` calls until the commit.
+
+        This keeps two concurrent calls from forming a dependency cycle.
+        """
         executor.fetch(_LOCK_GATHERS, {})

@@ -15,7 +15,7 @@ from backwave_django.store.sql.executor import OwnConnection, R
 from backwave_django.store.sql.statements import Dialect, Statement
 from backwave_django.store.sql.values import TextValues, Values
 
-_TRY_MILLISECONDS = 100
+_SHORT_BUSY_TIMEOUT_MS = 100
 
 
 #: One for each zone, since it learns how rows are read.
@@ -31,8 +31,8 @@ class SqlitePump(OwnConnection):
 
     def __init__(self, using: str, database: Dialect, *, lease_duration: timedelta) -> None:
         super().__init__(using, database)
-        self._max_wait = lease_duration.total_seconds() / 6
-        self._wait_seconds = self._max_wait
+        self._max_wait_seconds = lease_duration.total_seconds() / 6
+        self._wait_seconds = self._max_wait_seconds
         self._connection: sqlite3.Connection | None = None
         self.values: Values = sqlite_values(connections[using].timezone)
 
@@ -42,34 +42,34 @@ class SqlitePump(OwnConnection):
 
     def limit_lock_wait(self, seconds: float | None) -> None:
         """Limit waits for the write lock to ``seconds``, rounded up to half a second."""
-        wait = self._max_wait
+        wait = self._max_wait_seconds
         if seconds is not None:
             wait = min(wait, max(math.ceil(seconds * 2), 1) / 2)
         if wait != self._wait_seconds:
             self._wait_seconds = wait
             if self._connection is not None:
-                self._connection.execute(self._busy_timeout())
+                self._connection.execute(self._busy_timeout_pragma())
 
-    def _busy_timeout(self) -> str:
+    def _busy_timeout_pragma(self) -> str:
         return f"PRAGMA busy_timeout = {int(self._wait_seconds * 1000)}"
 
     def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
         """Run one statement and return its rows."""
-        cursor = self._run(statement, parameters)
+        cursor = self._run_statement(statement, parameters)
         return self.values.rows(statement, cursor)
 
     def execute(self, statement: Statement[Any], parameters: Mapping[str, object]) -> int:
         """Run one statement and return how many rows it changed."""
-        return self._run(statement, parameters).rowcount
+        return self._run_statement(statement, parameters).rowcount
 
     def execute_many(
         self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
     ) -> None:
         """Run one statement for each of ``parameters``."""
         if parameters:
-            reading = statement.on(self.database)
-            bound = [self.values.bound(each, reading.names) for each in parameters]
-            self._open().executemany(reading.colons, bound)
+            rendered = statement.on(self.database)
+            bound = [self.values.bound(row, rendered.names) for row in parameters]
+            self._open().executemany(rendered.colons, bound)
 
     def try_many(
         self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
@@ -78,7 +78,7 @@ class SqlitePump(OwnConnection):
 
         A job may hold the write lock for a long time, and its pump has other things to do.
         """
-        self.command(f"PRAGMA busy_timeout = {_TRY_MILLISECONDS}")
+        self.command(f"PRAGMA busy_timeout = {_SHORT_BUSY_TIMEOUT_MS}")
         try:
             with self.transaction():
                 self.execute_many(statement, parameters)
@@ -87,7 +87,7 @@ class SqlitePump(OwnConnection):
                 raise
             return False
         finally:
-            self.command(self._busy_timeout())
+            self.command(self._busy_timeout_pragma())
         return True
 
     def drop(self) -> None:
@@ -98,9 +98,14 @@ class SqlitePump(OwnConnection):
             with suppress(sqlite3.Error):
                 connection.close()
 
-    def _run(self, statement: Statement[Any], parameters: Mapping[str, object]) -> sqlite3.Cursor:
-        connection, reading = self._connection or self._open(), statement.on(self.database)
-        return connection.execute(reading.colons, self.values.bound(parameters, reading.names))
+    def _run_statement(
+        self, statement: Statement[Any], parameters: Mapping[str, object]
+    ) -> sqlite3.Cursor:
+        connection, rendered = (
+            self._connection or self._open(),
+            statement.on(self.database),
+        )
+        return connection.execute(rendered.colons, self.values.bound(parameters, rendered.names))
 
     def _open(self) -> sqlite3.Connection:
         if self._connection is not None:
@@ -111,11 +116,11 @@ class SqlitePump(OwnConnection):
         # take precedence.
         options = {
             "detect_types": 0,
-            "timeout": self._max_wait,
+            "timeout": self._max_wait_seconds,
             "init_command": f"PRAGMA journal_mode = WAL; {commands}",
         }
         connection: sqlite3.Connection = connect_as_django(self.using, options)
-        connection.execute(self._busy_timeout())
+        connection.execute(self._busy_timeout_pragma())
         connection.row_factory = None
         self._connection = connection
         return connection

@@ -10,7 +10,7 @@ from backwave_django.store.sql.statements import Delete, Statement, Word
 from backwave_django.store.sql.values import Values
 
 
-class _IndexedBy(Word):
+class _IndexedByPlaceholder(Word):
     """The SQL placeholder ``{index:name}``, which on SQLite forces only the job table's indexes.
 
     Without it, SQLite may read all ended jobs. After ``ANALYZE``, it may even build a temporary
@@ -29,7 +29,7 @@ class SQLite(Database):
         "skip_locked": Word(""),
         "skip_locked_no_key": Word(""),
         "lock": Word(""),
-        "index": _IndexedBy(" INDEXED BY ?"),
+        "index": _IndexedByPlaceholder(" INDEXED BY ?"),
         "any": Word("IN (SELECT value FROM json_each(%(?)s))"),
         "each": Word("IN (SELECT value FROM json_each(%(?)s))"),
         "delete": Delete(
@@ -65,5 +65,8 @@ class SQLite(Database):
         return sqlite_values(zone)
 
     def open_pump(self, using: str, *, lease_duration: timedelta, **_unused: object) -> Executor:
-        """Return a pump's own connection. SQLite has no application names and no poolers."""
+        """Return a pump's own connection.
+
+        SQLite has no application names and no poolers.
+        """
         return SqlitePump(using, self, lease_duration=lease_duration)
