@@ -15,7 +15,7 @@ TOLERANCE_SECONDS: Final = 1.0
 LONGEST_WAIT_SECONDS: Final = 60.0
 
 #: Counts while the machine is suspended too, where the system has such a clock.
-_LINE: Final[int | None] = getattr(time, "CLOCK_BOOTTIME", None)
+_BOOTTIME_CLOCK_ID: Final[int | None] = getattr(time, "CLOCK_BOOTTIME", None)
 
 
 class Clock(Protocol):
@@ -42,20 +42,27 @@ class Clock(Protocol):
 
 
 class SystemClock:
-    """A process's estimate of the database's time. One thread adjusts it, any thread reads it."""
+    """A process's estimate of the database's time.
+
+    One thread adjusts it, and any thread may read it.
+    """
 
     def __init__(self) -> None:
         # A guess until the first response: the wall clock of this machine.
-        self._offset = time.time() - self.mark()
-        self._measured = False
+        self._offset_seconds = time.time() - self.mark()
+        self._is_synchronized = False
 
     def now(self) -> datetime:
         """Return the database's time, as well as it is known, in UTC."""
-        return datetime.fromtimestamp(self.mark() + self._offset, UTC)
+        return datetime.fromtimestamp(self.mark() + self._offset_seconds, UTC)
 
     def mark(self) -> float:
         """Return the monotonic time in seconds."""
-        return time.monotonic() if _LINE is None else time.clock_gettime(_LINE)
+        return (
+            time.monotonic()
+            if _BOOTTIME_CLOCK_ID is None
+            else time.clock_gettime(_BOOTTIME_CLOCK_ID)
+        )
 
     def observe(self, database_clock: datetime, *, sent_at: float, received_at: float) -> bool:
         """Correct this clock by ``database_clock``. Return false if they differ by over 1 s.
@@ -63,22 +70,25 @@ class SystemClock:
         The database read its clock between ``sent_at`` and ``received_at``, which gives two bounds
         for this clock's offset. An offset within them is left alone, so that time runs evenly.
         """
-        if not self._measured:
+        if not self._is_synchronized:
             self.adopt(database_clock, sent_at=sent_at, received_at=received_at)
             return True
-        stamp = database_clock.timestamp()
-        minimum, maximum = stamp - received_at, stamp - sent_at
-        if not minimum - TOLERANCE_SECONDS <= self._offset <= maximum + TOLERANCE_SECONDS:
+        timestamp = database_clock.timestamp()
+        minimum, maximum = timestamp - received_at, timestamp - sent_at
+        if not minimum - TOLERANCE_SECONDS <= self._offset_seconds <= maximum + TOLERANCE_SECONDS:
             return False
-        self._offset = min(max(self._offset, minimum), maximum)
+        self._offset_seconds = min(max(self._offset_seconds, minimum), maximum)
         return True
 
     def adopt(self, database_clock: datetime, *, sent_at: float, received_at: float) -> None:
-        """Set this clock to ``database_clock``, as if read halfway between the other two times."""
-        self._offset = database_clock.timestamp() - (sent_at + received_at) / 2
-        self._measured = True
+        """Set this clock to ``database_clock``.
+
+        The database is assumed to have read it halfway between ``sent_at`` and ``received_at``.
+        """
+        self._offset_seconds = database_clock.timestamp() - (sent_at + received_at) / 2
+        self._is_synchronized = True
 
     def seconds_until(self, instant: datetime) -> float:
         """Return the seconds to wait for ``instant``: 0 if it has passed, and at most 60."""
-        seconds = instant.timestamp() - self._offset - self.mark()
+        seconds = instant.timestamp() - self._offset_seconds - self.mark()
         return min(max(seconds, 0.0), LONGEST_WAIT_SECONDS)

@@ -19,19 +19,22 @@ from backwave_django.core.signals import (
     Suspended,
 )
 
-_SIGNALS = (AttemptSignal, Cancelled, Suspended, CancelledError)
+_CONTROL_EXCEPTIONS = (AttemptSignal, Cancelled, Suspended, CancelledError)
 
 
 def leaves(error: BaseException) -> Iterator[BaseException]:
-    """Yield the exceptions in an exception group at any depth, or ``error`` if it is no group."""
-    left = [error]
-    while left:
-        each = left.pop()
+    """Yield the exceptions in an exception group, at any depth.
+
+    If ``error`` is not a group, this yields ``error`` itself.
+    """
+    pending = [error]
+    while pending:
+        exception = pending.pop()
         # This asks the type, because ``isinstance`` reads ``__class__``, which may raise.
-        if issubclass(type(each), BaseExceptionGroup):
-            left.extend(reversed(each.exceptions))  # type: ignore[attr-defined]
+        if issubclass(type(exception), BaseExceptionGroup):
+            pending.extend(reversed(exception.exceptions))  # type: ignore[attr-defined]
         else:
-            yield each
+            yield exception
 
 
 def signal_of(group: BaseExceptionGroup[BaseException], *, now: datetime) -> BaseException | None:
@@ -39,20 +42,28 @@ def signal_of(group: BaseExceptionGroup[BaseException], *, now: datetime) -> Bas
 
     Returns ``None`` if the group as a whole must fail the attempt, as when it has a real error.
     """
-    found = list(leaves(group))
-    if not all(isinstance(each, _SIGNALS) for each in found):
+    exceptions = list(leaves(group))
+    if not all(isinstance(exception, _CONTROL_EXCEPTIONS) for exception in exceptions):
         return None
-    held = [each for each in found if isinstance(each, DelaySignal) and each.hold is not None]
-    held.sort(key=lambda each: each.wait_from(now), reverse=True)
+    with_hold = [
+        exception
+        for exception in exceptions
+        if isinstance(exception, DelaySignal) and exception.hold is not None
+    ]
+    with_hold.sort(key=lambda exception: exception.wait_from(now), reverse=True)
     # These would take precedence over the longest hold, which would then be lost.
-    stronger = GiveUp | RetryAfter | Suspended if held and isinstance(held[0], Snooze) else GiveUp
-    is_overruled = any(isinstance(each, stronger) for each in found)
-    if any(is_overruled or each.hold != held[0].hold for each in held):
+    overriding_types = (
+        GiveUp | RetryAfter | Suspended
+        if with_hold and isinstance(with_hold[0], Snooze)
+        else GiveUp
+    )
+    is_overruled = any(isinstance(exception, overriding_types) for exception in exceptions)
+    if any(is_overruled or exception.hold != with_hold[0].hold for exception in with_hold):
         return None  # The group fails the attempt as a whole, so that each hold begins.
-    found = [*held, *found]
+    exceptions = [*with_hold, *exceptions]
     # A job that gives up must not run again. A release keeps the job, unlike a cancellation.
-    for kind in (GiveUp, Released, Cancelled, RetryAfter, Suspended, Snooze):
-        for each in found:
-            if isinstance(each, kind):
-                return each
+    for exception_type in (GiveUp, Released, Cancelled, RetryAfter, Suspended, Snooze):
+        for exception in exceptions:
+            if isinstance(exception, exception_type):
+                return exception
     return None

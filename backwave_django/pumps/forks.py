@@ -10,7 +10,7 @@ from functools import cache
 from typing import Final
 
 #: One entry for each node or attempt of this process that runs jobs.
-_running: Final[list[None]] = []
+_active_job_runners: Final[list[None]] = []
 
 
 @contextmanager
@@ -20,11 +20,11 @@ def default_sigterm_in_forks() -> Iterator[None]:
     They would inherit the handler of the pump or the web server, which does not end them.
     """
     _register_at_fork()
-    _running.append(None)
+    _active_job_runners.append(None)
     try:
         yield
     finally:
-        _running.pop()
+        _active_job_runners.pop()
 
 
 @cache
@@ -34,17 +34,17 @@ def _register_at_fork() -> None:
 
 
 def _reset_sigterm() -> None:
-    if _running:
+    if _active_job_runners:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
-def end_if_forked(process: int) -> None:
-    """Exit if this process's ID is not ``process``, because a job function has forked it.
+def end_if_forked(original_pid: int) -> None:
+    """Exit if this process's ID is not ``original_pid``, because a job function has forked it.
 
     Call this after a job function returns. The fork is a copy of a worker. It would report the
     attempt a second time and wait for jobs forever. It would also close connections that its parent
     still uses.
     """
-    if os.getpid() != process:
+    if os.getpid() != original_pid:
         os.write(2, b"backwave: ended a forked process that returned from its job function\n")
         os._exit(1)

@@ -9,9 +9,9 @@ from uuid import UUID
 
 from msgspec import Struct
 
-_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
-_PID_NAMESPACE = Path("/proc/self/ns/pid")
-_PAGE_FIELD = 1
+_BOOT_ID_PATH = Path("/proc/sys/kernel/random/boot_id")
+_PID_NAMESPACE_PATH = Path("/proc/self/ns/pid")
+_STATM_RESIDENT_PAGES_INDEX = 1
 #: The IDs of the pumps that this process runs now. One process may run several nodes.
 OWN_PUMPS: set[UUID] = set()
 
@@ -39,9 +39,9 @@ def this_process() -> Identity:
     """Return the identity of this process."""
     boot_id = pid_namespace = ""
     with suppress(OSError):
-        boot_id = _BOOT_ID.read_text().strip()
+        boot_id = _BOOT_ID_PATH.read_text().strip()
     with suppress(OSError):
-        pid_namespace = str(_PID_NAMESPACE.stat().st_ino)
+        pid_namespace = str(_PID_NAMESPACE_PATH.stat().st_ino)
     return Identity(
         hostname=socket.gethostname(),
         pid=os.getpid(),
@@ -71,7 +71,7 @@ def is_gone(pid: int) -> bool:
 def memory_bytes() -> int:
     """Return the resident memory of this process, or 0 where the system does not report it."""
     try:
-        pages = Path("/proc/self/statm").read_text().split()[_PAGE_FIELD]
+        pages = Path("/proc/self/statm").read_text().split()[_STATM_RESIDENT_PAGES_INDEX]
     except OSError:
         return 0
     return int(pages) * os.sysconf("SC_PAGE_SIZE")

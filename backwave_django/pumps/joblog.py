@@ -38,22 +38,22 @@ _MAX_LINE_CHARS: Final = 1_000
 #: Later lines are only counted, so that a verbose job cannot grow the process.
 _MAX_LINES: Final = 500
 #: Lines that people see while the attempt is running.
-_LAST_LINES: Final = 10
+_LIVE_TAIL_LINES: Final = 10
 _NO_JOB_FIELDS: Final = dict.fromkeys(FIELDS)
 
 
 class JobLog:
     """The lines that one attempt has logged so far."""
 
-    __slots__ = ("_dropped", "_job", "_last", "_lines", "_pump", "board")
+    __slots__ = ("_dropped_count", "_job", "_lines", "_pump", "_tail", "board")
 
     def __init__(self, job: LeasedJob, *, pump: PumpInfo | None, board: ProgressBoard) -> None:
         self._job = job
         self._pump = pump
         self._lines: list[str] = []
-        self._dropped = 0
+        self._dropped_count = 0
         self.board = board
-        self._last: tuple[str, ...] = ()
+        self._tail: tuple[str, ...] = ()
 
     @property
     def lease_id(self) -> UUID:
@@ -61,59 +61,71 @@ class JobLog:
         return self._job.lease_id
 
     def add(self, record: logging.LogRecord) -> None:
-        """Add ``record`` to the attempt's log, if ``HISTORY`` keeps details. Raises nothing."""
+        """Add ``record`` to the attempt's log, if ``HISTORY`` keeps details.
+
+        This never raises.
+        """
         if get_config().history != "detail":
             return
         try:
             message = record.getMessage()
         except Exception:  # the handlers report it
             message = "<a message that has no text form>"
-        at = datetime.fromtimestamp(record.created, UTC).strftime("%H:%M:%S.%f")[:-3]
-        line = f"{at} {record.levelname} {record.name}: {message}"
+        timestamp = datetime.fromtimestamp(record.created, UTC).strftime("%H:%M:%S.%f")[:-3]
+        line = f"{timestamp} {record.levelname} {record.name}: {message}"
         line = cut(make_storable(line), maximum=_MAX_LINE_CHARS)
         if len(self._lines) < _MAX_LINES:
             self._lines.append(line)
         else:
-            self._dropped += 1
-        self._last = (*self._last[1 - _LAST_LINES :], line)
-        self.board.note_lines(self._job.lease_id, self._last)
+            self._dropped_count += 1
+        self._tail = (*self._tail[1 - _LIVE_TAIL_LINES :], line)
+        self.board.note_lines(self._job.lease_id, self._tail)
 
     def wants_info_of(self, logger: logging.Logger) -> bool:
         """Return whether to keep the ``INFO`` lines of a logger that would drop them by default.
 
         Libraries are left out, because their lines may have secrets, such as the URL of a request.
         """
-        if logger.disabled or logger.manager.disable >= logging.INFO or _has_level(logger):
+        if (
+            logger.disabled
+            or logger.manager.disable >= logging.INFO
+            or _has_configured_level(logger)
+        ):
             return False
         package, job_type = package_of(logger.name), registry.declared(self._job.wire_name)
-        is_the_jobs = job_type is not None and package_of(job_type.module) == package
-        return is_the_jobs or not _is_library(package)
+        is_job_package = job_type is not None and package_of(job_type.module) == package
+        return is_job_package or not _is_library_package(package)
 
     def fields(self) -> Mapping[str, object]:
         """Return the job's ID, type and other fields that structured logging adds to each line."""
         return fields_of(self._job, pump=self._pump)
 
     def text(self) -> str | None:
-        """Return the attempt's log as one text, or ``None`` if nothing was logged."""
+        """Return the attempt's log as one string, or ``None`` if nothing was logged."""
         if not self._lines:
             return None
-        dropped_note = [f"... {self._dropped:,} more lines ..."] if self._dropped else []
+        dropped_note = (
+            [f"... {self._dropped_count:,} more lines ..."] if self._dropped_count else []
+        )
         return cut("\n".join([*self._lines, *dropped_note]), maximum=MAX_LOG_CHARS)
 
 
-def _has_level(logger: logging.Logger) -> bool:
-    """Return whether the project has chosen a level for a logger. ``WARNING`` is the default."""
+def _has_configured_level(logger: logging.Logger) -> bool:
+    """Return whether the project has configured a level for a logger.
+
+    ``WARNING`` on the root logger does not count, because it is the default.
+    """
     if logger.parent is None:
         return logger.level != logging.WARNING
-    return logger.level != logging.NOTSET or _has_level(logger.parent)
+    return logger.level != logging.NOTSET or _has_configured_level(logger.parent)
 
 
 @lru_cache(maxsize=1_000)
-def _is_library(package: str) -> bool:
+def _is_library_package(package: str) -> bool:
     file = getattr(sys.modules.get(package), "__file__", None)
-    places = [file] if file else getattr(sys.modules.get(package), "__path__", ())
-    installed = any(map(is_library_file, places))
-    return installed or package in sys.stdlib_module_names or package == "backwave"
+    paths = [file] if file else getattr(sys.modules.get(package), "__path__", ())
+    is_installed = any(map(is_library_file, paths))
+    return is_installed or package in sys.stdlib_module_names or package == "backwave"
 
 
 current_log: Final[ContextVar[JobLog | None]] = ContextVar("backwave_job_log", default=None)
@@ -138,14 +150,17 @@ class JobFilter(logging.Filter):
         return True
 
 
-class _KeepingFactory:
-    """A record factory that wraps the previous one, and adds each record to its attempt's log."""
+class _CapturingRecordFactory:
+    """A log record factory that adds each record to its attempt's log.
 
-    def __init__(self, make: Any) -> None:
-        self._make = make
+    It wraps the factory that was installed before it.
+    """
+
+    def __init__(self, wrapped_factory: Any) -> None:
+        self._wrapped_factory = wrapped_factory
 
     def __call__(self, *args: Any, **kwargs: Any) -> logging.LogRecord:
-        record: logging.LogRecord = self._make(*args, **kwargs)
+        record: logging.LogRecord = self._wrapped_factory(*args, **kwargs)
         log = current_log.get()
         # Without a name it comes from makeLogRecord(), which fills in its fields only later.
         if log is not None and record.name is not None:
@@ -155,9 +170,9 @@ class _KeepingFactory:
 
 def keep_log_lines() -> None:
     """Set up logging in this process so that each attempt stores the lines that it logs."""
-    make = logging.getLogRecordFactory()
-    if not isinstance(make, _KeepingFactory):
-        logging.setLogRecordFactory(_KeepingFactory(make))
+    factory = logging.getLogRecordFactory()
+    if not isinstance(factory, _CapturingRecordFactory):
+        logging.setLogRecordFactory(_CapturingRecordFactory(factory))
     _enable_info_in_jobs()
 
 
@@ -166,16 +181,16 @@ def _enable_info_in_jobs() -> None:
     """Patch ``Logger`` once, so that jobs can log ``INFO`` lines while other code cannot."""
     is_enabled, handle = logging.Logger.isEnabledFor, logging.Logger.handle
 
-    def is_wanted(logger: logging.Logger, level: int) -> bool:
+    def is_captured(logger: logging.Logger, level: int) -> bool:
         log = current_log.get() if logging.INFO <= level < logging.WARNING else None
         return log is not None and log.wants_info_of(logger)
 
-    def is_enabled_or_wanted(self: logging.Logger, level: int) -> bool:
-        return is_enabled(self, level) or (level >= logging.INFO and is_wanted(self, level))
+    def is_enabled_or_captured(self: logging.Logger, level: int) -> bool:
+        return is_enabled(self, level) or (level >= logging.INFO and is_captured(self, level))
 
-    def handle_unless_only_wanted(self: logging.Logger, record: logging.LogRecord) -> None:
-        if not (record.levelno and is_wanted(self, record.levelno)):
+    def handle_unless_capture_only(self: logging.Logger, record: logging.LogRecord) -> None:
+        if not (record.levelno and is_captured(self, record.levelno)):
             handle(self, record)
 
-    logging.Logger.isEnabledFor = is_enabled_or_wanted  # type: ignore[method-assign]
-    logging.Logger.handle = handle_unless_only_wanted  # type: ignore[method-assign]
+    logging.Logger.isEnabledFor = is_enabled_or_captured  # type: ignore[method-assign]
+    logging.Logger.handle = handle_unless_capture_only  # type: ignore[method-assign]

@@ -1,4 +1,7 @@
-"""The limits that systems and pools put on pumps. Checks read them without loading a pump."""
+"""The limits that operating systems and connection pools put on pumps.
+
+System checks read them without loading a pump.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,10 @@ def find_monkey_patches() -> str | None:
 
 
 def pool_capacity(database: Mapping[str, Any]) -> int | None:
-    """Return the size of the pool of an entry of ``DATABASES``, or ``None`` if it has no pool."""
+    """Return the connection pool size of a ``DATABASES`` entry.
+
+    Returns ``None`` if the entry has no pool.
+    """
     pool = database["OPTIONS"].get("pool")
     if not pool:
         return None
@@ -44,6 +50,6 @@ def pool_capacity(database: Mapping[str, Any]) -> int | None:
 
 def connections_needed(group: GroupSettings, job_types: Iterable[AnyJobType]) -> int:
     """Return how many connections the jobs of ``group`` may use at once in one process."""
-    kinds = {each.is_async for each in job_types if each.queue in group.queues}
-    slots = min(group.pool_size, group.async_threads) if kinds == {True} else group.pool_size
+    async_flags = {job_type.is_async for job_type in job_types if job_type.queue in group.queues}
+    slots = min(group.pool_size, group.async_threads) if async_flags == {True} else group.pool_size
     return slots * group.pumps

@@ -21,7 +21,7 @@ from backwave_django.jobs.ids import new_id
 from backwave_django.pumps.identity import Identity
 
 #: How long a pool of Celery's tasks waits for them at a shutdown. Celery's own has no limit.
-_PREFORK_SHUTDOWN: Final = timedelta(days=7)
+_PREFORK_SHUTDOWN_TIMEOUT: Final = timedelta(days=7)
 
 
 class NodePlan(Struct, frozen=True, kw_only=True):
@@ -56,16 +56,16 @@ def plan_node(
 
     Raises ``ConfigurationError`` for a group or queue that does not exist, or a group given twice.
     """
-    twice = sorted({name for name in groups if groups.count(name) > 1})
-    if twice:
+    duplicates = sorted({name for name in groups if groups.count(name) > 1})
+    if duplicates:
         raise ConfigurationError(
-            f"You passed --group {twice[0]} twice.",
-            f'Pass it once. For more pumps, set BACKWAVE["GROUPS"]["{twice[0]}"]["PUMPS"].',
+            f"You passed --group {duplicates[0]} twice.",
+            f'Pass it once. For more pumps, set BACKWAVE["GROUPS"]["{duplicates[0]}"]["PUMPS"].',
         )
-    chosen = [config.group(name) for name in groups]
+    selected_groups = [config.group(name) for name in groups]
     if queues is not None:
-        chosen = _narrow(chosen, queues)
-    return NodePlan(groups=tuple(chosen), stop=stop or StopRule())
+        selected_groups = _restrict_groups_to_queues(selected_groups, queues)
+    return NodePlan(groups=tuple(selected_groups), stop=stop or StopRule())
 
 
 def as_prefork(plan: NodePlan, pool: Prefork) -> NodePlan:
@@ -80,14 +80,17 @@ def as_prefork(plan: NodePlan, pool: Prefork) -> NodePlan:
         )
     group = replace(plan.groups[0], pumps=1, pool_size=1)
     if "SHUTDOWN_TIMEOUT" not in group.by_key(changed=True):
-        group = replace(group, shutdown_timeout=_PREFORK_SHUTDOWN)
+        group = replace(group, shutdown_timeout=_PREFORK_SHUTDOWN_TIMEOUT)
     return structs.replace(plan, groups=(group,), prefork=pool)
 
 
 def driver_config(
     group: GroupSettings, *, pump_id: UUID, stop: StopRule, purges: bool = True
 ) -> DriverConfig:
-    """Return the settings for one pump of ``group``. With ``purges``, it deletes old jobs."""
+    """Return the driver settings for one pump of ``group``.
+
+    With ``purges``, the pump also deletes old jobs.
+    """
     return DriverConfig(
         **group.values(),
         name=group.name,
@@ -149,23 +152,29 @@ def drain_seconds(plan: NodePlan) -> float:
     return longest.total_seconds()
 
 
-def _narrow(groups: Sequence[GroupSettings], queues: Sequence[str]) -> list[GroupSettings]:
+def _restrict_groups_to_queues(
+    groups: Sequence[GroupSettings], queues: Sequence[str]
+) -> list[GroupSettings]:
     served = {queue for group in groups for queue in group.queues}
     unknown = [queue for queue in queues if queue not in served]
     if unknown or not queues:
         names = ", ".join(repr(name) for name in unknown)
         problem = f"{names}, but no chosen group serves it" if unknown else "no queue"
-        which = ", ".join(group.name for group in groups)
+        group_names = ", ".join(group.name for group in groups)
         raise ConfigurationError(
             f"--queues names {problem}.",
-            f"Valid queues of {which}: {', '.join(sorted(served))}.",
+            f"Valid queues of {group_names}: {', '.join(sorted(served))}.",
         )
-    kept = set(queues)
-    return [_only(group, kept) for group in groups if kept & set(group.queues)]
+    queue_names = set(queues)
+    return [
+        _restrict_group_to_queues(group, queue_names)
+        for group in groups
+        if queue_names & set(group.queues)
+    ]
 
 
-def _only(group: GroupSettings, kept: set[str]) -> GroupSettings:
-    names = tuple(queue for queue in group.queues if queue in kept)
+def _restrict_group_to_queues(group: GroupSettings, queue_names: set[str]) -> GroupSettings:
+    names = tuple(queue for queue in group.queues if queue in queue_names)
     weights = group.weights
     return replace(
         group, queues=names if weights is None else {name: weights[name] for name in names}

@@ -25,7 +25,7 @@ from backwave_django.pumps.exception_groups import leaves
 
 logger = SafeLogger("backwave.job")
 
-_SHARED_KEY: Final = (
+_KEY_WITHOUT_TENANT_WARNING: Final = (
     "%s holds a limit key that does not name its tenant, so it stops all tenants: "
     "if by= returns a tenant's own ID, add the schema name to it"
 )
@@ -52,13 +52,15 @@ def decide(
     ``job_type`` is ``None`` for an error outside the job function. ``GiveUp`` and ``RetryAfter``
     from the job function override the retry rules of its type.
     """
-    if not _may_retry(error, job=job, job_type=job_type):
+    if not _can_retry(error, job=job, job_type=job_type):
         return RetryDecision(final=True, gave_up=True)
     if job.attempt >= Retry.decode(job.retry).max_attempts:
         return RetryDecision(final=True)
     if isinstance(error, DelaySignal):
         return RetryDecision(final=False, retry_after=error.wait_from(now))
-    return RetryDecision(final=False, retry_after=_compute_delay(error, job=job, job_type=job_type))
+    return RetryDecision(
+        final=False, retry_after=_compute_retry_delay(error, job=job, job_type=job_type)
+    )
 
 
 def holds_of(
@@ -68,46 +70,58 @@ def holds_of(
 
     The second value is an error if ``hold`` names a limit that the job does not have.
     """
-    signals = [each for each in leaves(error) if issubclass(type(each), DelaySignal)]
+    signals = [leaf for leaf in leaves(error) if issubclass(type(leaf), DelaySignal)]
     job_type = registry.declared(job.wire_name) if signals else None
     limits = () if job_type is None else job_type.limits
     keys: dict[str, str | None] = {limit.key: None for limit in limits}
     keys |= {key: key for key in own_keys(job.limit_key)} | keys_by_limit(limits, job.limit_key)
-    holds, problem = [], None
+    holds, invalid_hold = [], None
     for signal in cast("list[DelaySignal]", signals):
         if isinstance(signal.hold, str) and signal.hold in keys:
             if key := keys[signal.hold]:  # Without one, by= has exempted this job.
                 holds.append((key, signal.wait_from(now)))
-                if key not in {limit.key for limit in limits} and _lacks_tenant(key, job.tags):
-                    warn_once(_SHARED_KEY, job.wire_name)
+                if key not in {limit.key for limit in limits} and _is_key_missing_tenant(
+                    key, job.tags
+                ):
+                    warn_once(_KEY_WITHOUT_TENANT_WARNING, job.wire_name)
         elif signal.hold is not None:
             names = ", ".join(repr(limit.key) for limit in limits) or "it has none"
             hint = f"must be the key of a limit of {job.wire_name} ({names}); no key was held"
-            problem = InvalidOption("hold", signal.hold, hint)
-            problem.__cause__ = error
-    return tuple(holds), problem
+            invalid_hold = InvalidOption("hold", signal.hold, hint)
+            invalid_hold.__cause__ = error
+    return tuple(holds), invalid_hold
 
 
-def _lacks_tenant(key: str, tags: str) -> bool:
-    """Return whether the job has ``CARRY`` values, such as a tenant, but ``key`` contains none."""
-    found = json.loads(tags) if CARRIED in tags and load_tenants() else {}
-    values = [re.escape(str(found[name])) for name in found if name.startswith(CARRIED)]
+def _is_key_missing_tenant(key: str, tags: str) -> bool:
+    """Return whether ``key`` contains none of the job's ``CARRY`` values, such as its tenant.
+
+    The result is false if the job has no such values.
+    """
+    decoded_tags = json.loads(tags) if CARRIED in tags and load_tenants() else {}
+    values = [
+        re.escape(str(decoded_tags[name])) for name in decoded_tags if name.startswith(CARRIED)
+    ]
     return bool(values) and not re.search(rf"(?<![^\W_])({'|'.join(values)})(?![^\W_])", key)
 
 
-def _may_retry(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None) -> bool:
-    """Return whether ``error`` allows another attempt. In a group, each exception must allow it."""
+def _can_retry(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None) -> bool:
+    """Return whether ``error`` allows another attempt.
 
-    def allows(kind: type[BaseException]) -> bool:
-        if issubclass(kind, GiveUp | DelaySignal | Suspended):
-            return not issubclass(kind, GiveUp)
+    In an exception group, every exception must allow it.
+    """
+
+    def is_retryable(error_type: type[BaseException]) -> bool:
+        if issubclass(error_type, GiveUp | DelaySignal | Suspended):
+            return not issubclass(error_type, GiveUp)
         # The author's retry rules apply only to errors known to come from the job function.
-        return not job.at_most_once if job_type is None else job_type.retries(kind)
+        return not job.at_most_once if job_type is None else job_type.retries(error_type)
 
-    kinds = [type(each) for each in leaves(error)]
+    error_types = [type(leaf) for leaf in leaves(error)]
     if job_type is not None and job_type.names_group(type(error)):
-        return allows(type(error)) and not any(issubclass(kind, GiveUp) for kind in kinds)
-    return all(map(allows, kinds))
+        return is_retryable(type(error)) and not any(
+            issubclass(error_type, GiveUp) for error_type in error_types
+        )
+    return all(map(is_retryable, error_types))
 
 
 def is_last(job: LeasedJob) -> bool:
@@ -117,7 +131,7 @@ def is_last(job: LeasedJob) -> bool:
     return not retries or job.attempt >= Retry.decode(job.retry).max_attempts
 
 
-def _compute_delay(
+def _compute_retry_delay(
     error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None
 ) -> timedelta | None:
     """Return the wait from the type's ``retry_delay``, or ``None`` to use the retry policy."""

@@ -78,7 +78,7 @@ class Assignment(Struct, eq=False):
         self.tell(e.ProgressSaved(lease_id=self.job.lease_id, setbacks=setbacks))
 
     def report_exception(self, error: BaseException, *, is_final: bool) -> None:
-        """Send the exception that fails the attempt to Sentry, if its result still counts.
+        """Send the exception that fails the attempt to Sentry, unless its result is discarded.
 
         Call this before logging the exception, because Sentry keeps only the first event about it.
         """

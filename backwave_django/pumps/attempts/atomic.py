@@ -43,7 +43,7 @@ logger = SafeLogger("backwave.job")
 #: The job would hit this error again, so it counts as a failure and the retry policy applies.
 _SERIALIZATION_FAILURE: Final = "40001"
 #: The server ended a transaction that was idle for too long, or that lasted too long.
-_IDLE_TOO_LONG, _OPEN_TOO_LONG = "25P03", "25P04"
+_IDLE_IN_TRANSACTION_TIMEOUT, _TRANSACTION_TIMEOUT = "25P03", "25P04"
 
 
 class _RollBack(Exception):
@@ -88,9 +88,9 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
                 transaction.on_commit(lambda: committed.append(True), using=using)
                 with warning_of_other_writes("an atomic job", wire_name=wire_name, using=using):
                     ended = body()
-                self._record(store, assignment, ended, failed=failed)
-        except _RollBack as undone:
-            return undone.ended
+                self._record_success_or_roll_back(store, assignment, ended, failed=failed)
+        except _RollBack as rollback:
+            return rollback.ended
         except BaseException as error:
             if not committed:
                 return self._on_transaction_error(store, assignment, error, failed=failed)
@@ -100,7 +100,7 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
                 )
         return e.AttemptCommitted(lease_id=assignment.job.lease_id)
 
-    def _record(
+    def _record_success_or_roll_back(
         self,
         store: DatabaseStore,
         assignment: Assignment,
@@ -121,15 +121,17 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         try:
             row = store.report_inside(outcome, max_wait=self.max_wait, now=now)
         except StoreError as error:
-            if self._is_too_slow(error, reporting_for=self.clock.now() - now):
+            if self._is_transaction_timeout(error, reporting_for=self.clock.now() - now):
                 raise _RollBack(failed(error.__cause__ or error)) from error
-            raise _RollBack(_judge_refusal(store, outcome, error, failed)) from error
-        undone = atomic.after_fence(outcome, row)
-        if undone is not None:
-            raise _RollBack(undone)
+            raise _RollBack(
+                _build_event_for_failed_report(store, outcome, error, failed)
+            ) from error
+        release_event = atomic.after_fence(outcome, row)
+        if release_event is not None:
+            raise _RollBack(release_event)
         assignment.committing = True
 
-    def _is_too_slow(self, error: StoreError, *, reporting_for: timedelta) -> bool:
+    def _is_transaction_timeout(self, error: StoreError, *, reporting_for: timedelta) -> bool:
         """Return whether ``error`` means that the job exceeded a server's transaction timeout.
 
         A retry would exceed it too. The result is false if recording the outcome took ``max_wait``
@@ -137,7 +139,7 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         """
         if self.max_wait is not None and reporting_for >= self.max_wait:
             return False
-        return sqlstate(error) in {_IDLE_TOO_LONG, _OPEN_TOO_LONG}
+        return sqlstate(error) in {_IDLE_IN_TRANSACTION_TIMEOUT, _TRANSACTION_TIMEOUT}
 
     def _on_transaction_error(
         self,
@@ -148,17 +150,17 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         failed: Callable[[BaseException], e.AttemptReported],
     ) -> e.AttemptEnded:
         """Return the event for an attempt whose transaction could not begin or commit."""
-        job, began = assignment.job, assignment.began_at
-        assert began is not None, "a body has begun"
+        job, began_at = assignment.job, assignment.began_at
+        assert began_at is not None, "a body has begun"
         if not (assignment.committing and _is_retryable(error)):
             assignment.committing = False
             return failed(error)
-        recorded = assignment.committing = self._is_recorded(store, job)
+        recorded = assignment.committing = self._is_success_committed(store, job)
         if recorded:
             logger.warning("committed job %s, although the database's answer was lost", job.job_id)
-        return atomic.after_unanswered_commit(job.lease_id, started_at=began, recorded=recorded)
+        return atomic.after_unanswered_commit(job.lease_id, started_at=began_at, recorded=recorded)
 
-    def _is_recorded(self, store: DatabaseStore, job: LeasedJob) -> bool:
+    def _is_success_committed(self, store: DatabaseStore, job: LeasedJob) -> bool:
         """Return whether the job's success was committed, or false if that cannot be read."""
         try:
             connections[store.executor.using].close()
@@ -168,25 +170,25 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
             return False
 
 
-def _judge_refusal(
+def _build_event_for_failed_report(
     store: DatabaseStore,
     outcome: Outcome,
     error: StoreError,
     failed: Callable[[BaseException], e.AttemptReported],
 ) -> e.AttemptReported:
     """Return the event for an attempt whose outcome the database refused."""
-    origin = error.__cause__ or error
+    cause = error.__cause__ or error
     if is_refused_data(error):
         return e.AttemptOutputRefused(
             lease_id=outcome.lease_id,
             started_at=outcome.started_at,
             finished_at=outcome.finished_at,
-            failure=describe(origin),
+            failure=describe(cause),
         )
     if _is_retryable(error) and not _is_closed_by_job(connections[store.executor.using]):
         logger.warning("rolled back and released job %s: %s", outcome.job_id, error)
         return atomic.after_fault(outcome)
-    return failed(origin)  # the job function left the transaction unable to write
+    return failed(cause)  # the job function left the transaction unable to write
 
 
 def _is_closed_by_job(connection: BaseDatabaseWrapper) -> bool:
@@ -205,7 +207,7 @@ def _is_retryable(error: BaseException) -> bool:
 def warning_of_other_writes(writer: str, *, wire_name: str, using: str) -> Iterator[None]:
     """Log a warning if the block writes to any database but ``using``."""
 
-    def watch(execute: Callable[..., Any], sql: object, *rest: Any) -> Any:
+    def warn_if_write(execute: Callable[..., Any], sql: object, *rest: Any) -> Any:
         if str(sql)[:6].upper() in {"INSERT", "UPDATE", "DELETE"}:
             warn_once(
                 "%s: %s wrote to the database %r, which its commit does not cover: "
@@ -216,7 +218,7 @@ def warning_of_other_writes(writer: str, *, wire_name: str, using: str) -> Itera
             )
         return execute(sql, *rest)
 
-    with ExitStack() as others:
+    with ExitStack() as stack:
         for alias in set(connections) - {using}:
-            others.enter_context(connections[alias].execute_wrapper(watch))
+            stack.enter_context(connections[alias].execute_wrapper(warn_if_write))
         yield

@@ -24,7 +24,7 @@ from backwave_django.store.opening import project_transaction
 from backwave_django.store.sql.faults import is_outage
 
 #: With pauses of up to a second, these tries to save a step's result outlast a 5 min outage.
-_MOST_TRIES: Final = 300
+_MAX_SAVE_TRIES: Final = 300
 
 
 class LeasedCheckpoints:
@@ -35,12 +35,15 @@ class LeasedCheckpoints:
         self._store = transactions.open_store()
         self._clock = transactions.clock
         self._max_wait = transactions.max_wait
-        #: The value of the open transaction, and the setbacks that count if it is rolled back.
+        #: The value of the open transaction, and the failure counts that apply after a rollback.
         self._uncommitted: tuple[Checkpoint, Setbacks] | None = None
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
-        """Run the block in a transaction. Raises ``InsideTransaction`` if one is already open."""
+        """Run the block in a transaction.
+
+        Raises ``InsideTransaction`` if one is already open.
+        """
         self.refuse_transaction()
         executor, wire_name = self._store.executor, self._assignment.job.wire_name
         try:
@@ -59,7 +62,7 @@ class LeasedCheckpoints:
 
     def _is_committed(self, checkpoint: Checkpoint) -> bool:
         with suppress(StoreError, DatabaseError):
-            return any(found.saves > checkpoint.saves for found in self.read([checkpoint.name]))
+            return any(stored.saves > checkpoint.saves for stored in self.read([checkpoint.name]))
         return False
 
     @async_unsafe
@@ -78,10 +81,13 @@ class LeasedCheckpoints:
                 )
 
     def reconnect(self, error: Exception, *, tries: int) -> bool:
-        """If ``error`` is an outage, close the connection and pause. Return whether to retry."""
+        """Close the connection and pause, if ``error`` is an outage.
+
+        Returns whether to retry.
+        """
         wrapper = connections[self._store.executor.using]
-        may_pass = isinstance(error, StoreUnavailable) or is_outage(error)
-        if not may_pass or wrapper.in_atomic_block or tries > _MOST_TRIES:
+        is_transient = isinstance(error, StoreUnavailable) or is_outage(error)
+        if not is_transient or wrapper.in_atomic_block or tries > _MAX_SAVE_TRIES:
             return False
         with suppress(DatabaseError):
             wrapper.close()
@@ -90,7 +96,10 @@ class LeasedCheckpoints:
         return tries == 1 or not self._assignment.signals.wait(min(0.1 * tries, 1.0))
 
     def read(self, names: Sequence[str] | None = None) -> Sequence[SavedValue]:
-        """Return the named checkpoints, oldest first. ``None`` lists all, but without values."""
+        """Return the named checkpoints, oldest first.
+
+        With ``None``, this lists all checkpoints, but without their values.
+        """
         return self._store.read_checkpoints(job_id=self._assignment.job.job_id, names=names)
 
     def now(self) -> datetime:
@@ -102,7 +111,10 @@ class LeasedCheckpoints:
         self._store.await_jobs(self._assignment.job.job_id, gathered)
 
     def save(self, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> bool:
-        """Save ``checkpoint`` if the job holds its lease. If false, the caller must roll back."""
+        """Save ``checkpoint`` if the job still holds its lease.
+
+        If this returns false, the caller must roll back.
+        """
         saved = self._store.save_checkpoint(
             checkpoint,
             lease_id=self._assignment.job.lease_id,
@@ -116,7 +128,10 @@ class LeasedCheckpoints:
         return saved
 
     def save_late(self, checkpoints: Sequence[Checkpoint]) -> bool:
-        """Save checkpoints after the lease has ended. Return false if a newer attempt has begun."""
+        """Save checkpoints after the lease has ended.
+
+        Returns false if a newer attempt has begun.
+        """
         job = self._assignment.job
         return self._store.save_late(job.job_id, checkpoints, run=job.run, now=self._clock.now())
 

@@ -39,7 +39,10 @@ class Environment:
         self._setters: list[Callable[[], object]] = []
 
     def capture(self) -> None:
-        """Remember what jobs inherit. Call it on the starting thread, after Celery's signals."""
+        """Remember the state that jobs inherit.
+
+        Call it on the thread that started the process, after Celery's signals.
+        """
         setters: list[Callable[[], object]] = []
         if registry.source is not None and registry.source.prefork() is not None:
             setters += [partial(variable.set, value) for variable, value in copy_context().items()]
@@ -51,9 +54,13 @@ class Environment:
                 partial(_activate_language, translation.get_language()),
             ]
         # This scope has the tags that the project sets after ``sentry_sdk.init``.
-        scopes = getattr(sys.modules.get("sentry_sdk"), "Scope", None)
-        if scopes is not None and hasattr(scopes, "set_isolation_scope"):
-            setters.append(partial(scopes.set_isolation_scope, scopes.get_isolation_scope()))
+        sentry_scope_class = getattr(sys.modules.get("sentry_sdk"), "Scope", None)
+        if sentry_scope_class is not None and hasattr(sentry_scope_class, "set_isolation_scope"):
+            setters.append(
+                partial(
+                    sentry_scope_class.set_isolation_scope, sentry_scope_class.get_isolation_scope()
+                )
+            )
         self._setters = setters
 
     def enter(self) -> None:

@@ -34,7 +34,7 @@ from backwave_django.pumps.retries import RetryDecision, decide, holds_of
 Handler: TypeAlias = "Callable[[JobContext], Any]"
 Middleware: TypeAlias = "Callable[[Handler], Handler]"
 
-_invocation: ContextVar[Handler] = ContextVar("backwave_invocation")
+_current_invocation: ContextVar[Handler] = ContextVar("backwave_invocation")
 
 
 class Execution(Struct, kw_only=True, eq=False):
@@ -49,7 +49,7 @@ class Execution(Struct, kw_only=True, eq=False):
     started_at: datetime
     log: JobLog
     activity: AttemptLogger
-    _value: Any = None
+    _return_value: Any = None
 
     def run(self) -> e.AttemptReported:
         """Run the job function and return how it ended."""
@@ -57,10 +57,10 @@ class Execution(Struct, kw_only=True, eq=False):
         try:
             if listener is not None:
                 listener.began(self.context, at=self.started_at)
-            self._keep(self._call())
+            self._store_return_value(self._call_through_middleware())
         except BaseException as error:  # every exception is an outcome
             return self.on_error(error)
-        return self._on_return()
+        return self._build_event_for_return()
 
     async def arun(self) -> e.AttemptReported:
         """Run an async job function, tell its listener of a success, and return how it ended.
@@ -71,48 +71,51 @@ class Execution(Struct, kw_only=True, eq=False):
         try:
             if listener is not None:
                 await sync_to_async(listener.began)(self.context, at=self.started_at)
-            self._keep(await self._acall())
+            self._store_return_value(await self._acall_through_middleware())
         except BaseException as error:  # every exception is an outcome
             if listener is None and self.job_type.retry_delay is None:
                 return self.on_error(error)
             return await sync_to_async(self.on_error)(error)
         if listener is None:
-            return self._on_return()
-        return await sync_to_async(self._finish_and_notify)()
+            return self._build_event_for_return()
+        return await sync_to_async(self._build_event_and_notify_success)()
 
-    def _keep(self, value: object) -> None:
+    def _store_return_value(self, value: object) -> None:
         """Store the job's return value. Raises if a step had already ended the attempt."""
         if self.context.begun_steps is not None:
             self.context.begun_steps.after_return()
-        self._value = value
+        self._return_value = value
 
-    def _finish_and_notify(self) -> e.AttemptReported:
-        ended = self._on_return()
+    def _build_event_and_notify_success(self) -> e.AttemptReported:
+        ended = self._build_event_for_return()
         if isinstance(ended, e.AttemptSucceeded):
             self.notify_success()
         return ended
 
-    def _on_return(self) -> e.AttemptReported:
+    def _build_event_for_return(self) -> e.AttemptReported:
         try:
-            output = self.job_type.encode_output(self._value)
+            output = self.job_type.encode_output(self._return_value)
         except BaseException as error:  # encoding an arbitrary value can raise anything
-            return self._refuse_output(error)
+            return self._handle_unencodable_output(error)
         return e.AttemptSucceeded(
             self.assignment.job.lease_id,
             self.started_at,
-            self._ended_at(),
+            self._get_end_time(),
             self.context.stored_output if output is None else output,
-            _tags(self.context),
+            _encode_collected_tags(self.context),
             self.log.text(),
         )
 
     def on_error(self, error: BaseException) -> e.AttemptReported:
-        """Return the event for an attempt that raised. Call it while handling the exception."""
-        job, now = self.assignment.job, self._ended_at()
-        tags = _tags(self.context)
+        """Return the event for an attempt that raised.
+
+        Call it while handling the exception.
+        """
+        job, now = self.assignment.job, self._get_end_time()
+        tags = _encode_collected_tags(self.context)
         match error:
             case Snooze() | Suspended():
-                return self._snooze(error, tags=tags, now=now)
+                return self._build_snooze_event(error, tags=tags, now=now)
             case SavedByNewerVersion():
                 return e.AttemptUnroutable(
                     lease_id=job.lease_id,
@@ -138,15 +141,17 @@ class Execution(Struct, kw_only=True, eq=False):
                     log=self.log.text(),
                 )
             case _:
-                return self._fail(error, tags=tags)
+                return self._handle_failure(error, tags=tags)
 
-    def _snooze(
+    def _build_snooze_event(
         self, signal: Snooze | Suspended, *, tags: str | None, now: datetime
     ) -> e.AttemptSnoozed | e.AttemptFailed:
         job = self.assignment.job
-        holds, problem = holds_of(signal, job=job, now=now)
-        if problem is not None:
-            return self._fail(signal, tags=tags)  # A snooze has no place to show the mistake.
+        holds, invalid_hold = holds_of(signal, job=job, now=now)
+        if invalid_hold is not None:
+            return self._handle_failure(
+                signal, tags=tags
+            )  # A snooze has no place to show the mistake.
         if isinstance(signal, Suspended):
             delay, waits = as_wait(signal.delay, option="delay"), str(signal)
         else:
@@ -172,12 +177,12 @@ class Execution(Struct, kw_only=True, eq=False):
         """Notify the job type's listener of the success, if the result still counts."""
         listener = self.job_type.listener
         if listener is not None and self.assignment.counts:
-            listener.succeeded(self.context, self._value, at=self.clock.now())
+            listener.succeeded(self.context, self._return_value, at=self.clock.now())
 
-    def _fail(self, error: BaseException, *, tags: str | None) -> e.AttemptFailed:
+    def _handle_failure(self, error: BaseException, *, tags: str | None) -> e.AttemptFailed:
         with hidden(error, self.assignment.job):  # Django's tasks log it, as may ``decide``.
             decision = decide(
-                error, job=self.assignment.job, job_type=self.job_type, now=self._ended_at()
+                error, job=self.assignment.job, job_type=self.job_type, now=self._get_end_time()
             )
             self.assignment.report_exception(error, is_final=decision.final)
             if decision.final and (self.assignment.counts or isinstance(error, JobTimedOut)):
@@ -187,7 +192,7 @@ class Execution(Struct, kw_only=True, eq=False):
             job=self.assignment.job,
             decision=decision,
             started_at=self.started_at,
-            now=self._ended_at(),
+            now=self._get_end_time(),
             activity=self.activity,
             tags=tags,
             output=self.context.stored_output,
@@ -199,12 +204,12 @@ class Execution(Struct, kw_only=True, eq=False):
         if self.job_type.listener is not None:
             self.job_type.listener.failed(self.context, describe(error), at=self.clock.now())
 
-    def _refuse_output(self, error: BaseException) -> e.AttemptOutputRefused:
+    def _handle_unencodable_output(self, error: BaseException) -> e.AttemptOutputRefused:
         self.assignment.report_exception(error, is_final=True)
         if self.assignment.counts:
             self._notify_failure(error)
-        lines = self.log.text()
-        failure, job, now = describe(error), self.assignment.job, self._ended_at()
+        log_text = self.log.text()
+        failure, job, now = describe(error), self.assignment.job, self._get_end_time()
         end = AttemptEnd(job, OutcomeKind.OUTPUT_REFUSED, self.started_at, now)
         self.activity.failed(end, error, failure)
         return e.AttemptOutputRefused(
@@ -212,25 +217,27 @@ class Execution(Struct, kw_only=True, eq=False):
             started_at=self.started_at,
             finished_at=now,
             failure=failure,
-            tags=_tags(self.context),
+            tags=_encode_collected_tags(self.context),
             output=self.context.stored_output,
-            log=lines,
+            log=log_text,
         )
 
-    def _ended_at(self) -> datetime:
+    def _get_end_time(self) -> datetime:
         # Each database response corrects the clock, which may set it back a little.
         return max(self.clock.now(), self.started_at)
 
-    def _call(self) -> object:
+    def _call_through_middleware(self) -> object:
         job_type = self.job_type
-        raises = job_type.is_async or job_type.timeout_mode is TimeoutMode.RAISE
-        guard = Interruption(self.assignment.signals, clock=self.clock) if raises else None
+        is_interruptible = job_type.is_async or job_type.timeout_mode is TimeoutMode.RAISE
+        guard = (
+            Interruption(self.assignment.signals, clock=self.clock) if is_interruptible else None
+        )
         if self.handler is None:
-            return self._invoke(self.context, guard)
-        _invocation.set(lambda given: self._invoke(given, guard))
+            return self._invoke_job_function(self.context, guard)
+        _current_invocation.set(lambda context: self._invoke_job_function(context, guard))
         return self.handler(self.context)
 
-    def _invoke(self, context: JobContext, guard: Interruption | None) -> object:
+    def _invoke_job_function(self, context: JobContext, guard: Interruption | None) -> object:
         try:
             return self.job_type.invoke(self.call, context, guard)
         except BaseException as error:
@@ -239,14 +246,14 @@ class Execution(Struct, kw_only=True, eq=False):
                     self.context.begun_steps.after_error(error)
             raise
 
-    async def _acall(self) -> object:
+    async def _acall_through_middleware(self) -> object:
         guard = Interruption(self.assignment.signals, clock=self.clock)
         if self.handler is None:
-            return await self._ainvoke(self.context, guard)
-        _invocation.set(lambda given: self._ainvoke(given, guard))
+            return await self._ainvoke_job_function(self.context, guard)
+        _current_invocation.set(lambda context: self._ainvoke_job_function(context, guard))
         return await self.handler(self.context)
 
-    async def _ainvoke(self, context: JobContext, guard: Interruption) -> object:
+    async def _ainvoke_job_function(self, context: JobContext, guard: Interruption) -> object:
         try:
             return await self.job_type.ainvoke(self.call, context, guard)
         except BaseException as error:
@@ -257,15 +264,18 @@ class Execution(Struct, kw_only=True, eq=False):
 
 
 def apply_middleware(middleware: Sequence[Middleware], *, is_async: bool = False) -> Handler | None:
-    """Return a handler that wraps the job function in the middleware, the first outermost."""
+    """Return a handler that wraps the job function in the middleware.
+
+    The first middleware is the outermost. Returns ``None`` if there is none.
+    """
     if not middleware:
         return None
 
     def innermost(context: JobContext) -> object:
-        return _invocation.get()(context)
+        return _current_invocation.get()(context)
 
     async def async_innermost(context: JobContext) -> object:
-        return await _invocation.get()(context)
+        return await _current_invocation.get()(context)
 
     handler: Handler = async_innermost if is_async else innermost
     for wrap in reversed(middleware):
@@ -287,11 +297,11 @@ def make_failure_event(
     on_loop: bool = False,
 ) -> e.AttemptFailed:
     """Return the event for an attempt that ``error`` has ended, and log it."""
-    lines = log.text() if log else None  # before our own line about the failure
-    holds, problem = holds_of(error, job=job, now=now)
-    failure = describe(problem or error)
+    log_text = log.text() if log else None  # before our own line about the failure
+    holds, invalid_hold = holds_of(error, job=job, now=now)
+    failure = describe(invalid_hold or error)
     end = AttemptEnd(job, OutcomeKind.FAILED, started_at, now)
-    activity.failed(end, problem or error, failure, decision=decision)
+    activity.failed(end, invalid_hold or error, failure, decision=decision)
     activity.forget(error, on_loop=on_loop)
     return e.AttemptFailed(
         lease_id=job.lease_id,
@@ -303,10 +313,10 @@ def make_failure_event(
         holds=holds,
         tags=tags,
         output=output,
-        log=lines,
+        log=log_text,
     )
 
 
-def _tags(context: JobContext) -> str | None:
+def _encode_collected_tags(context: JobContext) -> str | None:
     tags = context.collected_tags()
     return encode_tags(tags) if tags else None

@@ -44,9 +44,9 @@ from backwave_django.pumps.exception_groups import signal_of
 T = TypeVar("T")
 
 #: The interpreter checks for pending exceptions at each backward jump. One would be enough.
-_JUMPS: Final = 20
+_PENDING_EXCEPTION_CHECKS: Final = 20
 #: The main thread, once it has called ``interrupt_system_calls``.
-_woken_by_signal: Final[set[int]] = set()
+_threads_woken_by_signal: Final[set[int]] = set()
 
 
 class Interruption:
@@ -63,24 +63,26 @@ class Interruption:
         self._clock = clock or SystemClock()
         #: The exception that an interruption raises.
         self.error = error
-        self._token: list[Callable[[], None]] = []
+        self._interrupt_token: list[Callable[[], None]] = []
         self._task: asyncio.Task[object] | None = None
-        self._cancels = 0
+        self._cancel_count = 0
 
     def run(self, call: Callable[[], T]) -> T:
         """Return ``call()``. An interruption raises ``self.error`` inside the call."""
         exception_set = threading.Lock()
         exception_set.acquire()
         self._signals.interrupt = self._interrupt_thread
-        self._token.append(partial(self._raise_in, threading.get_ident(), exception_set))
+        self._interrupt_token.append(
+            partial(self._raise_in_thread, threading.get_ident(), exception_set)
+        )
         try:
             if self._signals.timed_out:
                 raise self.error
             return call()
         finally:
-            if not self._reclaim_token():
+            if not self._try_reclaim_interrupt_token():
                 exception_set.acquire()
-                for _ in range(_JUMPS):
+                for _ in range(_PENDING_EXCEPTION_CHECKS):
                     continue
 
     async def arun(self, call: Callable[[], Awaitable[T]]) -> T:
@@ -92,10 +94,10 @@ class Interruption:
         task = self._task = asyncio.current_task()
         assert task is not None, "a coroutine runs in a task"
         loop = asyncio.get_running_loop()
-        self._signals.interrupt = lambda _reason: _call_in(loop, self._cancel)
+        self._signals.interrupt = lambda _reason: _schedule_on_loop(loop, self._cancel_task)
         try:
             if self._signals.cancel_reason is not None or self._signals.timed_out:
-                self._stop()
+                self._raise_timeout_or_cancelled()
             self._signals.task, self._signals.tasks = task, find_tasks
             try:
                 return await call()
@@ -104,20 +106,20 @@ class Interruption:
                 await self._signals.finish_shielded()
                 raise
         except asyncio.CancelledError as error:
-            if self._cancels:
-                self._stop(error)
+            if self._cancel_count:
+                self._raise_timeout_or_cancelled(error)
             raise
         except BaseExceptionGroup as group:
-            found = signal_of(group, now=self._clock.now())
-            if found is None:
+            control_exception = signal_of(group, now=self._clock.now())
+            if control_exception is None:
                 raise
-            raise found from found.__cause__
+            raise control_exception from control_exception.__cause__
         finally:
             self._task = self._signals.task = None
-            for _ in range(self._cancels):
+            for _ in range(self._cancel_count):
                 task.uncancel()
 
-    def _stop(self, error: BaseException | None = None) -> NoReturn:
+    def _raise_timeout_or_cancelled(self, error: BaseException | None = None) -> NoReturn:
         if self._signals.timed_out:
             raise JobTimedOut from error
         raise Cancelled(f"stop requested: {self._signals.cancel_reason}") from error
@@ -126,27 +128,27 @@ class Interruption:
         """Interrupt a sync job function, but only for a timeout. Runs on the pump's thread."""
         if reason is CancelReason.TIMEOUT:
             with suppress(IndexError):
-                self._token.pop()()
+                self._interrupt_token.pop()()
 
-    def _raise_in(self, thread: int, exception_set: threading.Lock) -> None:
+    def _raise_in_thread(self, thread_id: int, exception_set: threading.Lock) -> None:
         try:
             error = ctypes.py_object(self.error)
-            ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), error)
-            if thread in _woken_by_signal:
-                signal.pthread_kill(thread, signal.SIGURG)
+            ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread_id), error)
+            if thread_id in _threads_woken_by_signal:
+                signal.pthread_kill(thread_id, signal.SIGURG)
         finally:
             exception_set.release()
 
-    def _reclaim_token(self) -> bool:
+    def _try_reclaim_interrupt_token(self) -> bool:
         try:
-            self._token.pop()
+            self._interrupt_token.pop()
         except IndexError:
             return False
         return True
 
-    def _cancel(self) -> None:
+    def _cancel_task(self) -> None:
         if self._task is not None:
-            self._cancels += 1
+            self._cancel_count += 1
             self._task.cancel()
 
 
@@ -157,9 +159,9 @@ def interrupt_system_calls() -> None:
     A signal then wakes that thread, which raises the interruption's exception in the job.
     """
     signal.signal(signal.SIGURG, lambda *_: None)
-    _woken_by_signal.add(threading.get_ident())
+    _threads_woken_by_signal.add(threading.get_ident())
 
 
-def _call_in(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
+def _schedule_on_loop(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
     with suppress(RuntimeError):  # the loop is closed: its job function has ended
         loop.call_soon_threadsafe(callback)

@@ -1,9 +1,9 @@
-"""Adds limit keys to jobs that were stored before their type got its limit (*refiling*).
+"""Backfills the limit keys of jobs that were stored before their type got its limit.
 
 Claims find limited jobs by their stored key. A worker that receives a job without the key of its
-type's limit does not start it. It gives back the job's rate tokens, stores the key, and releases
+type's limit does not start it. It refunds the job's rate tokens, stores the key, and releases
 the job, which a later claim takes within the limit. This works however the job became due. The
-worker also stores the keys of the jobs behind that one, so most are never claimed in vain.
+worker also stores the keys of the jobs behind that one, so most are never claimed needlessly.
 
 Workers do this, and not the claim, because the limit's ``by`` function is the author's code and may
 be slow. A migration would miss the jobs that are requeued or enqueued later.
@@ -33,25 +33,25 @@ from backwave_django.store.sql.session import Session
 logger = SafeLogger("backwave.pump")
 
 #: How many jobs behind its own a worker examines, and how many it changes in one transaction.
-_REACH: Final = 2_000
-_BATCH: Final = 250
-_MAX_SECONDS: Final = 2.0
-_PAUSE: Final = 0.01
+_MAX_JOBS_TO_BACKFILL: Final = 2_000
+_BACKFILL_BATCH_SIZE: Final = 250
+_MAX_BACKFILL_SECONDS: Final = 2.0
+_REFUND_RETRY_SECONDS: Final = 0.01
 #: The job's timeout is already running, so the other jobs get only this part of it.
-_PART_OF_TIMEOUT: Final = 0.1
+_MAX_FRACTION_OF_TIMEOUT: Final = 0.1
 
 #: Without this, the workers of a process would all compute the keys of the same jobs.
-_turn: Final = threading.Lock()
+_backfill_lock: Final = threading.Lock()
 
 
 def missing_limits(wire_name: str, limit_key: str | None) -> list[Limit]:
     """Return the job type's limits for which a job's stored ``limit_key`` has no key yet."""
-    limits = _limits_of(wire_name)
+    limits = _get_declared_limits(wire_name)
     present = keys_by_limit(limits, limit_key)
     return [limit for limit in limits if limit.key not in present]
 
 
-def _limits_of(wire_name: str) -> tuple[Limit, ...]:
+def _get_declared_limits(wire_name: str) -> tuple[Limit, ...]:
     job_type = registry.declared(wire_name)
     return () if job_type is None else job_type.limits
 
@@ -60,26 +60,28 @@ def refile(assignment: Assignment, clock: Clock) -> bool:
     """Store the limit keys that a claimed job lacks. Return whether it lacked any."""
     job, config = assignment.job, assignment.config
     timeout = None if config is None else config.timeout_of(job)
-    seconds = _MAX_SECONDS
+    seconds = _MAX_BACKFILL_SECONDS
     if timeout is not None:
-        seconds = min(seconds, timeout.total_seconds() * _PART_OF_TIMEOUT)
-    until = clock.mark() + seconds
-    key = _key_of(job, job.limit_key)
+        seconds = min(seconds, timeout.total_seconds() * _MAX_FRACTION_OF_TIMEOUT)
+    deadline = clock.mark() + seconds
+    key = _compute_backfilled_key(job, job.limit_key)
     if key is None:
         return False
     try:
         store = default_store()
-        at = clock.now() if config is None else job.expires_at - config.lease_duration
-        while not return_tokens(store, declared_limits(), job, claimed_at=at, now=clock.now()):
-            if clock.mark() >= until or assignment.signals.wait(_PAUSE):
+        claimed_at = clock.now() if config is None else job.expires_at - config.lease_duration
+        while not return_tokens(
+            store, declared_limits(), job, claimed_at=claimed_at, now=clock.now()
+        ):
+            if clock.mark() >= deadline or assignment.signals.wait(_REFUND_RETRY_SECONDS):
                 break
         if not set_limit_keys(store, {job.job_id: key}):
             assignment.signals.wait(seconds)  # Another transaction holds the job.
-        elif _turn.acquire(timeout=seconds):
+        elif _backfill_lock.acquire(timeout=seconds):
             try:
-                count = 1 + _refile_behind(store, job, clock, until=until)
+                count = 1 + _backfill_following_jobs(store, job, clock, deadline=deadline)
             finally:
-                _turn.release()
+                _backfill_lock.release()
             logger.info("put %d stored jobs of queue %s under their limits", count, job.queue)
     except database_errors() as error:
         logger.warning("job %s: could not store its limit key, retrying: %s", job.job_id, error)
@@ -87,62 +89,78 @@ def refile(assignment: Assignment, clock: Clock) -> bool:
     return True
 
 
-def _refile_behind(store: Session, job: LeasedJob, clock: Clock, *, until: float) -> int:
-    behind = read_behind(store, job, limit=_REACH)
+def _backfill_following_jobs(
+    store: Session, job: LeasedJob, clock: Clock, *, deadline: float
+) -> int:
+    following = read_behind(store, job, limit=_MAX_JOBS_TO_BACKFILL)
     limits = {
-        name: missing_limits(name, job.limit_key) for name in {row.wire_name for row in behind}
+        name: missing_limits(name, job.limit_key) for name in {row.wire_name for row in following}
     }
-    stale = [row for row in behind if limits[row.wire_name]]
-    fixed = {
-        name: _joined(name, job.limit_key, {limit.key: limit.key for limit in missing})
+    stale = [row for row in following if limits[row.wire_name]]
+    constant_keys = {
+        name: _merge_limit_keys(name, job.limit_key, {limit.key: limit.key for limit in missing})
         for name, missing in limits.items()
         if not any(limit.by for limit in missing)
     }
     count = 0
-    for start in range(0, len(stale), _BATCH):
-        batch = stale[start : start + _BATCH]
-        keys: dict[UUID, str] = {row.id: key for row in batch if (key := fixed.get(row.wire_name))}
-        others = [row.id for row in batch if row.id not in keys]
-        for call in read_calls(store, others) if others else ():
-            if clock.mark() < until and (key := _key_of(call, job.limit_key)):
+    for start in range(0, len(stale), _BACKFILL_BATCH_SIZE):
+        batch = stale[start : start + _BACKFILL_BATCH_SIZE]
+        keys: dict[UUID, str] = {
+            row.id: key for row in batch if (key := constant_keys.get(row.wire_name))
+        }
+        ids_to_compute = [row.id for row in batch if row.id not in keys]
+        for call in read_calls(store, ids_to_compute) if ids_to_compute else ():
+            if clock.mark() < deadline and (key := _compute_backfilled_key(call, job.limit_key)):
                 keys[call.id] = key
         count += set_limit_keys(store, keys)
-        if clock.mark() >= until:
+        if clock.mark() >= deadline:
             break
     return count
 
 
-def _key_of(job: LeasedJob | StoredCall, stored: str | None) -> str | None:
-    """Return the job's ``stored`` limit key plus its missing keys, or ``None`` if it lacks none."""
-    missing = missing_limits(job.wire_name, stored)
-    return _joined(job.wire_name, stored, {limit.key: _one_key(job, limit) for limit in missing})
+def _compute_backfilled_key(job: LeasedJob | StoredCall, current_key: str | None) -> str | None:
+    """Return the job's ``current_key`` with its missing limit keys added.
+
+    Returns ``None`` if no key is missing.
+    """
+    missing = missing_limits(job.wire_name, current_key)
+    return _merge_limit_keys(
+        job.wire_name,
+        current_key,
+        {limit.key: _compute_key_for_limit(job, limit) for limit in missing},
+    )
 
 
-def _joined(wire_name: str, stored: str | None, added: dict[str, str | None]) -> str | None:
-    """Return a job's ``stored`` limit key with the ``added`` keys, or ``None`` if none is new."""
-    if {*added.values()} <= {None, *own_keys(stored)}:
+def _merge_limit_keys(
+    wire_name: str, current_key: str | None, added_keys: dict[str, str | None]
+) -> str | None:
+    """Return a job's ``current_key`` joined with ``added_keys``.
+
+    Returns ``None`` if none of them is new.
+    """
+    if {*added_keys.values()} <= {None, *own_keys(current_key)}:
         return None
-    limits = _limits_of(wire_name)
-    keys = keys_by_limit(limits, stored) | added
+    limits = _get_declared_limits(wire_name)
+    keys = keys_by_limit(limits, current_key) | added_keys
     try:
         return stored_key((limit, keys[limit.key]) for limit in limits)
     except InvalidOption as error:
-        text = "a stored job of %s counts under the patterns of its limits, because %s"
-        logger.warning(text, wire_name, error.hint)
+        message = "a stored job of %s counts under the patterns of its limits, because %s"
+        logger.warning(message, wire_name, error.hint)
         return stored_key((limit, limit.key) for limit in limits)
 
 
-def _one_key(job: LeasedJob | StoredCall, limit: Limit) -> str | None:
+def _compute_key_for_limit(job: LeasedJob | StoredCall, limit: Limit) -> str | None:
     if limit.by is None:
         return limit.key
     try:
         with applied(job.tags) if CARRIED in job.tags else nullcontext():
-            routed = route(job.wire_name, job.payload, job.payload_version)
-            if isinstance(routed, CannotRun):
+            resolved = route(job.wire_name, job.payload, job.payload_version)
+            if isinstance(resolved, CannotRun):
                 return None  # Its attempt reports that, and starts nothing.
-            job_type, call = routed
+            job_type, call = resolved
             return limit.key_of(job_type.parameters, *call)
     except BaseException as error:  # ``by`` is the author's code
-        text = "a stored job of %s gets the limit key %s, because by= raised %s"
-        logger.warning(text, job.wire_name, limit.key, type(error).__name__)
+        message = "a stored job of %s gets the limit key %s, because by= raised %s"
+        logger.warning(message, job.wire_name, limit.key, type(error).__name__)
         return limit.key

@@ -80,15 +80,17 @@ class AttemptRunner:
         self._clock = clock
         self._scopes = scopes
         self._progress = progress
-        self._transactions = transactions
+        self._atomic_runner = transactions
         self._handler = apply_middleware(middleware)
         self.activity = activity or AttemptLogger()
         self._observers: tuple[AttemptObserver, ...] = (self.activity, *observers)
-        self._own_process = own_process
+        self._own_process_runner = own_process
         # A sync middleware would return before the coroutine inside it has begun.
-        may_loop = all(getattr(each, "async_capable", False) for each in middleware)
-        self._new_sync_calls = new_sync_calls if may_loop else None
-        self._async_handler = apply_middleware(middleware, is_async=True) if may_loop else None
+        is_async_capable = all(getattr(layer, "async_capable", False) for layer in middleware)
+        self._new_sync_calls = new_sync_calls if is_async_capable else None
+        self._async_handler = (
+            apply_middleware(middleware, is_async=True) if is_async_capable else None
+        )
 
     def warm(self) -> None:
         """Set up the calling worker thread's connections and caches before its first attempt."""
@@ -100,12 +102,12 @@ class AttemptRunner:
             return ended
         job = assignment.job
         if job.wire_name in registry.limited and missing_limits(job.wire_name, job.limit_key):
-            is_refiled = self._scopes.run(lambda _services: refile(assignment, self._clock))
-            if is_refiled:
-                return self._take_back(assignment)
+            is_backfilled = self._scopes.run(lambda _services: refile(assignment, self._clock))
+            if is_backfilled:
+                return self._build_release_event(assignment)
         if "sentry_sdk" not in sys.modules:
             return self._run_and_notify(assignment)
-        with self._watched_by_sentry(assignment):
+        with self._sentry_scope(assignment):
             return self._run_and_notify(assignment)
 
     def _run_and_notify(self, assignment: Assignment) -> e.AttemptEnded:
@@ -119,12 +121,15 @@ class AttemptRunner:
             event = self._run(assignment)
         else:
             observers = observers[1:]  # the process of the attempt has logged it
-        self._notify_end(observers, assignment, event)
+        self._notify_ended_or_discarded(observers, assignment, event)
         return event
 
     @contextmanager
-    def _watched_by_sentry(self, assignment: Assignment) -> Iterator[None]:
-        """Give the block its own Sentry scope, and the assignment its reporter, if Sentry is on."""
+    def _sentry_scope(self, assignment: Assignment) -> Iterator[None]:
+        """Give the block its own Sentry scope, if Sentry is enabled.
+
+        This also sets the assignment's Sentry reporter.
+        """
         if not telemetry.has_sentry():
             yield
             return
@@ -135,20 +140,21 @@ class AttemptRunner:
             yield
 
     def _load_job_type(self, assignment: Assignment) -> e.AttemptEnded | None:
-        """Import the job's type. Return ``None`` to run the job, or an event that ends the attempt.
+        """Import the job's type.
 
-        The attempt fails if the import raises. The job is released if its type has options that the
-        pump must know when it claims.
+        Returns ``None`` to run the job, or an event that ends the attempt. The attempt fails if the
+        import raises. The job is released if its type has options that the pump must know when it
+        claims.
         """
-        job, known = assignment.job, assignment.config
-        assert known is not None, "see has_unknown_type"
+        job, claim_config = assignment.job, assignment.config
+        assert claim_config is not None, "see has_unknown_type"
         started_at = self._clock.now()
         try:
-            config = self._scopes.run(lambda _services: config_with(job.wire_name, known))
+            config = self._scopes.run(lambda _services: config_with(job.wire_name, claim_config))
         except BaseException as error:  # the module is the author's code
-            with self._watched_by_sentry(assignment):
-                failure = self._fail(assignment, error, started_at=started_at)
-                self._notify_end(self._observers, assignment, failure)
+            with self._sentry_scope(assignment):
+                failure = self._fail_outside_job_function(assignment, error, started_at=started_at)
+                self._notify_ended_or_discarded(self._observers, assignment, failure)
             return failure
         if config is None:
             return None
@@ -156,7 +162,7 @@ class AttemptRunner:
             config = replace(config, on_loop=frozenset())
         return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at, config=config)
 
-    def _take_back(self, assignment: Assignment) -> e.AttemptReleased:
+    def _build_release_event(self, assignment: Assignment) -> e.AttemptReleased:
         """Return the event that releases a job which was claimed without its limit key."""
         return e.AttemptReleased(
             lease_id=assignment.job.lease_id, started_at=self._clock.now(), config=assignment.config
@@ -178,46 +184,48 @@ class AttemptRunner:
             sync_calls = assignment.sync_calls = self._new_sync_calls()
             call = partial(sync_to_async(refile), assignment, self._clock)
             if await self._scopes.arun(lambda _services: call(), sync_calls):
-                return self._take_back(assignment)
+                return self._build_release_event(assignment)
         if "sentry_sdk" not in sys.modules:
             return await self._arun_and_notify(assignment)
-        with self._watched_by_sentry(assignment):
+        with self._sentry_scope(assignment):
             return await self._arun_and_notify(assignment)
 
     async def _arun_and_notify(self, assignment: Assignment) -> e.AttemptEnded:
-        event = await self._arun(assignment)
+        event = await self._arun_on_event_loop(assignment)
         # Observers are notified of the end outside the attempt's context.
-        Context().run(self._notify_end, self._observers, assignment, event)
+        Context().run(self._notify_ended_or_discarded, self._observers, assignment, event)
         return event
 
-    def _notify_end(
+    def _notify_ended_or_discarded(
         self, observers: Sequence[AttemptObserver], assignment: Assignment, event: e.AttemptEnded
     ) -> None:
         if assignment.counts or assignment.committing:
             kind = kind_of(event, job=assignment.job, signals=assignment.signals)
-            self._notify(observers, assignment, kind, event)
+            self._call_observers_ended(observers, assignment, kind, event)
         else:
             for observer in observers:
                 observer.discarded(assignment.job)
 
     def timed_out(self, assignment: Assignment) -> None:
         """Notify the observers that an attempt timed out, even if its function still runs."""
-        last = is_last(assignment.job)
+        is_last_try = is_last(assignment.job)
         # Behind a blocked event loop, an attempt can time out before it has begun.
-        with nullcontext() if assignment.sentry else self._watched_by_sentry(assignment):
-            self._notify(self._observers, assignment, OutcomeKind.TIMED_OUT, last=last)
+        with nullcontext() if assignment.sentry else self._sentry_scope(assignment):
+            self._call_observers_ended(
+                self._observers, assignment, OutcomeKind.TIMED_OUT, is_last_try=is_last_try
+            )
 
-    def _notify(
+    def _call_observers_ended(
         self,
         observers: Sequence[AttemptObserver],
         assignment: Assignment,
         kind: OutcomeKind,
         event: e.AttemptEnded | None = None,
         *,
-        last: bool = False,
+        is_last_try: bool = False,
     ) -> None:
         now = event.finished_at if isinstance(event, e.AttemptSucceeded) else self._clock.now()
-        end = AttemptEnd(assignment.job, kind, assignment.began_at or now, now, event, last)
+        end = AttemptEnd(assignment.job, kind, assignment.began_at or now, now, event, is_last_try)
         if assignment.sentry is not None:
             assignment.sentry.ended(end)
         for observer in observers:
@@ -227,19 +235,22 @@ class AttemptRunner:
                 logger.exception("job %s: could not note the end of its attempt", end.job.job_id)
 
     def _run_in_own_process(
-        self, assignment: Assignment, began: Callable[[], object]
+        self, assignment: Assignment, start_timeout: Callable[[], object]
     ) -> e.AttemptEnded | None:
-        """Run the attempt in a new process. Return how it ended, or ``None`` to run it here."""
+        """Run the attempt in a new process.
+
+        Returns how it ended, or ``None`` if it must run in this process instead.
+        """
         event, signals = None, assignment.signals
         assignment.began_at = self._clock.now()
-        if self._own_process and not (signals.stopping or signals.cancel_reason):
+        if self._own_process_runner and not (signals.stopping or signals.cancel_reason):
             context = copy_context()
             for observer in self._observers[1:]:  # the process of the attempt will log it
                 context.run(observer.began, assignment.job)
-            event = context.run(self._own_process, assignment)
+            event = context.run(self._own_process_runner, assignment)
             self._progress.forget(assignment.job.lease_id)
         if event is None:
-            began()
+            start_timeout()
         return event
 
     def _run(self, assignment: Assignment) -> e.AttemptEnded:
@@ -248,46 +259,46 @@ class AttemptRunner:
         signals = assignment.signals
         if signals.stopping or signals.cancel_reason is not None:
             return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at)
-        run = self._run_carrying if CARRIED in job.tags else self._run_in_scope
+        run = self._run_with_carried_values if CARRIED in job.tags else self._run_in_scope
         try:
             return self._scopes.run(partial(run, assignment, started_at=started_at))
         except BaseException as error:
-            return self._fail_broken_scope(assignment, error, started_at=started_at)
+            return self._fail_after_scope_error(assignment, error, started_at=started_at)
         finally:
             self._progress.forget(job.lease_id)
 
-    async def _arun(self, assignment: Assignment) -> e.AttemptEnded:
+    async def _arun_on_event_loop(self, assignment: Assignment) -> e.AttemptEnded:
         assert self._new_sync_calls is not None, "see runs_on_loop()"
         job, signals = assignment.job, assignment.signals
         started_at = assignment.began_at = self._clock.now()
         if signals.stopping or signals.cancel_reason is not None:
             return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at)
         sync_calls = assignment.sync_calls = self._new_sync_calls()
-        run = self._arun_carrying if CARRIED in job.tags else self._arun_in_scope
+        run = self._arun_with_carried_values if CARRIED in job.tags else self._arun_in_scope
         try:
             return await self._scopes.arun(
                 lambda services: run(assignment, services, started_at=started_at), sync_calls
             )
         except BaseException as error:
-            return self._fail_broken_scope(assignment, error, started_at=started_at)
+            return self._fail_after_scope_error(assignment, error, started_at=started_at)
         finally:
             self._progress.forget(job.lease_id)
 
-    def _fail_broken_scope(
+    def _fail_after_scope_error(
         self, assignment: Assignment, error: BaseException, *, started_at: datetime
     ) -> e.AttemptFailed:
         """Log an ``error`` from an attempt's setup or cleanup, and return the failure event."""
         try:
-            failure = self._fail(assignment, error, started_at=started_at)
-            job, text = assignment.job, "job %s: could not set up or clean up its attempt"
+            failure = self._fail_outside_job_function(assignment, error, started_at=started_at)
+            job, message = assignment.job, "job %s: could not set up or clean up its attempt"
             fields = failure_fields(job, pump=self.activity.pump, is_final=True)
-            logger.error(text, job.job_id, exc_info=error, extra=fields)
+            logger.error(message, job.job_id, exc_info=error, extra=fields)
         except BaseException:  # inspecting the exception raises another one
-            stand_in = RuntimeError("the job function raised an exception that cannot be shown")
-            return self._fail(assignment, stand_in, started_at=started_at)
+            placeholder = RuntimeError("the job function raised an exception that cannot be shown")
+            return self._fail_outside_job_function(assignment, placeholder, started_at=started_at)
         return failure
 
-    def _run_carrying(
+    def _run_with_carried_values(
         self, assignment: Assignment, services: Services, *, started_at: datetime
     ) -> e.AttemptEnded:
         """Set the job's ``CARRY`` values, such as its tenant, and run the attempt."""
@@ -295,27 +306,27 @@ class AttemptRunner:
             try:
                 stack.enter_context(applied(assignment.job.tags))
             except Exception as error:
-                return self._refuse(assignment, error, started_at=started_at)
+                return self._handle_carried_values_error(assignment, error, started_at=started_at)
             stack.callback(services.close)
             return self._run_in_scope(assignment, services, started_at=started_at)
 
-    async def _arun_carrying(
+    async def _arun_with_carried_values(
         self, assignment: Assignment, services: Services, *, started_at: datetime
     ) -> e.AttemptEnded:
         async with AsyncExitStack() as stack:
             try:
                 await stack.enter_async_context(aapplied(assignment.job.tags))
             except Exception as error:
-                return self._refuse(assignment, error, started_at=started_at)
+                return self._handle_carried_values_error(assignment, error, started_at=started_at)
             stack.push_async_callback(services.aclose)
             return await self._arun_in_scope(assignment, services, started_at=started_at)
 
-    def _refuse(
+    def _handle_carried_values_error(
         self, assignment: Assignment, error: Exception, *, started_at: datetime
     ) -> e.AttemptEnded:
         """Return the event for a job whose ``CARRY`` values, such as its tenant, cannot be set."""
         if not isinstance(error, NoEntry):
-            return self._fail(assignment, error, started_at=started_at)
+            return self._fail_outside_job_function(assignment, error, started_at=started_at)
         return e.AttemptUnroutable(  # Another pump may have the entry.
             lease_id=assignment.job.lease_id,
             started_at=started_at,
@@ -326,11 +337,13 @@ class AttemptRunner:
     def _run_in_scope(
         self, assignment: Assignment, services: Services, *, started_at: datetime
     ) -> e.AttemptEnded:
-        execution = self._prepare(assignment, services, self._handler, started_at=started_at)
+        execution = self._prepare_execution(
+            assignment, services, self._handler, started_at=started_at
+        )
         if not isinstance(execution, Execution):
             return execution
         if execution.job_type.atomic:
-            ended = self._transactions.run(assignment, execution.run, failed=execution.on_error)
+            ended = self._atomic_runner.run(assignment, execution.run, failed=execution.on_error)
         else:
             ended = execution.run()
         if execution.job_type.listener is not None and isinstance(ended, e.SUCCESSES):
@@ -342,7 +355,11 @@ class AttemptRunner:
     ) -> e.AttemptEnded:
         job_type = registry.declared(assignment.job.wire_name)
         prepare = partial(
-            self._prepare, assignment, services, self._async_handler, started_at=started_at
+            self._prepare_execution,
+            assignment,
+            services,
+            self._async_handler,
+            started_at=started_at,
         )
         if job_type is None or assignment.job.payload_version == job_type.version:
             execution = prepare()
@@ -352,7 +369,7 @@ class AttemptRunner:
             return execution
         return await execution.arun()
 
-    def _prepare(
+    def _prepare_execution(
         self,
         assignment: Assignment,
         services: Services,
@@ -370,17 +387,19 @@ class AttemptRunner:
         if OBSERVING in job.tags:
             causes.set(causes_in(job.wire_name, job.tags))
         try:
-            routed = route(job.wire_name, job.payload, job.payload_version)
+            resolved = route(job.wire_name, job.payload, job.payload_version)
         except BaseException as error:  # an upcast is the author's code
-            return self._fail(assignment, error, started_at=started_at, log=log)
-        if isinstance(routed, CannotRun):
-            return _make_unroutable_event(job, routed, started_at=started_at)
-        job_type, call = routed
+            return self._fail_outside_job_function(
+                assignment, error, started_at=started_at, log=log
+            )
+        if isinstance(resolved, CannotRun):
+            return _make_unroutable_event(job, resolved, started_at=started_at)
+        job_type, call = resolved
         return Execution(
             assignment=assignment,
             job_type=job_type,
             call=call,
-            context=self._context(assignment, services, job_type),
+            context=self._build_job_context(assignment, services, job_type),
             handler=handler,
             clock=self._clock,
             started_at=started_at,
@@ -388,14 +407,14 @@ class AttemptRunner:
             activity=self.activity,
         )
 
-    def _context(
+    def _build_job_context(
         self, assignment: Assignment, services: Services, job_type: AnyJobType
     ) -> JobContext:
         job = assignment.job
 
         def checkpoints() -> Checkpoints:
             return Checkpoints(
-                LeasedCheckpoints(assignment, self._transactions),
+                LeasedCheckpoints(assignment, self._atomic_runner),
                 assignment.signals,
                 setbacks=job.setbacks,
                 version=job_type.version,
@@ -411,17 +430,17 @@ class AttemptRunner:
                 job.lease_id, done, total, message
             ),
             pump_id=assignment.pump_id,
-            lease_left=lambda: self._lease_left(assignment),
+            lease_left=lambda: self._get_remaining_lease_time(assignment),
             checkpoints=checkpoints,
         )
 
-    def _lease_left(self, assignment: Assignment) -> timedelta:
+    def _get_remaining_lease_time(self, assignment: Assignment) -> timedelta:
         if assignment.void:
             return timedelta(0)
         until = assignment.renewed_until or assignment.job.expires_at
         return max(until - self._clock.now(), timedelta(0))
 
-    def _fail(
+    def _fail_outside_job_function(
         self,
         assignment: Assignment,
         error: BaseException,
@@ -445,10 +464,10 @@ class AttemptRunner:
 
 
 def _make_unroutable_event(
-    job: LeasedJob, refused: CannotRun, *, started_at: datetime
+    job: LeasedJob, unrunnable: CannotRun, *, started_at: datetime
 ) -> e.AttemptUnroutable | e.AttemptUndecodable:
     """Return the event for a job whose type, version or payload this process cannot read."""
-    reason, failure = refused.reason, describe(refused.error)
+    reason, failure = unrunnable.reason, describe(unrunnable.error)
     if reason is None:
         return e.AttemptUndecodable(lease_id=job.lease_id, started_at=started_at, failure=failure)
     return e.AttemptUnroutable(

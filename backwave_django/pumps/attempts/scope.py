@@ -106,7 +106,7 @@ class Scopes:
                 caches[alias]
             except Exception:  # jobs that do not use this cache must still run
                 logger.warning("could not open cache %r", alias, exc_info=True)
-        self._closes_caches = _are_caches_open()
+        self._closes_caches = _has_caches_to_close()
 
     def warm_task(self) -> None:
         """Prepare the context of an async attempt, which starts empty."""
@@ -121,7 +121,7 @@ class Scopes:
 
         The services and database connections are closed when ``call`` returns or raises.
         """
-        return copy_context().run(self._inside, call)
+        return copy_context().run(self._call_and_clean_up, call)
 
     async def arun(
         self, call: Callable[[Services], Awaitable[T]], sync_calls: SyncCallExecutor
@@ -140,12 +140,12 @@ class Scopes:
             try:
                 await services.aclose()
                 await cancel_leftover_tasks()
-                if _are_caches_open():
+                if _has_caches_to_close():
                     await sync_to_async(_close_caches)()
             finally:
                 await sync_calls.end()
 
-    def _inside(self, call: Callable[[Services], T]) -> T:
+    def _call_and_clean_up(self, call: Callable[[Services], T]) -> T:
         # The decimal context is mutable, and all copies of the thread's variables would share it.
         decimal.setcontext(decimal.getcontext().copy())
         services = Services(self._new_container)
@@ -184,7 +184,7 @@ def _close_caches() -> None:
         logger.exception("could not close the caches of a job")
 
 
-def _are_caches_open() -> bool:
+def _has_caches_to_close() -> bool:
     """Return whether this context has a cache client that needs closing."""
     clients = caches.all(initialized_only=True)
     return any(type(client).close is not BaseCache.close for client in clients)

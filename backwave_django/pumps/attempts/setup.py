@@ -74,7 +74,10 @@ def import_urls() -> None:
 
 
 def load_middleware(paths: Sequence[str]) -> tuple[Any, ...]:
-    """Import the middleware at ``paths``. Raises ``ConfigurationError`` if an import fails."""
+    """Import the middleware at ``paths``.
+
+    Raises ``ConfigurationError`` if an import fails.
+    """
     loaded = []
     for path in paths:
         try:

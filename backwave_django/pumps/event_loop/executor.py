@@ -29,20 +29,20 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 #: How long a thread without a call waits for the next one.
-_IDLE_SECONDS: Final = 1.0
+_IDLE_THREAD_TIMEOUT_SECONDS: Final = 1.0
 #: Calls that wait longer than this cause a warning. Warnings have a minimum interval.
 _SLOW_WAIT_SECONDS: Final = 1.0
 _WARNING_INTERVAL_SECONDS: Final = 60.0
 
 
-class _Threads(Protocol):
+class _ThreadProvider(Protocol):
     """The methods of ``SyncCallThreads`` that tests replace, to stay on the test's thread."""
 
     def ask(self, sync_calls: SyncCallExecutor) -> None: ...
     def replace(self, sync_calls: SyncCallExecutor) -> None: ...
 
 
-class _Connections(Protocol):
+class _MovableConnections(Protocol):
     """The methods of ``AsyncAttemptConnections`` that tests replace, to keep their connection."""
 
     def arrive(self) -> None: ...
@@ -58,74 +58,74 @@ class SyncCallThreads:
 
     def __init__(self, *, name: str, maximum: int) -> None:
         self._name = name
-        self._most = maximum
-        self._changed = threading.Condition()
+        self._max_threads = maximum
+        self._condition = threading.Condition()
         self._waiting: deque[tuple[float, SyncCallExecutor]] = deque()
         self._threads = 0
-        self._idle = 0
-        self._started = 0
+        self._idle_count = 0
+        self._started_count = 0
         self._warned_at = -_WARNING_INTERVAL_SECONDS
 
     def ask(self, sync_calls: SyncCallExecutor) -> None:
         """Queue an async attempt, so that a thread runs its next synchronous call."""
-        with self._changed:
+        with self._condition:
             self._waiting.append((time.perf_counter(), sync_calls))
-            self._serve()
-            self._warn_if_slow(self._waiting[0][0])
+            self._wake_or_start_thread()
+            self._warn_if_waited_long(self._waiting[0][0])
 
     def replace(self, sync_calls: SyncCallExecutor) -> None:
-        """Let a new thread take the place of the one on which a call of ``sync_calls`` is stuck."""
-        with self._changed:
+        """Replace the thread on which a call of ``sync_calls`` is stuck."""
+        with self._condition:
             if sync_calls.has_thread and not sync_calls.is_replaced:
                 sync_calls.is_replaced = True
                 self._threads -= 1
-                self._serve()
+                self._wake_or_start_thread()
 
-    def _serve(self) -> None:
+    def _wake_or_start_thread(self) -> None:
         """Wake an idle thread for a waiting call, or start one if the limit allows."""
-        if self._idle >= len(self._waiting):
-            self._changed.notify()
-        elif self._threads < self._most:
+        if self._idle_count >= len(self._waiting):
+            self._condition.notify()
+        elif self._threads < self._max_threads:
             self._threads += 1
-            self._started += 1
-            name = f"{self._name}-async-{self._started}"
+            self._started_count += 1
+            name = f"{self._name}-async-{self._started_count}"
             try:
-                threading.Thread(target=self._work, name=name, daemon=True).start()
+                threading.Thread(target=self._run_thread_loop, name=name, daemon=True).start()
             except RuntimeError:  # the next call tries again
                 self._threads -= 1
                 logger.warning("%s: could not start a thread", self._name, exc_info=True)
 
-    def _work(self) -> None:
-        while (sync_calls := self._next()) is not None:
+    def _run_thread_loop(self) -> None:
+        while (sync_calls := self._wait_for_next_executor()) is not None:
             sync_calls.run()
-            with self._changed:
+            with self._condition:
                 sync_calls.has_thread = False
                 if sync_calls.has_more():
                     self._waiting.append((time.perf_counter(), sync_calls))
                 if sync_calls.is_replaced:
                     sync_calls.is_replaced = False
-                    self._serve()
+                    self._wake_or_start_thread()
                     return
             del sync_calls
 
-    def _next(self) -> SyncCallExecutor | None:
+    def _wait_for_next_executor(self) -> SyncCallExecutor | None:
         """Wait for an attempt with a call to run. Return ``None`` after an idle second."""
-        with self._changed:
-            self._idle += 1
-            self._changed.wait_for(lambda: self._waiting, timeout=_IDLE_SECONDS)
-            self._idle -= 1
+        with self._condition:
+            self._idle_count += 1
+            self._condition.wait_for(lambda: self._waiting, timeout=_IDLE_THREAD_TIMEOUT_SECONDS)
+            self._idle_count -= 1
             if not self._waiting:
                 self._threads -= 1
                 return None
-            asked_at, sync_calls = self._waiting.popleft()
+            queued_at, sync_calls = self._waiting.popleft()
             sync_calls.has_thread = True
-            self._warn_if_slow(asked_at)
+            self._warn_if_waited_long(queued_at)
             return sync_calls
 
-    def _warn_if_slow(self, asked_at: float) -> None:
+    def _warn_if_waited_long(self, queued_at: float) -> None:
         now = time.perf_counter()
         if (
-            now - asked_at > _SLOW_WAIT_SECONDS
+            now - queued_at > _SLOW_WAIT_SECONDS
             and now - self._warned_at > _WARNING_INTERVAL_SECONDS
         ):
             self._warned_at = now
@@ -133,8 +133,8 @@ class SyncCallThreads:
                 "%s: a synchronous call of an async job has waited %.1f s for one of %d threads; "
                 "raise ASYNC_THREADS, or use plain functions for jobs that rarely await",
                 self._name,
-                now - asked_at,
-                self._most,
+                now - queued_at,
+                self._max_threads,
             )
 
 
@@ -144,14 +144,14 @@ class SyncCallExecutor(Executor):
     The attempt keeps its thread while a transaction or a cursor is open.
     """
 
-    def __init__(self, threads: _Threads, connections: _Connections) -> None:
+    def __init__(self, threads: _ThreadProvider, connections: _MovableConnections) -> None:
         self._threads = threads
         self._connections = connections
         self._calls: SimpleQueue[tuple[Future[Any], Callable[[], Any]]] = SimpleQueue()
-        self._process = os.getpid()
+        self._pid = os.getpid()
         self._lock = threading.Lock()
-        self._is_served = False
-        self._is_over = False
+        self._is_thread_requested = False
+        self._has_attempt_ended = False
         #: Only ``SyncCallThreads`` uses these two.
         self.has_thread = False
         self.is_replaced = False
@@ -178,61 +178,64 @@ class SyncCallExecutor(Executor):
         """
         future: Future[T] = Future()
         with self._lock:
-            if self._is_over and is_in_job_task():
+            if self._has_attempt_ended and is_in_job_task():
                 raise RuntimeError("the job has ended and cannot make more calls")
             self._calls.put((future, partial(call, *args, **kwargs)))
-            is_served, self._is_served = self._is_served, True
-        if not is_served:
+            was_requested, self._is_thread_requested = self._is_thread_requested, True
+        if not was_requested:
             self._threads.ask(self)
         return future
 
     def replace(self) -> None:
-        """Let a new thread take the place of the one on which this attempt's call is stuck."""
+        """Replace the thread on which this attempt's call is stuck."""
         self._threads.replace(self)
 
     def run(self) -> None:
         """Run the next queued call here, and more while a transaction or cursor is open."""
         self._connections.arrive()
         while True:
-            _make(*self._calls.get(), process=self._process)
+            _run_call_into_future(*self._calls.get(), pid=self._pid)
             if self._connections.leave():
                 return
 
     def has_more(self) -> bool:
-        """Return whether a call is queued. If none is, the next ``submit`` requests a thread."""
+        """Return whether a call is queued.
+
+        If none is, the next ``submit`` requests a thread.
+        """
         with self._lock:
-            self._is_served = not self._calls.empty()
-            return self._is_served
+            self._is_thread_requested = not self._calls.empty()
+            return self._is_thread_requested
 
     async def end(self) -> None:
         """Wait for the running call, and release the attempt's connections."""
-        last: Future[None] = Future()
+        cleanup: Future[None] = Future()
         with self._lock:
-            self._is_over = True
-            is_served = self._is_served
-            if is_served:
-                self._calls.put((last, self._connections.end))
-        if not is_served:
+            self._has_attempt_ended = True
+            was_requested = self._is_thread_requested
+            if was_requested:
+                self._calls.put((cleanup, self._connections.end))
+        if not was_requested:
             self._connections.end()
             return
-        over = asyncio.wrap_future(last)
-        while not over.done():
+        cleanup_done = asyncio.wrap_future(cleanup)
+        while not cleanup_done.done():
             try:
-                await asyncio.wait({over})
+                await asyncio.wait({cleanup_done})
             except asyncio.CancelledError:
                 continue  # the outcome must not be reported before the call has ended
 
 
-def _make(future: Future[Any], call: Callable[[], Any], *, process: int) -> None:
+def _run_call_into_future(future: Future[Any], call: Callable[[], Any], *, pid: int) -> None:
     if not future.set_running_or_notify_cancel():
         return
     try:
         try:
-            answer = call()
+            result = call()
         finally:
-            end_if_forked(process)
+            end_if_forked(pid)
     except BaseException as error:  # every exception goes to the caller
         future.set_exception(error)
         del future  # the exception refers to the future through this frame
     else:
-        future.set_result(answer)
+        future.set_result(result)

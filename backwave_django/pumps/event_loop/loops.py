@@ -22,18 +22,18 @@ from backwave_django.logs import SafeLogger
 from backwave_django.pumps.event_loop.task_groups import AttemptTasks, make_task
 
 if TYPE_CHECKING:
-    _Attempts = Sequence[tuple[AttemptTasks, Callable[[], Coroutine[Any, Any, None]]]]
+    _AttemptCoroutines = Sequence[tuple[AttemptTasks, Callable[[], Coroutine[Any, Any, None]]]]
 
 logger = SafeLogger("backwave.pump")
 P = ParamSpec("P")
 T = TypeVar("T")
 
 #: How often the loop records that it is running, and when it counts as blocked.
-_TICK_SECONDS: Final = 0.25
-_BLOCKED_SECONDS: Final = 1.0
+_HEARTBEAT_INTERVAL_SECONDS: Final = 0.25
+_BLOCKED_AFTER_SECONDS: Final = 1.0
 #: For ``asyncio.to_thread`` and name lookups. Python's default is 4 more than there are cores.
-_CALL_THREADS: Final = 32
-_END_SECONDS: Final = 2.0
+_DEFAULT_EXECUTOR_THREADS: Final = 32
+_CLOSE_TIMEOUT_SECONDS: Final = 2.0
 #: The code that runs while no job is active.
 _ASYNCIO_PATHS: Final = (str(Path(asyncio.__file__).parent), selectors.__file__)
 
@@ -45,16 +45,19 @@ class EventLoop:
         self._loop = asyncio.new_event_loop()
         self._loop.set_task_factory(make_task)
         self._loop.set_default_executor(
-            _DefaultExecutor(_CALL_THREADS, thread_name_prefix=f"{name}-call")
+            _ConnectionClosingExecutor(_DEFAULT_EXECUTOR_THREADS, thread_name_prefix=f"{name}-call")
         )
         self._attempts: set[AttemptTasks] = set()
-        self._ends = False
-        self._ticked_at = self._warned_at = time.perf_counter()
-        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._is_closing = False
+        self._heartbeat_at = self._warned_at = time.perf_counter()
+        self._thread = threading.Thread(target=self._run_until_closed, name=name, daemon=True)
         self._thread.start()
 
     def begin(
-        self, attempts: _Attempts, *, failed: Callable[[BaseException], object] | None = None
+        self,
+        attempts: _AttemptCoroutines,
+        *,
+        failed: Callable[[BaseException], object] | None = None,
     ) -> None:
         """Start each attempt as a task on the event loop. Safe to call from any thread.
 
@@ -65,46 +68,50 @@ class EventLoop:
     @property
     def blocked_for(self) -> float:
         """How many seconds the loop has been blocked, or 0 if it is running."""
-        late = time.perf_counter() - self._ticked_at - _TICK_SECONDS
-        return late if late > _BLOCKED_SECONDS else 0.0
+        overdue_seconds = time.perf_counter() - self._heartbeat_at - _HEARTBEAT_INTERVAL_SECONDS
+        return overdue_seconds if overdue_seconds > _BLOCKED_AFTER_SECONDS else 0.0
 
     def warn_if_blocked(self) -> None:
         """Log which job blocks the loop and at which line, once for each blockage."""
-        seconds, ticked_at = self.blocked_for, self._ticked_at
-        if not seconds or ticked_at == self._warned_at:
+        seconds, heartbeat_at = self.blocked_for, self._heartbeat_at
+        if not seconds or heartbeat_at == self._warned_at:
             return
         task = asyncio.current_task(self._loop)
         frame = sys._current_frames().get(self._thread.ident or 0)  # noqa: SLF001 - no other way
-        place = None if frame is None else _place(extract_stack(frame))
-        if place is None:
+        culprit = None if frame is None else _find_blocking_frame(extract_stack(frame))
+        if culprit is None:
             return  # the loop is idle: the whole process was suspended
-        self._warned_at = ticked_at
-        where = f'File "{place.filename}", line {place.lineno}, in {place.name}'
+        self._warned_at = heartbeat_at
+        location = f'File "{culprit.filename}", line {culprit.lineno}, in {culprit.name}'
         for tasks_of_attempt in tuple(self._attempts):
             if task in tasks_of_attempt.all():
-                text = "has blocked the event loop for %.1f s: %s"
-                tasks_of_attempt.log(logging.WARNING, text, seconds, where)
+                message = "has blocked the event loop for %.1f s: %s"
+                tasks_of_attempt.log(logging.WARNING, message, seconds, location)
                 return
-        logger.warning("a callback has blocked the event loop for %.1f s: %s", seconds, where)
+        logger.warning("a callback has blocked the event loop for %.1f s: %s", seconds, location)
 
     def close(self) -> None:
         """Stop the loop and cancel its tasks. A blocked loop ends only with the process."""
-        self._ends = True
+        self._is_closing = True
         self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join(_END_SECONDS)
+        self._thread.join(_CLOSE_TIMEOUT_SECONDS)
 
-    def _begin(self, attempts: _Attempts, failed: Callable[[BaseException], object]) -> None:
+    def _begin(
+        self, attempts: _AttemptCoroutines, failed: Callable[[BaseException], object]
+    ) -> None:
         try:
             for tasks_of_attempt, run in attempts:
                 name = f"job {tasks_of_attempt.job.job_id} ({tasks_of_attempt.job.wire_name})"
                 context = tasks_of_attempt.context()
                 task = self._loop.create_task(run(), name=name, context=context)
                 self._attempts.add(tasks_of_attempt)
-                task.add_done_callback(partial(self._forget, tasks_of_attempt, failed))
+                task.add_done_callback(
+                    partial(self._on_attempt_task_done, tasks_of_attempt, failed)
+                )
         except Exception as error:
             failed(error)
 
-    def _forget(
+    def _on_attempt_task_done(
         self,
         tasks_of_attempt: AttemptTasks,
         failed: Callable[[BaseException], object],
@@ -112,16 +119,16 @@ class EventLoop:
     ) -> None:
         self._attempts.discard(tasks_of_attempt)
         error = asyncio.CancelledError() if task.cancelled() else task.exception()
-        if error is not None and not self._ends:
+        if error is not None and not self._is_closing:
             failed(error)
 
-    def _turn(self) -> None:
-        self._ticked_at = time.perf_counter()
-        self._loop.call_later(_TICK_SECONDS, self._turn)
+    def _record_loop_heartbeat(self) -> None:
+        self._heartbeat_at = time.perf_counter()
+        self._loop.call_later(_HEARTBEAT_INTERVAL_SECONDS, self._record_loop_heartbeat)
 
-    def _run(self) -> None:
-        self._loop.call_soon(self._turn)
-        while not self._ends:
+    def _run_until_closed(self) -> None:
+        self._loop.call_soon(self._record_loop_heartbeat)
+        while not self._is_closing:
             try:
                 self._loop.run_forever()
             except BaseException:  # SystemExit of a task that a job function has started
@@ -130,7 +137,7 @@ class EventLoop:
         for task in tasks:
             task.cancel()
         if tasks:
-            self._loop.run_until_complete(asyncio.wait(tasks, timeout=_END_SECONDS / 2))
+            self._loop.run_until_complete(asyncio.wait(tasks, timeout=_CLOSE_TIMEOUT_SECONDS / 2))
         self._loop.run_until_complete(self._loop.shutdown_asyncgens())
         self._loop.close()
 
@@ -169,29 +176,35 @@ class EventLoops:
         logger.error("the event loop is blocked; new async jobs run on another one")
 
     def warn_if_blocked(self) -> None:
-        """Log which jobs block a loop. Call it every second, from a thread that runs no job."""
+        """Log which jobs block a loop.
+
+        Call it every second, from a thread that runs no job.
+        """
         for loop in tuple(self._loops):
             loop.warn_if_blocked()
 
     def close(self) -> None:
-        """Close all event loops. Call it only when no running attempt's result is still needed."""
+        """Close all event loops.
+
+        Call it only when no running attempt's result is still needed.
+        """
         for loop in self._loops:
             loop.close()
 
 
-class _DefaultExecutor(ThreadPoolExecutor):
+class _ConnectionClosingExecutor(ThreadPoolExecutor):
     """Threads for calls that belong to no attempt. They keep no database connections."""
 
     def submit(self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Run ``call`` on a thread, and then close that thread's database connections."""
 
-        def closing() -> T:
+        def call_and_close() -> T:
             try:
                 return call(*args, **kwargs)
             finally:
                 connections.close_all()
 
-        return super().submit(closing)
+        return super().submit(call_and_close)
 
 
 def _raise(error: BaseException) -> None:
@@ -199,9 +212,13 @@ def _raise(error: BaseException) -> None:
     raise error
 
 
-def _place(stack: Sequence[FrameSummary]) -> FrameSummary | None:
+def _find_blocking_frame(stack: Sequence[FrameSummary]) -> FrameSummary | None:
     """Return the innermost frame of the project's code, or of a library if there is none."""
-    begin = max((i for i, frame in enumerate(stack) if frame.filename == __file__), default=-1)
-    inside = [f for f in stack[begin + 1 :] if not f.filename.startswith(_ASYNCIO_PATHS)]
-    own = [frame for frame in inside if not is_library_file(frame.filename)]
-    return next(reversed(own or inside), None)
+    loop_frame_index = max(
+        (i for i, frame in enumerate(stack) if frame.filename == __file__), default=-1
+    )
+    task_frames = [
+        f for f in stack[loop_frame_index + 1 :] if not f.filename.startswith(_ASYNCIO_PATHS)
+    ]
+    project_frames = [frame for frame in task_frames if not is_library_file(frame.filename)]
+    return next(reversed(project_frames or task_frames), None)

@@ -16,7 +16,7 @@ from backwave_django.pumps.reporting.attempt_log import fields_of
 logger = SafeLogger("backwave.job")
 
 #: How long to wait for the tasks that a job function has left behind.
-_STRAY_SECONDS: Final = 2.0
+_LEFTOVER_TASKS_WAIT_SECONDS: Final = 2.0
 
 
 class AttemptTasks:
@@ -45,21 +45,24 @@ class AttemptTasks:
         """Return the attempt's tasks. Some may just have ended."""
         return set(self._tasks)
 
-    def log(self, level: int, what: str, *values: object) -> None:
+    def log(self, level: int, message: str, *values: object) -> None:
         """Log a line about the job that begins with its ID and wire name."""
         job, fields = self.job, fields_of(self.job, pump=self._pump)
-        text = f"job %s (%s) {what}"
-        logger.log(level, text, job.job_id, job.wire_name, *values, extra=fields)
+        template = f"job %s (%s) {message}"
+        logger.log(level, template, job.job_id, job.wire_name, *values, extra=fields)
 
     async def end(self) -> None:
-        """Cancel the attempt's asyncio tasks, except the caller, and wait up to 2 s for them."""
-        strays = self._tasks - {asyncio.current_task()}
-        if not strays:
+        """Cancel the attempt's asyncio tasks, except the caller.
+
+        This waits up to 2 s for them to end.
+        """
+        leftovers = self._tasks - {asyncio.current_task()}
+        if not leftovers:
             return
-        for task in strays:
+        for task in leftovers:
             task.cancel()
-        _, left = await asyncio.wait(strays, timeout=_STRAY_SECONDS)
-        for task in left:
+        _, still_running = await asyncio.wait(leftovers, timeout=_LEFTOVER_TASKS_WAIT_SECONDS)
+        for task in still_running:
             self.log(
                 logging.WARNING, "has ended, but a task that it started is still running: %r", task
             )
@@ -121,5 +124,5 @@ def _is_started_by_library(job: LeasedJob) -> bool:
     if not is_library_file(frame.f_code.co_filename):
         return False
     job_type = registry.declared(job.wire_name)
-    own = (package_of(__name__), job_type and package_of(job_type.module))
-    return package_of(frame.f_globals.get("__name__")) not in own
+    non_library_packages = (package_of(__name__), job_type and package_of(job_type.module))
+    return package_of(frame.f_globals.get("__name__")) not in non_library_packages

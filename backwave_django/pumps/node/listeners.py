@@ -34,8 +34,8 @@ WATCH_SECONDS: Final = 0.05
 SILENCE_SECONDS: Final = 10.0
 #: How long a notification from this process to itself may take. It usually takes 1 ms.
 PROBE_SECONDS: Final = 5.0
-#: How long a process whose pumps all rest leaves a notification unread. Each listener wakes for
-#: each job, and would otherwise take the machine's cores from the pump that claims the job.
+#: How long a process leaves a notification unread while all its pumps back off. Each listener
+#: wakes for each job, and would otherwise take the machine's cores from the pump that claims it.
 REST_SECONDS: Final = 0.01
 #: After a network outage, TCP retries slowly, which delays new notifications. So a listener
 #: reconnects early.
@@ -46,7 +46,7 @@ _FAST_KEEPALIVES: Final = {
 }
 
 
-class _SharedSession(Exception):
+class _SessionSharedByPooler(Exception):
     """A pooler may pass the session on to other clients, which would inherit its ``LISTEN``."""
 
 
@@ -65,113 +65,120 @@ class PostgresListener:
         is_resting: Callable[[], bool] = lambda: False,
     ) -> None:
         self._url = url
-        self._is_resting = is_resting
+        self._is_backing_off = is_resting
         self._using = using
         #: The alias to listen on: the same database, without a pooler in between.
-        self._direct = direct or using
-        self._is_named_direct = bool(direct or url)
+        self._listen_alias = direct or using
+        self._is_configured_as_direct = bool(direct or url)
         self._closed = threading.Event()
         #: Whether a notification has arrived, or their absence has been logged.
-        self._is_checked = False
+        self._is_delivery_checked = False
         #: Notifications that arrived with the result of a statement.
-        self._buffered: deque[psycopg.Notify] = deque()
+        self._buffered_notifications: deque[psycopg.Notify] = deque()
         # Writing to one end wakes the thread that waits on the database and the other end.
-        self._waking, self._wake = socket.socketpair()
+        self._wakeup_reader, self._wakeup_writer = socket.socketpair()
 
     def close(self) -> None:
         """Stop listening, so that ``run`` returns immediately."""
         self._closed.set()
         with suppress(OSError):  # it has returned before
-            self._wake.send(b".")
+            self._wakeup_writer.send(b".")
 
-    def run(self, tell: Callable[[Hint], None]) -> None:
-        """Call ``tell`` with each wake-up notification, until ``close`` is called.
+    def run(self, on_hint: Callable[[Hint], None]) -> None:
+        """Call ``on_hint`` with each wake-up notification, until ``close`` is called.
 
         A lost connection is reopened with exponential backoff. Notifications are lost meanwhile, so
         each new connection makes all pumps poll.
         """
-        backoff, lost = FIRST_BACKOFF_SECONDS, False
+        backoff, is_disconnected = FIRST_BACKOFF_SECONDS, False
         try:
             while not self._closed.is_set():
                 try:
                     with self._connect() as connection:
-                        if lost:
+                        if is_disconnected:
                             logger.info("listening for wake-up notifications again")
-                        tell(Hint(None))
-                        backoff, lost = FIRST_BACKOFF_SECONDS, False
-                        self._listen(connection, tell)
+                        on_hint(Hint(None))
+                        backoff, is_disconnected = FIRST_BACKOFF_SECONDS, False
+                        self._listen_until_closed(connection, on_hint)
                 except database_errors() as error:
-                    if not lost:
-                        text = "lost the connection for wake-up notifications, reconnecting: %s"
-                        logger.warning(text, without_passwords(str(error)))
-                    lost = True
+                    if not is_disconnected:
+                        message = "lost the connection for wake-up notifications, reconnecting: %s"
+                        logger.warning(message, without_passwords(str(error)))
+                    is_disconnected = True
                     self._closed.wait(backoff)
                     backoff = min(backoff * 2, MAX_BACKOFF_SECONDS)
-        except _SharedSession:
+        except _SessionSharedByPooler:
             logger.warning(
                 "DATABASES[%r] is behind a pooler, so pumps find new jobs by polling only: set "
                 'BACKWAVE["DIRECT_DATABASE"] to an alias that bypasses the pooler, or that uses '
                 "its session mode",
-                self._direct,
+                self._listen_alias,
             )
         finally:
-            self._waking.close()
-            self._wake.close()
+            self._wakeup_reader.close()
+            self._wakeup_writer.close()
 
-    def _listen(self, connection: psycopg.Connection[Any], tell: Callable[[Hint], None]) -> None:
+    def _listen_until_closed(
+        self, connection: psycopg.Connection[Any], on_hint: Callable[[Hint], None]
+    ) -> None:
         with selectors.DefaultSelector() as selector:
             selector.register(connection.fileno(), selectors.EVENT_READ)
-            connection.add_notify_handler(self._buffered.append)
-            selector.register(self._waking, selectors.EVENT_READ)
-            self._is_checked = self._is_checked or not self._send_probe()
+            connection.add_notify_handler(self._buffered_notifications.append)
+            selector.register(self._wakeup_reader, selectors.EVENT_READ)
+            self._is_delivery_checked = self._is_delivery_checked or not self._send_probe()
             encoding = connection.info.encoding
             while not self._closed.is_set():
-                if not selector.select(SILENCE_SECONDS if self._is_checked else PROBE_SECONDS):
+                if not selector.select(
+                    SILENCE_SECONDS if self._is_delivery_checked else PROBE_SECONDS
+                ):
                     self._on_silence(connection)
-                if self._is_resting():
+                if self._is_backing_off():
                     self._closed.wait(REST_SECONDS)
-                for payload in self._receive(connection, encoding):
-                    self._is_checked = True
+                for payload in self._read_payloads(connection, encoding):
+                    self._is_delivery_checked = True
                     if not is_probe(payload):
-                        tell(decode(payload))
+                        on_hint(decode(payload))
 
-    def _receive(self, connection: psycopg.Connection[Any], encoding: str) -> Iterator[str]:
-        """Yield the payloads that arrived. Raises ``OperationalError`` if the connection is lost.
+    def _read_payloads(self, connection: psycopg.Connection[Any], encoding: str) -> Iterator[str]:
+        """Yield the payloads of the notifications that have arrived.
 
-        This reads from libpq, because psycopg's iterator polls the socket twice more for each
-        message.
+        Raises ``OperationalError`` if the connection is lost. This reads from libpq, because
+        psycopg's iterator polls the socket twice more for each message.
         """
-        server = connection.pgconn
-        server.consume_input()
-        while notice := server.notifies():
-            yield notice.extra.decode(encoding, errors="replace")
-        while self._buffered:
-            yield self._buffered.popleft().payload
+        pgconn = connection.pgconn
+        pgconn.consume_input()
+        while notification := pgconn.notifies():
+            yield notification.extra.decode(encoding, errors="replace")
+        while self._buffered_notifications:
+            yield self._buffered_notifications.popleft().payload
 
     def _on_silence(self, connection: psycopg.Connection[Any]) -> None:
         """Check that the server is still the primary, and warn if no notification has arrived."""
         _require_primary(connection)
-        if not self._is_checked:
-            self._is_checked = True
+        if not self._is_delivery_checked:
+            self._is_delivery_checked = True
             logger.warning(
                 "wake-up notifications do not arrive, so pumps find new jobs by polling only: "
                 "DATABASES[%r] sends, DATABASES[%r] listens; check that both are the same database",
                 self._using,
-                self._direct,
+                self._listen_alias,
             )
 
     def _connect(self) -> psycopg.Connection[Any]:
-        """Open a connection that listens. Raises ``_SharedSession`` behind a transaction pooler."""
+        """Open a connection and run ``LISTEN`` on it.
+
+        Raises ``_SessionSharedByPooler`` behind a transaction pooler.
+        """
         # This import is late, because a project on SQLite has no psycopg.
         from backwave_django.store.backends.postgresql.connection import (  # noqa: PLC0415
             ENDS_WHEN_CUT,
             is_behind_pooler,
         )
 
-        connection = _connect(self._direct, url=self._url)
+        connection = _connect(self._listen_alias, url=self._url)
         try:
-            wanted = {**ENDS_WHEN_CUT, "application_name": f"backwave:hints:{os.getpid()}"}
-            settings = [f"SET {name} = '{value}'" for name, value in wanted.items()]
+            parameters = {**ENDS_WHEN_CUT, "application_name": f"backwave:hints:{os.getpid()}"}
+            settings = [f"SET {name} = '{value}'" for name, value in parameters.items()]
             if is_behind_pooler(connection):
                 self._require_session_mode(connection)
                 settings = []  # They would apply to the pooler's connection, and not to ours.
@@ -183,17 +190,23 @@ class PostgresListener:
         return connection
 
     def _require_session_mode(self, connection: psycopg.Connection[Any]) -> None:
-        """Raise ``_SharedSession`` unless the connection is rightly named as direct."""
+        """Check that the connection is configured as direct, and keeps its session.
+
+        Raises ``_SessionSharedByPooler`` otherwise.
+        """
         from backwave_django.store.backends.postgresql.connection import keeps_session  # noqa: PLC0415
 
-        if not self._is_named_direct:
-            raise _SharedSession
-        with _connect(self._direct, url=self._url) as other:
+        if not self._is_configured_as_direct:
+            raise _SessionSharedByPooler
+        with _connect(self._listen_alias, url=self._url) as other:
             if not keeps_session(connection, other=other):
-                raise _SharedSession
+                raise _SessionSharedByPooler
 
     def _send_probe(self) -> bool:
-        """Send a test ``NOTIFY`` the way that enqueues do. Return whether it could be sent."""
+        """Send a test ``NOTIFY`` the way that enqueues do.
+
+        Returns whether it could be sent.
+        """
         try:
             with _connect(self._using) as connection:
                 connection.execute("SELECT pg_notify(%s, %s)", [CHANNEL, probe(new_id().hex)])
@@ -212,23 +225,23 @@ class FileWatch:
     @classmethod
     def of(cls, *, using: str) -> Self | None:
         """Return a watch for the database ``using``, or ``None`` if it is not a file."""
-        name = Path(str(connections[using].settings_dict["NAME"]))
-        return cls(name) if name.is_file() else None
+        path = Path(str(connections[using].settings_dict["NAME"]))
+        return cls(path) if path.is_file() else None
 
     def close(self) -> None:
         """Stop watching the file, so that ``run`` returns immediately."""
         self._closed.set()
 
-    def run(self, tell: Callable[[Hint], None]) -> None:
-        """Call ``tell`` after each change of the file, until ``close`` is called."""
+    def run(self, on_hint: Callable[[Hint], None]) -> None:
+        """Call ``on_hint`` after each change of the file, until ``close`` is called."""
         connection = sqlite3.connect(self._path, isolation_level=None, timeout=0)
         try:
-            seen = None  # A pump may have polled before the first look.
+            last_version = None  # A pump may have polled before the first check.
             while not self._closed.wait(WATCH_SECONDS):
-                version = _version(connection)
-                if version is not None and version != seen:
-                    seen = version
-                    tell(Hint(None))
+                version = _read_data_version(connection)
+                if version is not None and version != last_version:
+                    last_version = version
+                    on_hint(Hint(None))
         finally:
             connection.close()
 
@@ -240,7 +253,7 @@ def _require_primary(connection: psycopg.Connection[Any]) -> None:
         raise connection.OperationalError("the server is read-only, so no job is enqueued there")
 
 
-def _version(connection: sqlite3.Connection) -> int | None:
+def _read_data_version(connection: sqlite3.Connection) -> int | None:
     try:
         row = connection.execute("PRAGMA data_version").fetchone()
     except sqlite3.OperationalError:

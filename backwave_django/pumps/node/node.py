@@ -60,8 +60,8 @@ logger = SafeLogger("backwave.pump")
 MAX_HALTS: Final = 5
 WINDOW_SECONDS: Final = 600.0
 #: How often the main thread checks its pumps when nothing happens.
-_LOOK_SECONDS: Final = 1.0
-_JOIN_SECONDS: Final = 5.0
+_POLL_INTERVAL_SECONDS: Final = 1.0
+_JOIN_TIMEOUT_SECONDS: Final = 5.0
 
 
 class Node:
@@ -91,17 +91,17 @@ class Node:
         self._loops = EventLoops()
         self._environment = Environment()
         self._middleware = load_middleware(config.middleware)
-        first = (plan.groups[0], 1)
-        self._makers = [
-            partial(self._pump, group, number, first=(group, number) == first)
+        first_pump = (plan.groups[0], 1)
+        self._pump_factories = [
+            partial(self._build_pump, group, number, is_first=(group, number) == first_pump)
             for group in plan.groups
             for number in range(1, group.pumps + 1)
         ]
         #: The current pumps. A restart after a halt puts a new ``Pump`` at the same index.
-        self.pumps: list[Pump] = [make() for make in self._makers]
-        self._halts = Restarts(maximum=MAX_HALTS, window_seconds=WINDOW_SECONDS)
-        self._restarts: list[tuple[float, Pump]] = []
-        self._gave_up = self._is_retiring = self._ends_when_idle = False
+        self.pumps: list[Pump] = [build() for build in self._pump_factories]
+        self._restart_backoff = Restarts(maximum=MAX_HALTS, window_seconds=WINDOW_SECONDS)
+        self._scheduled_restarts: list[tuple[float, Pump]] = []
+        self._has_halted_too_often = self._is_retiring = self._ends_when_idle = False
         self._clock = SystemClock()
         self._health_file = plan.health_file and HealthFile(plan.health_file)
         self._manager = manager or ServiceManager()
@@ -119,53 +119,55 @@ class Node:
         close_with_threads()
         if self._plan.finds_dead_pumps:
             self._find_dead_pumps()
-        running = registry.running(is_main=self._plan.prefork is None)
-        again = None if self._plan.prefork is None else self.drain  # The supervisor decides.
-        with default_sigterm_in_forks(), running as announce_shutdown, ExitStack() as stack:
-            signals = StopSignals(first=self.drain, again=again, ends_process=ends_process)
+        worker_context = registry.running(is_main=self._plan.prefork is None)
+        on_repeat = None if self._plan.prefork is None else self.drain  # The supervisor decides.
+        with default_sigterm_in_forks(), worker_context as announce_shutdown, ExitStack() as stack:
+            signals = StopSignals(first=self.drain, again=on_repeat, ends_process=ends_process)
             stack.enter_context(signals)
             self._environment.capture()
-            self._start_threads(stack)
+            self._start_hint_and_alert_threads(stack)
             self._manager.alive()  # The first job may freeze this process.
             for pump in self.pumps:
                 pump.start()
-            left = set(self.pumps)
+            remaining = set(self.pumps)
             if self._main_thread is None:
-                self._watch(left, announce_shutdown)
+                self._supervise_pumps(remaining, announce_shutdown)
             else:
-                self._main_thread.serve(partial(self._watch, left, announce_shutdown))
+                self._main_thread.serve(
+                    partial(self._supervise_pumps, remaining, announce_shutdown)
+                )
             signals.ignore()
-            for pump in set(self.pumps) - left:
-                pump.join(seconds=_JOIN_SECONDS)
+            for pump in set(self.pumps) - remaining:
+                pump.join(seconds=_JOIN_TIMEOUT_SECONDS)
             self._report_status()
             self._loops.close()
             self._sessions.close()
             if self._own_processes is not None:
                 self._own_processes.close()
-        return self._exit_code(stuck=bool(left))
+        return self._exit_code(has_stuck_pumps=bool(remaining))
 
-    def _watch(self, left: set[Pump], announce_shutdown: Notice) -> None:
-        """Supervise the pumps in ``left`` until they have ended, or a shutdown times out."""
-        while (left or self._restarts) and self._shutdown.should_wait(left):
-            self._wait_for_an_end(left)
-            left.update(self._restart_due())
-            self._check_pumps()
+    def _supervise_pumps(self, remaining: set[Pump], announce_shutdown: Notice) -> None:
+        """Supervise the pumps in ``remaining`` until they have ended, or a shutdown times out."""
+        while (remaining or self._scheduled_restarts) and self._shutdown.should_wait(remaining):
+            self._wait_for_pump_exit(remaining)
+            remaining.update(self._restart_due_pumps())
+            self._stop_if_requested_or_oversized()
             if self._shutdown.asked:
                 announce_shutdown()
             self._loops.warn_if_blocked()
             self._report_status()
 
-    def _wait_for_an_end(self, left: set[Pump]) -> None:
-        """Wait up to a second for a pump to end, and remove that pump from ``left``."""
+    def _wait_for_pump_exit(self, remaining: set[Pump]) -> None:
+        """Wait up to a second for a pump to end, and remove that pump from ``remaining``."""
         try:
-            pump = self._ended_pumps.get(timeout=_LOOK_SECONDS)
+            pump = self._ended_pumps.get(timeout=_POLL_INTERVAL_SECONDS)
         except Empty:
             self._sessions.close_idle()
         else:
-            left.discard(pump)
+            remaining.discard(pump)
             self._on_pump_ended(pump)
 
-    def _start_threads(self, stack: ExitStack) -> None:
+    def _start_hint_and_alert_threads(self, stack: ExitStack) -> None:
         """Start the enabled threads for notifications and alerts. They end with ``stack``."""
         if self._config.hints:
             listens = self._plan.prefork is None  # A pool's main process listens for it.
@@ -182,17 +184,23 @@ class Node:
     def is_done(self) -> bool:
         """Whether the pumps ended as planned, as by ``--drain``, and need no new process."""
         # A replacement would count from zero, so the command might never end.
-        has_count = self._plan.stop.max_jobs is not None
-        return not self._shutdown.asked and (has_count or not self._is_retiring)
+        has_max_jobs = self._plan.stop.max_jobs is not None
+        return not self._shutdown.asked and (has_max_jobs or not self._is_retiring)
 
     def end_when_idle(self) -> None:
-        """Let each pump stop once it is idle, or has run its ``max_jobs``. Safe from any thread."""
+        """Let each pump stop once it is idle, or has run its ``max_jobs``.
+
+        Safe to call from any thread.
+        """
         self._ends_when_idle = True
         for pump in self.pumps:
             pump.finish(when_idle=True)
 
     def retire(self) -> None:
-        """Start no more jobs, and end the process after the running ones, without a timeout."""
+        """Start no more jobs, and end the process after the running ones.
+
+        No shutdown timeout applies.
+        """
         self._is_retiring = True
         for pump in self.pumps:
             pump.vitals.draining = True
@@ -203,7 +211,10 @@ class Node:
         return (self._identity.pid,)
 
     def _on_pump_ended(self, pump: Pump) -> None:
-        """Plan the restart of a pump that an error stopped, or shut down after too many errors."""
+        """Schedule the restart of a pump that an error stopped.
+
+        After too many errors, this shuts the process down instead.
+        """
         if self._shutdown.asked or self._is_retiring:
             return
         if pump.ending is not None and not pump.ending.problem:
@@ -213,17 +224,17 @@ class Node:
         if self._main_thread is not None and pump.executing:
             return  # A new pump would have no thread, so the supervisor replaces this process.
         now = self._clock.mark()
-        wait = self._halts.wait_after(at=now)
-        if wait is None:
-            text = "pumps halted %d times in %d minutes, shutting down this process"
-            logger.error(text, MAX_HALTS, WINDOW_SECONDS // 60)
-            self._gave_up = True
+        delay = self._restart_backoff.wait_after(at=now)
+        if delay is None:
+            message = "pumps halted %d times in %d minutes, shutting down this process"
+            logger.error(message, MAX_HALTS, WINDOW_SECONDS // 60)
+            self._has_halted_too_often = True
             self.drain()
         else:
-            logger.info("%s: starting again in %d s", pump.name, wait)
-            self._restarts.append((now + wait, pump))
+            logger.info("%s: starting again in %d s", pump.name, delay)
+            self._scheduled_restarts.append((now + delay, pump))
 
-    def _check_pumps(self) -> None:
+    def _stop_if_requested_or_oversized(self) -> None:
         """End this process if an operator has shut a pump down, or if it has grown too large."""
         if self._shutdown.asked:
             return
@@ -235,9 +246,9 @@ class Node:
                 logger.info("an operator has shut down a pump, shutting down this process")
             self.drain()
         elif any(pump.has_worked for pump in self.pumps):  # A replacement would be just as large.
-            self._check_memory()
+            self._retire_if_over_memory_limit()
 
-    def _check_memory(self) -> None:
+    def _retire_if_over_memory_limit(self) -> None:
         """Retire this process if it is above its memory limit. Safe from any thread."""
         limit = self._plan.max_memory
         if limit is None or self._is_retiring or self._shutdown.asked:
@@ -245,18 +256,18 @@ class Node:
         size = memory_bytes()
         if size > limit:
             self.retire()
-            text = "this process has grown to %d MB, finishing its jobs to be replaced"
-            logger.warning(text, size // 2**20)
+            message = "this process has grown to %d MB, finishing its jobs to be replaced"
+            logger.warning(message, size // 2**20)
 
-    def _restart_due(self) -> list[Pump]:
+    def _restart_due_pumps(self) -> list[Pump]:
         now = self._clock.mark()
         if self._shutdown.asked or self._is_retiring:
-            self._restarts.clear()
+            self._scheduled_restarts.clear()
         started = []
-        for planned in [each for each in self._restarts if each[0] <= now]:
-            self._restarts.remove(planned)
-            place = self.pumps.index(planned[1])
-            pump = self.pumps[place] = self._makers[place]()
+        for planned in [restart for restart in self._scheduled_restarts if restart[0] <= now]:
+            self._scheduled_restarts.remove(planned)
+            index = self.pumps.index(planned[1])
+            pump = self.pumps[index] = self._pump_factories[index]()
             pump.start()
             if self._shutdown.asked:  # a signal came before the pump was in the list
                 pump.drain()
@@ -266,7 +277,10 @@ class Node:
         return started
 
     def _report_status(self) -> None:
-        """Report health to systemd and the health file, and log how many log lines were skipped."""
+        """Report health to systemd and the health file.
+
+        This also logs how many log lines the rate limit has suppressed.
+        """
         self._manager.alive()
         if self._shutdown.asked:
             self._manager.stopping()
@@ -277,19 +291,21 @@ class Node:
         for pump in self.pumps:
             pump.attempts.activity.catch_up()
 
-    def _exit_code(self, *, stuck: bool) -> int:
-        if self._gave_up:
+    def _exit_code(self, *, has_stuck_pumps: bool) -> int:
+        if self._has_halted_too_often:
             return HALTED
         endings = [pump.ending for pump in self.pumps if pump.ending is not None]
-        left = any(each.problem or each.abandoned or each.unrecorded for each in endings)
-        return ABANDONED if stuck or left else DRAINED
+        has_unfinished_work = any(
+            ending.problem or ending.abandoned or ending.unrecorded for ending in endings
+        )
+        return ABANDONED if has_stuck_pumps or has_unfinished_work else DRAINED
 
-    def _pump(self, group: GroupSettings, number: int, *, first: bool) -> Pump:
+    def _build_pump(self, group: GroupSettings, number: int, *, is_first: bool) -> Pump:
         clock, inbox, tally = SystemClock(), Inbox(), AttemptCounter()
         progress = ProgressBoard(takes_results=True)
         if self._config.services is not None:
             services.registry()  # an invalid registry ends the command, not the first job
-        processes, main = self._own_processes, self._main_thread
+        processes, main_thread = self._own_processes, self._main_thread
         info = pump_info(group, self._identity, now=clock.now())
         name = f"backwave-{group.name}-{number}"
         attempt_connections = AttemptConnections(
@@ -302,17 +318,17 @@ class Node:
             stop=self._plan.stop,
             purges=self._config.retention.deletes and group.name not in self._config.without_purge,
         )
-        if not all(getattr(each, "async_capable", False) for each in self._middleware):
+        if not all(getattr(middleware, "async_capable", False) for middleware in self._middleware):
             config = replace(config, on_loop=frozenset())  # async jobs run on threads then
         threads = SyncCallThreads(name=name, maximum=min(group.async_threads, group.pool_size))
         observers = [tally, Tracing(group=group.name)]
         if self._plan.max_memory is not None:
-            observers.append(_AfterEachAttempt(self._check_memory))
+            observers.append(_AfterEachAttempt(self._retire_if_over_memory_limit))
         return Pump(
             name=name,
             config=config,
             info=info,
-            open_store=lambda: self._store(group),
+            open_store=lambda: self._open_pump_store(group),
             clock=clock,
             attempts=make_attempts(
                 group,
@@ -336,11 +352,11 @@ class Node:
             tally=tally,
             loops=self._loops,
             ended=self._ended_pumps.put,
-            greeting=_sync_schedules_at_start if first else None,
-            new_workers=Workers if main is None else partial(MainThreadWorker, main),
+            greeting=_sync_schedules_at_start if is_first else None,
+            new_workers=Workers if main_thread is None else partial(MainThreadWorker, main_thread),
         )
 
-    def _store(self, group: GroupSettings) -> PumpStore:
+    def _open_pump_store(self, group: GroupSettings) -> PumpStore:
         return open_pump_store(
             self._config.database,
             with_observers(self._config.store_settings),
@@ -353,7 +369,9 @@ class Node:
         using = self._config.database
         try:
             dead = dead_pumps(using=using)
-            has_lost = self._plan.stop.when_idle and has_lost_jobs(using=using, dead=dead)
+            has_found_lost_jobs = self._plan.stop.when_idle and has_lost_jobs(
+                using=using, dead=dead
+            )
         except DatabaseError as error:
             # Their leases expire anyway. This check would only have been faster.
             logger.warning("could not check this host for dead pumps: %s", error)
@@ -362,7 +380,7 @@ class Node:
             # The query opened a connection that this thread will not use again.
             connections.close_all()
         # This comes first, because a pump that stops when idle may exit after any other event.
-        for pump in self.pumps if has_lost else ():
+        for pump in self.pumps if has_found_lost_jobs else ():
             pump.inbox.put(LostJobsFound())
         if dead:
             logger.warning("dead pumps on this host: %d, recovering their jobs", len(dead))
@@ -372,11 +390,11 @@ class Node:
 class _AfterEachAttempt(AttemptObserver):
     """Calls a function after each attempt, before the pump can claim another job for its slot."""
 
-    def __init__(self, call: Callable[[], object]) -> None:
-        self._call = call
+    def __init__(self, callback: Callable[[], object]) -> None:
+        self._callback = callback
 
     def ended(self, end: AttemptEnd) -> None:  # noqa: ARG002 - as for any observer
-        self._call()
+        self._callback()
 
 
 def _sync_schedules_at_start(store: PumpStore, now: datetime) -> None:

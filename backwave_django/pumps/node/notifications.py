@@ -24,7 +24,7 @@ from backwave_django.store.hints import Hint, hub
 
 logger = SafeLogger("backwave.pump")
 
-_JOIN_SECONDS: Final = 2.0
+_JOIN_TIMEOUT_SECONDS: Final = 2.0
 
 
 @contextmanager
@@ -37,31 +37,34 @@ def forwarding_hints(config: Config, pumps: Sequence[Pump], *, listens: bool) ->
     def is_resting() -> bool:
         return all(pump.driver is not None and pump.driver.resting for pump in pumps)
 
-    tell = partial(_forward, pumps)
+    on_hint = partial(_forward_hint_to_pumps, pumps)
     with ExitStack() as stack:
         if listens:
-            stack.enter_context(listening(config, tell, is_resting=is_resting))
-        stack.callback(hub.subscribe(tell))
+            stack.enter_context(listening(config, on_hint, is_resting=is_resting))
+        stack.callback(hub.subscribe(on_hint))
         yield
 
 
 @contextmanager
 def listening(
-    config: Config, tell: Callable[[Hint], None], *, is_resting: Callable[[], bool] = bool
+    config: Config, on_hint: Callable[[Hint], None], *, is_resting: Callable[[], bool] = bool
 ) -> Iterator[None]:
-    """Call ``tell`` on a thread with the notifications of other processes, while the block runs."""
+    """Listen for the notifications of other processes while the block runs.
+
+    A background thread calls ``on_hint`` with each of them.
+    """
     with ExitStack() as stack:
         if (listener := _listener(config, is_resting=is_resting)) is not None:
             thread = Thread(
-                target=_listen, args=(listener, tell), name="backwave-hints", daemon=True
+                target=_run_listener, args=(listener, on_hint), name="backwave-hints", daemon=True
             )
             thread.start()
-            stack.callback(thread.join, _JOIN_SECONDS)
+            stack.callback(thread.join, _JOIN_TIMEOUT_SECONDS)
             stack.callback(listener.close)
         yield
 
 
-def _forward(pumps: Sequence[Pump], hint: Hint) -> None:
+def _forward_hint_to_pumps(pumps: Sequence[Pump], hint: Hint) -> None:
     for pump in pumps:
         queues = pump.config.queues
         if hint.cancel:
@@ -75,9 +78,9 @@ def _forward(pumps: Sequence[Pump], hint: Hint) -> None:
         pump.vitals.count_hint()
 
 
-def _listen(listener: FileWatch | PostgresListener, tell: Callable[[Hint], None]) -> None:
+def _run_listener(listener: FileWatch | PostgresListener, on_hint: Callable[[Hint], None]) -> None:
     try:
-        listener.run(tell)
+        listener.run(on_hint)
     except Exception:
         logger.exception("stopped listening for wake-up notifications, pumps continue by polling")
     finally:

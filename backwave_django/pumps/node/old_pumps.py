@@ -17,10 +17,10 @@ def warn_of_old_pumps() -> None:
             "with several limits: replace all such pumps before you use those features",
             process,
         )
-    if (old := pumps_before_1_1(views)) and (key := find_strict_key()):
+    if (old_pumps := pumps_before_1_1(views)) and (key := find_strict_key()):
         logger.warning(
             "process %s is too old to enforce strict rates, such as that of %s, so it may exceed "
             "them or start none of their jobs: replace all such pumps",
-            old[0].node,
+            old_pumps[0].node,
             key,
         )

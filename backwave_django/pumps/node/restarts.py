@@ -7,9 +7,9 @@ class Restarts:
     """The failures of one pump or process within the last ``window_seconds``."""
 
     def __init__(self, *, maximum: int, window_seconds: float) -> None:
-        self._most = maximum
-        self._window = window_seconds
-        self._ends: deque[float] = deque()
+        self._max_failures = maximum
+        self._window_seconds = window_seconds
+        self._failure_times: deque[float] = deque()
 
     def wait_after(self, *, at: float) -> float | None:
         """Record a failure. Return the seconds until the restart, or ``None`` after too many.
@@ -17,10 +17,10 @@ class Restarts:
         The first restart is immediate. Later ones wait 1, 2, 4, ... seconds, because problems tend
         to last a while.
         """
-        self._ends.append(at)
-        while self._ends[0] < at - self._window:
-            self._ends.popleft()
-        count = len(self._ends)
-        if count >= self._most:
+        self._failure_times.append(at)
+        while self._failure_times[0] < at - self._window_seconds:
+            self._failure_times.popleft()
+        count = len(self._failure_times)
+        if count >= self._max_failures:
             return None
         return 0.0 if count == 1 else 2.0 ** (count - 2)

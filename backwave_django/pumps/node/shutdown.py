@@ -1,4 +1,7 @@
-"""How a process ends: SIGTERM and SIGINT begin a graceful shutdown, a second one ends it now."""
+"""How a process ends.
+
+SIGTERM or SIGINT begins a graceful shutdown, and a second signal ends the process immediately.
+"""
 
 import os
 import signal
@@ -34,7 +37,7 @@ DYING: Final = 5
 #: How often a graceful shutdown logs what it is waiting for.
 _LOG_INTERVAL_SECONDS: Final = 5.0
 #: A pump ends by itself within its own limits, unless its thread is stuck in a database call.
-_STUCK_AFTER: Final = EXIT_GRACE + timedelta(seconds=2)
+_PUMP_STUCK_AFTER: Final = EXIT_GRACE + timedelta(seconds=2)
 
 
 class Shutdown:
@@ -57,26 +60,29 @@ class Shutdown:
         for pump in self._pumps:
             pump.drain()
 
-    def should_wait(self, left: Collection[Pump]) -> bool:
-        """Return whether to keep waiting for the pumps that are ``left``. Call it every second."""
-        if not self.asked or not left:
+    def should_wait(self, remaining: Collection[Pump]) -> bool:
+        """Return whether to keep waiting for the ``remaining`` pumps.
+
+        Call it every second.
+        """
+        if not self.asked or not remaining:
             return True
-        now, max_wait = self._clock.mark(), max(pump.config.shutdown_timeout for pump in left)
+        now, max_wait = self._clock.mark(), max(pump.config.shutdown_timeout for pump in remaining)
         if self._began_at is None:
             self._began_at = now
-        lasted = timedelta(seconds=now - self._began_at)
-        if lasted >= max_wait + _STUCK_AFTER:
-            logger.error("pumps that did not stop: %d, no longer waiting for them", len(left))
-            for pump in left:
+        elapsed = timedelta(seconds=now - self._began_at)
+        if elapsed >= max_wait + _PUMP_STUCK_AFTER:
+            logger.error("pumps that did not stop: %d, no longer waiting for them", len(remaining))
+            for pump in remaining:
                 pump.log_left()
             return False
-        running = sum(pump.executing for pump in left)
+        running = sum(pump.executing for pump in remaining)
         if running and now >= self._next_log_at:
             self._next_log_at = now + _LOG_INTERVAL_SECONDS
             logger.info(
                 "shutting down: waiting up to %d s for %d running %s; press Ctrl-C again or send "
                 "another signal to stop now",
-                max((max_wait - lasted).total_seconds(), 0),
+                max((max_wait - elapsed).total_seconds(), 0),
                 running,
                 "job" if running == 1 else "jobs",
             )
@@ -110,37 +116,39 @@ class StopSignals:
         self._signals: tuple[int, ...] = SIGNALS
         if on_hangup and signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:
             self._signals += (signal.SIGHUP,)
-        self._first = first
-        self._again = again or end_now
+        self._on_first_signal = first
+        self._on_repeated_signal = again or end_now
         self._ends_process = ends_process
         self._was_signalled = False
-        self._before: dict[int, signal.Handlers | Callable[..., object] | int | None] = {}
+        self._previous_handlers: dict[
+            int, signal.Handlers | Callable[..., object] | int | None
+        ] = {}
 
     def __enter__(self) -> Self:
         if threading.current_thread() is threading.main_thread():
             for signum in self._signals:
-                self._before[signum] = signal.signal(signum, self._on_signal)
+                self._previous_handlers[signum] = signal.signal(signum, self._on_signal)
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if self._ends_process and kind is None:
+    def __exit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
+        if self._ends_process and exc_type is None:
             self.ignore()
             return
-        for signum, handler in self._before.items():
+        for signum, handler in self._previous_handlers.items():
             signal.signal(signum, handler)
 
     def ignore(self) -> None:
         """Ignore SIGINT and SIGTERM from now on, because nothing is left to stop."""
-        for signum in self._before:
+        for signum in self._previous_handlers:
             # Not a Python handler, because the interpreter removes those before it exits.
             signal.signal(signum, signal.SIG_IGN)
 
     def _on_signal(self, signum: int, _frame: FrameType | None) -> None:
         if self._was_signalled:
-            self._again(signum)
+            self._on_repeated_signal(signum)
         else:
             self._was_signalled = True
-            self._first(signum)
+            self._on_first_signal(signum)
 
 
 def end_now(signum: int) -> None:
@@ -158,12 +166,12 @@ def warn_of_due_jobs(plan: NodePlan, *, using: str) -> None:
     queues = sorted({queue for group in plan.groups for queue in group.queues})
     try:
         with statement_timeout():
-            lanes = lane_counts(queues, now=database_clock())
+            counts_by_queue = lane_counts(queues, now=database_clock())
     except (DatabaseError, StoreError, StatementTimeout) as error:
         logger.warning("could not count the jobs that are left for the next run: %s", error)
         return
     finally:
         connections[using].close()
-    for queue, counts in lanes.items():
+    for queue, counts in counts_by_queue.items():
         if counts.due:
             logger.warning("due jobs in queue %s, left for the next run: %s", queue, counts.due)

@@ -29,8 +29,8 @@ def refuse_other_pumps(plan: NodePlan, *, processes: int, using: str) -> None:
             ONE_PUMP,
         )
     dead = set(dead_pumps(using=using))
-    there = pump_views(clock=database_clock(), gone=False)
-    living = [each.pump for each in there if each.pump.pk not in dead]
+    views = pump_views(clock=database_clock(), gone=False)
+    living = [view.pump for view in views if view.pump.pk not in dead]
     if living:
         raise ConfigurationError(
             f"{atomic[0]!r} is atomic, and pump {living[0]} already uses this SQLite database.",

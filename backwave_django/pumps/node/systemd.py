@@ -28,7 +28,7 @@ class ServiceManager:
 
     def __init__(self) -> None:
         self._address = os.environ.pop("NOTIFY_SOCKET", "")
-        self._sent: set[str] = set()
+        self._sent_states: set[str] = set()
 
     def ready(self) -> None:
         """Report that the service has started."""
@@ -40,14 +40,14 @@ class ServiceManager:
 
     def alive(self) -> None:
         """Reset systemd's watchdog timer. Call it every second."""
-        self._notify("WATCHDOG=1")
+        self._send_to_systemd("WATCHDOG=1")
 
     def _send_once(self, state: str) -> None:
-        if state not in self._sent:
-            self._sent.add(state)
-            self._notify(state)
+        if state not in self._sent_states:
+            self._sent_states.add(state)
+            self._send_to_systemd(state)
 
-    def _notify(self, state: str) -> None:
+    def _send_to_systemd(self, state: str) -> None:
         if not self._address:
             return
         # An address that begins with @ is an abstract one, whose first byte is zero.

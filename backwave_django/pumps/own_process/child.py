@@ -42,7 +42,7 @@ from backwave_django.pumps.reporting.progress import ProgressBoard
 from backwave_django.pumps.sessions.connections import AttemptConnections
 from backwave_django.telemetry import opentelemetry
 
-_LISTEN_SECONDS: Final = 0.2
+_RELAY_INTERVAL_SECONDS: Final = 0.2
 _PR_SET_PDEATHSIG: Final = 1
 
 
@@ -64,7 +64,10 @@ def load_project() -> None:
 
 
 def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
-    """Run one attempt for the pump, and exit. A crash writes its traceback to file ``trace``."""
+    """Run one attempt for the pump, and exit.
+
+    A crash writes its traceback to the file descriptor ``trace``.
+    """
     try:
         if IS_LINUX:
             _die_with_parent()
@@ -74,12 +77,12 @@ def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
         faulthandler.enable(trace)
         channel = Channel(job_socket)
         channel.send(ready=os.getpid(), databases=database_addresses())
-        if found := _first_messages(channel):
+        if messages := _wait_for_first_messages(channel):
             with default_sigterm_in_forks(), registry.running(is_main=False):
                 environment = Environment()
                 environment.capture()
                 # As on a worker thread, the job starts without this thread's context variables.
-                Context().run(_run, channel, environment, *found)
+                Context().run(_run_requested_attempt, channel, environment, *messages)
         logging.shutdown()
         sys.stdout.flush()
         sys.stderr.flush()
@@ -90,17 +93,17 @@ def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
     os._exit(0)
 
 
-def _first_messages(channel: Channel) -> list[dict[str, Any]]:
-    found: list[dict[str, Any]] = []
+def _wait_for_first_messages(channel: Channel) -> list[dict[str, Any]]:
+    messages: list[dict[str, Any]] = []
     with selectors.DefaultSelector() as selector:
         selector.register(channel, selectors.EVENT_READ)
-        while not (found or channel.closed):
+        while not (messages or channel.closed):
             selector.select()
-            found = list(channel.receive())
-    return found
+            messages = list(channel.receive())
+    return messages
 
 
-def _run(
+def _run_requested_attempt(
     channel: Channel,
     environment: Environment,
     request: dict[str, Any],
@@ -124,16 +127,16 @@ def _run(
         progress=progress,
         connections=AttemptConnections(None),
         environment=environment,
-        middleware=(_lifting_memory_limit, *load_middleware(config.middleware)),
+        middleware=(_lift_memory_limit_on_error, *load_middleware(config.middleware)),
     )
-    with _PumpRelay(channel, assignment, progress) as listening:
-        listening.apply(*later_messages)
+    with _PumpRelay(channel, assignment, progress) as relay:
+        relay.apply(*later_messages)
         attempts.warm()
         opentelemetry.follow(request.get("span"))
         _limit_memory(assignment.job.wire_name)
         event = attempts.run(assignment)
-    if note := progress.last(assignment.job.lease_id):
-        channel.send(progress=(note.done, note.total, note.message))
+    if last_progress := progress.last(assignment.job.lease_id):
+        channel.send(progress=(last_progress.done, last_progress.total, last_progress.message))
     channel.send(event=event_fields(event))
 
 
@@ -141,19 +144,21 @@ class _PumpRelay:
     """A thread in a job's own process that receives stop requests and sends progress."""
 
     def __init__(self, channel: Channel, assignment: Assignment, progress: ProgressBoard) -> None:
-        self._line = channel
+        self._channel = channel
         self._assignment = assignment
         self._signals = assignment.signals
         self._progress = progress
-        self._over = threading.Event()
-        self._thread = threading.Thread(target=self._listen, name="backwave-channel", daemon=True)
+        self._stopped = threading.Event()
+        self._thread = threading.Thread(
+            target=self._relay_until_stopped, name="backwave-channel", daemon=True
+        )
 
     def __enter__(self) -> _PumpRelay:
         self._thread.start()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._over.set()
+        self._stopped.set()
         self._thread.join()
 
     def apply(self, *messages: dict[str, Any]) -> None:
@@ -167,13 +172,13 @@ class _PumpRelay:
             if "cancel" in message:
                 self._signals.cancel(CancelReason(message["cancel"]))
 
-    def _listen(self) -> None:
-        while not self._over.wait(_LISTEN_SECONDS):
-            self.apply(*self._line.receive())
-            for note in self._progress.take():
-                self._line.send(progress=(note.done, note.total, note.message))
+    def _relay_until_stopped(self) -> None:
+        while not self._stopped.wait(_RELAY_INTERVAL_SECONDS):
+            self.apply(*self._channel.receive())
+            for progress in self._progress.take():
+                self._channel.send(progress=(progress.done, progress.total, progress.message))
             for _lease_id, log in self._progress.take_logs():
-                self._line.send(log=log)
+                self._channel.send(log=log)
 
 
 def _limit_memory(wire_name: str) -> None:
@@ -194,8 +199,11 @@ def _limit_memory(wire_name: str) -> None:
     )
 
 
-def _lifting_memory_limit(handler: Handler) -> Handler:
-    """Return a handler that lifts the limit after a failure, because reporting it needs memory."""
+def _lift_memory_limit_on_error(handler: Handler) -> Handler:
+    """Return a handler that lifts the memory limit after a failure.
+
+    Reporting the failure needs memory.
+    """
     limits = resource.getrlimit(resource.RLIMIT_DATA)
 
     def handle(context: JobContext) -> object:

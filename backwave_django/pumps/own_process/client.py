@@ -55,10 +55,10 @@ ABORT, KILL = b"a", b"k"
 MAX_ASYNC_SUSPECTS: Final = 20
 #: How long a process may take to load the project. The job's timeout begins only after that.
 START_SECONDS: Final = 120.0
-_LOOK_SECONDS: Final = 0.2
+_POLL_INTERVAL_SECONDS: Final = 0.2
 #: How long a child may continue after a stop request. A shutdown ends 2 s after its request, and a
 #: timeout reassigns the slot after 5 s.
-_GRACE_SECONDS: Final = {
+_GRACE_SECONDS_BY_REASON: Final = {
     CancelReason.OPERATOR: 5.0,
     CancelReason.TIMEOUT: 3.5,
     CancelReason.DRAIN: 1.0,
@@ -66,13 +66,13 @@ _GRACE_SECONDS: Final = {
     CancelReason.LEASE_LOST: 1.0,
 }
 #: How long an aborted child may take to write its traceback.
-_TRACEBACK_SECONDS: Final = 0.5
+_TRACEBACK_WAIT_SECONDS: Final = 0.5
 #: A finished job's outcome goes to the pump at least this long before its timeout.
-_MARGIN_SECONDS: Final = 0.75
-_TRACE_CHARS: Final = 8_000
+_TIMEOUT_MARGIN_SECONDS: Final = 0.75
+_MAX_LOGGED_TRACEBACK_CHARS: Final = 8_000
 
 
-_NO_PROCESS: Final = Failure(
+_NO_PROCESS_FAILURE: Final = Failure(
     "backwave_django.core.errors.ConfigurationError",
     "the job needs a process of its own, and none could be started: see the log of the pump",
 )
@@ -113,20 +113,23 @@ class OwnProcesses:
     def __init__(self, *, by_command_line: bool) -> None:
         self._by_command_line = by_command_line
         self._lock = threading.Lock()
-        self._async_suspects = threading.Semaphore(MAX_ASYNC_SUSPECTS)
-        self._server: subprocess.Popen[bytes] | None = None
-        self._requests: socket.socket | None = None
+        self._async_process_slots = threading.Semaphore(MAX_ASYNC_SUSPECTS)
+        self._fork_server: subprocess.Popen[bytes] | None = None
+        self._request_socket: socket.socket | None = None
         # Read now, because a job may change the working directory.
-        self._command: _Command | None = None
+        self._command: _LaunchCommand | None = None
         with suppress(OSError, RuntimeError):  # The first job that needs a process logs it.
-            self._command = _read_command(by_command_line=by_command_line)
+            self._command = _build_launch_command(by_command_line=by_command_line)
 
     def run(
         self, assignment: Assignment, *, clock: Clock, progress: ProgressBoard
     ) -> e.AttemptEnded | None:
-        """Run an attempt in a new process. Return how it ended, or ``None`` to run it here."""
+        """Run an attempt in a new process.
+
+        Returns how it ended, or ``None`` if it must run in this process instead.
+        """
         job, signals = assignment.job, assignment.signals
-        event = self._run(assignment, clock=clock, progress=progress)
+        event = self._try_run_in_child(assignment, clock=clock, progress=progress)
         job_type = registry.declared(job.wire_name)
         if event or signals.stopping or signals.cancel_reason:
             return event
@@ -136,10 +139,10 @@ class OwnProcesses:
             lease_id=job.lease_id,
             started_at=clock.now(),
             reason=Unroutable.UNKNOWN_TYPE,
-            failure=_NO_PROCESS,
+            failure=_NO_PROCESS_FAILURE,
         )
 
-    def _run(
+    def _try_run_in_child(
         self, assignment: Assignment, *, clock: Clock, progress: ProgressBoard
     ) -> e.AttemptEnded | None:
         config = assignment.config
@@ -151,11 +154,11 @@ class OwnProcesses:
                 job_socket, child_job_socket = map(stack.enter_context, socket.socketpair())
                 control, server_control = map(stack.enter_context, socket.socketpair())
                 trace = stack.enter_context(TemporaryFile())
-                if not self._ask(child_job_socket, server_control, trace):
+                if not self._request_child_process(child_job_socket, server_control, trace):
                     return None
                 child_job_socket.close()
                 server_control.close()
-                child = _Child(
+                child = _AttemptProcess(
                     assignment, job_socket=job_socket, control=control, progress=progress
                 )
                 if not child.wait_until_ready():
@@ -182,58 +185,63 @@ class OwnProcesses:
     def close(self) -> None:
         """End the helper process that forks the jobs' processes, and kill those processes."""
         with self._lock:
-            if self._requests is not None:
-                self._requests.close()
-            if self._server is not None:
+            if self._request_socket is not None:
+                self._request_socket.close()
+            if self._fork_server is not None:
                 try:
-                    self._server.wait(1.0)
+                    self._fork_server.wait(1.0)
                 except subprocess.TimeoutExpired:  # It must not stay a zombie in a web server.
                     with suppress(RuntimeError):  # The interpreter is exiting.
-                        threading.Thread(target=self._server.wait, daemon=True).start()
+                        threading.Thread(target=self._fork_server.wait, daemon=True).start()
 
     def _wait_for_process_slot(self, assignment: Assignment, stack: ExitStack) -> bool:
-        """Wait while too many async jobs have a process. Return false if the job must stop."""
+        """Wait while too many async jobs have a process.
+
+        Returns false if the job must stop.
+        """
         job_type, signals = registry.declared(assignment.job.wire_name), assignment.signals
         if job_type is None or job_type.own_process or not job_type.is_async:
             return True
-        while not self._async_suspects.acquire(timeout=_LOOK_SECONDS):
+        while not self._async_process_slots.acquire(timeout=_POLL_INTERVAL_SECONDS):
             if signals.stopping or signals.cancel_reason:
                 return False
-        stack.callback(self._async_suspects.release)
+        stack.callback(self._async_process_slots.release)
         return not (signals.stopping or signals.cancel_reason)
 
-    def _ask(self, job_socket: socket.socket, control: socket.socket, trace: IO[bytes]) -> bool:
+    def _request_child_process(
+        self, job_socket: socket.socket, control: socket.socket, trace: IO[bytes]
+    ) -> bool:
         """Request a new process that gets these files. Return whether the request was sent."""
         files = [job_socket.fileno(), control.fileno(), trace.fileno()]
         with self._lock:
             for _ in range(2):  # the fork server may have died since the last time
                 try:
-                    if self._requests is None:
-                        self._start()
-                    assert self._requests is not None
-                    socket.send_fds(self._requests, [b"c"], files)
+                    if self._request_socket is None:
+                        self._start_fork_server()
+                    assert self._request_socket is not None
+                    socket.send_fds(self._request_socket, [b"c"], files)
                 except (OSError, RuntimeError) as error:
                     logger.warning("could not start a process for a job: %s", error)
-                    self._requests = None
+                    self._request_socket = None
                 else:
                     return True
         return False
 
-    def _start(self) -> None:
-        command = self._command or _read_command(by_command_line=self._by_command_line)
-        ours, theirs = socket.socketpair()
-        with theirs:
-            self._server = subprocess.Popen(  # noqa: S603 - our own command line
-                [*command.words, "--skip-checks", FORKSERVER_OPTION, str(theirs.fileno())],
+    def _start_fork_server(self) -> None:
+        command = self._command or _build_launch_command(by_command_line=self._by_command_line)
+        request_socket, server_socket = socket.socketpair()
+        with server_socket:
+            self._fork_server = subprocess.Popen(  # noqa: S603 - our own command line
+                [*command.words, "--skip-checks", FORKSERVER_OPTION, str(server_socket.fileno())],
                 env={**os.environ, **command.environ},
                 cwd=command.folder,
-                pass_fds=(theirs.fileno(),),
+                pass_fds=(server_socket.fileno(),),
                 process_group=0,
             )
-        self._requests = ours
+        self._request_socket = request_socket
 
 
-class _Command(NamedTuple):
+class _LaunchCommand(NamedTuple):
     """How to start ``runpumps`` so that it loads the project as this process has."""
 
     words: list[str]
@@ -241,17 +249,17 @@ class _Command(NamedTuple):
     folder: Path
 
 
-def _read_command(*, by_command_line: bool) -> _Command:
+def _build_launch_command(*, by_command_line: bool) -> _LaunchCommand:
     if by_command_line:
-        return _Command(get_child_arguments(), {}, Path.cwd())
+        return _LaunchCommand(get_child_arguments(), {}, Path.cwd())
     python = Path(sys.executable)
     if not python.name.lower().startswith(("python", "pypy")):  # uWSGI names itself there
         python = Path(sys.exec_prefix, "bin", "python3")
     environ = {"PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}
-    return _Command([str(python), "-m", "django", "runpumps"], environ, Path.cwd())
+    return _LaunchCommand([str(python), "-m", "django", "runpumps"], environ, Path.cwd())
 
 
-class _Child:
+class _AttemptProcess:
     """The pump's handle on the process that runs one attempt. A worker thread watches it."""
 
     def __init__(
@@ -270,28 +278,31 @@ class _Child:
         self._sent_reasons: set[CancelReason | None] = {None}
         self._sent_stop = False
         self._sent_lease: tuple[object, bool] = (None, False)
-        self._asked_at: float | None = None
+        self._stop_requested_at: float | None = None
         self._aborted_at: float | None = None
         self._event: e.AttemptEnded | None = None
         self._pid = 0
         self._began_at = 0.0
-        self._code: int | None = None
+        self._exit_code: int | None = None
 
     def wait_until_ready(self) -> bool:
-        """Wait until the child has loaded the project. Return false if it cannot take the job."""
+        """Wait until the child has loaded the project.
+
+        Returns false if it cannot take the job.
+        """
         ready, signals = None, self._assignment.signals
-        ends_at = time.perf_counter() + START_SECONDS
+        deadline = time.perf_counter() + START_SECONDS
         with selectors.DefaultSelector() as selector:
             selector.register(self._job_channel, selectors.EVENT_READ)
             while ready is None:
-                selector.select(_LOOK_SECONDS)
+                selector.select(_POLL_INTERVAL_SECONDS)
                 ready = next(self._job_channel.receive(), None)
                 if signals.stopping or signals.cancel_reason:
                     return False
                 if self._job_channel.closed:
                     logger.warning("the process for a job ended while it loaded the project")
                     return False
-                if ready is None and time.perf_counter() >= ends_at:
+                if ready is None and time.perf_counter() >= deadline:
                     logger.warning("the process for a job did not start in %d s", START_SECONDS)
                     return False
         if ready["databases"] != database_addresses():
@@ -304,19 +315,23 @@ class _Child:
         return True
 
     def watch(self, *, timeout: timedelta | None) -> None:
-        """Wait until the job's process ends, and relay its messages and stop requests meanwhile."""
+        """Wait until the job's process ends.
+
+        Meanwhile, this relays its messages and the pump's stop requests.
+        """
         with selectors.DefaultSelector() as selector:
             selector.register(self._job_channel, selectors.EVENT_READ)
             selector.register(self._control, selectors.EVENT_READ)
             while True:
-                selector.select(_LOOK_SECONDS)
+                selector.select(_POLL_INTERVAL_SECONDS)
                 is_alive, was_open = self._is_alive(), not self._job_channel.closed
-                self._receive()  # all messages of a child arrive before its exit is reported
-                if not is_alive or self._delays_outcome(timeout):
+                # All messages of a child arrive before its exit is reported.
+                self._handle_child_messages()
+                if not is_alive or self._should_report_before_exit(timeout):
                     return
                 if was_open and self._job_channel.closed:
                     selector.unregister(self._job_channel)  # it would be ready forever
-                self._forward_signals()
+                self._forward_lease_and_stop_requests()
                 self._kill_if_unresponsive()
 
     def get_event(self, *, clock: Clock, trace: IO[bytes]) -> e.AttemptEnded:
@@ -324,7 +339,7 @@ class _Child:
         if self._event is not None:
             return self._event
         trace.seek(0)
-        where = trace.read().decode("utf-8", "replace")
+        traceback_text = trace.read().decode("utf-8", "replace")
         now = clock.now()
         started_at = min(self._assignment.began_at or now, now)
         fields = fields_of(job, pump=None)
@@ -333,25 +348,31 @@ class _Child:
         if self._aborted_at is not None:
             logger.warning(
                 "job %s (%s) did not stop, and its process was ended\n%s",
-                *(job.job_id, job.wire_name, cut(where, maximum=_TRACE_CHARS)),
+                *(
+                    job.job_id,
+                    job.wire_name,
+                    cut(traceback_text, maximum=_MAX_LOGGED_TRACEBACK_CHARS),
+                ),
                 extra=fields,
             )
             return e.AttemptCancelled(lease_id=job.lease_id, started_at=started_at, finished_at=now)
-        if self._code is None:
-            text = "lost the process of job %s (%s)"
-            logger.warning(text, job.job_id, job.wire_name, extra=fields)
+        if self._exit_code is None:
+            message = "lost the process of job %s (%s)"
+            logger.warning(message, job.job_id, job.wire_name, extra=fields)
             return e.AttemptLost(lease_id=job.lease_id, started_at=started_at)
-        how = _describe_exit(self._code)
-        text = "job %s (%s) killed its process: %s"
+        exit_description = _describe_exit(self._exit_code)
+        message = "job %s (%s) killed its process: %s"
         is_final = after_crash(job, now=now).due_at is None
         fields = failure_fields(job, pump=None, is_final=is_final)
         level = logging.ERROR if is_final else logging.WARNING
-        logger.log(level, text, job.job_id, job.wire_name, how, extra=fields)
+        logger.log(level, message, job.job_id, job.wire_name, exit_description, extra=fields)
         return e.AttemptCrashed(
-            lease_id=job.lease_id, started_at=started_at, failure=crash(how, where)
+            lease_id=job.lease_id,
+            started_at=started_at,
+            failure=crash(exit_description, traceback_text),
         )
 
-    def _delays_outcome(self, timeout: timedelta | None) -> bool:
+    def _should_report_before_exit(self, timeout: timedelta | None) -> bool:
         """Return whether the job has ended, and its outcome must not wait for the process.
 
         The process may still be sending telemetry. A slow collector must not make a job run again.
@@ -360,19 +381,22 @@ class _Child:
             return False
         if self._assignment.signals.cancel_reason is CancelReason.DRAIN:
             return True
-        used = time.perf_counter() - self._began_at
-        return timeout is not None and used + _MARGIN_SECONDS >= timeout.total_seconds()
+        elapsed = time.perf_counter() - self._began_at
+        return timeout is not None and elapsed + _TIMEOUT_MARGIN_SECONDS >= timeout.total_seconds()
 
     def _is_alive(self) -> bool:
-        """Return whether the job's process still runs, and store its exit code if it has ended."""
+        """Return whether the job's process still runs.
+
+        If it has ended, this stores its exit code.
+        """
         for message in self._control.receive():
-            self._code = int(message["ended"])
+            self._exit_code = int(message["ended"])
             return False
         if self._control.closed:  # The fork server has died, and cannot end the child's programs.
             kill_group(self._pid)
         return not self._control.closed
 
-    def _receive(self) -> None:
+    def _handle_child_messages(self) -> None:
         for message in self._job_channel.receive():
             if "event" in message:
                 self._event = read_event(message["event"])
@@ -383,7 +407,7 @@ class _Child:
             elif "log" in message:
                 self._progress.note_lines(self._assignment.job.lease_id, [message["log"]])
 
-    def _forward_signals(self) -> None:
+    def _forward_lease_and_stop_requests(self) -> None:
         lease = (self._assignment.renewed_until, self._assignment.void)
         if lease != self._sent_lease:
             self._sent_lease = lease
@@ -392,8 +416,8 @@ class _Child:
         if signals.stopping and not self._sent_stop:
             self._sent_stop = True
             self._job_channel.send(stop=signals.max_wait)
-        late = CancelReason.TIMEOUT if signals.timed_out else None
-        for reason in {signals.cancel_reason, late} - self._sent_reasons:
+        timeout_reason = CancelReason.TIMEOUT if signals.timed_out else None
+        for reason in {signals.cancel_reason, timeout_reason} - self._sent_reasons:
             self._sent_reasons.add(reason)
             self._job_channel.send(cancel=reason)
 
@@ -402,17 +426,17 @@ class _Child:
         reason = signals.cancel_reason
         if reason is None or self._event is not None:
             return
-        self._asked_at = self._asked_at or now
+        self._stop_requested_at = self._stop_requested_at or now
         if self._aborted_at is not None:
-            if now >= self._aborted_at + _TRACEBACK_SECONDS:
-                self._send_control(KILL)
-        elif now >= self._asked_at + _GRACE_SECONDS[reason]:
+            if now >= self._aborted_at + _TRACEBACK_WAIT_SECONDS:
+                self._send_to_fork_server(KILL)
+        elif now >= self._stop_requested_at + _GRACE_SECONDS_BY_REASON[reason]:
             self._aborted_at = now
-            self._send_control(ABORT)
+            self._send_to_fork_server(ABORT)
 
-    def _send_control(self, what: bytes) -> None:
+    def _send_to_fork_server(self, request: bytes) -> None:
         with suppress(OSError):
-            self._control_socket.send(what)
+            self._control_socket.send(request)
 
 
 def _describe_exit(code: int) -> str:

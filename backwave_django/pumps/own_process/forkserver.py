@@ -40,9 +40,9 @@ from backwave_django.pumps.sessions.connections import limit_waits
 
 logger = SafeLogger("backwave.pump")
 
-_FILES: Final = 3
+_FDS_PER_REQUEST: Final = 3
 #: The prefix of OpenTelemetry's thread names. Its SDK supports forks, and restarts these threads.
-_FORK_SAFE_PREFIX: Final = "Otel"
+_FORK_SAFE_THREAD_PREFIX: Final = "Otel"
 
 
 def serve(descriptor: int) -> None:
@@ -50,25 +50,27 @@ def serve(descriptor: int) -> None:
     os.set_inheritable(descriptor, False)  # noqa: FBT003 - the standard library's
     load_project()
     prepare_for_forks()
-    shared = [*_threads(), *_shared_files(besides=descriptor)] if IS_LINUX else []
-    if shared:
+    fork_unsafe = (
+        [*_list_fork_unsafe_threads(), *_shared_files(excluded_fd=descriptor)] if IS_LINUX else []
+    )
+    if fork_unsafe:
         logger.info(
             "each job with its own process imports the project again, because a fork would "
             "share what the project has opened when it was imported: %s. To start such jobs "
             "faster, open these when they are first used",
-            ", ".join(shared),
+            ", ".join(fork_unsafe),
         )
     gc.freeze()  # A collection in a child would touch, and so copy, the pages of all objects.
-    _ForkServer(socket.socket(fileno=descriptor), may_fork=IS_LINUX and not shared).serve()
+    _ForkServer(socket.socket(fileno=descriptor), may_fork=IS_LINUX and not fork_unsafe).serve()
 
 
 def prepare_for_forks() -> None:
     """Fill the caches that each fork needs, and close connections that forks must not share."""
-    _fill_caches()
+    _warm_django_caches()
     _close_connections()
 
 
-def _fill_caches() -> None:
+def _warm_django_caches() -> None:
     limit_waits()
     with suppress(Exception):  # A job that meets the same error will report it.
         using = get_config().database
@@ -90,26 +92,26 @@ def _close_connections() -> None:
     gc.collect()  # Django's client for Redis closes its sockets only when it is freed.
 
 
-def _threads() -> list[str]:
-    names = [each.name for each in threading.enumerate()[1:]]
-    return [f"thread {name}" for name in names if not name.startswith(_FORK_SAFE_PREFIX)]
+def _list_fork_unsafe_threads() -> list[str]:
+    names = [thread.name for thread in threading.enumerate()[1:]]
+    return [f"thread {name}" for name in names if not name.startswith(_FORK_SAFE_THREAD_PREFIX)]
 
 
-def _shared_files(*, besides: int) -> Iterator[str]:
+def _shared_files(*, excluded_fd: int) -> Iterator[str]:
     """Yield the names of open sockets, and of open files whose position forks would share."""
     for path in tuple(Path("/proc/self/fd").iterdir()):
         descriptor = int(path.name)
-        if descriptor not in {0, 1, 2, besides}:
+        if descriptor not in {0, 1, 2, excluded_fd}:
             with suppress(OSError):  # The listing itself is closed by now.
-                if _is_shared(descriptor):
+                if _is_unsafe_to_share_with_fork(descriptor):
                     yield str(path.readlink())
 
 
-def _is_shared(descriptor: int) -> bool:
+def _is_unsafe_to_share_with_fork(descriptor: int) -> bool:
     mode = os.fstat(descriptor).st_mode
     if stat.S_ISSOCK(mode):
-        with socket.socket(fileno=os.dup(descriptor)) as found:
-            return found.type != socket.SOCK_DGRAM  # Logs and metrics expect no answer.
+        with socket.socket(fileno=os.dup(descriptor)) as duplicate:
+            return duplicate.type != socket.SOCK_DGRAM  # Logs and metrics expect no answer.
     if Path(f"/proc/self/fd/{descriptor}").readlink().name.startswith("pym-"):
         return False  # multiprocessing maps this memory, and means it to be shared.
     return stat.S_ISREG(mode) and not fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_APPEND
@@ -118,31 +120,34 @@ def _is_shared(descriptor: int) -> bool:
 class _ForkServer:
     def __init__(self, requests: socket.socket, *, may_fork: bool) -> None:
         self._requests = requests
-        self._may_fork = may_fork
+        self._can_fork = may_fork
         self._children: dict[int, socket.socket] = {}
         self._selector = selectors.DefaultSelector()
-        self._wake, self._woken = socket.socketpair()
+        self._wake, self._wakeup_reader = socket.socketpair()
 
     def serve(self) -> None:
         signal.signal(signal.SIGCHLD, lambda *_: None)
         self._wake.settimeout(0)
         signal.set_wakeup_fd(self._wake.fileno())
         self._selector.register(self._requests, selectors.EVENT_READ, self._on_request)
-        self._selector.register(self._woken, selectors.EVENT_READ, self._reap)
+        self._selector.register(self._wakeup_reader, selectors.EVENT_READ, self._reap)
         while self._requests.fileno() >= 0:
             for key, _ in self._selector.select():
                 key.data()
 
     def _on_request(self) -> None:
-        """Start a job's process for the next request, or kill all of them if the pump is gone."""
-        message, files, _, _ = socket.recv_fds(self._requests, 1, _FILES)
+        """Start a job's process for the next request.
+
+        If the pump is gone, this kills all such processes instead.
+        """
+        message, files, _, _ = socket.recv_fds(self._requests, 1, _FDS_PER_REQUEST)
         if not message:
             for pid in self._children:
-                _kill(pid)
+                _kill_child_and_group(pid)
             self._selector.unregister(self._requests)
             self._requests.close()
             return
-        job_socket, control = (socket.socket(fileno=each) for each in files[:2])
+        job_socket, control = (socket.socket(fileno=descriptor) for descriptor in files[:2])
         with job_socket, os.fdopen(files[2], "wb") as trace:
             try:
                 pid = self._start_child(job_socket, control, trace=trace.fileno())
@@ -151,11 +156,13 @@ class _ForkServer:
                 control.close()
                 return
         self._children[pid] = control
-        self._selector.register(control, selectors.EVENT_READ, lambda: self._on_control(pid))
+        self._selector.register(
+            control, selectors.EVENT_READ, lambda: self._handle_abort_or_kill_request(pid)
+        )
 
     def _start_child(self, job_socket: socket.socket, control: socket.socket, *, trace: int) -> int:
         control.set_inheritable(False)
-        if self._may_fork and not _threads():
+        if self._can_fork and not _list_fork_unsafe_threads():
             return os.fork() or self._continue_as_child(job_socket, control, trace=trace)
         for descriptor in (job_socket.fileno(), trace):
             os.set_inheritable(descriptor, True)  # noqa: FBT003 - the standard library's
@@ -170,14 +177,14 @@ class _ForkServer:
             signal.set_wakeup_fd(-1)
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             self._selector.close()
-            for each in (
+            for inherited in (
                 control,
                 self._requests,
                 self._wake,
-                self._woken,
+                self._wakeup_reader,
                 *self._children.values(),
             ):
-                each.close()
+                inherited.close()
             # Python gives its own generator a new seed in a fork. NumPy does not.
             if "numpy.random" in sys.modules:
                 sys.modules["numpy.random"].seed()
@@ -185,8 +192,11 @@ class _ForkServer:
         finally:
             os._exit(1)
 
-    def _on_control(self, pid: int) -> None:
-        """Abort or kill process ``pid`` as its pump requests. A closed socket also kills it."""
+    def _handle_abort_or_kill_request(self, pid: int) -> None:
+        """Abort or kill process ``pid``, as its pump requests.
+
+        A closed control socket also kills it.
+        """
         control, request = self._children.get(pid), b""
         if control is None:
             return  # it has ended at the same moment, and was reaped first
@@ -195,14 +205,14 @@ class _ForkServer:
         if request == ABORT:
             os.kill(pid, signal.SIGABRT)
         else:
-            _kill(pid)
+            _kill_child_and_group(pid)
             self._selector.unregister(control)
 
     def _reap(self) -> None:
-        self._woken.recv(4096)
+        self._wakeup_reader.recv(4096)
         for pid in tuple(self._children):
-            ended, status = os.waitpid(pid, os.WNOHANG)
-            if ended:
+            ended_pid, status = os.waitpid(pid, os.WNOHANG)
+            if ended_pid:
                 kill_group(pid)
                 control = self._children.pop(pid)
                 with suppress(KeyError):
@@ -211,7 +221,10 @@ class _ForkServer:
                 control.close()
 
 
-def _kill(pid: int) -> None:
-    """Kill a child, and the programs that it started. An unreaped child's pid cannot be reused."""
+def _kill_child_and_group(pid: int) -> None:
+    """Kill a child, and the programs that it started.
+
+    This is safe, because the pid of an unreaped child cannot be reused.
+    """
     os.kill(pid, signal.SIGKILL)
     kill_group(pid)

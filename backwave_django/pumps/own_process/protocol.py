@@ -21,20 +21,20 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Failure, Unroutable
 
-_BYTES: Final = 65_536
+_RECV_BUFFER_BYTES: Final = 65_536
 #: Unlike the default one, this needs no file descriptor, of which jobs may have left none.
 _Selector: Final = getattr(selectors, "PollSelector", selectors.SelectSelector)
-_ENDS: Final[dict[str, Any]] = {
+_END_EVENT_CLASSES_BY_NAME: Final[dict[str, Any]] = {
     kind.__name__: kind for kind in get_args(e.AttemptEnded) if isinstance(kind, type)
 }
-_INSTANTS: Final = (
+_DATETIME_FIELDS: Final = (
     *("started_at", "finished_at", "due_at", "deadline", "unroutable_since", "scheduled_for"),
     *("created_at", "expires_at"),
 )
 #: How a field is read that JSON has no type for.
-_READERS: Final[dict[str, Callable[[Any], object]]] = {
+_FIELD_DECODERS: Final[dict[str, Callable[[Any], object]]] = {
     **dict.fromkeys(("lease_id", "job_id", "workflow"), UUID),
-    **dict.fromkeys(_INSTANTS, datetime.fromisoformat),
+    **dict.fromkeys(_DATETIME_FIELDS, datetime.fromisoformat),
     **dict.fromkeys(("delay", "retry_after"), lambda seconds: timedelta(seconds=seconds)),
     "holds": lambda holds: tuple((key, timedelta(seconds=seconds)) for key, seconds in holds),
     "failure": lambda parts: Failure(*parts),
@@ -45,20 +45,20 @@ _READERS: Final[dict[str, Callable[[Any], object]]] = {
 class Channel:
     """One end of the socket between two processes. Reading never blocks."""
 
-    def __init__(self, end: socket.socket) -> None:
-        self._end = end
-        self._rest = b""
+    def __init__(self, sock: socket.socket) -> None:
+        self._socket = sock
+        self._unparsed_bytes = b""
         #: Whether the other end was closed.
         self.closed = False
 
     def fileno(self) -> int:
         """Return the file descriptor, for selectors."""
-        return self._end.fileno()
+        return self._socket.fileno()
 
     def send(self, **message: object) -> bool:
         """Send one message, and return whether that worked. The other end may be closed."""
         try:
-            self._end.sendall(json.dumps(message, default=_plain).encode() + b"\n")
+            self._socket.sendall(json.dumps(message, default=_to_json_value).encode() + b"\n")
         except OSError:
             return False
         return True
@@ -66,19 +66,19 @@ class Channel:
     def try_send(self, **message: object) -> None:
         """Send one message without blocking, or drop it if the socket's buffer is full."""
         with suppress(OSError), _Selector() as selector:
-            selector.register(self._end, selectors.EVENT_WRITE)
+            selector.register(self._socket, selectors.EVENT_WRITE)
             if selector.select(0):
                 self.send(**message)
 
     def receive(self) -> Iterator[dict[str, Any]]:
         """Yield the messages that have arrived, and skip invalid lines."""
         try:
-            while data := self._end.recv(_BYTES, socket.MSG_DONTWAIT):
-                self._rest += data
+            while data := self._socket.recv(_RECV_BUFFER_BYTES, socket.MSG_DONTWAIT):
+                self._unparsed_bytes += data
             self.closed = True
         except OSError as error:
             self.closed = self.closed or not isinstance(error, BlockingIOError)
-        *lines, self._rest = self._rest.split(b"\n")
+        *lines, self._unparsed_bytes = self._unparsed_bytes.split(b"\n")
         for line in lines:
             with suppress(ValueError):
                 message = json.loads(line)
@@ -86,9 +86,9 @@ class Channel:
                     yield message
 
 
-def read_job(found: Mapping[str, Any]) -> LeasedJob:
+def read_job(fields: Mapping[str, Any]) -> LeasedJob:
     """Return the claimed job from the JSON fields that a pump has sent to the job's process."""
-    return LeasedJob(**_read(found))
+    return LeasedJob(**_decode_fields(fields))
 
 
 def event_fields(event: e.AttemptEnded) -> dict[str, object]:
@@ -96,24 +96,28 @@ def event_fields(event: e.AttemptEnded) -> dict[str, object]:
     return {"kind": type(event).__name__, **structs.asdict(event)}
 
 
-def read_event(found: Mapping[str, Any]) -> e.AttemptEnded | None:
-    """Return the event that ``event_fields`` encoded as ``found``, or ``None`` if invalid."""
+def read_event(fields: Mapping[str, Any]) -> e.AttemptEnded | None:
+    """Return the event that ``event_fields`` encoded as ``fields``, or ``None`` if invalid."""
     try:
-        values = dict(found)
-        event: e.AttemptEnded = _ENDS[values.pop("kind")](**_read(values))
+        values = dict(fields)
+        event: e.AttemptEnded = _END_EVENT_CLASSES_BY_NAME[values.pop("kind")](
+            **_decode_fields(values)
+        )
     except (KeyError, TypeError, ValueError):
         return None
     return event
 
 
-def _read(found: Mapping[str, Any]) -> dict[str, Any]:
+def _decode_fields(fields: Mapping[str, Any]) -> dict[str, Any]:
     return {
-        name: _READERS[name](value) if name in _READERS and value is not None else value
-        for name, value in found.items()
+        name: _FIELD_DECODERS[name](value)
+        if name in _FIELD_DECODERS and value is not None
+        else value
+        for name, value in fields.items()
     }
 
 
-def _plain(value: object) -> object:
+def _to_json_value(value: object) -> object:
     if isinstance(value, timedelta):
         return value.total_seconds()
     return value.isoformat() if isinstance(value, datetime) else str(value)

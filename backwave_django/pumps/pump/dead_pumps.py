@@ -33,28 +33,38 @@ from backwave_django.store.upkeep.hosts import (
 logger = SafeLogger("backwave.pump")
 
 
-def dead_pumps(*, using: str, gone: Callable[[int], bool] = is_gone) -> tuple[UUID, ...]:
-    """Return the IDs of this host's pumps that recorded no stop, although ``gone(pid)`` is true."""
-    return tuple(pump.id for pump in _other_pumps_here(using) if gone(pump.pid))
+def dead_pumps(*, using: str, is_pid_dead: Callable[[int], bool] = is_gone) -> tuple[UUID, ...]:
+    """Return the IDs of this host's dead pumps.
+
+    A pump is dead if it recorded no stop, although ``is_pid_dead(pid)`` is true.
+    """
+    return tuple(pump.id for pump in _read_other_pumps_on_host(using) if is_pid_dead(pump.pid))
 
 
 def dead_processes(*, using: str) -> set[int]:
     """Return the pids of this host's dead pumps, or none if the database does not answer."""
     with suppress(DatabaseError):
-        return {pump.pid for pump in _other_pumps_here(using) if is_gone(pump.pid)}
+        return {pump.pid for pump in _read_other_pumps_on_host(using) if is_gone(pump.pid)}
     return set()
 
 
-def _other_pumps_here(using: str) -> tuple[HostPump, ...]:
-    here = this_process()
-    pumps = pumps_of_host(using=using, boot_id=here.boot_id, pid_namespace=here.pid_namespace)
+def _read_other_pumps_on_host(using: str) -> tuple[HostPump, ...]:
+    identity = this_process()
+    pumps = pumps_of_host(
+        using=using, boot_id=identity.boot_id, pid_namespace=identity.pid_namespace
+    )
     return tuple(pump for pump in pumps if pump.id not in OWN_PUMPS)
 
 
 def has_lost_jobs(*, using: str, dead: Collection[UUID]) -> bool:
-    """Return whether a running job has an expired lease or none, ignoring ``dead`` pumps' jobs."""
-    seen = find_due_sweeps(default_store(using), now=None)
-    return seen.orphaned or has_expired_leases(using=using, besides=dead, now=seen.clock)
+    """Return whether a running job has an expired lease, or no lease.
+
+    The jobs of the ``dead`` pumps are ignored.
+    """
+    due_sweeps = find_due_sweeps(default_store(using), now=None)
+    return due_sweeps.orphaned or has_expired_leases(
+        using=using, besides=dead, now=due_sweeps.clock
+    )
 
 
 def recover_jobs(pid: int, *, using: str) -> None:
@@ -64,11 +74,11 @@ def recover_jobs(pid: int, *, using: str) -> None:
     open.
     """
     try:
-        pumps = dead_pumps(using=using, gone=pid.__eq__)
+        pumps = dead_pumps(using=using, is_pid_dead=pid.__eq__)
         if not pumps:
             return  # it shut down cleanly, or had not started yet
         store, now = default_store(using), database_clock()
-        problem = "" if _was_ordered(pumps, using=using, now=now) else DIED
+        problem = "" if _exited_deliberately(pumps, using=using, now=now) else DIED
         count = store.dispose(pumps=pumps, now=now).count
         for pump_id in pumps:
             # Retire them last: while their leases exist, the next node must find them too.
@@ -82,13 +92,18 @@ def recover_jobs(pid: int, *, using: str) -> None:
         connections.close_all()
 
 
-def _was_ordered(pumps: Collection[UUID], *, using: str, now: datetime) -> bool:
-    """Return whether the pumps died on purpose: they had only cancelled or timed-out jobs."""
+def _exited_deliberately(pumps: Collection[UUID], *, using: str, now: datetime) -> bool:
+    """Return whether the pumps exited deliberately.
+
+    They did if all their jobs were cancelled or had timed out.
+    """
     timeouts, jobs = registry.timeouts(), held_by(pumps, using=using)
-    of_groups = {name: group.timeout for name, group in get_config().groups.items()}
-    for wire_name, own_seconds, began_at, is_cancelled, group in jobs:
-        declared = timeouts.get(wire_name, of_groups.get(group))
-        timeout = declared if own_seconds is None else stored_duration(own_seconds)
+    group_timeouts = {name: group.timeout for name, group in get_config().groups.items()}
+    for wire_name, job_timeout_seconds, began_at, is_cancelled, group in jobs:
+        default_timeout = timeouts.get(wire_name, group_timeouts.get(group))
+        timeout = (
+            default_timeout if job_timeout_seconds is None else stored_duration(job_timeout_seconds)
+        )
         if not is_cancelled and (timeout is None or now - began_at < timeout):
             return False
     return bool(jobs)
@@ -100,7 +115,7 @@ def renew_leases(pid: int, lease_duration: timedelta, *, using: str) -> bool:
     Return whether the process has a job that nobody has cancelled. Leaves no connection open.
     """
     try:
-        pumps = dead_pumps(using=using, gone=pid.__eq__)
+        pumps = dead_pumps(using=using, is_pid_dead=pid.__eq__)
         now = database_clock()
         return renew_leases_of(pumps, until=now + lease_duration, using=using, now=now)
     except (DatabaseError, StoreError) as error:

@@ -15,11 +15,11 @@ from backwave_django.pumps.identity import memory_bytes
 logger = SafeLogger("backwave.pump")
 
 #: How often a pump repeats that it has no database.
-_REMINDER_SECONDS: Final = 30.0
+_OUTAGE_LOG_INTERVAL_SECONDS: Final = 30.0
 #: Two heartbeats in a row must not turn one call into a huge rate.
-_SHORTEST_SECONDS: Final = 0.1
-_FAILED: Final = (e.AttemptFailed, e.AttemptOutputRefused)
-_MAINTENANCE: Final[Mapping[type[c.StoreCommand], str]] = {
+_MIN_RATE_WINDOW_SECONDS: Final = 0.1
+_FAILURE_EVENTS: Final = (e.AttemptFailed, e.AttemptOutputRefused)
+_MAINTENANCE_STEP_DESCRIPTIONS: Final[Mapping[type[c.StoreCommand], str]] = {
     c.ExpireLeases: "recover expired leases",
     c.Dispose: "recover the jobs of dead pumps",
     c.Settle: "update deadlines and dependent jobs",
@@ -43,104 +43,111 @@ class HealthTracker:
         self._name = name
         self._clock = clock
         # Every heartbeat contacts the store. A pump that missed a whole interval is late.
-        self._max_wait_seconds = 2 * heartbeat_interval.total_seconds() + 1
-        self._faulted: set[type[c.StoreCommand]] = set()
-        self._failed_steps: dict[type[c.StoreCommand], str] = {}
-        self._clean_since_beat = self._recovered = False
-        self._faulted_at = self._logged_at = 0.0
-        self._answered_at: float | None = None
+        self._max_silence_seconds = 2 * heartbeat_interval.total_seconds() + 1
+        self._failing_commands: set[type[c.StoreCommand]] = set()
+        self._maintenance_errors: dict[type[c.StoreCommand], str] = {}
+        self._is_clean_since_heartbeat = self._has_just_recovered = False
+        self._outage_started_at = self._logged_at = 0.0
+        self._last_response_at: float | None = None
         self._problem = ""
-        self._succeeded = 0
-        self._failed = 0
-        self._calls = self._hints = 0
+        self._succeeded_count = 0
+        self._failed_count = 0
+        self._call_count = self._hint_count = 0
         self._call_seconds = 0.0
-        self._counted_from = clock.mark()
+        self._rate_window_started_at = clock.mark()
         self.draining = False
         self.over = False
 
     @property
     def degraded(self) -> bool:
         """Whether a database call has failed and the pump has not recovered yet."""
-        return bool(self._faulted)
+        return bool(self._failing_commands)
 
     def has_recovered(self) -> bool:
         """Return whether the pump has recovered from an outage since the last call."""
-        recovered, self._recovered = self._recovered, False
+        recovered, self._has_just_recovered = self._has_just_recovered, False
         return recovered
 
     def is_well(self) -> bool:
         """Return whether the pump is running, and the database has answered it recently."""
-        answered_at = self._answered_at
-        if self.over or answered_at is None:
+        last_response_at = self._last_response_at
+        if self.over or last_response_at is None:
             return False
-        return self._clock.mark() - answered_at <= self._max_wait_seconds
+        return self._clock.mark() - last_response_at <= self._max_silence_seconds
 
     def count_ended(self, event: e.Event) -> None:
         """Count the successes and failures in ``event``, if it reports ended attempts."""
         if not isinstance(event, e.AttemptsEnded):
             return
-        for one in event.ends:
-            if isinstance(one, e.SUCCESSES):
-                self._succeeded += 1
-            elif isinstance(one, _FAILED):
-                self._failed += 1
+        for end in event.ends:
+            if isinstance(end, e.SUCCESSES):
+                self._succeeded_count += 1
+            elif isinstance(end, _FAILURE_EVENTS):
+                self._failed_count += 1
 
     def count_call(self, *, seconds: float) -> None:
         """Count one completed database call, which took ``seconds``."""
-        self._calls += 1
+        self._call_count += 1
         self._call_seconds += seconds
 
     def count_hint(self) -> None:
         """Count one wake-up notification, on any thread. A race may lose one."""
-        self._hints += 1
+        self._hint_count += 1
 
     def note_answer(self, command: c.StoreCommand) -> None:
         """Record that a database call succeeded, and log once if that ends an outage."""
-        self._answered_at = self._clock.mark()
-        if self._failed_steps:
-            self._failed_steps.pop(type(command), None)
-        if not self._faulted:
+        self._last_response_at = self._clock.mark()
+        if self._maintenance_errors:
+            self._maintenance_errors.pop(type(command), None)
+        if not self._failing_commands:
             return
-        self._faulted.discard(type(command))
+        self._failing_commands.discard(type(command))
         if isinstance(command, c.Heartbeat) and command.renews:
-            if self._clean_since_beat:
-                self._faulted.clear()
-            self._clean_since_beat = True
-        if not self._faulted:
-            self._problem, self._recovered = "", True
-            logger.info("%s: database recovered after %s", self._name, self._format_outage())
+            if self._is_clean_since_heartbeat:
+                self._failing_commands.clear()
+            self._is_clean_since_heartbeat = True
+        if not self._failing_commands:
+            self._problem, self._has_just_recovered = "", True
+            logger.info(
+                "%s: database recovered after %s", self._name, self._format_outage_duration()
+            )
 
     def note_no_due_schedules(self) -> None:
         """Forget a failure to enqueue scheduled runs, which another pump may have made up for."""
-        self._failed_steps.pop(c.EnqueueRuns, None)
+        self._maintenance_errors.pop(c.EnqueueRuns, None)
 
     def note_fault(self, commands: Sequence[c.StoreCommand], problem: str) -> None:
-        """Record that database calls failed. Log when an outage begins, and then every 30 s."""
+        """Record that database calls failed.
+
+        This logs when an outage begins, and then every 30 s.
+        """
         now = self._clock.mark()
-        kind = type(commands[0])
-        if step := _MAINTENANCE.get(kind):
-            is_repeated = kind in self._failed_steps
-            problem = self._failed_steps[kind] = f"{MAINTENANCE_FAILS}{step}: {problem}"
+        command_type = type(commands[0])
+        if step := _MAINTENANCE_STEP_DESCRIPTIONS.get(command_type):
+            is_repeated = command_type in self._maintenance_errors
+            problem = self._maintenance_errors[command_type] = (
+                f"{MAINTENANCE_FAILS}{step}: {problem}"
+            )
             if is_repeated:  # Then it is no outage, or the heartbeat that follows fails too.
                 logger.warning("%s: %s", self._name, problem)
                 return
-        if not self._faulted:
-            self._faulted_at = self._logged_at = now
+        if not self._failing_commands:
+            self._outage_started_at = self._logged_at = now
             logger.warning("%s: database call failed, retrying: %s", self._name, problem)
-        elif now - self._logged_at >= _REMINDER_SECONDS:
+        elif now - self._logged_at >= _OUTAGE_LOG_INTERVAL_SECONDS:
             self._logged_at = now
             logger.warning(
                 "%s: no working database for %s, retrying: %s",
                 self._name,
-                self._format_outage(),
+                self._format_outage_duration(),
                 problem,
             )
-        self._clean_since_beat = False
-        self._faulted.update(type(command) for command in commands)
+        self._is_clean_since_heartbeat = False
+        self._failing_commands.update(type(command) for command in commands)
         self._problem = problem
 
-    def _format_outage(self) -> str:
-        return in_words(timedelta(seconds=round(self._clock.mark() - self._faulted_at)))
+    def _format_outage_duration(self) -> str:
+        return in_words(timedelta(seconds=round(self._clock.mark() - self._outage_started_at)))
 
     def clock_moved(self, shift: timedelta) -> None:
         """Log that the database's clock differs from the expected time."""
@@ -156,21 +163,26 @@ class HealthTracker:
         health = PumpHealth.HEALTHY
         if self.draining:
             health = PumpHealth.DRAINING
-        elif self._faulted:
+        elif self._failing_commands:
             health = PumpHealth.DEGRADED
         now = self._clock.mark()
-        seconds = max(now - self._counted_from, _SHORTEST_SECONDS)
+        seconds = max(now - self._rate_window_started_at, _MIN_RATE_WINDOW_SECONDS)
         status = PumpStatus(
             health=health,
             executing=executing,
             abandoned=abandoned,
-            succeeded=self._succeeded,
-            failed=self._failed,
+            succeeded=self._succeeded_count,
+            failed=self._failed_count,
             memory_bytes=memory_bytes(),
-            call_rate=self._calls / seconds,
+            call_rate=self._call_count / seconds,
             call_share=self._call_seconds / seconds,
-            hint_rate=self._hints / seconds,
-            problem=self._problem or "; ".join(self._failed_steps.values()),
+            hint_rate=self._hint_count / seconds,
+            problem=self._problem or "; ".join(self._maintenance_errors.values()),
         )
-        self._counted_from, self._calls, self._hints, self._call_seconds = now, 0, 0, 0.0
+        self._rate_window_started_at, self._call_count, self._hint_count, self._call_seconds = (
+            now,
+            0,
+            0,
+            0.0,
+        )
         return status

@@ -8,7 +8,7 @@ from typing import Final
 from backwave_django.core.driver.events import Event
 
 #: No inbox ever holds as many events.
-_NEVER: Final = sys.maxsize
+_UNREACHABLE_EVENT_COUNT: Final = sys.maxsize
 
 
 class Inbox:
@@ -22,7 +22,7 @@ class Inbox:
     def __init__(self) -> None:
         self._events: deque[Event] = deque()
         self._wakeups: SimpleQueue[None] = SimpleQueue()
-        self._wanted = _NEVER
+        self._wake_threshold = _UNREACHABLE_EVENT_COUNT
 
     def put(self, event: Event) -> None:
         """Add an event, and wake the pump."""
@@ -30,10 +30,10 @@ class Inbox:
         self._wakeups.put(None)
 
     def put_quietly(self, event: Event) -> None:
-        """Add an event, but wake the pump only once it has as many as ``sleep`` asked for."""
+        """Add an event, but wake the pump only once it has as many as it waits for."""
         self._events.append(event)
-        if len(self._events) >= self._wanted:
-            self._wanted = _NEVER
+        if len(self._events) >= self._wake_threshold:
+            self._wake_threshold = _UNREACHABLE_EVENT_COUNT
             self._wakeups.put(None)
 
     def take(self) -> list[Event]:
@@ -42,16 +42,22 @@ class Inbox:
         return [get() for _ in range(len(self._events))]
 
     def wait(self, *, seconds: float) -> list[Event]:
-        """Wait for an event, and return all events. The list may be empty after the timeout."""
+        """Wait for an event, and return all queued events.
+
+        After the timeout, the list may be empty.
+        """
         self.sleep(seconds=seconds, at_least=1)
         return self.take()
 
     def sleep(self, *, seconds: float, at_least: int) -> bool:
-        """Wait for a ``put``, or until ``at_least`` events are queued. Return false on timeout."""
+        """Wait for a ``put``, or until ``at_least`` events are queued.
+
+        Returns false on timeout.
+        """
         # Set this before checking the length, so that any later event wakes the pump.
-        self._wanted = at_least
+        self._wake_threshold = at_least
         is_woken = len(self._events) >= at_least or self._wait_for_wakeup(seconds)
-        self._wanted = _NEVER
+        self._wake_threshold = _UNREACHABLE_EVENT_COUNT
         return is_woken
 
     def _wait_for_wakeup(self, seconds: float) -> bool:

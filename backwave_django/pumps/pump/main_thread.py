@@ -23,38 +23,44 @@ from backwave_django.pumps.pump.workers import Workers
 from backwave_django.pumps.sessions.connections import close_connections
 
 #: How long the main thread may take to return from a job after its pump has stopped.
-_RETURN_SECONDS: Final = 1.0
+_JOB_RETURN_TIMEOUT_SECONDS: Final = 1.0
 
 
 class MainThread:
-    """Runs a worker on the main thread. ``exit_now`` ends the process if a job never returns."""
+    """Runs a worker on the main thread.
+
+    ``exit_now`` ends the process if a job never returns.
+    """
 
     def __init__(self, *, exit_now: Callable[[], object]) -> None:
         self._exit_now = exit_now
-        self._work: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
+        self._pending_calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
         self._has_returned = threading.Event()
 
     def start(self, work: Callable[[], object]) -> None:
         """Have the main thread call ``work``. Safe from any thread."""
-        self._work.put(work)
+        self._pending_calls.put(work)
 
-    def serve(self, watch: Callable[[], object]) -> None:
-        """Run the callables given to ``start`` on this thread, until ``watch`` ends on another."""
+    def serve(self, supervise: Callable[[], object]) -> None:
+        """Run the callables given to ``start`` on this thread.
+
+        Meanwhile ``supervise`` runs on another thread. This method ends when ``supervise`` does.
+        """
         interrupt_system_calls()
         close_connections()  # Without this, the first attempt would inherit them.
-        with ThreadPoolExecutor(1, thread_name_prefix="backwave-node") as other:
-            watching = other.submit(self._watch, watch)
-            while (work := self._work.get()) is not None:
+        with ThreadPoolExecutor(1, thread_name_prefix="backwave-node") as executor:
+            supervising = executor.submit(self._supervise_then_stop, supervise)
+            while (work := self._pending_calls.get()) is not None:
                 work()
             self._has_returned.set()
-            watching.result()
+            supervising.result()
 
-    def _watch(self, watch: Callable[[], object]) -> None:
+    def _supervise_then_stop(self, supervise: Callable[[], object]) -> None:
         try:
-            watch()
+            supervise()
         finally:
-            self._work.put(None)
-            if not self._has_returned.wait(_RETURN_SECONDS):
+            self._pending_calls.put(None)
+            if not self._has_returned.wait(_JOB_RETURN_TIMEOUT_SECONDS):
                 self._exit_now()
 
 
@@ -64,11 +70,11 @@ class MainThreadWorker(Workers):
     def __init__(self, main: MainThread, **options: Any) -> None:
         super().__init__(**options)
         assert self._size == 1, "a process has one main thread"
-        self._main = main
+        self._main_thread = main
         self._has_deadline = False
 
     def execute(self, command: Execute, *, config: DriverConfig) -> None:
-        """Begin a job, and arrange the end of the process in case it freezes past its timeout."""
+        """Start a job, with a timer that ends the process if it freezes past its timeout."""
         (job,) = command.jobs
         timeout = None if command.own_process else config.timeout_of(job)
         if timeout is not None:
@@ -82,8 +88,8 @@ class MainThreadWorker(Workers):
     def cancel(self, lease_id: UUID, reason: CancelReason) -> None:
         """Ask the job to stop. After a timeout or a lost lease, stop the pump too."""
         assignment = self._running.get(lease_id)
-        is_void = reason in {CancelReason.TIMEOUT, CancelReason.LEASE_LOST}
-        if is_void and assignment is not None and assignment.began is None:
+        is_discarded = reason in {CancelReason.TIMEOUT, CancelReason.LEASE_LOST}
+        if is_discarded and assignment is not None and assignment.began is None:
             self._inbox.put(FinishRequested(when_idle=False))
         super().cancel(lease_id, reason)
 
@@ -98,5 +104,5 @@ class MainThreadWorker(Workers):
         super()._end(assignment, event)
 
     def _start_thread(self, work: Callable[[], object]) -> threading.Thread:
-        self._main.start(work)
+        self._main_thread.start(work)
         return threading.main_thread()

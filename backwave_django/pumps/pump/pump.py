@@ -59,13 +59,13 @@ logger = SafeLogger("backwave.pump")
 job_logger = SafeLogger("backwave.job")
 
 #: How many jobs a log line names.
-_MAX_NAMED: Final = 10
-_MUST_NOT_REPEAT: Final = "they are at_most_once and will be dead-lettered"
-_MAY_REPEAT: Final = "they will run again unless they are at_most_once"
+_MAX_JOBS_PER_LOG_LINE: Final = 10
+_WILL_BE_DEAD_LETTERED_MESSAGE: Final = "they are at_most_once and will be dead-lettered"
+_MAY_RUN_AGAIN_MESSAGE: Final = "they will run again unless they are at_most_once"
 #: How long a stopping pump waits for jobs whose results no longer count.
-_LAST_SECONDS: Final = 0.5
+_CANCELLED_JOBS_WAIT_SECONDS: Final = 0.5
 
-_Step: TypeAlias = c.Command | Turn | e.Claimed | e.StoreFaulted
+_PendingWork: TypeAlias = c.Command | Turn | e.Claimed | e.StoreFaulted
 
 
 class PumpExit(Struct, frozen=True, kw_only=True):
@@ -120,8 +120,8 @@ class Pump:
         self._clock = clock
         self._open_store = open_store
         self._progress = progress
-        self._tally = tally
-        self._ended = ended
+        self._attempt_counter = tally
+        self._on_exit = ended
         self._on_connect = greeting
         self._workers = new_workers(
             name=name,
@@ -131,10 +131,13 @@ class Pump:
             inbox=inbox,
             loops=loops,
         )
-        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._thread = threading.Thread(target=self._run_thread, name=name, daemon=True)
 
     def start(self) -> None:
-        """Start the pump's thread. That thread calls the ``ended`` callback when the pump stops."""
+        """Start the pump's thread.
+
+        That thread calls the ``ended`` callback when the pump stops.
+        """
         self._thread.start()
 
     def drain(self) -> None:
@@ -161,7 +164,7 @@ class Pump:
         """Wait up to ``seconds`` for the pump's thread to end."""
         self._thread.join(seconds)
 
-    def _run(self) -> None:
+    def _run_thread(self) -> None:
         OWN_PUMPS.add(self.info.id)
         try:
             client = StoreClient(
@@ -171,11 +174,11 @@ class Pump:
                 vitals=self.vitals,
                 status=self._status,
                 progress=self._progress,
-                tally=self._tally,
+                tally=self._attempt_counter,
                 greeting=self._on_connect,
             )
             try:
-                if self._register(client):
+                if self._register_with_retries(client):
                     _Loop(pump=self, client=client, workers=self._workers, clock=self._clock).run()
                 else:
                     self.ending = PumpExit()
@@ -194,21 +197,24 @@ class Pump:
             try:
                 connections.close_all()
             finally:
-                self._ended(self)
+                self._on_exit(self)
 
-    def _register(self, client: StoreClient) -> bool:
-        """Add the pump to the table of pumps, retrying in an outage. Return false on a shutdown."""
-        beat = c.Heartbeat(leases=())  # counts as contact for the health tracker
-        held: list[e.Event] = []
+    def _register_with_retries(self, client: StoreClient) -> bool:
+        """Add the pump to the table of pumps, retrying during an outage.
+
+        Returns false if a shutdown is requested meanwhile.
+        """
+        heartbeat = c.Heartbeat(leases=())  # counts as contact for the health tracker
+        deferred_events: list[e.Event] = []
         while True:
             try:
                 client.start()
                 registered = client.take_over(heartbeat_interval=self.config.heartbeat_interval)
             except StoreUnavailable as error:
                 client.store.drop()
-                self.vitals.note_fault((beat,), str(error))
+                self.vitals.note_fault((heartbeat,), str(error))
             else:
-                self.vitals.note_answer(beat)
+                self.vitals.note_answer(heartbeat)
                 queues = ", ".join(self.config.queues)
                 logger.info(
                     "%s: started with %d slots, serving %s",
@@ -216,50 +222,66 @@ class Pump:
                     self.config.pool_size,
                     queues,
                 )
-                for event in (*held, registered):
+                for event in (*deferred_events, registered):
                     self.inbox.put(event)
                 return True
-            held += self.inbox.wait(seconds=self.config.poll_interval.total_seconds())
-            if any(isinstance(event, e.DrainRequested) for event in held):
+            deferred_events += self.inbox.wait(seconds=self.config.poll_interval.total_seconds())
+            if any(isinstance(event, e.DrainRequested) for event in deferred_events):
                 return False
 
     def end(self, command: c.Halt | c.Exit, *, client: StoreClient) -> None:
-        """Stop the pump, after an error (``Halt``) or normally (``Exit``), and record its end."""
+        """Stop the pump and record its end.
+
+        ``Halt`` is a stop after an error, and ``Exit`` is a normal one.
+        """
         match command:
             case c.Halt(reason=reason):
                 logger.error("%s: halted: %s", self.name, reason)
                 self._halt(client, reason)
             case c.Exit(abandoned=abandoned, unrecorded=unrecorded):
                 if abandoned:
-                    abandoned = min(abandoned, self._count_still_running())
+                    abandoned = min(abandoned, self._wait_and_count_running_jobs())
                 if abandoned or unrecorded:
                     self.log_left()
                 self.ending = PumpExit(abandoned=abandoned, unrecorded=unrecorded)
-                self._retire(client, problem="")
+                self._record_pump_stopped(client, problem="")
 
-    def _count_still_running(self) -> int:
+    def _wait_and_count_running_jobs(self) -> int:
         """Return how many cancelled jobs still run, after giving them a moment to stop."""
-        ends_at = self._clock.mark() + _LAST_SECONDS
-        while self._workers.assignments() and (seconds := ends_at - self._clock.mark()) > 0:
+        deadline = self._clock.mark() + _CANCELLED_JOBS_WAIT_SECONDS
+        while self._workers.assignments() and (seconds := deadline - self._clock.mark()) > 0:
             self.inbox.wait(seconds=seconds)
         return len(self._workers.assignments())
 
     def log_left(self) -> None:
         """Log the jobs that still run at the exit, and those whose outcome was not recorded."""
-        running = {each.job.job_id: each for each in self._workers.assignments()}
+        running = {assignment.job.job_id: assignment for assignment in self._workers.assignments()}
         jobs_by_consequence: dict[str, list[str]] = {}
-        for job_id, each in running.items():
-            name = f"{each.job.wire_name} {job_id}"
-            jobs_by_consequence.setdefault(_consequence(each), []).append(name)
+        for job_id, assignment in running.items():
+            name = f"{assignment.job.wire_name} {job_id}"
+            jobs_by_consequence.setdefault(_describe_unfinished_job_fate(assignment), []).append(
+                name
+            )
         for job_id in self.driver.unrecorded if self.driver is not None else ():
             if job_id not in running:
-                jobs_by_consequence.setdefault(_MAY_REPEAT, []).append(str(job_id))
+                jobs_by_consequence.setdefault(_MAY_RUN_AGAIN_MESSAGE, []).append(str(job_id))
         for consequence, names in jobs_by_consequence.items():
             count = len(names)
-            more = f" and {count - _MAX_NAMED} more" if count > _MAX_NAMED else ""
+            more = (
+                f" and {count - _MAX_JOBS_PER_LOG_LINE} more"
+                if count > _MAX_JOBS_PER_LOG_LINE
+                else ""
+            )
             jobs = "1 job" if count == 1 else f"{count} jobs"
-            text = "%s: stopped without the results of %s; %s: %s%s"
-            logger.warning(text, self.name, jobs, consequence, ", ".join(names[:_MAX_NAMED]), more)
+            message = "%s: stopped without the results of %s; %s: %s%s"
+            logger.warning(
+                message,
+                self.name,
+                jobs,
+                consequence,
+                ", ".join(names[:_MAX_JOBS_PER_LOG_LINE]),
+                more,
+            )
 
     def _halt(self, client: StoreClient, problem: str) -> None:
         """Stop immediately: cancel the jobs, let their leases expire, and record the reason."""
@@ -269,9 +291,9 @@ class Pump:
             version = self.info.version
             save_recording(self.recorder, pump=self.name, problem=problem, version=version)
         client.store.drop()
-        self._retire(client, problem=problem)
+        self._record_pump_stopped(client, problem=problem)
 
-    def _retire(self, client: StoreClient, *, problem: str) -> None:
+    def _record_pump_stopped(self, client: StoreClient, *, problem: str) -> None:
         try:
             client.retire(problem=problem, status=self._status())
         except StoreError as error:
@@ -285,7 +307,7 @@ class Pump:
         return replace(status, problem=status.problem or FINISHING) if is_finishing else status
 
 
-def _consequence(assignment: Assignment) -> str:
+def _describe_unfinished_job_fate(assignment: Assignment) -> str:
     """Return the log text for what happens to a job that still runs when its pump exits."""
     if assignment.signals.timed_out:
         return "they had timed out, which counts as a failed attempt"
@@ -293,7 +315,7 @@ def _consequence(assignment: Assignment) -> str:
         return "they had lost their leases"
     if assignment.signals.cancel_reason is c.CancelReason.OPERATOR:
         return "an operator has cancelled them"
-    return _MUST_NOT_REPEAT if assignment.job.at_most_once else "they will run again"
+    return _WILL_BE_DEAD_LETTERED_MESSAGE if assignment.job.at_most_once else "they will run again"
 
 
 class _Loop:
@@ -302,15 +324,15 @@ class _Loop:
     def __init__(self, *, pump: Pump, client: StoreClient, workers: Workers, clock: Clock) -> None:
         self._pump = pump
         self._inbox = pump.inbox
-        self._vitals = pump.vitals
+        self._health = pump.vitals
         self._client = client
         self._workers = workers
         self._clock = clock
         self._driver = pump.driver = Driver(pump.config, now=clock.now())
         self._recorder = pump.recorder = Recorder(self._driver)
-        self._pending: deque[_Step] = deque()
+        self._pending: deque[_PendingWork] = deque()
         #: The leases that the last report has ended.
-        self._recorded: frozenset[UUID] = frozenset()
+        self._last_reported_leases: frozenset[UUID] = frozenset()
 
     def run(self) -> None:
         """Process events until the pump stops, normally or after an error."""
@@ -322,115 +344,127 @@ class _Loop:
                     return
 
     def _wait_for_events(self) -> list[e.Event]:
-        """Tell the pump's ``Driver`` that no event is queued, and wait for events or a deadline."""
+        """Tell the driver that the inbox is empty, then wait for events or a deadline."""
         if not self._driver.awaited_ends:
             self._handle(e.InboxEmpty())
         while self._is_running():
-            seconds, look_in = self._seconds(self._driver.wake_at), self._workers.watch()
-            is_last = look_in is None or look_in >= seconds
-            wait = seconds if look_in is None else min(seconds, look_in)
-            if self._inbox.sleep(seconds=wait, at_least=self._driver.awaited_ends or 1) or is_last:
+            seconds, next_check_in = (
+                self._seconds_until(self._driver.wake_at),
+                self._workers.watch(),
+            )
+            is_last_wait = next_check_in is None or next_check_in >= seconds
+            wait = seconds if next_check_in is None else min(seconds, next_check_in)
+            if (
+                self._inbox.sleep(seconds=wait, at_least=self._driver.awaited_ends or 1)
+                or is_last_wait
+            ):
                 return self._inbox.take() or [e.Ticked()]
         return []
 
     def _is_running(self) -> bool:
         return not self._driver.over
 
-    def _seconds(self, wake_at: datetime | None) -> float:
+    def _seconds_until(self, wake_at: datetime | None) -> float:
         assert wake_at is not None, "a driver that is not over has a deadline"
         return self._clock.seconds_until(wake_at)
 
     def _handle(self, event: e.Event) -> None:
         """Pass ``event`` to the pump's ``Driver``, and run commands until none is pending."""
-        self._vitals.count_ended(event)
-        self._step(event)
+        self._health.count_ended(event)
+        self._step_driver(event)
         while self._pending:
-            self._execute(self._pending.popleft())
+            self._execute_command(self._pending.popleft())
 
-    def _step(self, event: e.Event) -> None:
-        """Pass ``event`` to the pump's ``Driver``, and queue the resulting commands first."""
+    def _step_driver(self, event: e.Event) -> None:
+        """Pass ``event`` to the driver, and put its commands at the front of the queue."""
         commands = self._recorder.step(event, now=self._clock.now())
         if commands:
             self._pending.extendleft(reversed(merge_turns(commands)))
 
-    def _execute(self, command: _Step) -> None:
+    def _execute_command(self, command: _PendingWork) -> None:
         self._workers.watch()
         # A job may hold the lock that the store waits for, and only its timeout would end that.
         timeout_at = self._driver.timeout_at
-        seconds = None if timeout_at is None else self._seconds(timeout_at)
+        seconds = None if timeout_at is None else self._seconds_until(timeout_at)
         self._client.store.limit_lock_wait(seconds)
         match command:
             case Turn():
-                first, second = self._client.turn(command)
-                if second is not None:
-                    # The claim's answer comes after all that the report's answer leads to.
-                    self._pending.appendleft(second)
-                self._on_answer(first)
+                report_event, claim_event = self._client.turn(command)
+                if claim_event is not None:
+                    # The claim's result comes after all that the report's result leads to.
+                    self._pending.appendleft(claim_event)
+                self._handle_store_result(report_event)
             case e.Claimed() | e.StoreFaulted():
-                self._on_answer(command)
+                self._handle_store_result(command)
             case c.Execute():
                 self._workers.execute(command, config=self._driver.config)
             case c.Halt() | c.Exit():
                 self._pending.clear()
                 self._pump.end(command, client=self._client)
             case c.SignalStopping() | c.SignalCancel() | c.Abandon() | c.ReplaceSlot():
-                self._signal(command)
+                self._signal_workers(command)
             case _:
-                asked_at = self._clock.now()
+                sent_at = self._clock.now()
                 event = self._client.ask(command)
                 if isinstance(event, e.HeartbeatReturned):
-                    self._note_renewed(event.answer, asked_at=asked_at)
-                self._on_answer(event)
+                    self._record_renewed_leases(event.answer, sent_at=sent_at)
+                self._handle_store_result(event)
 
-    def _note_renewed(self, answer: BeatAnswer, *, asked_at: datetime) -> None:
-        renewed = [r.lease_id for r in answer.renewals if r.health is LeaseHealth.RENEWED]
-        until = asked_at + self._pump.info.lease_duration
+    def _record_renewed_leases(self, result: BeatAnswer, *, sent_at: datetime) -> None:
+        renewed = [r.lease_id for r in result.renewals if r.health is LeaseHealth.RENEWED]
+        until = sent_at + self._pump.info.lease_duration
         self._workers.note_renewed(renewed, until=until)
 
-    def _on_answer(self, event: e.Event) -> None:
+    def _handle_store_result(self, event: e.Event) -> None:
         """Pass the result of a database call to the pump's ``Driver``.
 
         If the call has failed, drop the pending calls, so that the pump renews its leases first. A
         pending sweep could end leases that other pumps were unable to renew during the outage.
         """
         if isinstance(event, e.StoreFaulted):
-            skipped = [one for one in self._pending if isinstance(one, c.StoreCommand)]
-            self._pending = deque(one for one in self._pending if one not in skipped)
+            skipped = [work for work in self._pending if isinstance(work, c.StoreCommand)]
+            self._pending = deque(work for work in self._pending if work not in skipped)
             event = replace(event, commands=(*event.commands, *skipped))
         if isinstance(event, e.ReportReturned):
             rows = event.answer.rows
-            self._recorded = frozenset(r.lease_id for r in rows if r.verdict is Verdict.APPLIED)
+            self._last_reported_leases = frozenset(
+                r.lease_id for r in rows if r.verdict is Verdict.APPLIED
+            )
         for lease_id in lost_leases(event):
             # A heartbeat sent with a report no longer finds the leases that the report ended.
-            if lease_id not in self._recorded:
-                text = "lost its lease before its result was confirmed; it may run again"
-                self._warn(self._workers.ended_job(lease_id), text)
-        if self._vitals.has_recovered():
+            if lease_id not in self._last_reported_leases:
+                message = "lost its lease before its result was confirmed; it may run again"
+                self._log_job_warning(self._workers.ended_job(lease_id), message)
+        if self._health.has_recovered():
             # This brings a heartbeat forward. Until then, probes would call the pump degraded.
             self._inbox.put(e.CancelHinted())
-        self._step(event)
+        self._step_driver(event)
 
-    def _signal(
+    def _signal_workers(
         self, command: c.SignalStopping | c.SignalCancel | c.Abandon | c.ReplaceSlot
     ) -> None:
         workers = self._workers
         match command:
             case c.SignalStopping(max_wait=max_wait):
-                self._vitals.draining = True
+                self._health.draining = True
                 workers.stop_all(max_wait)
             case c.SignalCancel(lease_id=lease_id, reason=reason):
                 workers.cancel(lease_id, reason)
             case c.Abandon(lease_id=lease_id):
-                self._warn(workers.job_of(lease_id), "lost its lease; its result will be discarded")
+                self._log_job_warning(
+                    workers.job_of(lease_id), "lost its lease; its result will be discarded"
+                )
                 workers.abandon(lease_id)
             case c.ReplaceSlot(lease_id=lease_id):
-                text = "did not stop; a new worker takes its slot"
-                self._warn(workers.job_of(lease_id), text, has_timed_out=True)
+                message = "did not stop; a new worker takes its slot"
+                self._log_job_warning(workers.job_of(lease_id), message, has_timed_out=True)
                 workers.replace(lease_id)
 
-    def _warn(self, job: LeasedJob | None, what: str, *, has_timed_out: bool = False) -> None:
+    def _log_job_warning(
+        self, job: LeasedJob | None, message: str, *, has_timed_out: bool = False
+    ) -> None:
         if job is not None:
             extra = fields_of(job, pump=self._pump.info)
             if has_timed_out:
                 extra = failure_fields(job, pump=self._pump.info, is_final=is_last(job))
-            job_logger.warning("job %s (%s) %s", job.job_id, job.wire_name, what, extra=extra)
+            job_logger.warning("job %s (%s) %s", job.job_id, job.wire_name, message, extra=extra)

@@ -18,12 +18,12 @@ def save_recording(recorder: Recorder, *, pump: str, problem: str, version: str)
     # The same problem replaces its file, so that a pump that halts for days fills no disk.
     name = f"backwave-halt-{crc32(ascii((pump, problem)).encode()):08x}.json.gz"
     try:
-        text = json.dumps({"version": version, "problem": problem, **recorder.recording()})
+        content = json.dumps({"version": version, "problem": problem, **recorder.recording()})
         # Written apart and then moved, because others can guess the name and put a link there.
-        with TemporaryDirectory() as private:
-            draft = Path(private, name)
+        with TemporaryDirectory() as private_dir:
+            draft = Path(private_dir, name)
             draft.touch(mode=0o600)
-            draft.write_bytes(gzip.compress(text.encode()))
+            draft.write_bytes(gzip.compress(content.encode()))
             path = draft.replace(draft.parent.with_name(name))
     except Exception as error:
         logger.warning("%s: could not save its last decisions: %r", pump, error)

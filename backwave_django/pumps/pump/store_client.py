@@ -1,4 +1,4 @@
-"""Runs the commands of a pump's ``Driver`` on the store, and turns each answer into an event."""
+"""Runs the commands of a pump's ``Driver`` on the store, and turns each result into an event."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ if TYPE_CHECKING:
 
 logger = SafeLogger("backwave.pump")
 
-_MEASUREMENTS: Final = 3
-_QUICK_SECONDS: Final = 1.0
+_MAX_CLOCK_MEASUREMENTS: Final = 3
+_MAX_CLOCK_ROUND_TRIP_SECONDS: Final = 1.0
 
 
 class PumpStore(Store, Protocol):
@@ -45,7 +45,10 @@ class PumpStore(Store, Protocol):
         """Forget a connection that may be broken; the next call opens a new one."""
 
     def limit_lock_wait(self, seconds: float | None) -> None:
-        """Wait at most ``seconds`` for a lock that a job may hold. ``None`` removes the limit."""
+        """Wait at most ``seconds`` for a lock that a job may hold.
+
+        ``None`` removes the limit.
+        """
 
     def retry_unroutable(self, queues: Sequence[str], *, now: datetime) -> None:
         """Make due the jobs of ``queues`` that are waiting because no pump could run them."""
@@ -63,7 +66,10 @@ class PumpStore(Store, Protocol):
         """Add ``counts`` to the stored statistics of ended attempts."""
 
     def write_successes(self, successes: Sequence[Success]) -> list[Success]:
-        """Store the results of Celery's tasks. Return any whose rows were locked, unstored."""
+        """Store the results of Celery's tasks.
+
+        Returns those that could not be stored, because their rows were locked.
+        """
 
 
 class Clocked(Protocol):
@@ -71,7 +77,7 @@ class Clocked(Protocol):
 
     @property
     def clock(self) -> datetime:
-        """The database's clock, read while the answer was made."""
+        """The database's clock, read while the response was built."""
 
 
 class Turn(Struct, frozen=True, kw_only=True):
@@ -85,7 +91,10 @@ Answer = TypeVar("Answer", bound=Clocked)
 
 
 class StoreClient:
-    """Runs one pump's database commands and returns events. Only the pump's thread uses it."""
+    """Runs one pump's database commands and returns events.
+
+    Only the pump's thread uses it.
+    """
 
     def __init__(
         self,
@@ -102,14 +111,14 @@ class StoreClient:
         self.store = store
         self._clock = clock
         self._info = info
-        self._vitals = vitals
-        self._status = status
+        self._health = vitals
+        self._get_status = status
         self._progress = progress
-        self._tally = tally
+        self._attempt_counter = tally
         self._on_connect = greeting
         self._history = get_config().history
         #: The results of Celery's tasks whose rows were locked, by lease. Their outcomes wait.
-        self._locked: dict[UUID, Success] = {}
+        self._locked_celery_results: dict[UUID, Success] = {}
 
     def start(self) -> None:
         """Register the pump, and retry jobs that no pump could run. Raises ``StoreError``."""
@@ -123,9 +132,9 @@ class StoreClient:
         """Return what this pump learns from the pumps before it. Raises ``StoreError``."""
         info, now = self._info, self._clock.now()
         since = now - look_back(heartbeat_interval)
-        others = self.store.find_predecessors(pump_id=info.id, since=since)
+        predecessors = self.store.find_predecessors(pump_id=info.id, since=since)
         return take_over(
-            others,
+            predecessors,
             started_at=info.started_at,
             heartbeat_interval=heartbeat_interval,
             lease_silence=self.store.measure_lease_silence(pump_id=info.id),
@@ -146,110 +155,128 @@ class StoreClient:
         database_clock = self.store.register(self._info, now=self._clock.now())
         received_at = self._clock.mark()
         if not self._clock.observe(database_clock, sent_at=sent_at, received_at=received_at):
-            self._measure()
+            self._resync_clock()
 
     def ask(self, command: c.StoreCommand) -> e.Event:
-        """Run one database command, and return the event for its answer or its failure."""
+        """Run one database command, and return the event for its result or its failure."""
         try:
-            event = self._execute(command)
+            event = self._execute_command(command)
         except (StoreUnavailable, StoreBroken) as error:
-            return self._fault((command,), error)
-        self._vitals.note_answer(command)
+            return self._handle_store_error((command,), error)
+        self._health.note_answer(command)
         return event
 
     def turn(
-        self, turn: Turn
+        self, request: Turn
     ) -> tuple[e.ReportReturned | e.StoreFaulted, e.Claimed | e.StoreFaulted | None]:
         """Record outcomes and claim jobs in one round trip. Return an event for each of the two.
 
         If both fail, the first event covers both, and the second is ``None``.
         """
-        report, claim = turn.report, turn.claim
+        report, claim = request.report, request.claim
         try:
             outcomes = self._prepare_report(report.outcomes)
             sent_at, now = self._clock.mark(), self._clock.now()
             reported, claimed = self.store.turn(outcomes, claim.request, now=now)
-            self._observe_clock(claimed, sent_at=sent_at)
+            self._sync_clock_from_response(claimed, sent_at=sent_at)
         except TurnFailed as error:
-            self._vitals.note_answer(report)
+            self._health.note_answer(report)
             return (
-                self._report_returned(report, error.answer),
-                self._fault((claim,), error.fault),
+                self._build_report_event(report, error.answer),
+                self._handle_store_error((claim,), error.fault),
             )
         except (StoreUnavailable, StoreBroken) as error:
-            return self._fault((report, claim), error), None
-        self._vitals.note_answer(report)
-        self._vitals.note_answer(claim)
-        return self._report_returned(report, reported), e.Claimed(answer=claimed)
+            return self._handle_store_error((report, claim), error), None
+        self._health.note_answer(report)
+        self._health.note_answer(claim)
+        return self._build_report_event(report, reported), e.Claimed(answer=claimed)
 
     def retire(self, *, problem: str, status: PumpStatus | None = None) -> None:
         """Record in the table of pumps that this pump has ended. Raises ``StoreError``."""
         self.store.retire(
             pump_id=self._info.id, problem=problem, status=status, now=self._clock.now()
         )
-        self._count_attempts()
+        self._flush_attempt_counts()
 
     def _prepare_report(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
         """Store the results of Celery's tasks, and return the outcomes that are ready to report.
 
         An outcome is left out if its result could not be stored.
         """
-        if self._progress.results or self._locked:
-            self._write_results(outcomes)
-            outcomes = [each for each in outcomes if each.lease_id not in self._locked]
+        if self._progress.results or self._locked_celery_results:
+            self._write_celery_results(outcomes)
+            outcomes = [
+                outcome
+                for outcome in outcomes
+                if outcome.lease_id not in self._locked_celery_results
+            ]
         return without_details(self._progress.attach(outcomes), history=self._history)
 
-    def _write_results(self, outcomes: Sequence[Outcome]) -> None:
-        """Store new results of Celery's tasks, and retry those of ``outcomes`` that met a lock."""
-        new = self._progress.results or []
-        count = len(new)  # Workers may append more meanwhile.
-        again = [self._locked[each.lease_id] for each in outcomes if each.lease_id in self._locked]
-        locked = self.store.write_successes([*again, *new[:count]])
-        del new[:count]
-        for each in again:
-            self._locked.pop(each.lease_id, None)
-        self._locked |= {each.lease_id: each for each in locked}
+    def _write_celery_results(self, outcomes: Sequence[Outcome]) -> None:
+        """Store the new results of Celery's tasks.
 
-    def _report_returned(
-        self, report: c.Report | c.Release, answer: ReportAnswer
+        This also retries the results of ``outcomes`` whose rows were locked before.
+        """
+        new_results = self._progress.results or []
+        count = len(new_results)  # Workers may append more meanwhile.
+        retried = [
+            self._locked_celery_results[entry.lease_id]
+            for entry in outcomes
+            if entry.lease_id in self._locked_celery_results
+        ]
+        locked = self.store.write_successes([*retried, *new_results[:count]])
+        del new_results[:count]
+        for entry in retried:
+            self._locked_celery_results.pop(entry.lease_id, None)
+        self._locked_celery_results |= {entry.lease_id: entry for entry in locked}
+
+    def _build_report_event(
+        self, report: c.Report | c.Release, result: ReportAnswer
     ) -> e.ReportReturned:
-        """Return the event for ``answer``, marking unsent outcomes as busy so they are retried."""
-        if self._locked:
-            waiting = [each.lease_id for each in report.outcomes if each.lease_id in self._locked]
-            busy = [Reported(lease_id, Verdict.BUSY) for lease_id in waiting]
-            answer = replace(answer, rows=(*answer.rows, *busy))
-        return e.ReportReturned(answer=answer)
+        """Return the event for the result of a report.
 
-    def _execute(self, command: c.StoreCommand) -> e.Event:
+        Outcomes that were not sent are marked as busy, so that they are retried.
+        """
+        if self._locked_celery_results:
+            waiting = [
+                outcome.lease_id
+                for outcome in report.outcomes
+                if outcome.lease_id in self._locked_celery_results
+            ]
+            busy = [Reported(lease_id, Verdict.BUSY) for lease_id in waiting]
+            result = replace(result, rows=(*result.rows, *busy))
+        return e.ReportReturned(answer=result)
+
+    def _execute_command(self, command: c.StoreCommand) -> e.Event:
         sent_at, now = self._clock.mark(), self._clock.now()
         store = self.store
         match command:
             case c.Claim():
                 claimed = store.claim(command.request, now=now)
-                return e.Claimed(answer=self._observe_clock(claimed, sent_at=sent_at))
+                return e.Claimed(answer=self._sync_clock_from_response(claimed, sent_at=sent_at))
             case c.Report() | c.Release():
                 reported = store.report(self._prepare_report(command.outcomes), now=now)
-                self._observe_clock(reported, sent_at=sent_at)
-                return self._report_returned(command, reported)
+                self._sync_clock_from_response(reported, sent_at=sent_at)
+                return self._build_report_event(command, reported)
             case c.Heartbeat():
-                return self._beat(command, now=now, sent_at=sent_at)
+                return self._send_heartbeat(command, now=now, sent_at=sent_at)
             case c.LoadSchedules() | c.LoadDueSchedules() | c.EnqueueRuns():
-                return self._execute_schedules(command, now=now, sent_at=sent_at)
+                return self._execute_schedule_command(command, now=now, sent_at=sent_at)
             case _:
-                swept = self._sweep(command, now=now)
-                return e.Swept(answer=self._observe_clock(swept, sent_at=sent_at))
+                swept = self._run_sweep(command, now=now)
+                return e.Swept(answer=self._sync_clock_from_response(swept, sent_at=sent_at))
 
-    def _sweep(self, command: c.Sweep, *, now: datetime) -> SweepAnswer:
+    def _run_sweep(self, command: c.Sweep, *, now: datetime) -> SweepAnswer:
         store = self.store
         match command:
             case c.Recover():
                 return store.recover(pump_id=self._info.id, held=command.held, now=now)
             case c.Dispose():
-                answer = store.dispose(pumps=command.pumps, now=now)
+                result = store.dispose(pumps=command.pumps, now=now)
                 for pump_id in command.pumps:
                     # Retire them last: while their leases exist, the next node must find them too.
                     store.retire(pump_id=pump_id, problem=DIED, now=now)
-                return answer
+                return result
             case c.ExpireLeases():
                 return store.expire_leases(limit=command.limit, now=now)
             case c.Settle():
@@ -257,111 +284,118 @@ class StoreClient:
             case c.Purge():
                 return store.purge(limit=command.limit, now=now)
 
-    def _execute_schedules(
+    def _execute_schedule_command(
         self, command: c.ScheduleCommand, *, now: datetime, sent_at: float
     ) -> e.Event:
         if isinstance(command, c.LoadDueSchedules):
             due = self.store.load_due_schedules(command.query, now=now)
             if not due.schedules:
-                self._vitals.note_no_due_schedules()
-            return e.SchedulesLoaded(answer=self._observe_clock(due, sent_at=sent_at))
+                self._health.note_no_due_schedules()
+            return e.SchedulesLoaded(answer=self._sync_clock_from_response(due, sent_at=sent_at))
         if isinstance(command, c.LoadSchedules):
             loaded = self.store.load_schedules(after=command.after, limit=command.limit)
-            return e.SchedulesLoaded(answer=self._observe_clock(loaded, sent_at=sent_at))
+            return e.SchedulesLoaded(answer=self._sync_clock_from_response(loaded, sent_at=sent_at))
         enqueued = self.store.enqueue_runs(command.decisions, now=now)
-        return e.RunsEnqueued(answer=self._observe_clock(enqueued, sent_at=sent_at))
+        return e.RunsEnqueued(answer=self._sync_clock_from_response(enqueued, sent_at=sent_at))
 
-    def _beat(self, command: c.Heartbeat, *, now: datetime, sent_at: float) -> e.Event:
-        beat = Beat(
+    def _send_heartbeat(self, command: c.Heartbeat, *, now: datetime, sent_at: float) -> e.Event:
+        request = Beat(
             pump_id=self._info.id,
             leases=command.leases,
             lease_duration=self._info.lease_duration,
             # The rates of a status count from the one before, so only ask for one that is stored.
-            status=self._status() if command.renews else PumpStatus(),
+            status=self._get_status() if command.renews else PumpStatus(),
             progress=self._progress.take(),
             logs=self._progress.take_logs(),
             renews=command.renews,
         )
         try:
-            answer = self._observe_clock(self.store.heartbeat(beat, now=now), sent_at=sent_at)
-            if not answer.registered:
+            result = self._sync_clock_from_response(
+                self.store.heartbeat(request, now=now), sent_at=sent_at
+            )
+            if not result.registered:
                 self.register()
         except (StoreUnavailable, StoreBroken):
-            self._progress.put_back(beat.progress, beat.logs)
+            self._progress.put_back(request.progress, request.logs)
             raise
-        if not answer.stored:
-            self._progress.put_back(beat.progress, beat.logs)
+        if not result.stored:
+            self._progress.put_back(request.progress, request.logs)
         if command.renews:
             self._progress.keep_only(command.leases)
-            for lease_id in self._locked.keys() - command.leases:
-                del self._locked[lease_id]
-            self._count_attempts()
-        return e.HeartbeatReturned(answer=answer)
+            for lease_id in self._locked_celery_results.keys() - command.leases:
+                del self._locked_celery_results[lease_id]
+            self._flush_attempt_counts()
+        return e.HeartbeatReturned(answer=result)
 
-    def _count_attempts(self) -> None:
+    def _flush_attempt_counts(self) -> None:
         """Store the counts of ended attempts. Keep them if the database is unavailable."""
-        counts = self._tally.take()
+        counts = self._attempt_counter.take()
         if not counts:
             return
         try:
             self.store.add_attempts(counts)
         except StoreUnavailable as error:
             self.store.drop()
-            self._tally.put_back(counts)
+            self._attempt_counter.put_back(counts)
             logger.debug("could not store the counts of attempts, retrying: %s", error)
         except StoreBroken:
             logger.exception("could not store the counts of %d attempts", len(counts))
 
-    def _observe_clock(self, answer: Answer, *, sent_at: float) -> Answer:
-        """Adjust the pump's clock to the time in ``answer``, and return ``answer``."""
+    def _sync_clock_from_response(self, response: Answer, *, sent_at: float) -> Answer:
+        """Adjust the pump's clock to the time in ``response``, and return ``response``."""
         received_at = self._clock.mark()
-        self._vitals.count_call(seconds=received_at - sent_at)
-        if not self._clock.observe(answer.clock, sent_at=sent_at, received_at=received_at):
-            self._measure()
-        return answer
+        self._health.count_call(seconds=received_at - sent_at)
+        if not self._clock.observe(response.clock, sent_at=sent_at, received_at=received_at):
+            self._resync_clock()
+        return response
 
-    def _measure(self) -> None:
+    def _resync_clock(self) -> None:
         """Read the database's clock again and follow it, after a suspend or a clock change."""
         before = self._clock.now()
-        for _ in range(_MEASUREMENTS):
+        for _ in range(_MAX_CLOCK_MEASUREMENTS):
             sent_at = self._clock.mark()
             database_clock = self.store.register(self._info, now=self._clock.now())
             received_at = self._clock.mark()
             self._clock.adopt(database_clock, sent_at=sent_at, received_at=received_at)
-            if received_at - sent_at < _QUICK_SECONDS:
+            if received_at - sent_at < _MAX_CLOCK_ROUND_TRIP_SECONDS:
                 break
-        self._vitals.clock_moved(self._clock.now() - before)
+        self._health.clock_moved(self._clock.now() - before)
 
-    def _fault(self, commands: tuple[c.StoreCommand, ...], error: Exception) -> e.StoreFaulted:
+    def _handle_store_error(
+        self, commands: tuple[c.StoreCommand, ...], error: Exception
+    ) -> e.StoreFaulted:
         # Maintenance backs off instead. If the tables are broken, the next heartbeat fails too.
         fatal = not (
             isinstance(error, StoreUnavailable) or isinstance(commands[0], c.UpkeepCommand)
         )
         if not fatal:
             self.store.drop()
-        self._vitals.note_fault(commands, str(error))
+        self._health.note_fault(commands, str(error))
         return e.StoreFaulted(commands=commands, problem=str(error), fatal=fatal)
 
 
 def merge_turns(commands: Sequence[c.Command]) -> list[c.Command | Turn]:
-    """Return ``commands``, joining each ``Report`` and a ``Claim`` after it into one round trip."""
-    plan: list[c.Command | Turn] = []
+    """Return ``commands`` with adjacent reports and claims merged.
+
+    Each ``Report`` and the ``Claim`` directly after it then take one round trip.
+    """
+    merged: list[c.Command | Turn] = []
     for command in commands:
-        last = plan[-1] if plan else None
-        if isinstance(command, c.Claim) and isinstance(last, c.Report):
-            plan[-1] = Turn(report=last, claim=command)
+        previous = merged[-1] if merged else None
+        if isinstance(command, c.Claim) and isinstance(previous, c.Report):
+            merged[-1] = Turn(report=previous, claim=command)
         else:
-            plan.append(command)
-    return plan
+            merged.append(command)
+    return merged
 
 
 def lost_leases(event: e.Event) -> tuple[UUID, ...]:
-    """Return the IDs of the leases that the database's answer in ``event`` reports as lost."""
+    """Return the IDs of the leases that the store's result in ``event`` reports as lost."""
     match event:
         case e.ReportReturned(answer=answer):
             return tuple(row.lease_id for row in answer.rows if row.verdict is Verdict.STALE)
         case e.HeartbeatReturned(answer=answer):
             lost = LeaseHealth.LOST
-            return tuple(one.lease_id for one in answer.renewals if one.health is lost)
+            return tuple(renewal.lease_id for renewal in answer.renewals if renewal.health is lost)
         case _:
             return ()

@@ -29,33 +29,36 @@ class WorkQueue(Generic[T]):
     """
 
     def __init__(self) -> None:
-        self._free: deque[T] = deque()
+        self._unrestricted: deque[T] = deque()
         self._held_back: deque[tuple[T, int]] = deque()
         #: The threads that run a held-back item.
-        self._busy: set[int] = set()
-        self._moved_at = 0.0
+        self._threads_running_held_back: set[int] = set()
+        self._last_progress_at = 0.0
         self._wakeups: SimpleQueue[None] = SimpleQueue()
         #: A thread was woken. It resets this flag, and then checks the queue.
         self._wakeup_pending = False
 
     def put(self, items: Iterable[T], held_back: Iterable[tuple[T, int]] = ()) -> None:
-        """Queue ``items``. Each ``held_back`` item comes with a limit on threads for its kind."""
+        """Add ``items`` to the queue.
+
+        Each ``held_back`` item comes with the limit on threads for its kind.
+        """
         if not self._held_back:
-            self._moved_at = time.perf_counter()
-        self._free.extend(items)
+            self._last_progress_at = time.perf_counter()
+        self._unrestricted.extend(items)
         self._held_back.extend(held_back)
-        self._wake_one()
+        self._wake_one_thread()
 
     def watch(self) -> float | None:
-        """Lift the thread limits if limited items are stuck. Return seconds to the next check.
+        """Lift the thread limits if held-back items have stalled.
 
-        Returns ``None`` if no limited item is waiting any more.
+        Returns the seconds until the next check, or ``None`` if no held-back item is waiting.
         """
         if not self._held_back:
             return None
-        left = self._moved_at + STALL_SECONDS - time.perf_counter()
-        if left > 0:
-            return left
+        remaining_seconds = self._last_progress_at + STALL_SECONDS - time.perf_counter()
+        if remaining_seconds > 0:
+            return remaining_seconds
         self.release()
         return None
 
@@ -63,37 +66,43 @@ class WorkQueue(Generic[T]):
         """Let threads take all queued items, even those that were waiting under a thread limit."""
         with suppress(IndexError):
             while True:
-                self._free.append(self._held_back.popleft()[0])
-        self._busy.clear()
-        self._wake_one()
+                self._unrestricted.append(self._held_back.popleft()[0])
+        self._threads_running_held_back.clear()
+        self._wake_one_thread()
 
     def take(self, *, seconds: float | None = None) -> T:
         """Wait for the next item and return it. Raises ``queue.Empty`` after ``seconds``."""
-        me = get_ident()
-        self._busy.discard(me)
+        thread_id = get_ident()
+        self._threads_running_held_back.discard(thread_id)
         while True:
             try:
-                if self._free or len(self._busy) >= self._held_back[0][1]:
-                    item = self._free.popleft()
+                if (
+                    self._unrestricted
+                    or len(self._threads_running_held_back) >= self._held_back[0][1]
+                ):
+                    item = self._unrestricted.popleft()
                 else:
                     item, _ = self._held_back.popleft()
-                    self._busy.add(me)
-                    self._moved_at = time.perf_counter()
+                    self._threads_running_held_back.add(thread_id)
+                    self._last_progress_at = time.perf_counter()
             except IndexError:
-                if not self._has_work():
+                if not self._has_available_item():
                     self._wakeups.get(timeout=seconds)
                     self._wakeup_pending = False
                 continue
-            self._wake_one()
+            self._wake_one_thread()
             return item
 
-    def _has_work(self) -> bool:
+    def _has_available_item(self) -> bool:
         try:
-            return bool(self._free) or len(self._busy) < self._held_back[0][1]
+            return (
+                bool(self._unrestricted)
+                or len(self._threads_running_held_back) < self._held_back[0][1]
+            )
         except IndexError:
             return False
 
-    def _wake_one(self) -> None:
-        if not self._wakeup_pending and self._has_work():
+    def _wake_one_thread(self) -> None:
+        if not self._wakeup_pending and self._has_available_item():
             self._wakeup_pending = True
             self._wakeups.put(None)

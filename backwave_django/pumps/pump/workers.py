@@ -38,11 +38,11 @@ from backwave_django.pumps.sessions.connections import interrupt_statements
 logger = SafeLogger("backwave.pump")
 
 #: Idle threads end immediately. This only bounds a wait that should not happen.
-_JOIN_SECONDS: Final = 2.0
+_JOIN_TIMEOUT_SECONDS: Final = 2.0
 #: How long an idle worker keeps its connections.
-_IDLE_SECONDS: Final = 5.0
+_CLOSE_IDLE_CONNECTIONS_SECONDS: Final = 5.0
 #: How many ended jobs are remembered per slot: more than the outcomes that can wait for the store.
-_REMEMBERED: Final = 8
+_ENDED_JOBS_KEPT_PER_SLOT: Final = 8
 
 
 class Workers:
@@ -76,21 +76,21 @@ class Workers:
         self._loops = loops
         self._work_queue: WorkQueue[Assignment | None] = WorkQueue()
         self._threads: list[threading.Thread] = []
-        self._started = 0
+        self._started_thread_count = 0
         #: Whether any job was handed out.
         self.has_worked = False
         #: Whether the pump was asked to stop claiming, and ``observations`` has not told it yet.
         self.is_finishing = False
         self._running: dict[UUID, Assignment] = {}
         self._replaced: dict[UUID, Assignment] = {}
-        self._ended: deque[LeasedJob] = deque(maxlen=_REMEMBERED * size)
-        self._load = LoadMeter()
+        self._recently_ended: deque[LeasedJob] = deque(maxlen=_ENDED_JOBS_KEPT_PER_SLOT * size)
+        self._load_meter = LoadMeter()
         #: Held-back jobs with a timeout whose start the driver has not heard of.
-        self._timed: list[UUID] = []
+        self._awaiting_timeout_start: list[UUID] = []
         # Held for a moment when a job function ends and when its slot is given away: either the
         # thread sees that it was replaced, or the pump sees that the job function has ended.
-        self._ending = threading.Lock()
-        self._fault: BaseException | None = None
+        self._slot_lock = threading.Lock()
+        self._fatal_error: BaseException | None = None
 
     @property
     def executing(self) -> int:
@@ -100,15 +100,15 @@ class Workers:
     @property
     def abandoned(self) -> int:
         """How many job functions are still running although their result will be discarded."""
-        void = sum(1 for each in tuple(self._running.values()) if each.void)
-        return void + len(self._replaced)
+        discarded_count = sum(1 for assignment in tuple(self._running.values()) if assignment.void)
+        return discarded_count + len(self._replaced)
 
     def execute(self, command: Execute, *, config: DriverConfig) -> None:
         """Give each job in ``command`` to a worker. The jobs were claimed under ``config``."""
         self.has_worked = True
         own_process = command.own_process
-        tasks: list[Assignment] = []
-        others: list[Assignment] = []
+        async_assignments: list[Assignment] = []
+        thread_assignments: list[Assignment] = []
         for job in command.jobs:
             assignment = Assignment(
                 job, pump_id=self._pump_id, tell=self._inbox.put_quietly, config=config
@@ -118,37 +118,46 @@ class Workers:
             elif not assignment.has_unknown_type:
                 assignment.is_task = self._attempts.runs_on_loop(job)
             self._running[job.lease_id] = assignment
-            (tasks if assignment.is_task else others).append(assignment)
-        self._begin_tasks(tasks)
-        self._begin_on_threads(others, held_back=command.held_back)
-        self._timed += command.timed
+            (async_assignments if assignment.is_task else thread_assignments).append(assignment)
+        self._start_async_attempts(async_assignments)
+        self._queue_for_threads(thread_assignments, held_back=command.held_back)
+        self._awaiting_timeout_start += command.timed
 
     def observations(self) -> list[Event]:
         """Return events for the pump: which queued jobs with a timeout began, and the CPU load.
 
         Raises ``RuntimeError`` if a worker has failed in a way that may have left a job behind.
         """
-        if self._fault is not None:
-            raise RuntimeError(f"a worker failed with {self._fault!r}") from self._fault
-        found: list[Event] = []
+        if self._fatal_error is not None:
+            raise RuntimeError(f"a worker failed with {self._fatal_error!r}") from self._fatal_error
+        events: list[Event] = []
         if self.is_finishing:
             # From the inbox, the ends of attempts come first, and would lead to one more claim.
             self.is_finishing = False
-            found.append(FinishRequested(when_idle=False))
-        if self._timed:
-            timed = [each for each in map(self._running.get, self._timed) if each is not None]
-            self._timed = []
-            for each in timed:
-                if each.began_at is None:
-                    self._timed.append(each.job.lease_id)
+            events.append(FinishRequested(when_idle=False))
+        if self._awaiting_timeout_start:
+            timed = [
+                assignment
+                for assignment in map(self._running.get, self._awaiting_timeout_start)
+                if assignment is not None
+            ]
+            self._awaiting_timeout_start = []
+            for assignment in timed:
+                if assignment.began_at is None:
+                    self._awaiting_timeout_start.append(assignment.job.lease_id)
                 else:
-                    found.append(AttemptBegan(lease_id=each.job.lease_id, at=each.began_at))
-        if (threads := self._load.read()) is not None:
-            found.append(JobTypesMeasured(threads))
-        return found
+                    events.append(
+                        AttemptBegan(lease_id=assignment.job.lease_id, at=assignment.began_at)
+                    )
+        if (thread_limits := self._load_meter.read()) is not None:
+            events.append(JobTypesMeasured(thread_limits))
+        return events
 
     def watch(self) -> float | None:
-        """Start jobs stuck behind a thread limit. Return the seconds to the next check, if any."""
+        """Start jobs that have stalled behind a thread limit.
+
+        Returns the seconds until the next check, or ``None`` if none is needed.
+        """
         return self._work_queue.watch()
 
     def job_of(self, lease_id: UUID) -> LeasedJob | None:
@@ -157,12 +166,15 @@ class Workers:
         return None if assignment is None or assignment.committing else assignment.job
 
     def assignments(self) -> tuple[Assignment, ...]:
-        """Return all jobs that still run, including stuck ones whose slots went to new workers."""
+        """Return all jobs that still run.
+
+        This includes stuck jobs whose slots went to new workers.
+        """
         return (*tuple(self._running.values()), *tuple(self._replaced.values()))
 
     def ended_job(self, lease_id: UUID) -> LeasedJob | None:
         """Return the job that recently ended under a lease while holding it, or ``None``."""
-        return next((job for job in tuple(self._ended) if job.lease_id == lease_id), None)
+        return next((job for job in tuple(self._recently_ended) if job.lease_id == lease_id), None)
 
     def stop_all(self, max_wait: timedelta) -> None:
         """Signal the shutdown to all running jobs, which are cancelled after ``max_wait``."""
@@ -174,11 +186,11 @@ class Workers:
         """Ask one job function to stop."""
         assignment = self._running.get(lease_id)
         if assignment is not None:
-            over = reason is CancelReason.TIMEOUT and not assignment.committing
-            if over:
+            has_timed_out = reason is CancelReason.TIMEOUT and not assignment.committing
+            if has_timed_out:
                 self._attempts.timed_out(assignment)
             assignment.signals.cancel(reason)
-            if over and assignment.thread is not None:
+            if has_timed_out and assignment.thread is not None:
                 interrupt_statements(
                     assignment.thread, still_runs=lambda: lease_id in self._running
                 )
@@ -203,7 +215,7 @@ class Workers:
 
     def replace(self, lease_id: UUID) -> None:
         """Give a stuck job's slot to a new thread. The old thread ends with the job."""
-        with self._ending:
+        with self._slot_lock:
             assignment = self._running.pop(lease_id, None)
             if assignment is None:
                 return  # it ended just now
@@ -223,33 +235,37 @@ class Workers:
         self._work_queue.put([None] * len(self._threads))
         for thread in self._threads:
             if thread not in busy:
-                thread.join(_JOIN_SECONDS)
+                thread.join(_JOIN_TIMEOUT_SECONDS)
 
-    def _begin_tasks(self, assignments: Sequence[Assignment]) -> None:
+    def _start_async_attempts(self, assignments: Sequence[Assignment]) -> None:
         if assignments:
             pump = self._attempts.activity.pump
             self._loops.current().begin(
                 [
-                    (AttemptTasks(each.job, pump=pump), partial(self._arun, each))
-                    for each in assignments
+                    (AttemptTasks(assignment.job, pump=pump), partial(self._arun, assignment))
+                    for assignment in assignments
                 ],
                 failed=self._give_up,
             )
 
-    def _begin_on_threads(
+    def _queue_for_threads(
         self, assignments: Sequence[Assignment], *, held_back: Mapping[UUID, int]
     ) -> None:
-        threads = [(each, held_back.get(each.job.lease_id, 0)) for each in assignments]
-        free = [each for each, count in threads if not count]
-        self._work_queue.put(free, [pair for pair in threads if pair[1]])
-        while self._lacks_threads() and self._start():
+        with_limits = [
+            (assignment, held_back.get(assignment.job.lease_id, 0)) for assignment in assignments
+        ]
+        unrestricted = [assignment for assignment, thread_limit in with_limits if not thread_limit]
+        self._work_queue.put(unrestricted, [pair for pair in with_limits if pair[1]])
+        while self._needs_more_threads() and self._try_add_worker_thread():
             continue
 
-    def _lacks_threads(self) -> bool:
-        threads = len(self._threads)
-        if threads >= min(self._size, len(self._running)):
+    def _needs_more_threads(self) -> bool:
+        thread_count = len(self._threads)
+        if thread_count >= min(self._size, len(self._running)):
             return False
-        return threads < sum(not each.is_task for each in tuple(self._running.values()))
+        return thread_count < sum(
+            not assignment.is_task for assignment in tuple(self._running.values())
+        )
 
     async def _arun(self, assignment: Assignment) -> None:
         try:
@@ -261,28 +277,28 @@ class Workers:
     def _lose(self, assignment: Assignment, error: BaseException) -> AttemptEnded:
         """Log an error in Backwave's own code, and return the event for the lost attempt."""
         job = assignment.job
-        text = "%s: lost the attempt of job %s (%s) by an unexpected error"
-        logger.error(text, self._name, job.job_id, job.wire_name, exc_info=error)
+        message = "%s: lost the attempt of job %s (%s) by an unexpected error"
+        logger.error(message, self._name, job.job_id, job.wire_name, exc_info=error)
         assert assignment.config is not None, "a pump has claimed the job"
         claimed_at = job.expires_at - assignment.config.lease_duration
         return AttemptLost(lease_id=job.lease_id, started_at=assignment.began_at or claimed_at)
 
     def _give_up(self, error: BaseException) -> None:
         """Make the pump stop with ``error``. Safe from any thread."""
-        self._fault = error
+        self._fatal_error = error
         self._inbox.put(Ticked())
 
     def _end(self, assignment: Assignment, event: AttemptEnded) -> None:
         lease_id = assignment.job.lease_id
-        with self._ending:
+        with self._slot_lock:
             self._running.pop(lease_id, None)
             if assignment.replaced:
                 self._replaced.pop(lease_id, None)
         if not (assignment.void or assignment.committing):
-            self._ended.append(assignment.job)
+            self._recently_ended.append(assignment.job)
         self._inbox.put_quietly(event)
 
-    def _start(self) -> bool:
+    def _try_add_worker_thread(self) -> bool:
         try:
             # On free-threaded Python, a thread would inherit the variables of the pump's thread.
             thread = self._start_thread(partial(Context().run, self._work))
@@ -295,15 +311,20 @@ class Workers:
         return True
 
     def _start_thread(self, work: Callable[[], object]) -> threading.Thread:
-        self._started += 1
-        thread = threading.Thread(target=work, name=f"{self._name}-{self._started}", daemon=True)
+        self._started_thread_count += 1
+        thread = threading.Thread(
+            target=work, name=f"{self._name}-{self._started_thread_count}", daemon=True
+        )
         thread.start()
         return thread
 
     def _next(self) -> Assignment | None:
-        """Wait for the next job, or ``None`` to end the thread. Close connections while idle."""
+        """Wait for the next job, or for ``None``, which ends the thread.
+
+        The thread's database connections are closed while it is idle.
+        """
         try:
-            return self._work_queue.take(seconds=_IDLE_SECONDS)
+            return self._work_queue.take(seconds=_CLOSE_IDLE_CONNECTIONS_SECONDS)
         except Empty:
             connections.close_all()
             return self._work_queue.take()
@@ -315,12 +336,14 @@ class Workers:
             self._attempts.warm()
             while (assignment := self._next()) is not None:
                 assignment.thread = thread
-                began, used = clock(), cpu_clock()
+                started_at, cpu_at_start = clock(), cpu_clock()
                 try:
                     event = run(assignment)
                 except BaseException as error:
                     event = self._lose(assignment, error)
-                self._load.note(assignment.job.wire_name, clock() - began, cpu_clock() - used)
+                self._load_meter.note(
+                    assignment.job.wire_name, clock() - started_at, cpu_clock() - cpu_at_start
+                )
                 self._end(assignment, event)
                 if assignment.replaced:
                     return
@@ -329,5 +352,5 @@ class Workers:
         except BaseException as error:
             self._give_up(error)
         finally:
-            # A thread that dies without this leaks its place in Django's connection pool.
+            # A thread that dies without this leaks its slot in Django's connection pool.
             connections.close_all()

@@ -41,7 +41,7 @@ logger = SafeLogger("backwave.job")
 MAX_LINES: Final = 25
 #: The fields of a log line about a job, for structured logging.
 FIELDS: Final = ("job_id", "job_type", "queue", "attempt", "group", "pump", "trace_id")
-_WORDS: Final = {
+_LOG_PHRASE_BY_OUTCOME: Final = {
     OutcomeKind.SUCCEEDED: "succeeded",
     OutcomeKind.CANCELLED: "was cancelled",
     OutcomeKind.RELEASED: "was released",
@@ -49,7 +49,7 @@ _WORDS: Final = {
     OutcomeKind.UNROUTABLE: "was released without using an attempt",
     OutcomeKind.UNDECODABLE: "could not be decoded",
 }
-_LEVELS: Final = {
+_LOG_LEVEL_BY_OUTCOME: Final = {
     OutcomeKind.TIMED_OUT: logging.WARNING,
     OutcomeKind.UNROUTABLE: logging.WARNING,
     OutcomeKind.UNDECODABLE: logging.ERROR,
@@ -94,10 +94,16 @@ class AttemptObserver:
         """
 
     def ended(self, end: AttemptEnd) -> None:
-        """React to an attempt's end, outside the job's context. Not called after a lost lease."""
+        """React to the end of an attempt, outside the job's context.
+
+        This is not called after a lost lease.
+        """
 
     def discarded(self, job: LeasedJob) -> None:
-        """Record that a result was dropped, because it came after a lost lease or a timeout."""
+        """React to an attempt whose result was discarded.
+
+        That happens when the result arrives after a lost lease or a timeout.
+        """
 
 
 class AttemptLogger(AttemptObserver):
@@ -109,51 +115,51 @@ class AttemptLogger(AttemptObserver):
 
     def __init__(self, pump: PumpInfo | None = None) -> None:
         self.pump: Final = pump
-        self._ends = _LineLimiter(logging.INFO, "%d more jobs ended without a failure")
-        self._problems = _LineLimiter(
+        self._info_limiter = _LogRateLimiter(logging.INFO, "%d more jobs ended without a failure")
+        self._failure_limiter = _LogRateLimiter(
             logging.WARNING, "%d more attempts failed, see the pages of the jobs"
         )
 
     def began(self, job: LeasedJob) -> None:
         """Log the start of an attempt, which helps to find one that never ends."""
         if logger.isEnabledFor(logging.DEBUG):
-            text = "job %s (%s) began: attempt %d, queue %s"
+            message = "job %s (%s) began: attempt %d, queue %s"
             values = (job.job_id, job.wire_name, job.attempt, job.queue)
-            logger.debug(text, *values, extra=self.fields(job))
+            logger.debug(message, *values, extra=self.fields(job))
 
     def ended(self, end: AttemptEnd) -> None:
         """Log the end of an attempt. Failures are skipped, because ``failed`` logs them."""
-        level = logging.ERROR if end.is_last else _LEVELS.get(end.kind, logging.INFO)
+        level = logging.ERROR if end.is_last else _LOG_LEVEL_BY_OUTCOME.get(end.kind, logging.INFO)
         if not logger.isEnabledFor(level):
             return
-        words, event, job = _WORDS.get(end.kind, ""), end.event, end.job
-        more: tuple[str, ...] = ()
+        phrase, event, job = _LOG_PHRASE_BY_OUTCOME.get(end.kind, ""), end.event, end.job
+        phrase_args: tuple[str, ...] = ()
         if isinstance(event, e.AttemptSnoozed):
-            words = "is %s" if event.waits else "snoozed for %s"
-            more = (event.waits or in_words(event.delay),)
+            phrase = "is %s" if event.waits else "snoozed for %s"
+            phrase_args = (event.waits or in_words(event.delay),)
         elif end.is_last:
-            words += ", no further attempt"
-        lines = self._ends if level == logging.INFO else self._problems
-        if not words or not lines.has_room():
+            phrase += ", no further attempt"
+        limiter = self._info_limiter if level == logging.INFO else self._failure_limiter
+        if not phrase or not limiter.has_room():
             return
-        why, fields = "", self.fields(job)
+        reason, fields = "", self.fields(job)
         if end.kind in {OutcomeKind.TIMED_OUT, OutcomeKind.UNDECODABLE}:
             fields = failure_fields(job, pump=self.pump, is_final=level == logging.ERROR)
         if isinstance(event, e.AttemptUnroutable | e.AttemptUndecodable):
-            why = f": {event.failure.message}"
+            reason = f": {event.failure.message}"
         # Error trackers group lines by this text, so the words are not an argument.
-        text = f"job %s (%s) {words}: attempt %d, queue %s, waited %.2f s, ran %.2f s%s"
+        message = f"job %s (%s) {phrase}: attempt %d, queue %s, waited %.2f s, ran %.2f s%s"
         logger.log(
             level,
-            text,
+            message,
             job.job_id,
             job.wire_name,
-            *more,
+            *phrase_args,
             job.attempt,
             job.queue,
             end.waited,
             end.ran,
-            why,
+            reason,
             extra=fields,
         )
 
@@ -170,25 +176,25 @@ class AttemptLogger(AttemptObserver):
         Without a ``decision``, there is no further attempt. A broken log handler does no harm.
         """
         is_logged = type(error) is RetryAfter and error._is_logged  # noqa: SLF001 - not for the authors of jobs
-        if is_logged or not self._problems.has_room():
+        if is_logged or not self._failure_limiter.has_room():
             return
         job, printable = end.job, is_printable(error)
-        follows = _follows(job, decision)
+        next_attempt = _describe_next_attempt(job, decision)
         with hidden(error, job):
             logger.log(
-                logging.WARNING if follows else logging.ERROR,
+                logging.WARNING if next_attempt else logging.ERROR,
                 "job %s (%s) failed on attempt %d, %s: %s, queue %s, waited %.2f s, ran %.2f s",
                 job.job_id,
                 job.wire_name,
                 job.attempt,
-                follows or "no further attempt",
+                next_attempt or "no further attempt",
                 # Handlers would fail on text that cannot be encoded as UTF-8.
                 failure.error_class if printable else failure.traceback,
                 job.queue,
                 end.waited,
                 end.ran,
                 exc_info=error if printable else None,
-                extra=failure_fields(job, pump=self.pump, is_final=not follows),
+                extra=failure_fields(job, pump=self.pump, is_final=not next_attempt),
             )
 
     def forget(self, error: BaseException, *, on_loop: bool) -> None:
@@ -209,39 +215,39 @@ class AttemptLogger(AttemptObserver):
 
     def catch_up(self) -> None:
         """Log how many lines the limit per second has suppressed. Call it regularly."""
-        self._ends.catch_up()
-        self._problems.catch_up()
+        self._info_limiter.catch_up()
+        self._failure_limiter.catch_up()
 
 
-class _LineLimiter:
+class _LogRateLimiter:
     """Limits the log lines per second. ``summary`` reports how many were skipped."""
 
     def __init__(self, level: int, summary: str) -> None:
         self._level = level
         self._summary = summary
         self._lock = threading.Lock()
-        self._second = 0
-        self._lines = 0
-        self._left_out = 0
+        self._current_second = 0
+        self._line_count = 0
+        self._suppressed_count = 0
 
     def has_room(self) -> bool:
         """Count one log line, and return whether it fits under this second's limit."""
         self.catch_up()
         with self._lock:
-            self._lines += 1
-            has_room = self._lines <= MAX_LINES
-            self._left_out += not has_room
+            self._line_count += 1
+            has_room = self._line_count <= MAX_LINES
+            self._suppressed_count += not has_room
         return has_room
 
     def catch_up(self) -> None:
         second = int(time.perf_counter())
-        if second == self._second:
+        if second == self._current_second:
             return
         with self._lock:
-            left_out, self._left_out = self._left_out, 0
-            self._second, self._lines = second, 0
-        if left_out:
-            logger.log(self._level, self._summary, left_out)
+            suppressed_count, self._suppressed_count = self._suppressed_count, 0
+            self._current_second, self._line_count = second, 0
+        if suppressed_count:
+            logger.log(self._level, self._summary, suppressed_count)
 
 
 def kind_of(event: e.AttemptEnded, *, job: LeasedJob, signals: Signals) -> OutcomeKind:
@@ -254,8 +260,8 @@ def kind_of(event: e.AttemptEnded, *, job: LeasedJob, signals: Signals) -> Outco
 
 def fields_of(job: LeasedJob, *, pump: PumpInfo | None) -> dict[str, object]:
     """Return the fields for structured logging of a line about ``job``, which ``pump`` runs."""
-    place = (None, None) if pump is None else (pump.group, str(pump.id))
-    values = (str(job.job_id), job.wire_name, job.queue, job.attempt, *place, trace_id(job))
+    pump_fields = (None, None) if pump is None else (pump.group, str(pump.id))
+    values = (str(job.job_id), job.wire_name, job.queue, job.attempt, *pump_fields, trace_id(job))
     return dict(zip(FIELDS, values, strict=True))
 
 
@@ -264,10 +270,10 @@ def failure_fields(job: LeasedJob, *, pump: PumpInfo | None, is_final: bool) -> 
     return fields_of(job, pump=pump) | {IS_FINAL_FAILURE: is_final}
 
 
-def _follows(job: LeasedJob, decision: RetryDecision | None) -> str:
+def _describe_next_attempt(job: LeasedJob, decision: RetryDecision | None) -> str:
     if decision is None or decision.final:
         return ""
-    wait = decision.retry_after
-    if wait is None:
-        wait = Retry.decode(job.retry).delay(job_id=job.job_id, attempt=job.attempt)
-    return f"next attempt in {round(wait.total_seconds(), 1):g} s"
+    delay = decision.retry_after
+    if delay is None:
+        delay = Retry.decode(job.retry).delay(job_id=job.job_id, attempt=job.attempt)
+    return f"next attempt in {round(delay.total_seconds(), 1):g} s"

@@ -9,7 +9,10 @@ from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptObser
 
 
 class AttemptCounter(AttemptObserver):
-    """Counts the attempts that end, until the pump takes the counts. Safe from any thread."""
+    """Counts the attempts that end, until the pump takes the counts.
+
+    This class is thread-safe.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

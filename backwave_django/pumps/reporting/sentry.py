@@ -34,7 +34,7 @@ from backwave_django.telemetry.sentry import logging_errors
 if TYPE_CHECKING:
     from sentry_sdk.types import Event, Hint
 
-_TIMED_OUT: Final = Failure("backwave_django.JobTimedOut", "the attempt exceeded its timeout")
+_TIMEOUT_FAILURE: Final = Failure("backwave_django.JobTimedOut", "the attempt exceeded its timeout")
 
 
 @contextmanager
@@ -71,40 +71,40 @@ class SentryAttempt(AttemptObserver):
         self._context = copy_context()
         #: The open span, in a list so that only one of two threads can take it.
         self._spans: list[spans.Span] = []
-        self._captured: BaseException | None = None
+        self._captured_error: BaseException | None = None
 
     def begin(self, job: LeasedJob, *, now: datetime) -> None:
         """Describe the job in the current scope, and start its span and its check-in."""
         events.drop_duplicate_log_events()
         events.tag_scope(job)
         scope = sentry_sdk.get_isolation_scope()
-        scope.add_event_processor(self._unless_duplicate)
+        scope.add_event_processor(self._drop_duplicate_log_event)
         scope.add_event_processor(partial(arguments.process_event, job))
         if spans.is_celery_task(job.wire_name):
             spans.continue_trace(None)
             if sentry_sdk.get_client().get_integration("celery") is not None:
                 spans.stop_sampling()  # It starts the task's trace. The queries around it are ours.
             return
-        start = partial(spans.start_root_span, job.wire_name)
+        start_span = partial(spans.start_root_span, job.wire_name)
         if self._pump_span is not None:
-            self._spans.append(start(op="function", stored=self._pump_span, attributes={}))
+            self._spans.append(start_span(op="function", stored=self._pump_span, attributes={}))
             return
-        attributes = _attributes(job, now=now)
-        self._spans.append(start(op="queue.process", stored=job.trace, attributes=attributes))
+        attributes = _build_span_attributes(job, now=now)
+        self._spans.append(start_span(op="queue.process", stored=job.trace, attributes=attributes))
         check_in(job, "in_progress")
 
     def trace_context(self) -> str:
         """Return the context of the attempt's span, for the job's own process to continue."""
-        stored = None
+        span_context = None
         with logging_errors():
-            stored = spans.current_context(None)
-        return stored or ""
+            span_context = spans.current_context(None)
+        return span_context or ""
 
     @logging_errors()
     def raised(self, job: LeasedJob, error: BaseException, *, is_final: bool) -> None:
         """Send the exception that has failed the attempt, if it is to be reported."""
         if events.is_reported(job.wire_name, is_final=is_final):
-            self._captured = error
+            self._captured_error = error
             with hidden(error, job):
                 events.capture_exception(error, is_final=is_final)
 
@@ -114,14 +114,14 @@ class SentryAttempt(AttemptObserver):
         context = self._context.copy()
         try:
             if self._pump_span is None:
-                context.run(_report_end, end)
+                context.run(_report_failure_and_check_in, end)
         finally:
             context.run(self._end_span, end.kind.value, has_failed=end.kind in FAILING)
 
     @logging_errors()
     def discarded(self, job: LeasedJob) -> None:  # noqa: ARG002 - as for any observer
-        """End the span if it is still open, because the attempt's result did not count."""
-        self._captured = None
+        """End the span if it is still open, because the attempt's result was discarded."""
+        self._captured_error = None
         self._end_span("discarded", has_failed=True)
 
     def _end_span(self, outcome: str, *, has_failed: bool) -> None:
@@ -132,15 +132,15 @@ class SentryAttempt(AttemptObserver):
         span.set({"backwave.outcome": outcome})
         span.end(has_failed=has_failed)
 
-    def _unless_duplicate(self, event: Event, hint: Hint) -> Event | None:
+    def _drop_duplicate_log_event(self, event: Event, hint: Hint) -> Event | None:
         """Drop a log event about a failure that we report. Django's tasks log theirs."""
         if "log_record" not in hint or "exc_info" not in hint:
             return event
         error = hint["exc_info"][1]
-        return None if error is self._captured or isinstance(error, JobTimedOut) else event
+        return None if error is self._captured_error or isinstance(error, JobTimedOut) else event
 
 
-def _attributes(job: LeasedJob, *, now: datetime) -> dict[str, str | int | float]:
+def _build_span_attributes(job: LeasedJob, *, now: datetime) -> dict[str, str | int | float]:
     return spans.attributes_of([job]) | {
         "messaging.message.id": str(job.job_id),
         "messaging.message.retry.count": job.attempt - 1,
@@ -148,24 +148,24 @@ def _attributes(job: LeasedJob, *, now: datetime) -> dict[str, str | int | float
     }
 
 
-def _report_end(end: AttemptEnd) -> None:
+def _report_failure_and_check_in(end: AttemptEnd) -> None:
     job, event = end.job, end.event
     if end.kind is OutcomeKind.SUCCEEDED:
         check_in(job, "ok")
         return
     failure, is_final = None, end.kind is OutcomeKind.CANCELLED
     if event is None:
-        failure, is_final = _TIMED_OUT, end.is_last
+        failure, is_final = _TIMEOUT_FAILURE, end.is_last
     elif isinstance(event, e.AttemptCrashed | e.AttemptUndecodable):
-        failure, is_final = event.failure, _ends_job(event, end)
+        failure, is_final = event.failure, _is_final_outcome(event, end)
     elif isinstance(event, e.AttemptFailed | e.AttemptOutputRefused):
-        is_final = _ends_job(event, end)
+        is_final = _is_final_outcome(event, end)
     if failure is not None and events.is_reported(job.wire_name, is_final=is_final):
         events.capture_failure(failure, wire_name=job.wire_name, is_final=is_final)
     if is_final:
         check_in(job, "error")
 
 
-def _ends_job(event: e.AttemptReported, end: AttemptEnd) -> bool:
+def _is_final_outcome(event: e.AttemptReported, end: AttemptEnd) -> bool:
     outcome = judge(event, job=end.job, signalled=None, now=end.finished_at)
     return outcome.state is not JobState.SCHEDULED

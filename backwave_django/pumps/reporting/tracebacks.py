@@ -20,48 +20,53 @@ from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.core.texts import is_storable, make_storable
 
 #: Backwave's own frames show how a job function was called, never why it failed.
-_OWN: Final = f"{Path(backwave_django.__file__).resolve().parent}/"
+_BACKWAVE_PATH_PREFIX: Final = f"{Path(backwave_django.__file__).resolve().parent}/"
 #: The frames in a fingerprint: enough to tell call paths apart, few enough to group well.
 _FINGERPRINT_FRAMES: Final = 5
-_LONGEST_CHAIN: Final = 20
+_MAX_CAUSE_CHAIN_LENGTH: Final = 20
 #: The middle of a deep recursion is not useful, and formatting it is slow.
 _MAX_FRAMES: Final = 200
-_MAX_STACKS: Final = 256
+_MAX_CACHED_STACKS: Final = 256
 #: The error class stored for a crash. It is never raised.
-_CRASHED: Final = "backwave_django.JobCrashed"
-_UNREADABLE: Final = Failure(
+_CRASH_ERROR_CLASS: Final = "backwave_django.JobCrashed"
+_UNPRINTABLE_FAILURE: Final = Failure(
     "unknown", "<an exception that cannot be shown>", "the traceback cannot be shown\n", "unknown"
 )
 
 
 def describe(error: BaseException) -> Failure:
-    """Return ``error`` as a ``Failure``, with texts that are short and valid for any database."""
+    """Return ``error`` as a ``Failure``.
+
+    Its strings are truncated and escaped, so that any database can store them.
+    """
     try:
         name = class_name(type(error))
         return Failure(
             error_class=make_storable(name)[:MAX_ERROR_CLASS_CHARS],
-            message=_fit(_text(error), maximum=MAX_MESSAGE_CHARS),
-            traceback=_fit(_traceback(error), maximum=MAX_TRACEBACK_CHARS),
-            fingerprint=_fingerprint(name, _app_frames(error)),
+            message=_truncate_and_escape(_safe_error_message(error), maximum=MAX_MESSAGE_CHARS),
+            traceback=_truncate_and_escape(_format_traceback(error), maximum=MAX_TRACEBACK_CHARS),
+            fingerprint=_compute_fingerprint(name, _list_innermost_app_frames(error)),
         )
     except BaseException:  # the class itself raises when it is asked for its name
-        return _UNREADABLE
+        return _UNPRINTABLE_FAILURE
 
 
-def crash(how: str, where: str) -> Failure:
-    """Return the failure of a job whose process died: message ``how``, traceback ``where``."""
-    traceback = _fit(where, maximum=MAX_TRACEBACK_CHARS)
-    return Failure(_CRASHED, how, traceback, _fingerprint(_CRASHED, [how]))
+def crash(message: str, traceback_text: str) -> Failure:
+    """Return the failure of a job whose process died."""
+    traceback = _truncate_and_escape(traceback_text, maximum=MAX_TRACEBACK_CHARS)
+    return Failure(
+        _CRASH_ERROR_CLASS, message, traceback, _compute_fingerprint(_CRASH_ERROR_CLASS, [message])
+    )
 
 
 def is_printable(error: BaseException) -> bool:
     """Return whether the messages of ``error`` and its causes fit any UTF-8 stream."""
     current: BaseException | None = error
     try:
-        for _ in range(_LONGEST_CHAIN):
+        for _ in range(_MAX_CAUSE_CHAIN_LENGTH):
             if current is None:
                 break
-            text = _text(current)
+            text = _safe_error_message(current)
             if not is_storable(text):
                 return False
             bool(current)  # logging tests its truth, and an exception may override that
@@ -73,10 +78,10 @@ def is_printable(error: BaseException) -> bool:
     return True
 
 
-def class_name(kind: type[BaseException]) -> str:
+def class_name(error_type: type[BaseException]) -> str:
     """Return the dotted import path of an exception's class."""
-    module = getattr(kind, "__module__", None)
-    name = str(getattr(kind, "__qualname__", kind.__name__))
+    module = getattr(error_type, "__module__", None)
+    name = str(getattr(error_type, "__qualname__", error_type.__name__))
     return name if module in {None, "builtins"} else f"{module}.{name}"
 
 
@@ -85,101 +90,107 @@ def cut(text: str, *, maximum: int) -> str:
     return (
         text
         if len(text) <= maximum
-        else _join_ends(text, text, missing=len(text) - maximum, maximum=maximum)
+        else _join_head_and_tail(text, text, missing=len(text) - maximum, maximum=maximum)
     )
 
 
-def _join_ends(begin: str, end: str, *, missing: int, maximum: int) -> str:
-    """Join the start of ``begin`` and the end of ``end``, noting how many characters were cut."""
+def _join_head_and_tail(begin: str, end: str, *, missing: int, maximum: int) -> str:
+    """Join the start of ``begin`` and the end of ``end``.
+
+    A notice between them says how many characters were cut.
+    """
     notice = f"\n... {missing:,} characters cut ...\n"
     head = (maximum - len(notice)) * 2 // 3
     tail = maximum - len(notice) - head
     return f"{begin[:head]}{notice}{end[-tail:]}"
 
 
-def _fit(text: str, *, maximum: int) -> str:
+def _truncate_and_escape(text: str, *, maximum: int) -> str:
     """Cut ``text`` to ``maximum`` characters, and escape those that a database would refuse."""
     if len(text) <= maximum:
         return cut(make_storable(text), maximum=maximum)
     begin, end = make_storable(text[:maximum]), make_storable(text[-maximum:])
-    return _join_ends(begin, end, missing=len(text) - maximum, maximum=maximum)
+    return _join_head_and_tail(begin, end, missing=len(text) - maximum, maximum=maximum)
 
 
-def _text(error: BaseException) -> str:
-    for form in (str, repr):
+def _safe_error_message(error: BaseException) -> str:
+    for to_string in (str, repr):
         try:
-            text = form(error)
+            text = to_string(error)
         except BaseException:  # noqa: S112 - job code may raise anything
             continue
         return text
     return f"<{type(error).__name__} that cannot be shown>"
 
 
-def _traceback(error: BaseException) -> str:
+def _format_traceback(error: BaseException) -> str:
     try:
         report = traceback.TracebackException(type(error), error, None, limit=0, compact=True)
-        _add_stacks(report, error)
+        _attach_cached_stacks(report, error)
         return "".join(report.format())
     except BaseException:  # deep groups, no memory, hostile attributes
         return f"{class_name(type(error))}: the traceback cannot be shown\n"
 
 
-def _add_stacks(report: traceback.TracebackException, error: BaseException) -> None:
+def _attach_cached_stacks(report: traceback.TracebackException, error: BaseException) -> None:
     """Give ``report`` the frames of ``error``, and likewise for its causes and group members."""
     pending: list[tuple[traceback.TracebackException | None, Any]] = [(report, error)]
     while pending:
-        shown, raised = pending.pop()
-        if shown is not None:
-            shown.stack = _stack_of(raised.__traceback__)
-            pending.append((shown.__cause__, raised.__cause__))
-            pending.append((shown.__context__, raised.__context__))
-            if shown.exceptions:
-                pending += zip(shown.exceptions, raised.exceptions, strict=True)
+        formatted, exception = pending.pop()
+        if formatted is not None:
+            formatted.stack = _get_cached_stack(exception.__traceback__)
+            pending.append((formatted.__cause__, exception.__cause__))
+            pending.append((formatted.__context__, exception.__context__))
+            if formatted.exceptions:
+                pending += zip(formatted.exceptions, exception.exceptions, strict=True)
 
 
-class _Stack(traceback.StackSummary):
+class _FormattedStack(traceback.StackSummary):
     """The frames of a traceback without the package's own, formatted once."""
 
-    def __init__(self, first: TracebackType | None) -> None:
-        frames = traceback.extract_tb(first, limit=-_MAX_FRAMES)
-        super().__init__([each for each in frames if not each.filename.startswith(_OWN)] or frames)
+    def __init__(self, tb: TracebackType | None) -> None:
+        frames = traceback.extract_tb(tb, limit=-_MAX_FRAMES)
+        super().__init__(
+            [frame for frame in frames if not frame.filename.startswith(_BACKWAVE_PATH_PREFIX)]
+            or frames
+        )
         self._lines = super().format()
 
     def format(self, **_options: object) -> list[str]:
         return self._lines
 
 
-_stacks: Final[dict[object, _Stack]] = {}
+_stack_cache: Final[dict[object, _FormattedStack]] = {}
 
 
-def _stack_of(first: TracebackType | None) -> _Stack:
+def _get_cached_stack(tb: TracebackType | None) -> _FormattedStack:
     """Return the formatted frames of a traceback, cached for failures with the same call path.
 
     Without the cache, Python would read and parse the source line of each frame. That takes several
     times as long as a short job.
     """
-    places, step = [], first
-    while step is not None:
-        code = step.tb_frame.f_code
-        places.append((code.co_filename, code, step.tb_lasti))
-        step = step.tb_next
-    path = tuple(places[-_MAX_FRAMES:])
-    stack = _stacks.get(path)
+    locations, entry = [], tb
+    while entry is not None:
+        code = entry.tb_frame.f_code
+        locations.append((code.co_filename, code, entry.tb_lasti))
+        entry = entry.tb_next
+    call_path = tuple(locations[-_MAX_FRAMES:])
+    stack = _stack_cache.get(call_path)
     if stack is None:
-        if len(_stacks) >= _MAX_STACKS:
-            _stacks.clear()
-        stack = _stacks[path] = _Stack(first)
+        if len(_stack_cache) >= _MAX_CACHED_STACKS:
+            _stack_cache.clear()
+        stack = _stack_cache[call_path] = _FormattedStack(tb)
     return stack
 
 
-def _app_frames(error: BaseException) -> list[str]:
+def _list_innermost_app_frames(error: BaseException) -> list[str]:
     """Return ``file:function`` for the innermost frames of ``error`` outside Backwave.
 
     Line numbers are left out, so that an edit further up in the file keeps the fingerprint.
     """
     codes = (frame.f_code for frame, _line in traceback.walk_tb(error.__traceback__))
-    of_app = [code for code in codes if not code.co_filename.startswith(_OWN)]
-    return [f"{_file_name(c.co_filename)}:{c.co_name}" for c in of_app[-_FINGERPRINT_FRAMES:]]
+    app_codes = [code for code in codes if not code.co_filename.startswith(_BACKWAVE_PATH_PREFIX)]
+    return [f"{_file_name(c.co_filename)}:{c.co_name}" for c in app_codes[-_FINGERPRINT_FRAMES:]]
 
 
 @lru_cache(maxsize=1024)
@@ -187,6 +198,6 @@ def _file_name(path: str) -> str:
     return Path(path).name
 
 
-def _fingerprint(name: str, frames: list[str]) -> str:
-    text = "\n".join([name, *frames])
+def _compute_fingerprint(error_class: str, frames: list[str]) -> str:
+    text = "\n".join([error_class, *frames])
     return blake2b(text.encode("utf-8", "backslashreplace"), digest_size=8).hexdigest()

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 logger = SafeLogger("backwave.job")
 
-_GOOD: Final = {
+_NON_ERROR_OUTCOMES: Final = {
     OutcomeKind.SUCCEEDED,
     OutcomeKind.CANCELLED,
     OutcomeKind.SNOOZED,
@@ -29,7 +29,7 @@ _GOOD: Final = {
 
 
 @contextmanager
-def _logging_errors() -> Iterator[None]:
+def _log_and_suppress_errors() -> Iterator[None]:
     """Log and swallow errors of the block, because a project's sampler must not fail jobs."""
     try:
         yield
@@ -47,16 +47,16 @@ class Tracing(AttemptObserver):
     def began(self, job: LeasedJob) -> None:
         """Begin a span, and make it the current one of the job function."""
         if "opentelemetry.trace" in sys.modules:
-            self._attach(job)
+            self._activate_span(job)
 
     def ended(self, end: AttemptEnd) -> None:
         """End the span of an attempt, and record how it ended."""
         if self._spans and (span := self._spans.pop(end.job.lease_id, None)) is not None:
-            with _logging_errors():
-                _describe(span, end)
+            with _log_and_suppress_errors():
+                _record_outcome_on_span(span, end)
                 span.end()
 
-    @_logging_errors()
+    @_log_and_suppress_errors()
     def discarded(self, job: LeasedJob) -> None:
         """End the span of an attempt that lost its lease."""
         span = self._spans.pop(job.lease_id, None)
@@ -64,27 +64,29 @@ class Tracing(AttemptObserver):
             mark_failed(span, "lease_lost")
             span.end()
 
-    @_logging_errors()
-    def _attach(self, job: LeasedJob) -> None:
+    @_log_and_suppress_errors()
+    def _activate_span(self, job: LeasedJob) -> None:
         tracer = get_tracer()
         if tracer is None:
             return
         from opentelemetry import context, trace  # noqa: PLC0415
 
         # An attempt that could not get a process of its own begins again on a thread.
-        span = self._spans[job.lease_id] = self._spans.get(job.lease_id) or self._begin(tracer, job)
+        span = self._spans[job.lease_id] = self._spans.get(job.lease_id) or self._start_span(
+            tracer, job
+        )
         context.attach(trace.set_span_in_context(span))
 
-    def _begin(self, tracer: Tracer, job: LeasedJob) -> Span:
+    def _start_span(self, tracer: Tracer, job: LeasedJob) -> Span:
         from opentelemetry import trace  # noqa: PLC0415
 
-        enqueued = context_of(job.trace)
-        sent = trace.get_current_span(enqueued).get_span_context()
+        enqueue_context = context_of(job.trace)
+        enqueue_span = trace.get_current_span(enqueue_context).get_span_context()
         return tracer.start_span(
             f"process {job.queue}",
-            context=enqueued,
+            context=enqueue_context,
             kind=trace.SpanKind.CONSUMER,
-            links=[trace.Link(sent)] if sent.is_valid else [],
+            links=[trace.Link(enqueue_span)] if enqueue_span.is_valid else [],
             attributes=attributes("process", [job])
             | {
                 "messaging.message.id": str(job.job_id),
@@ -94,9 +96,9 @@ class Tracing(AttemptObserver):
         )
 
 
-def _describe(span: Span, end: AttemptEnd) -> None:
+def _record_outcome_on_span(span: Span, end: AttemptEnd) -> None:
     span.set_attribute("backwave.outcome", end.kind.value)
     span.set_attribute("backwave.wait_seconds", end.waited)
-    if end.kind not in _GOOD:
+    if end.kind not in _NON_ERROR_OUTCOMES:
         failure = getattr(end.event, "failure", None)
         mark_failed(span, failure.error_class if failure else end.kind.value)

@@ -15,7 +15,7 @@ from backwave_django.jobs.payload.extended_types import SECRET_TAG
 from backwave_django.jobs.runtime import function
 
 #: Exceptions may override their attributes, so these are read and set through the base class.
-_BASE: Final[Any] = vars(BaseException)
+_BASE_EXCEPTION_DESCRIPTORS: Final[Any] = vars(BaseException)
 
 
 @contextmanager
@@ -25,56 +25,69 @@ def hidden(error: BaseException, job: LeasedJob) -> Iterator[None]:
     This hides the local variables of Backwave's frames and of the job function's callers. If the
     job has secret arguments, it hides those of all frames. Files, names and lines stay visible.
     """
-    slot = _BASE["__traceback__"]
-    real = [(each, slot.__get__(each)) for each in _related(error)]
+    descriptor = _BASE_EXCEPTION_DESCRIPTORS["__traceback__"]
+    originals = [
+        (exception, descriptor.__get__(exception))
+        for exception in _collect_related_exceptions(error)
+    ]
     try:
-        for each, first in real:
-            slot.__set__(each, _blanked(first, is_secret=SECRET_TAG in job.payload))
+        for exception, tb in originals:
+            descriptor.__set__(
+                exception, _copy_traceback_without_locals(tb, is_secret=SECRET_TAG in job.payload)
+            )
         yield
     finally:
-        for each, first in real:
-            slot.__set__(each, first)
+        for exception, tb in originals:
+            descriptor.__set__(exception, tb)
 
 
-def _related(error: BaseException) -> list[BaseException]:
+def _collect_related_exceptions(error: BaseException) -> list[BaseException]:
     """Return ``error``, its chained exceptions and the members of its groups, each once."""
-    found: dict[int, BaseException] = {}
+    by_id: dict[int, BaseException] = {}
     pending: list[BaseException | None] = [error]
     while pending:
-        each = pending.pop()
-        if each is not None and id(each) not in found:
-            found[id(each)] = each
-            pending += (_BASE[name].__get__(each) for name in ("__cause__", "__context__"))
-            if issubclass(type(each), BaseExceptionGroup):
-                pending += vars(BaseExceptionGroup)["exceptions"].__get__(each)
-    return list(found.values())
+        exception = pending.pop()
+        if exception is not None and id(exception) not in by_id:
+            by_id[id(exception)] = exception
+            pending += (
+                _BASE_EXCEPTION_DESCRIPTORS[name].__get__(exception)
+                for name in ("__cause__", "__context__")
+            )
+            if issubclass(type(exception), BaseExceptionGroup):
+                pending += vars(BaseExceptionGroup)["exceptions"].__get__(exception)
+    return list(by_id.values())
 
 
-def _blanked(first: TracebackType | None, *, is_secret: bool) -> TracebackType | None:
-    steps = []
-    while first is not None:
-        steps.append(first)
-        first = first.tb_next
-    hides = is_secret
-    for step in reversed(steps):
-        frame, line = step.tb_frame, step.tb_lineno or 0
+def _copy_traceback_without_locals(
+    tb: TracebackType | None, *, is_secret: bool
+) -> TracebackType | None:
+    entries = []
+    while tb is not None:
+        entries.append(tb)
+        tb = tb.tb_next
+    should_hide = is_secret
+    for entry in reversed(entries):
+        frame, line = entry.tb_frame, entry.tb_lineno or 0
         module = str(frame.f_globals.get("__name__"))
-        hides = hides or module == function.__name__
-        if hides or module.startswith("backwave_django."):
-            first = TracebackType(first, _empty_frame(frame.f_code, module, line), 0, line)
+        should_hide = should_hide or module == function.__name__
+        if should_hide or module.startswith("backwave_django."):
+            tb = TracebackType(tb, _make_frame_without_locals(frame.f_code, module, line), 0, line)
         else:
-            first = TracebackType(first, frame, step.tb_lasti, line)
-    return first
+            tb = TracebackType(tb, frame, entry.tb_lasti, line)
+    return tb
 
 
-def _empty_frame(code: CodeType, module: str, line: int) -> FrameType:
-    stub = _stub(code.co_filename, code.co_name, max(line, 0))
+def _make_frame_without_locals(code: CodeType, module: str, line: int) -> FrameType:
+    stub = _make_stub_code(code.co_filename, code.co_name, max(line, 0))
     frame: FrameType = FunctionType(stub, {"__name__": module})().gi_frame
     return frame
 
 
 @lru_cache(maxsize=1024)
-def _stub(file: str, name: str, line: int) -> CodeType:
-    """Return an empty generator's code at this file and line, to make a frame without variables."""
+def _make_stub_code(file: str, name: str, line: int) -> CodeType:
+    """Return the code of an empty generator at this file and line.
+
+    It is used to make a frame without variables.
+    """
     code = (lambda: (yield)).__code__
     return code.replace(co_filename=file, co_name=name, co_firstlineno=line)

@@ -27,16 +27,16 @@ from backwave_django.store.sql.connecting import log_fallback
 class AsyncAttemptConnections:
     """The Django connections of one async attempt, which move with it from thread to thread."""
 
-    def __init__(self, connections_of_pump: AttemptConnections) -> None:
-        self._of_pump = connections_of_pump
-        self._loans: list[_AsyncBorrowedConnection] = []
+    def __init__(self, pump_connections: AttemptConnections) -> None:
+        self._pump_connections = pump_connections
+        self._borrowed: list[_AsyncBorrowedConnection] = []
 
     def arrive(self) -> None:
         """Give the calling thread this attempt's Django connections, and track any new ones."""
-        this_thread.lend = self._lend
-        for loan in self._loans:
-            loan.arrive()
-            connections[loan.wrapper.alias] = loan.wrapper
+        this_thread.lend = self._track_connection
+        for borrowed in self._borrowed:
+            borrowed.arrive()
+            connections[borrowed.wrapper.alias] = borrowed.wrapper
 
     def leave(self) -> bool:
         """Return the attempt's raw connections to the pool, and return whether its thread is free.
@@ -44,30 +44,34 @@ class AsyncAttemptConnections:
         While a transaction or a cursor is open, the attempt keeps its connections and its thread.
         Raises nothing.
         """
-        if not self._of_pump.is_watching or any(loan.is_in_use() for loan in self._loans):
+        if not self._pump_connections.is_watching or any(
+            borrowed.is_in_use() for borrowed in self._borrowed
+        ):
             return False
-        for loan in self._loans:
-            loan.give_back()
+        for borrowed in self._borrowed:
+            borrowed.give_back()
             with suppress(AttributeError):  # a job function may have deleted it
-                del connections[loan.wrapper.alias]
+                del connections[borrowed.wrapper.alias]
         this_thread.lend = None
         return True
 
     def end(self) -> None:
         """Close all connections, even with an open transaction or cursor. Raises nothing."""
-        while self._loans:
-            loan = self._loans.pop()
-            loan.arrive()
-            loan.end()
+        while self._borrowed:
+            borrowed = self._borrowed.pop()
+            borrowed.arrive()
+            borrowed.end()
             with suppress(AttributeError):
-                del connections[loan.wrapper.alias]
-        if not self._of_pump.is_watching:
+                del connections[borrowed.wrapper.alias]
+        if not self._pump_connections.is_watching:
             close_connections()
 
-    def _lend(self, wrapper: BaseDatabaseWrapper) -> None:
-        of_pump = self._of_pump
-        loan = _AsyncBorrowedConnection(wrapper, of_pump.source_of(wrapper), slots=of_pump.slots)
-        self._loans.append(loan)
+    def _track_connection(self, wrapper: BaseDatabaseWrapper) -> None:
+        pump_connections = self._pump_connections
+        borrowed = _AsyncBorrowedConnection(
+            wrapper, pump_connections.source_of(wrapper), slots=pump_connections.slots
+        )
+        self._borrowed.append(borrowed)
 
 
 class _AsyncBorrowedConnection(BorrowedConnection):

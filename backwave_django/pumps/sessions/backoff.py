@@ -17,17 +17,17 @@ logger = SafeLogger("backwave.job")
 #: The signals of the running attempt, which end its wait.
 current_signals: Final[ContextVar[Signals | None]] = ContextVar("backwave_signals", default=None)
 
-_FIRST_PAUSE_SECONDS: Final = 0.1
+_FIRST_BACKOFF_SECONDS: Final = 0.1
 #: The server starts a process for each connection that it refuses.
-_LONGEST_PAUSE_SECONDS: Final = 1.0
-_SILENCE_SECONDS: Final = 60.0
+_MAX_BACKOFF_SECONDS: Final = 1.0
+_WARNING_INTERVAL_SECONDS: Final = 60.0
 #: The messages of a full server or pooler. PostgreSQL gives a refused connection no error code.
 _FULL: Final = ("too many", "connection slots", "no more connections", "max_user_connections")
 #: For any other refusal. It may be a restart, or the same words in another language.
-_WAIT_SECONDS: Final = 10.0
+_OTHER_REFUSAL_TIMEOUT_SECONDS: Final = 10.0
 
 
-class _WaitLogger:
+class _ConnectionWaitLogger:
     """Logs how many connections are needed, at most once a minute for all waiting attempts."""
 
     def __init__(self) -> None:
@@ -39,7 +39,7 @@ class _WaitLogger:
             now = time.perf_counter()
             if now < self._silent_until:
                 return
-            self._silent_until = now + _SILENCE_SECONDS
+            self._silent_until = now + _WARNING_INTERVAL_SECONDS
         logger.warning(
             "jobs are waiting, because database %r refuses more connections; allow %d for this "
             "process, or run fewer processes%s: %s",
@@ -50,23 +50,23 @@ class _WaitLogger:
         )
 
 
-_wait_logger: Final = _WaitLogger()
+_wait_logger: Final = _ConnectionWaitLogger()
 
 
 def acquire_with_backoff(
-    lend: Callable[[], ServerSession], wrapper: Any, *, slots: int
+    acquire: Callable[[], ServerSession], wrapper: Any, *, slots: int
 ) -> ServerSession:
-    """Return a database connection from ``lend``, retrying while the server refuses new ones.
+    """Return a connection from ``acquire``, retrying while the server refuses new ones.
 
-    Only connections to the jobs' database wait. Raises what ``lend`` raises, or ``Cancelled`` if
-    the job is asked to stop meanwhile.
+    Only connections to the jobs' database wait. Raises what ``acquire`` raises, or ``Cancelled``
+    if the job is asked to stop meanwhile.
 
     The job waits and is not released, because it would then repeat all that it has done so far.
     """
-    pause, began = _FIRST_PAUSE_SECONDS, time.perf_counter()
+    backoff, waiting_since = _FIRST_BACKOFF_SECONDS, time.perf_counter()
     while True:
         try:
-            return lend()
+            return acquire()
         except wrapper.Database.OperationalError as error:
             signals = current_signals.get()
             if signals is None or wrapper.alias != get_config().database:
@@ -74,11 +74,11 @@ def acquire_with_backoff(
             # A server that does not answer has not refused anything.
             if type(error).__name__ == "ConnectionTimeout":
                 raise
-            if any(words in str(error).lower() for words in _FULL):
+            if any(phrase in str(error).lower() for phrase in _FULL):
                 _wait_logger.log_wait(wrapper.alias, error, slots=slots)
-                began = time.perf_counter()
-            elif time.perf_counter() - began > _WAIT_SECONDS:
+                waiting_since = time.perf_counter()
+            elif time.perf_counter() - waiting_since > _OTHER_REFUSAL_TIMEOUT_SECONDS:
                 raise
-        if reason := signals.wait(pause):
+        if reason := signals.wait(backoff):
             raise Cancelled(reason)
-        pause = min(pause * 1.5, _LONGEST_PAUSE_SECONDS)
+        backoff = min(backoff * 1.5, _MAX_BACKOFF_SECONDS)

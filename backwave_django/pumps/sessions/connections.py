@@ -42,17 +42,17 @@ class AttemptConnections:
 
     def serve(self) -> None:
         """Make the calling thread's new connections belong to the attempt that it is running."""
-        _lent[threading.current_thread()] = this_thread.lent
+        _borrowed_by_thread[threading.current_thread()] = this_thread.lent
         this_thread.lend = self._lend
 
     def end_attempt(self) -> None:
         """Release the connections of the calling thread's attempt. Raises nothing."""
         lent = this_thread.lent
         while lent:
-            loan = lent.pop()
-            loan.end()
+            borrowed = lent.pop()
+            borrowed.end()
             with suppress(AttributeError):  # a job function may have deleted it
-                del connections[loan.wrapper.alias]
+                del connections[borrowed.wrapper.alias]
         if not self.is_watching:
             close_connections()
 
@@ -79,13 +79,13 @@ class BorrowedConnection:
         wrapper.get_new_connection = self._lend  # type: ignore[method-assign]  # of this one alone
 
     def _lend(self, conn_params: Parameters) -> Any:
-        lend = partial(self._source.lend, self.wrapper, self._connect, conn_params)
-        self._session = acquire_with_backoff(lend, self.wrapper, slots=self._slots)
+        acquire_session = partial(self._source.lend, self.wrapper, self._connect, conn_params)
+        self._session = acquire_with_backoff(acquire_session, self.wrapper, slots=self._slots)
         return self._session.raw
 
     def interrupt(self) -> None:
         """Interrupt the attempt's running SQL statement, if the database adapter supports that."""
-        with _give_back_lock:
+        with _release_lock:
             if self._session is not None:
                 self._session.interrupt()
 
@@ -96,21 +96,27 @@ class BorrowedConnection:
         self.give_back()
 
     def give_back(self) -> None:
-        """Return the raw connection to its pool if it can be reset, or close it. Raises nothing."""
+        """Return the raw connection to its pool if it can be reset, or else close it.
+
+        This never raises.
+        """
         wrapper = self.wrapper
-        with _give_back_lock:  # from here on, an interruption would hit the next attempt
+        with _release_lock:  # from here on, an interruption would hit the next attempt
             session, self._session = self._session, None
         if wrapper.connection is None:
             return
         try:
             is_ours = session is not None and wrapper.connection is session.raw
-            if session is None or not is_ours or not self._try_give_back(session):
-                _end_session(wrapper)
+            if session is None or not is_ours or not self._try_reset_and_release(session):
+                _close_and_wait_for_server(wrapper)
         except Exception:  # a broken connection raises here, and is dropped anyway
             logger.debug("a connection to %r did not close", wrapper.alias, exc_info=True)
 
-    def _try_give_back(self, session: ServerSession) -> bool:
-        """Reset a raw connection and return it to its pool. Return false if it cannot be reused."""
+    def _try_reset_and_release(self, session: ServerSession) -> bool:
+        """Reset a raw connection and return it to its pool.
+
+        Returns false if it cannot be reused.
+        """
         wrapper = self.wrapper
         wrapper.connection = None
         try:
@@ -123,7 +129,7 @@ class BorrowedConnection:
         return False
 
 
-class _Thread(threading.local):
+class _ThreadConnectionState(threading.local):
     """A thread's hook for new Django connections, and the connections of its attempt."""
 
     def __init__(self) -> None:
@@ -131,11 +137,13 @@ class _Thread(threading.local):
         self.lent: list[BorrowedConnection] = []
 
 
-this_thread: Final = _Thread()
+this_thread: Final = _ThreadConnectionState()
 #: The current connections of the attempts on other threads.
-_lent: Final[WeakKeyDictionary[threading.Thread, list[BorrowedConnection]]] = WeakKeyDictionary()
-_give_back_lock: Final = threading.Lock()
-_INTERRUPT_SECONDS: Final = 1.0
+_borrowed_by_thread: Final[WeakKeyDictionary[threading.Thread, list[BorrowedConnection]]] = (
+    WeakKeyDictionary()
+)
+_release_lock: Final = threading.Lock()
+_INTERRUPT_INTERVAL_SECONDS: Final = 1.0
 
 
 def interrupt_statements(thread: threading.Thread, *, still_runs: Callable[[], bool]) -> None:
@@ -144,23 +152,24 @@ def interrupt_statements(thread: threading.Thread, *, still_runs: Callable[[], b
     This is repeated until the attempt ends, because on SQLite, a later write would lock out all
     pumps.
     """
-    loans = tuple(_lent.get(thread, ()))
+    borrowed_connections = tuple(_borrowed_by_thread.get(thread, ()))
     if not still_runs():  # They may be those of the next attempt.
         return
-    for loan in loans:
-        loan.interrupt()
+    for borrowed in borrowed_connections:
+        borrowed.interrupt()
     if any(
-        each["ENGINE"].endswith(("sqlite3", "spatialite")) for each in connections.settings.values()
+        database["ENGINE"].endswith(("sqlite3", "spatialite"))
+        for database in connections.settings.values()
     ):
-        again = threading.Timer(
-            _INTERRUPT_SECONDS, interrupt_statements, [thread], {"still_runs": still_runs}
+        timer = threading.Timer(
+            _INTERRUPT_INTERVAL_SECONDS, interrupt_statements, [thread], {"still_runs": still_runs}
         )
-        again.daemon = True
+        timer.daemon = True
         with suppress(RuntimeError):  # The system has no thread left.
-            again.start()
+            timer.start()
 
 
-def _end_session(wrapper: BaseDatabaseWrapper) -> None:
+def _close_and_wait_for_server(wrapper: BaseDatabaseWrapper) -> None:
     """Close a connection, and wait a moment until the server's side of it is gone as well.
 
     Otherwise the next attempt could open a session while this one is closing, and the server would
@@ -188,7 +197,7 @@ def close_connections() -> None:
     """Close and forget the calling thread's connections. Raises nothing."""
     for wrapper in connections.all(initialized_only=True):
         with suppress(Exception):  # a broken connection is dropped anyway
-            _end_session(wrapper)
+            _close_and_wait_for_server(wrapper)
         del connections[wrapper.alias]
 
 

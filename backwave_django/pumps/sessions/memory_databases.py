@@ -32,7 +32,7 @@ def memory_databases_in_files(stop: StopRule) -> Iterator[None]:
                     f'Pass drain=True, or set DATABASES["{wrapper.alias}"]["TEST"]["NAME"] to a '
                     "file.",
                 )
-            stack.enter_context(_in_file(wrapper))
+            stack.enter_context(_move_database_to_temp_file(wrapper))
         yield
 
 
@@ -42,7 +42,7 @@ def _is_open_in_memory(wrapper: Any) -> bool:
 
 
 @contextmanager
-def _in_file(wrapper: Any) -> Iterator[None]:
+def _move_database_to_temp_file(wrapper: Any) -> Iterator[None]:
     name, memory = wrapper.settings_dict["NAME"], wrapper.connection
     with TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         path = str(Path(folder, "database.sqlite3"))

@@ -52,47 +52,47 @@ class SessionPool:
     def __init__(
         self, open_session: Callable[[BaseDatabaseWrapper, Connect, Parameters], ServerSession]
     ) -> None:
-        self._open = open_session
-        self._waiting: deque[tuple[float, ServerSession]] = deque()
-        self._process = os.getpid()
+        self._open_session = open_session
+        self._idle_sessions: deque[tuple[float, ServerSession]] = deque()
+        self._pid = os.getpid()
         self._is_closed = False
 
     def lend(
         self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
     ) -> ServerSession:
         """Return the most recently used idle connection, or open a new one if none is usable."""
-        while self._waiting and os.getpid() == self._process:  # a fork must not use its parent's
+        while self._idle_sessions and os.getpid() == self._pid:  # a fork must not use its parent's
             try:
-                _, session = self._waiting.pop()
+                _, session = self._idle_sessions.pop()
             except IndexError:
                 break
             if session.fits(parameters) and session.is_alive():
                 session.lend(wrapper)
                 return session
             session.raw.close()
-        return self._open(wrapper, connect, parameters)
+        return self._open_session(wrapper, connect, parameters)
 
     def take_back(self, _wrapper: BaseDatabaseWrapper, session: ServerSession) -> None:
         """Keep a raw connection in the pool for the next attempt."""
-        self._waiting.append((time.perf_counter(), session))
+        self._idle_sessions.append((time.perf_counter(), session))
         if self._is_closed:
             self.close()
 
     def close_idle(self) -> None:
         """Close the pooled connections that have been idle for 5 s."""
-        self._close(before=time.perf_counter() - REST_SECONDS)
+        self._close_idle_sessions(before=time.perf_counter() - REST_SECONDS)
 
     def close(self) -> None:
         """Close all idle connections, and any that attempts return to the pool later."""
         self._is_closed = True
-        self._close(before=float("inf"))
+        self._close_idle_sessions(before=float("inf"))
 
-    def _close(self, *, before: float) -> None:
+    def _close_idle_sessions(self, *, before: float) -> None:
         try:
             while True:
-                waits_since, session = self._waiting.popleft()
-                if waits_since > before:
-                    self._waiting.appendleft((waits_since, session))
+                idle_since, session = self._idle_sessions.popleft()
+                if idle_since > before:
+                    self._idle_sessions.appendleft((idle_since, session))
                     return
                 session.raw.close()
         except IndexError:
@@ -110,7 +110,7 @@ class Sessions:
         try:
             return self._sources[wrapper.alias]
         except KeyError:
-            return self._sources.setdefault(wrapper.alias, _new_source(wrapper))
+            return self._sources.setdefault(wrapper.alias, _create_session_source(wrapper))
 
     def close_idle(self) -> None:
         """Close the connections of all pools that have been idle for 5 s."""
@@ -128,7 +128,7 @@ class Sessions:
         )
 
 
-def _new_source(wrapper: Any) -> Source:
+def _create_session_source(wrapper: Any) -> Source:
     is_pooled = wrapper.settings_dict["OPTIONS"].get("pool")
     if not is_pooled and not _is_opened_by_django(wrapper):
         return NewSessions()
@@ -155,5 +155,5 @@ def _is_opened_by_django(wrapper: BaseDatabaseWrapper) -> bool:
     A third-party engine may also configure the connection in that method. Resetting the connection
     between attempts would lose that configuration.
     """
-    owners = (kind for kind in type(wrapper).__mro__ if "get_new_connection" in vars(kind))
-    return all(kind.__module__.startswith("django.") for kind in owners)
+    defining_classes = (cls for cls in type(wrapper).__mro__ if "get_new_connection" in vars(cls))
+    return all(cls.__module__.startswith("django.") for cls in defining_classes)

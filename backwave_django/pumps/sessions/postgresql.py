@@ -23,15 +23,15 @@ if TYPE_CHECKING:
 #: server that hangs must not hold up the outcome, which may belong to another database.
 _WAIT_SECONDS: Final = 0.25
 #: ``DISCARD ALL``, except for the parts that would break psycopg's prepared statements.
-_ALL_BUT_PREPARED: Final = (
+_DISCARD_ALL_EXCEPT_PREPARED: Final = (
     b"CLOSE ALL; SET SESSION AUTHORIZATION DEFAULT; RESET ROLE; RESET ALL; UNLISTEN *; "
     b"SELECT pg_advisory_unlock_all(); DISCARD TEMP; DISCARD SEQUENCES"
 )
 #: The attributes of psycopg's connection that change with any use.
-_CHANGING: Final = frozenset({"_autocommit", "_begin_statement"})
+_VOLATILE_ATTRIBUTES: Final = frozenset({"_autocommit", "_begin_statement"})
 #: The attributes that ``vars()`` must show. Otherwise, an attempt's change could go unnoticed.
-_VISIBLE: Final = _CHANGING | {"row_factory", "cursor_factory", "_notice_handlers"}
-_NOT_KEPT: Final = "each attempt opens new connections"
+_VISIBLE: Final = _VOLATILE_ATTRIBUTES | {"row_factory", "cursor_factory", "_notice_handlers"}
+_NO_REUSE_MESSAGE: Final = "each attempt opens new connections"
 
 
 class PostgresSession(ServerSession):
@@ -40,7 +40,7 @@ class PostgresSession(ServerSession):
     def __init__(self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters) -> None:
         super().__init__(raw, wrapper, parameters)
         self._isolation_level = getattr(wrapper, "isolation_level", None)
-        self._opened_as = _state(raw)
+        self._initial_state = _state(raw)
 
     def lend(self, wrapper: BaseDatabaseWrapper) -> None:
         """Set this connection's isolation level on ``wrapper``, as Django does when it connects."""
@@ -48,21 +48,24 @@ class PostgresSession(ServerSession):
 
     def is_alive(self) -> bool:
         """Return false if unread input shows that the server has closed this connection."""
-        server = self.raw.pgconn
+        pgconn = self.raw.pgconn
         try:
-            server.consume_input()
-            server.consume_input()  # the first one reads the reason, the second one the end
+            pgconn.consume_input()
+            pgconn.consume_input()  # the first one reads the reason, the second one the end
         except psycopg.Error:
             return False
         return True
 
     def forget(self) -> bool:
-        """Discard the state that an attempt left on the server. Return whether reuse is safe."""
+        """Discard the state that an attempt left on the server.
+
+        Returns whether the connection is safe to reuse.
+        """
         if not self._can_reset():
             return False
         prepares = self.raw.prepare_threshold is not None
-        self.ask(_ALL_BUT_PREPARED if prepares else b"DISCARD ALL")
-        return _state(self.raw) == self._opened_as
+        self.ask(_DISCARD_ALL_EXCEPT_PREPARED if prepares else b"DISCARD ALL")
+        return _state(self.raw) == self._initial_state
 
     def ask(self, statement: bytes) -> PGresult:
         """Run one SQL statement directly through libpq, and return its result.
@@ -70,47 +73,53 @@ class PostgresSession(ServerSession):
         Raises ``psycopg.Error``. If the server does not answer in time, this also closes the
         connection.
         """
-        server = self.raw.pgconn
-        server.send_query(statement)
+        pgconn = self.raw.pgconn
+        pgconn.send_query(statement)
         try:
-            answers = self.raw.wait(with_timeout(psycopg.generators.execute(server), _WAIT_SECONDS))
+            results = self.raw.wait(with_timeout(psycopg.generators.execute(pgconn), _WAIT_SECONDS))
         except psycopg.Error:
-            server.finish()
+            pgconn.finish()
             raise
-        answer: PGresult = answers[-1]
-        if answer.status == ExecStatus.FATAL_ERROR:
-            raise psycopg.DatabaseError(answer.error_message.decode(errors="replace"))
-        return answer
+        result: PGresult = results[-1]
+        if result.status == ExecStatus.FATAL_ERROR:
+            raise psycopg.DatabaseError(result.error_message.decode(errors="replace"))
+        return result
 
     def _can_reset(self) -> bool:
-        server = self.raw.pgconn
+        pgconn = self.raw.pgconn
         return bool(
             _has_expected_internals(self.raw)
-            and server.transaction_status == TransactionStatus.IDLE
-            and server.pipeline_status == PipelineStatus.OFF
+            and pgconn.transaction_status == TransactionStatus.IDLE
+            and pgconn.pipeline_status == PipelineStatus.OFF
         )
 
 
-class _FirstSession(PostgresSession):
-    """The first connection to an alias, which detects a pooler such as PgBouncer. Never reused."""
+class _PoolerDetectingSession(PostgresSession):
+    """The first connection to an alias, which detects a pooler such as PgBouncer.
+
+    It is never reused.
+    """
 
     def __init__(
         self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters, server: PostgresServer
     ) -> None:
         super().__init__(raw, wrapper, parameters)
-        self._zone = wrapper.timezone_name
+        self._timezone_name = wrapper.timezone_name
         self._server = server
 
     def forget(self) -> bool:
-        """Detect a pooler, which decides how later connections open. Return false: never reuse."""
+        """Detect a pooler, which decides how later connections are opened.
+
+        Always returns false, because this connection is never reused.
+        """
         if self._can_reset():
             pid = self.ask(b"SELECT pg_backend_pid()").get_value(0, 0)
             # A pooler that shares sessions has to make up the number that clients cancel by.
-            is_own = pid == str(self.raw.pgconn.backend_pid).encode()
-            ours = {**ENDS_WHEN_CUT, "TimeZone": self._zone}
-            options = [f"-c {name}={value}" for name, value in ours.items()]
+            is_direct = pid == str(self.raw.pgconn.backend_pid).encode()
+            our_settings = {**ENDS_WHEN_CUT, "TimeZone": self._timezone_name}
+            options = [f"-c {name}={value}" for name, value in our_settings.items()]
             options.append(self.raw.info.options)  # the project's options come last, and win
-            self._server.learn(self.parameters, " ".join(options) if is_own else None)
+            self._server.learn(self.parameters, " ".join(options) if is_direct else None)
         return False
 
 
@@ -128,19 +137,22 @@ class PostgresServer:
     def __init__(self) -> None:
         #: The parameters of the first session, and the options for kept sessions (``None`` behind a
         #: pooler). They are one value, because many threads read it.
-        self._learnt: tuple[Parameters, str | None] | None = None
+        self._startup_options: tuple[Parameters, str | None] | None = None
 
     def learn(self, parameters: Parameters, options: str | None) -> None:
         """Store the startup ``options`` for later connections, or ``None`` behind a pooler."""
-        self._learnt = parameters, options
+        self._startup_options = parameters, options
 
     def open(
         self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
     ) -> ServerSession:
-        """Open a raw connection, reusable unless a pooler is used. Raises as ``connect`` does."""
-        known, options = self._learnt or (None, None)
-        if known != identity(parameters):
-            return _FirstSession(connect(parameters), wrapper, parameters, self)
+        """Open a raw connection, which is reusable unless it goes through a pooler.
+
+        Raises whatever ``connect`` raises.
+        """
+        known_parameters, options = self._startup_options or (None, None)
+        if known_parameters != identity(parameters):
+            return _PoolerDetectingSession(connect(parameters), wrapper, parameters, self)
         if options is None:
             return ServerSession(connect(parameters), wrapper, parameters)
         try:
@@ -148,7 +160,7 @@ class PostgresServer:
         except ConnectionTimeout:
             raise
         except psycopg.OperationalError:
-            self._learnt = None  # a pooler may have come in between, which refuses options
+            self._startup_options = None  # a pooler may have come in between, which refuses options
             return self.open(wrapper, connect, parameters)
         return PostgresSession(raw, wrapper, parameters)
 
@@ -168,7 +180,7 @@ class PooledSessions:
         if configure := getattr(wrapper, "_configure_connection", None):
             configure(session.raw)
         else:
-            log_fallback("Django's _configure_connection", _NOT_KEPT)
+            log_fallback("Django's _configure_connection", _NO_REUSE_MESSAGE)
             session.raw.close()
         wrapper.connection = session.raw
         wrapper.close()
@@ -177,9 +189,9 @@ class PooledSessions:
 def _has_expected_internals(raw: Any) -> bool:
     """Return whether psycopg has the private attributes that a reset needs."""
     if not getattr(raw, "__dict__", {}).keys() >= _VISIBLE:
-        log_fallback("psycopg's vars(connection)", _NOT_KEPT)
+        log_fallback("psycopg's vars(connection)", _NO_REUSE_MESSAGE)
     elif not (hasattr(raw, "wait") and hasattr(getattr(psycopg, "generators", None), "execute")):
-        log_fallback("psycopg's generators.execute", _NOT_KEPT)
+        log_fallback("psycopg's generators.execute", _NO_REUSE_MESSAGE)
     else:
         return True
     return False
@@ -190,6 +202,6 @@ def _state(raw: Any) -> dict[str, Any]:
     state = {
         name: copy(value) if isinstance(value, list | deque) else value
         for name, value in getattr(raw, "__dict__", {}).items()
-        if name not in _CHANGING
+        if name not in _VOLATILE_ATTRIBUTES
     }
     return {**state, "prepares": (raw.prepare_threshold, raw.prepared_max)}

@@ -15,7 +15,7 @@ Connect: TypeAlias = "Callable[[Parameters], Any]"
 
 #: A ``CONN_MAX_AGE`` of 0 is about requests. For attempts this is the maximum instead, so that
 #: ``ALTER ROLE ... SET`` and the like reach them at some time.
-_MAX_SECONDS: Final = 300.0
+_DEFAULT_MAX_AGE_SECONDS: Final = 300.0
 
 
 def references(holder: Any) -> int:
@@ -32,14 +32,16 @@ class ServerSession:
     def __init__(self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters) -> None:
         self.raw = raw
         self.parameters = identity(parameters)
-        maximum = wrapper.settings_dict["CONN_MAX_AGE"]
-        self._ends_at = (
-            float("inf") if maximum is None else time.perf_counter() + (maximum or _MAX_SECONDS)
+        max_age = wrapper.settings_dict["CONN_MAX_AGE"]
+        self._expires_at = (
+            float("inf")
+            if max_age is None
+            else time.perf_counter() + (max_age or _DEFAULT_MAX_AGE_SECONDS)
         )
 
     def fits(self, parameters: Parameters) -> bool:
         """Return whether this connection is below its maximum age, and matches ``parameters``."""
-        return time.perf_counter() < self._ends_at and identity(parameters) == self.parameters
+        return time.perf_counter() < self._expires_at and identity(parameters) == self.parameters
 
     def lend(self, wrapper: BaseDatabaseWrapper) -> None:
         """Set the attributes on ``wrapper`` that Django would set if it opened this connection."""
@@ -52,7 +54,10 @@ class ServerSession:
         """Interrupt the SQL statement that another thread runs, if the adapter supports that."""
 
     def forget(self) -> bool:
-        """Reset this connection, and return whether reuse is safe. May raise any database error."""
+        """Reset this connection, and return whether it is safe to reuse.
+
+        May raise any database error.
+        """
         return False
 
     def is_held(self) -> bool:

@@ -22,7 +22,7 @@ _PRAGMAS: Final = (
     "synchronous",
     "temp_store",
 )
-_STATE: Final = ", ".join(
+_SELECT_CONNECTION_STATE: Final = ", ".join(
     (
         "SELECT 'a' LIKE 'A'",
         "(SELECT count(*) FROM sqlite_temp_master)",
@@ -32,23 +32,23 @@ _STATE: Final = ", ".join(
 )
 
 
-def _own_references() -> int:
+def _measure_baseline_refcount() -> int:
     """Return the reference count of a ``sqlite3`` connection that only one object refers to."""
-    alone = SimpleNamespace(raw=sqlite3.connect(":memory:"))
+    holder = SimpleNamespace(raw=sqlite3.connect(":memory:"))
     try:
-        return references(alone)
+        return references(holder)
     finally:
-        alone.raw.close()
+        holder.raw.close()
 
 
 class SqliteSession(ServerSession):
     """A raw ``sqlite3`` connection, which the next attempt reuses if its state is unchanged."""
 
-    own_references = _own_references()
+    own_references = _measure_baseline_refcount()
 
     def __init__(self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters) -> None:
         super().__init__(raw, wrapper, parameters)
-        self._opened_as = _state(raw)
+        self._initial_state = _snapshot_connection_state(raw)
 
     def interrupt(self) -> None:
         """Abort the running SQL statement, which releases the lock of its transaction."""
@@ -56,8 +56,14 @@ class SqliteSession(ServerSession):
             self.raw.interrupt()
 
     def forget(self) -> bool:
-        """Return whether the connection is unchanged and so reusable. SQLite cannot reset one."""
-        return not self.raw.in_transaction and _state(self.raw) == self._opened_as
+        """Return whether the connection is unchanged, and so reusable.
+
+        SQLite cannot reset a connection.
+        """
+        return (
+            not self.raw.in_transaction
+            and _snapshot_connection_state(self.raw) == self._initial_state
+        )
 
 
 def open_sqlite(
@@ -71,5 +77,5 @@ def open_sqlite(
         return ServerSession(raw, wrapper, parameters)
 
 
-def _state(raw: Any) -> tuple[object, ...]:
-    return raw.row_factory, raw.text_factory, raw.execute(_STATE).fetchone()
+def _snapshot_connection_state(raw: Any) -> tuple[object, ...]:
+    return raw.row_factory, raw.text_factory, raw.execute(_SELECT_CONNECTION_STATE).fetchone()

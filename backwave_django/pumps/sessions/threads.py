@@ -13,7 +13,7 @@ from django.db.backends.signals import connection_created
 from backwave_django.pumps.sessions.connections import this_thread
 
 
-class _Opened(set["BaseDatabaseWrapper"]):
+class _ThreadConnectionSet(set["BaseDatabaseWrapper"]):
     """The connections of one thread. Python frees this set when the thread ends."""
 
 
@@ -23,24 +23,24 @@ _local: Final = threading.local()
 def close_with_threads() -> None:
     """Close each connection that is opened from now on when its thread ends.
 
-    Without this, it keeps its place in Django's pool forever.
+    Without this, it keeps its slot in Django's pool forever.
     """
-    connection_created.connect(_watch)
+    connection_created.connect(_register_close_at_thread_exit)
 
 
-def _watch(*, connection: BaseDatabaseWrapper, **_: object) -> None:
+def _register_close_at_thread_exit(*, connection: BaseDatabaseWrapper, **_: object) -> None:
     if this_thread.lend is not None or threading.current_thread() is threading.main_thread():
         return
     if connection not in connections.all(initialized_only=True):
         return  # The code that made it by hand closes it.
-    opened = vars(_local).setdefault("opened", _Opened())
+    opened = vars(_local).setdefault("opened", _ThreadConnectionSet())
     if connection not in opened:
         opened.add(connection)
-        weakref.finalize(opened, _close, connection, os.getpid()).atexit = False
+        weakref.finalize(opened, _close_unless_shared, connection, os.getpid()).atexit = False
 
 
-def _close(connection: BaseDatabaseWrapper, process: int) -> None:
+def _close_unless_shared(connection: BaseDatabaseWrapper, pid: int) -> None:
     # A fork frees the values of all other threads, whose sessions its parent still uses.
-    if os.getpid() == process and not connection.allow_thread_sharing:
+    if os.getpid() == pid and not connection.allow_thread_sharing:
         with suppress(Exception):
             connection.close()

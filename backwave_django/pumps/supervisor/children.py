@@ -21,11 +21,11 @@ from backwave_django.store.hints import Hint, hub
 
 #: The hidden option that gives a child the file descriptor that closes when its parent ends.
 CHILD_OPTION: Final = "--child-of"
-_KILL_SECONDS: Final = 1.0
-_LISTEN_SECONDS: Final = 0.2
-_TURNS_PER_QUESTION: Final = 10
+_KILL_WAIT_SECONDS: Final = 1.0
+_POLL_INTERVAL_SECONDS: Final = 0.2
+_SILENT_POLLS_PER_BUSY_CHECK: Final = 10
 #: The requests of a parent to its child. A notification is a line with a JSON object.
-_DRAIN, _END_WHEN_IDLE, _HINT = b"d", b"i", b"{"
+_DRAIN_REQUEST, _END_WHEN_IDLE_REQUEST, _HINT_PREFIX = b"d", b"i", b"{"
 
 
 class Child:
@@ -47,9 +47,9 @@ class Child:
         is_busy: Callable[[Child], bool] = lambda _child: False,
         template: Template | None = None,
     ) -> None:
-        self._socket, theirs = socket.socketpair()
-        with theirs:
-            self._process = _start(theirs.fileno(), template)
+        self._socket, child_socket = socket.socketpair()
+        with child_socket:
+            self._process = _start_child_process(child_socket.fileno(), template)
         #: The exit code that the child announced. A job function can exit with any code, even one
         #: that means something to the parent, but it announces none.
         self.announced: int | None = None
@@ -63,9 +63,11 @@ class Child:
         self.has_reported = False
         #: How long it has not reported. Time in which this process was suspended does not count.
         self.silent_seconds = 0.0
-        self._ended = ended
+        self._on_exit = ended
         self._is_busy = is_busy
-        self._thread = threading.Thread(target=self._wait, name="backwave-child", daemon=True)
+        self._thread = threading.Thread(
+            target=self._read_reports_until_exit, name="backwave-child", daemon=True
+        )
         self._thread.start()
 
     @property
@@ -80,18 +82,21 @@ class Child:
 
     def drain(self) -> None:
         """Ask the child to shut down gracefully. Asking again changes nothing."""
-        self._ask(_DRAIN)
+        self._send_request(_DRAIN_REQUEST)
 
     def end_when_idle(self) -> None:
         """Ask the child process to end once it is idle, even before it has run ``--max-jobs``."""
-        self._ask(_END_WHEN_IDLE)
+        self._send_request(_END_WHEN_IDLE_REQUEST)
 
     def wake(self, hint: Hint) -> None:
-        """Pass a wake-up notification on, or drop it if the child has not read many before it."""
+        """Forward a wake-up notification to the child.
+
+        It is dropped if the child has left many earlier ones unread.
+        """
         with suppress(ValueError):  # it has ended, and the socket is closed
             Channel(self._socket).try_send(**hint._asdict())
 
-    def _ask(self, request: bytes) -> None:
+    def _send_request(self, request: bytes) -> None:
         with suppress(OSError):  # it has ended, and the socket may be closed
             self._socket.send(request)
 
@@ -99,7 +104,7 @@ class Child:
         """Kill the child. It ends within a second."""
         self._process.kill()
 
-    def wait(self, *, seconds: float = _KILL_SECONDS) -> bool:
+    def wait(self, *, seconds: float = _KILL_WAIT_SECONDS) -> bool:
         """Wait up to ``seconds`` for the child to exit, and return whether it has."""
         try:
             self._process.wait(seconds)
@@ -115,26 +120,30 @@ class Child:
         """Wait until the ``ended`` callback has returned."""
         self._thread.join(seconds)
 
-    def _wait(self) -> None:
-        channel, is_over, silent_turns = Channel(self._socket), False, 0
+    def _read_reports_until_exit(self) -> None:
+        channel, has_exited, silent_polls = Channel(self._socket), False, 0
         with self._socket:
             # The child's own children may hold the other end open, so do not wait for EOF.
-            while not is_over:
-                is_over = self.wait(seconds=_LISTEN_SECONDS)
-                self.silent_seconds += _LISTEN_SECONDS
-                silent_turns += 1
-                if not (is_over or silent_turns % _TURNS_PER_QUESTION) and self._is_busy(self):
+            while not has_exited:
+                has_exited = self.wait(seconds=_POLL_INTERVAL_SECONDS)
+                self.silent_seconds += _POLL_INTERVAL_SECONDS
+                silent_polls += 1
+                if not (
+                    has_exited or silent_polls % _SILENT_POLLS_PER_BUSY_CHECK
+                ) and self._is_busy(self):
                     self.silent_seconds = 0.0
                 for message in channel.receive():
-                    self.silent_seconds, self.has_reported, silent_turns = 0.0, True, 0
+                    self.silent_seconds, self.has_reported, silent_polls = 0.0, True, 0
                     self.is_done = message.get("done", self.is_done)
                     self.is_ready = message.get("ready", self.is_ready)
                     self.changed = message.get("changed", self.changed)
                     self.announced = message.get("exit", self.announced)
-        self._ended(self)
+        self._on_exit(self)
 
 
-def _start(descriptor: int, template: Template | None) -> Fork | subprocess.Popen[bytes]:
+def _start_child_process(
+    descriptor: int, template: Template | None
+) -> Fork | subprocess.Popen[bytes]:
     if template is not None:
         with suppress(OSError):  # The template was killed, so load the project again.
             return template.fork(descriptor)
@@ -156,29 +165,32 @@ def end_all(children: tuple[Child, ...]) -> None:
 
 
 class ParentProcess:
-    """A child process's line to its supervisor, to send status reports and receive requests."""
+    """A child process's connection to its supervisor.
+
+    It sends status reports and receives requests.
+    """
 
     def __init__(self, descriptor: int) -> None:
         # A duplicate is closed in the jobs' own children.
         self._socket: Final = socket.socket(fileno=os.dup(descriptor))
         os.close(descriptor)
-        self._line = Channel(self._socket)
+        self._channel = Channel(self._socket)
 
     def ready(self) -> None:
         """Report that all pumps are running."""
-        self._line.try_send(ready=True)
+        self._channel.try_send(ready=True)
 
     def stopping(self) -> None:
         """Report that this process is shutting down."""
-        self._line.try_send(ready=False)
+        self._channel.try_send(ready=False)
 
     def alive(self) -> None:
         """Report that this process still supervises its pumps."""
-        self._line.try_send()
+        self._channel.try_send()
 
     def report_change(self, path: str) -> None:
         """Report that a file of this process's code has changed."""
-        self._line.try_send(changed=path)
+        self._channel.try_send(changed=path)
 
     def follow(
         self,
@@ -194,15 +206,15 @@ class ParentProcess:
         With ``dies_with_parent``, its death kills this process and the programs that it started.
         """
 
-        def watch() -> None:
-            asked = b""
+        def handle_requests() -> None:
+            request = b""
             with suppress(ConnectionResetError), self._socket.makefile("rb") as requests:
-                while (asked := requests.read(1)) in {_END_WHEN_IDLE, _HINT}:
-                    if asked == _HINT:
-                        hub.publish(Hint(**json.loads(asked + requests.readline())))
+                while (request := requests.read(1)) in {_END_WHEN_IDLE_REQUEST, _HINT_PREFIX}:
+                    if request == _HINT_PREFIX:
+                        hub.publish(Hint(**json.loads(request + requests.readline())))
                     else:
                         end_when_idle()
-            if asked != _DRAIN:
+            if request != _DRAIN_REQUEST:
                 sys.stderr.write("backwave: the parent process has died, shutting down\n")
             drain()
             if dies_with_parent:
@@ -211,8 +223,11 @@ class ParentProcess:
                         pass  # The parent may repeat its request.
                 os.killpg(os.getpid(), signal.SIGKILL)
 
-        threading.Thread(target=watch, name="backwave-parent", daemon=True).start()
+        threading.Thread(target=handle_requests, name="backwave-parent", daemon=True).start()
 
     def announce(self, code: int, *, is_done: bool) -> None:
-        """Tell the parent that this exit is on purpose. With ``is_done``, it does not restart."""
-        self._line.send(exit=code, done=is_done)
+        """Tell the parent that this exit is deliberate.
+
+        With ``is_done``, the parent does not start a replacement.
+        """
+        self._channel.send(exit=code, done=is_done)

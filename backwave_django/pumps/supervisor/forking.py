@@ -22,25 +22,25 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, NoReturn
 
-_NUMBER: Final = struct.Struct("i")
+_INT_STRUCT: Final = struct.Struct("i")
 
 
 class Fork:
     """A handle on a forked process of a prefork pool, with a subset of ``Popen``'s methods."""
 
     def __init__(self, reports: socket.socket) -> None:
-        self._reports = reports
+        self._report_socket = reports
         self.returncode: int | None = None
-        if (pid := self._read()) is None:
+        if (pid := self._read_pid_or_exit_code()) is None:
             reports.close()
             raise ChildProcessError("the pool's template could not fork")
         self.pid: int = pid
         self._has_ended = threading.Event()
-        threading.Thread(target=self._follow, name="backwave-fork", daemon=True).start()
+        threading.Thread(target=self._wait_for_exit_code, name="backwave-fork", daemon=True).start()
 
-    def _read(self) -> int | None:
-        data = self._reports.recv(_NUMBER.size)
-        return _NUMBER.unpack(data)[0] if data else None
+    def _read_pid_or_exit_code(self) -> int | None:
+        data = self._report_socket.recv(_INT_STRUCT.size)
+        return _INT_STRUCT.unpack(data)[0] if data else None
 
     def kill(self) -> None:
         """Kill the process, unless it has ended."""
@@ -53,9 +53,9 @@ class Fork:
         if not self._has_ended.wait(timeout):
             raise subprocess.TimeoutExpired("a fork", timeout)
 
-    def _follow(self) -> None:
-        with self._reports:
-            code = self._read()
+    def _wait_for_exit_code(self) -> None:
+        with self._report_socket:
+            code = self._read_pid_or_exit_code()
         if code is None:  # Somebody has killed the watcher, so nobody would see the end.
             self.kill()
         self.returncode = -signal.SIGKILL if code is None else code
@@ -69,33 +69,33 @@ class Template:
     """
 
     def __init__(self, run: Callable[[int], int]) -> None:
-        self._requests, theirs = socket.socketpair()
-        _flush()
-        with theirs:
+        self._request_socket, template_socket = socket.socketpair()
+        _flush_stdout_and_stderr()
+        with template_socket:
             if os.fork() == 0:
-                self._requests.close()
-                _exit_after(lambda: _serve(theirs, run))
+                self._request_socket.close()
+                _run_and_exit(lambda: _serve_fork_requests(template_socket, run))
 
     def fork(self, descriptor: int) -> Fork:
         """Start a process that gets a copy of ``descriptor``. Raises ``OSError``."""
-        ours, theirs = socket.socketpair()
-        with theirs:
-            socket.send_fds(self._requests, [b"."], [descriptor, theirs.fileno()])
-        return Fork(ours)
+        report_socket, watcher_socket = socket.socketpair()
+        with watcher_socket:
+            socket.send_fds(self._request_socket, [b"."], [descriptor, watcher_socket.fileno()])
+        return Fork(report_socket)
 
 
-def _serve(requests: socket.socket, run: Callable[[int], int]) -> int:
+def _serve_fork_requests(requests: socket.socket, run: Callable[[int], int]) -> int:
     os.setpgid(0, 0)  # A terminal's Ctrl-C is for the supervisor.
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     # A service manager may signal every process. The template must outlive the pool.
     ignored = (signal.SIGTERM, signal.SIGINT)
-    handlers = {each: signal.signal(each, signal.SIG_IGN) for each in ignored}
+    handlers = {signum: signal.signal(signum, signal.SIG_IGN) for signum in ignored}
     gc.freeze()  # A collection in a fork would touch, and so copy, the pages of all objects.
     while descriptors := socket.recv_fds(requests, 1, 2)[1]:
         with suppress(OSError):  # The supervisor sees that no pid arrives.
             if os.fork() == 0:
                 requests.close()
-                _exit_after(lambda: _watch(run, handlers, *descriptors))
+                _run_and_exit(lambda: _fork_and_report_exit(run, handlers, *descriptors))
         for descriptor in descriptors:
             os.close(descriptor)
         with suppress(ChildProcessError):
@@ -104,22 +104,22 @@ def _serve(requests: socket.socket, run: Callable[[int], int]) -> int:
     return 0
 
 
-def _watch(
+def _fork_and_report_exit(
     run: Callable[[int], int], handlers: dict[signal.Signals, Any], descriptor: int, reports: int
 ) -> int:
     pid = os.fork()
     if pid == 0:
         os.close(reports)
         os.setpgid(0, 0)
-        for number, handler in handlers.items():
-            signal.signal(number, handler or signal.SIG_DFL)
+        for signum, handler in handlers.items():
+            signal.signal(signum, handler or signal.SIG_DFL)
         _run_after_fork_hooks()
-        _exit_after(lambda: run(descriptor))
+        _run_and_exit(lambda: run(descriptor))
     os.close(descriptor)
     threading.Thread(target=_kill_if_orphaned, args=(pid, reports), daemon=True).start()
     with suppress(BrokenPipeError):  # The supervisor has died.
-        os.write(reports, _NUMBER.pack(pid))
-        os.write(reports, _NUMBER.pack(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])))
+        os.write(reports, _INT_STRUCT.pack(pid))
+        os.write(reports, _INT_STRUCT.pack(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])))
     return 0
 
 
@@ -130,10 +130,10 @@ def _kill_if_orphaned(pid: int, reports: int) -> None:
     with suppress(ChildProcessError):
         # The supervisor also closes its end after an exit, when the pid may be in use again.
         os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-        _kill_with_group(pid)
+        _kill_process_and_group(pid)
 
 
-def _kill_with_group(pid: int) -> None:
+def _kill_process_and_group(pid: int) -> None:
     for kill in (os.killpg, os.kill):  # The process may not have its own group yet.
         with suppress(ProcessLookupError):
             kill(pid, signal.SIGKILL)
@@ -148,7 +148,7 @@ def _run_after_fork_hooks() -> None:
     getattr(multiprocessing.util, "_run_after_forkers", bool)()
 
 
-def _exit_after(work: Callable[[], int]) -> NoReturn:
+def _run_and_exit(work: Callable[[], int]) -> NoReturn:
     """Run ``work`` and exit with its result, so that a fork never runs its parent's code."""
     code = 1
     try:
@@ -156,11 +156,11 @@ def _exit_after(work: Callable[[], int]) -> NoReturn:
     except BaseException:
         traceback.print_exc()
     finally:
-        _flush()
+        _flush_stdout_and_stderr()
         os._exit(code)
 
 
-def _flush() -> None:
+def _flush_stdout_and_stderr() -> None:
     for stream in (sys.stdout, sys.stderr):
         with suppress(OSError, ValueError):
             stream.flush()

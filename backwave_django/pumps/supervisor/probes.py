@@ -25,8 +25,8 @@ from backwave_django.pumps.identity import this_process
 
 logger = SafeLogger("backwave.pump")
 
-_PLAIN: Final = "text/plain; charset=utf-8"
-_HEALTHY: Final = frozenset({PumpLiveness.LIVE, PumpLiveness.LATE})
+_PLAIN_TEXT_CONTENT_TYPE: Final = "text/plain; charset=utf-8"
+_HEALTHY_LIVENESS_STATES: Final = frozenset({PumpLiveness.LIVE, PumpLiveness.LATE})
 #: How long a client may take to send its whole request.
 REQUEST_TIME: Final = timedelta(seconds=10)
 #: Each connection has a thread.
@@ -40,7 +40,7 @@ class ProbeResponse(NamedTuple):
 
     text: str
     status: HTTPStatus = HTTPStatus.OK
-    content_type: str = _PLAIN
+    content_type: str = _PLAIN_TEXT_CONTENT_TYPE
 
 
 class Probes:
@@ -57,11 +57,11 @@ class Probes:
         pumps: int,
         is_replacing: Callable[[], bool] = bool,
     ) -> None:
-        self._pids = pids
-        self._pumps = pumps
+        self._get_pids = pids
+        self._expected_pump_count = pumps
         self._is_replacing = is_replacing
         self._host = this_process()
-        self._queries = threading.BoundedSemaphore(MAX_QUERIES)
+        self._query_semaphore = threading.BoundedSemaphore(MAX_QUERIES)
 
     def answer(self, path: str) -> ProbeResponse:
         """Return the response for a path. Leaves no connection open."""
@@ -70,13 +70,13 @@ class Probes:
             return ProbeResponse(f"use one of: {', '.join(paths)}\n", HTTPStatus.NOT_FOUND)
         if path == "/livez":  # No query, because restarting this process would not fix an outage.
             return ProbeResponse("ok\n")
-        if not self._queries.acquire(blocking=False):
+        if not self._query_semaphore.acquire(blocking=False):
             return ProbeResponse(
                 "too many requests wait for the database\n", HTTPStatus.SERVICE_UNAVAILABLE
             )
         try:
             if path == "/readyz":
-                return self._ready()
+                return self._check_readiness()
             return ProbeResponse(metrics_text(), content_type=CONTENT_TYPE)
         except NO_ANSWER as error:
             reason = " ".join(str(error).split())
@@ -84,32 +84,36 @@ class Probes:
                 f"no answer from the database: {reason}\n", HTTPStatus.SERVICE_UNAVAILABLE
             )
         finally:
-            self._queries.release()
+            self._query_semaphore.release()
             connections.close_all()
 
-    def _ready(self) -> ProbeResponse:
-        pids, host = set(self._pids()), self._host
+    def _check_readiness(self) -> ProbeResponse:
+        pids, host = set(self._get_pids()), self._host
         views = [
             view
             for view in read_in_time(lambda clock: pump_views(clock=clock, gone=False))
             if (view.pump.hostname, view.pump.pid_namespace) == (host.hostname, host.pid_namespace)
             and view.pump.pid in pids
         ]
-        well = sum(view.pulse in _HEALTHY for view in views)
-        is_ready = well >= self._pumps or (self._is_replacing() and well == len(views))
+        healthy_count = sum(view.pulse in _HEALTHY_LIVENESS_STATES for view in views)
+        is_ready = healthy_count >= self._expected_pump_count or (
+            self._is_replacing() and healthy_count == len(views)
+        )
         status = HTTPStatus.OK if is_ready else HTTPStatus.SERVICE_UNAVAILABLE
-        return ProbeResponse(f"{well} of {self._pumps} pumps are running\n", status)
+        return ProbeResponse(
+            f"{healthy_count} of {self._expected_pump_count} pumps are running\n", status
+        )
 
 
-class _Handler(BaseHTTPRequestHandler):
+class _ProbeRequestHandler(BaseHTTPRequestHandler):
     probes: ClassVar[Probes]
     timeout = REQUEST_TIME.total_seconds()  # a client that reads nothing must not keep a thread
 
     def do_GET(self) -> None:
-        answer = self.probes.answer(self.path.partition("?")[0])
-        body = answer.text.encode()
-        self.send_response(answer.status)
-        self.send_header("Content-Type", answer.content_type)
+        response = self.probes.answer(self.path.partition("?")[0])
+        body = response.text.encode()
+        self.send_response(response.status)
+        self.send_header("Content-Type", response.content_type)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         if self.command != "HEAD":
@@ -122,8 +126,11 @@ class _Handler(BaseHTTPRequestHandler):
         logger.debug("http: %s", format % args)
 
 
-class _Server(ThreadingHTTPServer):
-    """An HTTP server that limits its connections, and the time in which each sends its request."""
+class _ProbeServer(ThreadingHTTPServer):
+    """An HTTP server that limits the number of connections.
+
+    It also limits the time that each client may take to send its request.
+    """
 
     request_queue_size = MAX_CONNECTIONS
 
@@ -131,7 +138,7 @@ class _Server(ThreadingHTTPServer):
         self.address_family = AF_INET6 if ":" in address[0] else AF_INET
         self._deadlines: dict[socket, datetime] = {}
         self._clock = SystemClock()
-        super().__init__(address, type("Handler", (_Handler,), {"probes": probes}))
+        super().__init__(address, type("Handler", (_ProbeRequestHandler,), {"probes": probes}))
 
     def verify_request(self, request: Any, _address: Any) -> bool:
         self._deadlines[request] = self._clock.now() + REQUEST_TIME
@@ -161,7 +168,7 @@ def serving(probes: Probes, address: tuple[str, int]) -> Iterator[int]:
     """
     host, port = address
     try:
-        server = _Server(address, probes)
+        server = _ProbeServer(address, probes)
     except OSError as error:
         raise ConfigurationError(
             f"--http-bind {host}:{port} cannot be used: {error}.",

@@ -24,7 +24,7 @@ from backwave_django.pumps.supervisor.children import Child, end_all
 
 logger = SafeLogger("backwave.pump")
 
-LOOK_SECONDS: Final = 1.0
+POLL_INTERVAL_SECONDS: Final = 1.0
 
 
 def snapshot() -> dict[Path, float]:
@@ -35,16 +35,16 @@ def snapshot() -> dict[Path, float]:
     paths = set(iter_all_python_module_files())
     folders = {path.parent for path in paths if not is_library_file(str(path))}
     paths.update(path for folder in folders for path in folder.glob("*.py"))
-    found = dict.fromkeys(_job_modules(), 0.0)
-    for path in paths.union(found):
+    mtimes = dict.fromkeys(_iter_job_module_paths(), 0.0)
+    for path in paths.union(mtimes):
         try:
-            found[path] = path.stat().st_mtime
+            mtimes[path] = path.stat().st_mtime
         except OSError:
             continue  # deleted, or being replaced by an editor right now
-    return found
+    return mtimes
 
 
-def _job_modules() -> Iterator[Path]:
+def _iter_job_module_paths() -> Iterator[Path]:
     """Yield the files that a pump would import from each app, whether they exist or not."""
     for app in apps.get_app_configs():
         for name in JOB_MODULES:
@@ -52,17 +52,20 @@ def _job_modules() -> Iterator[Path]:
             yield Path(app.path, name, "__init__.py")
 
 
-def watch_files(report: Callable[[str], None]) -> None:
-    """Watch this process's files as ``runserver`` does, and ``report`` each that needs a restart.
+def watch_files(on_change: Callable[[str], None]) -> None:
+    """Watch this process's files as ``runserver`` does.
 
-    The parent does not know the modules that job functions import while they run.
+    ``on_change`` is called with each changed file that needs a restart. The parent cannot watch
+    them all, because it does not know the modules that job functions import while they run.
     """
 
     class Watcher(StatReloader):
         def notify_file_changed(self, path: object) -> None:
             # Django reloads templates and translations without a restart.
-            if not any(done for _, done in file_changed.send(sender=self, file_path=path)):
-                report(str(path))
+            if not any(
+                is_handled for _, is_handled in file_changed.send(sender=self, file_path=path)
+            ):
+                on_change(str(path))
 
     watcher = Watcher()
     autoreload_started.send(sender=watcher)
@@ -78,11 +81,11 @@ class Reloader:
 
     def __init__(self) -> None:
         self._events: SimpleQueue[Child | int] = SimpleQueue()
-        self._files = snapshot()
+        self._mtimes = snapshot()
         self._child: Child | None = None
-        self._stale = False
+        self._is_restart_pending = False
         self.is_draining = self._is_done = False
-        self._code = DRAINED
+        self._exit_code = DRAINED
 
     def run(self, *, ends_process: bool = False) -> int:
         """Keep a child process running until a stop signal. Return the last child's exit code.
@@ -91,12 +94,12 @@ class Reloader:
         """
         put = self._events.put
         with StopSignals(first=put, again=put, ends_process=ends_process):
-            self._start()
+            self._start_child()
             while not (self._is_done or (self.is_draining and self._child is None)):
                 try:
-                    event = self._events.get(timeout=LOOK_SECONDS)
+                    event = self._events.get(timeout=POLL_INTERVAL_SECONDS)
                 except Empty:
-                    self._check_files()
+                    self._restart_if_files_changed()
                     continue
                 if isinstance(event, Child):
                     self._on_child_ended(event)
@@ -107,39 +110,41 @@ class Reloader:
                     self.is_draining = True
                     if self._child is not None:
                         self._child.drain()
-        return self._code
+        return self._exit_code
 
     def pids(self) -> tuple[int, ...]:
         """Return the id of the running process, if there is one. Safe from any thread."""
         child = self._child
         return () if child is None else (child.pid,)
 
-    def _start(self) -> None:
-        self._stale = False
+    def _start_child(self) -> None:
+        self._is_restart_pending = False
         self._child = Child(ended=self._events.put)
 
-    def _check_files(self) -> None:
-        files = snapshot()
-        changed = sorted(str(path) for path, at in files.items() if self._files.get(path, at) != at)
-        self._files = files
-        if self._child is not None and self._child.changed and not self._stale:
+    def _restart_if_files_changed(self) -> None:
+        mtimes = snapshot()
+        changed = sorted(
+            str(path) for path, mtime in mtimes.items() if self._mtimes.get(path, mtime) != mtime
+        )
+        self._mtimes = mtimes
+        if self._child is not None and self._child.changed and not self._is_restart_pending:
             changed.append(self._child.changed)
         if not changed or self.is_draining:
             return
         logger.info("%s changed, restarting", changed[0])
         if self._child is None:
-            self._start()
-        elif not self._stale:
-            self._stale = True
+            self._start_child()
+        elif not self._is_restart_pending:
+            self._is_restart_pending = True
             self._child.drain()
 
     def _on_child_ended(self, child: Child) -> None:
         self._child = None
-        self._code = child.code or DRAINED
+        self._exit_code = child.code or DRAINED
         if self.is_draining:
             return
-        if self._stale:
-            self._start()
+        if self._is_restart_pending:
+            self._start_child()
         elif child.announced in {DRAINED, ABANDONED}:
             self._is_done, self.is_draining = True, not child.is_done
         else:

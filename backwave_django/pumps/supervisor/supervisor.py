@@ -35,20 +35,20 @@ logger = SafeLogger("backwave.pump")
 
 MAX_DEATHS: Final = 5
 WINDOW_SECONDS: Final = 60.0
-_RECOVERY_SECONDS: Final = 5.0
-_LOOK_SECONDS: Final = 1.0
+_JOB_RECOVERY_WAIT_SECONDS: Final = 5.0
+_POLL_INTERVAL_SECONDS: Final = 1.0
 #: The longest wait before the next try to start a replacement.
-_RETRY_SECONDS: Final = 5.0
+_MAX_RESTART_DELAY_SECONDS: Final = 5.0
 #: Children report every second that they are alive.
 _LATE_SECONDS: Final = 3.0
 #: No child is killed sooner.
-_SILENT_SECONDS: Final = 5.0
+_MIN_SILENCE_BEFORE_KILL_SECONDS: Final = 5.0
 #: How long a child may take to load the project.
-_START_SECONDS: Final = 300.0
+_START_TIMEOUT_SECONDS: Final = 300.0
 #: A child that is not frozen ends within this time after its ``SHUTDOWN_TIMEOUT``.
-_EXIT_SECONDS: Final = 5.0
+_EXIT_GRACE_SECONDS: Final = 5.0
 #: The exit codes of an orderly stop: on a shutdown request, or by a stop rule.
-_ORDERLY: Final = frozenset({DRAINED, ABANDONED})
+_GRACEFUL_EXIT_CODES: Final = frozenset({DRAINED, ABANDONED})
 
 
 class ProcessSlot(Struct, eq=False):
@@ -66,11 +66,14 @@ class ProcessSlot(Struct, eq=False):
     was_ready: bool = False
 
     def died(self, *, at: float, had_started: bool = True) -> bool:
-        """Record a child's death and plan its restart. Return true if too many have died."""
+        """Record a child's death and schedule its restart.
+
+        Returns true if too many children have died.
+        """
         self.failed_starts = 0 if had_started else self.failed_starts + 1
-        wait = self.restarts.wait_after(at=at) if self.failed_starts < MAX_DEATHS else None
-        self.start_at = None if wait is None else at + wait
-        return wait is None
+        delay = self.restarts.wait_after(at=at) if self.failed_starts < MAX_DEATHS else None
+        self.start_at = None if delay is None else at + delay
+        return delay is None
 
 
 class Supervisor:
@@ -97,21 +100,21 @@ class Supervisor:
         self._plan = plan
         self._template = template
         # After so long without a heartbeat, a child has lost all its leases anyway.
-        leases = (group.lease_duration.total_seconds() for group in plan.groups)
-        self._frozen_seconds = max(_SILENT_SECONDS, *leases)
+        lease_seconds = (group.lease_duration.total_seconds() for group in plan.groups)
+        self._frozen_after_seconds = max(_MIN_SILENCE_BEFORE_KILL_SECONDS, *lease_seconds)
         self._kill_at = math.inf
         self._ends_when_idle = False
-        self._killed: set[Child] = set()
-        self._late: set[Child] = set()
+        self._killed_children: set[Child] = set()
+        self._overdue_children: set[Child] = set()
         self._clock = clock
         self._manager = ServiceManager()
-        self._recover = recover
-        self._renew = renew
-        self._dead: list[Child] = []
+        self._recover_jobs = recover
+        self._renew_leases = renew
+        self._exited_children: list[Child] = []
         self._slots = [ProcessSlot(number) for number in range(1, processes + 1)]
         self._events: SimpleQueue[Child | int] = SimpleQueue()
         self.is_draining = False
-        self._codes: list[int] = []
+        self._exit_codes: list[int] = []
 
     def run(self, *, ends_process: bool = False) -> int:
         """Run until all children have ended permanently; return the exit code.
@@ -120,22 +123,24 @@ class Supervisor:
         """
         put = self._events.put
         is_main = self._plan.prefork is not None
-        running = registry.running(is_main=True, runs_tasks=False) if is_main else nullcontext(bool)
+        worker_context = (
+            registry.running(is_main=True, runs_tasks=False) if is_main else nullcontext(bool)
+        )
         was_signalled = False
         # A pool dies with this process, so a closed terminal must not end it abruptly.
         signals = StopSignals(first=put, again=put, ends_process=ends_process, on_hangup=is_main)
-        with signals, running as announce:
+        with signals, worker_context as announce_shutdown:
             while True:
                 if self.is_draining:
-                    announce()
-                self._start_due()
-                self._kill_frozen()
-                self._notify_manager()
+                    announce_shutdown()
+                self._start_due_children()
+                self._kill_frozen_children()
+                self._notify_systemd()
                 if not any(slot.child or slot.start_at is not None for slot in self._slots):
-                    for child in self._dead:
-                        child.join(seconds=_RECOVERY_SECONDS)
+                    for child in self._exited_children:
+                        child.join(seconds=_JOB_RECOVERY_WAIT_SECONDS)
                     return self._exit_code()
-                event = self._next_event()
+                event = self._wait_for_exit_or_signal()
                 if isinstance(event, Child):
                     self._on_child_ended(event)
                 elif event is not None:
@@ -144,14 +149,17 @@ class Supervisor:
                         end_all(self._running_children())
                         return code_of(event)
                     was_signalled = True
-                    self._drain()
+                    self._begin_graceful_shutdown()
 
     def pids(self) -> tuple[int, ...]:
         """Return the ids of the running processes. Safe from any thread."""
         return tuple(child.pid for child in self._running_children())
 
     def wake(self, hint: Hint) -> None:
-        """Pass a wake-up notification on to the children that it concerns. Safe from any thread."""
+        """Forward a wake-up notification to the children, if it concerns their queues.
+
+        Safe to call from any thread.
+        """
         if hint.queue is None or any(hint.queue in group.queues for group in self._plan.groups):
             for child in self._running_children():
                 child.wake(hint)
@@ -161,7 +169,7 @@ class Supervisor:
         is_pool = self._plan.prefork is not None and not self.is_draining
         return is_pool and all(slot.was_ready and not slot.failed_starts for slot in self._slots)
 
-    def _notify_manager(self) -> None:
+    def _notify_systemd(self) -> None:
         """Report the children's status to systemd, but stop its watchdog pings if one stays silent.
 
         A short silence is ignored, because in a large pool some child is always starting or busy.
@@ -172,61 +180,65 @@ class Supervisor:
         if not self.is_draining and all(slot.was_ready for slot in self._slots):
             self._manager.ready()
         started = (child for child in self._running_children() if child.has_reported)
-        late = {child for child in started if child.silent_seconds >= _LATE_SECONDS}
-        self._late &= late
-        if not self._late:
+        overdue = {child for child in started if child.silent_seconds >= _LATE_SECONDS}
+        self._overdue_children &= overdue
+        if not self._overdue_children:
             self._manager.alive()
-            self._late = late
+            self._overdue_children = overdue
 
-    def _kill_frozen(self) -> None:
-        for child in set(self._running_children()) - self._killed:
-            limit = self._frozen_seconds if child.has_reported else _START_SECONDS
+    def _kill_frozen_children(self) -> None:
+        for child in set(self._running_children()) - self._killed_children:
+            limit = self._frozen_after_seconds if child.has_reported else _START_TIMEOUT_SECONDS
             if self._clock.mark() >= self._kill_at:
-                limit = _SILENT_SECONDS
+                limit = _MIN_SILENCE_BEFORE_KILL_SECONDS
             if child.silent_seconds >= limit:
-                text = "process with pid %d has not responded for %d s, killing it"
-                logger.error(text, child.pid, child.silent_seconds)
-                self._killed.add(child)
+                message = "process with pid %d has not responded for %d s, killing it"
+                logger.error(message, child.pid, child.silent_seconds)
+                self._killed_children.add(child)
                 child.kill()
 
-    def _start_due(self) -> None:
+    def _start_due_children(self) -> None:
         for slot in self._slots:
             if slot.start_at is not None and slot.start_at <= self._clock.mark():
                 slot.start_at = None
-                self._start(slot)
+                self._start_child(slot)
 
-    def _start(self, slot: ProcessSlot) -> None:
+    def _start_child(self, slot: ProcessSlot) -> None:
         try:
-            slot.child = Child(ended=self._over, is_busy=self._is_busy, template=self._template)
+            slot.child = Child(
+                ended=self._report_exit_and_recover_jobs,
+                is_busy=self._renew_leases_if_busy,
+                template=self._template,
+            )
         except OSError:
             logger.exception("could not start process %d", slot.number)
-            self._note_death(slot, had_started=False)
+            self._schedule_restart_or_give_up(slot, had_started=False)
             return
         logger.info("started process %d with pid %d", slot.number, slot.child.pid)
         if self._ends_when_idle:
             slot.child.end_when_idle()
 
-    def _is_busy(self, child: Child) -> bool:
+    def _renew_leases_if_busy(self, child: Child) -> bool:
         """Renew the lease of a silent child's job, and return whether it is running a job."""
         may_wait = self._plan.prefork is not None and self._clock.mark() < self._kill_at
         if not (may_wait and child.has_reported):
             return False
-        return self._renew(child.pid, self._plan.groups[0].lease_duration)
+        return self._renew_leases(child.pid, self._plan.groups[0].lease_duration)
 
-    def _over(self, child: Child) -> None:
+    def _report_exit_and_recover_jobs(self, child: Child) -> None:
         """Tell the supervisor that ``child`` has exited, and recover its jobs if it died.
 
         This runs on the thread that waits for ``child``, because the recovery may be slow.
         """
         self._events.put(child)
-        if child.announced not in _ORDERLY:
-            self._recover(child.pid)
+        if child.announced not in _GRACEFUL_EXIT_CODES:
+            self._recover_jobs(child.pid)
 
-    def _next_event(self) -> Child | int | None:
+    def _wait_for_exit_or_signal(self) -> Child | int | None:
         starts = [slot.start_at for slot in self._slots if slot.start_at is not None]
         waits = [start - self._clock.mark() for start in starts]
         try:
-            return self._events.get(timeout=max(0.0, min([_LOOK_SECONDS, *waits])))
+            return self._events.get(timeout=max(0.0, min([_POLL_INTERVAL_SECONDS, *waits])))
         except Empty:
             return None
 
@@ -235,25 +247,30 @@ class Supervisor:
         slot.child = None
         code = child.code
         assert code is not None, "an ended child has a code"
-        self._dead = [*(each for each in self._dead if each.is_waited_for()), child]
-        self._killed.discard(child)
+        self._exited_children = [
+            *(exited for exited in self._exited_children if exited.is_waited_for()),
+            child,
+        ]
+        self._killed_children.discard(child)
         if self.is_draining:
             # A child that SIGTERM killed before it set its handlers had not started any job.
-            died = DRAINED if code == -signal.SIGTERM else DYING
-            self._codes.append(died if child.announced is None else child.announced)
+            unannounced_code = DRAINED if code == -signal.SIGTERM else DYING
+            self._exit_codes.append(
+                unannounced_code if child.announced is None else child.announced
+            )
             return
-        if child.announced in _ORDERLY:
+        if child.announced in _GRACEFUL_EXIT_CODES:
             self._on_child_stopped(slot, child)
             return
         logger.error("process %d (pid %d) died with exit code %d", slot.number, child.pid, code)
         if child.announced == HALTED:  # it has tried often enough
-            self._codes.append(HALTED)
-            self._drain()
+            self._exit_codes.append(HALTED)
+            self._begin_graceful_shutdown()
             return
         if self._plan.prefork is not None and child.has_reported:
             slot.failed_starts, slot.start_at = 0, self._clock.mark()
         else:
-            self._note_death(slot, had_started=child.has_reported)
+            self._schedule_restart_or_give_up(slot, had_started=child.has_reported)
 
     def _on_child_stopped(self, slot: ProcessSlot, child: Child) -> None:
         slot.failed_starts, slot.was_ready = 0, True
@@ -261,30 +278,30 @@ class Supervisor:
             logger.info("process %d (pid %d) has stopped, replacing it", slot.number, child.pid)
             slot.start_at = self._clock.mark()
             return
-        self._codes.append(child.announced or DRAINED)
+        self._exit_codes.append(child.announced or DRAINED)
         if self._plan.stop.max_jobs is not None:
             self._ends_when_idle = True  # Idle children would wait for their counts forever.
             for other in self._running_children():
                 other.end_when_idle()
 
-    def _note_death(self, slot: ProcessSlot, *, had_started: bool) -> None:
+    def _schedule_restart_or_give_up(self, slot: ProcessSlot, *, had_started: bool) -> None:
         if self._plan.prefork is not None and slot.was_ready:
-            slot.start_at = self._clock.mark() + min(slot.failed_starts, _RETRY_SECONDS)
+            slot.start_at = self._clock.mark() + min(slot.failed_starts, _MAX_RESTART_DELAY_SECONDS)
             slot.failed_starts += 1
-        elif not had_started and _is_outage():
+        elif not had_started and _is_database_down():
             logger.warning("process %d cannot start without the database, retrying", slot.number)
-            slot.start_at = self._clock.mark() + _RETRY_SECONDS
+            slot.start_at = self._clock.mark() + _MAX_RESTART_DELAY_SECONDS
         elif slot.died(at=self._clock.mark(), had_started=had_started):
             when = "in a minute" if slot.failed_starts < MAX_DEATHS else "while it started"
             logger.error("process %d died %d times %s", slot.number, MAX_DEATHS, when)
-            self._codes.append(DYING)
-            self._drain()
+            self._exit_codes.append(DYING)
+            self._begin_graceful_shutdown()
 
-    def _drain(self) -> None:
+    def _begin_graceful_shutdown(self) -> None:
         if self.is_draining:
             return
         self.is_draining = True
-        self._kill_at = self._clock.mark() + drain_seconds(self._plan) + _EXIT_SECONDS
+        self._kill_at = self._clock.mark() + drain_seconds(self._plan) + _EXIT_GRACE_SECONDS
         self._manager.stopping()
         for slot in self._slots:
             slot.start_at = None
@@ -296,14 +313,14 @@ class Supervisor:
         return tuple(child for child in children if child is not None)
 
     def _exit_code(self) -> int:
-        if HALTED in self._codes:
+        if HALTED in self._exit_codes:
             return HALTED
-        if any(code not in _ORDERLY for code in self._codes):
+        if any(code not in _GRACEFUL_EXIT_CODES for code in self._exit_codes):
             return DYING
-        return ABANDONED if ABANDONED in self._codes else DRAINED
+        return ABANDONED if ABANDONED in self._exit_codes else DRAINED
 
 
-def _is_outage() -> bool:
+def _is_database_down() -> bool:
     try:
         return not read_in_time(bool)
     except NO_ANSWER:
