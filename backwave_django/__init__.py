@@ -132,9 +132,9 @@ if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
         """Raise for an unknown name, with advice if another task queue library has it."""
-        text = f"module {__name__!r} has no attribute {name!r}"
+        message = f"module {__name__!r} has no attribute {name!r}"
         if advice := _habits.advice_for(name, _habits.PACKAGE):
-            # ``from ... import`` would replace an ``AttributeError`` with its own text.
+            # ``from ... import`` would replace an ``AttributeError`` with its own message.
             is_import = sys._getframe(1).f_code.co_name == "_handle_fromlist"  # noqa: SLF001 - documented
-            raise (ImportError if is_import else AttributeError)(f"{text}: {advice}")
-        raise AttributeError(text)
+            raise (ImportError if is_import else AttributeError)(f"{message}: {advice}")
+        raise AttributeError(message)

@@ -39,9 +39,9 @@ from backwave_django.store import notices
 
 logger = SafeLogger("backwave")
 
-#: How often a process looks whether a check is due.
+#: How often a process polls whether an alert check is due.
 LOOK_SECONDS: Final = 60.0
-#: How late a check is before a web process takes over.
+#: How overdue a check must be before a web process takes over.
 WEB_AFTER: Final = timedelta(minutes=3)
 
 
@@ -54,28 +54,34 @@ def check(*, late: timedelta = timedelta(0)) -> None:
     with notices.turn_to_check(late=late, now=now) as is_elected:
         if is_elected:
             with statement_timeout():
-                found = monitor.alerts_by_cause(clock=now)
-            if new := notices.note(found, now=now):
-                _deliver([found[cause] for cause in new])
-                notices.mark_reported(new, now=now)
+                alerts_by_cause = monitor.alerts_by_cause(clock=now)
+            if new_causes := notices.note(alerts_by_cause, now=now):
+                _send_alerts([alerts_by_cause[cause] for cause in new_causes])
+                notices.mark_reported(new_causes, now=now)
 
 
-def _deliver(alerts: list[ports.Alert]) -> None:
-    """Send alerts to the recipient in ``ALERTS``. Mail bypasses the queue, which may be broken."""
+def _send_alerts(alerts: list[ports.Alert]) -> None:
+    """Send alerts to the recipient in ``ALERTS``.
+
+    Mail bypasses the queue, which may be broken.
+    """
     from backwave_django.mail.backend import directly  # noqa: PLC0415
 
     recipient = get_config().alerts
     assert recipient is not None, "only projects with the setting check"
-    function = _mail_admins if recipient == ADMINS else import_string(recipient)
+    send = _mail_admins if recipient == ADMINS else import_string(recipient)
     token = directly.set(True)
     try:
-        (async_to_sync(function) if iscoroutinefunction(function) else function)(alerts)
+        (async_to_sync(send) if iscoroutinefunction(send) else send)(alerts)
     finally:
         directly.reset(token)
 
 
 def _mail_admins(alerts: list[ports.Alert]) -> None:
-    """Mail ``ADMINS`` with a timeout, because a silent mail server would block all later checks."""
+    """Email the alerts to ``ADMINS``.
+
+    The connection gets a timeout, because an unresponsive mail server would block all later checks.
+    """
     from backwave_django.mail import smtp  # noqa: PLC0415
 
     if not settings.ADMINS:
@@ -85,9 +91,9 @@ def _mail_admins(alerts: list[ports.Alert]) -> None:
         "Background jobs: %(count)d new problems",
         len(alerts),
     )
-    body = "\n\n".join(f"{printable(each.text)}\n{printable(each.remedy)}" for each in alerts)
+    body = "\n\n".join(f"{printable(alert.text)}\n{printable(alert.remedy)}" for alert in alerts)
     subject = f"{settings.EMAIL_SUBJECT_PREFIX}{subject % {'count': len(alerts)}}"
-    admins = [each[1] if isinstance(each, list | tuple) else each for each in settings.ADMINS]
+    admins = [admin[1] if isinstance(admin, list | tuple) else admin for admin in settings.ADMINS]
     has_mailers = django.VERSION >= (6, 1) and hasattr(settings, "MAILERS")
     backend = mail.mailers["default"] if has_mailers else mail.get_connection()
     if isinstance(backend, SMTPBackend) and getattr(backend, "timeout", None) is None:
@@ -95,36 +101,46 @@ def _mail_admins(alerts: list[ports.Alert]) -> None:
     backend.send_messages([mail.EmailMessage(subject, body, settings.SERVER_EMAIL, admins)])
 
 
-def _database_alert(error: Exception) -> ports.Alert:
-    text = _("Pumps on %(host)s cannot use the database: %(error)s")
-    words = {"host": gethostname(), "error": " ".join(str(error).split())}
-    return new_alert("database", text % words, _("Check the database. Pumps retry automatically."))
+def _build_database_outage_alert(error: Exception) -> ports.Alert:
+    template = _("Pumps on %(host)s cannot use the database: %(error)s")
+    params = {"host": gethostname(), "error": " ".join(str(error).split())}
+    return new_alert(
+        "database", template % params, _("Check the database. Pumps retry automatically.")
+    )
 
 
 class _Outage:
-    """Runs the periodic alert check, and reports a database outage once, without the database."""
+    """The periodic alert check, with detection of database outages.
+
+    An outage is reported once, without using the database.
+    """
 
     def __init__(self) -> None:
-        self._checks = 0
-        self._is_reported = False
+        self._consecutive_failures = 0
+        self._is_outage_reported = False
 
     def check(self) -> None:
-        """Check for alerts. Report an outage when the database fails the second check in a row."""
+        """Check for alerts.
+
+        Reports an outage if the database is unavailable for the second check in a row.
+        """
         try:
-            read_in_time(bool)  # Without this, a silent server would hold up the check forever.
+            read_in_time(
+                bool
+            )  # Without this, an unresponsive server would block the check forever.
             check()
         except NO_ANSWER as error:
-            self._checks += 1
-            if self._checks > 1 and not self._is_reported:
-                _deliver([_database_alert(error)])
-                self._is_reported = True
+            self._consecutive_failures += 1
+            if self._consecutive_failures > 1 and not self._is_outage_reported:
+                _send_alerts([_build_database_outage_alert(error)])
+                self._is_outage_reported = True
             raise
-        self._checks, self._is_reported = 0, False
+        self._consecutive_failures, self._is_outage_reported = 0, False
 
 
-def _quietly(look: Callable[[], None]) -> None:
+def _run_check_and_log_errors(run_check: Callable[[], None]) -> None:
     try:
-        look()
+        run_check()
     except Exception:
         logger.warning("could not check for alerts or report them, retrying", exc_info=True)
     finally:
@@ -134,32 +150,38 @@ def _quietly(look: Callable[[], None]) -> None:
 @contextmanager
 def checking() -> Iterator[None]:
     """Check for alerts once a minute on a background thread, while the block runs."""
-    ended, outage = threading.Event(), _Outage()
+    stop_event, checker = threading.Event(), _Outage()
 
     def run() -> None:
-        while not ended.wait(LOOK_SECONDS):
-            _quietly(outage.check)
+        while not stop_event.wait(LOOK_SECONDS):
+            _run_check_and_log_errors(checker.check)
 
     threading.Thread(target=run, name="backwave-alerts", daemon=True).start()
     try:
         yield
     finally:
-        ended.set()
+        stop_event.set()
 
 
-class _AfterRequests:
-    """A ``request_finished`` receiver that checks for alerts on a thread, at most once a minute."""
+class _AlertCheckReceiver:
+    """A ``request_finished`` receiver that checks for alerts.
+
+    The check runs on a background thread, at most once a minute.
+    """
 
     next_look = float("-inf")
 
-    def __call__(self, sender: object, **_named: object) -> None:
+    def __call__(self, sender: object, **_kwargs: object) -> None:
         # Django's test client sends the signal without a sender.
         if sender is not None and (now := perf_counter()) >= self.next_look:
             self.next_look = now + LOOK_SECONDS
-            look = partial(check, late=WEB_AFTER)
+            check_if_overdue = partial(check, late=WEB_AFTER)
             threading.Thread(
-                target=_quietly, args=(look,), name="backwave-alerts", daemon=True
+                target=_run_check_and_log_errors,
+                args=(check_if_overdue,),
+                name="backwave-alerts",
+                daemon=True,
             ).start()
 
 
-after_request: Final = _AfterRequests()
+after_request: Final = _AlertCheckReceiver()

@@ -13,7 +13,10 @@ class BackwaveConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def import_models(self) -> None:
-        """Import the models, and register ``backwave://`` with Celery before any ``ready`` runs."""
+        """Import the models, and register ``backwave://`` with Celery.
+
+        This happens here so that it precedes every app's ``ready``.
+        """
         super().import_models()
         from backwave_django.wiring import may_serve_celery  # noqa: PLC0415 - as in ready
 

@@ -38,9 +38,11 @@ TASK_OPTIONS: Final = (
     *("throws", "trail", "track_started", "send_events"),
 )
 CALL_OPTIONS: Final = ("countdown", "eta", "expires", "queue", "priority")
-_CANVAS: Final = "use backwave.chain or a workflow, whose steps read results with ctx.output_of"
-_REPLACEMENTS: Final = {
-    **dict.fromkeys(("chain", "chord", "group", "signature", "s", "si", "subtask"), _CANVAS),
+_CANVAS_ADVICE: Final = (
+    "use backwave.chain or a workflow, whose steps read results with ctx.output_of"
+)
+_ADVICE_BY_UNSUPPORTED_NAME: Final = {
+    **dict.fromkeys(("chain", "chord", "group", "signature", "s", "si", "subtask"), _CANVAS_ADVICE),
     **dict.fromkeys(("base", "Task", "link", "link_error"), "use @backwave.on_outcome"),
     "rate_limit": "use @backwave.job with limit=",
     "task_id": "the job chooses its ID; use task.job.options(unique=...)",
@@ -49,7 +51,7 @@ _REPLACEMENTS: Final = {
     "conf": "set BACKWAVE, and declare schedules with backwave.add_schedule",
 }
 _log: Final = SafeLogger("backwave.job")
-_STATES: Final = {
+_CELERY_STATE_BY_JOB_STATE: Final = {
     "scheduled": "PENDING",
     "awaiting": "PENDING",
     "leased": "STARTED",
@@ -59,26 +61,31 @@ _STATES: Final = {
 }
 
 
-def _hint(name: str) -> str:
-    return f"not supported; {_REPLACEMENTS.get(name, 'see the guide, Come from Celery')}"
+def _unsupported_feature_message(name: str) -> str:
+    return (
+        f"not supported; {_ADVICE_BY_UNSUPPORTED_NAME.get(name, 'see the guide, Come from Celery')}"
+    )
 
 
-def _refuse_unknown(options: Mapping[str, object], known: Sequence[str]) -> None:
+def _reject_unknown_options(options: Mapping[str, object], known: Sequence[str]) -> None:
     for name in options.keys() - set(known):
-        raise backwave.InvalidOption(name, options[name], _hint(name))
+        raise backwave.InvalidOption(name, options[name], _unsupported_feature_message(name))
 
 
 def __getattr__(name: str) -> NoReturn:
-    # The text of an AttributeError would not reach the module that imports the name.
-    error = ImportError if name in _REPLACEMENTS else AttributeError
-    raise error(f"backwave_django.celery.{name}: {_hint(name)}")
+    # The message of an AttributeError would not reach the module that imports the name.
+    error_class = ImportError if name in _ADVICE_BY_UNSUPPORTED_NAME else AttributeError
+    raise error_class(f"backwave_django.celery.{name}: {_unsupported_feature_message(name)}")
 
 
-class _NotSupported:
-    """A base for stand-ins of Celery's objects. A missing attribute's error says what to use."""
+class _CeleryStandIn:
+    """A base class for stand-ins of Celery's objects.
+
+    Accessing a missing attribute raises an error that says what to use instead.
+    """
 
     def __getattr__(self, name: str) -> NoReturn:
-        raise AttributeError(f"{type(self).__name__}.{name}: {_hint(name)}")
+        raise AttributeError(f"{type(self).__name__}.{name}: {_unsupported_feature_message(name)}")
 
 
 class MaxRetriesExceededError(backwave.BackwaveError):
@@ -96,7 +103,7 @@ class MaxRetriesExceededError(backwave.BackwaveError):
     """
 
 
-class AsyncResult(_NotSupported):
+class AsyncResult(_CeleryStandIn):
     """A job with the interface of Celery's results. Each access reads the database.
 
     >>> from backwave_django.celery import AsyncResult
@@ -107,22 +114,22 @@ class AsyncResult(_NotSupported):
     def __init__(self, task_id: str | backwave.JobHandle, *, end: tuple[str, Any] | None = None):
         self.handle = backwave.JobHandle(task_id) if isinstance(task_id, str) else task_id
         self.id = str(self.handle.id)
-        self._end = end
+        self._eager_result = end
 
-    def _read(self) -> tuple[str, Any]:
-        if self._end is not None:  # of a task that ran where it was called
-            return self._end
+    def _read_state_and_result(self) -> tuple[str, Any]:
+        if self._eager_result is not None:  # The task ran eagerly, in the calling thread.
+            return self._eager_result
         try:
-            state = _STATES.get(self.handle.refresh().state, "FAILURE")
+            state = _CELERY_STATE_BY_JOB_STATE.get(self.handle.refresh().state, "FAILURE")
         except backwave.JobGone:
             return "PENDING", None
         if state in {"FAILURE", "REVOKED"}:
             return state, backwave.BackwaveError(self.handle.explain()[0].text)
         return state, self.handle.output
 
-    state = status = property(lambda self: self._read()[0])
+    state = status = property(lambda self: self._read_state_and_result()[0])
     #: The task's return value, or an exception if it failed. ``None`` until it has ended.
-    result = property(lambda self: self._read()[1])
+    result = property(lambda self: self._read_state_and_result()[1])
 
     def ready(self) -> bool:
         """Return whether the task has ended."""
@@ -130,11 +137,11 @@ class AsyncResult(_NotSupported):
 
     def successful(self) -> bool:
         """Return whether the task has succeeded."""
-        return self._read()[0] == "SUCCESS"
+        return self._read_state_and_result()[0] == "SUCCESS"
 
     def failed(self) -> bool:
         """Return whether the task has failed."""
-        return self._read()[0] == "FAILURE"
+        return self._read_state_and_result()[0] == "FAILURE"
 
     def get(self, timeout: float | None = None) -> Any:
         """Wait up to ``timeout`` seconds for the task to end, and return or raise its result."""
@@ -146,7 +153,7 @@ class AsyncResult(_NotSupported):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Request(_NotSupported):
+class Request(_CeleryStandIn):
     """Information about a task's current attempt. ``retries`` counts the earlier attempts.
 
     >>> from backwave_django.celery import shared_task
@@ -163,11 +170,13 @@ class Request(_NotSupported):
     is_eager: bool = False
 
 
-_DIRECTLY: Final = Request(called_directly=True)
-_request: Final[ContextVar[Request]] = ContextVar("backwave_celery_request", default=_DIRECTLY)
+_DIRECT_CALL_REQUEST: Final = Request(called_directly=True)
+_current_request: Final[ContextVar[Request]] = ContextVar(
+    "backwave_celery_request", default=_DIRECT_CALL_REQUEST
+)
 
 
-class Task(_NotSupported):
+class Task(_CeleryStandIn):
     """A Celery task. ``job`` is its job type, with everything that jobs can do.
 
     >>> from backwave_django.celery import shared_task
@@ -176,23 +185,23 @@ class Task(_NotSupported):
     """
 
     #: The ``Request`` of the attempt that is running.
-    request = property(lambda _: _request.get())
+    request = property(lambda _: _current_request.get())
 
     def __init__(self, function: Callable[..., Any], options: Mapping[str, Any]) -> None:
-        _refuse_unknown(options, TASK_OPTIONS)
+        _reject_unknown_options(options, TASK_OPTIONS)
         functools.update_wrapper(self, function)
         self.run = function
         self.name = options.get("name") or f"{function.__module__}.{function.__name__}"
         retry_kwargs = options.get("retry_kwargs", {})
-        _refuse_unknown(retry_kwargs, ("max_retries", "countdown"))
+        _reject_unknown_options(retry_kwargs, ("max_retries", "countdown"))
         self._options = {**options, **retry_kwargs}
-        self._policy = self._retry_policy()
+        self._policy = self._build_retry_policy()
         retry_on = tuple(options.get("autoretry_for", ()))
         timeouts = (backwave.JobTimedOut,) if Exception in retry_on else ()  # as it is in Celery
         self.job: backwave.JobType[..., Any] = backwave.job(
             self.name,
             queue=options.get("queue") or "default",
-            priority=_priority(options.get("priority")) or 0,
+            priority=_convert_celery_priority(options.get("priority")) or 0,
             retry=self._policy,
             at_most_once=self._policy.max_attempts == 1,
             retry_on=retry_on + timeouts,
@@ -200,32 +209,36 @@ class Task(_NotSupported):
             timeout=options.get("soft_time_limit") or options.get("time_limit"),
             timeout_mode="raise",
             schedulable=True,  # as every task is in the admin of django-celery-beat
-        )(self._body())
+        )(self._build_job_function())
 
-    def _retry_policy(self) -> backwave.Retry:
-        given = self._options
-        retries = given.get("max_retries", 3)
+    def _build_retry_policy(self) -> backwave.Retry:
+        options = self._options
+        retries = options.get("max_retries", 3)
         self.max_retries = MAX_ATTEMPTS - 1 if retries is None else retries
-        self.default_retry_delay = given.get("countdown", given.get("default_retry_delay", 180))
-        wants_retries = {"autoretry_for", "max_retries"} & given.keys() or given.get("acks_late")
+        self.default_retry_delay = options.get("countdown", options.get("default_retry_delay", 180))
+        wants_retries = {"autoretry_for", "max_retries"} & options.keys() or options.get(
+            "acks_late"
+        )
         if not wants_retries and "retry" not in inspect.unwrap(self.run).__code__.co_names:
             return backwave.Retry(max_attempts=1)
-        backoff = given.get("retry_backoff")
-        longest = given.get("retry_backoff_max", 600) if backoff else self.default_retry_delay
+        backoff = options.get("retry_backoff")
+        max_delay = options.get("retry_backoff_max", 600) if backoff else self.default_retry_delay
         return backwave.Retry(
             max_attempts=self.max_retries + 1,
-            initial=timedelta(seconds=min(backoff or longest, longest)),
+            initial=timedelta(seconds=min(backoff or max_delay, max_delay)),
             multiplier=2,
-            maximum=timedelta(seconds=longest),
-            jitter=0.5 if backoff and given.get("retry_jitter", True) else 0,
+            maximum=timedelta(seconds=max_delay),
+            jitter=0.5 if backoff and options.get("retry_jitter", True) else 0,
         )
 
-    def _body(self) -> Callable[..., Any]:
+    def _build_job_function(self) -> Callable[..., Any]:
         @functools.wraps(self.run)
         def body(*args: Any, **kwargs: Any) -> Any:
             ctx = backwave.current()
             assert ctx is not None, "a job function has a context"
-            output = self._run(Request(id=str(ctx.job_id), retries=ctx.attempt - 1), args, kwargs)
+            output = self._run_with_request(
+                Request(id=str(ctx.job_id), retries=ctx.attempt - 1), args, kwargs
+            )
             if self._options.get("ignore_result"):
                 return None
             try:
@@ -236,20 +249,24 @@ class Task(_NotSupported):
                 return None
             return output
 
-        passed = parameters_of(self.run)
-        vars(body)["__signature__"] = inspect.Signature(passed[bool(self._options.get("bind")) :])
+        parameters = parameters_of(self.run)
+        vars(body)["__signature__"] = inspect.Signature(
+            parameters[bool(self._options.get("bind")) :]
+        )
         return body
 
-    def _run(self, request: Request, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-        token = _request.set(request)
+    def _run_with_request(
+        self, request: Request, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> Any:
+        token = _current_request.set(request)
         try:
             return self.run(*([self] if self._options.get("bind") else []), *args, **kwargs)
         finally:
-            _request.reset(token)
+            _current_request.reset(token)
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         """Run the function directly, without a job."""
-        return self._run(_DIRECTLY, args, kwargs)
+        return self._run_with_request(_DIRECT_CALL_REQUEST, args, kwargs)
 
     def retry(
         self, *, exc: Exception | None = None, countdown: Any = None, max_retries: Any = None
@@ -272,16 +289,21 @@ class Task(_NotSupported):
         if getattr(settings, "CELERY_TASK_ALWAYS_EAGER", False):
             call_on_commit(functools.partial(self.delay, *args, **kwargs))
         else:  # The job is made now, because the tenant may be another at the commit.
-            self._bound({}).on_commit(*args, **kwargs)
+            self._bind_call_options({}).on_commit(*args, **kwargs)
 
     def apply_async(self, args: Any = None, kwargs: Any = None, **options: Any) -> AsyncResult:
-        """Enqueue one job with Celery's options. Raises ``InvalidOption`` for unsupported ones."""
-        _refuse_unknown(options, CALL_OPTIONS)
+        """Enqueue one job with Celery's options.
+
+        Raises ``InvalidOption`` for an unsupported option.
+        """
+        _reject_unknown_options(options, CALL_OPTIONS)
         if getattr(settings, "CELERY_TASK_ALWAYS_EAGER", False):
             return self.apply(args, kwargs)
-        return AsyncResult(self._bound(options).enqueue(*(args or ()), **(kwargs or {})))
+        return AsyncResult(
+            self._bind_call_options(options).enqueue(*(args or ()), **(kwargs or {}))
+        )
 
-    def _bound(self, options: Mapping[str, Any]) -> backwave.BoundOptions[..., Any]:
+    def _bind_call_options(self, options: Mapping[str, Any]) -> backwave.BoundOptions[..., Any]:
         delay, due_at = options.get("countdown"), options.get("eta")
         deadline = options.get("expires", self._options.get("expires"))
         if deadline is not None:
@@ -297,7 +319,7 @@ class Task(_NotSupported):
             due_at=due_at,
             deadline=deadline,
             queue=options.get("queue"),
-            priority=_priority(options.get("priority")),
+            priority=_convert_celery_priority(options.get("priority")),
         )
 
     def apply(self, args: Any = None, kwargs: Any = None) -> AsyncResult:
@@ -306,12 +328,15 @@ class Task(_NotSupported):
         if not self.job.parameters.is_guess:
             self.job.parameters.bind(self.name, *call)
         try:
-            end = "SUCCESS", self._run(Request(id=task_id, is_eager=True), *call)
+            state_and_result = (
+                "SUCCESS",
+                self._run_with_request(Request(id=task_id, is_eager=True), *call),
+            )
         except Exception as error:
             if getattr(settings, "CELERY_TASK_EAGER_PROPAGATES", False):
                 raise
-            end = "FAILURE", error
-        return AsyncResult(task_id, end=end)
+            state_and_result = "FAILURE", error
+        return AsyncResult(task_id, end=state_and_result)
 
 
 def shared_task(function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
@@ -327,7 +352,7 @@ def shared_task(function: Callable[..., Any] | None = None, /, **options: Any) -
     return Task(function, options) if function else lambda body: Task(body, options)
 
 
-class Celery(_NotSupported):
+class Celery(_CeleryStandIn):
     """A stand-in for ``app = Celery("project")``. Jobs need no app, so it keeps nothing.
 
     >>> from backwave_django.celery import Celery
@@ -349,12 +374,17 @@ class Celery(_NotSupported):
             raise backwave.InvalidOption("packages", packages, "add them to INSTALLED_APPS")
 
 
-def _priority(number: int | None) -> int | None:
-    """Convert a Celery priority to a job's. Redis starts low numbers first, RabbitMQ high."""
-    if number is None:
+def _convert_celery_priority(celery_priority: int | None) -> int | None:
+    """Convert a Celery priority to a job priority.
+
+    The direction depends on the broker: Redis runs low numbers first, and RabbitMQ high ones.
+    """
+    if celery_priority is None:
         return None
     broker = str(getattr(settings, "CELERY_BROKER_URL", getattr(settings, "BROKER_URL", "")))
     direction = {"redis": -1, "rediss": -1, "amqp": 1, "amqps": 1}.get(broker.partition(":")[0])
     if direction is None:
-        raise backwave.InvalidOption("priority", number, "unclear without CELERY_BROKER_URL")
-    return number * direction
+        raise backwave.InvalidOption(
+            "priority", celery_priority, "unclear without CELERY_BROKER_URL"
+        )
+    return celery_priority * direction

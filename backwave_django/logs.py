@@ -31,7 +31,10 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
 
     @cached_property
     def logger(self) -> logging.Logger:  # type: ignore[override]  # an attribute of the base class
-        """The real logger. It is created late, because ``LOGGING`` can disable existing loggers."""
+        """The underlying logger.
+
+        It is created lazily, because ``LOGGING`` can disable existing loggers.
+        """
         return logging.getLogger(self._name)
 
     def log(self, level: int, msg: object, *args: object, **kwargs: Any) -> None:
@@ -42,8 +45,8 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
         """
         try:
             if args and self.logger.isEnabledFor(level):
-                last = _escape_value(args[-1], lines=str(msg).endswith("\n%s"))
-                args = (*map(_escape_value, args[:-1]), last)
+                last_arg = _escape_value(args[-1], keep_line_breaks=str(msg).endswith("\n%s"))
+                args = (*map(_escape_value, args[:-1]), last_arg)
             self.logger.log(level, msg, *args, stacklevel=2, **kwargs)
         except Exception:
             if not self._has_failed:
@@ -59,17 +62,17 @@ def warn_once(text: str, *values: object, logger: str = "backwave.job") -> None:
 
 
 def warn_in_job(text: str, *values: object) -> None:
-    """Log the warning ``text % values``, prefixed with the running job's ID and wire name."""
+    """Log the warning ``text % values``, prefixed with the running job's ID and name."""
     ctx = running_context.get()
     job = (ctx.job_id, ctx.wire_name) if ctx else ("?", "?")
     SafeLogger("backwave.job").warning(f"job %s (%s): {text}", *job, *values)
 
 
-def _escape_value(value: object, *, lines: bool = False) -> object:
+def _escape_value(value: object, *, keep_line_breaks: bool = False) -> object:
     """Return a log argument with control characters escaped, or unchanged if it has none."""
     try:
         text = str(value)
     except Exception:  # the handlers report it
         return value
-    shown = "\n".join(map(printable, text.split("\n"))) if lines else printable(text)
-    return value if shown == text else shown
+    escaped = "\n".join(map(printable, text.split("\n"))) if keep_line_breaks else printable(text)
+    return value if escaped == text else escaped

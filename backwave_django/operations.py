@@ -83,7 +83,9 @@ STATES: Final = {
 }
 
 #: Conditions whose values never identify a customer.
-_IMPERSONAL: Final = frozenset({"state", "type", "queue", "error", "timing", "since", "until"})
+_NON_PERSONAL_CONDITIONS: Final = frozenset(
+    {"state", "type", "queue", "error", "timing", "since", "until"}
+)
 
 
 def target_states(action: str, asked: JobState | None) -> frozenset[JobState]:
@@ -109,12 +111,17 @@ def actor_for(
 
 
 logger = SafeLogger("backwave.job")
-_FOREIGN: Final = "%s %s was not changed, because it is not this tenant's: use the public schema"
+_OTHER_TENANT_WARNING: Final = (
+    "%s %s was not changed, because it is not this tenant's: use the public schema"
+)
 
 
 @returns_connection
 def cancel(job_ids: Iterable[UUID], *, actor: Actor, now: datetime) -> tuple[ActionAnswer, ...]:
-    """Cancel waiting jobs and request running jobs to stop. One answer per job, in order."""
+    """Cancel waiting jobs, and request running jobs to stop.
+
+    Returns one result per job, in order.
+    """
     return tuple(on_jobs("cancel", dict.fromkeys(job_ids), actor=actor, now=now))
 
 
@@ -131,7 +138,7 @@ def requeue(
     """Requeue ended jobs that did not succeed, due now with all attempts available.
 
     Jobs continue from their saved positions, unless ``from_beginning`` or ``from_step``. Jobs that
-    were cancelled because of them wait again: see the ``dependents`` of each answer.
+    were cancelled because of them wait again: see the ``dependents`` of each result.
 
     A job whose unique key has succeeded since is a ``conflict``, unless ``repeat_succeeded``. By
     default, a single job is requeued with a warning, but its dependents are not.
@@ -140,96 +147,133 @@ def requeue(
     warning, only if you requeue it alone and ``repeat_succeeded`` is not false. ``detail`` also
     warns if jobs of a schedule with ``no_overlap`` may now run at the same time.
     """
-    start: dict[str, Any] = {"from_beginning": from_beginning, "from_step": from_step}
-    start["repeat_succeeded"] = repeat_succeeded
-    return tuple(on_jobs("requeue", dict.fromkeys(job_ids), actor=actor, now=now, **start))
+    requeue_options: dict[str, Any] = {"from_beginning": from_beginning, "from_step": from_step}
+    requeue_options["repeat_succeeded"] = repeat_succeeded
+    return tuple(
+        on_jobs("requeue", dict.fromkeys(job_ids), actor=actor, now=now, **requeue_options)
+    )
 
 
 @returns_connection
 def end_wait(job_id: UUID, name: str | None, *, actor: Actor, now: datetime) -> ActionAnswer:
-    """End a job's snooze, or time out its wait for an event. Without ``name``, its only wait."""
-    store = _store_for(actor)
+    """End a job's snooze, or time out its wait for an event.
+
+    Without ``name``, this ends the job's only wait.
+    """
+    store = _check_reason_and_get_store(actor)
     name = None if name is None else check_wait_name(name)
     if store.foreign_jobs(pk=job_id):
-        return _gone(job_id)
+        return _reject_other_tenant_job(job_id)
     return store.end_wait(job_id, name, actor=actor, now=now)
 
 
 @returns_connection
 def find_parts(job_ids: Iterable[UUID]) -> list[UUID]:
     """Find the unfinished ``ctx.gather`` jobs, at any depth, that only ``job_ids`` wait for."""
-    return default_store().find_parts(_own(job_ids))
+    return default_store().find_parts(_filter_current_tenant_jobs(job_ids))
 
 
 @returns_connection
 def send_event(
     job_id: UUID, name: str, value: object, *, actor: Actor | None, now: datetime
 ) -> ActionAnswer:
-    """Send an event to a job. The operator log keeps its name, but not its value."""
+    """Send an event to a job. The audit log keeps its name, but not its value."""
     if actor is not None:
-        _check_reason(actor)
-    text = encode(value, where="value", limit=bounds.MAX_OUTPUT_BYTES)
+        _check_reason_length(actor)
+    encoded_value = encode(value, where="value", limit=bounds.MAX_OUTPUT_BYTES)
     if default_store().foreign_jobs(pk=job_id):
-        return _gone(job_id)
-    return default_store().send_event(job_id, check_wait_name(name), text, actor=actor, now=now)
+        return _reject_other_tenant_job(job_id)
+    return default_store().send_event(
+        job_id, check_wait_name(name), encoded_value, actor=actor, now=now
+    )
 
 
 @returns_connection
 def count_dependents(job_ids: Iterable[UUID]) -> int:
-    """Return how many dependent jobs a requeue of ``job_ids`` would include. Changes nothing."""
-    return default_store().count_dependents(_own(job_ids))
+    """Return how many dependent jobs a requeue of ``job_ids`` would include.
+
+    This changes nothing.
+    """
+    return default_store().count_dependents(_filter_current_tenant_jobs(job_ids))
 
 
 @returns_connection
 def find_repeats(job_ids: Iterable[UUID]) -> set[UUID]:
-    """Return the jobs whose unique key has since succeeded in another job. Changes nothing."""
-    return {x for batch in _batches(job_ids) for x in default_store().find_repeats(_own(batch))}
+    """Return the jobs whose unique key has since succeeded in another job.
+
+    This changes nothing.
+    """
+    return {
+        job_id
+        for batch in _iter_batches(job_ids)
+        for job_id in default_store().find_repeats(_filter_current_tenant_jobs(batch))
+    }
 
 
 @returns_connection
 def find_outdated(job_ids: Iterable[UUID]) -> set[UUID]:
     """Return the debounced jobs whose key has a failed job with newer arguments."""
-    return {x for batch in _batches(job_ids) for x in default_store().find_outdated(_own(batch))}
+    return {
+        job_id
+        for batch in _iter_batches(job_ids)
+        for job_id in default_store().find_outdated(_filter_current_tenant_jobs(batch))
+    }
 
 
 @returns_connection
 def find_overlaps(job_ids: Iterable[UUID]) -> set[UUID]:
     """Return the jobs that, once requeued, may overlap others of a schedule with ``no_overlap``."""
     jobs = Job.objects.using(get_config().database).exclude(state=JobState.SUCCEEDED.value)
-    exclusive = Schedule.objects.filter(no_overlap=True).values("name")
-    chosen: dict[UUID, str | None] = {}
-    for batch in _batches(job_ids):
-        rows = jobs.filter(pk__in=_own(batch), schedule__in=exclusive)
-        chosen.update(rows.values_list("pk", "schedule"))
-    unfinished = sorted(state.value for state in frozenset(JobState) - TERMINAL)
-    others = jobs.filter(schedule__in=set(chosen.values()), state__in=unfinished)
-    counts = Counter((dict(others.values_list("pk", "schedule")) | chosen).values())
-    return {job_id for job_id, name in chosen.items() if counts[name] > 1}
+    no_overlap_schedules = Schedule.objects.filter(no_overlap=True).values("name")
+    schedule_by_job: dict[UUID, str | None] = {}
+    for batch in _iter_batches(job_ids):
+        rows = jobs.filter(
+            pk__in=_filter_current_tenant_jobs(batch), schedule__in=no_overlap_schedules
+        )
+        schedule_by_job.update(rows.values_list("pk", "schedule"))
+    unfinished_states = sorted(state.value for state in frozenset(JobState) - TERMINAL)
+    unfinished_jobs = jobs.filter(
+        schedule__in=set(schedule_by_job.values()), state__in=unfinished_states
+    )
+    counts = Counter(
+        (dict(unfinished_jobs.values_list("pk", "schedule")) | schedule_by_job).values()
+    )
+    return {job_id for job_id, name in schedule_by_job.items() if counts[name] > 1}
 
 
 @returns_connection
 def left_out(answers: Iterable[ActionAnswer]) -> set[UUID]:
     """Return the jobs that a requeue skipped because their unique key has succeeded since."""
-    every = (each for answer in answers for each in (answer, *answer.dependents))
-    return {x.job_id for x in every if x.detail == KEY_SUCCEEDED and not x.result.changed}
+    all_answers = (job_answer for answer in answers for job_answer in (answer, *answer.dependents))
+    return {
+        candidate.job_id
+        for candidate in all_answers
+        if candidate.detail == KEY_SUCCEEDED and not candidate.result.changed
+    }
 
 
-def _own(job_ids: Iterable[UUID]) -> list[UUID]:
+def _filter_current_tenant_jobs(job_ids: Iterable[UUID]) -> list[UUID]:
     foreign = default_store().foreign_jobs(pk__in=(ids := list(job_ids)))
     return [job_id for job_id in ids if job_id not in foreign]
 
 
-def _gone(job_id: UUID) -> ActionAnswer:
-    logger.warning(_FOREIGN, "job", job_id)
+def _reject_other_tenant_job(job_id: UUID) -> ActionAnswer:
+    logger.warning(_OTHER_TENANT_WARNING, "job", job_id)
     return ActionAnswer(job_id=job_id, result=ActionResult.GONE, state=None)
 
 
-def _in_tenant(
-    act: Callable[..., tuple[ActionAnswer, ...]], batch: Sequence[UUID], **options: Any
+def _apply_to_current_tenant_jobs(
+    apply_action: Callable[..., tuple[ActionAnswer, ...]], batch: Sequence[UUID], **options: Any
 ) -> tuple[ActionAnswer, ...]:
-    """Act on the current tenant's jobs in a batch, and answer ``gone`` for all other jobs."""
-    answers = {answer.job_id: answer for answer in act(_own(batch), **options)}
-    return tuple(answers.get(job_id) or _gone(job_id) for job_id in batch)
+    """Apply an action to the current tenant's jobs in a batch.
+
+    The result for all other jobs is ``gone``.
+    """
+    answers = {
+        answer.job_id: answer
+        for answer in apply_action(_filter_current_tenant_jobs(batch), **options)
+    }
+    return tuple(answers.get(job_id) or _reject_other_tenant_job(job_id) for job_id in batch)
 
 
 @returns_connection
@@ -248,61 +292,76 @@ def on_jobs(
     chosen: Mapping[str, str] | None = None,
     **options: Any,
 ) -> Iterator[ActionAnswer]:
-    """Act on any number of jobs, and yield an answer for each. Raises ``InvalidOption``.
+    """Act on any number of jobs, and yield a result for each. Raises ``InvalidOption``.
 
     ``action`` is ``cancel``, ``requeue``, ``run_now``, ``move`` (with a ``queue`` or a
     ``priority``, high first) or ``delete``. Each batch of up to 500 jobs is one transaction. It is
-    read from ``job_ids`` and run only when its first answer is needed. An action on several jobs
-    has a summary entry in the operator log, which counts the results and keeps the conditions
+    read from ``job_ids`` and run only when its first result is needed. An action on several jobs
+    has a summary entry in the audit log, which counts the results and keeps the conditions
     ``chosen``.
     """
-    store = _store_for(actor)
+    store = _check_reason_and_get_store(actor)
     if action == "move":
-        options = _read_move(**options)
-    act: Callable[..., tuple[ActionAnswer, ...]] = partial(_in_tenant, getattr(store, action))
-    repeat = options.pop("repeat_succeeded", None) if action == "requeue" else True
+        options = _validate_move_options(**options)
+    apply_action: Callable[..., tuple[ActionAnswer, ...]] = partial(
+        _apply_to_current_tenant_jobs, getattr(store, action)
+    )
+    repeat_succeeded = options.pop("repeat_succeeded", None) if action == "requeue" else True
     if action == "requeue":
-        _check_start(**options)
-        options["may_repeat"] = None if repeat else ()
-        act = partial(_requeue_once, partial(_requeue_and_warn, act), {})
+        _validate_restart_point(**options)
+        options["may_repeat"] = None if repeat_succeeded else ()
+        apply_action = partial(
+            _requeue_without_duplicates, partial(_requeue_and_warn, apply_action), {}
+        )
     if action == "cancel":
-        act = partial(_cancel_and_warn, act)
+        apply_action = partial(_cancel_and_warn, apply_action)
     conditions = redact_conditions(chosen or {}, action=action)
-    whole: OperatorAction | None = None
+    summary_entry: OperatorAction | None = None
     counts: Counter[ActionResult] = Counter()
-    for batch in _batches(job_ids):
-        if whole is None and chosen is None and len(batch) == 1:
-            options |= {"may_repeat": batch} if repeat is None else {}
-            options |= {"allows_outdated": repeat is not False} if action == "requeue" else {}
-            yield from act(batch, actor=actor, now=now, **options)
+    for batch in _iter_batches(job_ids):
+        if summary_entry is None and chosen is None and len(batch) == 1:
+            options |= {"may_repeat": batch} if repeat_succeeded is None else {}
+            options |= (
+                {"allows_outdated": repeat_succeeded is not False} if action == "requeue" else {}
+            )
+            yield from apply_action(batch, actor=actor, now=now, **options)
             continue
-        if whole is not None:
+        if summary_entry is not None:
             give_way(store)
         with transaction.atomic(using=get_config().database):
-            whole = whole or _log(action, "jobs", actor, at=now, before=conditions)
-            answers = act(batch, actor=replace(actor, part_of=whole.pk), now=now, **options)
+            summary_entry = summary_entry or _create_audit_log_entry(
+                action, "jobs", actor, at=now, before=conditions
+            )
+            answers = apply_action(
+                batch, actor=replace(actor, part_of=summary_entry.pk), now=now, **options
+            )
             counts.update(answer.result for answer in answers)
-            whole.after = counts
-            whole.result = max(counts, key=lambda result: (result.changed, counts[result]))
-            whole.save(update_fields=["after", "result"])
+            summary_entry.after = counts
+            summary_entry.result = max(counts, key=lambda result: (result.changed, counts[result]))
+            summary_entry.save(update_fields=["after", "result"])
         yield from answers
 
 
 def _cancel_and_warn(
-    act: Callable[..., tuple[ActionAnswer, ...]], batch: Sequence[UUID], **options: Any
+    apply_action: Callable[..., tuple[ActionAnswer, ...]], batch: Sequence[UUID], **options: Any
 ) -> tuple[ActionAnswer, ...]:
-    """Cancel a batch, and log the steps that waiting jobs will skip. Pumps log running jobs."""
-    answers = act(batch, **options)
-    ended = [answer.job_id for answer in answers if answer.result is ActionResult.DONE]
-    rows = Checkpoint.objects.using(get_config().database).filter(job_id__in=ended, name=HELD_BACK)
+    """Cancel a batch of jobs, and log the steps that waiting jobs will skip.
+
+    For running jobs, the pumps log this.
+    """
+    answers = apply_action(batch, **options)
+    cancelled_ids = [answer.job_id for answer in answers if answer.result is ActionResult.DONE]
+    rows = Checkpoint.objects.using(get_config().database).filter(
+        job_id__in=cancelled_ids, name=HELD_BACK
+    )
     for job_id, value in rows.filter(run=F("job__run")).values_list("job_id", "value"):
-        names = json.loads(value)
-        text = "job %s was cancelled, so step %s will not run: %s"
-        logger.warning(text, job_id, ", ".join(map(repr, names)), CLEANUP_ADVICE)
+        step_names = json.loads(value)
+        message = "job %s was cancelled, so step %s will not run: %s"
+        logger.warning(message, job_id, ", ".join(map(repr, step_names)), CLEANUP_ADVICE)
     return answers
 
 
-def _check_start(*, from_beginning: bool = False, from_step: str | None = None) -> None:
+def _validate_restart_point(*, from_beginning: bool = False, from_step: str | None = None) -> None:
     if from_step is not None:
         check_key("from_step", from_step, cap=bounds.MAX_ANSWER_NAME_CHARS)
         if from_beginning:
@@ -310,7 +369,7 @@ def _check_start(*, from_beginning: bool = False, from_step: str | None = None) 
 
 
 def _requeue_and_warn(
-    act: Callable[..., tuple[ActionAnswer, ...]],
+    apply_action: Callable[..., tuple[ActionAnswer, ...]],
     batch: Sequence[UUID],
     *,
     allows_outdated: bool = False,
@@ -318,59 +377,93 @@ def _requeue_and_warn(
 ) -> tuple[ActionAnswer, ...]:
     """Requeue a batch of jobs, and put a warning in the ``detail`` of those that need one."""
     outdated = find_outdated(batch)
-    answers = act(batch, outdated=() if allows_outdated else outdated, **options)
-    done = {each.job_id for each in answers if each.result.changed and not each.detail}
-    warnings = dict.fromkeys(find_overlaps(done), OVERLAPS)
-    warnings |= dict.fromkeys(done & outdated, OUTDATED)
-    return tuple(replace(each, detail=warnings.get(each.job_id, each.detail)) for each in answers)
+    answers = apply_action(batch, outdated=() if allows_outdated else outdated, **options)
+    requeued_ids = {
+        answer.job_id for answer in answers if answer.result.changed and not answer.detail
+    }
+    warnings = dict.fromkeys(find_overlaps(requeued_ids), OVERLAPS)
+    warnings |= dict.fromkeys(requeued_ids & outdated, OUTDATED)
+    return tuple(
+        replace(answer, detail=warnings.get(answer.job_id, answer.detail)) for answer in answers
+    )
 
 
-def _requeue_once(
-    act: Callable[..., tuple[ActionAnswer, ...]],
-    taken: dict[UUID, ActionAnswer],
+def _requeue_without_duplicates(
+    apply_action: Callable[..., tuple[ActionAnswer, ...]],
+    requeued_dependents: dict[UUID, ActionAnswer],
     batch: Sequence[UUID],
     **options: Any,
 ) -> tuple[ActionAnswer, ...]:
-    """Requeue a batch of jobs. ``taken`` has those that earlier batches requeued as dependents."""
-    answers = act([job_id for job_id in batch if job_id not in taken], **options)
-    taken |= {each.job_id: each for each in dependents_of(answers) if each.result.changed}
-    for each in (*answers, *dependents_of(answers)):
-        if each.detail in REQUEUE_WARNINGS and options["actor"].source in {"code", "trial"}:
-            what = "was requeued, although" if each.result.changed else "was not requeued, because"
-            logger.warning("job %s %s %s", each.job_id, what, each.detail)
+    """Requeue a batch of jobs, skipping those that are already requeued.
+
+    ``requeued_dependents`` holds the results for jobs that earlier batches requeued as dependents.
+    """
+    answers = apply_action(
+        [job_id for job_id in batch if job_id not in requeued_dependents], **options
+    )
+    requeued_dependents |= {
+        job_answer.job_id: job_answer
+        for job_answer in dependents_of(answers)
+        if job_answer.result.changed
+    }
+    for job_answer in (*answers, *dependents_of(answers)):
+        if job_answer.detail in REQUEUE_WARNINGS and options["actor"].source in {"code", "trial"}:
+            verb_phrase = (
+                "was requeued, although"
+                if job_answer.result.changed
+                else "was not requeued, because"
+            )
+            logger.warning("job %s %s %s", job_answer.job_id, verb_phrase, job_answer.detail)
     by_id = {answer.job_id: answer for answer in answers}
-    return tuple(by_id.get(job_id) or taken[job_id] for job_id in batch)
+    return tuple(by_id.get(job_id) or requeued_dependents[job_id] for job_id in batch)
 
 
 def dependents_of(answers: Iterable[ActionAnswer]) -> list[ActionAnswer]:
     """Return the results for the dependent jobs that a requeue included automatically."""
-    every = {answer.job_id: answer for answer in answers}
-    return [each for one in every.values() for each in one.dependents if each.job_id not in every]
+    answers_by_id = {answer.job_id: answer for answer in answers}
+    return [
+        dependent
+        for parent in answers_by_id.values()
+        for dependent in parent.dependents
+        if dependent.job_id not in answers_by_id
+    ]
 
 
-def _log(action: str, kind: str, actor: Actor, **fields: Any) -> OperatorAction:
-    """Create an entry of the operator log. By default, its result is ``done``."""
-    who = {"actor_name": actor.name, "actor_id": actor.user_id, "source": actor.source}
-    row = {"action": action, "target_kind": kind, "reason": actor.reason, "result": "done"}
-    return OperatorAction.objects.using(get_config().database).create(**who | row | fields)
+def _create_audit_log_entry(
+    action: str, target_kind: str, actor: Actor, **fields: Any
+) -> OperatorAction:
+    """Create an audit log entry, whose result is ``done`` by default."""
+    actor_fields = {"actor_name": actor.name, "actor_id": actor.user_id, "source": actor.source}
+    defaults = {
+        "action": action,
+        "target_kind": target_kind,
+        "reason": actor.reason,
+        "result": "done",
+    }
+    return OperatorAction.objects.using(get_config().database).create(
+        **actor_fields | defaults | fields
+    )
 
 
 @returns_connection
 def pause(queue: str, *, until: datetime | None = None, actor: Actor, now: datetime) -> None:
     """Pause ``queue`` until the time ``until``, or until it is resumed."""
-    _pause(_read_queue(queue), until=until, actor=actor, now=now)
+    _pause_queue(_validate_queue_name(queue), until=until, actor=actor, now=now)
 
 
 @returns_connection
 def pause_all(*, until: datetime | None = None, actor: Actor, now: datetime) -> None:
     """Pause all queues and schedules, including those that appear later."""
-    _pause(bounds.ALL_QUEUES, until=until, actor=actor, now=now)
+    _pause_queue(bounds.ALL_QUEUES, until=until, actor=actor, now=now)
 
 
 @returns_connection
 def resume_all(*, actor: Actor, now: datetime) -> None:
-    """End the pause of ``pause_all``. Queues and schedules with a pause of their own keep it."""
-    _store_for(actor).resume(bounds.ALL_QUEUES, actor=actor, now=now)
+    """End the pause of ``pause_all``.
+
+    Queues and schedules that were paused individually stay paused.
+    """
+    _check_reason_and_get_store(actor).resume(bounds.ALL_QUEUES, actor=actor, now=now)
 
 
 @returns_connection
@@ -380,14 +473,16 @@ def adopt(*, actor: Actor, now: datetime) -> str | None:
     Returns the environment that it belonged to. If that was this one or none, the result is
     ``None`` and nothing changes. Raises ``ConfigurationError`` if its pumps may still be running.
     """
-    return _store_for(actor).adopt(get_config().environment, actor=actor, now=now)
+    return _check_reason_and_get_store(actor).adopt(get_config().environment, actor=actor, now=now)
 
 
-def _pause(queue: str, *, until: datetime | None, actor: Actor, now: datetime) -> None:
-    _store_for(actor).pause(queue, until=_read_end(until, now=now), actor=actor, now=now)
+def _pause_queue(queue: str, *, until: datetime | None, actor: Actor, now: datetime) -> None:
+    _check_reason_and_get_store(actor).pause(
+        queue, until=_validate_pause_end(until, now=now), actor=actor, now=now
+    )
 
 
-def _read_end(until: datetime | None, *, now: datetime) -> datetime | None:
+def _validate_pause_end(until: datetime | None, *, now: datetime) -> datetime | None:
     until = None if until is None else validate_instant("until", until)
     if until is not None and until <= now:
         raise InvalidOption("until", until.isoformat(), "must be in the future")
@@ -397,8 +492,8 @@ def _read_end(until: datetime | None, *, now: datetime) -> datetime | None:
 @returns_connection
 def resume(queue: str, *, actor: Actor, now: datetime) -> None:
     """Resume a paused queue."""
-    queue = _read_queue(queue, stored=Queue.objects.filter(pk=queue, paused=True))
-    _store_for(actor).resume(queue, actor=actor, now=now)
+    queue = _validate_queue_name(queue, existing_rows=Queue.objects.filter(pk=queue, paused=True))
+    _check_reason_and_get_store(actor).resume(queue, actor=actor, now=now)
 
 
 @returns_connection
@@ -409,11 +504,11 @@ def pause_job_type(
 
     Returns false if the type is already paused for longer, in which case that pause stays.
     """
-    store, end = _store_for(actor), _read_end(until, now=now)
+    store, paused_until = _check_reason_and_get_store(actor), _validate_pause_end(until, now=now)
     with transaction.atomic(using=get_config().database):
         changed = [
-            store.pause_job_type(each, until=end, actor=actor, now=now)
-            for each in _read_job_names(name)
+            store.pause_job_type(wire_name, until=paused_until, actor=actor, now=now)
+            for wire_name in _resolve_job_name_and_aliases(name)
         ]
     return any(changed)
 
@@ -421,21 +516,22 @@ def pause_job_type(
 @returns_connection
 def resume_job_type(name: str, *, actor: Actor, now: datetime) -> bool:
     """Resume the job type ``name`` and its aliases. Returns false if it was not paused."""
-    store = _store_for(actor)
+    store = _check_reason_and_get_store(actor)
     with transaction.atomic(using=get_config().database):
         changed = [
-            store.resume_job_type(each, actor=actor, now=now) for each in _read_job_names(name)
+            store.resume_job_type(wire_name, actor=actor, now=now)
+            for wire_name in _resolve_job_name_and_aliases(name)
         ]
     return any(changed)
 
 
-def _read_job_names(text: str) -> list[str]:
-    name = trim(text)
+def _resolve_job_name_and_aliases(raw_name: str) -> list[str]:
+    name = trim(raw_name)
     if not name or len(name) > bounds.MAX_WIRE_NAME_CHARS:
         hint = f"must be a job's name, with 1 to {bounds.MAX_WIRE_NAME_CHARS} characters"
-        raise InvalidOption("name", text, hint)
+        raise InvalidOption("name", raw_name, hint)
     if name.endswith("*"):
-        raise InvalidOption("name", text, "must name one job type, not a prefix")
+        raise InvalidOption("name", raw_name, "must name one job type, not a prefix")
     return registry.names_of(name)
 
 
@@ -450,15 +546,20 @@ def set_limit(key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChan
     ``strict`` says whether the operators' rate is strict. Raises ``InvalidOption`` if there is no
     such rate, and for ``strict=False`` if it overrides a strict rate.
     """
-    key = _read_key(key, undo=all(value is None for value in change.values()))
+    key = _validate_limit_key(key, is_removal=all(value is None for value in change.values()))
     _check_inherited_strictness(key, change)
-    _store_for(actor).set_limit(key, actor=actor, now=now, **change)
+    _check_reason_and_get_store(actor).set_limit(key, actor=actor, now=now, **change)
 
 
 @returns_connection
 def lift_hold(key: str, *, actor: Actor, now: datetime) -> bool:
-    """End the hold on a limit key, so that its jobs can start. Return whether it was on hold."""
-    return _store_for(actor).lift_hold(_read_key(key, undo=True), actor=actor, now=now)
+    """End the hold on a limit key, so that its jobs can start.
+
+    Returns whether the key was on hold.
+    """
+    return _check_reason_and_get_store(actor).lift_hold(
+        _validate_limit_key(key, is_removal=True), actor=actor, now=now
+    )
 
 
 limit_queue = old_setter(set_limit, "limit_queue")
@@ -467,7 +568,7 @@ limit_key = old_setter(set_limit, "limit_key")
 rate_key = old_setter(set_limit, "rate_key")
 
 
-def _old_input_function(name: str) -> Callable[..., Any]:
+def _build_deprecated_input_function(name: str) -> Callable[..., Any]:
     """Return a deprecated function that calls ``name`` in ``store.inputs``."""
 
     def call(*args: Any, **kwargs: Any) -> Any:
@@ -479,8 +580,8 @@ def _old_input_function(name: str) -> Callable[..., Any]:
     return call
 
 
-store_input = _old_input_function("store_input")
-read_input = _old_input_function("read_input")
+store_input = _build_deprecated_input_function("store_input")
+read_input = _build_deprecated_input_function("read_input")
 
 
 @returns_connection
@@ -489,51 +590,51 @@ def open_queue(queue: str, window: str | None, *, actor: Actor, now: datetime) -
 
     ``None`` removes the operators' window: the settings apply again. Running jobs continue.
     """
-    own = Queue.objects.filter(pk=queue, window__isnull=False)
-    queue = _read_queue(queue, stored=own if window is None else None)
-    _store_for(actor).set_window(queue, window, actor=actor, now=now)
+    rows_with_window = Queue.objects.filter(pk=queue, window__isnull=False)
+    queue = _validate_queue_name(queue, existing_rows=rows_with_window if window is None else None)
+    _check_reason_and_get_store(actor).set_window(queue, window, actor=actor, now=now)
 
 
 @returns_connection
 def drain(pump_id: UUID, *, actor: Actor, now: datetime) -> bool:
     """Request a pump to shut down gracefully; return false when it is not running."""
-    return _store_for(actor).request_drain(pump_id, actor=actor, now=now)
+    return _check_reason_and_get_store(actor).request_drain(pump_id, actor=actor, now=now)
 
 
 @returns_connection
 def pause_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Pause a schedule until it is resumed."""
-    return _store_for(actor).pause_schedule(name, actor=actor, now=now)
+    return _check_reason_and_get_store(actor).pause_schedule(name, actor=actor, now=now)
 
 
 @returns_connection
 def resume_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Resume a paused schedule from now on."""
-    return _store_for(actor).resume_schedule(name, actor=actor, now=now)
+    return _check_reason_and_get_store(actor).resume_schedule(name, actor=actor, now=now)
 
 
 @returns_connection
 def trigger_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Enqueue one job of a schedule, due now. The next runs do not change."""
-    return _store_for(actor).trigger_schedule(name, actor=actor, now=now)
+    return _check_reason_and_get_store(actor).trigger_schedule(name, actor=actor, now=now)
 
 
 @returns_connection
 def acknowledge_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """End the alert about a run that a schedule has skipped."""
-    return _store_for(actor).acknowledge_schedule(name, actor=actor, now=now)
+    return _check_reason_and_get_store(actor).acknowledge_schedule(name, actor=actor, now=now)
 
 
 @returns_connection
 def save_schedule(spec: ScheduleSpec, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Create or change a schedule that code does not declare."""
-    return _store_for(actor).save_schedule(spec, actor=actor, now=now)
+    return _check_reason_and_get_store(actor).save_schedule(spec, actor=actor, now=now)
 
 
 @returns_connection
 def delete_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Delete a schedule that code does not declare, or that is retired. Its jobs remain."""
-    return _store_for(actor).delete_schedule(name, actor=actor, now=now)
+    return _check_reason_and_get_store(actor).delete_schedule(name, actor=actor, now=now)
 
 
 @returns_connection
@@ -543,15 +644,19 @@ def acknowledge_failure(key: str, *, actor: Actor, now: datetime) -> bool:
     ``key`` is ``monitor.FailureRow.key``. The actor's reason becomes a note for other operators.
     The acknowledgement lasts until the failure comes back.
     """
-    _check_reason(actor)
+    _check_reason_length(actor)
     alias = get_config().database
     with transaction.atomic(using=alias):
-        known = {"acknowledged_at": now, "acknowledged_by": actor.name, "note": actor.reason}
+        acknowledgement = {
+            "acknowledged_at": now,
+            "acknowledged_by": actor.name,
+            "note": actor.reason,
+        }
         groups = FailureGroup.objects.using(alias).filter(pk=key)
-        if not groups.update(**known):
+        if not groups.update(**acknowledgement):
             return False
         before = groups.values("wire_name", "error_class").get()
-        _log("acknowledge", "failure", actor, at=now, target=key, before=before)
+        _create_audit_log_entry("acknowledge", "failure", actor, at=now, target=key, before=before)
     return True
 
 
@@ -561,14 +666,16 @@ def run_job_type(
 ) -> UUID:
     """Enqueue one job of a type that users may run, and return its ID.
 
-    The operator log names the job, but not its arguments. Raises ``UnknownJobType`` if the job type
+    The audit log names the job, but not its arguments. Raises ``UnknownJobType`` if the job type
     does not exist or is not ``schedulable``, and what ``enqueue`` raises.
     """
-    _check_reason(actor)
+    _check_reason_length(actor)
     job_type = registry.get_schedulable(wire_name)
     with transaction.atomic(using=get_config().database):
         job_id = job_type.enqueue(*args, **kwargs).id
-        _log("run", "job_type", actor, at=now, target=wire_name, after={"job": str(job_id)})
+        _create_audit_log_entry(
+            "run", "job_type", actor, at=now, target=wire_name, after={"job": str(job_id)}
+        )
     return job_id
 
 
@@ -592,7 +699,9 @@ def purge_steps(*, now: datetime) -> Iterator[int]:
 @returns_connection
 def cancel_workflow(workflow_id: UUID, *, actor: Actor, now: datetime) -> WorkflowAnswer:
     """Cancel the waiting jobs of a workflow and request its running jobs to stop."""
-    return _on_workflow(_store_for(actor).cancel_workflow, workflow_id, actor=actor, now=now)
+    return _apply_to_current_tenant_workflow(
+        _check_reason_and_get_store(actor).cancel_workflow, workflow_id, actor=actor, now=now
+    )
 
 
 @returns_connection
@@ -605,8 +714,10 @@ def retry_workflow(
     now: datetime,
 ) -> WorkflowAnswer:
     """Requeue the failed jobs of a workflow, all together; see ``RetryScope``."""
-    retry = partial(_store_for(actor).retry_workflow, scope=scope)
-    return _on_workflow(retry, workflow_id, repeat_succeeded=repeat_succeeded, actor=actor, now=now)
+    retry = partial(_check_reason_and_get_store(actor).retry_workflow, scope=scope)
+    return _apply_to_current_tenant_workflow(
+        retry, workflow_id, repeat_succeeded=repeat_succeeded, actor=actor, now=now
+    )
 
 
 @returns_connection
@@ -614,68 +725,86 @@ def restart_workflow(
     workflow_id: UUID, *, repeat_succeeded: bool = False, actor: Actor, now: datetime
 ) -> WorkflowAnswer:
     """Enqueue all jobs of an ended workflow again, as a new workflow with new IDs."""
-    act = partial(_store_for(actor).restart_workflow, new_id=new_id)
-    return _on_workflow(act, workflow_id, repeat_succeeded=repeat_succeeded, actor=actor, now=now)
+    restart = partial(_check_reason_and_get_store(actor).restart_workflow, new_id=new_id)
+    return _apply_to_current_tenant_workflow(
+        restart, workflow_id, repeat_succeeded=repeat_succeeded, actor=actor, now=now
+    )
 
 
-def _on_workflow(act: Callable[..., WorkflowAnswer], flow: UUID, **by: Any) -> WorkflowAnswer:
-    if not default_store().foreign_jobs(workflow=flow):
-        return act(flow, **by)
-    logger.warning(_FOREIGN, "workflow", flow)
-    return WorkflowAnswer(workflow_id=flow, result=ActionResult.GONE)
+def _apply_to_current_tenant_workflow(
+    apply_action: Callable[..., WorkflowAnswer], workflow_id: UUID, **options: Any
+) -> WorkflowAnswer:
+    if not default_store().foreign_jobs(workflow=workflow_id):
+        return apply_action(workflow_id, **options)
+    logger.warning(_OTHER_TENANT_WARNING, "workflow", workflow_id)
+    return WorkflowAnswer(workflow_id=workflow_id, result=ActionResult.GONE)
 
 
 def redact_conditions(chosen: Mapping[str, str], *, action: str) -> dict[str, str]:
-    """Return a bulk action's job filters as the operator log keeps them, without personal data.
+    """Return a bulk action's job filters as the audit log keeps them, without personal data.
 
     The log outlasts the erasure of a customer's jobs, so it never has a business object, a search
     text or a tag's value. For a deletion, it keeps nothing that may reveal whose jobs they were.
     """
-    return {name: _redact(name, text, action=action) for name, text in chosen.items()}
+    return {name: _redact_condition(name, value, action=action) for name, value in chosen.items()}
 
 
-def _redact(name: str, text: str, *, action: str) -> str:
+def _redact_condition(name: str, value: str, *, action: str) -> str:
     if name in {"about", "search"}:
         return "..."
     if name == "tag":
-        return text.partition("=")[0]
-    return text if action != "delete" or name in _IMPERSONAL else "..."
+        return value.partition("=")[0]
+    return value if action != "delete" or name in _NON_PERSONAL_CONDITIONS else "..."
 
 
 def tally(answers: Iterable[ActionAnswer]) -> dict[ActionResult, int]:
-    """Count the answers by result."""
+    """Count the jobs by the result of the action."""
     return dict(Counter(answer.result for answer in answers))
 
 
-def _batches(job_ids: Iterable[UUID]) -> Iterator[Sequence[UUID]]:
-    left = iter(job_ids)
-    while batch := tuple(islice(left, bounds.MAX_BATCH)):
+def _iter_batches(job_ids: Iterable[UUID]) -> Iterator[Sequence[UUID]]:
+    remaining = iter(job_ids)
+    while batch := tuple(islice(remaining, bounds.MAX_BATCH)):
         yield batch
 
 
-def _read_move(*, queue: str | None = None, priority: int | None = None) -> dict[str, Any]:
+def _validate_move_options(
+    *, queue: str | None = None, priority: int | None = None
+) -> dict[str, Any]:
     if queue is None and priority is None:
         raise InvalidOption("queue", queue, "choose a queue, a priority or both")
     return {
-        "queue": None if queue is None else _read_queue(queue),
+        "queue": None if queue is None else _validate_queue_name(queue),
         "priority": None if priority is None else check_priority(priority),
     }
 
 
-def _read_queue(text: str, *, stored: QuerySet[Any] | None = None) -> str:
-    """Return a queue's name stripped of spaces, unless ``stored`` has a row for the exact text."""
-    name = trim(text)
-    if name != text and stored is not None and stored.using(get_config().database).exists():
-        return text
+def _validate_queue_name(raw_name: str, *, existing_rows: QuerySet[Any] | None = None) -> str:
+    """Validate a queue name, and return it without surrounding whitespace.
+
+    If ``existing_rows`` has a row, which is one for the exact string, the name is returned
+    unchanged.
+    """
+    name = trim(raw_name)
+    if (
+        name != raw_name
+        and existing_rows is not None
+        and existing_rows.using(get_config().database).exists()
+    ):
+        return raw_name
     if not name or len(name) > bounds.MAX_QUEUE_CHARS:
-        raise InvalidOption("queue", text, f"must have 1 to {bounds.MAX_QUEUE_CHARS} characters")
+        raise InvalidOption(
+            "queue", raw_name, f"must have 1 to {bounds.MAX_QUEUE_CHARS} characters"
+        )
     return name
 
 
-def _read_key(key: str, *, undo: bool) -> str:
+def _validate_limit_key(key: str, *, is_removal: bool) -> str:
     queue = queue_of(key)
     if queue is not None:
-        queue = _read_queue(queue, stored=Limit.objects.filter(pk=key) if undo else None)
+        queue = _validate_queue_name(
+            queue, existing_rows=Limit.objects.filter(pk=key) if is_removal else None
+        )
         if queue.endswith("*"):
             raise InvalidOption("queue", queue, "must name one queue: * matches limit keys only")
         return queue_key(queue)
@@ -685,17 +814,25 @@ def _read_key(key: str, *, undo: bool) -> str:
 
 
 def _check_inherited_strictness(key: str, change: CapChange) -> None:
-    """Raise ``InvalidOption`` if a change to a limit conflicts with a strict rate it overrides."""
+    """Check a change to a limit against any strict rate that it overrides.
+
+    Raises ``InvalidOption`` if they conflict.
+    """
     rate, strict = change.get("rate"), change.get("strict")
-    if (rate is None and strict is not False) or (reason := _why_strict(key)) is None:
+    if (rate is None and strict is not False) or (
+        reason := _explain_inherited_strict_rate(key)
+    ) is None:
         return
     if strict is False:
         raise InvalidOption("strict", strict, reason)
     Rate.parse(str(rate), strict=True)  # Not every fraction can be strict.
 
 
-def _why_strict(key: str) -> str | None:
-    """Return why any operator's rate for ``key`` is strict and how to change that, or ``None``."""
+def _explain_inherited_strict_rate(key: str) -> str | None:
+    """Explain why any rate that an operator sets for ``key`` is strict, and how to change that.
+
+    Returns ``None`` if the key inherits no strict rate.
+    """
     declared = declared_limits().limits
     for name in declared.concerning(key):
         if is_strict(declared.caps[name].rate):
@@ -710,13 +847,16 @@ def _why_strict(key: str) -> str | None:
     return None
 
 
-def _store_for(actor: Actor) -> DatabaseStore:
-    """Return the store for an action. Raises ``InvalidOption`` if the reason is too long."""
-    _check_reason(actor)
+def _check_reason_and_get_store(actor: Actor) -> DatabaseStore:
+    """Return the store for an operator action.
+
+    Raises ``InvalidOption`` if the actor's reason is too long.
+    """
+    _check_reason_length(actor)
     return default_store()
 
 
-def _check_reason(actor: Actor) -> None:
+def _check_reason_length(actor: Actor) -> None:
     if len(actor.reason) > bounds.MAX_REASON_CHARS:
         hint = f"must have at most {bounds.MAX_REASON_CHARS:,} characters"
         raise InvalidOption("reason", f"{actor.reason[:20]}…", hint)

@@ -15,8 +15,8 @@ try:
 except ImportError as error:
     if error.name != "django_tasks":
         raise
-    _PROBLEM = str(error)
+    _IMPORT_ERROR_MESSAGE = str(error)
 
     def __getattr__(name: str) -> object:
         """Raise an ``ImportError`` that names the missing package."""
-        raise ImportError(_PROBLEM) if name in __all__ else AttributeError(name)
+        raise ImportError(_IMPORT_ERROR_MESSAGE) if name in __all__ else AttributeError(name)

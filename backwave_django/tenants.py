@@ -28,20 +28,29 @@ __all__ = ["current_schema", "in_schema"]
 
 #: The tag with the tenant's primary key. A new tenant may get the schema name of a deleted one.
 KEY: Final = "backwave.tenant_id"
-_HOLDS_LOCK: Final = "SELECT count(*) > 0 FROM pg_locks WHERE pid = pg_backend_pid() AND "
-_DROPS_SCHEMA: Final = (
-    _HOLDS_LOCK + "classid = 'pg_namespace'::regclass AND mode = 'AccessExclusiveLock'"
+_SELECT_HOLDS_LOCK_PREFIX: Final = (
+    "SELECT count(*) > 0 FROM pg_locks WHERE pid = pg_backend_pid() AND "
 )
-_WRITES_TO: Final = _HOLDS_LOCK + "relation = to_regclass(%s) AND mode = 'RowExclusiveLock'"
+_SELECT_IS_DROPPING_SCHEMA: Final = (
+    _SELECT_HOLDS_LOCK_PREFIX
+    + "classid = 'pg_namespace'::regclass AND mode = 'AccessExclusiveLock'"
+)
+_SELECT_IS_WRITING_TO_TABLE: Final = (
+    _SELECT_HOLDS_LOCK_PREFIX + "relation = to_regclass(%s) AND mode = 'RowExclusiveLock'"
+)
 #: During a commit callback: the connection's tenant at its start, and the one that registered it.
-_callback: Final[ContextVar[tuple[Any, Any] | None]] = ContextVar("backwave_callback", default=None)
+_commit_callback_tenants: Final[ContextVar[tuple[Any, Any] | None]] = ContextVar(
+    "backwave_callback", default=None
+)
 
 
 def current_schema() -> str | None:
     """Return the schema name of the current tenant, or ``None`` if there is no tenant."""
-    connection = _connection()
-    is_row = isinstance(connection.tenant, Model)  # The public schema may have a tenant too.
-    return connection.schema_name if is_row else private_schema()
+    connection = _get_tenant_connection()
+    has_tenant_row = isinstance(
+        connection.tenant, Model
+    )  # The public schema may have a tenant too.
+    return connection.schema_name if has_tenant_row else private_schema()
 
 
 @contextmanager
@@ -50,7 +59,7 @@ def in_schema(schema_name: str) -> Iterator[None]:
 
     Raises ``GiveUp`` if there is no such tenant.
     """
-    tenant = _rows(schema_name).first()
+    tenant = _query_tenants_by_schema(schema_name).first()
     if tenant is None and schema_name != utils.get_public_schema_name():
         raise GiveUp(f"the tenant with schema {schema_name!r} no longer exists")
     if tenant is not None and hasattr(settings, "TENANT_DOMAIN_MODEL"):
@@ -61,7 +70,7 @@ def in_schema(schema_name: str) -> Iterator[None]:
 
 def private_schema() -> str | None:
     """Return the name of the current schema, unless that is the public one."""
-    name: str = _connection().schema_name
+    name: str = _get_tenant_connection().schema_name
     return None if name == utils.get_public_schema_name() else name
 
 
@@ -71,7 +80,10 @@ def public_schema() -> str:
 
 
 def enqueuing_schema() -> str | None:
-    """Return the tenant schema that a job enqueued now belongs to; ``None`` for the public one."""
+    """Return the tenant schema that a job enqueued now belongs to.
+
+    Returns ``None`` for the public schema.
+    """
     with as_registered():
         return private_schema()
 
@@ -81,14 +93,14 @@ def as_registered() -> AbstractContextManager[object]:
 
     It changes nothing outside such a callback, or if the callback has entered a tenant itself.
     """
-    found = _callback.get()
-    if found is None or found[0] is not _connection().tenant:
+    callback_tenants = _commit_callback_tenants.get()
+    if callback_tenants is None or callback_tenants[0] is not _get_tenant_connection().tenant:
         return nullcontext()
-    manager: AbstractContextManager[object] = utils.tenant_context(found[1])
+    manager: AbstractContextManager[object] = utils.tenant_context(callback_tenants[1])
     return manager
 
 
-class _Savepoints(set[str]):
+class _SavepointsWithTenant(set[str]):
     """Django's set of savepoints for an ``on_commit`` callback, plus the registering tenant."""
 
     tenant: Any
@@ -96,46 +108,56 @@ class _Savepoints(set[str]):
 
 @cache
 def follow_commit_callbacks() -> None:
-    """Make each ``on_commit`` remember its tenant, because the commit may happen in another one."""
-    wrapper: Any = type(_connection())
-    register, run_all = wrapper.on_commit, wrapper.run_and_clear_commit_hooks
+    """Patch ``on_commit`` so that each callback remembers the tenant that registered it.
+
+    Another tenant may be active when the transaction commits.
+    """
+    connection_class: Any = type(_get_tenant_connection())
+    original_on_commit, original_run_hooks = (
+        connection_class.on_commit,
+        connection_class.run_and_clear_commit_hooks,
+    )
 
     def on_commit(self: Any, *args: Any, **kwargs: Any) -> None:
-        register(self, *args, **kwargs)
+        original_on_commit(self, *args, **kwargs)
         if self.in_atomic_block:
             savepoints, *rest = self.run_on_commit[-1]
-            noted = _Savepoints(savepoints)
-            noted.tenant = _connection().tenant
-            self.run_on_commit[-1] = (noted, *rest)
+            tagged_savepoints = _SavepointsWithTenant(savepoints)
+            tagged_savepoints.tenant = _get_tenant_connection().tenant
+            self.run_on_commit[-1] = (tagged_savepoints, *rest)
 
     def run_and_clear_commit_hooks(self: Any) -> None:
         self.run_on_commit = [
-            (noted, _following(call, getattr(noted, "tenant", None)), *rest)
-            for noted, call, *rest in self.run_on_commit
+            (
+                tagged_savepoints,
+                _wrap_callback_with_tenant(callback, getattr(tagged_savepoints, "tenant", None)),
+                *rest,
+            )
+            for tagged_savepoints, callback, *rest in self.run_on_commit
         ]
-        run_all(self)
+        original_run_hooks(self)
 
-    if hasattr(wrapper, "set_tenant"):
-        wrapper.on_commit = on_commit
-        wrapper.run_and_clear_commit_hooks = run_and_clear_commit_hooks
+    if hasattr(connection_class, "set_tenant"):
+        connection_class.on_commit = on_commit
+        connection_class.run_and_clear_commit_hooks = run_and_clear_commit_hooks
 
 
-def _following(call: Callable[[], object], tenant: Any) -> Callable[[], object]:
-    connection = _connection()
+def _wrap_callback_with_tenant(call: Callable[[], object], tenant: Any) -> Callable[[], object]:
+    connection = _get_tenant_connection()
     if tenant is None or tenant.schema_name == connection.schema_name:
         return call
 
     def callback() -> None:
-        real = connection.tenant
+        original_tenant = connection.tenant
         # Only a copy shows whether the callback enters this same tenant on purpose.
-        mark = connection.tenant = copy(real)
-        token = _callback.set((mark, tenant))
+        tenant_copy = connection.tenant = copy(original_tenant)
+        token = _commit_callback_tenants.set((tenant_copy, tenant))
         try:
             call()
         finally:
-            _callback.reset(token)
-            if connection.tenant is mark:
-                connection.tenant = real
+            _commit_callback_tenants.reset(token)
+            if connection.tenant is tenant_copy:
+                connection.tenant = original_tenant
 
     return callback
 
@@ -147,10 +169,15 @@ def in_public() -> AbstractContextManager[object]:
 
 
 def identity(carried: Mapping[str, object]) -> dict[str, str]:
-    """Return a job tag with the current tenant's primary key, if ``carried`` names its schema."""
+    """Return a job tag with the current tenant's primary key.
+
+    The result is empty unless ``carried`` names the tenant's schema.
+    """
     schema = private_schema()
-    key = _key(schema) if schema is not None and schema in carried.values() else None
-    return {} if key is None else {KEY: key}
+    tenant_pk = (
+        _get_tenant_pk(schema) if schema is not None and schema in carried.values() else None
+    )
+    return {} if tenant_pk is None else {KEY: tenant_pk}
 
 
 def verify(tags: Mapping[str, object]) -> None:
@@ -163,7 +190,7 @@ def verify(tags: Mapping[str, object]) -> None:
         return
     if not utils.schema_exists(schema, utils.get_tenant_database_alias()):
         raise GiveUp(f"the schema {schema!r} of this job's tenant no longer exists")
-    if KEY in tags and tags[KEY] != _key(schema):
+    if KEY in tags and tags[KEY] != _get_tenant_pk(schema):
         raise GiveUp(f"the tenant that enqueued this job in schema {schema!r} no longer exists")
 
 
@@ -176,39 +203,49 @@ def watch() -> Callable[[], None] | None:
     schema = private_schema()
     if schema is None:
         return None
-    key = _key(schema)
+    tenant_pk = _get_tenant_pk(schema)
 
     def check() -> None:
         # Unlike pg_namespace, this sees what the search path sees, at any isolation level.
-        has_schema = _ask("SELECT to_regnamespace(quote_ident(%s)) IS NOT NULL", schema)
-        if not has_schema and not _ask(_DROPS_SCHEMA):
+        has_schema = _query_boolean("SELECT to_regnamespace(quote_ident(%s)) IS NOT NULL", schema)
+        if not has_schema and not _query_boolean(_SELECT_IS_DROPPING_SCHEMA):
             raise GiveUp(f"the schema {schema!r} of this job's tenant no longer exists")
         table = utils.get_tenant_model()._meta.db_table  # noqa: SLF001 - documented
-        is_missing = key is not None and not _rows(schema).filter(pk=key).exists()
-        if is_missing and not _ask(_WRITES_TO, _connection().ops.quote_name(table)):
+        is_missing = (
+            tenant_pk is not None
+            and not _query_tenants_by_schema(schema).filter(pk=tenant_pk).exists()
+        )
+        if is_missing and not _query_boolean(
+            _SELECT_IS_WRITING_TO_TABLE, _get_tenant_connection().ops.quote_name(table)
+        ):
             raise GiveUp(f"the tenant that enqueued this job in schema {schema!r} no longer exists")
 
     return check
 
 
-def _ask(question: str, *values: str) -> bool:
-    with _connection().cursor() as cursor:
-        cursor.execute(question, values)
+def _query_boolean(sql: str, *params: str) -> bool:
+    with _get_tenant_connection().cursor() as cursor:
+        cursor.execute(sql, params)
         return bool(cursor.fetchone()[0])
 
 
 def has_own_rows(subject: str) -> bool:
     """Return whether a job's ``about`` names a model of which each tenant has its own table."""
     try:
-        label = apps.get_model(subject.partition(":")[0])._meta.app_label  # noqa: SLF001 - documented
-    except (LookupError, ValueError):  # Any text may be a subject.
+        app_label = apps.get_model(subject.partition(":")[0])._meta.app_label  # noqa: SLF001 - documented
+    except (LookupError, ValueError):  # Any string may be a subject.
         return False
     if utils.has_multi_type_tenants():
-        types = utils.get_tenant_types()
-        names = [app for name in types if name != public_schema() for app in types[name]["APPS"]]
+        tenant_types = utils.get_tenant_types()
+        tenant_apps = [
+            app
+            for name in tenant_types
+            if name != public_schema()
+            for app in tenant_types[name]["APPS"]
+        ]
     else:
-        names = list(getattr(settings, "TENANT_APPS", ()))
-    return bool(TenantSyncRouter().app_in_list(label, names))
+        tenant_apps = list(getattr(settings, "TENANT_APPS", ()))
+    return bool(TenantSyncRouter().app_in_list(app_label, tenant_apps))
 
 
 def separate_content_types() -> None:
@@ -220,33 +257,35 @@ def separate_content_types() -> None:
         return
     model: Any = apps.get_model("contenttypes", "ContentType")
     for manager in (model.objects, *model._meta.local_managers):  # noqa: SLF001 - documented
-        vars(manager)["_cache"] = _content_types
+        vars(manager)["_cache"] = _content_type_cache
 
 
-class _BySchema(dict[object, Any]):
+class _PerSchemaCache(dict[object, Any]):
     """A cache for ``ContentTypeManager`` that has separate entries for each schema."""
 
     def __getitem__(self, alias: object) -> Any:
-        return super().__getitem__((alias, _connection().schema_name))
+        return super().__getitem__((alias, _get_tenant_connection().schema_name))
 
     def setdefault(self, alias: object, default: Any = None) -> Any:
-        return super().setdefault((alias, _connection().schema_name), default)
+        return super().setdefault((alias, _get_tenant_connection().schema_name), default)
 
 
-_content_types: Final = _BySchema()
+_content_type_cache: Final = _PerSchemaCache()
 
 
-def _key(schema: str) -> str | None:
-    tenant = _connection().tenant
-    row = tenant if isinstance(tenant, Model) else _rows(schema).only("pk").first()
+def _get_tenant_pk(schema: str) -> str | None:
+    tenant = _get_tenant_connection().tenant
+    row = (
+        tenant if isinstance(tenant, Model) else _query_tenants_by_schema(schema).only("pk").first()
+    )
     return None if row is None else str(row.pk)
 
 
-def _rows(schema: str) -> Any:
+def _query_tenants_by_schema(schema: str) -> Any:
     # The default manager may hide tenants, and a replica may not have a new one yet.
     manager = utils.get_tenant_model()._base_manager  # noqa: SLF001 - documented
     return manager.using(utils.get_tenant_database_alias()).filter(schema_name=schema)
 
 
-def _connection() -> Any:
+def _get_tenant_connection() -> Any:
     return connections[utils.get_tenant_database_alias()]

@@ -24,21 +24,28 @@ from backwave_django.jobs.declare.options import build_declaration
 from backwave_django.jobs.runtime.context import current
 
 #: This is a tag, because pumps of earlier releases would refuse another option.
-_REPEAT: Final = "backwave.repeat_succeeded"
+_REPEAT_SUCCEEDED_TAG: Final = "backwave.repeat_succeeded"
 
 
-def _requeue_rest(
+def _requeue_remaining_jobs(
     ids: list[str], *, as_of: str, actor: dict[str, Any], options: dict[str, Any]
 ) -> dict[str, int]:
-    """Finish a trial: requeue the jobs ``ids`` unless requeued since, and count the results."""
-    left = monitor.ended_by([UUID(each) for each in ids], datetime.fromisoformat(as_of))
+    """Finish a trial by requeuing the jobs ``ids``, and count the results.
+
+    Jobs that have been requeued since ``as_of`` are skipped.
+    """
+    remaining_ids = monitor.ended_by(
+        [UUID(job_id) for job_id in ids], datetime.fromisoformat(as_of)
+    )
     now, ctx = monitor.database_clock(), current()
-    options |= {"repeat_succeeded": ctx is not None and _REPEAT in ctx.tags}
-    answers = operations.on_jobs("requeue", left, actor=Actor(**actor), now=now, **options)
-    return {result.value: number for result, number in operations.tally(answers).items()}
+    options |= {"repeat_succeeded": ctx is not None and _REPEAT_SUCCEEDED_TAG in ctx.tags}
+    answers = operations.on_jobs("requeue", remaining_ids, actor=Actor(**actor), now=now, **options)
+    return {result.value: count for result, count in operations.tally(answers).items()}
 
 
-REQUEUE_REST: Final[JobType[..., Any]] = JobType(_requeue_rest, build_declaration(TRIAL_TYPE))
+REQUEUE_REST: Final[JobType[..., Any]] = JobType(
+    _requeue_remaining_jobs, build_declaration(TRIAL_TYPE)
+)
 
 
 def begin(
@@ -52,33 +59,38 @@ def begin(
 ) -> tuple[tuple[ActionAnswer, ...], int]:
     """Start a trial: requeue a few of up to 10,000 jobs now, and the rest if these succeed.
 
-    Return the answers for the first jobs, and the number of jobs that follow. The first jobs have
-    the commonest error message. No job follows if none of them could be requeued.
+    Return the results for the first jobs, and the number of jobs that follow. The first jobs have
+    the most common error message. No job follows if none of them could be requeued.
     """
-    # Jobs that will be left out get their answer now, and take no place among the first.
+    # Jobs that will be skipped get their result now, and do not count towards the trial size.
     repeats = set() if repeat_succeeded else operations.find_repeats(job_ids)
     left_out = repeats | operations.find_outdated(job_ids)
-    others = monitor.commonest_first([job_id for job_id in job_ids if job_id not in left_out])
-    first, rest = [*others[: monitor.TRIAL], *left_out], others[monitor.TRIAL :]
+    candidates = monitor.commonest_first([job_id for job_id in job_ids if job_id not in left_out])
+    trial_ids, remaining_ids = (
+        [*candidates[: monitor.TRIAL], *left_out],
+        candidates[monitor.TRIAL :],
+    )
     options: dict[str, Any] = {
         "chosen": operations.redact_conditions(chosen, action="requeue"),
         "from_beginning": from_beginning,
     }
     alias = get_config().database
     with transaction.atomic(using=alias):
-        how = options | {"repeat_succeeded": repeat_succeeded}
-        answers = tuple(operations.on_jobs("requeue", first, actor=actor, now=now, **how))
-        tried = [answer.job_id for answer in answers if answer.result.changed]
-        if not (tried and rest):
+        trial_options = options | {"repeat_succeeded": repeat_succeeded}
+        answers = tuple(
+            operations.on_jobs("requeue", trial_ids, actor=actor, now=now, **trial_options)
+        )
+        requeued_ids = [answer.job_id for answer in answers if answer.result.changed]
+        if not (requeued_ids and remaining_ids):
             return answers, 0
         # If the first jobs succeed, a pump serves their queue.
-        parent = monitor.read_record(tried[0], using=alias)
+        parent = monitor.read_record(requeued_ids[0], using=alias)
         assert parent is not None, "this transaction has locked the job"
-        tags = {_REPEAT: True} if repeat_succeeded else {}
-        REQUEUE_REST.options(queue=parent.queue, after=tried, tags=tags).enqueue(
-            [job_id.hex for job_id in rest],
+        tags = {_REPEAT_SUCCEEDED_TAG: True} if repeat_succeeded else {}
+        REQUEUE_REST.options(queue=parent.queue, after=requeued_ids, tags=tags).enqueue(
+            [job_id.hex for job_id in remaining_ids],
             as_of=now.isoformat(),
             actor=asdict(replace(actor, source="trial")),
             options=options,
         )
-    return answers, len(rest)
+    return answers, len(remaining_ids)

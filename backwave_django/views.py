@@ -19,10 +19,10 @@ from backwave_django.monitor.database import NO_ANSWER, read_in_time
 from backwave_django.monitor.health.metrics import metrics_text
 from backwave_django.monitor.health.openmetrics import CONTENT_TYPE
 
-_PLAIN: Final = "text/plain; charset=utf-8"
+_PLAIN_TEXT_CONTENT_TYPE: Final = "text/plain; charset=utf-8"
 
 
-def _without_transactions(
+def _exempt_from_atomic_requests(
     view: Callable[[HttpRequest], HttpResponse],
 ) -> Callable[[HttpRequest], HttpResponse]:
     """Exempt a view from ``ATOMIC_REQUESTS``, which fails in an outage before the view runs."""
@@ -31,7 +31,7 @@ def _without_transactions(
     return view
 
 
-@_without_transactions
+@_exempt_from_atomic_requests
 @login_not_required  # Monitors take the redirect to a login page for a success.
 @require_safe
 @never_cache
@@ -45,12 +45,14 @@ def health(request: HttpRequest) -> HttpResponse:  # noqa: ARG001 - a view has o
     >>> urlpatterns = [path("jobs/health", views.health)]
     """
     try:
-        found = read_in_time(lambda clock: monitor.alerts(clock=clock))
+        alerts = read_in_time(lambda clock: monitor.alerts(clock=clock))
     except NO_ANSWER:
-        return HttpResponse("database\n", status=503, content_type=_PLAIN)
-    severe = sorted({alert.code for alert in found if alert.severe})
-    text = "\n".join(severe or ["ok"])
-    return HttpResponse(f"{text}\n", status=503 if severe else 200, content_type=_PLAIN)
+        return HttpResponse("database\n", status=503, content_type=_PLAIN_TEXT_CONTENT_TYPE)
+    severe_codes = sorted({alert.code for alert in alerts if alert.severe})
+    body = "\n".join(severe_codes or ["ok"])
+    return HttpResponse(
+        f"{body}\n", status=503 if severe_codes else 200, content_type=_PLAIN_TEXT_CONTENT_TYPE
+    )
 
 
 def metrics(*, token: str | None) -> Callable[[HttpRequest], HttpResponse]:
@@ -70,19 +72,23 @@ def metrics(*, token: str | None) -> Callable[[HttpRequest], HttpResponse]:
             "Set one, or pass token=None if only your monitoring can reach the view.",
         )
 
-    @_without_transactions
+    @_exempt_from_atomic_requests
     @require_safe
     @never_cache
     def view(request: HttpRequest) -> HttpResponse:
-        scheme, _blank, given = request.headers.get("Authorization", "").partition(" ")
+        scheme, _blank, request_token = request.headers.get("Authorization", "").partition(" ")
         if token is not None and not (
-            scheme.lower() == "bearer" and constant_time_compare(given.strip(), token)
+            scheme.lower() == "bearer" and constant_time_compare(request_token.strip(), token)
         ):
             headers = {"WWW-Authenticate": "Bearer"}
-            return HttpResponse("wrong token\n", status=401, headers=headers, content_type=_PLAIN)
+            return HttpResponse(
+                "wrong token\n", status=401, headers=headers, content_type=_PLAIN_TEXT_CONTENT_TYPE
+            )
         try:
             return HttpResponse(metrics_text(), content_type=CONTENT_TYPE)
         except NO_ANSWER:
-            return HttpResponse("no answer from the database\n", status=503, content_type=_PLAIN)
+            return HttpResponse(
+                "no answer from the database\n", status=503, content_type=_PLAIN_TEXT_CONTENT_TYPE
+            )
 
     return view if token is None else login_not_required(view)

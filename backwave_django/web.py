@@ -34,10 +34,11 @@ if TYPE_CHECKING:
 logger = SafeLogger("backwave.pump")
 A = TypeVar("A", bound="Callable[..., Any]")
 
-_JOIN_SECONDS: Final = 5.0
-#: How long to wait for the database or its tables, and after pumps have given up.
-_RETRY_SECONDS: Final = 2.0
-_RESTART_SECONDS: Final = 60.0
+_THREAD_JOIN_MARGIN_SECONDS: Final = 5.0
+#: How long to wait before trying again if the database or its tables are unavailable.
+_DATABASE_RETRY_SECONDS: Final = 2.0
+#: How long to wait before restarting pumps that have halted.
+_RESTART_DELAY_SECONDS: Final = 60.0
 
 
 def with_pumps(application: A, *, groups: tuple[str, ...] = ("default",)) -> A:
@@ -54,9 +55,9 @@ def with_pumps(application: A, *, groups: tuple[str, ...] = ("default",)) -> A:
     >>> from backwave_django.web import with_pumps
     >>> application = with_pumps(WSGIHandler())
     """
-    pumps = _Pumps(groups)
+    pumps = _WebProcessPumps(groups)
     if iscoroutinefunction(application) or iscoroutinefunction(type(application).__call__):
-        return _asgi(application, pumps)  # type: ignore[return-value]  # called in the same way
+        return _wrap_asgi_application(application, pumps)  # type: ignore[return-value]  # called in the same way
 
     def serve(environ: Any, start_response: Any) -> Any:
         pumps.start()
@@ -65,10 +66,12 @@ def with_pumps(application: A, *, groups: tuple[str, ...] = ("default",)) -> A:
     return serve  # type: ignore[return-value]  # It has the application's signature.
 
 
-def _asgi(application: Callable[..., Awaitable[None]], pumps: _Pumps) -> Callable[..., Any]:
+def _wrap_asgi_application(
+    application: Callable[..., Awaitable[None]], pumps: _WebProcessPumps
+) -> Callable[..., Any]:
     async def serve(scope: Message, receive: Any, send: Any) -> None:
         if scope["type"] == "lifespan":
-            await _Lifespan(pumps, receive, send).run(application, scope)
+            await _AsgiLifespanHandler(pumps, receive, send).run(application, scope)
         else:
             pumps.start()
             await application(scope, receive, send)
@@ -76,45 +79,48 @@ def _asgi(application: Callable[..., Awaitable[None]], pumps: _Pumps) -> Callabl
     return serve
 
 
-class _Lifespan:
-    """Runs the pumps inside the application's lifespan, so that jobs can use what it opens."""
+class _AsgiLifespanHandler:
+    """A handler of ASGI's lifespan protocol that starts and stops the pumps.
 
-    def __init__(self, pumps: _Pumps, receive: Any, send: Any) -> None:
+    The pumps run inside the application's lifespan, so that jobs can use the resources it opens.
+    """
+
+    def __init__(self, pumps: _WebProcessPumps, receive: Any, send: Any) -> None:
         self._pumps = pumps
         self._receive_from_server = receive
         self._send_to_server = send
-        self._received: list[str] = []
-        self._has_answered = False
+        self._received_message_types: list[str] = []
+        self._has_responded = False
 
     async def run(self, application: Callable[..., Awaitable[None]], scope: Message) -> None:
         try:
             await application(scope, self._receive, self._send)
         except Exception:
-            if self._has_answered:
+            if self._has_responded:
                 raise
             # An application that does not speak this protocol raises, as Django's does.
             logger.debug("the application has no lifespan", exc_info=True)
-        if not self._has_answered:
-            for step in ("lifespan.startup", "lifespan.shutdown"):
-                if step not in self._received:
+        if not self._has_responded:
+            for message_type in ("lifespan.startup", "lifespan.shutdown"):
+                if message_type not in self._received_message_types:
                     await self._receive()
-                await self._send({"type": f"{step}.complete"})
+                await self._send({"type": f"{message_type}.complete"})
 
     async def _receive(self) -> Message:
         message: Message = await self._receive_from_server()
-        self._received.append(message["type"])
+        self._received_message_types.append(message["type"])
         if message["type"] == "lifespan.shutdown":
             await sync_to_async(self._pumps.stop, thread_sensitive=False)()
         return message
 
     async def _send(self, message: Message) -> None:
-        self._has_answered = True
+        self._has_responded = True
         if message["type"] == "lifespan.startup.complete":
             self._pumps.start()
         await self._send_to_server(message)
 
 
-class _Pumps:
+class _WebProcessPumps:
     """The pumps of one web process. After a fork, the new process starts its own pumps."""
 
     def __init__(self, groups: tuple[str, ...]) -> None:
@@ -123,64 +129,71 @@ class _Pumps:
 
         self._config = get_config()
         self._plan = plan_node(self._config, groups=groups)
-        self._max_wait_seconds = drain_seconds(self._plan) + _JOIN_SECONDS
+        self._max_wait_seconds = drain_seconds(self._plan) + _THREAD_JOIN_MARGIN_SECONDS
         self._lock = threading.Lock()
-        self._process: int | None = None
+        self._started_in_pid: int | None = None
         self._node: Node | None = None
         self._thread: threading.Thread | None = None
         self._stopping = threading.Event()
         # Sentry copies its scope to new threads, and that of a request must not reach the jobs.
-        self._startup = copy_context()
+        self._startup_context = copy_context()
 
     def start(self) -> None:
         """Start the pumps, unless this process has done so."""
         with self._lock:
-            if self._process == os.getpid():
+            if self._started_in_pid == os.getpid():
                 return
-            self._process = os.getpid()
+            self._started_in_pid = os.getpid()
             self._node, self._stopping = None, threading.Event()
-            self._thread = threading.Thread(target=self._run, name="backwave-web", daemon=True)
-            self._startup.copy().run(_start_unsampled, self._thread)
+            self._thread = threading.Thread(
+                target=self._run_pumps_until_stopped, name="backwave-web", daemon=True
+            )
+            self._startup_context.copy().run(_start_thread_outside_trace, self._thread)
             _stop_at_exit(self.stop)
-            _warn_of_only_worker()
+            _warn_about_single_gunicorn_worker()
 
     def stop(self) -> None:
-        """Let running jobs finish within their ``SHUTDOWN_TIMEOUT``; return when the pumps stop."""
-        if self._process != os.getpid() or self._thread is None or self._stopping.is_set():
+        """Stop the pumps, and return when they have stopped.
+
+        Running jobs may finish within their ``SHUTDOWN_TIMEOUT``.
+        """
+        if self._started_in_pid != os.getpid() or self._thread is None or self._stopping.is_set():
             return
         self._stopping.set()
         if self._node is not None:
             self._node.drain()
         self._thread.join(self._max_wait_seconds)
 
-    def _run(self) -> None:
+    def _run_pumps_until_stopped(self) -> None:
         """Run pumps until the process ends. Requests are served whatever happens here."""
-        names = ", ".join(group.name for group in self._plan.groups)
-        logger.info("running pumps of %s in this web process, pid %d", names, os.getpid())
+        group_names = ", ".join(group.name for group in self._plan.groups)
+        logger.info("running pumps of %s in this web process, pid %d", group_names, os.getpid())
         if library := find_monkey_patches():  # The server applies them, so no check sees them.
-            text = "with the monkey patches of %s, a timeout may do nothing or freeze this process"
-            logger.warning(text, library)
-        self._warn_of_small_pools()
+            message = (
+                "with the monkey patches of %s, a timeout may do nothing or freeze this process"
+            )
+            logger.warning(message, library)
+        self._warn_about_small_connection_pools()
         try:
-            while self._wait_for_database() and (code := self._run_node()):
-                logger.error("the pumps of this web process have ended with code %d", code)
-                self._stopping.wait(_RESTART_SECONDS)
+            while self._wait_for_database() and (exit_code := self._run_node()):
+                logger.error("the pumps of this web process have ended with code %d", exit_code)
+                self._stopping.wait(_RESTART_DELAY_SECONDS)
         except Exception:
             logger.exception("the pumps of this web process could not start")
         finally:
             connections.close_all()
 
-    def _warn_of_small_pools(self) -> None:
+    def _warn_about_small_connection_pools(self) -> None:
         groups = [self._config.groups[group.name] for group in self._plan.groups]
         needed = sum(connections_needed(group, registry.all()) for group in groups)
         for alias, database in connections.settings.items():
-            size = pool_capacity(database)
-            if size is not None and size <= needed:
-                text = (
+            capacity = pool_capacity(database)
+            if capacity is not None and capacity <= needed:
+                message = (
                     'the pool of DATABASES["%s"] holds %d connections, and jobs may use %d, which '
                     'leaves none for requests: raise its "max_size", or lower POOL_SIZE'
                 )
-                logger.warning(text, alias, size, needed)
+                logger.warning(message, alias, capacity, needed)
 
     def _run_node(self) -> int:
         from backwave_django.pumps.node.node import Node  # noqa: PLC0415
@@ -197,18 +210,18 @@ class _Pumps:
 
     def _wait_for_database(self) -> bool:
         """Wait until pumps can use the database. Return false if the process ends first."""
-        logged = ""
+        last_logged_problem = ""
         while not self._stopping.is_set():
-            problem = self._find_problem()
+            problem = self._find_startup_problem()
             if not problem:
                 return True
-            if problem != logged:
+            if problem != last_logged_problem:
                 logger.warning("the pumps of this web process are waiting: %s", problem)
-            logged = problem
-            self._stopping.wait(_RETRY_SECONDS)
+            last_logged_problem = problem
+            self._stopping.wait(_DATABASE_RETRY_SECONDS)
         return False
 
-    def _find_problem(self) -> str:
+    def _find_startup_problem(self) -> str:
         from backwave_django.monitor.health.migrations import find_unapplied  # noqa: PLC0415
         from backwave_django.pumps.node.old_pumps import warn_of_old_pumps  # noqa: PLC0415
         from backwave_django.pumps.node.sqlite_guard import refuse_other_pumps  # noqa: PLC0415
@@ -227,7 +240,7 @@ class _Pumps:
         return ""
 
 
-def _start_unsampled(thread: threading.Thread) -> None:
+def _start_thread_outside_trace(thread: threading.Thread) -> None:
     with telemetry.unsampled():
         thread.start()
 
@@ -241,13 +254,20 @@ def _stop_at_exit(stop: Callable[[], None]) -> None:
     getattr(threading, "_register_atexit", atexit.register)(stop)
 
 
-def _warn_of_only_worker() -> None:
-    """Warn if gunicorn has a single worker and ``--max-requests``, as restarts stop the site."""
+def _warn_about_single_gunicorn_worker() -> None:
+    """Warn if gunicorn has a single worker and ``--max-requests``.
+
+    The site is then down whenever that worker restarts.
+    """
     frame = currentframe()
     while frame is not None:
         if frame.f_globals.get("__name__", "").startswith("gunicorn.workers."):
-            options = getattr(frame.f_locals.get("self"), "cfg", None)
-            if options is not None and options.max_requests and options.workers == 1:
+            gunicorn_config = getattr(frame.f_locals.get("self"), "cfg", None)
+            if (
+                gunicorn_config is not None
+                and gunicorn_config.max_requests
+                and gunicorn_config.workers == 1
+            ):
                 logger.warning(
                     "gunicorn has --max-requests and one worker, so the site is down while that "
                     "worker waits for its running jobs: use more workers, or run runpumps instead"

@@ -40,22 +40,25 @@ if TYPE_CHECKING:
 
 
 #: The prefixes of Django's own backends, which need not be imported to rule them out.
-_DJANGOS_OWN: Final = ("django.tasks.", "django_tasks.")
+_DJANGO_TASK_BACKEND_PREFIXES: Final = ("django.tasks.", "django_tasks.")
 
 
 def wire(app: AppConfig) -> None:
-    """Set up Backwave at startup: link jobs to the store, connect signals, import job modules."""
+    """Set up Backwave at startup.
+
+    This links jobs to the store, connects signal receivers, and imports the job modules.
+    """
     ports.wire(_build_ports())
     registry.built_in[REQUEUE_REST.wire_name] = REQUEUE_REST
     registry.uses_django_tasks = _stores_tasks()
     registry.finders["mail"] = _find_mail_job
     registry.finders["tasks"] = task_at if registry.uses_django_tasks else None
     import_job_modules(besides=app)
-    pre_migrate.connect(_migrate_first, sender=app)
-    post_migrate.connect(_fit_tables, sender=app)
-    post_migrate.connect(_sync_schedules, sender=app)
-    _wire_settings()
-    setting_changed.connect(_wire_settings)
+    pre_migrate.connect(_run_backwave_migrations_first, sender=app)
+    post_migrate.connect(_adjust_unmigrated_mysql_tables, sender=app)
+    post_migrate.connect(_sync_schedules_after_migrate, sender=app)
+    _apply_feature_settings()
+    setting_changed.connect(_apply_feature_settings)
     if may_serve_celery():
         from backwave_django.celery_broker.source import install  # noqa: PLC0415
 
@@ -63,17 +66,20 @@ def wire(app: AppConfig) -> None:
 
 
 def _build_ports() -> ports.Ports:
-    """Return the ports. With Django's pool, each call returns the connection that it took."""
+    """Build the ports through which jobs reach the database.
+
+    With Django's connection pool, each call releases the connection that it took.
+    """
     if not any(map(has_pool, connections)) or problems():
         return ports.Ports(store=default_store, operations=operations, monitor=monitor)
 
-    def returning(target: object) -> Any:
+    def release_connections_after_calls(target: object) -> Any:
         return ReturningConnections(target, using=get_config().database)
 
     return ports.Ports(
-        store=lambda: returning(default_store()),
+        store=lambda: release_connections_after_calls(default_store()),
         operations=operations,
-        monitor=returning(monitor),
+        monitor=release_connections_after_calls(monitor),
     )
 
 
@@ -85,15 +91,22 @@ def _find_mail_job(wire_name: str) -> AnyJobType | None:
     return send_mail
 
 
-def _migrate_first(*, plan: Sequence[tuple[Migration, bool]] = (), **_: object) -> None:
-    """Apply our migrations before the others of a plan, because a data migration may enqueue."""
-    if any(each.app_label == "backwave" and not is_backwards for each, is_backwards in plan):
+def _run_backwave_migrations_first(
+    *, plan: Sequence[tuple[Migration, bool]] = (), **_: object
+) -> None:
+    """Apply Backwave's migrations before the others in a plan.
+
+    Another app's data migration may enqueue jobs.
+    """
+    if any(
+        migration.app_label == "backwave" and not is_backwards for migration, is_backwards in plan
+    ):
         from backwave_django.migrations._order import put_first  # noqa: PLC0415
 
         put_first()
 
 
-def _fit_tables(*, using: str, **_: object) -> None:
+def _adjust_unmigrated_mysql_tables(*, using: str, **_: object) -> None:
     """Apply migration 0031's table changes if the tables were made without migrations."""
     from django.db.migrations.loader import MigrationLoader  # noqa: PLC0415
 
@@ -104,27 +117,30 @@ def _fit_tables(*, using: str, **_: object) -> None:
 
 
 def may_serve_celery() -> bool:
-    """Return whether Celery uses ``backwave://``, or is loaded without a broker in the settings."""
+    """Return whether Backwave may be Celery's broker or result backend.
+
+    That is so if Celery uses ``backwave://``, or is loaded without a broker in the settings.
+    """
     broker = getattr(settings, "CELERY_BROKER_URL", None) or getattr(settings, "BROKER_URL", None)
     urls = (
         broker,
         getattr(settings, "CELERY_RESULT_BACKEND", None),
         os.getenv("CELERY_BROKER_URL"),
     )
-    is_named = any(str(url).startswith("backwave:") for url in urls)
-    return is_named or (not broker and "celery" in sys.modules)
+    has_backwave_url = any(str(url).startswith("backwave:") for url in urls)
+    return has_backwave_url or (not broker and "celery" in sys.modules)
 
 
-def _wire_settings(*, setting: str = "BACKWAVE", **_: object) -> None:
+def _apply_feature_settings(*, setting: str = "BACKWAVE", **_: object) -> None:
     """Load and connect the features that the settings turn on, and disconnect the others."""
     if setting != "BACKWAVE":
         return
     overrides = None
-    if _is_set("JOB_OPTIONS"):
+    if _has_valid_setting("JOB_OPTIONS"):
         overrides = Overrides(get_config().job_options)
     registry.override(overrides)
     carrier.read = carrier.read_tenant = carrier.guard = None
-    if _is_set("CARRY"):
+    if _has_valid_setting("CARRY"):
         carrier.read = carried.read_values
         if tenants := carried.load_tenants():
             from backwave_django.store.enqueue.tenant_keys import insert_apart  # noqa: PLC0415
@@ -133,19 +149,19 @@ def _wire_settings(*, setting: str = "BACKWAVE", **_: object) -> None:
             carrier.guard = insert_apart
             tenants.follow_commit_callbacks()
     request_finished.disconnect(dispatch_uid="backwave.alerts")
-    if _is_set("ALERTS") and get_config().alerts is not None:
+    if _has_valid_setting("ALERTS") and get_config().alerts is not None:
         from backwave_django.alerting import after_request  # noqa: PLC0415
 
         request_finished.connect(after_request, dispatch_uid="backwave.alerts")
 
 
-def _is_set(key: str) -> bool:
+def _has_valid_setting(key: str) -> bool:
     """Return whether ``BACKWAVE`` is valid and has a non-empty value for ``key``."""
-    given = getattr(settings, "BACKWAVE", None)
-    return isinstance(given, Mapping) and bool(given.get(key)) and not problems()
+    raw_settings = getattr(settings, "BACKWAVE", None)
+    return isinstance(raw_settings, Mapping) and bool(raw_settings.get(key)) and not problems()
 
 
-def _sync_schedules(
+def _sync_schedules_after_migrate(
     *, using: str, verbosity: int = 1, stdout: TextIO | None = None, **_: object
 ) -> None:
     """Store the schedules that code declares, once the database has all our tables.
@@ -155,8 +171,8 @@ def _sync_schedules(
     """
     from backwave_django.monitor.health.migrations import find_unapplied  # noqa: PLC0415
 
-    is_ours = using == get_config().database and carried.private_schema() is None
-    if not is_ours or find_unapplied(connections[using]):
+    is_jobs_database = using == get_config().database and carried.private_schema() is None
+    if not is_jobs_database or find_unapplied(connections[using]):
         return
     from backwave_django.store.declared_schedules import sync_schedules  # noqa: PLC0415
 
@@ -175,10 +191,14 @@ def _stores_tasks() -> bool:
     paths = [
         alias["BACKEND"] for alias in aliases if isinstance(alias, dict) and "BACKEND" in alias
     ]
-    return any(_is_ours(path) for path in paths if not path.startswith(_DJANGOS_OWN))
+    return any(
+        _is_backwave_task_backend(path)
+        for path in paths
+        if not path.startswith(_DJANGO_TASK_BACKEND_PREFIXES)
+    )
 
 
-def _is_ours(path: str) -> bool:
+def _is_backwave_task_backend(path: str) -> bool:
     # Here, because it loads the task framework, which other projects may not have.
     from backwave_django.tasks import BackwaveBackend  # noqa: PLC0415
 

@@ -35,17 +35,17 @@ def check_databases(config: conf.Config) -> Messages:
             id="backwave.E031",
         )
     elif connection.vendor == "sqlite":
-        yield from _sqlite_warnings(config.database, connection.settings_dict)
+        yield from _check_sqlite_settings(config.database, connection.settings_dict)
     elif connection.vendor == "mysql":
         from backwave_django.checks.mysql import settings_errors  # noqa: PLC0415
 
         yield from settings_errors(connection)
     else:
-        yield from _driver_errors(config.database, connection)
-        yield from _pooler_warnings(config, connection.settings_dict)
+        yield from _check_psycopg_version(config.database, connection)
+        yield from _check_transaction_pooler_settings(config, connection.settings_dict)
     for alias in connections:
-        yield from _pool_warnings(alias, connections[alias].settings_dict, config)
-    yield from _routing_errors(config)
+        yield from _check_connection_pool_settings(alias, connections[alias].settings_dict, config)
+    yield from _check_table_routing(config)
 
 
 @checks.register(checks.Tags.database, SERVER_TAG)
@@ -84,7 +84,7 @@ def check_routers(
     """Report a router that lets ``migrate`` record our migrations without making the tables."""
     if conf.problems() or (alias := conf.get_config().database) not in (databases or ()):
         return []
-    if _allows_tables(alias):
+    if _can_migrate_backwave_tables(alias):
         return []
     return [
         checks.Warning(
@@ -96,18 +96,27 @@ def check_routers(
     ]
 
 
-def _allows_tables(alias: str) -> bool:
+def _can_migrate_backwave_tables(alias: str) -> bool:
     models = apps.get_app_config("backwave").get_models()
     return all(router.allow_migrate_model(alias, model) for model in models)
 
 
-def _routing_errors(config: conf.Config) -> Messages:
-    """Report a router that puts our tables into another database than the one that stores jobs."""
-    if config.is_pooled or len(connections.settings) == 1 or _allows_tables(config.database):
+def _check_table_routing(config: conf.Config) -> Messages:
+    """Report a router that puts Backwave's tables outside the database that stores jobs."""
+    if (
+        config.is_pooled
+        or len(connections.settings) == 1
+        or _can_migrate_backwave_tables(config.database)
+    ):
         return
-    names = {alias: each["NAME"] for alias, each in connections.settings.items()}
-    allowed = [alias for alias in names if _allows_tables(alias)]
-    if allowed and all(names[alias] != names[config.database] for alias in allowed):
+    database_names = {
+        alias: database_settings["NAME"]
+        for alias, database_settings in connections.settings.items()
+    }
+    allowed = [alias for alias in database_names if _can_migrate_backwave_tables(alias)]
+    if allowed and all(
+        database_names[alias] != database_names[config.database] for alias in allowed
+    ):
         yield checks.Warning(
             f'A router puts the tables of Backwave into DATABASES["{allowed[0]}"], but jobs are '
             f'stored in DATABASES["{config.database}"].',
@@ -120,10 +129,10 @@ def _routing_errors(config: conf.Config) -> Messages:
 _TEST_DATABASE_PREFIX: Final = "file:memorydb_"
 
 
-def _sqlite_warnings(alias: str, values: Mapping[str, Any]) -> Messages:
-    options = values["OPTIONS"]
+def _check_sqlite_settings(alias: str, database_settings: Mapping[str, Any]) -> Messages:
+    options = database_settings["OPTIONS"]
     where = f'DATABASES["{alias}"]'
-    name = str(values["NAME"])
+    name = str(database_settings["NAME"])
     if name.startswith(_TEST_DATABASE_PREFIX):
         return
     if name == ":memory:" or "mode=memory" in name:
@@ -134,7 +143,7 @@ def _sqlite_warnings(alias: str, values: Mapping[str, Any]) -> Messages:
             id="backwave.W006",
         )
         return
-    if values.get("TIME_ZONE") not in {None, "UTC"}:
+    if database_settings.get("TIME_ZONE") not in {None, "UTC"}:
         yield checks.Warning(
             f"{where} stores times in its own TIME_ZONE. When the clocks go back, an hour repeats, "
             "and jobs may run early or twice.",
@@ -155,7 +164,7 @@ def _sqlite_warnings(alias: str, values: Mapping[str, Any]) -> Messages:
         )
 
 
-def _driver_errors(alias: str, connection: Any) -> Messages:
+def _check_psycopg_version(alias: str, connection: Any) -> Messages:
     version = get_version_tuple(connection.Database.__version__.split()[0])
     if version < OLDEST_PSYCOPG:
         yield checks.Error(
@@ -166,7 +175,9 @@ def _driver_errors(alias: str, connection: Any) -> Messages:
         )
 
 
-def _pooler_warnings(config: conf.Config, values: Mapping[str, Any]) -> Messages:
+def _check_transaction_pooler_settings(
+    config: conf.Config, database_settings: Mapping[str, Any]
+) -> Messages:
     if not config.is_pooled:
         return
     where = f'DATABASES["{config.database}"]'
@@ -178,7 +189,7 @@ def _pooler_warnings(config: conf.Config, values: Mapping[str, Any]) -> Messages
             f'"{config.database}" if there is no pooler, or set "HINTS": False.',
             id="backwave.W007",
         )
-    if values["OPTIONS"].get("prepare_threshold") is not None:
+    if database_settings["OPTIONS"].get("prepare_threshold") is not None:
         yield checks.Warning(
             f"{where} prepares statements, and disables server-side cursors as behind a "
             "transaction pooler, where prepared statements get lost.",
@@ -187,11 +198,13 @@ def _pooler_warnings(config: conf.Config, values: Mapping[str, Any]) -> Messages
         )
 
 
-def _pool_warnings(alias: str, values: Mapping[str, Any], config: conf.Config) -> Messages:
-    size = pool_capacity(values)
+def _check_connection_pool_settings(
+    alias: str, database_settings: Mapping[str, Any], config: conf.Config
+) -> Messages:
+    size = pool_capacity(database_settings)
     if size is None:
         return
-    if not values.get("CONN_HEALTH_CHECKS"):
+    if not database_settings.get("CONN_HEALTH_CHECKS"):
         yield checks.Warning(
             f'DATABASES["{alias}"] has a pool that does not check its connections. After a restart '
             "of the database, jobs get dead connections and fail.",
@@ -212,7 +225,7 @@ def _pool_warnings(alias: str, values: Mapping[str, Any], config: conf.Config) -
 @checks.register(checks.Tags.models)
 def check_foreign_keys(**_kwargs: object) -> list[checks.CheckMessage]:
     """Report foreign keys of the project that keep Backwave from deleting its rows."""
-    ours = set(apps.get_app_config("backwave").get_models())
+    backwave_models = set(apps.get_app_config("backwave").get_models())
     return [
         checks.Warning(
             f"This field has a database constraint on {field.related_model.__name__}, so Backwave "
@@ -223,9 +236,9 @@ def check_foreign_keys(**_kwargs: object) -> list[checks.CheckMessage]:
             id="backwave.W081",
         )
         for model in apps.get_models(include_auto_created=True)
-        if model not in ours
+        if model not in backwave_models
         for field in model._meta.local_fields  # noqa: SLF001 - Django's API
-        if isinstance(field, ForeignKey) and field.related_model in ours
+        if isinstance(field, ForeignKey) and field.related_model in backwave_models
         if field.db_constraint  # type: ignore[attr-defined]  # The stubs lack it.
     ]
 
@@ -233,7 +246,7 @@ def check_foreign_keys(**_kwargs: object) -> list[checks.CheckMessage]:
 @config_check
 def check_caches(config: conf.Config) -> Messages:
     """Report a query cache that covers our tables, because it would miss the pumps' writes."""
-    for package, hint in _caches(config):
+    for package, hint in _find_query_caches_on_backwave_tables(config):
         yield checks.Warning(
             f"{package} caches Backwave's tables, so handles and the admin show old states.",
             hint=hint,
@@ -241,14 +254,17 @@ def check_caches(config: conf.Config) -> Messages:
         )
 
 
-def _caches(config: conf.Config) -> Iterator[tuple[str, str]]:
+def _find_query_caches_on_backwave_tables(config: conf.Config) -> Iterator[tuple[str, str]]:
     """Yield the name of each package that caches our tables, with the remedy."""
     models = [*apps.get_app_config("backwave").get_models()]
     if apps.is_installed("cachalot"):
-        own = import_string("cachalot.settings.cachalot_settings")
+        cachalot_settings = import_string("cachalot.settings.cachalot_settings")
         is_cachable = import_string("cachalot.utils.is_cachable")
-        is_on = own.CACHALOT_ENABLED and config.database in own.CACHALOT_DATABASES
-        if is_on and any(is_cachable(model._meta.db_table) for model in models):  # noqa: SLF001 - Django's API
+        is_enabled = (
+            cachalot_settings.CACHALOT_ENABLED
+            and config.database in cachalot_settings.CACHALOT_DATABASES
+        )
+        if is_enabled and any(is_cachable(model._meta.db_table) for model in models):  # noqa: SLF001 - Django's API
             yield "django-cachalot", 'Add "backwave" to CACHALOT_UNCACHABLE_APPS.'
     if apps.is_installed("cacheops") and import_string("cacheops.conf.settings").CACHEOPS_ENABLED:
         profiles = map(import_string("cacheops.conf.model_profile"), models)

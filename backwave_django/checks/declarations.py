@@ -24,18 +24,18 @@ from backwave_django.pumps.limitations import CAN_ISOLATE, IS_LINUX, ONE_PUMP
 #: psycopg's number for READ COMMITTED, PostgreSQL's default; higher ones are stricter.
 READ_COMMITTED = 2
 #: Threads are cheap up to here. PostgreSQL allows 100 connections by default.
-_MAX_THREADS: Final = 200
+_MAX_RECOMMENDED_THREADS: Final = 200
 #: From this period on, the margin of a strict rate covers the start of a process.
-_PERIOD_FOR_PROCESSES: Final = timedelta(minutes=1)
+_MIN_STRICT_RATE_PERIOD_FOR_OWN_PROCESS: Final = timedelta(minutes=1)
 
 
 @plain_check
 def check_own_process() -> Messages:
     """Warn about the first job type that needs its own process but cannot get one."""
-    for each in registry.all():
-        if (each.own_process and not CAN_ISOLATE) or (each.memory_limit and not IS_LINUX):
+    for job in registry.all():
+        if (job.own_process and not CAN_ISOLATE) or (job.memory_limit and not IS_LINUX):
             yield checks.Warning(
-                f"{each.wire_name!r} cannot be isolated here: own_process needs Linux or macOS, "
+                f"{job.wire_name!r} cannot be isolated here: own_process needs Linux or macOS, "
                 "and memory_limit needs Linux. Its jobs run without them.",
                 hint="Run the pumps on Linux.",
                 id="backwave.W009",
@@ -45,17 +45,20 @@ def check_own_process() -> Messages:
 
 @plain_check
 def check_slips() -> Messages:
-    """Warn about job types with a likely mistake, such as an unformatted ``{}`` in a unique key."""
-    for each in registry.all():
-        for text, hint in _slips(each):
+    """Warn about job types with a likely mistake.
+
+    An example is an unformatted ``{}`` in a unique key.
+    """
+    for job_type in registry.all():
+        for problem, hint in _find_likely_mistakes(job_type):
             yield checks.Warning(
-                f"Job type {each.wire_name!r} may not do what you mean: it {text}",
+                f"Job type {job_type.wire_name!r} may not do what you mean: it {problem}",
                 hint=hint,
                 id="backwave.W077",
             )
 
 
-def _slips(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
+def _find_likely_mistakes(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
     name, key = job_type.wire_name, job_type.unique and job_type.unique.key
     with suppress(ConfigurationError):  # Another check reports it.
         if name != job_type.queue and name in get_config().queues:
@@ -66,21 +69,21 @@ def _slips(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
         if isinstance(limit.by, SameKey):
             yield f"has one limit for all jobs: {limit.by.key!r}.", "Pass by=, or remove the *."
     if job_type.own_process:
-        yield from _late_starts(job_type)
+        yield from _find_strict_rates_at_risk(job_type)
 
 
-def _late_starts(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
+def _find_strict_rates_at_risk(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
     """Report strict rates whose margin is too short for the start of a process."""
-    caps = [limit.cap for limit in job_type.limits]
+    limit_specs = [limit.cap for limit in job_type.limits]
     with suppress(ConfigurationError):  # Another check reports it.
-        caps.append(declared_limits().limits.caps.get(queue_key(job_type.queue), UNLIMITED))
-    for _number, rate in caps:
-        if is_strict(rate) and rate.period < _PERIOD_FOR_PROCESSES:
-            text = (
+        limit_specs.append(declared_limits().limits.caps.get(queue_key(job_type.queue), UNLIMITED))
+    for _number, rate in limit_specs:
+        if is_strict(rate) and rate.period < _MIN_STRICT_RATE_PERIOD_FOR_OWN_PROCESS:
+            problem = (
                 f"can exceed the rate {rate}, because its jobs count from their claim, and their "
                 "processes may take a second longer to start."
             )
-            yield text, "Remove own_process, or use a period of a minute or more."
+            yield problem, "Remove own_process, or use a period of a minute or more."
 
 
 @plain_check
@@ -99,14 +102,14 @@ def check_schedules() -> Messages:
 @config_check
 def check_atomic(config: conf.Config) -> Messages:
     """Report settings under which atomic job types cannot work. Opens no connection."""
-    atomic = [job_type.wire_name for job_type in registry.all() if job_type.atomic]
-    if atomic and connections[config.database].vendor == "sqlite":
-        yield from _sqlite_errors(atomic[0], config)
-    elif atomic:
-        yield from _isolation_errors(atomic[0], config)
+    atomic_job_names = [job_type.wire_name for job_type in registry.all() if job_type.atomic]
+    if atomic_job_names and connections[config.database].vendor == "sqlite":
+        yield from _check_atomic_jobs_on_sqlite(atomic_job_names[0], config)
+    elif atomic_job_names:
+        yield from _check_atomic_jobs_isolation_level(atomic_job_names[0], config)
 
 
-def _sqlite_errors(wire_name: str, config: conf.Config) -> Messages:
+def _check_atomic_jobs_on_sqlite(wire_name: str, config: conf.Config) -> Messages:
     for group in config.groups.values():
         if group.pumps > 1:
             yield checks.Error(
@@ -117,7 +120,7 @@ def _sqlite_errors(wire_name: str, config: conf.Config) -> Messages:
             )
 
 
-def _isolation_errors(wire_name: str, config: conf.Config) -> Messages:
+def _check_atomic_jobs_isolation_level(wire_name: str, config: conf.Config) -> Messages:
     level = connections[config.database].settings_dict["OPTIONS"].get("isolation_level")
     if isinstance(level, int) and level > READ_COMMITTED:  # Django refuses other types
         yield checks.Error(
@@ -131,38 +134,38 @@ def _isolation_errors(wire_name: str, config: conf.Config) -> Messages:
 @config_check
 def check_event_loop(config: conf.Config) -> Messages:
     """Warn about settings under which many concurrent jobs would each need a thread."""
-    yield from _sync_middleware_warnings(config)
-    yield from _sync_job_warnings(config)
+    yield from _check_sync_only_middleware(config)
+    yield from _check_sync_jobs_in_large_pools(config)
 
 
-def _sync_middleware_warnings(config: conf.Config) -> Messages:
-    names = [job_type.wire_name for job_type in registry.all() if job_type.is_async]
-    for path in config.middleware if names else ():
+def _check_sync_only_middleware(config: conf.Config) -> Messages:
+    async_job_names = [job_type.wire_name for job_type in registry.all() if job_type.is_async]
+    for path in config.middleware if async_job_names else ():
         try:
-            is_capable = getattr(import_string(path), "async_capable", False)
+            is_async_capable = getattr(import_string(path), "async_capable", False)
         except ImportError:
             continue  # check_paths reports this
-        if not is_capable:
+        if not is_async_capable:
             yield checks.Warning(
                 f"Middleware {path!r} is for plain functions only, so each running async job, such "
-                f"as one of {names[0]!r}, takes a thread.",
+                f"as one of {async_job_names[0]!r}, takes a thread.",
                 hint="Make it wrap async handlers too, and decorate it with Django's "
                 "sync_and_async_middleware.",
                 id="backwave.W010",
             )
 
 
-def _sync_job_warnings(config: conf.Config) -> Messages:
+def _check_sync_jobs_in_large_pools(config: conf.Config) -> Messages:
     for group in config.groups.values():
-        plain = [
+        sync_jobs = [
             job_type.wire_name
             for job_type in registry.all()
             if job_type.queue in group.queues and not job_type.is_async
         ]
-        if plain and group.pool_size > _MAX_THREADS:
+        if sync_jobs and group.pool_size > _MAX_RECOMMENDED_THREADS:
             yield checks.Warning(
                 f'Group "{group.name}" runs up to {group.pool_size} jobs at the same time, and '
-                f"each job of {plain[0]!r} takes a thread, and perhaps a database connection.",
+                f"each job of {sync_jobs[0]!r} takes a thread, and perhaps a database connection.",
                 hint="Give async jobs a queue and a group of their own, and this group fewer "
                 "slots.",
                 id="backwave.W013",

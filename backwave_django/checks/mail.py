@@ -18,33 +18,38 @@ OURS = "backwave_django.mail.EmailBackend"
 @config_check
 def check_mail(config: conf.Config) -> Messages:
     """Report an email backend of Backwave whose mail would never be sent."""
-    for where, sends, queue in _uses(config):
-        if not sends:
+    for setting_name, has_delivery_backend, queue in _iter_mail_backend_settings(config):
+        if not has_delivery_backend:
             yield checks.Error(
-                f"{where} sends mail through jobs, but names no other backend for them.",
+                f"{setting_name} sends mail through jobs, but names no other backend for them.",
                 hint='With MAILERS, set the option "using" to the alias of another backend. '
                 'Otherwise, set BACKWAVE["MAIL"]["BACKEND"] to one that can be imported.',
                 id="backwave.E056",
             )
-        used = queue or config.mail.queue or registry.get(MAIL_TYPE).queue
-        if used not in config.queues:
+        effective_queue = queue or config.mail.queue or registry.get(MAIL_TYPE).queue
+        if effective_queue not in config.queues:
             yield checks.Warning(
-                f"{where} puts mail in queue {used!r}, but no group serves it.",
-                hint=f'Add "{used}" to the QUEUES of a group in BACKWAVE["GROUPS"].',
+                f"{setting_name} puts mail in queue {effective_queue!r}, but no group serves it.",
+                hint=f'Add "{effective_queue}" to the QUEUES of a group in BACKWAVE["GROUPS"].',
                 id="backwave.W022",
             )
 
 
-def _uses(config: conf.Config) -> Iterator[tuple[str, bool, str | None]]:
-    """Yield (setting, whether it names a real backend, queue) for each use of our mail backend."""
+def _iter_mail_backend_settings(config: conf.Config) -> Iterator[tuple[str, bool, str | None]]:
+    """Yield a tuple for each setting that uses Backwave's email backend.
+
+    It holds the setting's name, whether it names a backend that delivers the mail, and the queue.
+    """
     if django.VERSION >= (6, 1) and hasattr(settings, "MAILERS"):
         mailers: Any = settings.MAILERS
-        others = {alias for alias, each in mailers.items() if each.get("BACKEND") != OURS}
-        for alias in sorted(mailers.keys() - others):
+        other_aliases = {
+            alias for alias, mailer in mailers.items() if mailer.get("BACKEND") != OURS
+        }
+        for alias in sorted(mailers.keys() - other_aliases):
             options = mailers[alias].get("OPTIONS", {})
             yield (
                 f'MAILERS["{alias}"]',
-                options.get("using", "default") in others,
+                options.get("using", "default") in other_aliases,
                 options.get("queue"),
             )
     elif getattr(settings, "EMAIL_BACKEND", None) == OURS:

@@ -14,10 +14,10 @@ OLDEST_DRIVER: Final = (2, 3)
 #: The key is ``mysql_is_mariadb``. Before 10.11.5, MariaDB sorts job IDs in another order.
 OLDEST_SERVER: Final = {False: (8, 4), True: (10, 11, 5)}
 #: An outcome has an output of up to 1 MiB, which escapes can double, and a traceback.
-_SMALLEST_PACKET: Final = 4 * 1024 * 1024
-_LIMIT: Final = "sql_select_limit"
-_CLUSTERS: Final = {"wsrep_on": "ON", "group_replication_single_primary_mode": "OFF"}
-_TABLES: Final = """
+_MIN_PACKET_BYTES: Final = 4 * 1024 * 1024
+_SELECT_LIMIT_VARIABLE: Final = "sql_select_limit"
+_MULTI_PRIMARY_VARIABLES: Final = {"wsrep_on": "ON", "group_replication_single_primary_mode": "OFF"}
+_SELECT_TABLE_ENGINES_AND_COLLATIONS: Final = """
 SELECT table_name, engine, table_collation FROM information_schema.tables
 WHERE table_schema = DATABASE() AND table_name LIKE 'backwave%' AND EXISTS (
   SELECT 1 FROM information_schema.tables
@@ -59,30 +59,32 @@ def server_errors(connection: Any) -> Iterator[checks.CheckMessage]:
             "SELECT @@default_storage_engine, @@innodb_default_row_format, @@max_allowed_packet,"
             " @@log_bin, @@binlog_format, @@sql_safe_updates, @@sql_mode"
         )
-        engine, row_format, packet, has_log, log_format, has_safe_updates, mode = cursor.fetchone()
-        cursor.execute(_TABLES)
+        engine, row_format, max_packet, has_binlog, binlog_format, has_safe_updates, sql_mode = (
+            cursor.fetchone()
+        )
+        cursor.execute(_SELECT_TABLE_ENGINES_AND_COLLATIONS)
         tables = cursor.fetchall()
-    is_known = DATABASES["mysql"].problem(connection) is not None
-    if not is_known and (problem := isolation_problem(connection)):
+    is_already_reported = DATABASES["mysql"].problem(connection) is not None
+    if not is_already_reported and (problem := isolation_problem(connection)):
         yield checks.Error(problem.problem, hint=problem.hint, id="backwave.E062")
-    wrong = {
+    is_violated_by_requirement = {
         "default_storage_engine = InnoDB": engine != "InnoDB",
         "innodb_default_row_format = dynamic": row_format.lower() != "dynamic",
         "sql_safe_updates = OFF": has_safe_updates,
-        "sql_mode without EMPTY_STRING_IS_NULL": "EMPTY_STRING_IS_NULL" in mode,
-        "max_allowed_packet = 16M": packet < _SMALLEST_PACKET,
-        "binlog_format = ROW": has_log and log_format == "STATEMENT",
+        "sql_mode without EMPTY_STRING_IS_NULL": "EMPTY_STRING_IS_NULL" in sql_mode,
+        "max_allowed_packet = 16M": max_packet < _MIN_PACKET_BYTES,
+        "binlog_format = ROW": has_binlog and binlog_format == "STATEMENT",
     }
-    for setting in filter(wrong.get, wrong):
+    for setting in filter(is_violated_by_requirement.get, is_violated_by_requirement):
         yield checks.Error(
             f"The server's {setting.split()[0]} does not suit jobs.",
             hint=f"Set {setting} on the server.",
             id="backwave.E064",
         )
-    yield from _risks(connection)
+    yield from _check_risky_server_variables(connection)
     collation = DATABASES["mysql"].exact_collation(connection)
-    for table, *found in tables:
-        if table in _our_tables() and found != ["InnoDB", collation]:
+    for table, *engine_and_collation in tables:
+        if table in _get_backwave_table_names() and engine_and_collation != ["InnoDB", collation]:
             yield checks.Error(
                 f"Table {table} has another engine or collation than its migration set.",
                 hint=f"Run: ALTER TABLE {table} ENGINE = InnoDB, CONVERT TO CHARSET utf8mb4 "
@@ -91,15 +93,18 @@ def server_errors(connection: Any) -> Iterator[checks.CheckMessage]:
             )
 
 
-def _risks(connection: Any) -> Iterator[checks.CheckMessage]:
+def _check_risky_server_variables(connection: Any) -> Iterator[checks.CheckMessage]:
     with connection.cursor() as cursor:
-        cursor.execute("SHOW VARIABLES WHERE Variable_name IN %s", [(_LIMIT, *_CLUSTERS)])
-        found = dict(cursor.fetchall())
-    if int(found[_LIMIT]) < 2**63:
+        cursor.execute(
+            "SHOW VARIABLES WHERE Variable_name IN %s",
+            [(_SELECT_LIMIT_VARIABLE, *_MULTI_PRIMARY_VARIABLES)],
+        )
+        variables = dict(cursor.fetchall())
+    if int(variables[_SELECT_LIMIT_VARIABLE]) < 2**63:
         yield checks.Warning(
             "sql_select_limit cuts results short.", hint="Remove that setting.", id="backwave.W063"
         )
-    if _CLUSTERS.items() & found.items():
+    if _MULTI_PRIMARY_VARIABLES.items() & variables.items():
         yield checks.Warning(
             "The database may have several primaries, which do not share the locks of jobs.",
             hint="Send all writes to one server, and then silence this check.",
@@ -107,5 +112,5 @@ def _risks(connection: Any) -> Iterator[checks.CheckMessage]:
         )
 
 
-def _our_tables() -> set[str]:
+def _get_backwave_table_names() -> set[str]:
     return {model._meta.db_table for model in apps.get_app_config("backwave").get_models()}  # noqa: SLF001 - the documented way to a table's name

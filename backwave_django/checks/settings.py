@@ -26,7 +26,10 @@ Messages: TypeAlias = Iterator[checks.CheckMessage]
 
 
 def plain_check(find: Callable[[], Messages]) -> Callable[..., list[checks.CheckMessage]]:
-    """Register a generator of messages as a system check. It runs even with invalid settings."""
+    """Register a generator of messages as a system check.
+
+    The check runs even if the settings are invalid.
+    """
     return checks.register(lambda **_kwargs: list(find()), TAG)
 
 
@@ -76,22 +79,22 @@ def check_green_threads() -> Messages:
 @config_check
 def check_paths(config: conf.Config) -> Messages:
     """Report dotted paths in ``BACKWAVE`` that do not name a callable."""
-    for each in settings_of(type(config)):
-        for path in _paths_in(getattr(config, each.attribute)):
+    for setting in settings_of(type(config)):
+        for path in _iter_dotted_paths(getattr(config, setting.attribute)):
             for problem in import_problems(path):
                 yield checks.Error(
-                    f'BACKWAVE["{each.key}"] names {str(path)!r}: {problem}',
+                    f'BACKWAVE["{setting.key}"] names {str(path)!r}: {problem}',
                     hint="Set the dotted path of a function that can be imported.",
-                    id=f"backwave.{each.check}",
+                    id=f"backwave.{setting.check}",
                 )
 
 
-def _paths_in(value: object) -> Iterator[DottedPath]:
+def _iter_dotted_paths(value: object) -> Iterator[DottedPath]:
     if isinstance(value, DottedPath):
         yield value
     elif isinstance(value, tuple | Mapping):
-        for each in value.values() if isinstance(value, Mapping) else value:
-            yield from _paths_in(each)
+        for item in value.values() if isinstance(value, Mapping) else value:
+            yield from _iter_dotted_paths(item)
 
 
 def import_problems(path: str) -> Iterator[str]:
@@ -108,32 +111,41 @@ def import_problems(path: str) -> Iterator[str]:
 @config_check
 def check_queues(config: conf.Config) -> Messages:
     """Report the queues in use that no group serves, because their jobs would never run."""
-    users = [each for each in registry.all() if each.queue not in config.queues]
-    of_celery = registry.source.queues() if registry.source else set()
-    queues = sorted(of_celery.union(each.queue for each in users) - config.queues)
+    unserved_job_types = [
+        job_type for job_type in registry.all() if job_type.queue not in config.queues
+    ]
+    celery_queues = registry.source.queues() if registry.source else set()
+    queues = sorted(
+        celery_queues.union(job_type.queue for job_type in unserved_job_types) - config.queues
+    )
     if not queues:
         return
     group = config.groups.get("default") or next(iter(config.groups.values()))
     # With weights, no queue starves. A group that has a strict order keeps it.
     weights = dict.fromkeys([*group.queues, *queues], 1) | dict(group.weights or {})
     value = list(weights) if group.weights is None and len(group.queues) > 1 else weights
-    as_text = json.dumps(value, ensure_ascii=False)
+    value_json = json.dumps(value, ensure_ascii=False)
     yield checks.Warning(
-        _warn_of_unserved(queues, [each.wire_name for each in users] or ["Celery"]),
-        hint=f'In BACKWAVE["GROUPS"]["{group.name}"], set "QUEUES": {as_text}.',
-        id="backwave.W001" if users else "backwave.W044",
+        _warn_of_unserved(
+            queues, [job_type.wire_name for job_type in unserved_job_types] or ["Celery"]
+        ),
+        hint=f'In BACKWAVE["GROUPS"]["{group.name}"], set "QUEUES": {value_json}.',
+        id="backwave.W001" if unserved_job_types else "backwave.W044",
     )
 
 
 @config_check
 def check_queue_settings(config: conf.Config) -> Messages:
-    """Report settings for a queue that no group serves, because its name is probably misspelled."""
-    named = {
+    """Report settings for a queue that no group serves.
+
+    The queue's name is probably misspelled.
+    """
+    queues_by_setting = {
         "LIMITS": config.limits.keys(),
         "WINDOWS": config.windows.keys(),
         "MAX_WAIT": config.max_wait.keys() - {ANY_QUEUE},
     }
-    for key, queues in named.items():
+    for key, queues in queues_by_setting.items():
         for queue in sorted(queues - config.queues):
             yield checks.Warning(
                 f'BACKWAVE["{key}"] has {queue!r}, but no group serves this queue.',
@@ -164,15 +176,15 @@ def check_tenants(config: conf.Config) -> Messages:
     """Report a project with django-tenants whose jobs would run without their tenant, or never."""
     if not apps.is_installed("django_tenants"):
         return
-    words = repr(dict(config.carry)).lower()
-    if _is_tenant_app():
+    carry_repr = repr(dict(config.carry)).lower()
+    if _is_backwave_in_tenant_apps():
         yield checks.Error(
             "Backwave is among the apps of tenants, but pumps read only the public schema.",
             hint="List it only in SHARED_APPS. Drop its tables from each tenant's schema: "
             "their jobs have never run.",
             id="backwave.E057",
         )
-    elif "tenant" in words or "schema" in words:
+    elif "tenant" in carry_repr or "schema" in carry_repr:
         for name, (_read, apply) in config.carry.items():
             if apply.endswith(".schema_context"):
                 yield checks.Warning(
@@ -191,14 +203,14 @@ def check_tenants(config: conf.Config) -> Messages:
         )
 
 
-def _is_tenant_app() -> bool:
+def _is_backwave_in_tenant_apps() -> bool:
     public = getattr(settings, "PUBLIC_SCHEMA_NAME", "public")
-    lists = [getattr(settings, "TENANT_APPS", ())]
+    app_lists = [getattr(settings, "TENANT_APPS", ())]
     if getattr(settings, "HAS_MULTI_TYPE_TENANTS", False):
         types = getattr(settings, "TENANT_TYPES", {})
-        lists = [each["APPS"] for name, each in types.items() if name != public]
-    ours = {"backwave_django", "backwave_django.apps.BackwaveConfig"}
-    return any(ours.intersection(each) for each in lists)
+        app_lists = [entry["APPS"] for name, entry in types.items() if name != public]
+    backwave_app_names = {"backwave_django", "backwave_django.apps.BackwaveConfig"}
+    return any(backwave_app_names.intersection(entry) for entry in app_lists)
 
 
 @config_check
@@ -217,7 +229,7 @@ def check_secrets(config: conf.Config) -> Messages:
 
 
 def _warn_of_unserved(queues: Sequence[str], names: Sequence[str]) -> str:
-    who = ", ".join(names[:3]) + (f" and {len(names) - 3} more" if names[3:] else "")
+    subject = ", ".join(names[:3]) + (f" and {len(names) - 3} more" if names[3:] else "")
     verb = "use" if names[1:] else "uses"
-    noun, them = ("queues", "them") if queues[1:] else ("queue", "it")
-    return f"{who} {verb} {noun} {', '.join(map(repr, queues))}, but no group serves {them}."
+    noun, pronoun = ("queues", "them") if queues[1:] else ("queue", "it")
+    return f"{subject} {verb} {noun} {', '.join(map(repr, queues))}, but no group serves {pronoun}."

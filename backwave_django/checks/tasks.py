@@ -42,17 +42,17 @@ def check_celery_bridge(_config: conf.Config) -> Messages:
     """Report the Celery settings and tasks that ``backwave_django.celery`` ignores."""
     if "backwave_django.celery" not in sys.modules:
         return
-    read = ("BROKER_URL", "TASK_ALWAYS_EAGER", "TASK_EAGER_PROPAGATES")
+    supported = ("BROKER_URL", "TASK_ALWAYS_EAGER", "TASK_EAGER_PROPAGATES")
     names = [name for name in dir(settings) if name.startswith("CELERY")]
-    left = [name for name in names if name.removeprefix("CELERY_") not in read]
+    ignored = [name for name in names if name.removeprefix("CELERY_") not in supported]
     if "celery" in sys.modules:
         app = sys.modules["celery"].current_app
         if str(app.conf.broker_url).startswith("backwave:"):
             return
-        left += sorted(f"task {name}" for name in app.tasks if not name.startswith("celery."))
-    if left:
+        ignored += sorted(f"task {name}" for name in app.tasks if not name.startswith("celery."))
+    if ignored:
         yield checks.Warning(
-            f"backwave_django.celery ignores {', '.join(left)}.",
+            f"backwave_django.celery ignores {', '.join(ignored)}.",
             hint='Import from celery again, and set CELERY_BROKER_URL = "backwave://".',
             id="backwave.W047",
         )

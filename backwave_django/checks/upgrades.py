@@ -11,8 +11,8 @@ from backwave_django.jobs.declare.registry import registry
 @config_check
 def check_old_settings(config: conf.Config) -> Messages:
     """Report deprecated settings, because Python hides deprecation warnings by default."""
-    for form in config.deprecated:
-        yield checks.Info(describe(*form), id="backwave.I001")
+    for deprecation in config.deprecated:
+        yield checks.Info(describe(*deprecation), id="backwave.I001")
 
 
 @checks.register(TAG, deploy=True)
@@ -20,10 +20,10 @@ def check_single_attempts(**_kwargs: object) -> list[checks.CheckMessage]:
     """Suggest ``at_most_once`` for job types with one attempt, which can still start twice."""
     return [
         checks.Info(
-            f"{each.wire_name!r} has max_attempts=1, but starts again if its process is killed.",
+            f"{job.wire_name!r} has max_attempts=1, but starts again if its process is killed.",
             hint="Pass at_most_once=True if it must not start twice.",
             id="backwave.I002",
         )
-        for each in registry.all()
-        if each.retry is not None and each.retry.max_attempts == 1 and not each.at_most_once
+        for job in registry.all()
+        if job.retry is not None and job.retry.max_attempts == 1 and not job.at_most_once
     ]

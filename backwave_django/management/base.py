@@ -34,8 +34,8 @@ class DatabaseCommand(TerminalCommand):
         try:
             return translate_errors(super().execute)(*args, **options)
         except StoreError as error:
-            text = f"Cannot use the database: {printable(' '.join(str(error).split()))}"
-            raise CommandError(text, returncode=self.outage_code) from error
+            message = f"Cannot use the database: {printable(' '.join(str(error).split()))}"
+            raise CommandError(message, returncode=self.outage_code) from error
         except InvalidOption as error:
             raise CommandError(str(error)) from error
         except UnicodeEncodeError as error:
@@ -43,7 +43,7 @@ class DatabaseCommand(TerminalCommand):
 
 
 def add_actor_arguments(parser: ArgumentParser) -> None:
-    """Add ``--actor`` and ``--reason``, which the operator log records."""
+    """Add ``--actor`` and ``--reason``, which the audit log records."""
     parser.add_argument(
         "--reason",
         default="",
@@ -57,12 +57,12 @@ def add_actor_arguments(parser: ArgumentParser) -> None:
 
 
 def actor_from(options: dict[str, Any]) -> Actor:
-    """Return the ``Actor`` for the operator log, from ``--actor`` and ``--reason``."""
-    name = trim(options["actor"]) or _user()
+    """Return the ``Actor`` for the audit log, from ``--actor`` and ``--reason``."""
+    name = trim(options["actor"]) or _get_os_username()
     return Actor(name=name[:MAX_ACTOR_CHARS], source="command", reason=options["reason"].strip())
 
 
-def _user() -> str:
+def _get_os_username() -> str:
     try:
         return getpass.getuser()
     except (KeyError, OSError, ImportError):
@@ -70,7 +70,7 @@ def _user() -> str:
 
 
 def job_id(text: str) -> UUID:
-    """Return ``text`` as the id of a job, for argparse."""
+    """Parse a job ID, for argparse."""
     try:
         return read_id(text, option="job")
     except InvalidOption as error:
@@ -78,7 +78,7 @@ def job_id(text: str) -> UUID:
 
 
 def span(text: str) -> timedelta:
-    """Return a duration such as ``30m``, ``4h``, ``1d`` or a number of seconds, for argparse."""
+    """Parse a duration such as ``30m``, ``4h``, ``1d`` or a number of seconds, for argparse."""
     try:
         return monitor.parse_duration(text, option="span")
     except InvalidOption as error:
@@ -86,11 +86,14 @@ def span(text: str) -> timedelta:
 
 
 def instant(text: str) -> datetime:
-    """Return a date and time, for argparse. It is naive unless it names its zone."""
+    """Parse a date and time, for argparse.
+
+    The result is naive unless the string includes a time zone.
+    """
     hint = "use 2027-03-01T14:30, or add an offset: +02:00"
     try:
-        if found := monitor.read_time(text, option="time"):
-            return found
+        if parsed := monitor.read_time(text, option="time"):
+            return parsed
     except InvalidOption as error:
         hint = error.hint
     raise ArgumentTypeError(f"{text!r} is not a date and time: {hint}")
@@ -101,10 +104,10 @@ def assume_utc(command: BaseCommand, option: str, at: datetime) -> datetime:
     if at.tzinfo is not None:
         return at
     at = at.replace(tzinfo=UTC)
-    if (there := monitor.local(at)).utcoffset():
+    if (zoned := monitor.local(at)).utcoffset():
         command.stderr.write(
-            f"{option} was read as UTC, which is {there:%Y-%m-%d %H:%M} in {there.tzinfo}. "
-            f"For local time, add the zone: '{at:%Y-%m-%d %H:%M} {there.tzinfo}'."
+            f"{option} was read as UTC, which is {zoned:%Y-%m-%d %H:%M} in {zoned.tzinfo}. "
+            f"For local time, add the zone: '{at:%Y-%m-%d %H:%M} {zoned.tzinfo}'."
         )
     return at
 
@@ -134,42 +137,51 @@ def queue_from(command: BaseCommand, options: dict[str, Any], *, undo: bool = Fa
     With ``undo``, the name of a queue that has an operator's pause, limit or window is accepted
     exactly as it was typed, even if it is misspelled.
     """
-    text = options["queue"]
-    name = trim(text)
-    view = monitor.queue_view(text, clock=monitor.database_clock()) if undo else None
+    raw_name = options["queue"]
+    name = trim(raw_name)
+    view = monitor.queue_view(raw_name, clock=monitor.database_clock()) if undo else None
     if view is not None and (view.has_own_pause or "operator" in view.sources.values()):
-        return str(text)
+        return str(raw_name)
     if options.get("new_queue") or not name or name.endswith("*"):
         return name
-    in_use = monitor.queues_in_use()
-    if found := same_word(name, in_use):
-        return found
+    known_queues = monitor.queues_in_use()
+    if exact_match := same_word(name, known_queues):
+        return exact_match
     problem = f"No group, job type or waiting job has the queue {name!r}."
     if "type" in options and registry.declared(name) is not None:
         raise CommandError(f"{problem} For the job type of that name, pass --type {name}.")
-    for near in get_close_matches(name, in_use, n=1, cutoff=0.8):
-        otherwise = "" if undo else " If not, pass --new-queue."
-        raise CommandError(f"{problem} Did you mean {near!r}?{otherwise}")
+    for suggestion in get_close_matches(name, known_queues, n=1, cutoff=0.8):
+        new_queue_hint = "" if undo else " If not, pass --new-queue."
+        raise CommandError(f"{problem} Did you mean {suggestion!r}?{new_queue_hint}")
     command.stderr.write(problem)
     return name
 
 
 def job_type_from(text: str) -> str:
-    """Return the name of the job type that a user means. Raises ``CommandError`` if none has it."""
+    """Resolve a user's input to the name of a job type.
+
+    Raises ``CommandError`` if there is no such job type.
+    """
     clock, name = monitor.database_clock(), trim(text)
-    known = monitor.known_wire_names(monitor.pump_views(clock=clock, gone=False))
-    known.update(monitor.paused_types(clock=clock))
+    known_names = monitor.known_wire_names(monitor.pump_views(clock=clock, gone=False))
+    known_names.update(monitor.paused_types(clock=clock))
     if name.endswith("*"):
-        matching = ", ".join(sorted(each for each in known if each.startswith(name[:-1])))
+        matching = ", ".join(
+            sorted(known_name for known_name in known_names if known_name.startswith(name[:-1]))
+        )
         raise CommandError(f"Name one job type at a time. {name!r} matches: {matching or 'none'}.")
     if monitor.type_view(name, clock=clock) is not None:
         return name
-    if found := same_word(name, known):
-        return found
+    if exact_match := same_word(name, known_names):
+        return exact_match
     if name and registry.resolve(name) is not None:
         return name
-    near = get_close_matches(name, known, n=1, cutoff=0.5)
-    advice = f"Did you mean {near[0]!r}?" if near else "The Job types page lists the names."
+    suggestions = get_close_matches(name, known_names, n=1, cutoff=0.5)
+    advice = (
+        f"Did you mean {suggestions[0]!r}?"
+        if suggestions
+        else "The Job types page lists the names."
+    )
     raise CommandError(f"No code, pump or stored job has the job type {name!r}. {advice}")
 
 

@@ -1,4 +1,7 @@
-"""The schedules of django-celery-beat, read from its tables. The package need not be installed."""
+"""The schedules of django-celery-beat, read directly from its tables.
+
+The package does not need to be installed.
+"""
 
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
@@ -17,7 +20,7 @@ from backwave_django.jobs.schedules import spec_of
 
 TABLE: Final = "django_celery_beat_periodictask"
 #: Celery's own clean-up of results is left out: pumps purge old jobs without a schedule.
-_READ: Final = """
+_SELECT_PERIODIC_TASKS: Final = """
     SELECT p.name, p.task, p.args, p.kwargs, p.queue, p.enabled, p.one_off,
            p.expires, p.expire_seconds, p.start_time, p.exchange, p.routing_key, p.priority,
            p.headers, i.every, i.period,
@@ -28,11 +31,14 @@ _READ: Final = """
     WHERE p.task <> 'celery.backend_cleanup'
     ORDER BY p.name
 """
-_IGNORED: Final = ("expire_seconds", "exchange", "routing_key", "priority", "headers")
+_UNSUPPORTED_COLUMNS: Final = ("expire_seconds", "exchange", "routing_key", "priority", "headers")
 
 
 class BeatSchedule(Struct, frozen=True):
-    """One periodic task from the tables of django-celery-beat. ``row`` has its columns by name."""
+    """One periodic task from the tables of django-celery-beat.
+
+    ``row`` maps column names to values.
+    """
 
     row: dict[str, Any]
 
@@ -49,13 +55,15 @@ class BeatSchedule(Struct, frozen=True):
     @property
     def ignored(self) -> tuple[str, ...]:
         """The columns that are set, but that Backwave's schedules do not have."""
-        return tuple(name for name in _IGNORED if self.row[name] not in {None, "", "{}"})
+        return tuple(
+            name for name in _UNSUPPORTED_COLUMNS if self.row[name] not in {None, "", "{}"}
+        )
 
     def spec(self, *, now: datetime) -> ScheduleSpec:
         """Return the equivalent Backwave schedule. Raises ``UsageError`` if there is none."""
         if self.row["one_off"]:
             raise InvalidOption("schedule", "one-off", "enqueue the job with options(due_at=...)")
-        self._check_dates(now)
+        self._reject_start_and_end_dates(now)
         job_type = registry.get(self.row["task"])
         args = read_json(self.row["args"] or "[]", option="args")
         kwargs = read_json(self.row["kwargs"] or "{}", option="kwargs")
@@ -64,10 +72,10 @@ class BeatSchedule(Struct, frozen=True):
         return spec_of(
             Signature(job_type.options(queue=self.row["queue"] or None), tuple(args), kwargs),
             name=self.name,
-            **self._rule(),
+            **self._build_cron_or_interval_kwargs(),
         )
 
-    def _check_dates(self, now: datetime) -> None:
+    def _reject_start_and_end_dates(self, now: datetime) -> None:
         """Refuse a row with an end or a future start, because our schedules have neither."""
         start, end = (_make_aware(self.row[name]) for name in ("start_time", "expires"))
         if end is not None:
@@ -77,7 +85,7 @@ class BeatSchedule(Struct, frozen=True):
             hint = "schedules start immediately: import it when that time has come"
             raise InvalidOption("start_time", start.isoformat(), hint)
 
-    def _rule(self) -> dict[str, Any]:
+    def _build_cron_or_interval_kwargs(self) -> dict[str, Any]:
         row = self.row
         if row["every"] is not None:
             return {"every": timedelta(**{row["period"]: row["every"]})}
@@ -87,16 +95,19 @@ class BeatSchedule(Struct, frozen=True):
         if not any(day.startswith("*") for day in days):
             hint = "Celery runs it if both days match, cron if one does: check the day in the job"
             raise InvalidOption("day_of_month, day_of_week", days, hint)
-        texts = (row["minute"], row["hour"], days[0], row["month_of_year"], days[1])
-        cron = " ".join("".join(text.split()).upper() for text in texts)
+        cron_fields = (row["minute"], row["hour"], days[0], row["month_of_year"], days[1])
+        cron = " ".join("".join(field.split()).upper() for field in cron_fields)
         return {"cron": cron, "timezone": row["timezone"]}
 
 
-def _make_aware(at: datetime | None) -> datetime | None:
-    """Make a naive time aware. Django stores it in UTC, or in local time without ``USE_TZ``."""
-    if at is None or timezone.is_aware(at):
-        return at
-    return timezone.make_aware(at, UTC if settings.USE_TZ else None)
+def _make_aware(value: datetime | None) -> datetime | None:
+    """Make a naive datetime aware.
+
+    Django stores it in UTC, or in local time if ``USE_TZ`` is off.
+    """
+    if value is None or timezone.is_aware(value):
+        return value
+    return timezone.make_aware(value, UTC if settings.USE_TZ else None)
 
 
 def read_schedules(*, using: str) -> list[BeatSchedule] | None:
@@ -104,6 +115,8 @@ def read_schedules(*, using: str) -> list[BeatSchedule] | None:
     with connections[using].cursor() as cursor:
         if TABLE not in connections[using].introspection.table_names(cursor):
             return None
-        cursor.execute(_READ)
-        names = [column[0] for column in cursor.description]
-        return [BeatSchedule(dict(zip(names, row, strict=True))) for row in cursor.fetchall()]
+        cursor.execute(_SELECT_PERIODIC_TASKS)
+        column_names = [column[0] for column in cursor.description]
+        return [
+            BeatSchedule(dict(zip(column_names, row, strict=True))) for row in cursor.fetchall()
+        ]

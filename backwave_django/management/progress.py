@@ -1,4 +1,7 @@
-"""Long work of a command: a counter on the terminal, and an orderly end on Ctrl-C or SIGTERM."""
+"""Support for long-running commands.
+
+They show their progress on the terminal, and stop gracefully on Ctrl-C or SIGTERM.
+"""
 
 import signal
 import threading
@@ -9,7 +12,7 @@ from typing import Any, Final, Self, TypeVar
 from django.core.management.base import BaseCommand, CommandError
 
 T = TypeVar("T")
-_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
+_INTERRUPT_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 _ERASE_LINE: Final = "\r\x1b[K"
 
 
@@ -21,41 +24,48 @@ class LongWork:
 
     def __init__(self, command: BaseCommand) -> None:
         self._stderr = command.stderr
-        self._handlers: dict[int, Any] = {}
-        self._signal = 0
-        self._is_showing = False
+        self._previous_handlers: dict[int, Any] = {}
+        self._received_signal = 0
+        self._is_showing_progress = False
 
     def __enter__(self) -> Self:
         if threading.current_thread() is threading.main_thread():
             # A shell that starts a command in the background makes it ignore SIGINT.
-            handled = [each for each in _SIGNALS if signal.getsignal(each) != signal.SIG_IGN]
-            self._handlers = {each: signal.signal(each, self._interrupt) for each in handled}
+            handled_signals = [
+                signum
+                for signum in _INTERRUPT_SIGNALS
+                if signal.getsignal(signum) != signal.SIG_IGN
+            ]
+            self._previous_handlers = {
+                signum: signal.signal(signum, self._handle_interrupt_signal)
+                for signum in handled_signals
+            }
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self._restore_handlers()
-        if self._signal and kind is None:
-            text = "Interrupted. To continue, repeat the command."
-            raise CommandError(text, returncode=128 + self._signal)
+    def __exit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
+        self._restore_signal_handlers()
+        if self._received_signal and exc_type is None:
+            message = "Interrupted. To continue, repeat the command."
+            raise CommandError(message, returncode=128 + self._received_signal)
 
     def until_interrupted(self, items: Iterable[T]) -> Iterator[T]:
         """Yield the items, but fetch no more after a signal."""
-        rest = iter(items)
+        iterator = iter(items)
         with suppress(StopIteration):
-            while not self._signal:
-                yield next(rest)
+            while not self._received_signal:
+                yield next(iterator)
 
     def show(self, text: str) -> None:
-        """Replace the line of progress on a terminal; an empty text removes it."""
-        if self._stderr.isatty() and (text or self._is_showing):
-            self._is_showing = bool(text)
+        """Replace the progress line on a terminal. An empty string removes it."""
+        if self._stderr.isatty() and (text or self._is_showing_progress):
+            self._is_showing_progress = bool(text)
             self._stderr.write(_ERASE_LINE + text, style_func=str, ending="")
             self._stderr.flush()
 
-    def _interrupt(self, number: int, _frame: object) -> None:
-        self._signal = number
-        self._restore_handlers()
+    def _handle_interrupt_signal(self, signum: int, _frame: object) -> None:
+        self._received_signal = signum
+        self._restore_signal_handlers()
 
-    def _restore_handlers(self) -> None:
-        for number, handler in self._handlers.items():
-            signal.signal(number, handler)
+    def _restore_signal_handlers(self) -> None:
+        for signum, handler in self._previous_handlers.items():
+            signal.signal(signum, handler)

@@ -18,15 +18,19 @@ from backwave_django.core.actions import (
 )
 from backwave_django.management.progress import LongWork
 
-_DONE: Final = {"requeue": "Requeued {}.", "cancel": "Cancelled {}.", "delete": "Deleted {}."}
+_SUCCESS_MESSAGE_BY_ACTION: Final = {
+    "requeue": "Requeued {}.",
+    "cancel": "Cancelled {}.",
+    "delete": "Deleted {}.",
+}
 LEFT_OUT: Final = "Left out: {} whose unique key has succeeded since. See --repeat-succeeded."
-#: The totals of a requeue, by the ``detail`` of the answers that they count.
+#: The summary lines of a requeue, by the ``detail`` of the results that they count.
 NOTES: Final = {
     OUTDATED: "Left out: {} whose debounce key has a failed job with newer arguments.",
     OVERLAPS: "Warning: {} may run at the same time as others of a schedule with no_overlap. "
     "To avoid this, requeue such jobs one by one, while their schedule is idle.",
 }
-_OTHERS: Final = {
+_MESSAGE_BY_RESULT: Final = {
     ActionResult.REQUESTED: "Asked {} to stop.",
     ActionResult.REFUSED: "Could not change {}.",
     ActionResult.CONFLICT: "Skipped {} because of a unique key.",
@@ -57,9 +61,13 @@ def act_and_report(
                 counts[answer.result] += 1
                 repeats |= operations.left_out([answer])
                 dependents.pop(answer.job_id, None)
-                dependents |= {each.job_id: each for each in answer.dependents}
+                dependents |= {item.job_id: item for item in answer.dependents}
                 if "chosen" not in options:
-                    lines.append(_sentence(action, answer.result, f"job {answer.job_id}", answer))
+                    lines.append(
+                        _format_result_message(
+                            action, answer.result, f"job {answer.job_id}", answer
+                        )
+                    )
                 elif answer.detail in NOTES:
                     details[answer.detail] += 1
                 if not counts.total() % bounds.MAX_BATCH:
@@ -67,12 +75,19 @@ def act_and_report(
         finally:
             work.show("")
             lines = lines or [
-                _sentence(action, each, format_job_count(n)) for each, n in counts.items()
+                _format_result_message(action, item, format_job_count(count))
+                for item, count in counts.items()
             ]
             for result, number in operations.tally(dependents.values()).items():
-                lines.append(_sentence(action, result, format_job_count(number, "dependent job")))
+                lines.append(
+                    _format_result_message(
+                        action, result, format_job_count(number, "dependent job")
+                    )
+                )
             lines += [LEFT_OUT.format(format_job_count(len(repeats)))] if repeats else []
-            lines += [NOTES[each].format(format_job_count(n)) for each, n in details.items()]
+            lines += [
+                NOTES[item].format(format_job_count(count)) for item, count in details.items()
+            ]
             for line in lines:
                 command.stdout.write(line)
     return counts
@@ -90,12 +105,12 @@ def check_changed(counts: Counter[ActionResult]) -> None:
         raise CommandError("No job matches.")
 
 
-def _sentence(
-    action: str, result: ActionResult, jobs: str, answer: ActionAnswer | None = None
+def _format_result_message(
+    action: str, result: ActionResult, jobs_label: str, answer: ActionAnswer | None = None
 ) -> str:
-    text = _OTHERS.get(result, _DONE[action]).format(jobs)
+    message = _MESSAGE_BY_RESULT.get(result, _SUCCESS_MESSAGE_BY_ACTION[action]).format(jobs_label)
     if answer is None or not answer.detail:
-        return text
+        return message
     if result.changed and answer.detail not in REQUEUE_WARNINGS:
-        return text
-    return f"{text.removesuffix('.')}: {answer.detail}."
+        return message
+    return f"{message.removesuffix('.')}: {answer.detail}."

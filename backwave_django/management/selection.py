@@ -18,8 +18,8 @@ from backwave_django.management.results import act_and_report, check_changed, fo
 
 #: The maximum number of jobs that a dry run lists.
 MAX_NAMED: Final = 20
-_OPTIONS: Final = {name: f"--{name.replace('_', '-')}" for name in monitor.CONDITIONS}
-_HELP: Final = {
+_FLAG_BY_CONDITION: Final = {name: f"--{name.replace('_', '-')}" for name in monitor.CONDITIONS}
+_HELP_BY_CONDITION: Final = {
     "state": "The state, such as dead-lettered, scheduled or cancelled.",
     "timing": "Scheduled jobs that are due, delayed, retrying, or paused with their type.",
     "type": "The job type, or a prefix such as mail.* for several.",
@@ -41,8 +41,11 @@ _HELP: Final = {
 }
 
 
-class _Once(Action):
-    """An argparse action that refuses a repeated option, instead of keeping only the last value."""
+class _StoreOnceAction(Action):
+    """An argparse action that rejects a repeated option.
+
+    By default, argparse would silently keep the last value.
+    """
 
     def __call__(
         self, _parser: ArgumentParser, namespace: Namespace, values: Any, _option: Any = None
@@ -56,75 +59,98 @@ def add_job_arguments(parser: ArgumentParser) -> None:
     """Add the options that select jobs, and those for the actor and the reason."""
     parser.add_argument("job", nargs="*", type=job_id, metavar="JOB_ID", help="The ID of a job.")
     group = parser.add_argument_group("conditions", "Act on all jobs that meet all of these.")
-    for name, option in _OPTIONS.items():
-        group.add_argument(option, action=_Once, help=_HELP[name])
+    for name, option in _FLAG_BY_CONDITION.items():
+        group.add_argument(option, action=_StoreOnceAction, help=_HELP_BY_CONDITION[name])
     group.add_argument(
         "--dry-run", action="store_true", help="Print which jobs match, and change nothing."
     )
     add_actor_arguments(parser)
 
 
-def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) -> None:
+def act(command: BaseCommand, action: str, options: dict[str, Any], **action_options: Any) -> None:
     """Run ``action`` on the jobs that a command's ``options`` select, and print the results.
 
     ``how`` holds the options of the operation. Raises ``CommandError`` if any job is unchanged.
     """
-    texts = {name: options[name] for name in _OPTIONS if options[name] is not None}
-    if bool(texts) == bool(options["job"]) or (options["job"] and options["dry_run"]):
-        raise CommandError(f"choose jobs either by ID or by {', '.join(_OPTIONS.values())}")
-    how["actor"] = actor_from(options)
+    raw_conditions = {
+        name: options[name] for name in _FLAG_BY_CONDITION if options[name] is not None
+    }
+    if bool(raw_conditions) == bool(options["job"]) or (options["job"] and options["dry_run"]):
+        raise CommandError(
+            f"choose jobs either by ID or by {', '.join(_FLAG_BY_CONDITION.values())}"
+        )
+    action_options["actor"] = actor_from(options)
     if options["job"]:
         ids, now = dict.fromkeys(options["job"]), monitor.database_clock()
-        check_changed(act_and_report(command, action, ids, now=now, **how))
+        check_changed(act_and_report(command, action, ids, now=now, **action_options))
         return
-    wanted, selection = _select(command, action, texts, options)
+    conditions, selection = _select_jobs_by_conditions(command, action, raw_conditions, options)
     if action == "delete":
-        _print_schedules(command, wanted)
+        _print_matching_schedules(command, conditions)
     if options["dry_run"]:
-        notes = _requeue_notes(selection, how) if action == "requeue" else []
+        notes = _build_requeue_warnings(selection, action_options) if action == "requeue" else []
         _print_dry_run(command, selection, notes)
         return
     if action == "delete":
-        wanted = _cancel_before_delete(command, wanted, selection, options)
-        selection = monitor.Selection(wanted, states=operations.target_states(action, wanted.state))
+        conditions = _cancel_before_delete(command, conditions, selection, options)
+        selection = monitor.Selection(
+            conditions, states=operations.target_states(action, conditions.state)
+        )
     counts = act_and_report(
-        command, action, selection.ids(), chosen=wanted.texts, now=wanted.now, **how
+        command,
+        action,
+        selection.ids(),
+        chosen=conditions.texts,
+        now=conditions.now,
+        **action_options,
     )
-    _print_skipped(command, selection)
+    _print_skipped_arguments_note(command, selection)
     if action == "delete":
-        _print_unfinished(command, wanted)
+        _print_unfinished_job_count(command, conditions)
     check_changed(counts)
 
 
-def _select(
-    command: BaseCommand, action: str, texts: dict[str, str], options: dict[str, Any]
+def _select_jobs_by_conditions(
+    command: BaseCommand, action: str, raw_conditions: dict[str, str], options: dict[str, Any]
 ) -> tuple[monitor.JobConditions, monitor.Selection]:
     try:
-        wanted = _filter(command, texts)
-        states = operations.target_states(action, wanted.state)
+        conditions = _parse_job_conditions(command, raw_conditions)
+        states = operations.target_states(action, conditions.state)
         states |= CANCELLABLE if options["dry_run"] and options.get("include_waiting") else set()
-        selection = monitor.Selection(wanted, states=states)
+        selection = monitor.Selection(conditions, states=states)
     except InvalidOption as error:
-        raise CommandError(f"{_OPTIONS[error.option]}={error.value}: {error.hint}") from None
-    if texts.get("timing") not in {None, "paused"} and monitor.paused_types(clock=wanted.now):
+        raise CommandError(
+            f"{_FLAG_BY_CONDITION[error.option]}={error.value}: {error.hint}"
+        ) from None
+    if raw_conditions.get("timing") not in {None, "paused"} and monitor.paused_types(
+        clock=conditions.now
+    ):
         command.stderr.write(
             "The jobs that a paused job type holds back count as delayed or retrying, not as due. "
             "To select only those, pass --timing paused."
         )
     if selection.tenant_note:
         command.stderr.write(selection.tenant_note)
-    return wanted, selection
+    return conditions, selection
 
 
-def _requeue_notes(selection: monitor.Selection, how: dict[str, Any]) -> list[str]:
-    """Return the lines on the jobs that a requeue would leave out, or warn of."""
+def _build_requeue_warnings(
+    selection: monitor.Selection, action_options: dict[str, Any]
+) -> list[str]:
+    """Return the lines about the jobs that a requeue would skip or warn about."""
     ids = list(selection.ids())
-    found = {
-        results.LEFT_OUT: set() if how["repeat_succeeded"] else operations.find_repeats(ids),
+    jobs_by_template = {
+        results.LEFT_OUT: set()
+        if action_options["repeat_succeeded"]
+        else operations.find_repeats(ids),
         results.NOTES[OUTDATED]: operations.find_outdated(ids),
         results.NOTES[OVERLAPS]: operations.find_overlaps(ids),
     }
-    return [text.format(format_job_count(len(jobs))) for text, jobs in found.items() if jobs]
+    return [
+        template.format(format_job_count(len(jobs)))
+        for template, jobs in jobs_by_template.items()
+        if jobs
+    ]
 
 
 def _print_dry_run(command: BaseCommand, selection: monitor.Selection, notes: list[str]) -> None:
@@ -132,56 +158,73 @@ def _print_dry_run(command: BaseCommand, selection: monitor.Selection, notes: li
         command.stdout.write(f"{job.pk} {job.wire_name} {job.state}")
     for note in notes:
         command.stdout.write(note)
-    command.stdout.write(f"Found {format_job_count(_count(selection))}. Nothing was changed.")
-    _print_skipped(command, selection)
+    command.stdout.write(
+        f"Found {format_job_count(_count_selected_jobs(selection))}. Nothing was changed."
+    )
+    _print_skipped_arguments_note(command, selection)
 
 
-def _filter(command: BaseCommand, texts: dict[str, str]) -> monitor.JobConditions:
-    wanted = monitor.JobConditions(texts, monitor.database_clock())
+def _parse_job_conditions(
+    command: BaseCommand, raw_conditions: dict[str, str]
+) -> monitor.JobConditions:
+    conditions = monitor.JobConditions(raw_conditions, monitor.database_clock())
     for name in ("since", "until"):
-        if at := monitor.read_time(texts.get(name, ""), option=name):
-            assume_utc(command, _OPTIONS[name], at)
-    return wanted
+        if parsed_time := monitor.read_time(raw_conditions.get(name, ""), option=name):
+            assume_utc(command, _FLAG_BY_CONDITION[name], parsed_time)
+    return conditions
 
 
-def _count(selection: monitor.Selection) -> int:
+def _count_selected_jobs(selection: monitor.Selection) -> int:
     return sum(1 for _id in selection.ids())
 
 
 def _cancel_before_delete(
     command: BaseCommand,
-    wanted: monitor.JobConditions,
-    ended: monitor.Selection,
+    conditions: monitor.JobConditions,
+    ended_jobs: monitor.Selection,
     options: dict[str, Any],
 ) -> monitor.JobConditions:
-    """Check ``--number``, and cancel waiting jobs if asked. Return the conditions to delete by."""
+    """Check ``--number``, and cancel waiting jobs if ``--include-waiting`` is set.
+
+    Returns the conditions that select the jobs to delete.
+    """
     states = CANCELLABLE if options["include_waiting"] else frozenset[JobState]()
-    waiting = monitor.Selection(wanted, states=states)
-    if (count := _count(ended) + _count(waiting)) != options["number"]:
-        _print_skipped(command, ended, waiting)
+    waiting_jobs = monitor.Selection(conditions, states=states)
+    if (count := _count_selected_jobs(ended_jobs) + _count_selected_jobs(waiting_jobs)) != options[
+        "number"
+    ]:
+        _print_skipped_arguments_note(command, ended_jobs, waiting_jobs)
         raise CommandError(f"Found {format_job_count(count)}. To confirm, pass --number {count}")
     if not states:
-        return wanted
+        return conditions
     # The log does not get the conditions: they may name a customer whose data is deleted.
     actor = actor_from(options)
-    act_and_report(command, "cancel", waiting.ids(), chosen={}, actor=actor, now=wanted.now)
-    return replace(wanted, now=monitor.database_clock())
+    act_and_report(
+        command, "cancel", waiting_jobs.ids(), chosen={}, actor=actor, now=conditions.now
+    )
+    return replace(conditions, now=monitor.database_clock())
 
 
-def _print_schedules(command: BaseCommand, wanted: monitor.JobConditions) -> None:
-    names = monitor.schedules_about(wanted)
+def _print_matching_schedules(command: BaseCommand, conditions: monitor.JobConditions) -> None:
+    names = monitor.schedules_about(conditions)
     for name in names[:MAX_NAMED]:
         command.stderr.write(f"Schedule {name!r} also matches, and stays. Delete it separately.")
     if len(names) > MAX_NAMED:
         command.stderr.write(f"In total, {len(names):,} schedules match.")
 
 
-def _print_skipped(command: BaseCommand, *selections: monitor.Selection) -> None:
-    if note := monitor.skipped_text({name for each in selections for name in each.skipped}):
+def _print_skipped_arguments_note(command: BaseCommand, *selections: monitor.Selection) -> None:
+    if note := monitor.skipped_text(
+        {name for selection in selections for name in selection.skipped}
+    ):
         command.stderr.write(note)
 
 
-def _print_unfinished(command: BaseCommand, wanted: monitor.JobConditions) -> None:
-    if number := _count(monitor.Selection(wanted, states=frozenset(JobState) - TERMINAL)):
-        more = format_job_count(number, "unfinished job")
-        command.stdout.write(f"Left {more} alone. Cancel such jobs, then repeat the command.")
+def _print_unfinished_job_count(command: BaseCommand, conditions: monitor.JobConditions) -> None:
+    if count := _count_selected_jobs(
+        monitor.Selection(conditions, states=frozenset(JobState) - TERMINAL)
+    ):
+        formatted_count = format_job_count(count, "unfinished job")
+        command.stdout.write(
+            f"Left {formatted_count} alone. Cancel such jobs, then repeat the command."
+        )

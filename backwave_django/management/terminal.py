@@ -1,4 +1,7 @@
-"""Escaping of command output, so that stored texts can neither move the cursor nor forge a line."""
+"""Escaping of command output.
+
+Stored strings must not be able to move the cursor or forge a line.
+"""
 
 import os
 import sys
@@ -16,34 +19,40 @@ class Verbatim(str):
     __slots__ = ()
 
 
-class _Output(OutputWrapper):
+class _EscapingOutputWrapper(OutputWrapper):
     def write(self, msg: str = "", *args: Any, **kwargs: Any) -> None:
         text = msg if isinstance(msg, Verbatim) else printable(msg)
         encoding = getattr(self, "encoding", None) or "utf-8"
         super().write(text.encode(encoding, "backslashreplace").decode(encoding), *args, **kwargs)
 
 
-class _Style:
-    """A wrapper of Django's terminal styles that escapes a text before it adds the colour."""
+class _EscapingStyle:
+    """A wrapper of Django's terminal styles that escapes a string before colouring it."""
 
     def __init__(self, style: object) -> None:
         self._style = style
 
     def __getattr__(self, role: str) -> Callable[[str], Verbatim]:
-        paint = getattr(self._style, role)
-        return lambda text: Verbatim(paint(printable(text)))
+        apply_style = getattr(self._style, role)
+        return lambda text: Verbatim(apply_style(printable(text)))
 
 
 class TerminalCommand(BaseCommand):
-    """A command that escapes control characters in its output, so each ``write`` is one line."""
+    """A command that escapes control characters in its output.
+
+    Each ``write`` therefore prints exactly one line.
+    """
 
     def __setattr__(self, name: str, value: Any) -> None:
         # Django sets these attributes in several places, depending on the options.
-        wrap = {"stdout": _Output, "style": _Style}.get(name)
-        super().__setattr__(name, value if wrap is None else wrap(value))
+        wrapper_class = {"stdout": _EscapingOutputWrapper, "style": _EscapingStyle}.get(name)
+        super().__setattr__(name, value if wrapper_class is None else wrapper_class(value))
 
     def run_from_argv(self, argv: list[str]) -> None:
-        """Run the command, and exit quietly if the reader of its output, such as ``head``, does."""
+        """Run the command, and exit quietly on a broken pipe.
+
+        That happens when the reader of the output, such as ``head``, exits first.
+        """
         try:
             super().run_from_argv(argv)
             sys.stdout.flush()
@@ -53,7 +62,7 @@ class TerminalCommand(BaseCommand):
             sys.exit(1)
 
     def execute(self, *args: Any, **options: Any) -> Any:
-        """Run the command, and escape control characters in the text of a ``CommandError``."""
+        """Run the command, and escape control characters in a ``CommandError`` message."""
         try:
             return super().execute(*args, **options)
         except CommandError as error:

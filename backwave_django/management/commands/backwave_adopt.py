@@ -45,6 +45,6 @@ class Command(DatabaseCommand):
 
 
 def _describe_database() -> str:
-    values = connections[get_config().database].settings_dict
-    name = repr(str(values["NAME"]))
-    return f"{name} on {values['HOST']}" if values["HOST"] else name
+    database_settings = connections[get_config().database].settings_dict
+    name = repr(str(database_settings["NAME"]))
+    return f"{name} on {database_settings['HOST']}" if database_settings["HOST"] else name

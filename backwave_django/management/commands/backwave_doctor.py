@@ -20,9 +20,9 @@ class Command(DatabaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Run the checks and print the problems."""
-        found = monitor.examine(node_clock=timezone.now())
-        print_alerts(self, found)
-        if not found:
+        alerts = monitor.examine(node_clock=timezone.now())
+        print_alerts(self, alerts)
+        if not alerts:
             self.stdout.write("No problems found.")
-        if any(alert.severe for alert in found):
+        if any(alert.severe for alert in alerts):
             sys.exit(1)

@@ -11,7 +11,7 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.payload.documents import read_json
 from backwave_django.management.base import DatabaseCommand, span
 
-_VALID = "use '[42]' or '{\"order_id\": 42}'"
+_ARGUMENTS_FORMAT_HINT = "use '[42]' or '{\"order_id\": 42}'"
 
 
 def arguments(text: str) -> tuple[list[Any], dict[str, Any]]:
@@ -19,12 +19,14 @@ def arguments(text: str) -> tuple[list[Any], dict[str, Any]]:
     try:
         value = read_json(text, option="--args")
     except InvalidOption as error:
-        raise ArgumentTypeError(f"{error.value!r} is {error.hint}: {_VALID}") from None
+        raise ArgumentTypeError(
+            f"{error.value!r} is {error.hint}: {_ARGUMENTS_FORMAT_HINT}"
+        ) from None
     if isinstance(value, list):
         return value, {}
     if isinstance(value, dict):
         return [], value
-    raise ArgumentTypeError(f"{text!r} is neither a list nor an object: {_VALID}")
+    raise ArgumentTypeError(f"{text!r} is neither a list nor an object: {_ARGUMENTS_FORMAT_HINT}")
 
 
 class Command(DatabaseCommand):
@@ -63,12 +65,12 @@ class Command(DatabaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Enqueue the job, and print its ID."""
-        positional, named = options["arguments"]
-        names = ("queue", "priority", "unique", "delay")
-        given = {name: options[name] for name in names if options[name] is not None}
+        job_args, job_kwargs = options["arguments"]
+        option_names = ("queue", "priority", "unique", "delay")
+        overrides = {name: options[name] for name in option_names if options[name] is not None}
         try:
             job_type = registry.get(trim(options["wire_name"]))
-            handle = job_type.options(**given).enqueue(*positional, **named)
+            handle = job_type.options(**overrides).enqueue(*job_args, **job_kwargs)
         except UsageError as error:
             raise CommandError(str(error)) from error
         self.stdout.write(str(handle.id))

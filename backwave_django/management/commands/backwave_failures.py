@@ -33,20 +33,28 @@ class Command(DatabaseCommand):
             ago = f"{monitor.format_duration(clock - row.last_at)} ago"
             counts = f"{row.dead!s:>8}{row.retrying!s:>9}"
             self.stdout.write(f"{counts}  {ago:<18}{row.fingerprint:<18}{row.wire_name}")
-            for note in (*_notes(row, clock), *_messages(row, messages[row.key])):
+            for note in (
+                *_format_failure_notes(row, clock),
+                *_format_message_lines(row, messages[row.key]),
+            ):
                 self.stdout.write(f"{'':19}{note}")
 
 
-def _messages(row: monitor.FailureRow, messages: list[monitor.FailureMessage]) -> Iterator[str]:
+def _format_message_lines(
+    row: monitor.FailureRow, messages: list[monitor.FailureMessage]
+) -> Iterator[str]:
     shown = messages[: monitor.MAX_MESSAGES]
-    for each in shown:
-        text = f": {each.text}" if each.text and get_config().expose_sensitive else ""
-        yield f"{each.number:,} with --message {each.code}{text}"
-    if shown and (rest := row.total.number - sum(each.number for each in shown)) > 0:
-        yield f"{monitor.Capped(rest, row.total.more)} with other messages, or not read"
+    for message in shown:
+        text = f": {message.text}" if message.text and get_config().expose_sensitive else ""
+        yield f"{message.number:,} with --message {message.code}{text}"
+    if (
+        shown
+        and (remaining_count := row.total.number - sum(message.number for message in shown)) > 0
+    ):
+        yield f"{monitor.Capped(remaining_count, row.total.more)} with other messages, or not read"
 
 
-def _notes(row: monitor.FailureRow, clock: datetime) -> Iterator[str]:
+def _format_failure_notes(row: monitor.FailureRow, clock: datetime) -> Iterator[str]:
     yield f"{row.error}, first seen {monitor.format_duration(clock - row.first_at)} ago"
     if row.came_back and row.back_at is not None:
         yield f"came back {monitor.format_duration(clock - row.back_at)} ago"

@@ -50,37 +50,42 @@ class Command(DatabaseCommand):
                 "pass --database"
             )
         options["reason"] = options["reason"] or "import from django-celery-beat"
-        actor, refused = actor_from(options), 0
+        actor, refused_count = actor_from(options), 0
         for row in rows:
             try:
                 spec = row.spec(now=monitor.database_clock())
                 if options["write"]:
-                    _save(spec, runs=options["enable"] and row.enabled, actor=actor)
+                    _save_imported_schedule(
+                        spec, enabled=options["enable"] and row.enabled, actor=actor
+                    )
             except (UsageError, ValueError) as error:
-                refused += 1
+                refused_count += 1
                 self.stdout.write(self.style.ERROR(f"refused   {row.name}: {error}"))
                 continue
-            without = f", without {', '.join(row.ignored)}" if row.ignored else ""
+            ignored_note = f", without {', '.join(row.ignored)}" if row.ignored else ""
             rule = spec.rule.cron or f"every {spec.rule.every_seconds:g} s"
-            self.stdout.write(f"ok        {row.name}: {spec.wire_name}, {rule}{without}")
-        self._print_summary(len(rows) - refused, refused, options)
+            self.stdout.write(f"ok        {row.name}: {spec.wire_name}, {rule}{ignored_note}")
+        self._print_summary(len(rows) - refused_count, refused_count, options)
 
-    def _print_summary(self, good: int, refused: int, options: dict[str, Any]) -> None:
+    def _print_summary(self, valid: int, refused: int, options: dict[str, Any]) -> None:
         if not options["write"]:
-            self.stdout.write(f"{good} can be imported, {refused} cannot. Pass --write to import.")
+            self.stdout.write(f"{valid} can be imported, {refused} cannot. Pass --write to import.")
             return
         state = "" if options["enable"] else ", paused"
-        self.stdout.write(f"Imported {good} schedules{state}.")
+        self.stdout.write(f"Imported {valid} schedules{state}.")
         if refused:
             raise CommandError(f"{refused} schedules were not imported")
 
 
-def _save(spec: ScheduleSpec, *, runs: bool, actor: Actor) -> None:
-    """Save one schedule, running or paused. Raises ``ValueError`` if it cannot be changed."""
+def _save_imported_schedule(spec: ScheduleSpec, *, enabled: bool, actor: Actor) -> None:
+    """Save one schedule, either enabled or paused.
+
+    Raises ``ValueError`` if it cannot be changed.
+    """
     now = monitor.database_clock()
     with transaction.atomic(using=get_config().database):
         answer = operations.save_schedule(spec, actor=actor, now=now)
         if answer.result is not ActionResult.DONE:
             raise ValueError(answer.detail)
-        switch = operations.resume_schedule if runs else operations.pause_schedule
-        switch(spec.name, actor=actor, now=now)
+        resume_or_pause = operations.resume_schedule if enabled else operations.pause_schedule
+        resume_or_pause(spec.name, actor=actor, now=now)

@@ -21,20 +21,20 @@ from backwave_django.management.base import (
 )
 from backwave_django.monitor.limits import unknown_key_notes
 
-#: Stands for an option that was not given, whose value does not change.
+#: A sentinel for an option that was not passed, so that its value does not change.
 KEEP: Final = object()
 
 
-def limit(text: str) -> int | None:
-    """Return a whole number, or ``None`` for the word ``none``, for argparse."""
+def parse_limit_argument(text: str) -> int | None:
+    """Parse an integer, or the word ``none`` as ``None``, for argparse."""
     try:
         return optional(whole(minimum=0, maximum=MAX_CAP))(text, "limit")
     except InvalidOption as error:
         raise ArgumentTypeError(f"{text!r} is not a limit: {error.hint}") from None
 
 
-def rate(text: str) -> str | None:
-    """Return the text of a valid rate, or ``None`` for the word ``none``, for argparse."""
+def parse_rate_argument(text: str) -> str | None:
+    """Return a valid rate string, or ``None`` for the word ``none``, for argparse."""
     if same_word(text, ["none"]):
         return None
     try:
@@ -65,7 +65,7 @@ class Command(DatabaseCommand):
         )
         parser.add_argument(
             "limit",
-            type=limit,
+            type=parse_limit_argument,
             nargs="?",
             default=KEEP,
             metavar="LIMIT",
@@ -73,7 +73,7 @@ class Command(DatabaseCommand):
         )
         parser.add_argument(
             "--rate",
-            type=rate,
+            type=parse_rate_argument,
             default=KEEP,
             metavar="RATE",
             help="How many jobs start in a period, retries included: 10/second, 100/5 minutes, or "
@@ -98,9 +98,9 @@ class Command(DatabaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Set the given limits or lift a hold, and print the result. Running jobs continue."""
-        given = {"number": options["limit"], "rate": options["rate"]}
+        requested = {"number": options["limit"], "rate": options["rate"]}
         change: CapChange = {  # type: ignore[assignment]  # argparse made them what they must be
-            name: value for name, value in given.items() if value is not KEEP
+            name: value for name, value in requested.items() if value is not KEEP
         }
         if options["strict"] or options["no_strict"]:
             change["strict"] = options["strict"]
@@ -111,7 +111,7 @@ class Command(DatabaseCommand):
             return
         if not change:
             raise CommandError("Pass a LIMIT, a --rate, or both.")
-        undo = all(each is None for each in change.values())
+        undo = all(new_value is None for new_value in change.values())
         queue = queue_from(self, options, undo=undo) if options["key"] is None else None
         key = (
             monitor.read_limit_key(options["key"], undo=undo) if queue is None else queue_key(queue)
@@ -128,6 +128,8 @@ class Command(DatabaseCommand):
     def _lift_hold(self, key: str, options: dict[str, Any]) -> None:
         now = monitor.database_clock()
         if not operations.lift_hold(key, actor=actor_from(options), now=now):
-            held = [view.key for view in monitor.known_limits(clock=now) if view.hold]
-            raise CommandError(f"Key {key} is not on hold. Held keys: {', '.join(held) or 'none'}.")
+            held_keys = [view.key for view in monitor.known_limits(clock=now) if view.hold]
+            raise CommandError(
+                f"Key {key} is not on hold. Held keys: {', '.join(held_keys) or 'none'}."
+            )
         self.stdout.write(f"Lifted the hold of key {key}.")

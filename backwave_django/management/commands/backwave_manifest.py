@@ -46,8 +46,8 @@ class Command(TerminalCommand):
             streams = {name: options[name] for name in ("stdout", "stderr") if name in options}
             call_command("backwave_preflight", manifest=str(path), **streams)
             return
-        now = manifest.entries(registry.all())
-        changes = manifest.changes(read_manifest(path) or {}, now)
+        current_entries = manifest.entries(registry.all())
+        changes = manifest.changes(read_manifest(path) or {}, current_entries)
         print_changes(self, changes)
         breaking = sum(change.breaks for change in changes)
         if breaking and not options["accept"]:
@@ -58,7 +58,9 @@ class Command(TerminalCommand):
             )
             sys.exit(1)
         try:
-            path.write_text(manifest.render(now), encoding="utf-8")
+            path.write_text(manifest.render(current_entries), encoding="utf-8")
         except OSError as error:
             raise CommandError(f"{path} cannot be written: {error.strerror}") from error
-        self.stdout.write(f"Wrote {path}. Job types: {len(now)}. Changes: {len(changes)}.")
+        self.stdout.write(
+            f"Wrote {path}. Job types: {len(current_entries)}. Changes: {len(changes)}."
+        )

@@ -72,8 +72,10 @@ class Command(DatabaseCommand):
     ) -> str:
         name = job_type_from(options["type"])
         if not operations.pause_job_type(name, until=until, actor=actor_from(options), now=now):
-            longer = monitor.paused_text(monitor.paused_types(clock=now)[name], clock=now)
-            raise CommandError(f"{longer} To shorten this pause, resume the job type first.")
+            existing_pause = monitor.paused_text(monitor.paused_types(clock=now)[name], clock=now)
+            raise CommandError(
+                f"{existing_pause} To shorten this pause, resume the job type first."
+            )
         pumps = monitor.pump_views(clock=now, gone=False)
         for warning in (*monitor.old_pump_warnings(pumps), *monitor.pile_up_warnings(name)):
             self.stderr.write(warning)
@@ -85,16 +87,16 @@ class Command(DatabaseCommand):
         queue = ALL_QUEUES if options["all"] else queue_from(self, options)
         if options["all"]:
             operations.pause_all(until=until, actor=actor_from(options), now=now)
-            self._warn_of_other_versions(now)
+            self._warn_about_other_pump_versions(now)
         else:
             operations.pause(queue, until=until, actor=actor_from(options), now=now)
         view = monitor.queue_view(queue, clock=now)
         if view.switches is not None and view.switches.paused_until != until:
-            longer = monitor.paused_text(view.switches, clock=now)
-            raise CommandError(f"{longer} To shorten this pause, resume the queue first.")
+            existing_pause = monitor.paused_text(view.switches, clock=now)
+            raise CommandError(f"{existing_pause} To shorten this pause, resume the queue first.")
         return "all queues and schedules" if options["all"] else f"queue {queue}"
 
-    def _warn_of_other_versions(self, now: datetime) -> None:
+    def _warn_about_other_pump_versions(self, now: datetime) -> None:
         for view in monitor.pump_views(clock=now, gone=False):
             if view.pump.version != metadata.version("backwave-django"):
                 self.stderr.write(

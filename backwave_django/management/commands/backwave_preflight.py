@@ -38,9 +38,12 @@ class Command(DatabaseCommand):
         )
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Print each job or schedule that this code cannot run, and exit with 1 if there is one."""
+        """Print each job or schedule that this code cannot run.
+
+        Exits with 1 if there is one.
+        """
         if options["manifest"] is not None:
-            self._compare(Path(options["manifest"]))
+            self._compare_with_manifest(Path(options["manifest"]))
             return
         for alert in environment_alerts():
             raise CommandError(f"{alert.text} {alert.remedy}")
@@ -48,30 +51,32 @@ class Command(DatabaseCommand):
             self.stdout.write(
                 f"An operator's limit of {key} has no rate, so a rate in the code will apply to it."
             )
-        found, read = monitor.find_stranded()
-        for (wire_name, problem, schedule), count in found.most_common():
-            what = (
+        unrunnable, checked_count = monitor.find_stranded()
+        for (wire_name, problem, schedule), count in unrunnable.most_common():
+            subject = (
                 f"schedule {schedule} with"
                 if schedule
                 else f"{count:,} {'job' if count == 1 else 'jobs'} of"
             )
-            self.stdout.write(self.style.ERROR(f"!! strands {what} {wire_name}: {problem}"))
-        if found:
+            self.stdout.write(self.style.ERROR(f"!! strands {subject} {wire_name}: {problem}"))
+        if unrunnable:
             self.stdout.write(
                 "Add the old name as an alias, give new parameters a default, or raise the version "
                 "and add an upcaster."
             )
             sys.exit(1)
-        self.stdout.write(f"This code can run all {read:,} waiting jobs and all schedules.")
+        self.stdout.write(
+            f"This code can run all {checked_count:,} waiting jobs and all schedules."
+        )
 
-    def _compare(self, path: Path) -> None:
-        before, now = read_manifest(path), manifest.entries(registry.all())
-        if before is None:
+    def _compare_with_manifest(self, path: Path) -> None:
+        committed, current = read_manifest(path), manifest.entries(registry.all())
+        if committed is None:
             raise CommandError(f"{path} does not exist: create it with `backwave_manifest`")
-        if before == now:
+        if committed == current:
             self.stdout.write(f"{path} matches the code.")
             return
-        changes = manifest.changes(before, now)
+        changes = manifest.changes(committed, current)
         print_changes(self, changes)
         breaking = sum(change.breaks for change in changes)
         advice = (

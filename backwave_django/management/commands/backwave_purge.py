@@ -21,10 +21,10 @@ class Command(DatabaseCommand):
         count = 0
         with LongWork(self) as work:
             try:
-                for step in work.until_interrupted(
+                for batch_count in work.until_interrupted(
                     operations.purge_steps(now=monitor.database_clock())
                 ):
-                    count += step
+                    count += batch_count
                     work.show(f"{format_job_count(count, 'row')} so far")
             finally:
                 work.show("")

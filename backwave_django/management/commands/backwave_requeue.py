@@ -40,9 +40,9 @@ class Command(DatabaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Requeue the selected jobs, and print the results."""
-        names = ("from_beginning", "from_step", "repeat_succeeded")
+        option_names = ("from_beginning", "from_step", "repeat_succeeded")
         clock = monitor.database_clock()
         for pause in dict.fromkeys(monitor.paused_types(clock=clock).values()):
-            text = monitor.paused_text(pause, clock=clock, details=False)
-            self.stderr.write(f"{text} Its jobs do not start, even if you requeue them.")
-        act(self, "requeue", options, **{name: options[name] for name in names})
+            description = monitor.paused_text(pause, clock=clock, details=False)
+            self.stderr.write(f"{description} Its jobs do not start, even if you requeue them.")
+        act(self, "requeue", options, **{name: options[name] for name in option_names})

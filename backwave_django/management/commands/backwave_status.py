@@ -53,9 +53,11 @@ class Command(DatabaseCommand):
         """Print the status."""
         try:
             if options["notify"]:
-                read_in_time(bool)  # A silent server would hold up the check forever.
-                _notify()
-            is_healthy = read_in_time(partial(self._write, as_json=options["format"] == "json"))
+                read_in_time(bool)  # An unresponsive server would block the check forever.
+                _send_new_alerts()
+            is_healthy = read_in_time(
+                partial(self._print_status, as_json=options["format"] == "json")
+            )
         except StatementTimeout as error:
             raise CommandError(
                 "The database did not answer in time. Check its locks and its load.",
@@ -64,7 +66,7 @@ class Command(DatabaseCommand):
         if not is_healthy:
             sys.exit(NEEDS_ATTENTION)
 
-    def _write(self, clock: datetime, *, as_json: bool) -> bool:
+    def _print_status(self, clock: datetime, *, as_json: bool) -> bool:
         """Print the status, and return whether the health check passes."""
         if as_json:
             status = monitor.status(clock=clock)
@@ -76,10 +78,16 @@ class Command(DatabaseCommand):
         self.stdout.write(f"{'queue':<24}{'running':>9}{'due':>9}{'later':>9}{'pumps':>7}")
         for queue in queues:
             counts = queue.counts
-            columns = "".join(f"{n!s:>9}" for n in (counts.running, counts.due, counts.later))
-            mark = "".join(f"  {word}" for word in _queue_notes(queue))
-            self.stdout.write(f"{queue.name:<24}{columns}{len(queue.pumps):>7}{mark}")
-        for hold in [each.hold for each in monitor.known_limits(clock=clock) if each.hold][:10]:
+            columns = "".join(
+                f"{job_count!s:>9}" for job_count in (counts.running, counts.due, counts.later)
+            )
+            restrictions = "".join(
+                f"  {restriction}" for restriction in _describe_queue_restrictions(queue)
+            )
+            self.stdout.write(f"{queue.name:<24}{columns}{len(queue.pumps):>7}{restrictions}")
+        for hold in [
+            limit_view.hold for limit_view in monitor.known_limits(clock=clock) if limit_view.hold
+        ][:10]:
             self.stdout.write(hold_text(hold, clock=clock))
         for group, health in monitor.group_health(pumps).items():
             self.stdout.write(f"group {group}: {health}")
@@ -92,32 +100,38 @@ class Command(DatabaseCommand):
             )
             for key, value in sorted((pump.settings or {}).items()):
                 self.stdout.write(f"  {key} = {value}")
-        found = monitor.job_counts().items()
-        jobs = ", ".join(f"{count} {monitor.state_label(state)}" for state, count in found)
+        job_counts_by_state = monitor.job_counts().items()
+        jobs = ", ".join(
+            f"{count} {monitor.state_label(state)}" for state, count in job_counts_by_state
+        )
         self.stdout.write(f"jobs: {jobs}")
-        ends = monitor.attempts_since(clock - HOUR).items()
-        attempts = ", ".join(f"{number:,} {monitor.kind_label(kind)}" for kind, number in ends)
+        attempt_counts = monitor.attempts_since(clock - HOUR).items()
+        attempts = ", ".join(
+            f"{number:,} {monitor.kind_label(kind)}" for kind, number in attempt_counts
+        )
         self.stdout.write(f"attempts in the last hour: {attempts or 'none'}")
         return not any(alert.severe for alert in alerts)
 
 
-def _notify() -> None:
+def _send_new_alerts() -> None:
     if get_config().alerts is None:
         raise CommandError('--notify needs BACKWAVE["ALERTS"]. Set it to "admins" or a function.')
     alerting.check()
 
 
-def _queue_notes(view: monitor.QueueView) -> Iterator[str]:
-    def until(at: datetime) -> str:
-        return monitor.format_duration(at - view.clock)
+def _describe_queue_restrictions(view: monitor.QueueView) -> Iterator[str]:
+    def format_time_until(moment: datetime) -> str:
+        return monitor.format_duration(moment - view.clock)
 
     if view.paused:
         yield "paused"
     if view.cap.number is not None:
         yield f"limit {view.cap.number} ({view.sources['limit']})"
     if view.cap.rate is not None:
-        used_up = f", next start in {until(view.next_token)}" if view.next_token else ""
-        yield f"rate {view.cap.rate} ({view.sources['rate']}{used_up})"
+        next_start_note = (
+            f", next start in {format_time_until(view.next_token)}" if view.next_token else ""
+        )
+        yield f"rate {view.cap.rate} ({view.sources['rate']}{next_start_note})"
     if view.window is not None:
-        state = f"opens in {until(view.opens_at)}" if view.opens_at else "open"
+        state = f"opens in {format_time_until(view.opens_at)}" if view.opens_at else "open"
         yield f"window {view.window} ({view.sources['window']}, {state})"

@@ -41,9 +41,9 @@ class Command(DatabaseCommand):
         warn("backwave_sync_schedules", "run migrate")
         store, is_check = default_store(), options["check"]
         with store.executor.transaction():
-            chosen = {"owner": options["owner"], "release": options["release"]}
+            sync_options = {"owner": options["owner"], "release": options["release"]}
             try:
-                rows = sync_schedules(store, now=store.clock(), **chosen)
+                rows = sync_schedules(store, now=store.clock(), **sync_options)
             except UsageError as error:
                 raise CommandError(str(error)) from error
             transaction.set_rollback(is_check, using=store.executor.using)

@@ -19,28 +19,31 @@ class Command(DatabaseCommand):
         parser.add_argument("job", type=job_id, metavar="JOB_ID", help="The ID of a job.")
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Print the reasons, steps and attempts, without arguments, results and error messages."""
+        """Print the job's reasons, steps and attempts.
+
+        Arguments, results and error messages are left out.
+        """
         clock = monitor.database_clock()
-        found = monitor.read_job(options["job"], clock=clock)
-        if found is None:
+        details = monitor.read_job(options["job"], clock=clock)
+        if details is None:
             raise CommandError(
                 f"Job {options['job']} does not exist: purged, rolled back or never saved."
             )
-        job = found.job
+        job = details.job
         state = monitor.label_waits([job], clock=clock).get(job.pk, job.get_state_display())
         self.stdout.write(f"{job.wire_name} {job.pk}: {state}, queue {job.queue}")
-        for reason in found.reasons:
+        for reason in details.reasons:
             self.stdout.write(f"{'*' if reason.blocks else '-'} {reason.text}")
-        for warning in found.saved.warnings:
+        for warning in details.saved.warnings:
             self.stdout.write(f"- {warning}")
-        if found.saved.is_cut:
+        if details.saved.is_cut:
             self.stdout.write("  earlier steps are left out")
-        for step in found.saved.steps:
+        for step in details.saved.steps:
             when = monitor.format_instant(step.at, now=clock)
             self.stdout.write(f"  step “{step.name}”, {step.kind}, {when}: {step.status}")
-        for attempt in found.notable_attempts:
+        for attempt in details.notable_attempts:
             outcome = attempt.outcome
             when = monitor.format_instant(outcome.finished_at, now=clock)
             error = f" {outcome.error_class}" if outcome.error_class else ""
-            what = monitor.outcome_label(outcome)
-            self.stdout.write(f"  attempt {outcome.attempt}: {what}{error}, {when}")
+            label = monitor.outcome_label(outcome)
+            self.stdout.write(f"  attempt {outcome.attempt}: {label}{error}, {when}")

@@ -99,10 +99,13 @@ class Command(BaseCommand):
     """Run pumps in the foreground."""
 
     help = "Run the pumps of one or more worker groups until you stop them."
-    _is_warned = False
+    _has_parent_shown_warnings = False
 
     def create_parser(self, prog_name: str, subcommand: str, **kwargs: Any) -> CommandParser:
-        """Return a parser that keeps the help's line breaks, and explains Celery or RQ flags."""
+        """Return the argument parser.
+
+        It keeps the help's line breaks, and its errors explain Celery and RQ flags.
+        """
         kwargs.setdefault("epilog", EPILOG)
         kwargs.setdefault("formatter_class", argparse.RawDescriptionHelpFormatter)
         parser = super().create_parser(prog_name, subcommand, **kwargs)
@@ -120,7 +123,7 @@ class Command(BaseCommand):
         )
         parser.add_argument(
             "--processes",
-            type=_count,
+            type=_parse_positive_int,
             metavar="N",
             help="number of processes; each runs all pumps of these groups "
             "(default: 1, or the size of Celery's prefork pool)",
@@ -130,25 +133,25 @@ class Command(BaseCommand):
             metavar="A,B",
             help="serve only these queues of the chosen groups (default: all of them)",
         )
-        ends = parser.add_mutually_exclusive_group()
-        ends.add_argument(
+        exit_modes = parser.add_mutually_exclusive_group()
+        exit_modes.add_argument(
             "--once", action="store_true", help="claim jobs once per pump, finish them, then exit"
         )
-        ends.add_argument(
+        exit_modes.add_argument(
             "--drain",
             action="store_true",
             help="run until idle: exit when no job is due or running",
         )
         parser.add_argument(
             "--max-jobs",
-            type=_count,
+            type=_parse_positive_int,
             metavar="N",
             help="exit after N attempts per pump; when one pump has made them, idle pumps exit too "
             "(default: no limit)",
         )
         parser.add_argument(
             "--max-memory",
-            type=_size,
+            type=_parse_memory_size,
             metavar="SIZE",
             help="replace a process above this size, such as 500MB, once its running jobs have "
             "finished; needs Linux (default: no limit)",
@@ -161,7 +164,7 @@ class Command(BaseCommand):
         )
         parser.add_argument(
             "--http-bind",
-            type=_address,
+            type=_parse_bind_address,
             metavar="HOST:PORT",
             help="serve /livez, /readyz and /metrics there, for all processes of this command",
         )
@@ -182,19 +185,28 @@ class Command(BaseCommand):
 
     def execute(self, *args: Any, **options: Any) -> Any:
         """Run the command. A child process skips its parent's warnings, except on reload."""
-        self._is_warned = options.get("child_of") is not None and not options["reload"]
+        self._has_parent_shown_warnings = (
+            options.get("child_of") is not None and not options["reload"]
+        )
         with telemetry.unsampled():
             return super().execute(*args, **options)
 
     def check(self, *args: Any, **kwargs: Any) -> None:
-        """Run the system checks. Connect first, so that a database outage gives a short error."""
-        if self._is_whole_process():
+        """Run the system checks.
+
+        This connects first, so that a database outage gives a short error.
+        """
+        if self._is_run_from_command_line():
             limit_waits()
         # The checks raise their errors, so only their warnings are dropped.
-        check = BaseCommand(stderr=StringIO()).check if self._is_warned else super().check
+        check = (
+            BaseCommand(stderr=StringIO()).check
+            if self._has_parent_shown_warnings
+            else super().check
+        )
         with suppress(ConfigurationError):  # a check reports it, with its id
             config = get_config()
-            _connect(config)
+            _connect_to_jobs_database(config)
             with _outage_as_command_error(config):
                 check(tags=[SERVER_TAG], databases=[config.database])
         check(*args, **kwargs)
@@ -202,34 +214,39 @@ class Command(BaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         """Run the pumps, and exit with one of the codes in ``EPILOG``."""
         if options["forkserver_of"] is not None:
-            _serve_own_processes(options["forkserver_of"], attempt=options["attempt_of"])
+            _run_forkserver_or_attempt(options["forkserver_of"], attempt=options["attempt_of"])
             return
         try:
             config = get_config()
-            plan = self._with_pool(_plan(config, options), options)
+            plan = self._apply_celery_prefork_pool(
+                _build_plan_from_options(config, options), options
+            )
             if options["health_file"]:
                 warn("runpumps --health-file", "pass --http-bind, and ask /readyz")
                 plan = replace(plan, health_file=Path(options["health_file"]))
             _check_database(config)
-            code = self._run(plan, config, options)
+            code = self._run_plan(plan, config, options)
         except ConfigurationError as error:
             raise CommandError(str(error)) from error
-        self._end(code)
+        self._exit_with_code(code)
 
-    def _with_pool(self, plan: NodePlan, options: dict[str, Any]) -> NodePlan:
-        """Adapt ``plan`` to Celery's prefork pool, if any, and fill in ``options["processes"]``."""
+    def _apply_celery_prefork_pool(self, plan: NodePlan, options: dict[str, Any]) -> NodePlan:
+        """Adapt ``plan`` to Celery's prefork pool, if there is one.
+
+        This also fills in the default of ``options["processes"]``.
+        """
         pool = None if registry.source is None else registry.source.prefork()
         if pool is not None:
             plan = as_prefork(plan, pool)
-            lasts = plan.stop == StopRule() and not options["reload"]
-            if lasts and os.name == "posix" and self._is_whole_process():
+            runs_indefinitely = plan.stop == StopRule() and not options["reload"]
+            if runs_indefinitely and os.name == "posix" and self._is_run_from_command_line():
                 options["processes"] = options["processes"] or pool.processes
                 return replace(plan, max_memory=plan.max_memory or pool.max_memory)
             plan = replace(plan, prefork=None)  # No process is replaced.
         options["processes"] = options["processes"] or 1
         return plan
 
-    def _run(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> int:
+    def _run_plan(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> int:
         _log_to_stderr()
         if options["child_of"] is not None:
             return self._run_as_child(plan, config, options)
@@ -240,29 +257,31 @@ class Command(BaseCommand):
         ):
             if is_given and not options["dry_run"]:
                 self._require_command_line(option)
-        _check_memory(plan, reloads=options["reload"])
-        _check_other_pumps(plan, config, processes=options["processes"])
+        _validate_max_memory(plan, reloads=options["reload"])
+        _check_environment_and_other_pumps(plan, config, processes=options["processes"])
         self._print_plan(plan, config, options)
         if options["dry_run"]:
             return DRAINED
         if os.getpid() == 1:
             logger.warning(AS_INIT)
-        runner = self._runner(plan, config, options)
+        runner = self._create_runner(plan, config, options)
         with memory_databases_in_files(plan.stop), ExitStack() as stack:
             if options["http_bind"] is not None:
                 from backwave_django.pumps.supervisor import probes  # noqa: PLC0415
 
-                pumps = options["processes"] * sum(group.pumps for group in plan.groups)
+                pump_count = options["processes"] * sum(group.pumps for group in plan.groups)
                 is_replacing = runner.is_replacing if isinstance(runner, Supervisor) else bool
-                answers = probes.Probes(pids=runner.pids, pumps=pumps, is_replacing=is_replacing)
-                stack.enter_context(probes.serving(answers, options["http_bind"]))
-            _work_for_children(runner, plan, config, stack)
-            code = runner.run(ends_process=self._is_whole_process())
+                health_probes = probes.Probes(
+                    pids=runner.pids, pumps=pump_count, is_replacing=is_replacing
+                )
+                stack.enter_context(probes.serving(health_probes, options["http_bind"]))
+            _start_supervisor_threads(runner, plan, config, stack)
+            code = runner.run(ends_process=self._is_run_from_command_line())
             if plan.stop != StopRule() and code == DRAINED and not runner.is_draining:
                 warn_of_due_jobs(plan, using=config.database)
             return code
 
-    def _runner(
+    def _create_runner(
         self, plan: NodePlan, config: Config, options: dict[str, Any]
     ) -> Reloader | Supervisor | Node:
         if options["reload"]:
@@ -274,12 +293,17 @@ class Command(BaseCommand):
                 clock=SystemClock(),
                 recover=partial(recover_jobs, using=config.database),
                 renew=partial(renew_leases, using=config.database),
-                template=self._template(plan, config, options),
+                template=self._prepare_fork_template(plan, config, options),
             )
-        return self._node(plan, config)
+        return self._create_node(plan, config)
 
-    def _template(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> Template | None:
-        """Prepare to fork Celery's prefork pool, or return ``None``. Only Linux forks safely."""
+    def _prepare_fork_template(
+        self, plan: NodePlan, config: Config, options: dict[str, Any]
+    ) -> Template | None:
+        """Prepare this process to fork the children of Celery's prefork pool.
+
+        Returns ``None`` without such a pool, and outside Linux, where forking is not safe.
+        """
         if plan.prefork is None or registry.source is None or not IS_LINUX:
             return None
         from backwave_django.pumps.own_process.forkserver import prepare_for_forks  # noqa: PLC0415
@@ -297,9 +321,9 @@ class Command(BaseCommand):
         prepare_for_forks()
 
         def run(descriptor: int) -> int:
-            of_fork = replace(plan, finds_dead_pumps=False)  # Its supervisor does.
+            child_plan = replace(plan, finds_dead_pumps=False)  # Its supervisor does.
             try:
-                return self._run_as_child(of_fork, config, {**options, "child_of": descriptor})
+                return self._run_as_child(child_plan, config, {**options, "child_of": descriptor})
             finally:
                 telemetry.flush()
 
@@ -310,10 +334,10 @@ class Command(BaseCommand):
         main_thread = None
         if plan.prefork is not None:
             plan = replace(plan, stop=StopRule(max_jobs=plan.prefork.max_jobs))
-            main_thread = MainThread(exit_now=partial(self._abandon_job, parent))
+            main_thread = MainThread(exit_now=partial(self._exit_abandoning_job, parent))
         # A supervisor checks for alerts itself, because its children may not live for a minute.
         plan = replace(plan, checks_alerts=options["reload"])
-        node = self._node(plan, config, manager=parent, main_thread=main_thread)
+        node = self._create_node(plan, config, manager=parent, main_thread=main_thread)
         if options["reload"]:
             watch_files(parent.report_change)
         parent.follow(
@@ -321,20 +345,20 @@ class Command(BaseCommand):
             end_when_idle=node.end_when_idle,
             dies_with_parent=plan.prefork is not None,
         )
-        code = node.run(ends_process=self._is_whole_process())
+        code = node.run(ends_process=self._is_run_from_command_line())
         parent.announce(code, is_done=node.is_done and plan.prefork is None)
         return code
 
-    def _abandon_job(self, parent: ParentProcess) -> None:
+    def _exit_abandoning_job(self, parent: ParentProcess) -> None:
         """Exit this child process now, although its main thread is still running a job."""
         parent.announce(ABANDONED, is_done=False)
-        self._end(ABANDONED)
+        self._exit_with_code(ABANDONED)
 
-    def _node(self, plan: NodePlan, config: Config, **options: Any) -> Node:
-        processes = open_own_processes(by_command_line=self._is_whole_process())
+    def _create_node(self, plan: NodePlan, config: Config, **options: Any) -> Node:
+        processes = open_own_processes(by_command_line=self._is_run_from_command_line())
         return Node(plan, config=config, own_processes=processes, **options)
 
-    def _is_whole_process(self) -> bool:
+    def _is_run_from_command_line(self) -> bool:
         """Return whether this process was started for this command, and ends with it."""
         return bool(getattr(self, "_called_from_command_line", False))
 
@@ -349,7 +373,7 @@ class Command(BaseCommand):
             pumps = processes * group.pumps
             self.stdout.write(
                 f"  group {group.name}: {pumps} {'pump' if pumps == 1 else 'pumps'} of "
-                f"{group.pool_size} slots, queues {_queues(group.queues, group.weights)}"
+                f"{group.pool_size} slots, queues {_format_queues(group.queues, group.weights)}"
             )
             if options["dry_run"]:
                 for key, value in sorted(group.by_key().items()):
@@ -359,13 +383,13 @@ class Command(BaseCommand):
     def _require_command_line(self, option: str) -> None:
         if os.name != "posix":
             raise CommandError(f"{option} needs a POSIX system: start several commands instead.")
-        if not self._is_whole_process():
+        if not self._is_run_from_command_line():
             raise CommandError(f"{option} restarts the command line: run it from a shell.")
 
-    def _end(self, code: int) -> None:
+    def _exit_with_code(self, code: int) -> None:
         """Exit with ``code``, without waiting for threads that job functions left running."""
         has_threads = code == ABANDONED or _has_lingering_threads()
-        if has_threads and self._is_whole_process():
+        if has_threads and self._is_run_from_command_line():
             self.stdout.flush()
             self.stderr.flush()
             logging.shutdown()
@@ -379,8 +403,13 @@ class Command(BaseCommand):
             raise SystemExit(code)
 
 
-def _work_for_children(runner: object, plan: NodePlan, config: Config, stack: ExitStack) -> None:
-    """In a supervisor, check for alerts and listen for a prefork pool, until ``stack`` closes."""
+def _start_supervisor_threads(
+    runner: object, plan: NodePlan, config: Config, stack: ExitStack
+) -> None:
+    """Start the background work that a supervisor does on behalf of its children.
+
+    It checks for alerts, and listens for hints for a prefork pool, until ``stack`` closes.
+    """
     if not isinstance(runner, Supervisor):
         return
     if config.alerts is not None:
@@ -389,7 +418,7 @@ def _work_for_children(runner: object, plan: NodePlan, config: Config, stack: Ex
         stack.enter_context(listening(config, runner.wake))
 
 
-def _serve_own_processes(descriptor: int, *, attempt: Sequence[int] | None) -> None:
+def _run_forkserver_or_attempt(descriptor: int, *, attempt: Sequence[int] | None) -> None:
     """Run as the server that forks ``own_process`` attempts, or as one such ``attempt``."""
     # Windows lacks modules that these need.
     from backwave_django.pumps.own_process import child, forkserver  # noqa: PLC0415
@@ -415,13 +444,13 @@ def _log_to_stderr() -> None:
         log.setLevel(logging.INFO)
 
 
-def _plan(config: Config, options: dict[str, Any]) -> NodePlan:
+def _build_plan_from_options(config: Config, options: dict[str, Any]) -> NodePlan:
     queues = options["queues"]
     plan = plan_node(
         config,
         groups=[
             same_word(name, config.groups) or name
-            for name in options["group"] or _default_group(config)
+            for name in options["group"] or _get_default_group_names(config)
         ],
         queues=None if queues is None else [*filter(None, map(trim, queues.split(",")))],
         stop=StopRule(
@@ -431,7 +460,7 @@ def _plan(config: Config, options: dict[str, Any]) -> NodePlan:
     return replace(plan, max_memory=options["max_memory"])
 
 
-def _default_group(config: Config) -> Sequence[str]:
+def _get_default_group_names(config: Config) -> Sequence[str]:
     if "default" in config.groups or len(config.groups) != 1:
         return ["default"]
     return list(config.groups)
@@ -439,7 +468,7 @@ def _default_group(config: Config) -> Sequence[str]:
 
 def _check_database(config: Config) -> None:
     """Refuse to start without a database that has our tables. Leaves no connection open."""
-    connection = _connect(config)
+    connection = _connect_to_jobs_database(config)
     if connection.in_atomic_block:
         raise CommandError(IN_A_TEST)
     with _outage_as_command_error(config):
@@ -452,23 +481,28 @@ def _check_database(config: Config) -> None:
         )
 
 
-def _check_memory(plan: NodePlan, *, reloads: bool) -> None:
+def _validate_max_memory(plan: NodePlan, *, reloads: bool) -> None:
     """Refuse a ``--max-memory`` that has no effect, or that a new process already exceeds."""
     if plan.max_memory is None:
         return
     if reloads or plan.stop.once:
         raise CommandError("--max-memory does not work with --reload or --once: leave one out.")
-    size = memory_bytes()
-    if not size:
+    current_bytes = memory_bytes()
+    if not current_bytes:
         raise CommandError("--max-memory needs Linux: use --max-jobs instead.")
-    if size >= plan.max_memory:
-        is_celerys = plan.prefork is not None and plan.prefork.max_memory == plan.max_memory
-        name = "worker_max_memory_per_child" if is_celerys else "--max-memory"
-        raise CommandError(f"{name} is too small: a new process already has {size // 2**20} MB.")
+    if current_bytes >= plan.max_memory:
+        is_celery_setting = plan.prefork is not None and plan.prefork.max_memory == plan.max_memory
+        option_name = "worker_max_memory_per_child" if is_celery_setting else "--max-memory"
+        raise CommandError(
+            f"{option_name} is too small: a new process already has {current_bytes // 2**20} MB."
+        )
 
 
-def _check_other_pumps(plan: NodePlan, config: Config, *, processes: int) -> None:
-    """Refuse to start on a copy, or if pumps would block others. Closes the connection."""
+def _check_environment_and_other_pumps(plan: NodePlan, config: Config, *, processes: int) -> None:
+    """Refuse to start on another environment's database, or if pumps would block others.
+
+    Closes the connection afterwards.
+    """
     with _outage_as_command_error(config):
         default_store().check_environment(config.environment)
         warn_of_old_pumps()
@@ -477,8 +511,11 @@ def _check_other_pumps(plan: NodePlan, config: Config, *, processes: int) -> Non
     connections[config.database].close()
 
 
-def _connect(config: Config) -> BaseDatabaseWrapper:
-    """Return an open connection to the jobs' database. Raises ``CommandError`` in an outage."""
+def _connect_to_jobs_database(config: Config) -> BaseDatabaseWrapper:
+    """Return an open connection to the jobs' database.
+
+    Raises ``CommandError`` during an outage.
+    """
     connection = connections[config.database]
     with _outage_as_command_error(config):
         connection.ensure_connection()
@@ -503,27 +540,27 @@ def _has_lingering_threads() -> bool:
     return any(not thread.daemon and thread is not main for thread in threading.enumerate())
 
 
-def _queues(queues: Iterable[str], weights: Any) -> str:
+def _format_queues(queues: Iterable[str], weights: Any) -> str:
     if weights is None:
         return ", ".join(queues)
     return ", ".join(f"{queue} x {weights[queue]}" for queue in queues)
 
 
-def _address(text: str) -> tuple[str, int]:
+def _parse_bind_address(text: str) -> tuple[str, int]:
     host, _colon, port = trim(text).rpartition(":")
     if not host or not port.isdecimal() or int(port) >= 2**16:
         raise argparse.ArgumentTypeError(f"{text!r} is not valid: use HOST:PORT, 127.0.0.1:9100")
     return host.strip("[]"), int(port)
 
 
-def _size(text: str) -> int:
-    found = re.fullmatch(r"(?ai)(\d{1,9}(?:\.\d{1,9})?)\s*([kmg])i?b?", trim(text))
-    if found is None:
+def _parse_memory_size(text: str) -> int:
+    size_match = re.fullmatch(r"(?ai)(\d{1,9}(?:\.\d{1,9})?)\s*([kmg])i?b?", trim(text))
+    if size_match is None:
         raise argparse.ArgumentTypeError(f"{text!r} is not a size: use a unit, as in 500MB or 2GB")
-    return int(float(found[1]) * 1024 ** " kmg".index(found[2].lower()))
+    return int(float(size_match[1]) * 1024 ** " kmg".index(size_match[2].lower()))
 
 
-def _count(text: str) -> int:
+def _parse_positive_int(text: str) -> int:
     try:
         return whole()(text, "count")
     except InvalidOption as error:
