@@ -30,32 +30,36 @@ from backwave_django import monitor
 from backwave_django.conf import get_config
 from backwave_django.conf.config import ADMINS
 from backwave_django.core.errors import ConfigurationError
-from backwave_django.core.texts import printable
+from backwave_django.core.strings import escape_control_chars
 from backwave_django.jobs import ports
 from backwave_django.logs import SafeLogger
-from backwave_django.monitor.database import NO_ANSWER, read_in_time, statement_timeout
-from backwave_django.monitor.health.findings import new_alert
+from backwave_django.monitor.database import (
+    DATABASE_UNAVAILABLE_ERRORS,
+    read_with_timeout,
+    statement_timeout,
+)
+from backwave_django.monitor.health.alert_rules import new_alert
 from backwave_django.store import notices
 
 logger = SafeLogger("backwave")
 
 #: How often a process polls whether an alert check is due.
-LOOK_SECONDS: Final = 60.0
+ALERT_POLL_SECONDS: Final = 60.0
 #: How overdue a check must be before a web process takes over.
-WEB_AFTER: Final = timedelta(minutes=3)
+WEB_TAKEOVER_DELAY: Final = timedelta(minutes=3)
 
 
-def check(*, late: timedelta = timedelta(0)) -> None:
+def check_and_send_alerts(*, late: timedelta = timedelta(0)) -> None:
     """Send alerts for new problems, if the next check has been due for at least ``late``.
 
     If the delivery fails, the following check sends the alerts again.
     """
     now = ports.get_ports().now()
-    with notices.turn_to_check(late=late, now=now) as is_elected:
+    with notices.claim_alert_check(late=late, now=now) as is_elected:
         if is_elected:
             with statement_timeout():
                 alerts_by_cause = monitor.alerts_by_cause(clock=now)
-            if new_causes := notices.note(alerts_by_cause, now=now):
+            if new_causes := notices.record_alert_causes(alerts_by_cause, now=now):
                 _send_alerts([alerts_by_cause[cause] for cause in new_causes])
                 notices.mark_reported(new_causes, now=now)
 
@@ -65,16 +69,16 @@ def _send_alerts(alerts: list[ports.Alert]) -> None:
 
     Mail bypasses the queue, which may be broken.
     """
-    from backwave_django.mail.backend import directly  # noqa: PLC0415
+    from backwave_django.mail.backend import send_directly  # noqa: PLC0415
 
     recipient = get_config().alerts
     assert recipient is not None, "only projects with the setting check"
     send = _mail_admins if recipient == ADMINS else import_string(recipient)
-    token = directly.set(True)
+    token = send_directly.set(True)
     try:
         (async_to_sync(send) if iscoroutinefunction(send) else send)(alerts)
     finally:
-        directly.reset(token)
+        send_directly.reset(token)
 
 
 def _mail_admins(alerts: list[ports.Alert]) -> None:
@@ -91,7 +95,10 @@ def _mail_admins(alerts: list[ports.Alert]) -> None:
         "Background jobs: %(count)d new problems",
         len(alerts),
     )
-    body = "\n\n".join(f"{printable(alert.text)}\n{printable(alert.remedy)}" for alert in alerts)
+    body = "\n\n".join(
+        f"{escape_control_chars(alert.text)}\n{escape_control_chars(alert.remedy)}"
+        for alert in alerts
+    )
     subject = f"{settings.EMAIL_SUBJECT_PREFIX}{subject % {'count': len(alerts)}}"
     admins = [admin[1] if isinstance(admin, list | tuple) else admin for admin in settings.ADMINS]
     has_mailers = django.VERSION >= (6, 1) and hasattr(settings, "MAILERS")
@@ -109,7 +116,7 @@ def _build_database_outage_alert(error: Exception) -> ports.Alert:
     )
 
 
-class _Outage:
+class _OutageAwareAlertChecker:
     """The periodic alert check, with detection of database outages.
 
     An outage is reported once, without using the database.
@@ -119,17 +126,17 @@ class _Outage:
         self._consecutive_failures = 0
         self._is_outage_reported = False
 
-    def check(self) -> None:
+    def check_and_send_alerts(self) -> None:
         """Check for alerts.
 
         Reports an outage if the database is unavailable for the second check in a row.
         """
         try:
-            read_in_time(
+            read_with_timeout(
                 bool
             )  # Without this, an unresponsive server would block the check forever.
-            check()
-        except NO_ANSWER as error:
+            check_and_send_alerts()
+        except DATABASE_UNAVAILABLE_ERRORS as error:
             self._consecutive_failures += 1
             if self._consecutive_failures > 1 and not self._is_outage_reported:
                 _send_alerts([_build_database_outage_alert(error)])
@@ -148,13 +155,13 @@ def _run_check_and_log_errors(run_check: Callable[[], None]) -> None:
 
 
 @contextmanager
-def checking() -> Iterator[None]:
+def checking_alerts_in_background() -> Iterator[None]:
     """Check for alerts once a minute on a background thread, while the block runs."""
-    stop_event, checker = threading.Event(), _Outage()
+    stop_event, checker = threading.Event(), _OutageAwareAlertChecker()
 
     def run() -> None:
-        while not stop_event.wait(LOOK_SECONDS):
-            _run_check_and_log_errors(checker.check)
+        while not stop_event.wait(ALERT_POLL_SECONDS):
+            _run_check_and_log_errors(checker.check_and_send_alerts)
 
     threading.Thread(target=run, name="backwave-alerts", daemon=True).start()
     try:
@@ -169,13 +176,13 @@ class _AlertCheckReceiver:
     The check runs on a background thread, at most once a minute.
     """
 
-    next_look = float("-inf")
+    next_poll_at = float("-inf")
 
     def __call__(self, sender: object, **_kwargs: object) -> None:
         # Django's test client sends the signal without a sender.
-        if sender is not None and (now := perf_counter()) >= self.next_look:
-            self.next_look = now + LOOK_SECONDS
-            check_if_overdue = partial(check, late=WEB_AFTER)
+        if sender is not None and (now := perf_counter()) >= self.next_poll_at:
+            self.next_poll_at = now + ALERT_POLL_SECONDS
+            check_if_overdue = partial(check_and_send_alerts, late=WEB_TAKEOVER_DELAY)
             threading.Thread(
                 target=_run_check_and_log_errors,
                 args=(check_if_overdue,),
@@ -184,4 +191,4 @@ class _AlertCheckReceiver:
             ).start()
 
 
-after_request: Final = _AlertCheckReceiver()
+check_alerts_after_request: Final = _AlertCheckReceiver()

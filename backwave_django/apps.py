@@ -18,9 +18,9 @@ class BackwaveConfig(AppConfig):
         This happens here so that it precedes every app's ``ready``.
         """
         super().import_models()
-        from backwave_django.wiring import may_serve_celery  # noqa: PLC0415 - as in ready
+        from backwave_django.wiring import may_be_celery_broker  # noqa: PLC0415 - as in ready
 
-        if may_serve_celery():
+        if may_be_celery_broker():
             import backwave_django.celery_broker  # noqa: F401, PLC0415 - It imports Celery.
 
     def ready(self) -> None:
@@ -29,6 +29,6 @@ class BackwaveConfig(AppConfig):
         Exceptions from such a module propagate, because a process that does not know its jobs must
         not start.
         """
-        from backwave_django.wiring import wire  # noqa: PLC0415 - It imports the models.
+        from backwave_django.wiring import set_up_backwave  # noqa: PLC0415 - imports models
 
-        wire(self)
+        set_up_backwave(self)

@@ -25,7 +25,7 @@ from backwave_django.jobs import ports
 from backwave_django.jobs.enqueue.enqueue import call_on_commit
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import encode
-from backwave_django.jobs.runtime.injection import parameters_of
+from backwave_django.jobs.runtime.injection import get_function_parameters
 from backwave_django.jobs.validators import validate_instant
 from backwave_django.logs import SafeLogger
 
@@ -249,7 +249,7 @@ class Task(_CeleryStandIn):
                 return None
             return output
 
-        parameters = parameters_of(self.run)
+        parameters = get_function_parameters(self.run)
         vars(body)["__signature__"] = inspect.Signature(
             parameters[bool(self._options.get("bind")) :]
         )
@@ -325,7 +325,7 @@ class Task(_CeleryStandIn):
     def apply(self, args: Any = None, kwargs: Any = None) -> AsyncResult:
         """Run the task once in this thread. The result holds its return value or exception."""
         call, task_id = (tuple(args or ()), dict(kwargs or {})), str(new_id())
-        if not self.job.parameters.is_guess:
+        if not self.job.parameters.is_signature_uncertain:
             self.job.parameters.bind(self.name, *call)
         try:
             state_and_result = (

@@ -7,10 +7,10 @@ from contextvars import ContextVar
 from functools import cached_property, lru_cache
 from typing import Any, Final
 
-from backwave_django.core.texts import printable
+from backwave_django.core.strings import escape_control_chars
 
 #: The ``JobContext`` of the running job function, for code that must not import that class.
-running_context: Final[ContextVar[Any]] = ContextVar("backwave_current_context", default=None)
+current_job_context: Final[ContextVar[Any]] = ContextVar("backwave_current_context", default=None)
 #: The attribute of a log record about a failed attempt. It is true if the job is not retried.
 IS_FINAL_FAILURE: Final = "_backwave_is_final_failure"
 #: The name of the handler that ``runpumps`` adds if the project has none for Backwave's log.
@@ -63,7 +63,7 @@ def warn_once(text: str, *values: object, logger: str = "backwave.job") -> None:
 
 def warn_in_job(text: str, *values: object) -> None:
     """Log the warning ``text % values``, prefixed with the running job's ID and name."""
-    ctx = running_context.get()
+    ctx = current_job_context.get()
     job = (ctx.job_id, ctx.wire_name) if ctx else ("?", "?")
     SafeLogger("backwave.job").warning(f"job %s (%s): {text}", *job, *values)
 
@@ -74,5 +74,9 @@ def _escape_value(value: object, *, keep_line_breaks: bool = False) -> object:
         text = str(value)
     except Exception:  # the handlers report it
         return value
-    escaped = "\n".join(map(printable, text.split("\n"))) if keep_line_breaks else printable(text)
+    escaped = (
+        "\n".join(map(escape_control_chars, text.split("\n")))
+        if keep_line_breaks
+        else escape_control_chars(text)
+    )
     return value if escaped == text else escaped

@@ -25,7 +25,7 @@ from django.db import transaction
 from django.db.models import F, QuerySet
 
 from backwave_django.compat import deprecation
-from backwave_django.compat.limits import old_setter
+from backwave_django.compat.limits import build_deprecated_limit_setter
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.actions import (
@@ -36,17 +36,29 @@ from backwave_django.core.actions import (
     ActionAnswer,
     ActionResult,
     Actor,
-    ScheduleAnswer,
+    ScheduleActionResult,
     WorkflowAnswer,
 )
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.checkpoints import CLEANUP_ADVICE, HELD_BACK
-from backwave_django.core.lifecycle.states import CANCELLABLE, REQUEUEABLE, TERMINAL, JobState
+from backwave_django.core.lifecycle.checkpoints import CLEANUP_ADVICE, SKIPPED_STEPS_CHECKPOINT
+from backwave_django.core.lifecycle.states import (
+    CANCELLABLE_STATES,
+    REQUEUEABLE_STATES,
+    TERMINAL_JOB_STATES,
+    JobState,
+)
 from backwave_django.core.lifecycle.workflows import RetryScope
-from backwave_django.core.limits.keys import PATTERN, Cap, CapChange, Limits, queue_key, queue_of
-from backwave_django.core.limits.rates import Rate, is_strict, stored_rate
+from backwave_django.core.limits.keys import (
+    PATTERN_SOURCE,
+    LimitChange,
+    LimitSpec,
+    LimitTable,
+    parse_queue_key,
+    queue_key,
+)
+from backwave_django.core.limits.rates import Rate, is_strict, parse_stored_rate
 from backwave_django.core.schedules.schedule import ScheduleSpec
-from backwave_django.core.texts import trim
+from backwave_django.core.strings import strip_invisible
 from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.jobs.enqueue.options import check_priority
 from backwave_django.jobs.ids import new_id
@@ -63,8 +75,8 @@ from backwave_django.models import (
     Schedule,
 )
 from backwave_django.store import default_store
-from backwave_django.store.pooled import returns_connection
-from backwave_django.store.sql.pauses import give_way
+from backwave_django.store.pooled import releases_pooled_connection
+from backwave_django.store.sql.pauses import yield_to_other_writers
 
 if TYPE_CHECKING:
     from django.contrib.auth.base_user import AbstractBaseUser
@@ -75,11 +87,11 @@ if TYPE_CHECKING:
 
 #: The states of jobs that each action on jobs applies to.
 STATES: Final = {
-    "cancel": frozenset(JobState) - TERMINAL,
-    "requeue": REQUEUEABLE,
+    "cancel": frozenset(JobState) - TERMINAL_JOB_STATES,
+    "requeue": REQUEUEABLE_STATES,
     "run_now": frozenset({JobState.SCHEDULED}),
-    "move": CANCELLABLE,
-    "delete": TERMINAL,
+    "move": CANCELLABLE_STATES,
+    "delete": TERMINAL_JOB_STATES,
 }
 
 #: Conditions whose values never identify a customer.
@@ -116,7 +128,7 @@ _OTHER_TENANT_WARNING: Final = (
 )
 
 
-@returns_connection
+@releases_pooled_connection
 def cancel(job_ids: Iterable[UUID], *, actor: Actor, now: datetime) -> tuple[ActionAnswer, ...]:
     """Cancel waiting jobs, and request running jobs to stop.
 
@@ -125,7 +137,7 @@ def cancel(job_ids: Iterable[UUID], *, actor: Actor, now: datetime) -> tuple[Act
     return tuple(on_jobs("cancel", dict.fromkeys(job_ids), actor=actor, now=now))
 
 
-@returns_connection
+@releases_pooled_connection
 def requeue(
     job_ids: Iterable[UUID],
     *,
@@ -154,7 +166,7 @@ def requeue(
     )
 
 
-@returns_connection
+@releases_pooled_connection
 def end_wait(job_id: UUID, name: str | None, *, actor: Actor, now: datetime) -> ActionAnswer:
     """End a job's snooze, or time out its wait for an event.
 
@@ -167,13 +179,13 @@ def end_wait(job_id: UUID, name: str | None, *, actor: Actor, now: datetime) -> 
     return store.end_wait(job_id, name, actor=actor, now=now)
 
 
-@returns_connection
+@releases_pooled_connection
 def find_parts(job_ids: Iterable[UUID]) -> list[UUID]:
     """Find the unfinished ``ctx.gather`` jobs, at any depth, that only ``job_ids`` wait for."""
     return default_store().find_parts(_filter_current_tenant_jobs(job_ids))
 
 
-@returns_connection
+@releases_pooled_connection
 def send_event(
     job_id: UUID, name: str, value: object, *, actor: Actor | None, now: datetime
 ) -> ActionAnswer:
@@ -188,7 +200,7 @@ def send_event(
     )
 
 
-@returns_connection
+@releases_pooled_connection
 def count_dependents(job_ids: Iterable[UUID]) -> int:
     """Return how many dependent jobs a requeue of ``job_ids`` would include.
 
@@ -197,7 +209,7 @@ def count_dependents(job_ids: Iterable[UUID]) -> int:
     return default_store().count_dependents(_filter_current_tenant_jobs(job_ids))
 
 
-@returns_connection
+@releases_pooled_connection
 def find_repeats(job_ids: Iterable[UUID]) -> set[UUID]:
     """Return the jobs whose unique key has since succeeded in another job.
 
@@ -210,7 +222,7 @@ def find_repeats(job_ids: Iterable[UUID]) -> set[UUID]:
     }
 
 
-@returns_connection
+@releases_pooled_connection
 def find_outdated(job_ids: Iterable[UUID]) -> set[UUID]:
     """Return the debounced jobs whose key has a failed job with newer arguments."""
     return {
@@ -220,7 +232,7 @@ def find_outdated(job_ids: Iterable[UUID]) -> set[UUID]:
     }
 
 
-@returns_connection
+@releases_pooled_connection
 def find_overlaps(job_ids: Iterable[UUID]) -> set[UUID]:
     """Return the jobs that, once requeued, may overlap others of a schedule with ``no_overlap``."""
     jobs = Job.objects.using(get_config().database).exclude(state=JobState.SUCCEEDED.value)
@@ -231,7 +243,7 @@ def find_overlaps(job_ids: Iterable[UUID]) -> set[UUID]:
             pk__in=_filter_current_tenant_jobs(batch), schedule__in=no_overlap_schedules
         )
         schedule_by_job.update(rows.values_list("pk", "schedule"))
-    unfinished_states = sorted(state.value for state in frozenset(JobState) - TERMINAL)
+    unfinished_states = sorted(state.value for state in frozenset(JobState) - TERMINAL_JOB_STATES)
     unfinished_jobs = jobs.filter(
         schedule__in=set(schedule_by_job.values()), state__in=unfinished_states
     )
@@ -241,7 +253,7 @@ def find_overlaps(job_ids: Iterable[UUID]) -> set[UUID]:
     return {job_id for job_id, name in schedule_by_job.items() if counts[name] > 1}
 
 
-@returns_connection
+@releases_pooled_connection
 def left_out(answers: Iterable[ActionAnswer]) -> set[UUID]:
     """Return the jobs that a requeue skipped because their unique key has succeeded since."""
     all_answers = (job_answer for answer in answers for job_answer in (answer, *answer.dependents))
@@ -276,13 +288,13 @@ def _apply_to_current_tenant_jobs(
     return tuple(answers.get(job_id) or _reject_other_tenant_job(job_id) for job_id in batch)
 
 
-@returns_connection
+@releases_pooled_connection
 def run_now(job_ids: Iterable[UUID], *, actor: Actor, now: datetime) -> tuple[ActionAnswer, ...]:
     """Make scheduled jobs due now."""
     return tuple(on_jobs("run_now", dict.fromkeys(job_ids), actor=actor, now=now))
 
 
-@returns_connection
+@releases_pooled_connection
 def on_jobs(
     action: str,
     job_ids: Iterable[UUID],
@@ -327,7 +339,7 @@ def on_jobs(
             yield from apply_action(batch, actor=actor, now=now, **options)
             continue
         if summary_entry is not None:
-            give_way(store)
+            yield_to_other_writers(store)
         with transaction.atomic(using=get_config().database):
             summary_entry = summary_entry or _create_audit_log_entry(
                 action, "jobs", actor, at=now, before=conditions
@@ -352,7 +364,7 @@ def _cancel_and_warn(
     answers = apply_action(batch, **options)
     cancelled_ids = [answer.job_id for answer in answers if answer.result is ActionResult.DONE]
     rows = Checkpoint.objects.using(get_config().database).filter(
-        job_id__in=cancelled_ids, name=HELD_BACK
+        job_id__in=cancelled_ids, name=SKIPPED_STEPS_CHECKPOINT
     )
     for job_id, value in rows.filter(run=F("job__run")).values_list("job_id", "value"):
         step_names = json.loads(value)
@@ -363,7 +375,7 @@ def _cancel_and_warn(
 
 def _validate_restart_point(*, from_beginning: bool = False, from_step: str | None = None) -> None:
     if from_step is not None:
-        check_key("from_step", from_step, cap=bounds.MAX_ANSWER_NAME_CHARS)
+        check_key("from_step", from_step, cap=bounds.MAX_CHECKPOINT_NAME_CHARS)
         if from_beginning:
             raise InvalidOption("from_step", from_step, "cannot be combined with from_beginning")
 
@@ -445,19 +457,19 @@ def _create_audit_log_entry(
     )
 
 
-@returns_connection
+@releases_pooled_connection
 def pause(queue: str, *, until: datetime | None = None, actor: Actor, now: datetime) -> None:
     """Pause ``queue`` until the time ``until``, or until it is resumed."""
     _pause_queue(_validate_queue_name(queue), until=until, actor=actor, now=now)
 
 
-@returns_connection
+@releases_pooled_connection
 def pause_all(*, until: datetime | None = None, actor: Actor, now: datetime) -> None:
     """Pause all queues and schedules, including those that appear later."""
     _pause_queue(bounds.ALL_QUEUES, until=until, actor=actor, now=now)
 
 
-@returns_connection
+@releases_pooled_connection
 def resume_all(*, actor: Actor, now: datetime) -> None:
     """End the pause of ``pause_all``.
 
@@ -466,7 +478,7 @@ def resume_all(*, actor: Actor, now: datetime) -> None:
     _check_reason_and_get_store(actor).resume(bounds.ALL_QUEUES, actor=actor, now=now)
 
 
-@returns_connection
+@releases_pooled_connection
 def adopt(*, actor: Actor, now: datetime) -> str | None:
     """Give the database to this process's ``ENVIRONMENT``, and pause everything.
 
@@ -489,14 +501,14 @@ def _validate_pause_end(until: datetime | None, *, now: datetime) -> datetime | 
     return until
 
 
-@returns_connection
+@releases_pooled_connection
 def resume(queue: str, *, actor: Actor, now: datetime) -> None:
     """Resume a paused queue."""
     queue = _validate_queue_name(queue, existing_rows=Queue.objects.filter(pk=queue, paused=True))
     _check_reason_and_get_store(actor).resume(queue, actor=actor, now=now)
 
 
-@returns_connection
+@releases_pooled_connection
 def pause_job_type(
     name: str, *, until: datetime | None = None, actor: Actor, now: datetime
 ) -> bool:
@@ -513,7 +525,7 @@ def pause_job_type(
     return any(changed)
 
 
-@returns_connection
+@releases_pooled_connection
 def resume_job_type(name: str, *, actor: Actor, now: datetime) -> bool:
     """Resume the job type ``name`` and its aliases. Returns false if it was not paused."""
     store = _check_reason_and_get_store(actor)
@@ -526,17 +538,17 @@ def resume_job_type(name: str, *, actor: Actor, now: datetime) -> bool:
 
 
 def _resolve_job_name_and_aliases(raw_name: str) -> list[str]:
-    name = trim(raw_name)
+    name = strip_invisible(raw_name)
     if not name or len(name) > bounds.MAX_WIRE_NAME_CHARS:
         hint = f"must be a job's name, with 1 to {bounds.MAX_WIRE_NAME_CHARS} characters"
         raise InvalidOption("name", raw_name, hint)
     if name.endswith("*"):
         raise InvalidOption("name", raw_name, "must name one job type, not a prefix")
-    return registry.names_of(name)
+    return registry.get_name_and_aliases(name)
 
 
-@returns_connection
-def set_limit(key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChange]) -> None:
+@releases_pooled_connection
+def set_limit(key: str, *, actor: Actor, now: datetime, **change: Unpack[LimitChange]) -> None:
     """Limit how many jobs run at the same time (``number``), start in a period (``rate``), or both.
 
     ``key`` is ``queue_key(name)`` for a queue, a limit key, or a pattern like ``tenant:*``. A
@@ -551,7 +563,7 @@ def set_limit(key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChan
     _check_reason_and_get_store(actor).set_limit(key, actor=actor, now=now, **change)
 
 
-@returns_connection
+@releases_pooled_connection
 def lift_hold(key: str, *, actor: Actor, now: datetime) -> bool:
     """End the hold on a limit key, so that its jobs can start.
 
@@ -562,10 +574,10 @@ def lift_hold(key: str, *, actor: Actor, now: datetime) -> bool:
     )
 
 
-limit_queue = old_setter(set_limit, "limit_queue")
-rate_queue = old_setter(set_limit, "rate_queue")
-limit_key = old_setter(set_limit, "limit_key")
-rate_key = old_setter(set_limit, "rate_key")
+limit_queue = build_deprecated_limit_setter(set_limit, "limit_queue")
+rate_queue = build_deprecated_limit_setter(set_limit, "rate_queue")
+limit_key = build_deprecated_limit_setter(set_limit, "limit_key")
+rate_key = build_deprecated_limit_setter(set_limit, "rate_key")
 
 
 def _build_deprecated_input_function(name: str) -> Callable[..., Any]:
@@ -584,7 +596,7 @@ store_input = _build_deprecated_input_function("store_input")
 read_input = _build_deprecated_input_function("read_input")
 
 
-@returns_connection
+@releases_pooled_connection
 def open_queue(queue: str, window: str | None, *, actor: Actor, now: datetime) -> None:
     """Set the hours in which ``queue`` is open: a window, or ``always``.
 
@@ -595,49 +607,49 @@ def open_queue(queue: str, window: str | None, *, actor: Actor, now: datetime) -
     _check_reason_and_get_store(actor).set_window(queue, window, actor=actor, now=now)
 
 
-@returns_connection
+@releases_pooled_connection
 def drain(pump_id: UUID, *, actor: Actor, now: datetime) -> bool:
     """Request a pump to shut down gracefully; return false when it is not running."""
     return _check_reason_and_get_store(actor).request_drain(pump_id, actor=actor, now=now)
 
 
-@returns_connection
-def pause_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+@releases_pooled_connection
+def pause_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleActionResult:
     """Pause a schedule until it is resumed."""
     return _check_reason_and_get_store(actor).pause_schedule(name, actor=actor, now=now)
 
 
-@returns_connection
-def resume_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+@releases_pooled_connection
+def resume_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleActionResult:
     """Resume a paused schedule from now on."""
     return _check_reason_and_get_store(actor).resume_schedule(name, actor=actor, now=now)
 
 
-@returns_connection
-def trigger_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+@releases_pooled_connection
+def trigger_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleActionResult:
     """Enqueue one job of a schedule, due now. The next runs do not change."""
     return _check_reason_and_get_store(actor).trigger_schedule(name, actor=actor, now=now)
 
 
-@returns_connection
-def acknowledge_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+@releases_pooled_connection
+def acknowledge_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleActionResult:
     """End the alert about a run that a schedule has skipped."""
     return _check_reason_and_get_store(actor).acknowledge_schedule(name, actor=actor, now=now)
 
 
-@returns_connection
-def save_schedule(spec: ScheduleSpec, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+@releases_pooled_connection
+def save_schedule(spec: ScheduleSpec, *, actor: Actor, now: datetime) -> ScheduleActionResult:
     """Create or change a schedule that code does not declare."""
     return _check_reason_and_get_store(actor).save_schedule(spec, actor=actor, now=now)
 
 
-@returns_connection
-def delete_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+@releases_pooled_connection
+def delete_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleActionResult:
     """Delete a schedule that code does not declare, or that is retired. Its jobs remain."""
     return _check_reason_and_get_store(actor).delete_schedule(name, actor=actor, now=now)
 
 
-@returns_connection
+@releases_pooled_connection
 def acknowledge_failure(key: str, *, actor: Actor, now: datetime) -> bool:
     """Acknowledge a failure. Return false if the failure no longer exists.
 
@@ -660,7 +672,7 @@ def acknowledge_failure(key: str, *, actor: Actor, now: datetime) -> bool:
     return True
 
 
-@returns_connection
+@releases_pooled_connection
 def run_job_type(
     wire_name: str, args: Sequence[Any], kwargs: Mapping[str, Any], *, actor: Actor, now: datetime
 ) -> UUID:
@@ -679,13 +691,13 @@ def run_job_type(
     return job_id
 
 
-@returns_connection
+@releases_pooled_connection
 def purge(*, now: datetime) -> int:
     """Delete all rows past their retention, in batches, and return their number."""
     return sum(purge_steps(now=now))
 
 
-@returns_connection
+@releases_pooled_connection
 def purge_steps(*, now: datetime) -> Iterator[int]:
     """Purge lazily, one batch at a time, and yield the number of rows of each."""
     store = default_store()
@@ -696,7 +708,7 @@ def purge_steps(*, now: datetime) -> Iterator[int]:
             return
 
 
-@returns_connection
+@releases_pooled_connection
 def cancel_workflow(workflow_id: UUID, *, actor: Actor, now: datetime) -> WorkflowAnswer:
     """Cancel the waiting jobs of a workflow and request its running jobs to stop."""
     return _apply_to_current_tenant_workflow(
@@ -704,7 +716,7 @@ def cancel_workflow(workflow_id: UUID, *, actor: Actor, now: datetime) -> Workfl
     )
 
 
-@returns_connection
+@releases_pooled_connection
 def retry_workflow(
     workflow_id: UUID,
     *,
@@ -720,7 +732,7 @@ def retry_workflow(
     )
 
 
-@returns_connection
+@releases_pooled_connection
 def restart_workflow(
     workflow_id: UUID, *, repeat_succeeded: bool = False, actor: Actor, now: datetime
 ) -> WorkflowAnswer:
@@ -785,7 +797,7 @@ def _validate_queue_name(raw_name: str, *, existing_rows: QuerySet[Any] | None =
     If ``existing_rows`` has a row, which is one for the exact string, the name is returned
     unchanged.
     """
-    name = trim(raw_name)
+    name = strip_invisible(raw_name)
     if (
         name != raw_name
         and existing_rows is not None
@@ -800,7 +812,7 @@ def _validate_queue_name(raw_name: str, *, existing_rows: QuerySet[Any] | None =
 
 
 def _validate_limit_key(key: str, *, is_removal: bool) -> str:
-    queue = queue_of(key)
+    queue = parse_queue_key(key)
     if queue is not None:
         queue = _validate_queue_name(
             queue, existing_rows=Limit.objects.filter(pk=key) if is_removal else None
@@ -813,7 +825,7 @@ def _validate_limit_key(key: str, *, is_removal: bool) -> str:
     return key
 
 
-def _check_inherited_strictness(key: str, change: CapChange) -> None:
+def _check_inherited_strictness(key: str, change: LimitChange) -> None:
     """Check a change to a limit against any strict rate that it overrides.
 
     Raises ``InvalidOption`` if they conflict.
@@ -834,14 +846,16 @@ def _explain_inherited_strict_rate(key: str) -> str | None:
     Returns ``None`` if the key inherits no strict rate.
     """
     declared = declared_limits().limits
-    for name in declared.concerning(key):
+    for name in declared.iter_matching_keys(key):
         if is_strict(declared.caps[name].rate):
-            if queue_of(key) is None:
+            if parse_queue_key(key) is None:
                 return f"the code declares a strict rate for {name}: remove strict=True there"
             return 'BACKWAVE["LIMITS"] declares a strict rate: remove "STRICT" there'
-    rows = Limit.objects.using(get_config().database).filter(source=PATTERN).exclude(pk=key)
-    patterns = Limits({row.key: Cap(row.limit, stored_rate(row.rate)) for row in rows})
-    for name in patterns.concerning(key):
+    rows = Limit.objects.using(get_config().database).filter(source=PATTERN_SOURCE).exclude(pk=key)
+    patterns = LimitTable(
+        {row.key: LimitSpec(row.limit, parse_stored_rate(row.rate)) for row in rows}
+    )
+    for name in patterns.iter_matching_keys(key):
         if is_strict(patterns.caps[name].rate):
             return f"the pattern {name} makes this rate strict: change the rate of the pattern"
     return None

@@ -27,7 +27,7 @@ from backwave_django.core.signals import GiveUp
 __all__ = ["current_schema", "in_schema"]
 
 #: The tag with the tenant's primary key. A new tenant may get the schema name of a deleted one.
-KEY: Final = "backwave.tenant_id"
+TENANT_ID_TAG: Final = "backwave.tenant_id"
 _SELECT_HOLDS_LOCK_PREFIX: Final = (
     "SELECT count(*) > 0 FROM pg_locks WHERE pid = pg_backend_pid() AND "
 )
@@ -79,16 +79,16 @@ def public_schema() -> str:
     return str(utils.get_public_schema_name())
 
 
-def enqueuing_schema() -> str | None:
+def get_schema_for_new_job() -> str | None:
     """Return the tenant schema that a job enqueued now belongs to.
 
     Returns ``None`` for the public schema.
     """
-    with as_registered():
+    with in_commit_callback_tenant():
         return private_schema()
 
 
-def as_registered() -> AbstractContextManager[object]:
+def in_commit_callback_tenant() -> AbstractContextManager[object]:
     """Return a context manager for the tenant that registered the running ``on_commit`` callback.
 
     It changes nothing outside such a callback, or if the callback has entered a tenant itself.
@@ -107,7 +107,7 @@ class _SavepointsWithTenant(set[str]):
 
 
 @cache
-def follow_commit_callbacks() -> None:
+def patch_on_commit_to_track_tenant() -> None:
     """Patch ``on_commit`` so that each callback remembers the tenant that registered it.
 
     Another tenant may be active when the transaction commits.
@@ -162,13 +162,13 @@ def _wrap_callback_with_tenant(call: Callable[[], object], tenant: Any) -> Calla
     return callback
 
 
-def in_public() -> AbstractContextManager[object]:
+def in_public_schema() -> AbstractContextManager[object]:
     """Run a block in the public schema."""
     manager: AbstractContextManager[object] = utils.schema_context(utils.get_public_schema_name())
     return manager
 
 
-def identity(carried: Mapping[str, object]) -> dict[str, str]:
+def build_tenant_id_tag(carried: Mapping[str, object]) -> dict[str, str]:
     """Return a job tag with the current tenant's primary key.
 
     The result is empty unless ``carried`` names the tenant's schema.
@@ -177,10 +177,10 @@ def identity(carried: Mapping[str, object]) -> dict[str, str]:
     tenant_pk = (
         _get_tenant_pk(schema) if schema is not None and schema in carried.values() else None
     )
-    return {} if tenant_pk is None else {KEY: tenant_pk}
+    return {} if tenant_pk is None else {TENANT_ID_TAG: tenant_pk}
 
 
-def verify(tags: Mapping[str, object]) -> None:
+def verify_job_tenant(tags: Mapping[str, object]) -> None:
     """Raise ``GiveUp`` unless the current schema exists, and belongs to the tenant of a job.
 
     PostgreSQL skips a missing schema, so the job would use the tables of the public one.
@@ -190,11 +190,11 @@ def verify(tags: Mapping[str, object]) -> None:
         return
     if not utils.schema_exists(schema, utils.get_tenant_database_alias()):
         raise GiveUp(f"the schema {schema!r} of this job's tenant no longer exists")
-    if KEY in tags and tags[KEY] != _get_tenant_pk(schema):
+    if TENANT_ID_TAG in tags and tags[TENANT_ID_TAG] != _get_tenant_pk(schema):
         raise GiveUp(f"the tenant that enqueued this job in schema {schema!r} no longer exists")
 
 
-def watch() -> Callable[[], None] | None:
+def make_tenant_deletion_check() -> Callable[[], None] | None:
     """Return a function that raises ``GiveUp`` once the current tenant has been deleted.
 
     A transaction that deletes the tenant itself may still commit. In the public schema, there is
@@ -229,7 +229,7 @@ def _query_boolean(sql: str, *params: str) -> bool:
         return bool(cursor.fetchone()[0])
 
 
-def has_own_rows(subject: str) -> bool:
+def is_per_tenant_model(subject: str) -> bool:
     """Return whether a job's ``about`` names a model of which each tenant has its own table."""
     try:
         app_label = apps.get_model(subject.partition(":")[0])._meta.app_label  # noqa: SLF001 - documented
@@ -248,7 +248,7 @@ def has_own_rows(subject: str) -> bool:
     return bool(TenantSyncRouter().app_in_list(app_label, tenant_apps))
 
 
-def separate_content_types() -> None:
+def install_per_schema_content_type_cache() -> None:
     """Give each schema its own cache of content types, whose IDs differ between tenants.
 
     django-tenants empties the one cache at each switch, but jobs of several tenants run at once.

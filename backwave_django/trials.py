@@ -18,7 +18,7 @@ from django.db import transaction
 from backwave_django import monitor, operations
 from backwave_django.conf import get_config
 from backwave_django.core.actions import ActionAnswer, Actor
-from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
+from backwave_django.core.lifecycle.workflows import REQUEUE_REST_JOB_TYPE
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.declare.options import build_declaration
 from backwave_django.jobs.runtime.context import current
@@ -34,7 +34,7 @@ def _requeue_remaining_jobs(
 
     Jobs that have been requeued since ``as_of`` are skipped.
     """
-    remaining_ids = monitor.ended_by(
+    remaining_ids = monitor.filter_jobs_ended_by(
         [UUID(job_id) for job_id in ids], datetime.fromisoformat(as_of)
     )
     now, ctx = monitor.database_clock(), current()
@@ -43,12 +43,12 @@ def _requeue_remaining_jobs(
     return {result.value: count for result, count in operations.tally(answers).items()}
 
 
-REQUEUE_REST: Final[JobType[..., Any]] = JobType(
-    _requeue_remaining_jobs, build_declaration(TRIAL_TYPE)
+REQUEUE_REMAINING_JOB_TYPE: Final[JobType[..., Any]] = JobType(
+    _requeue_remaining_jobs, build_declaration(REQUEUE_REST_JOB_TYPE)
 )
 
 
-def begin(
+def start_trial_requeue(
     job_ids: Sequence[UUID],
     *,
     chosen: Mapping[str, str],
@@ -65,10 +65,12 @@ def begin(
     # Jobs that will be skipped get their result now, and do not count towards the trial size.
     repeats = set() if repeat_succeeded else operations.find_repeats(job_ids)
     left_out = repeats | operations.find_outdated(job_ids)
-    candidates = monitor.commonest_first([job_id for job_id in job_ids if job_id not in left_out])
+    candidates = monitor.sort_by_error_frequency(
+        [job_id for job_id in job_ids if job_id not in left_out]
+    )
     trial_ids, remaining_ids = (
-        [*candidates[: monitor.TRIAL], *left_out],
-        candidates[monitor.TRIAL :],
+        [*candidates[: monitor.TRIAL_REQUEUE_SIZE], *left_out],
+        candidates[monitor.TRIAL_REQUEUE_SIZE :],
     )
     options: dict[str, Any] = {
         "chosen": operations.redact_conditions(chosen, action="requeue"),
@@ -87,7 +89,9 @@ def begin(
         parent = monitor.read_record(requeued_ids[0], using=alias)
         assert parent is not None, "this transaction has locked the job"
         tags = {_REPEAT_SUCCEEDED_TAG: True} if repeat_succeeded else {}
-        REQUEUE_REST.options(queue=parent.queue, after=requeued_ids, tags=tags).enqueue(
+        REQUEUE_REMAINING_JOB_TYPE.options(
+            queue=parent.queue, after=requeued_ids, tags=tags
+        ).enqueue(
             [job_id.hex for job_id in remaining_ids],
             as_of=now.isoformat(),
             actor=asdict(replace(actor, source="trial")),

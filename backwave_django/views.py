@@ -14,9 +14,9 @@ from django.views.decorators.http import require_safe
 
 from backwave_django import monitor
 from backwave_django.core.errors import ConfigurationError
-from backwave_django.core.texts import trim
-from backwave_django.monitor.database import NO_ANSWER, read_in_time
-from backwave_django.monitor.health.metrics import metrics_text
+from backwave_django.core.strings import strip_invisible
+from backwave_django.monitor.database import DATABASE_UNAVAILABLE_ERRORS, read_with_timeout
+from backwave_django.monitor.health.metrics import render_metrics
 from backwave_django.monitor.health.openmetrics import CONTENT_TYPE
 
 _PLAIN_TEXT_CONTENT_TYPE: Final = "text/plain; charset=utf-8"
@@ -45,8 +45,8 @@ def health(request: HttpRequest) -> HttpResponse:  # noqa: ARG001 - a view has o
     >>> urlpatterns = [path("jobs/health", views.health)]
     """
     try:
-        alerts = read_in_time(lambda clock: monitor.alerts(clock=clock))
-    except NO_ANSWER:
+        alerts = read_with_timeout(lambda clock: monitor.alerts(clock=clock))
+    except DATABASE_UNAVAILABLE_ERRORS:
         return HttpResponse("database\n", status=503, content_type=_PLAIN_TEXT_CONTENT_TYPE)
     severe_codes = sorted({alert.code for alert in alerts if alert.severe})
     body = "\n".join(severe_codes or ["ok"])
@@ -65,7 +65,7 @@ def metrics(*, token: str | None) -> Callable[[HttpRequest], HttpResponse]:
     >>> from backwave_django import views
     >>> urlpatterns = [path("jobs/metrics", views.metrics(token="a long random text"))]
     """
-    token = token and trim(token)
+    token = token and strip_invisible(token)
     if token == "":
         raise ConfigurationError(
             "The token of the metrics view is empty.",
@@ -85,8 +85,8 @@ def metrics(*, token: str | None) -> Callable[[HttpRequest], HttpResponse]:
                 "wrong token\n", status=401, headers=headers, content_type=_PLAIN_TEXT_CONTENT_TYPE
             )
         try:
-            return HttpResponse(metrics_text(), content_type=CONTENT_TYPE)
-        except NO_ANSWER:
+            return HttpResponse(render_metrics(), content_type=CONTENT_TYPE)
+        except DATABASE_UNAVAILABLE_ERRORS:
             return HttpResponse(
                 "no answer from the database\n", status=503, content_type=_PLAIN_TEXT_CONTENT_TYPE
             )

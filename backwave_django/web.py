@@ -125,11 +125,11 @@ class _WebProcessPumps:
 
     def __init__(self, groups: tuple[str, ...]) -> None:
         # wsgi.py imports this module before it sets Django up, which models need.
-        from backwave_django.pumps.plans import drain_seconds, plan_node  # noqa: PLC0415
+        from backwave_django.pumps.plans import max_shutdown_seconds, plan_node  # noqa: PLC0415
 
         self._config = get_config()
         self._plan = plan_node(self._config, groups=groups)
-        self._max_wait_seconds = drain_seconds(self._plan) + _THREAD_JOIN_MARGIN_SECONDS
+        self._max_wait_seconds = max_shutdown_seconds(self._plan) + _THREAD_JOIN_MARGIN_SECONDS
         self._lock = threading.Lock()
         self._started_in_pid: int | None = None
         self._node: Node | None = None
@@ -197,14 +197,14 @@ class _WebProcessPumps:
 
     def _run_node(self) -> int:
         from backwave_django.pumps.node.node import Node  # noqa: PLC0415
-        from backwave_django.pumps.own_process.client import open_own_processes  # noqa: PLC0415
+        from backwave_django.pumps.own_process.client import create_own_process_runner  # noqa: PLC0415
 
         if registry.source is not None and registry.source.prefork() is not None:
             raise ConfigurationError(
                 'A web process cannot be a process of Celery\'s "pool": "prefork".',
                 'Run manage.py runpumps, or set "pool" to "threads".',
             )
-        processes = open_own_processes(by_command_line=False)
+        processes = create_own_process_runner(by_command_line=False)
         node = self._node = Node(self._plan, config=self._config, own_processes=processes)
         return 0 if self._stopping.is_set() else node.run()
 

@@ -23,17 +23,17 @@ from backwave_django import (
     operations,
 )
 from backwave_django.conf import get_config, problems
-from backwave_django.core.schedules.schedule import DeclareResult
+from backwave_django.core.schedules.schedule import ScheduleSyncStatus
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.discovery import import_job_modules
-from backwave_django.jobs.declare.overrides import Overrides
+from backwave_django.jobs.declare.overrides import JobOptionOverrides
 from backwave_django.jobs.declare.registry import MAIL_TYPE, AnyJobType, registry
 from backwave_django.jobs.runtime import carried
-from backwave_django.jobs.tags import carrier
-from backwave_django.jobs.tasks.adapter import task_at
+from backwave_django.jobs.tags import carry_hooks
+from backwave_django.jobs.tasks.adapter import find_task_job_by_path
 from backwave_django.store import default_store
-from backwave_django.store.pooled import ReturningConnections, has_pool
-from backwave_django.trials import REQUEUE_REST
+from backwave_django.store.pooled import ConnectionReleasingProxy, has_pool
+from backwave_django.trials import REQUEUE_REMAINING_JOB_TYPE
 
 if TYPE_CHECKING:
     from django.db.migrations import Migration
@@ -43,23 +43,23 @@ if TYPE_CHECKING:
 _DJANGO_TASK_BACKEND_PREFIXES: Final = ("django.tasks.", "django_tasks.")
 
 
-def wire(app: AppConfig) -> None:
+def set_up_backwave(app: AppConfig) -> None:
     """Set up Backwave at startup.
 
     This links jobs to the store, connects signal receivers, and imports the job modules.
     """
     ports.wire(_build_ports())
-    registry.built_in[REQUEUE_REST.wire_name] = REQUEUE_REST
-    registry.uses_django_tasks = _stores_tasks()
+    registry.built_in[REQUEUE_REMAINING_JOB_TYPE.wire_name] = REQUEUE_REMAINING_JOB_TYPE
+    registry.uses_django_tasks = _uses_backwave_task_backend()
     registry.finders["mail"] = _find_mail_job
-    registry.finders["tasks"] = task_at if registry.uses_django_tasks else None
-    import_job_modules(besides=app)
+    registry.finders["tasks"] = find_task_job_by_path if registry.uses_django_tasks else None
+    import_job_modules(excluded_app=app)
     pre_migrate.connect(_run_backwave_migrations_first, sender=app)
     post_migrate.connect(_adjust_unmigrated_mysql_tables, sender=app)
     post_migrate.connect(_sync_schedules_after_migrate, sender=app)
     _apply_feature_settings()
     setting_changed.connect(_apply_feature_settings)
-    if may_serve_celery():
+    if may_be_celery_broker():
         from backwave_django.celery_broker.source import install  # noqa: PLC0415
 
         install()
@@ -74,7 +74,7 @@ def _build_ports() -> ports.Ports:
         return ports.Ports(store=default_store, operations=operations, monitor=monitor)
 
     def release_connections_after_calls(target: object) -> Any:
-        return ReturningConnections(target, using=get_config().database)
+        return ConnectionReleasingProxy(target, using=get_config().database)
 
     return ports.Ports(
         store=lambda: release_connections_after_calls(default_store()),
@@ -116,7 +116,7 @@ def _adjust_unmigrated_mysql_tables(*, using: str, **_: object) -> None:
         fit_unmigrated(connections[using])
 
 
-def may_serve_celery() -> bool:
+def may_be_celery_broker() -> bool:
     """Return whether Backwave may be Celery's broker or result backend.
 
     That is so if Celery uses ``backwave://``, or is loaded without a broker in the settings.
@@ -137,22 +137,25 @@ def _apply_feature_settings(*, setting: str = "BACKWAVE", **_: object) -> None:
         return
     overrides = None
     if _has_valid_setting("JOB_OPTIONS"):
-        overrides = Overrides(get_config().job_options)
+        overrides = JobOptionOverrides(get_config().job_options)
     registry.override(overrides)
-    carrier.read = carrier.read_tenant = carrier.guard = None
+    carry_hooks.read = carry_hooks.read_tenant = carry_hooks.guard = None
     if _has_valid_setting("CARRY"):
-        carrier.read = carried.read_values
+        carry_hooks.read = carried.read_carried_tags
         if tenants := carried.load_tenants():
-            from backwave_django.store.enqueue.tenant_keys import insert_apart  # noqa: PLC0415
+            from backwave_django.store.enqueue.tenant_keys import insert_with_tenant_checks  # noqa: PLC0415
 
-            carrier.read, carrier.read_tenant = carried.read_in_tenant, tenants.enqueuing_schema
-            carrier.guard = insert_apart
-            tenants.follow_commit_callbacks()
+            carry_hooks.read, carry_hooks.read_tenant = (
+                carried.read_carried_tags_with_tenants,
+                tenants.get_schema_for_new_job,
+            )
+            carry_hooks.guard = insert_with_tenant_checks
+            tenants.patch_on_commit_to_track_tenant()
     request_finished.disconnect(dispatch_uid="backwave.alerts")
     if _has_valid_setting("ALERTS") and get_config().alerts is not None:
-        from backwave_django.alerting import after_request  # noqa: PLC0415
+        from backwave_django.alerting import check_alerts_after_request  # noqa: PLC0415
 
-        request_finished.connect(after_request, dispatch_uid="backwave.alerts")
+        request_finished.connect(check_alerts_after_request, dispatch_uid="backwave.alerts")
 
 
 def _has_valid_setting(key: str) -> bool:
@@ -178,12 +181,12 @@ def _sync_schedules_after_migrate(
 
     store = default_store()
     for row in sync_schedules(store, now=store.clock()):
-        if verbosity and row.result is not DeclareResult.UNCHANGED:
+        if verbosity and row.result is not ScheduleSyncStatus.UNCHANGED:
             detail = f" ({row.detail})" if row.detail else ""
             (stdout or sys.stdout).write(f"  Schedule {row.name}: {row.result}{detail}\n")
 
 
-def _stores_tasks() -> bool:
+def _uses_backwave_task_backend() -> bool:
     """Return whether an alias in ``TASKS`` is our backend, or one that is built on it."""
     # Before Django 6, a project may have a setting of this name for something else.
     tasks = getattr(settings, "TASKS", None)

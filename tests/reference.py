@@ -64,14 +64,14 @@ def settings() -> dict[str, str]:
         Retention,
     )
     tables = {section.__name__: table(section) for section in sections}
-    return {**tables, "GroupSettings": table(GroupSettings, around=Config)}
+    return {**tables, "GroupSettings": table(GroupSettings, parent_section=Config)}
 
 
-def table(section: type, *, around: type | None = None) -> str:
+def table(section: type, *, parent_section: type | None = None) -> str:
     """Return the settings of a section as a table in Markdown."""
-    from backwave_django.conf.reference import defaults_of  # noqa: PLC0415 - after Django's setup
+    from backwave_django.conf.reference import iter_settings_with_defaults  # noqa: PLC0415 - after Django's setup
 
-    found = defaults_of(section, around)
+    found = iter_settings_with_defaults(section, parent_section)
     types = {field.name: field.type for field in fields(section)}
     rows = (
         f"| `{each.key}` | {_typed(types[each.attribute])} | {value} | {each.meaning} |"
@@ -89,10 +89,10 @@ def _typed(annotation: object) -> str:
 def setting_checks() -> str:
     """Return a list of the checks that report a wrong value in ``BACKWAVE``."""
     from backwave_django import conf  # noqa: PLC0415 - after Django's setup
-    from backwave_django.core.settings.fields import settings_of  # noqa: PLC0415 - as above
+    from backwave_django.core.settings.fields import get_declared_settings  # noqa: PLC0415 - as above
 
-    settings = (*settings_of(conf.Config), *settings_of(conf.GroupSettings))
-    found = {conf._TOP.check, *(each.check for each in settings if each.check)}
+    settings = (*get_declared_settings(conf.Config), *get_declared_settings(conf.GroupSettings))
+    found = {conf._ROOT_SETTING_PATH.check, *(each.check for each in settings if each.check)}
     return ", ".join(f"`{key}`" for key in sorted(found))
 
 
@@ -171,7 +171,7 @@ def permissions() -> str:
 
 def checks() -> str:
     """Return a list of the system checks with their messages."""
-    from backwave_django.checks.settings import _warn_of_unserved  # noqa: PLC0415 - after setup
+    from backwave_django.checks.settings import _format_unserved_queues_warning  # noqa: PLC0415 - after setup
 
     found = {}
     for path in (ROOT / "backwave_django").rglob("*.py"):
@@ -185,7 +185,7 @@ def checks() -> str:
     found["backwave.E062"] = "The connection [does not suit jobs](../how-to/operate/use-mysql.md)."
     found["backwave.W077"] = "A job type's declaration may not do what you mean."
     for number, user in (("backwave.W001", "…"), ("backwave.W044", "Celery")):
-        found[number] = _warn_of_unserved(["…"], [user]).replace("'…'", "…")
+        found[number] = _format_unserved_queues_warning(["…"], [user]).replace("'…'", "…")
     return "\n".join(f"- `{key}`: {found[key]}" for key in sorted(found))
 
 

@@ -15,7 +15,7 @@ from django.db import connection, transaction
 from django.test.utils import CaptureQueriesContext
 
 import backwave_django as backwave
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.pumps.attempts.runner import AttemptRunner
 from tests.pumps.running import RunningNode
 
@@ -81,7 +81,7 @@ def test_python_calls_for_an_empty_job(monkeypatch, caplog):
     nothing.enqueue_many([()] * 60)
     threading.setprofile(count)
     try:
-        with RunningNode(stop=StopRule(when_idle=True), POOL_SIZE=1) as node:
+        with RunningNode(stop=PumpStopConditions(when_idle=True), POOL_SIZE=1) as node:
             node.join()
     finally:
         threading.setprofile(None)

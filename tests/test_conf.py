@@ -10,9 +10,9 @@ from backwave_django.checks.settings import check_queue_settings
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.core.lifecycle.retries import Retry
-from backwave_django.core.limits.keys import Cap
+from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.core.limits.rates import Rate
-from backwave_django.core.settings.fields import settings_of
+from backwave_django.core.settings.fields import get_declared_settings
 from tests.support.builders import DAY, HOUR, MINUTE, SECOND, T0
 
 
@@ -105,7 +105,7 @@ def test_retention_of_none_keeps_for_ever():
     retention = read({"RETENTION": {"SUCCEEDED": None, "DEAD_LETTERED": 3600}}).retention
     assert (retention.succeeded, retention.dead_lettered) == (None, HOUR)
     assert retention.cancelled == 7 * DAY
-    assert not read({"RETENTION": None}).retention.deletes
+    assert not read({"RETENTION": None}).retention.deletes_anything
 
 
 def test_group_has_a_retention_for_its_queues():
@@ -115,10 +115,10 @@ def test_group_has_a_retention_for_its_queues():
         "money": {"QUEUES": ["money"], "RETENTION": None},
     }
     retention = read({"RETENTION": {"CANCELLED": DAY}, "GROUPS": groups}).store_settings.retention
-    assert retention.horizon("succeeded", queue="default", now=T0) == T0 - 7 * DAY
-    assert retention.horizon("succeeded", queue="imports", now=T0) == T0 - HOUR
-    assert retention.horizon("cancelled", queue="imports", now=T0) == T0 - DAY
-    assert retention.horizon("cancelled", queue="money", now=T0) is None
+    assert retention.purge_cutoff("succeeded", queue="default", now=T0) == T0 - 7 * DAY
+    assert retention.purge_cutoff("succeeded", queue="imports", now=T0) == T0 - HOUR
+    assert retention.purge_cutoff("cancelled", queue="imports", now=T0) == T0 - DAY
+    assert retention.purge_cutoff("cancelled", queue="money", now=T0) is None
 
 
 def test_limits_and_windows_are_kept_by_queue_and_in_one_spelling():
@@ -130,10 +130,10 @@ def test_limits_and_windows_are_kept_by_queue_and_in_one_spelling():
     }
     config = read({"LIMITS": limits, "WINDOWS": {"sms": "mon 8:00-12:00 UTC"}})
     assert config.limits == {
-        "mail": Cap(20),
-        "none": Cap(0),
-        "crawl": Cap(5, Rate(10, 1, "second")),
-        "sms": Cap(None, Rate(100, 1, "minute")),
+        "mail": LimitSpec(20),
+        "none": LimitSpec(0),
+        "crawl": LimitSpec(5, Rate(10, 1, "second")),
+        "sms": LimitSpec(None, Rate(100, 1, "minute")),
     }
     assert config.windows == {"sms": "Mon 08:00-12:00 UTC"}
 
@@ -263,7 +263,7 @@ def test_all_that_is_wrong_is_told_at_once():
 def test_every_setting_has_a_check_of_its_own():
     checks: dict[str, set[str]] = {}
     for section in (conf.Config, conf.GroupSettings):
-        for setting in settings_of(section):
+        for setting in get_declared_settings(section):
             checks.setdefault(setting.check, set()).add(setting.key)
     assert {check: keys for check, keys in checks.items() if len(keys) > 1 or not check} == {}
 

@@ -12,7 +12,7 @@ from django.db.migrations.executor import MigrationExecutor
 from django.utils import timezone
 
 from backwave_django.models import Bucket, Job, Limit, Queue
-from backwave_django.monitor import find_stranded
+from backwave_django.monitor import find_unrunnable_work
 from tests.failures import worst_failures
 from tests.support.factories import (
     T0,
@@ -107,7 +107,7 @@ def test_preflight_reads_the_tables_of_the_release_before() -> None:
         DependencyFactory.create(parent=Job.objects.filter(state="leased").first(), child=step)
     ScheduleFactory.create(name="nightly", wire_name="gone", owner=None)
     migrated("0007_queue_defaults")
-    found, read = find_stranded()
+    found, read = find_unrunnable_work()
     assert (sorted(found.values()), read) == ([1, 6], 6)
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from backwave_django.conf import GroupSettings
-from backwave_django.conf.reference import listing
+from backwave_django.conf.reference import format_settings_help
 from tests.reference import API, PAGES, TABLE, renewed
 from tests.reference_api import pages
 
@@ -23,6 +23,6 @@ def test_api_pages_are_those_of_the_code():
 
 
 def test_help_of_runpumps_has_no_markdown():
-    text = listing(GroupSettings)
+    text = format_settings_help(GroupSettings)
     assert "`" not in text
     assert "](" not in text

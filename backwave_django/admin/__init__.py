@@ -6,12 +6,12 @@ default site.
 
 from django.contrib import admin
 
+from backwave_django.admin.audit_log import OperatorActionAdmin
 from backwave_django.admin.failures import FailureGroupAdmin
 from backwave_django.admin.job_types import JobTypeAdmin
 from backwave_django.admin.jobs.admin import JobAdmin
 from backwave_django.admin.limits import LimitAdmin
 from backwave_django.admin.mixins import BackwaveJobsAdminMixin
-from backwave_django.admin.operator_log import OperatorActionAdmin
 from backwave_django.admin.pumps import PumpAdmin
 from backwave_django.admin.queues import QueueAdmin
 from backwave_django.admin.schedules.admin import ScheduleAdmin

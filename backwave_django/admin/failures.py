@@ -14,20 +14,20 @@ from msgspec import Struct
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import (
-    About,
-    ActingAdmin,
     Action,
     ActionMessage,
     Button,
-    unchanged,
+    ConfirmationDetails,
+    RowActionsAdmin,
+    unchanged_message,
 )
-from backwave_django.admin.base.pages import OnePageAdmin, RowlessAdmin
-from backwave_django.admin.base.permissions import has_perm, sees_sensitive
+from backwave_django.admin.base.pages import ListOnlyAdmin, SinglePageListAdmin
+from backwave_django.admin.base.permissions import can_view_sensitive_data, has_perm
 from backwave_django.admin.display import cells
-from backwave_django.admin.job_types import PAUSE, RESUME
+from backwave_django.admin.job_types import PAUSE_ACTION, RESUME_ACTION
 from backwave_django.admin.jobs.actions import ACTIONS as JOB_ACTIONS
 from backwave_django.models import FailureGroup, Job
-from backwave_django.monitor.formats import format_distance, format_number
+from backwave_django.monitor.formats import format_approximate_duration, format_number
 
 #: The maximum number of failures on the page.
 MAX_SHOWN: Final = 50
@@ -71,7 +71,7 @@ class FailureListRow(Struct, frozen=True):
     causes: tuple[str, ...]
     messages: Sequence[MessageRow]
     #: The jobs that have other messages, or whose messages were not read.
-    others: monitor.Capped
+    others: monitor.CappedCount
     job_actions: Sequence[Action[Any]]
     buttons: Sequence[Button]
     #: Whether the job type is paused.
@@ -83,7 +83,7 @@ class ErrorGroup(Struct, frozen=True):
 
     name: str
     module: str
-    jobs: monitor.Capped
+    jobs: monitor.CappedCount
     failures: Sequence[FailureListRow]
 
 
@@ -91,11 +91,11 @@ def _acknowledge_failure(
     row: monitor.FailureRow, _values: Mapping[str, Any], **actor_and_now: Any
 ) -> ActionMessage:
     if not operations.acknowledge_failure(row.key, **actor_and_now):
-        return unchanged(_("the failure no longer exists"))
+        return unchanged_message(_("the failure no longer exists"))
     return ActionMessage(_("Acknowledged the failure of %(type)s.") % {"type": row.wire_name})
 
 
-ACKNOWLEDGE: Final[Action[monitor.FailureRow]] = Action(
+ACKNOWLEDGE_ACTION: Final[Action[monitor.FailureRow]] = Action(
     name="acknowledge",
     permission="acknowledge_failuregroup",
     label=gettext_lazy("Acknowledge failure"),
@@ -108,19 +108,21 @@ ACKNOWLEDGE: Final[Action[monitor.FailureRow]] = Action(
 )
 
 
-class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
+class FailureGroupAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
     """The page that lists all current failures, grouped by error."""
 
-    row_actions = (ACKNOWLEDGE,)
-    kind = "failure"
+    row_actions = (ACKNOWLEDGE_ACTION,)
+    audit_target_kind = "failure"
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return the template context: the failures with the most jobs, grouped by exception."""
-        all_failures = monitor.failure_groups(now=clock)
+        all_failures = monitor.read_failure_groups(now=clock)
         rows = sorted(all_failures, key=lambda row: row.is_acknowledged)[:MAX_SHOWN]
-        trials = monitor.failure_trials(rows)
-        messages = monitor.failure_messages(rows) if rows and sees_sensitive(request) else {}
-        samples = monitor.failure_samples(messages)
+        trials = monitor.read_trial_requeues(rows)
+        messages = (
+            monitor.read_failure_messages(rows) if rows and can_view_sensitive_data(request) else {}
+        )
+        samples = monitor.read_failure_samples(messages)
         paused = monitor.paused_types(clock=clock) if rows else {}
         errors: dict[str, list[FailureListRow]] = {}
         for row in rows:
@@ -134,19 +136,21 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
             "errors": [_build_error_group(error, list_rows) for error, list_rows in errors.items()],
             "left_out": len(all_failures) - len(rows),
             "sees_jobs": has_perm(request, "view_job"),
-            "sees_texts": sees_sensitive(request),
+            "sees_texts": can_view_sensitive_data(request),
         }
 
     def get_target(
         self, request: HttpRequest, key: str, *, clock: datetime
     ) -> monitor.FailureRow | None:
         """Return the failure with this key, or ``None`` if no job has it any more."""
-        return next((row for row in monitor.failure_groups(now=clock) if row.key == key), None)
+        return next((row for row in monitor.read_failure_groups(now=clock) if row.key == key), None)
 
-    def about(self, target: monitor.FailureRow, *, clock: datetime) -> About:
+    def describe_target(
+        self, target: monitor.FailureRow, *, clock: datetime
+    ) -> ConfirmationDetails:
         """Describe a failure for the confirmation page: its error and its number of jobs."""
         row = FailureGroup(pk=target.key, wire_name=target.wire_name, error_class=target.error)
-        return About(row, [target.error, " · ".join(_describe_job_counts(target))])
+        return ConfirmationDetails(row, [target.error, " · ".join(_describe_job_counts(target))])
 
     def row_url(self, key: object) -> str:
         """Return the URL of a failure's anchor on the page."""
@@ -157,8 +161,8 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         request: HttpRequest,
         row: monitor.FailureRow,
         messages: Sequence[monitor.FailureMessage],
-        sample: monitor.Sample | None,
-        trial: monitor.Trial | None,
+        sample: monitor.FailureSample | None,
+        trial: monitor.TrialRequeue | None,
         *,
         is_paused: bool,
         clock: datetime,
@@ -184,22 +188,24 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
                 )
                 for message in shown_messages
             ],
-            others=monitor.Capped(other_job_count, row.total.more),
+            others=monitor.CappedCount(other_job_count, row.total.more),
             row=row,
-            first_seen=cells.instant(row.first_at, now=clock),
-            last_seen=cells.instant(row.last_at, now=clock),
-            back=cells.instant(row.back_at, now=clock),
-            acknowledged=cells.instant(row.acknowledged_at, now=clock),
+            first_seen=cells.relative_time_html(row.first_at, now=clock),
+            last_seen=cells.relative_time_html(row.last_at, now=clock),
+            back=cells.relative_time_html(row.back_at, now=clock),
+            acknowledged=cells.relative_time_html(row.acknowledged_at, now=clock),
             bars=_build_hourly_bars(row.hours),
             jobs_url=url,
             trial="" if trial is None else _describe_trial_requeue(trial, clock=clock),
             rest=None if trial is None else trial.rest,
             sample_url="" if sample is None else self.url("change", sample.job_id, model="job"),
-            sample="" if sample is None else excerpt(sample),
+            sample="" if sample is None else traceback_excerpt(sample),
             causes=() if sample is None else sample.causes,
             job_actions=_permitted_bulk_actions(request, row),
             buttons=[
-                *self._job_type_buttons(request, RESUME if is_paused else PAUSE, row.wire_name),
+                *self._job_type_buttons(
+                    request, RESUME_ACTION if is_paused else PAUSE_ACTION, row.wire_name
+                ),
                 *self.buttons(request, row, group),
             ],
             is_paused=is_paused,
@@ -215,7 +221,7 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         return [Button(action.label, url, name, destructive=False)]
 
 
-def excerpt(sample: monitor.Sample) -> str:
+def traceback_excerpt(sample: monitor.FailureSample) -> str:
     """Return the last frames of a traceback and its error.
 
     If the traceback has no frames, this returns the error message.
@@ -229,7 +235,7 @@ def excerpt(sample: monitor.Sample) -> str:
     return "\n".join([*lines[start:end], _truncate_message("\n".join(lines[end:]))])
 
 
-def _describe_trial_requeue(trial: monitor.Trial, *, clock: datetime) -> str:
+def _describe_trial_requeue(trial: monitor.TrialRequeue, *, clock: datetime) -> str:
     text = ngettext(
         "%(who)s requeued %(number)d job %(span)s ago: %(succeeded)d succeeded, %(failed)d failed "
         "again, %(waiting)d not run yet.",
@@ -240,7 +246,7 @@ def _describe_trial_requeue(trial: monitor.Trial, *, clock: datetime) -> str:
     params = {
         **trial._asdict(),
         "who": trial.actor_name,
-        "span": format_distance(clock - trial.at),
+        "span": format_approximate_duration(clock - trial.at),
     }
     return text % {**params, "number": trial.number}
 
@@ -274,7 +280,7 @@ def _build_error_group(error: str, failures: Sequence[FailureListRow]) -> ErrorG
     module, _dot, name = error.rpartition(".")
     number = sum(failure.row.total.number for failure in failures)
     more = any(failure.row.total.more for failure in failures)
-    return ErrorGroup(name, module, monitor.Capped(number, more=more), failures)
+    return ErrorGroup(name, module, monitor.CappedCount(number, more=more), failures)
 
 
 def _build_hourly_bars(hours: Sequence[int]) -> list[FailureBar]:

@@ -14,72 +14,76 @@ from django.utils.translation import gettext_lazy
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import (
-    About,
-    ActingAdmin,
     Action,
     ActionMessage,
     Button,
-    unchanged,
+    ConfirmationDetails,
+    RowActionsAdmin,
+    unchanged_message,
 )
-from backwave_django.admin.base.pages import OnePageAdmin
-from backwave_django.admin.base.pauses import PauseForm, end_of_pause
+from backwave_django.admin.base.pages import SinglePageListAdmin
+from backwave_django.admin.base.pauses import PauseForm, resolve_pause_end
 from backwave_django.admin.base.permissions import has_perm
-from backwave_django.admin.run_form import RunForm, call_of
+from backwave_django.admin.run_form import RunForm, bind_form_arguments
 from backwave_django.core.actions import Actor
 from backwave_django.core.settings.fields import format_value
 from backwave_django.jobs.enqueue.limits import Limit
-from backwave_django.jobs.ids import as_id
+from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import JobType
 
 #: The maximum number of types in the list.
 MAX_SHOWN: Final = 200
 
 
-def _run(view: monitor.TypeView, values: Mapping[str, Any], **actor_and_now: Any) -> ActionMessage:
+def _run_job_now(
+    view: monitor.JobTypeView, values: Mapping[str, Any], **actor_and_now: Any
+) -> ActionMessage:
     if view.runnable is None:
-        return unchanged(_("this job type cannot be run here: its code needs schedulable=True"))
-    call = call_of(view.runnable, values)
+        return unchanged_message(
+            _("this job type cannot be run here: its code needs schedulable=True")
+        )
+    call = bind_form_arguments(view.runnable, values)
     job_id = operations.run_job_type(view.name, call.args, call.kwargs, **actor_and_now)
     return ActionMessage(
         _("Enqueued a job of type %(type)s.") % {"type": view.name}, key=str(job_id)
     )
 
 
-RUN: Final[Action[monitor.TypeView]] = Action(
+RUN_NOW_ACTION: Final[Action[monitor.JobTypeView]] = Action(
     name="run",
     permission="run_jobtype",
     label=gettext_lazy("Run one job now"),
     effect=gettext_lazy("This enqueues one job, which is due now."),
     applies_to=lambda view: view.runnable is not None,
     form=RunForm,
-    run=_run,
+    run=_run_job_now,
 )
 
 
-def _pause(
-    view: monitor.TypeView, values: Mapping[str, Any], *, actor: Actor, now: datetime
+def _pause_job_type(
+    view: monitor.JobTypeView, values: Mapping[str, Any], *, actor: Actor, now: datetime
 ) -> ActionMessage:
-    until = end_of_pause(values, now=now)
+    until = resolve_pause_end(values, now=now)
     if not operations.pause_job_type(view.name, until=until, actor=actor, now=now):
-        return unchanged(_("the job type is already paused for longer"))
+        return unchanged_message(_("the job type is already paused for longer"))
     return ActionMessage(_("Paused job type %(type)s.") % {"type": view.name})
 
 
 def _resume_job_type(
-    view: monitor.TypeView, _values: Mapping[str, Any], **actor_and_now: Any
+    view: monitor.JobTypeView, _values: Mapping[str, Any], **actor_and_now: Any
 ) -> ActionMessage:
     if not operations.resume_job_type(view.name, **actor_and_now):
-        return unchanged(_("the job type is not paused"))
+        return unchanged_message(_("the job type is not paused"))
     return ActionMessage(_("Resumed job type %(type)s.") % {"type": view.name})
 
 
-def _pause_warnings(view: monitor.TypeView) -> Iterator[str]:
-    pumps = monitor.pump_views(clock=monitor.database_clock(), gone=False)
+def _pause_warnings(view: monitor.JobTypeView) -> Iterator[str]:
+    pumps = monitor.read_pump_views(clock=monitor.database_clock(), gone=False)
     yield from monitor.old_pump_warnings(pumps)
-    yield from monitor.pile_up_warnings(view.name)
+    yield from monitor.schedule_backlog_warnings(view.name)
 
 
-PAUSE: Final[Action[monitor.TypeView]] = Action(
+PAUSE_ACTION: Final[Action[monitor.JobTypeView]] = Action(
     name="pause",
     permission="pause_jobtype",
     label=gettext_lazy("Pause job type"),
@@ -92,9 +96,9 @@ PAUSE: Final[Action[monitor.TypeView]] = Action(
     warnings=_pause_warnings,
     form=PauseForm,
     reason_required=True,
-    run=_pause,
+    run=_pause_job_type,
 )
-RESUME: Final[Action[monitor.TypeView]] = Action(
+RESUME_ACTION: Final[Action[monitor.JobTypeView]] = Action(
     name="resume",
     permission="pause_jobtype",
     label=gettext_lazy("Resume job type"),
@@ -105,11 +109,11 @@ RESUME: Final[Action[monitor.TypeView]] = Action(
 )
 
 
-class JobTypeAdmin(OnePageAdmin, ActingAdmin):
+class JobTypeAdmin(SinglePageListAdmin, RowActionsAdmin):
     """The admin of job types: a list with statistics, and a detail page for each type."""
 
-    row_actions = (PAUSE, RESUME, RUN)
-    kind = "job_type"
+    row_actions = (PAUSE_ACTION, RESUME_ACTION, RUN_NOW_ACTION)
+    audit_target_kind = "job_type"
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return a row for each job type.
@@ -118,19 +122,19 @@ class JobTypeAdmin(OnePageAdmin, ActingAdmin):
         """
         from backwave_django.admin.display import charts, history  # noqa: PLC0415
 
-        span = history.chosen_span(request)
-        views = monitor.type_views(clock=clock, span=span)
+        span = history.get_requested_span(request)
+        views = monitor.read_job_type_views(clock=clock, span=span)
         rows = [
             (
                 view,
                 self.row_url(view.name),
-                history.figures(view.history.total),
-                charts.attempts_chart(view.history),
+                history.format_attempt_stats(view.history.total),
+                charts.attempts_sparkline(view.history),
                 [
                     Button(
                         action.label, self.url(action.name, view.name), view.name, destructive=False
                     )
-                    for action in (PAUSE, RESUME)
+                    for action in (PAUSE_ACTION, RESUME_ACTION)
                     if action.applies_to(view) and self.has_action_permission(request, action)
                 ],
             )
@@ -140,24 +144,28 @@ class JobTypeAdmin(OnePageAdmin, ActingAdmin):
 
     def get_target(
         self, request: HttpRequest, key: str, *, clock: datetime
-    ) -> monitor.TypeView | None:
+    ) -> monitor.JobTypeView | None:
         """Return the job type ``key`` with its statistics, or ``None`` if it is unknown."""
         from backwave_django.admin.display import history  # noqa: PLC0415
 
-        return monitor.type_view(key, clock=clock, span=history.chosen_span(request))
+        return monitor.read_job_type_view(
+            key, clock=clock, span=history.get_requested_span(request)
+        )
 
-    def about(self, target: monitor.TypeView, *, clock: datetime) -> About:
+    def describe_target(
+        self, target: monitor.JobTypeView, *, clock: datetime
+    ) -> ConfirmationDetails:
         """Describe a job type for the confirmation page.
 
         The description has the summary of its docstring and its queue.
         """
-        return About(
+        return ConfirmationDetails(
             JobType(pk=target.name),
             [*_describe_job_type(target), *_describe_pause(target, clock=clock)],
         )
 
-    def details(
-        self, request: HttpRequest, target: monitor.TypeView, *, clock: datetime
+    def get_detail_context(
+        self, request: HttpRequest, target: monitor.JobTypeView, *, clock: datetime
     ) -> dict[str, Any]:
         """Return the template context of a job type's page: its description and charts."""
         from backwave_django.admin.display import history  # noqa: PLC0415
@@ -174,22 +182,27 @@ class JobTypeAdmin(OnePageAdmin, ActingAdmin):
             "back": self.url("changelist"),
         }
 
-    def url_after(self, request: HttpRequest, key: str) -> str:
+    def url_after_action(self, request: HttpRequest, key: str) -> str:
         """Return the URL of the job that was enqueued, if the user may see it."""
-        if as_id(key) is not None and has_perm(request, "view_job"):
+        if parse_id_or_none(key) is not None and has_perm(request, "view_job"):
             return self.url("change", key, model="job")
-        return super().url_after(request, key)
+        return super().url_after_action(request, key)
 
 
-def _describe_pause(view: monitor.TypeView, *, clock: datetime) -> list[str]:
+def _describe_pause(view: monitor.JobTypeView, *, clock: datetime) -> list[str]:
     if view.pause is None:
         return []
     return [
-        " ".join([monitor.paused_text(view.pause, clock=clock), *monitor.held_job_notes(view.name)])
+        " ".join(
+            [
+                monitor.describe_pause(view.pause, clock=clock),
+                *monitor.describe_parked_jobs(view.name),
+            ]
+        )
     ]
 
 
-def _describe_job_type(view: monitor.TypeView) -> list[str]:
+def _describe_job_type(view: monitor.JobTypeView) -> list[str]:
     job_type = view.declared
     if job_type is None:
         return [_("Only other processes know this job type.")]
@@ -198,7 +211,7 @@ def _describe_job_type(view: monitor.TypeView) -> list[str]:
     overridden = [
         _('%(option)s is %(value)s. Set by BACKWAVE["JOB_OPTIONS"]["%(key)s"], over the code.')
         % {"option": option, "value": _format_option(job_type.option(option)), "key": key}
-        for option, key in job_type.set_by.items()
+        for option, key in job_type.overridden_by.items()
     ]
     summary = docstring.split("\n\n")[:1] if docstring else []
     return [*summary, queue, *overridden]

@@ -16,27 +16,33 @@ from msgspec.structs import replace
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import (
-    About,
-    ActingAdmin,
     Action,
     ActionForm,
     ActionMessage,
     Button,
-    unchanged,
+    ConfirmationDetails,
+    RowActionsAdmin,
+    unchanged_message,
 )
-from backwave_django.admin.base.pages import OnePageAdmin, RowlessAdmin
+from backwave_django.admin.base.pages import ListOnlyAdmin, SinglePageListAdmin
 from backwave_django.admin.base.permissions import has_perm
 from backwave_django.admin.display import cells
 from backwave_django.compat.deprecation import warn
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.keys import UNLIMITED, Cap, CapChange, changed_cap, queue_of
-from backwave_django.core.limits.rates import is_strict, stored_rate
+from backwave_django.core.limits.keys import (
+    UNLIMITED,
+    LimitChange,
+    LimitSpec,
+    apply_limit_change,
+    parse_queue_key,
+)
+from backwave_django.core.limits.rates import is_strict, parse_stored_rate
 from backwave_django.models import Limit
 
 #: A limit, or a queue, which has one.
-Limited: TypeAlias = "monitor.LimitView | monitor.QueueView"
+LimitTarget: TypeAlias = "monitor.LimitView | monitor.QueueView"
 
 
 class LimitForm(ActionForm):
@@ -46,7 +52,7 @@ class LimitForm(ActionForm):
         label=gettext_lazy("Concurrency limit"),
         required=False,
         min_value=0,
-        max_value=bounds.MAX_CAP,
+        max_value=bounds.MAX_CONCURRENCY_LIMIT,
         help_text=gettext_lazy("How many jobs run at the same time, on all pumps together."),
     )
     rate = forms.CharField(
@@ -75,7 +81,7 @@ class LimitForm(ActionForm):
         ),
     )
 
-    def values_of(self, target: Limited | None) -> dict[str, Any]:
+    def get_initial_values(self, target: LimitTarget | None) -> dict[str, Any]:
         """Return the initial values: the operator's limit, not the one from code or settings."""
         if target is None:
             return {}
@@ -98,23 +104,23 @@ class KeyLimitForm(LimitForm):
     field_order = ("key",)
 
 
-def _get_limit_key(target: Limited) -> str:
+def _get_limit_key(target: LimitTarget) -> str:
     return target.key if isinstance(target, monitor.LimitView) else target.limit.key
 
 
-def _read_operator_limit(key: str) -> Cap:
+def _read_operator_limit(key: str) -> LimitSpec:
     row = Limit.objects.using(get_config().database).exclude(source="code").filter(pk=key).first()
-    return UNLIMITED if row is None else Cap(row.limit, stored_rate(row.rate))
+    return UNLIMITED if row is None else LimitSpec(row.limit, parse_stored_rate(row.rate))
 
 
-def _change(key: str, values: Mapping[str, Any], **actor_and_now: Any) -> bool:
+def _apply_limit_change(key: str, values: Mapping[str, Any], **actor_and_now: Any) -> bool:
     """Set a limit from the values of a form, and return whether that changed anything."""
-    change: CapChange = {"number": values["number"], "rate": values["rate"].strip() or None}
+    change: LimitChange = {"number": values["number"], "rate": values["rate"].strip() or None}
     if values["strict"] is not None:
         change["strict"] = values["strict"]
     before = _read_operator_limit(key)
-    if changed_cap(before, change) == before:
-        effective = monitor.limit_views([key], clock=actor_and_now["now"])[key].cap
+    if apply_limit_change(before, change) == before:
+        effective = monitor.read_limit_views([key], clock=actor_and_now["now"])[key].cap
         # A rate may be strict because of one that it overrides. ``set_limit`` explains that.
         if not (values["strict"] is False and is_strict(effective.rate)):
             return False
@@ -122,23 +128,25 @@ def _change(key: str, values: Mapping[str, Any], **actor_and_now: Any) -> bool:
     return True
 
 
-def _set_limit(target: Limited, values: Mapping[str, Any], **actor_and_now: Any) -> ActionMessage:
+def _set_limit(
+    target: LimitTarget, values: Mapping[str, Any], **actor_and_now: Any
+) -> ActionMessage:
     key = _get_limit_key(target)
-    if not _change(key, values, **actor_and_now):
-        return unchanged(_("this limit is already set"))
-    queue = queue_of(key)
+    if not _apply_limit_change(key, values, **actor_and_now):
+        return unchanged_message(_("this limit is already set"))
+    queue = parse_queue_key(key)
     if queue is None:
         return ActionMessage(_("Changed the limit of key %(key)s.") % {"key": key})
     return ActionMessage(_("Changed the limit of queue %(queue)s.") % {"queue": queue})
 
 
-def _add(_target: None, values: Mapping[str, Any], **actor_and_now: Any) -> ActionMessage:
+def _add_limit(_target: None, values: Mapping[str, Any], **actor_and_now: Any) -> ActionMessage:
     key = monitor.read_limit_key(values["key"])
-    if queue_of(key) is not None:
+    if parse_queue_key(key) is not None:
         raise InvalidOption("key", key, _("set the limit of a queue on the page of all queues"))
     if _read_operator_limit(key) != UNLIMITED:
         raise InvalidOption("key", key, _("this key has a limit. Change it from the list"))
-    if not _change(key, values, **actor_and_now):
+    if not _apply_limit_change(key, values, **actor_and_now):
         raise InvalidOption("number", None, _("enter a concurrency limit, a rate limit or both"))
     return ActionMessage(_("Set the limit of %(key)s.") % {"key": key}, key=key)
 
@@ -147,7 +155,7 @@ def _lift_hold(
     target: monitor.LimitView, _values: Mapping[str, Any], **actor_and_now: Any
 ) -> ActionMessage:
     if not operations.lift_hold(target.key, **actor_and_now):
-        return unchanged(_("this key is not on hold"))
+        return unchanged_message(_("this key is not on hold"))
     return ActionMessage(_("Lifted the hold of key %(key)s.") % {"key": target.key})
 
 
@@ -167,18 +175,18 @@ _SET_LIMIT_EFFECT: Final = gettext_lazy(
     "The limit applies to new starts. Running jobs continue. An empty field means: as set in "
     "BACKWAVE, in code or by a pattern."
 )
-SET: Final = _make_set_action("set", "set_limit")
-SET_FOR_QUEUE: Final = _make_set_action("limit", "change_queue_limit")
-ADD: Final[Action[None]] = Action(
+SET_LIMIT_ACTION: Final = _make_set_action("set", "set_limit")
+SET_QUEUE_LIMIT_ACTION: Final = _make_set_action("limit", "change_queue_limit")
+ADD_LIMIT_ACTION: Final[Action[None]] = Action(
     name="add",
     permission="set_limit",
     label=gettext_lazy("Add limit"),
     effect=_SET_LIMIT_EFFECT,
     form=KeyLimitForm,
     reason_required=True,
-    run=_add,
+    run=_add_limit,
 )
-LIFT: Final[Action[monitor.LimitView]] = Action(
+LIFT_HOLD_ACTION: Final[Action[monitor.LimitView]] = Action(
     name="lift",
     permission="set_limit",
     label=gettext_lazy("Lift hold"),
@@ -189,12 +197,12 @@ LIFT: Final[Action[monitor.LimitView]] = Action(
 )
 
 
-class LimitAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
+class LimitAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
     """One page with every limit, of queues as well as of keys."""
 
-    row_actions = (SET, LIFT)
-    adds = ADD
-    kind = "limit_key"
+    row_actions = (SET_LIMIT_ACTION, LIFT_HOLD_ACTION)
+    add_action = ADD_LIMIT_ACTION
+    audit_target_kind = "limit_key"
 
     def get_urls(self) -> list[URLPattern]:
         """Return the URL patterns, with a redirect from the form's old URL."""
@@ -204,14 +212,14 @@ class LimitAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
     def _redirect_old_url(self, request: HttpRequest) -> HttpResponse:
         warn("The admin's address limit/set/?key=KEY", "use limit/KEY/set/")
         key = request.GET.get("key")
-        return redirect(self.url(SET.name, key) if key else self.url("add"))
+        return redirect(self.url(SET_LIMIT_ACTION.name, key) if key else self.url("add"))
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return the template context: all limits, or those that start with the search term."""
         prefix = request.GET.get("q", "").strip()
-        limits = monitor.known_limits(prefix.removesuffix("*"), clock=clock)
+        limits = monitor.list_known_limits(prefix.removesuffix("*"), clock=clock)
         return {
-            "limits": [self._row(request, view) for view in limits],
+            "limits": [self._build_list_row(request, view) for view in limits],
             "beginning": prefix,
             "add_url": self.url("add") if self.has_add_permission(request) else "",
         }
@@ -223,26 +231,32 @@ class LimitAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
 
         Returns ``None`` for the key of a queue, because queues have their own action.
         """
-        return monitor.limit_views([key], clock=clock)[key] if queue_of(key) is None else None
+        return (
+            monitor.read_limit_views([key], clock=clock)[key]
+            if parse_queue_key(key) is None
+            else None
+        )
 
-    def about(self, target: monitor.LimitView, *, clock: datetime) -> About:
+    def describe_target(self, target: monitor.LimitView, *, clock: datetime) -> ConfirmationDetails:
         """Return the sources of the current limit, and how many jobs are running under it."""
         running = ngettext("%(count)d job running", "%(count)d jobs running", target.running)
-        notes = [*monitor.limit_notes(target), running % {"count": target.running}]
-        return About(Limit(pk=target.key), notes)
+        notes = [*monitor.describe_limits(target), running % {"count": target.running}]
+        return ConfirmationDetails(Limit(pk=target.key), notes)
 
-    def _row(self, request: HttpRequest, view: monitor.LimitView) -> Mapping[str, object]:
-        from backwave_django.monitor.limits import unknown_key_notes  # noqa: PLC0415
+    def _build_list_row(
+        self, request: HttpRequest, view: monitor.LimitView
+    ) -> Mapping[str, object]:
+        from backwave_django.monitor.limits import unknown_key_warnings  # noqa: PLC0415
 
-        queue = queue_of(view.key)
+        queue = parse_queue_key(view.key)
         starts = [
             start_at for start_at in (view.next_start, view.hold and view.hold.until) if start_at
         ]
         return {
             "view": view,
             "name": view.key if queue is None else _("Queue %(queue)s") % {"queue": queue},
-            "notes": [*monitor.limit_notes(view), *unknown_key_notes(view)],
-            "next_start": cells.instant(max(starts)) if starts else None,
+            "notes": [*monitor.describe_limits(view), *unknown_key_warnings(view)],
+            "next_start": cells.relative_time_html(max(starts)) if starts else None,
             "buttons": self.buttons(request, view, Limit(pk=view.key))
             if queue is None
             else self._queue_buttons(request, queue),
@@ -250,7 +264,11 @@ class LimitAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
 
     def _queue_buttons(self, request: HttpRequest, queue: str) -> list[Button]:
         """Return a "Set limit" button for a queue's row, if the user may change that limit."""
-        if not (has_perm(request, "view_queue") and has_perm(request, SET_FOR_QUEUE.permission)):
+        if not (
+            has_perm(request, "view_queue") and has_perm(request, SET_QUEUE_LIMIT_ACTION.permission)
+        ):
             return []
-        url = self.url(SET_FOR_QUEUE.name, queue, model="queue")
-        return [Button(SET_FOR_QUEUE.label, url, queue, SET_FOR_QUEUE.destructive)]
+        url = self.url(SET_QUEUE_LIMIT_ACTION.name, queue, model="queue")
+        return [
+            Button(SET_QUEUE_LIMIT_ACTION.label, url, queue, SET_QUEUE_LIMIT_ACTION.destructive)
+        ]

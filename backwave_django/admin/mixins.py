@@ -17,16 +17,16 @@ from django.utils.http import urlencode
 from msgspec import Struct
 
 from backwave_django import monitor
-from backwave_django.admin.base.permissions import APP, has_perm
+from backwave_django.admin.base.permissions import APP_LABEL, has_perm
 from backwave_django.admin.display import cells
 from backwave_django.core.errors import InvalidOption
-from backwave_django.jobs.enqueue.about import about_text
+from backwave_django.jobs.enqueue.about import format_about_subject
 from backwave_django.models import Job
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.store.sql.time_limits import StatementTimeout
 
 
-class Row(Struct, frozen=True):
+class RelatedJobRow(Struct, frozen=True):
     """One job, as it is listed on the admin page of the row that it is about."""
 
     name: str
@@ -62,11 +62,13 @@ class BackwaveJobsAdminMixin:
         if row is None or not may_see_jobs or not isinstance(response, TemplateResponse):
             return response
         try:
-            reference = about_text(row)
+            reference = format_about_subject(row)
         except InvalidOption:  # its key is too long for any job to be about it
             return response
         page = response.resolve_template(response.template_name)
-        section = _section(self.admin_site, reference, pauses=has_perm(request, "view_queue"))
+        section = _jobs_section_context(
+            self.admin_site, reference, pauses=has_perm(request, "view_queue")
+        )
         response.context_data = {
             **(response.context_data or {}),
             "backwave": {"page": page, **section},
@@ -75,32 +77,34 @@ class BackwaveJobsAdminMixin:
         return response
 
 
-def _section(site: admin.AdminSite, reference: str, *, pauses: bool) -> dict[str, Any]:
+def _jobs_section_context(site: admin.AdminSite, reference: str, *, pauses: bool) -> dict[str, Any]:
     clock = monitor.database_clock()
-    related_jobs: Sequence[monitor.JobAbout] | None = None
+    related_jobs: Sequence[monitor.JobWithReason] | None = None
     with suppress(StatementTimeout), statement_timeout():
-        related_jobs = monitor.jobs_about(reference, clock=clock, pauses=pauses)
-    changelist_url = reverse(f"admin:{APP}_job_changelist", current_app=site.name)
+        related_jobs = monitor.read_jobs_about_subject(reference, clock=clock, pauses=pauses)
+    changelist_url = reverse(f"admin:{APP_LABEL}_job_changelist", current_app=site.name)
     return {
         "timed_out": related_jobs is None,
-        "jobs": [_row(site, related_job, clock) for related_job in related_jobs or ()],
+        "jobs": [_build_job_row(site, related_job, clock) for related_job in related_jobs or ()],
         "every": f"{changelist_url}?{urlencode({'about': reference})}",
         "live": any(related_job.job.terminal_at is None for related_job in related_jobs or ()),
     }
 
 
-def _row(site: admin.AdminSite, related_job: monitor.JobAbout, clock: datetime) -> Row:
+def _build_job_row(
+    site: admin.AdminSite, related_job: monitor.JobWithReason, clock: datetime
+) -> RelatedJobRow:
     job = related_job.job
-    return Row(
+    return RelatedJobRow(
         name=job.wire_name,
-        url=reverse(f"admin:{APP}_job_change", args=[job.pk], current_app=site.name),
+        url=reverse(f"admin:{APP_LABEL}_job_change", args=[job.pk], current_app=site.name),
         badge=cells.job_badge(job),
-        when=cells.instant(job.terminal_at or job.created_at, now=clock),
+        when=cells.relative_time_html(job.terminal_at or job.created_at, now=clock),
         reason=related_job.reason,
     )
 
 
-def subject_url(site: admin.AdminSite, request: HttpRequest, reference: str) -> str:
+def related_object_admin_url(site: admin.AdminSite, request: HttpRequest, reference: str) -> str:
     """Return the admin URL of an object such as ``shop.order:42``.
 
     Returns ``""`` if the user cannot view it in this admin site.

@@ -13,16 +13,16 @@ from django.utils.translation import ngettext
 from msgspec import Struct
 
 from backwave_django import monitor
-from backwave_django.admin.base.permissions import APP, has_perm, sees_sensitive
+from backwave_django.admin.base.permissions import APP_LABEL, can_view_sensitive_data, has_perm
 from backwave_django.admin.display import cells, history
-from backwave_django.admin.display.charts import runs_chart
+from backwave_django.admin.display.charts import recent_runs_chart
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.monitor import Alert, Overview
 from backwave_django.monitor.database import statement_timeout
-from backwave_django.monitor.formats import format_distance, format_number
-from backwave_django.monitor.health.findings import FINDINGS, Severity
-from backwave_django.monitor.health.standstill import max_wait_of
-from backwave_django.monitor.remedies import group_for
+from backwave_django.monitor.formats import format_approximate_duration, format_number
+from backwave_django.monitor.health.alert_rules import ALERT_RULES, Severity
+from backwave_django.monitor.health.stall_detector import get_queue_max_wait
+from backwave_django.monitor.remedies import find_group_for_queue
 from backwave_django.store.sql.time_limits import StatementTimeout
 
 #: The number of alerts that are visible without a click.
@@ -39,7 +39,7 @@ _VIEW_PERMISSIONS: Final = {
 }
 
 
-class Link(Struct, frozen=True):
+class AlertLink(Struct, frozen=True):
     """A link under an alert.
 
     With ``action``, it is a button that acts on the jobs at ``url``.
@@ -60,12 +60,12 @@ class AlertRow(Struct, frozen=True):
     text: str
     remedy: str
     bad: bool
-    links: tuple[Link, ...]
+    links: tuple[AlertLink, ...]
     #: An identifier without the changing numbers, so that a live page can recognize a new alert.
     key: str = ""
 
 
-class Tile(Struct, frozen=True):
+class StatTile(Struct, frozen=True):
     """A box with one number on the dashboard.
 
     ``url`` is empty if the user may not follow it.
@@ -78,7 +78,7 @@ class Tile(Struct, frozen=True):
     bad: bool = False
 
 
-def panel(request: HttpRequest) -> dict[str, Any]:
+def dashboard_context(request: HttpRequest) -> dict[str, Any]:
     """Return the dashboard's template context.
 
     For a user without permissions, this reads nothing from the database.
@@ -93,9 +93,9 @@ def panel(request: HttpRequest) -> dict[str, Any]:
         with statement_timeout():
             overview = monitor.overview(
                 clock=monitor.database_clock(),
-                span=history.chosen_span(request, default="1h"),
-                sensitive=sees_sensitive(request),
-                names_jobs=visible_sections["jobs"],
+                span=history.get_requested_span(request, default="1h"),
+                sensitive=can_view_sensitive_data(request),
+                show_job_types=visible_sections["jobs"],
             )
     except StatementTimeout:
         return {"sees": visible_sections, "timed_out": True}
@@ -106,7 +106,7 @@ def panel(request: HttpRequest) -> dict[str, Any]:
 
 
 def _is_about_failed_jobs(alert: Alert) -> bool:
-    return FINDINGS[alert.code].severity is Severity.HARMS
+    return ALERT_RULES[alert.code].severity is Severity.ERROR
 
 
 def _hidden_alerts_row(alerts: Sequence[Alert]) -> AlertRow:
@@ -125,11 +125,11 @@ class _DashboardBuilder:
         self, request: HttpRequest, overview: Overview, visible_sections: dict[str, bool]
     ) -> None:
         self._request = request
-        self._found = overview
+        self._overview = overview
         self._visible_sections = visible_sections
 
     def context(self) -> dict[str, Any]:
-        overview, clock = self._found, self._found.clock
+        overview, clock = self._overview, self._overview.clock
         rows = [
             self._build_alert_row(alert) for alert in overview.alerts if self._may_see_alert(alert)
         ]
@@ -137,7 +137,7 @@ class _DashboardBuilder:
             rows.append(_hidden_alerts_row(hidden))
         rows += self._backlog_alert_rows()
         marks = [mark for mark in overview.marks if self._visible_sections[mark.source]]
-        failures_url = self._url("failuregroup", "changelist")
+        failures_url = self._admin_url("failuregroup", "changelist")
         return {
             "found": overview,
             "alerts": rows[:MAX_ALERTS],
@@ -145,7 +145,11 @@ class _DashboardBuilder:
             "tiles": list(self._build_tiles()),
             **history.context(overview.activity, marks),
             "failures": [
-                (row, f"{failures_url}#failure-{row.key}", cells.instant(row.last_at, now=clock))
+                (
+                    row,
+                    f"{failures_url}#failure-{row.key}",
+                    cells.relative_time_html(row.last_at, now=clock),
+                )
                 for row in overview.failures
                 if self._visible_sections["failures"]
             ],
@@ -153,14 +157,14 @@ class _DashboardBuilder:
                 (
                     view,
                     self._job_list_url(queue=view.name),
-                    cells.instant(view.counts.oldest_due, now=clock),
+                    cells.relative_time_html(view.counts.oldest_due, now=clock),
                 )
                 for view in overview.queues
             ],
             "running": [
                 (
                     lease,
-                    self._url("job", "change", lease.job_id),
+                    self._admin_url("job", "change", lease.job_id),
                     monitor.format_duration(clock - lease.acquired_at),
                 )
                 for lease in overview.running
@@ -168,17 +172,19 @@ class _DashboardBuilder:
             "schedules": [
                 (
                     view,
-                    self._url("schedule", "change", view.schedule.pk),
-                    cells.instant(view.next_at, now=clock),
-                    runs_chart(view.runs),
+                    self._admin_url("schedule", "change", view.schedule.pk),
+                    cells.relative_time_html(view.next_at, now=clock),
+                    recent_runs_chart(view.runs),
                 )
                 for view in overview.schedules
             ],
-            "actions": [(cells.instant(entry.at, now=clock), entry) for entry in overview.actions],
+            "actions": [
+                (cells.relative_time_html(entry.at, now=clock), entry) for entry in overview.actions
+            ],
         }
 
     def _may_see_alert(self, alert: Alert) -> bool:
-        audience = FINDINGS[alert.code].audience
+        audience = ALERT_RULES[alert.code].audience
         return all(has_perm(self._request, f"view_{model}") for model in audience)
 
     def _build_alert_row(self, alert: Alert) -> AlertRow:
@@ -202,78 +208,80 @@ class _DashboardBuilder:
 
         These are the queues that have no alert, but whose jobs have been due for a long time.
         """
-        overview, text = self._found, _("Jobs in queue %(queue)s have been due for %(span)s.")
+        overview, text = self._overview, _("Jobs in queue %(queue)s have been due for %(span)s.")
         alerted_subjects = {alert.about for alert in overview.alerts}
         for view in overview.queues if self._visible_sections["queue"] else ():
             waited = overview.clock - (view.counts.oldest_due or overview.clock)
             is_explained = (
                 view.opens_at or not view.pumps or ("queue", view.name) in alerted_subjects
             )
-            if is_explained or waited <= (max_wait_of(view.name) or _DEFAULT_BACKLOG_AGE):
+            if is_explained or waited <= (get_queue_max_wait(view.name) or _DEFAULT_BACKLOG_AGE):
                 continue
             cause = _("Its pumps have free slots. The page of each job says what it waits for.")
             if view.is_full:
                 cause = _("All slots of its pumps are taken.")
-            headline = text % {"queue": view.name, "span": format_distance(waited)}
+            headline = text % {"queue": view.name, "span": format_approximate_duration(waited)}
             links = tuple(self._queue_links("starved" if view.is_full else "", view.name))
             yield AlertRow(headline, cause, "", bad=False, links=links, key=f"due {view.name}")
 
-    def _alert_links(self, alert: Alert) -> Iterator[Link]:
+    def _alert_links(self, alert: Alert) -> Iterator[AlertLink]:
         """Yield the links of an alert, the most useful one first."""
         kind, key = alert.about or ("", "")
         if kind == "jobs":
-            jobs = f"{self._url('job', 'changelist')}?{key}"
+            jobs = f"{self._admin_url('job', 'changelist')}?{key}"
             if _is_about_failed_jobs(alert) and has_perm(self._request, "requeue_job"):
-                yield Link(_("Requeue jobs…"), jobs, action="requeue")
-            yield Link(_("Show jobs"), jobs)
+                yield AlertLink(_("Requeue jobs…"), jobs, action="requeue")
+            yield AlertLink(_("Show jobs"), jobs)
             if self._visible_sections["failures"]:
-                yield Link(_("Show error messages"), self._url("failuregroup", "changelist"))
+                yield AlertLink(
+                    _("Show error messages"), self._admin_url("failuregroup", "changelist")
+                )
         elif kind == "queue":
             yield from self._queue_links(alert.code, key)
         elif kind == "job_type":
             yield from self._paused_type_links(key)
         elif kind == "pump":
-            yield Link(_("Show pumps"), self._url("pump", "changelist"))
+            yield AlertLink(_("Show pumps"), self._admin_url("pump", "changelist"))
         elif kind == "schedule":
             yield from self._schedule_links(alert.code, key)
 
-    def _paused_type_links(self, name: str) -> Iterator[Link]:
+    def _paused_type_links(self, name: str) -> Iterator[AlertLink]:
         if has_perm(self._request, "pause_jobtype"):
-            yield Link(_("Resume job type…"), self._url("jobtype", "resume", name))
+            yield AlertLink(_("Resume job type…"), self._admin_url("jobtype", "resume", name))
         if jobs := self._job_list_url(state="scheduled", type=name):
-            yield Link(_("Show jobs"), jobs)
+            yield AlertLink(_("Show jobs"), jobs)
 
-    def _schedule_links(self, code: str, name: str) -> Iterator[Link]:
+    def _schedule_links(self, code: str, name: str) -> Iterator[AlertLink]:
         if not name:
-            yield Link(_("Show schedules"), self._url("schedule", "changelist"))
+            yield AlertLink(_("Show schedules"), self._admin_url("schedule", "changelist"))
             return
         if code == "missed" and has_perm(self._request, "trigger_schedule"):
-            yield Link(_("Run now…"), self._url("schedule", "run", name))
-            yield Link(_("Acknowledge…"), self._url("schedule", "acknowledge", name))
-        yield Link(_("Show schedule"), self._url("schedule", "change", name))
+            yield AlertLink(_("Run now…"), self._admin_url("schedule", "run", name))
+            yield AlertLink(_("Acknowledge…"), self._admin_url("schedule", "acknowledge", name))
+        yield AlertLink(_("Show schedule"), self._admin_url("schedule", "change", name))
 
-    def _queue_links(self, code: str, queue: str) -> Iterator[Link]:
+    def _queue_links(self, code: str, queue: str) -> Iterator[AlertLink]:
         if code == "paused" and has_perm(self._request, "pause_queue"):
-            yield Link(_("Resume queue…"), self._url("queue", "resume", queue))
+            yield AlertLink(_("Resume queue…"), self._admin_url("queue", "resume", queue))
         if not queue:
-            yield Link(_("Show queues"), self._url("queue", "changelist"))
+            yield AlertLink(_("Show queues"), self._admin_url("queue", "changelist"))
         elif jobs := self._job_list_url(state="scheduled", queue=queue):
             if (
                 code == "unserved"
-                and group_for(queue) is None
+                and find_group_for_queue(queue) is None
                 and has_perm(self._request, "move_job")
             ):
-                yield Link(_("Change queue…"), jobs, action="move")
+                yield AlertLink(_("Change queue…"), jobs, action="move")
             if code in {"hung", "starved"}:
-                yield Link(_("Show running jobs"), self._job_list_url(state="leased"))
-            yield Link(_("Show jobs"), jobs)
+                yield AlertLink(_("Show running jobs"), self._job_list_url(state="leased"))
+            yield AlertLink(_("Show jobs"), jobs)
 
-    def _build_tiles(self) -> Iterator[Tile]:
-        overview = self._found
+    def _build_tiles(self) -> Iterator[StatTile]:
+        overview = self._overview
         slots = sum(view.pump.pool_size for view in overview.pumps)
         since = overview.activity.total.at.isoformat()
         dead = overview.counts[JobState.DEAD_LETTERED]
-        yield Tile(
+        yield StatTile(
             _("Running"),
             overview.counts[JobState.LEASED],
             _("of %(count)s slots") % {"count": format_number(slots)},
@@ -281,42 +289,42 @@ class _DashboardBuilder:
         )
         oldest = overview.oldest_due
         waiting = "" if oldest is None else monitor.format_duration(overview.clock - oldest)
-        yield Tile(
+        yield StatTile(
             _("Due"),
             overview.due,
             _("oldest: %(span)s") % {"span": waiting} if waiting else "",
             self._job_list_url(state="scheduled", timing="due"),
         )
-        yield Tile(
+        yield StatTile(
             _("Succeeded"),
             format_number(overview.activity.total.succeeded),
             overview.activity.span.label,
             self._job_list_url(state="succeeded", since=since),
         )
-        yield Tile(
+        yield StatTile(
             _("Dead-lettered"),
             dead,
             _("in all"),
             self._job_list_url(state="dead_lettered"),
             bad=bool(dead),
         )
-        pumps = self._url("pump", "changelist") if self._visible_sections["pump"] else ""
+        pumps = self._admin_url("pump", "changelist") if self._visible_sections["pump"] else ""
         lacks_pumps = (
             bool(overview.due)
             and not overview.pumps
             and any(alert.severe for alert in overview.alerts)
         )
-        yield Tile(_("Pumps"), len(overview.pumps), _("running"), pumps, bad=lacks_pumps)
+        yield StatTile(_("Pumps"), len(overview.pumps), _("running"), pumps, bad=lacks_pumps)
 
     def _job_list_url(self, **conditions: str) -> str:
         """Return the URL of the filtered job list, or ``""`` if the user may not see it."""
         if not self._visible_sections["jobs"]:
             return ""
-        return f"{self._url('job', 'changelist')}?{urlencode(conditions)}"
+        return f"{self._admin_url('job', 'changelist')}?{urlencode(conditions)}"
 
-    def _url(self, model: str, page: str, *keys: object) -> str:
+    def _admin_url(self, model: str, page: str, *keys: object) -> str:
         return reverse(
-            f"admin:{APP}_{model}_{page}",
+            f"admin:{APP_LABEL}_{model}_{page}",
             args=[quote(str(key)) or " " for key in keys],
             current_app=getattr(self._request, "current_app", None),
         )

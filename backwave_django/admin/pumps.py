@@ -12,11 +12,17 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from backwave_django import monitor, operations
-from backwave_django.admin.base.actions import About, ActingAdmin, Action, ActionMessage, unchanged
-from backwave_django.admin.base.pages import OnePageAdmin, RowlessAdmin
-from backwave_django.admin.base.permissions import sees_sensitive
+from backwave_django.admin.base.actions import (
+    Action,
+    ActionMessage,
+    ConfirmationDetails,
+    RowActionsAdmin,
+    unchanged_message,
+)
+from backwave_django.admin.base.pages import ListOnlyAdmin, SinglePageListAdmin
+from backwave_django.admin.base.permissions import can_view_sensitive_data
 from backwave_django.admin.display import cells
-from backwave_django.jobs.ids import as_id
+from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.monitor.formats import format_number
 
 
@@ -24,12 +30,12 @@ def _drain_pump(
     view: monitor.PumpView, _values: Mapping[str, Any], **actor_and_now: Any
 ) -> ActionMessage:
     if not operations.drain(view.pump.pk, **actor_and_now):
-        return unchanged(_("the pump has stopped"))
+        return unchanged_message(_("the pump has stopped"))
     text = _("Asked pump %(pump)s to shut down. The shutdown begins at its next heartbeat.")
     return ActionMessage(text % {"pump": view.pump})
 
 
-DRAIN: Final[Action[monitor.PumpView]] = Action(
+DRAIN_ACTION: Final[Action[monitor.PumpView]] = Action(
     name="drain",
     permission="drain_pump",
     label=gettext_lazy("Shut down pump"),
@@ -37,34 +43,34 @@ DRAIN: Final[Action[monitor.PumpView]] = Action(
         "The pump starts no more jobs, waits for its running jobs until the shutdown timeout, "
         "releases the rest without using an attempt, and stops. A supervisor may start it again."
     ),
-    applies_to=lambda view: view.claims,
+    applies_to=lambda view: view.is_claiming,
     reason_required=True,
     run=_drain_pump,
 )
 
 
-class PumpAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
+class PumpAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
     """One page with every pump."""
 
-    row_actions = (DRAIN,)
-    kind = "pump"
+    row_actions = (DRAIN_ACTION,)
+    audit_target_kind = "pump"
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return the template context with a row for each pump.
 
         Pumps that take jobs are first.
         """
-        views = sorted(monitor.pump_views(clock=clock), key=lambda view: not view.claims)
-        if not sees_sensitive(request):
-            monitor.hide_problems(views)
-        claiming = [view for view in views if view.claims]
+        views = sorted(monitor.read_pump_views(clock=clock), key=lambda view: not view.is_claiming)
+        if not can_view_sensitive_data(request):
+            monitor.redact_pump_errors(views)
+        claiming = [view for view in views if view.is_claiming]
         rows = [
             (
                 view,
-                cells.pulse_badge(view),
-                cells.instant(view.pump.seen_at, now=clock),
-                cells.instant(view.expires_at, now=clock),
-                cells.instant(view.pump.started_at, now=clock),
+                cells.pump_status_badge(view),
+                cells.relative_time_html(view.pump.seen_at, now=clock),
+                cells.relative_time_html(view.expires_at, now=clock),
+                cells.relative_time_html(view.pump.started_at, now=clock),
                 format_number(view.pump.succeeded),
                 format_number(view.pump.failed),
                 self.buttons(request, view, view.pump),
@@ -82,12 +88,16 @@ class PumpAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         self, request: HttpRequest, key: str, *, clock: datetime
     ) -> monitor.PumpView | None:
         """Return the pump with this ID, or ``None``."""
-        pump_id = as_id(key)
-        return None if pump_id is None else monitor.pump_of(pump_id, clock=clock)
+        pump_id = parse_id_or_none(key)
+        return None if pump_id is None else monitor.read_pump_view(pump_id, clock=clock)
 
-    def about(self, target: monitor.PumpView, *, clock: datetime) -> About:
+    def describe_target(self, target: monitor.PumpView, *, clock: datetime) -> ConfirmationDetails:
         """Describe a pump for the confirmation page: its state, heartbeat and running jobs."""
         running = ngettext("%(count)d job running", "%(count)d jobs running", target.pump.executing)
-        heartbeat = format_html("{}: {}", _("Last heartbeat"), cells.instant(target.pump.seen_at))
+        heartbeat = format_html(
+            "{}: {}", _("Last heartbeat"), cells.relative_time_html(target.pump.seen_at)
+        )
         running = running % {"count": target.pump.executing}
-        return About(target.pump, [cells.pulse_badge(target), heartbeat, running])
+        return ConfirmationDetails(
+            target.pump, [cells.pump_status_badge(target), heartbeat, running]
+        )

@@ -13,12 +13,18 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from backwave_django import monitor, operations
-from backwave_django.admin.base.actions import About, ActingAdmin, Action, ActionForm, ActionMessage
-from backwave_django.admin.base.pages import OnePageAdmin
-from backwave_django.admin.base.pauses import PauseForm, end_of_pause
+from backwave_django.admin.base.actions import (
+    Action,
+    ActionForm,
+    ActionMessage,
+    ConfirmationDetails,
+    RowActionsAdmin,
+)
+from backwave_django.admin.base.pages import SinglePageListAdmin
+from backwave_django.admin.base.pauses import PauseForm, resolve_pause_end
 from backwave_django.admin.base.permissions import has_perm
 from backwave_django.admin.display import cells
-from backwave_django.admin.limits import SET_FOR_QUEUE
+from backwave_django.admin.limits import SET_QUEUE_LIMIT_ACTION
 from backwave_django.core import bounds
 from backwave_django.core.actions import Actor
 from backwave_django.models import Queue
@@ -39,15 +45,15 @@ class WindowForm(ActionForm):
         ),
     )
 
-    def values_of(self, target: monitor.QueueView) -> dict[str, Any]:
+    def get_initial_values(self, target: monitor.QueueView) -> dict[str, Any]:
         """Return the form's initial value: the window that an operator has set, if any."""
-        return {"window": "" if target.switches is None else target.switches.window or ""}
+        return {"window": "" if target.queue_row is None else target.queue_row.window or ""}
 
 
-def _pause(
+def _pause_queue(
     queue: monitor.QueueView, values: Mapping[str, Any], *, actor: Actor, now: datetime
 ) -> ActionMessage:
-    operations.pause(queue.name, until=end_of_pause(values, now=now), actor=actor, now=now)
+    operations.pause(queue.name, until=resolve_pause_end(values, now=now), actor=actor, now=now)
     return ActionMessage(_("Paused queue %(queue)s.") % {"queue": queue.name})
 
 
@@ -58,7 +64,7 @@ def _resume_queue(
     return ActionMessage(_("Resumed queue %(queue)s.") % {"queue": queue.name})
 
 
-def _open(
+def _set_queue_window(
     queue: monitor.QueueView, values: Mapping[str, Any], **actor_and_now: Any
 ) -> ActionMessage:
     operations.open_queue(queue.name, values["window"].strip() or None, **actor_and_now)
@@ -77,7 +83,7 @@ ACTIONS: Final[tuple[Action[monitor.QueueView], ...]] = (
         applies_to=lambda queue: not queue.has_own_pause,
         form=PauseForm,
         reason_required=True,
-        run=_pause,
+        run=_pause_queue,
     ),
     Action(
         name="resume",
@@ -88,7 +94,7 @@ ACTIONS: Final[tuple[Action[monitor.QueueView], ...]] = (
         reason_required=True,
         run=_resume_queue,
     ),
-    SET_FOR_QUEUE,
+    SET_QUEUE_LIMIT_ACTION,
     Action(
         name="window",
         permission="change_queue_limit",
@@ -99,36 +105,36 @@ ACTIONS: Final[tuple[Action[monitor.QueueView], ...]] = (
         ),
         form=WindowForm,
         reason_required=True,
-        run=_open,
+        run=_set_queue_window,
     ),
 )
 
 
-class QueueAdmin(OnePageAdmin, ActingAdmin):
+class QueueAdmin(SinglePageListAdmin, RowActionsAdmin):
     """One page with every queue, and a page of charts for each."""
 
     row_actions = ACTIONS
-    kind = "queue"
+    audit_target_kind = "queue"
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return the template context: the queues, most delayed first, and the waiting shares."""
-        from backwave_django.admin.display.charts import attempts_chart  # noqa: PLC0415
+        from backwave_django.admin.display.charts import attempts_sparkline  # noqa: PLC0415
 
-        views = monitor.worst_first(monitor.queue_views(clock=clock))
-        last_hour = monitor.histories(monitor.SPANS["1h"], clock=clock, by="queue")
+        views = monitor.sort_queues_by_urgency(monitor.read_queue_views(clock=clock))
+        last_hour = monitor.read_attempt_histories(monitor.SPANS["1h"], clock=clock, by="queue")
         rows = [
             (
                 view,
-                attempts_chart(last_hour[view.name]),
+                attempts_sparkline(last_hour[view.name]),
                 self.url("change", view.name),
                 _describe_queue_restrictions(view),
-                cells.instant(view.counts.oldest_due, now=clock),
+                cells.relative_time_html(view.counts.oldest_due, now=clock),
                 self.buttons(request, view, Queue(pk=view.name)),
             )
             for view in views
         ]
-        waiting = monitor.waiting_shares([view.name for view in views], now=clock)
-        shares = [(share, cells.instant(share.due_at, now=clock)) for share in waiting]
+        waiting = monitor.read_waiting_shares([view.name for view in views], now=clock)
+        shares = [(share, cells.relative_time_html(share.due_at, now=clock)) for share in waiting]
         return {
             "queues": rows,
             "shares": shares,
@@ -138,45 +144,49 @@ class QueueAdmin(OnePageAdmin, ActingAdmin):
 
     def get_target(self, request: HttpRequest, key: str, *, clock: datetime) -> monitor.QueueView:
         """Return a queue. Every name is valid, even before the queue's first job."""
-        return monitor.queue_view(key, clock=clock)
+        return monitor.read_queue_view(key, clock=clock)
 
     def row_url(self, key: object) -> str:
         """Return the URL of the list, because users return to the list after an action."""
         return self.url("changelist")
 
-    def details(
+    def get_detail_context(
         self, request: HttpRequest, target: monitor.QueueView, *, clock: datetime
     ) -> dict[str, Any]:
         """Return the template context of a queue's page: its state and its charts."""
         from backwave_django.admin.display import history  # noqa: PLC0415
 
         queue_history = monitor.history(
-            history.chosen_span(request), clock=clock, queue=target.name
+            history.get_requested_span(request), clock=clock, queue=target.name
         )
         jobs_url = f"{self.url('changelist', model='job')}?{urlencode({'queue': target.name})}"
         return {
             "title": target.name,
-            "description": self.about(target, clock=clock).facts,
+            "description": self.describe_target(target, clock=clock).facts,
             **history.context(queue_history),
             "buttons": self.buttons(request, target, Queue(pk=target.name)),
             "jobs_url": jobs_url if has_perm(request, "view_job") else "",
             "back": self.url("changelist"),
         }
 
-    def about(self, target: monitor.QueueView, *, clock: datetime) -> About:
+    def describe_target(self, target: monitor.QueueView, *, clock: datetime) -> ConfirmationDetails:
         """Describe a queue for the confirmation page: job counts, pause, window and limits."""
         counts = _("%(due)s due, %(running)s running") % target.counts._asdict()
-        return About(Queue(pk=target.name), [counts, *_describe_queue_restrictions(target)])
+        return ConfirmationDetails(
+            Queue(pk=target.name), [counts, *_describe_queue_restrictions(target)]
+        )
 
 
 def _describe_queue_restrictions(view: monitor.QueueView) -> list[str]:
     clock, notes = view.clock, []
-    if view.pause_of_all is not None:
-        notes.append(monitor.paused_text(view.pause_of_all, clock=clock))
-    if view.has_own_pause and view.switches is not None:
-        notes.append(monitor.paused_text(view.switches, clock=clock))
+    if view.global_pause is not None:
+        notes.append(monitor.describe_pause(view.global_pause, clock=clock))
+    if view.has_own_pause and view.queue_row is not None:
+        notes.append(monitor.describe_pause(view.queue_row, clock=clock))
     if view.window is not None and view.opens_at is not None:
-        notes.append(monitor.closed_text(view.name, view.window, view.opens_at, clock=clock))
+        notes.append(
+            monitor.describe_closed_window(view.name, view.window, view.opens_at, clock=clock)
+        )
     elif view.window is not None:
         notes.append(_("Window: %(window)s.") % {"window": view.window})
-    return [*notes, *monitor.limit_notes(view.limit)]
+    return [*notes, *monitor.describe_limits(view.limit)]

@@ -19,7 +19,7 @@ from backwave_django import monitor
 from backwave_django.admin.base.actions import ActionForm
 from backwave_django.core.durations import as_duration
 from backwave_django.core.errors import InvalidOption, UnserializableValue, UsageError
-from backwave_django.core.settings.validators import flag
+from backwave_django.core.settings.validators import validate_bool
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.payload.documents import read_json
 
@@ -86,14 +86,14 @@ class RunForm(ActionForm):
     For an empty field, the job gets the parameter's default, or ``None`` if there is no default.
     """
 
-    def __init__(self, data: Any, *, target: monitor.TypeView, **kwargs: Any) -> None:
+    def __init__(self, data: Any, *, target: monitor.JobTypeView, **kwargs: Any) -> None:
         super().__init__(data, target=target, **kwargs)
         if target.runnable is not None:
             self._job_type = target.runnable
             reason = self.fields.pop("reason")
             self.fields |= {
                 _ARGUMENT_FIELD_PREFIX + name: field
-                for name, field in _fields(target.runnable).items()
+                for name, field in _build_argument_fields(target.runnable).items()
             }
             self.fields["reason"] = reason
 
@@ -104,21 +104,25 @@ class RunForm(ActionForm):
             if isinstance(field, JsonField) and value is not None and value is not _JSON_NULL:
                 key = name.removeprefix(_ARGUMENT_FIELD_PREFIX)
                 try:
-                    self.cleaned_data[name] = typed_arguments(self._job_type, {key: value})[key]
+                    self.cleaned_data[name] = coerce_json_arguments(self._job_type, {key: value})[
+                        key
+                    ]
                 except forms.ValidationError as error:
                     self.add_error(name, error)
 
-    def field_of(self, error: UsageError) -> str:
+    def field_name_for_error(self, error: UsageError) -> str:
         """Return the name of the form field whose argument caused ``error``, or ``""``."""
         if isinstance(error, UnserializableValue):
             names = (name.removeprefix(_ARGUMENT_FIELD_PREFIX) for name in self.fields)
             return next(
                 (_ARGUMENT_FIELD_PREFIX + name for name in names if repr(name) in error.path), ""
             )
-        return super().field_of(error)
+        return super().field_name_for_error(error)
 
 
-def call_of(job_type: JobType[..., Any], values: Mapping[str, Any]) -> inspect.BoundArguments:
+def bind_form_arguments(
+    job_type: JobType[..., Any], values: Mapping[str, Any]
+) -> inspect.BoundArguments:
     """Return the values of a ``RunForm`` as arguments for the job function."""
     signature = job_type.parameters.signature
     arguments = {
@@ -131,7 +135,7 @@ def call_of(job_type: JobType[..., Any], values: Mapping[str, Any]) -> inspect.B
     return inspect.BoundArguments(signature, arguments)
 
 
-def typed_arguments(job_type: JobType[..., Any], arguments: Any) -> Any:
+def coerce_json_arguments(job_type: JobType[..., Any], arguments: Any) -> Any:
     """Convert a JSON list or object of arguments to the types that the job function declares.
 
     Raises ``ValidationError`` for a value that is not of its type. Whether the function takes these
@@ -163,7 +167,7 @@ def typed_arguments(job_type: JobType[..., Any], arguments: Any) -> Any:
 def _convert_argument(value: Any, annotation: Any) -> object:
     origin, type_args = get_origin(annotation) or annotation, get_args(annotation)
     if origin is bool:
-        return flag(str(value), "")
+        return validate_bool(str(value), "")
     if origin is list and isinstance(value, list):
         return [_convert_argument(item, type_args[0]) for item in value] if type_args else value
     if type(value) is origin or (origin is Literal and value in type_args):
@@ -175,7 +179,7 @@ def _convert_argument(value: Any, annotation: Any) -> object:
     return value  # JSON has no form for the other types, so only the job function can judge
 
 
-def _fields(job_type: JobType[..., Any]) -> dict[str, forms.Field]:
+def _build_argument_fields(job_type: JobType[..., Any]) -> dict[str, forms.Field]:
     namespace = getattr(inspect.unwrap(job_type), "__globals__", {})
     parameters = job_type.parameters.signature.parameters.values()
     return {

@@ -19,28 +19,32 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import (
-    About,
-    ActingAdmin,
     Action,
     ActionForm,
     ActionMessage,
-    Plural,
-    unchanged,
+    ConfirmationDetails,
+    PluralText,
+    RowActionsAdmin,
+    unchanged_message,
 )
-from backwave_django.admin.base.permissions import has_perm, sees_sensitive
+from backwave_django.admin.base.permissions import can_view_sensitive_data, has_perm
 from backwave_django.admin.display import cells
 from backwave_django.core.actions import ActionResult, WorkflowAnswer
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.lifecycle.workflows import RetryScope, WorkflowStatus, status_of
-from backwave_django.jobs.ids import as_id
+from backwave_django.core.lifecycle.workflows import (
+    RetryScope,
+    WorkflowStatus,
+    workflow_status_from_counts,
+)
+from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import Workflow
 from backwave_django.monitor.formats import format_number
 
 if TYPE_CHECKING:
     from backwave_django.admin.base.changelist import KeysetChangeList
-    from backwave_django.admin.display.graph import NodeGroup, Picture
+    from backwave_django.admin.display.graph import Diagram, NodeGroup
 
-LIVE: Final = frozenset({WorkflowStatus.RUNNING, WorkflowStatus.FAILING})
+UNFINISHED_STATUSES: Final = frozenset({WorkflowStatus.RUNNING, WorkflowStatus.FAILING})
 _FAILURE_STATUSES: Final = frozenset({WorkflowStatus.FAILED, WorkflowStatus.FAILING})
 
 
@@ -69,7 +73,7 @@ class RetryForm(RestartForm):
 
 
 def _make_action_handler(
-    operation: Callable[..., WorkflowAnswer], success_text: Plural
+    operation: Callable[..., WorkflowAnswer], success_text: PluralText
 ) -> Callable[..., ActionMessage]:
     """Wrap a workflow operation as the handler of an admin action.
 
@@ -86,8 +90,8 @@ def _make_action_handler(
             text += f" {capfirst(response.detail)}." if response.detail else ""
             return ActionMessage(text, key=str(response.restarted_as or ""))
         if response.result is ActionResult.GONE:
-            return unchanged(_("the workflow no longer exists"))
-        return unchanged(response.detail)
+            return unchanged_message(_("the workflow no longer exists"))
+        return unchanged_message(response.detail)
 
     return run
 
@@ -115,7 +119,7 @@ ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
         effect=gettext_lazy(
             "All jobs run again as a new workflow, even successful ones. This one does not change."
         ),
-        applies_to=lambda found: found.status not in LIVE,
+        applies_to=lambda found: found.status not in UNFINISHED_STATUSES,
         form=RestartForm,
         reason_required=True,
         run=_make_action_handler(
@@ -130,7 +134,7 @@ ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
         effect=gettext_lazy(
             "Waiting jobs never start. Running jobs get a stop request but may still finish."
         ),
-        applies_to=lambda found: found.status in LIVE,
+        applies_to=lambda found: found.status in UNFINISHED_STATUSES,
         reason_required=True,
         run=_make_action_handler(
             operations.cancel_workflow,
@@ -145,11 +149,11 @@ ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
 )
 
 
-class WorkflowAdmin(ActingAdmin):
+class WorkflowAdmin(RowActionsAdmin):
     """A list of workflows, and a page for each."""
 
     row_actions = ACTIONS
-    kind = "workflow"
+    audit_target_kind = "workflow"
     change_list_template = "admin/backwave/workflow/change_list.html"
     list_display = ("name", "status", "jobs", "begun")
     list_display_links = ("name",)
@@ -168,52 +172,60 @@ class WorkflowAdmin(ActingAdmin):
         term = search_term.strip()
         if not term:
             return queryset, False
-        workflow_id = as_id(term)
+        workflow_id = parse_id_or_none(term)
         return (queryset.none() if workflow_id is None else queryset.filter(pk=workflow_id)), False
 
     def get_target(
         self, request: HttpRequest, key: str, *, clock: datetime
     ) -> monitor.WorkflowDetail | None:
         """Return the workflow with the ID ``key`` and its first jobs, or ``None``."""
-        workflow_id = as_id(key)
-        return None if workflow_id is None else monitor.workflow_detail(workflow_id)
+        workflow_id = parse_id_or_none(key)
+        return None if workflow_id is None else monitor.read_workflow_detail(workflow_id)
 
-    def about(self, target: monitor.WorkflowDetail, *, clock: datetime) -> About:
+    def describe_target(
+        self, target: monitor.WorkflowDetail, *, clock: datetime
+    ) -> ConfirmationDetails:
         """Describe a workflow for the confirmation page: its number of jobs in each state."""
-        return About(_row(target), [_format_state_counts(target.record.counts)])
+        return ConfirmationDetails(
+            _as_workflow_model(target), [_format_state_counts(target.record.counts)]
+        )
 
-    def details(
+    def get_detail_context(
         self, request: HttpRequest, target: monitor.WorkflowDetail, *, clock: datetime
     ) -> dict[str, Any]:
         """Return the context of a workflow's page: its diagram, its jobs and its failures."""
         record, sees_log = target.record, has_perm(request, "view_operatoraction")
-        graph = monitor.workflow_graph(record.id, record.steps, messages=sees_sensitive(request))
+        graph = monitor.read_workflow_graph(
+            record.id, record.steps, messages=can_view_sensitive_data(request)
+        )
         return {
             "picture": self._draw_diagram(graph, request) if graph.edges else None,
             "failures": [(item, self._job_url(request, item.node.id)) for item in graph.failures],
             "title": record.name,
             "detail": target,
             "record": record,
-            "status": monitor.status_label(target.status),
-            "live": target.status in LIVE,
+            "status": monitor.workflow_status_label(target.status),
+            "live": target.status in UNFINISHED_STATUSES,
             "counts": _format_state_counts(record.counts),
-            "begun": cells.instant(record.created_at, now=clock),
+            "begun": cells.relative_time_html(record.created_at, now=clock),
             "members": [(item, cells.state_badge(item.job.state)) for item in target.members],
             "sees_jobs": has_perm(request, "view_job"),
             "log": [
-                (cells.instant(entry.at, now=clock), entry) for entry in target.actions if sees_log
+                (cells.relative_time_html(entry.at, now=clock), entry)
+                for entry in target.actions
+                if sees_log
             ],
-            "buttons": self.buttons(request, target, _row(target)),
+            "buttons": self.buttons(request, target, _as_workflow_model(target)),
         }
 
-    def _draw_diagram(self, graph: monitor.WorkflowGraph, request: HttpRequest) -> Picture:
-        from backwave_django.admin.display.graph import draw  # noqa: PLC0415
+    def _draw_diagram(self, graph: monitor.WorkflowGraph, request: HttpRequest) -> Diagram:
+        from backwave_django.admin.display.graph import draw_workflow_diagram  # noqa: PLC0415
 
         def url(node_group: NodeGroup) -> str:
             first, *others = node_group.nodes
             return "" if others else self._job_url(request, first.id)
 
-        return draw(graph, url=url, state=monitor.state_label)
+        return draw_workflow_diagram(graph, url=url, state=monitor.state_label)
 
     def _job_url(self, request: HttpRequest, job_id: UUID) -> str:
         return self.url("change", job_id, model="job") if has_perm(request, "view_job") else ""
@@ -221,20 +233,20 @@ class WorkflowAdmin(ActingAdmin):
     @admin.display(description=gettext_lazy("status"))
     def status(self, workflow: Workflow) -> str:
         """Return the status that follows from the states of the workflow's jobs."""
-        return monitor.status_label(status_of(_get_job_counts(workflow)))
+        return monitor.workflow_status_label(workflow_status_from_counts(_get_job_counts(workflow)))
 
     @admin.display(description=gettext_lazy("jobs"))
     def jobs(self, workflow: Workflow) -> SafeString | str:
         """Return how many of the workflow's jobs are in each state."""
-        return _format_state_counts(_get_job_counts(workflow)) or cells.NOTHING
+        return _format_state_counts(_get_job_counts(workflow)) or cells.EMPTY_CELL
 
     @admin.display(description=gettext_lazy("started"))
     def begun(self, workflow: Workflow) -> SafeString | str:
         """Return when the workflow was created."""
-        return cells.instant(workflow.created_at)
+        return cells.relative_time_html(workflow.created_at)
 
 
-def _row(detail: monitor.WorkflowDetail) -> Workflow:
+def _as_workflow_model(detail: monitor.WorkflowDetail) -> Workflow:
     return Workflow(pk=detail.record.id, name=detail.record.name)
 
 

@@ -11,34 +11,34 @@ from kombu.utils.functional import maybe_list
 from msgspec import Struct
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.settings.validators import one_of
+from backwave_django.core.settings.validators import choice_validator
 
 SCHEME: Final = "backwave"
-OPTIONS: Final = ("priorities", "outside_transaction", "pool", "llen")
-NO_REDIS: Final = (
+TRANSPORT_OPTION_NAMES: Final = ("priorities", "outside_transaction", "pool", "llen")
+NO_REDIS_MESSAGE: Final = (
     "backwave:// has no Redis client: this code needs Redis itself. If it only counts waiting "
     'tasks with channel.client.llen, set "llen": True in the broker transport options'
 )
 
 
-def is_ours(url: object) -> bool:
+def is_backwave_url(url: object) -> bool:
     """Return whether a broker or backend URL names Backwave."""
     return isinstance(url, str) and url.partition(":")[0] == SCHEME
 
 
-def our_apps() -> list[Any]:
+def backwave_celery_apps() -> list[Any]:
     """Return the Celery apps whose broker is Backwave, the current app first."""
     current = app_or_default()
     apps = sorted(_state._get_active_apps(), key=lambda app: app is not current)  # noqa: SLF001 - no public list
-    return [app for app in apps if is_ours(app.conf.broker_write_url)]
+    return [app for app in apps if is_backwave_url(app.conf.broker_write_url)]
 
 
-def main_app() -> Any:
+def primary_celery_app() -> Any:
     """Return the first Celery app whose broker is Backwave, or else Celery's current app."""
-    return next(iter(our_apps()), None) or app_or_default()
+    return next(iter(backwave_celery_apps()), None) or app_or_default()
 
 
-def setting_name(app: Any, name: str) -> str:
+def django_setting_name(app: Any, name: str) -> str:
     """Return what a Celery setting is called in the Django settings that ``app`` reads."""
     if app.namespace:
         return f"{app.namespace.rstrip('_')}_{name}".upper()
@@ -46,19 +46,19 @@ def setting_name(app: Any, name: str) -> str:
     return name.upper().replace("BEAT_", "CELERYBEAT_")
 
 
-def queue_name(app: Any, name: str) -> str:
+def backwave_queue_name(app: Any, name: str) -> str:
     """Return Backwave's name for a queue of Celery: its default queue is ``default``."""
     return "default" if name == app.conf.task_default_queue else name
 
 
-class NoRedis:
+class MissingRedisClient:
     """A descriptor for ``client`` that explains that there is no Redis.
 
     Reading it raises ``AttributeError``.
     """
 
     def __get__(self, _instance: object, _owner: type) -> NoReturn:
-        raise AttributeError(NO_REDIS)
+        raise AttributeError(NO_REDIS_MESSAGE)
 
 
 class BrokerOptions(Struct, frozen=True, kw_only=True):
@@ -73,20 +73,23 @@ class BrokerOptions(Struct, frozen=True, kw_only=True):
     llen: bool
 
     @classmethod
-    def read(cls, given: dict[str, Any]) -> BrokerOptions:
+    def read(cls, transport_options: dict[str, Any]) -> BrokerOptions:
         """Return the checked options. Raises ``InvalidOption``."""
-        order, names = given.get("priorities"), maybe_list(given.get("outside_transaction") or ())
+        order, names = (
+            transport_options.get("priorities"),
+            maybe_list(transport_options.get("outside_transaction") or ()),
+        )
         if not all(isinstance(name, str) for name in names):
             raise InvalidOption("outside_transaction", names, "must be a list of task names")
         if order is not None:
-            order = one_of("low_first", "high_first")(order, "priorities")
-        if (pool := given.get("pool")) is not None:
-            pool = one_of("prefork", "threads")(pool, "pool")
-        if not isinstance(llen := given.get("llen", False), bool):
+            order = choice_validator("low_first", "high_first")(order, "priorities")
+        if (pool := transport_options.get("pool")) is not None:
+            pool = choice_validator("prefork", "threads")(pool, "pool")
+        if not isinstance(llen := transport_options.get("llen", False), bool):
             raise InvalidOption("llen", llen, "must be True or False")
         return cls(priorities=order, pool=pool, outside_transaction=tuple(names), llen=llen)
 
-    def is_outside(self, task_name: str) -> bool:
+    def publishes_outside_transaction(self, task_name: str) -> bool:
         """Return whether the option ``outside_transaction`` matches this task name."""
         return any(fnmatchcase(task_name, pattern) for pattern in self.outside_transaction)
 

@@ -15,10 +15,14 @@ from celery.backends.base import KeyValueStoreBackend
 from celery.result import GroupResult, allow_join_result
 from kombu.utils.encoding import ensure_bytes
 
-from backwave_django.celery_broker.apps import NoRedis
-from backwave_django.celery_broker.connections import here, jobs_connection, reconnecting
-from backwave_django.celery_broker.messages import shorten
-from backwave_django.celery_broker.results import adopt, leave_to_pump
+from backwave_django.celery_broker.apps import MissingRedisClient
+from backwave_django.celery_broker.connections import (
+    call_outside_event_loop,
+    call_with_reconnect,
+    jobs_connection,
+)
+from backwave_django.celery_broker.messages import shorten_with_hash
+from backwave_django.celery_broker.results import defer_result_to_pump, patch_result_backend
 from backwave_django.jobs import ports
 from backwave_django.logs import SafeLogger
 from backwave_django.store import celery_results as tables
@@ -34,7 +38,7 @@ class Backend(KeyValueStoreBackend):
     A chord's last member enqueues its body.
     """
 
-    client = NoRedis()
+    client = MissingRedisClient()
     is_backwave = True
     supports_native_join = True
     supports_autoexpire = True
@@ -43,7 +47,7 @@ class Backend(KeyValueStoreBackend):
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        adopt(self)
+        patch_result_backend(self)
 
     def get(self, key: bytes) -> bytes | None:
         """Return the stored result under ``key``, or ``None``."""
@@ -51,8 +55,8 @@ class Backend(KeyValueStoreBackend):
 
     def mget(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """Return the value of each key, or ``None``."""
-        names = [shorten(key) for key in keys]
-        stored = reconnecting(partial(tables.read, names))
+        names = [shorten_with_hash(key) for key in keys]
+        stored = call_with_reconnect(partial(tables.read_stored_values, names))
         return [stored.get(name) for name in names]
 
     def set(self, key: bytes, value: bytes | str, state: str | None = None) -> None:
@@ -64,18 +68,20 @@ class Backend(KeyValueStoreBackend):
             self.app.conf.get("result_failure_expires") if state == states.FAILURE else None
         )
         seconds = self.expires if failure_expires is None else self.prepare_expires(failure_expires)
-        name, data, is_final = shorten(key), ensure_bytes(value), state == states.SUCCESS
+        name, data, is_final = shorten_with_hash(key), ensure_bytes(value), state == states.SUCCESS
         keep_for = timedelta(seconds=float(seconds)) if seconds else None
-        if not (is_final and leave_to_pump(name, data, keep_for=keep_for)):
-            reconnecting(partial(tables.write, name, data, is_final=is_final, keep_for=keep_for))
+        if not (is_final and defer_result_to_pump(name, data, keep_for=keep_for)):
+            call_with_reconnect(
+                partial(tables.write_value, name, data, is_final=is_final, keep_for=keep_for)
+            )
 
     def delete(self, key: bytes) -> None:
         """Delete the stored result under ``key``."""
-        reconnecting(partial(tables.delete, shorten(key)))
+        call_with_reconnect(partial(tables.delete_value, shorten_with_hash(key)))
 
     def cleanup(self) -> None:
         """Delete the results that have expired."""
-        here(lambda: tables.purge(now=ports.get_ports().now()))
+        call_outside_event_loop(lambda: tables.purge_expired(now=ports.get_ports().now()))
 
     def _store_result(
         self, task_id: str, result: Any, state: str, traceback: Any = None, **kwargs: Any
@@ -154,11 +160,13 @@ class Backend(KeyValueStoreBackend):
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
         """Set how many members a chord's body waits for."""
-        here(partial(tables.size_chord, shorten(group_id), chord_size))
+        call_outside_event_loop(
+            partial(tables.set_chord_size, shorten_with_hash(group_id), chord_size)
+        )
 
     def add_to_chord(self, group_id: str, _result: Any) -> None:
         """Make a chord's body wait for one more member."""
-        here(partial(tables.grow_chord, shorten(group_id)))
+        call_outside_event_loop(partial(tables.grow_chord, shorten_with_hash(group_id)))
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_options: Any) -> None:
         """Record that a chord's member ended.
@@ -167,14 +175,14 @@ class Backend(KeyValueStoreBackend):
         """
         if not (request.group and request.id):
             return
-        part = tables.Part(
-            task=shorten(request.id),
+        part = tables.ChordPartResult(
+            task=shorten_with_hash(request.id),
             position=request.group_index,
             value=ensure_bytes(self.encode([request.id, state, self.encode_result(result, state)])),
             has_failed=state in states.PROPAGATE_STATES,
         )
         with tables.transaction():
-            values = tables.add_part(shorten(request.group), part)
+            values = tables.add_chord_part(shorten_with_hash(request.group), part)
             if values is not None:
                 self._finish_chord(request, values)
 

@@ -12,16 +12,16 @@ from celery import schedules as rules
 from celery.app import backends
 from celery.backends.base import DisabledBackend
 
-from backwave_django.celery_broker.apps import our_apps, setting_name
+from backwave_django.celery_broker.apps import backwave_celery_apps, django_setting_name
 from backwave_django.celery_broker.job_type import routed_queue
-from backwave_django.celery_broker.steps import end_mark
+from backwave_django.celery_broker.task_attempts import task_ended_key
 from backwave_django.core.errors import InvalidOption, UsageError
 from backwave_django.core.signals import GiveUp
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import JobType
-from backwave_django.jobs.ids import task_id_of
+from backwave_django.jobs.ids import derive_celery_task_id
 from backwave_django.jobs.runtime.context import current
-from backwave_django.jobs.schedules import describe_schedule, schedules
+from backwave_django.jobs.schedules import build_declared_schedule, schedules
 from backwave_django.store import celery_results as tables
 
 _DEFAULT_SCHEDULER: Final = "celery.beat:PersistentScheduler"
@@ -31,7 +31,7 @@ _DAYS_PER_WEEK: Final = 7
 _BACKEND_CLEANUP_TASK: Final = "celery.backend_cleanup"
 
 
-def entries_of(app: Any) -> dict[str, Any]:
+def get_beat_entries(app: Any) -> dict[str, Any]:
     """Return the ``beat_schedule`` entries that pumps run.
 
     There are none if the project sets ``beat_scheduler``.
@@ -90,16 +90,19 @@ def publish_entry(name: str) -> None:
     """Publish the task of an entry in Celery's beat_schedule."""
     ctx = current()
     assert ctx is not None, "a job function has a context"
-    app = next((candidate for candidate in our_apps() if name in entries_of(candidate)), None)
+    app = next(
+        (candidate for candidate in backwave_celery_apps() if name in get_beat_entries(candidate)),
+        None,
+    )
     if app is None:
         raise GiveUp(f"beat_schedule has no entry {name!r}: run migrate to remove its schedule")
-    fields = entries_of(app)[name]
+    fields = get_beat_entries(app)[name]
     # Beat adds a header to the options.
     options = {
         key: copy.copy(candidate) for key, candidate in (fields.get("options") or {}).items()
     }
     # By this ID, the Schedules page finds the task's job.
-    options.setdefault("task_id", task_id_of(ctx.job_id))
+    options.setdefault("task_id", derive_celery_task_id(ctx.job_id))
     # Beat sends on time, but this job may have waited for a free slot.
     waited = max((ports.get_ports().now() - ctx.leased.created_at).total_seconds(), 0)
     expires = options.get("expires", getattr(app.tasks.get(fields["task"]), "expires", None))
@@ -113,7 +116,7 @@ def publish_entry(name: str) -> None:
     is_manual_run = ctx.scheduled_for is None
     if is_manual_run or weekday in getattr(entry.schedule, "day_of_week", [weekday]):
         with tables.transaction():
-            if tables.mark(end_mark(ctx.job_id)):
+            if tables.set_marker(task_ended_key(ctx.job_id)):
                 _BeatEntryPublisher(app, lazy=True).publish(entry)
 
 
@@ -123,14 +126,14 @@ def declare_schedules(app: Any, publisher: JobType[..., Any]) -> Iterator[tuple[
     Yields the name and the problem of each entry that cannot be declared.
     """
     has_zone = app.conf.timezone or app.conf.enable_utc
-    for name, entry in entries_of(app).items():
+    for name, entry in get_beat_entries(app).items():
         try:
             queue = routed_queue(app, entry["task"], dict(entry.get("options") or {}))
             rule = rules.maybe_schedule(entry["schedule"], entry.get("relative", False), app=app)
             cron = _format_cron_expression(rule) if type(rule) is rules.crontab else None
             if cron is None and (type(rule) is not rules.schedule or rule.relative):
                 raise InvalidOption("schedule", rule, "must be a crontab or a plain interval")
-            declared = describe_schedule(
+            declared = build_declared_schedule(
                 name,
                 cron,
                 job=publisher.options(queue=queue).s(name),
@@ -167,8 +170,9 @@ def _format_cron_field(values: set[int], all_values: range) -> str:
 
 def refuse_second_beat(sender: Any, **_: object) -> None:
     """Raise ``SystemExit`` in a starting ``celery beat`` if pumps already run its entries."""
-    if sender.app in our_apps() and entries_of(sender.app):
+    if sender.app in backwave_celery_apps() and get_beat_entries(sender.app):
         raise SystemExit(
             "Pumps run beat_schedule. Stop celery beat, or set "
-            f'{setting_name(sender.app, "beat_scheduler")}, for example to "{_NAMED_SCHEDULER}".'
+            f"{django_setting_name(sender.app, 'beat_scheduler')}, "
+            f'for example to "{_NAMED_SCHEDULER}".'
         )

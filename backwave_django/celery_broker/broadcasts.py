@@ -32,10 +32,10 @@ logger: Final = SafeLogger("backwave")
 #: The names have no punctuation, so that each collation sorts them between these two.
 _COMMAND_KEYS_START, _COMMAND_KEYS_END = "command0", "command1"
 _COMMAND_TTL: Final = timedelta(hours=1)
-_LOOK_SECONDS: Final = 1.0
+_POLL_INTERVAL_SECONDS: Final = 1.0
 
 
-def is_own(method: str) -> bool:
+def is_project_command(method: str) -> bool:
     """Return whether ``method`` is a remote control command of the project, not of Celery."""
     if method not in control.Panel.data:
         registry.load()  # Only workers may have imported its module so far.
@@ -57,22 +57,22 @@ def broadcast(message: Message, command: dict[str, Any]) -> None:
         )
     body = [message.body, message.content_type, message.content_encoding]
     name = f"{_COMMAND_KEYS_START}{time.time_ns():020}{secrets.token_hex(8)}"
-    tables.write(name, kombu_json.dumps(body).encode(), is_final=True, keep_for=_COMMAND_TTL)
+    tables.write_value(name, kombu_json.dumps(body).encode(), is_final=True, keep_for=_COMMAND_TTL)
 
 
 @contextmanager
-def listening(app: Any) -> Iterator[None]:
+def listen_for_commands(app: Any) -> Iterator[None]:
     """Run the project's control commands that arrive during the block, on a thread."""
-    if not any(map(is_own, tuple(control.Panel.data))):
+    if not any(map(is_project_command, tuple(control.Panel.data))):
         yield
         return
     handled_keys, has_ended = (
-        set(tables.names_between(_COMMAND_KEYS_START, _COMMAND_KEYS_END)),
+        set(tables.list_names_between(_COMMAND_KEYS_START, _COMMAND_KEYS_END)),
         threading.Event(),
     )
 
     def listen() -> None:
-        while not has_ended.wait(_LOOK_SECONDS):
+        while not has_ended.wait(_POLL_INTERVAL_SECONDS):
             try:
                 _run_new_commands(app, handled_keys)
             except Exception:  # The project's handler has failed, or the database is down.
@@ -86,24 +86,24 @@ def listening(app: Any) -> Iterator[None]:
         yield
     finally:
         has_ended.set()
-        thread.join(_LOOK_SECONDS)
+        thread.join(_POLL_INTERVAL_SECONDS)
 
 
 def _run_new_commands(app: Any, handled_keys: set[str]) -> None:
-    names = tables.names_between(_COMMAND_KEYS_START, _COMMAND_KEYS_END)
+    names = tables.list_names_between(_COMMAND_KEYS_START, _COMMAND_KEYS_END)
     handled_keys.intersection_update(names)
     accepted = serialization.prepare_accept_content(app.conf.accept_content)
     for name, value in sorted(
-        tables.read([key for key in names if key not in handled_keys]).items()
+        tables.read_stored_values([key for key in names if key not in handled_keys]).items()
     ):
         handled_keys.add(name)
         command = serialization.loads(*kombu_json.loads(value), accept=accepted)
-        if is_for(HOSTNAME, command):
+        if is_addressed_to(HOSTNAME, command):
             state = AttributeDict(app=app, hostname=HOSTNAME, consumer=None)
             control.Panel.data[command["method"]](state, **command["arguments"])
 
 
-def is_for(worker: str, command: dict[str, Any]) -> bool:
+def is_addressed_to(worker: str, command: dict[str, Any]) -> bool:
     """Return whether a Celery control command is addressed to the worker with this name."""
     if command.get("destination"):
         return worker in command["destination"]

@@ -16,26 +16,26 @@ from django.core.checks import CheckMessage, Error, Info, Warning  # noqa: A004 
 
 from backwave_django.celery_broker import beat
 from backwave_django.celery_broker.apps import (
-    OPTIONS,
+    TRANSPORT_OPTION_NAMES,
     BrokerOptions,
-    is_ours,
-    main_app,
-    our_apps,
-    setting_name,
+    backwave_celery_apps,
+    django_setting_name,
+    is_backwave_url,
+    primary_celery_app,
 )
 from backwave_django.celery_broker.connections import jobs_connection
 from backwave_django.celery_broker.job_type import CeleryJob
-from backwave_django.celery_broker.messages import PREFIX
-from backwave_django.celery_broker.source import Tasks
-from backwave_django.celery_broker.worker import boot_steps, prefork_of
+from backwave_django.celery_broker.messages import CELERY_JOB_PREFIX
+from backwave_django.celery_broker.source import CeleryTaskSource
+from backwave_django.celery_broker.worker import boot_steps, get_prefork_settings
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption
-from backwave_django.jobs.declare.overrides import matches
+from backwave_django.jobs.declare.overrides import matches_any_name
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.store.backends import behind
+from backwave_django.store.backends import backend_for_connection
 
 #: The tracer is not a public interface, so each of these versions is tested.
-TESTED: Final = ((5, 5), (5, 6), (5, 7))
+TESTED_CELERY_VERSIONS: Final = ((5, 5), (5, 6), (5, 7))
 #: Pumps ignore the settings in ``_IGNORED_SETTINGS_PATTERN``. The exceptions are those in
 #: ``_SUPPORTED_SETTINGS_PATTERN`` and, with the prefork pool, in ``_PREFORK_SETTINGS_PATTERN``.
 _IGNORED_SETTINGS_PATTERN: Final = (
@@ -47,8 +47,8 @@ _SUPPORTED_SETTINGS_PATTERN: Final = (
 _PREFORK_SETTINGS_PATTERN: Final = (
     r"worker_(concurrency|max_(tasks|memory)_per_child|redirect_stdouts(_level)?)"
 )
-_SENT_BY_PREFORK: Final = ("after_setup_logger", "after_setup_task_logger")
-_UNSENT: Final = (
+_PREFORK_ONLY_SIGNALS: Final = ("after_setup_logger", "after_setup_task_logger")
+_UNSENT_SIGNALS: Final = (
     *("setup_logging", "heartbeat_sent"),
     *("task_unknown", "task_rejected", "worker_before_create_process"),
 )
@@ -59,9 +59,9 @@ def find_problems() -> list[CheckMessage]:
     registry.load()
     jobs = [job_type for job_type in registry.all() if isinstance(job_type, CeleryJob)]
     messages = list(_check_project())
-    for app in our_apps():
+    for app in backwave_celery_apps():
         messages += [
-            *_errors(app),
+            *_check_unsupported_settings(app),
             *_check_risky_settings(app, jobs),
             *_check_external_beat_scheduler(app),
             *_check_outside_transaction_names(app),
@@ -71,7 +71,7 @@ def find_problems() -> list[CheckMessage]:
 
 def _check_outside_transaction_names(app: Any) -> Iterator[CheckMessage]:
     for name in maybe_list(app.conf.broker_transport_options.get("outside_transaction") or ()):
-        if isinstance(name, str) and not matches(name, app.tasks):
+        if isinstance(name, str) and not matches_any_name(name, app.tasks):
             yield Warning(
                 f'"outside_transaction" has {name!r}, which matches no task of Celery.',
                 hint="Use the name of a task. Silence this check if another project runs it.",
@@ -84,7 +84,7 @@ def _describe_unused_broker_url(app: Any) -> CheckMessage:
 
     The URL is that of the ``CELERY_BROKER_URL`` setting.
     """
-    name = setting_name(app, "broker_url")
+    name = django_setting_name(app, "broker_url")
     hint = None
     # Without an app of the project, Celery makes one of this name.
     if name != "CELERY_BROKER_URL" and app.main != "default":
@@ -108,39 +108,39 @@ def _describe_unused_broker_url(app: Any) -> CheckMessage:
 
 
 def _check_project() -> Iterator[CheckMessage]:
-    has_apps = bool(our_apps())
-    if is_ours(getattr(settings, "CELERY_BROKER_URL", None)) and not has_apps:
+    has_apps = bool(backwave_celery_apps())
+    if is_backwave_url(getattr(settings, "CELERY_BROKER_URL", None)) and not has_apps:
         yield _describe_unused_broker_url(celery.current_app)
     names = [name for name, _version in registry.known()]
     for key in get_config().job_options:
-        if has_apps and key.startswith(PREFIX) and not matches(key, names):
+        if has_apps and key.startswith(CELERY_JOB_PREFIX) and not matches_any_name(key, names):
             yield Warning(
                 f'BACKWAVE["JOB_OPTIONS"] has {key!r}, which matches no task of Celery.',
                 hint='Write "celery:" and the name of a task. * stands for any text.',
                 id="backwave.W049",
             )
-    if has_apps and tuple(celery.VERSION[:2]) not in TESTED:
+    if has_apps and tuple(celery.VERSION[:2]) not in TESTED_CELERY_VERSIONS:
         yield Warning(
             f"Backwave is not tested with Celery {celery.__version__}.",
             hint="Run: pip install 'backwave-django[celery]'.",
             id="backwave.W040",
         )
-    assert isinstance(registry.source, Tasks), "install() has set it"
+    assert isinstance(registry.source, CeleryTaskSource), "install() has set it"
     for name, problem in registry.source.refused:
         yield Error(
             f"Pumps cannot run Celery's task or schedule {name!r}: {problem}.",
             hint="Correct it. For any schedule, set "
-            f"{setting_name(main_app(), 'beat_scheduler')} and run celery beat.",
+            f"{django_setting_name(primary_celery_app(), 'beat_scheduler')} and run celery beat.",
             id="backwave.E071",
         )
 
 
-def _errors(app: Any) -> Iterator[CheckMessage]:
+def _check_unsupported_settings(app: Any) -> Iterator[CheckMessage]:
     problems = []
     try:
-        prefork_of(app)
+        get_prefork_settings(app)
         options = BrokerOptions.read(app.conf.broker_transport_options)
-        database = behind(jobs_connection())
+        database = backend_for_connection(jobs_connection())
         if options.outside_transaction and database is not None and database.has_one_writer:
             problems.append("outside_transaction needs a second writer, which SQLite does not have")
     except InvalidOption as error:
@@ -158,7 +158,7 @@ def _errors(app: Any) -> Iterator[CheckMessage]:
 
 
 def _check_risky_settings(app: Any, jobs: list[CeleryJob]) -> Iterator[CheckMessage]:
-    options = setting_name(app, "broker_transport_options")
+    options = django_setting_name(app, "broker_transport_options")
     if ignored := ", ".join(
         [*_ignored_worker_features(app), *_ignored_beat_features(app), *_ignored_task_options(jobs)]
     ):
@@ -205,18 +205,18 @@ def _ignored_settings(app: Any, *, is_prefork: bool) -> Iterator[str]:
         )
         if is_ignored and app.conf.get(name) != default:
             yield name
-    if not is_ours(app.conf.broker_read_url):
+    if not is_backwave_url(app.conf.broker_read_url):
         yield "broker_read_url"
-    if app.conf.get("result_chord_expires") and is_ours(app.conf.result_backend):
+    if app.conf.get("result_chord_expires") and is_backwave_url(app.conf.result_backend):
         yield "result_chord_expires"
 
 
 def _ignored_worker_features(app: Any) -> Iterator[str]:
     is_prefork = app.conf.broker_transport_options.get("pool") == "prefork"
     yield from _ignored_settings(app, is_prefork=is_prefork)
-    for name in sorted(app.conf.broker_transport_options.keys() - set(OPTIONS)):
+    for name in sorted(app.conf.broker_transport_options.keys() - set(TRANSPORT_OPTION_NAMES)):
         yield f"transport option {name}"
-    for name in (*_UNSENT, *(() if is_prefork else _SENT_BY_PREFORK)):
+    for name in (*_UNSENT_SIGNALS, *(() if is_prefork else _PREFORK_ONLY_SIGNALS)):
         if getattr(signals, name).receivers:
             yield f"receivers of {name}"
     for step in boot_steps(app):
@@ -225,7 +225,7 @@ def _ignored_worker_features(app: Any) -> Iterator[str]:
 
 
 def _ignored_beat_features(app: Any) -> Iterator[str]:
-    if beat.entries_of(app):
+    if beat.get_beat_entries(app):
         if app.conf.beat_cron_starting_deadline is not None:
             yield "beat_cron_starting_deadline"
         if len(signals.beat_init.receivers) > 1:  # One is ours.
@@ -236,16 +236,16 @@ def _ignored_task_options(jobs: list[CeleryJob]) -> Iterator[str]:
     for job in jobs:
         if job.task.Strategy != celery.Task.Strategy:
             yield f"Strategy of {job.task.name}"
-        for option in sorted(job.set_by.keys() & {"retry", "retry_on", "give_up_on"}):
+        for option in sorted(job.overridden_by.keys() & {"retry", "retry_on", "give_up_on"}):
             yield f"{option} in JOB_OPTIONS for {job.task.name}"
 
 
 def _check_external_beat_scheduler(app: Any) -> Iterator[CheckMessage]:
-    has_custom_scheduler = bool(app.conf.beat_schedule) and not beat.entries_of(app)
+    has_custom_scheduler = bool(app.conf.beat_schedule) and not beat.get_beat_entries(app)
     if has_custom_scheduler or apps.is_installed("django_celery_beat"):
         yield Info(
             "Pumps do not run the schedules of your own scheduler or of django-celery-beat.",
             hint="Keep celery beat running, and name its scheduler in "
-            f"{setting_name(app, 'beat_scheduler')}.",
+            f"{django_setting_name(app, 'beat_scheduler')}.",
             id="backwave.I040",
         )

@@ -19,7 +19,7 @@ from celery.bin.purge import purge
 from celery.bin.result import result
 from celery.bin.worker import worker
 
-from backwave_django.celery_broker.apps import is_ours
+from backwave_django.celery_broker.apps import is_backwave_url
 
 __all__ = ["inspect"]
 
@@ -36,9 +36,9 @@ def _patch_cli_command(command: Any) -> None:
     def run(*args: object, **kwargs: object) -> object:
         conf = click.get_current_context().obj.app.conf
         if command in _UNSUPPORTED_COMMANDS:
-            if is_ours(conf.broker_read_url):
+            if is_backwave_url(conf.broker_read_url):
                 raise click.ClickException(_UNSUPPORTED_COMMANDS[command])
-        elif is_ours(conf.broker_write_url) or is_ours(conf.result_backend):
+        elif is_backwave_url(conf.broker_write_url) or is_backwave_url(conf.result_backend):
             django.setup()
         return callback(*args, **kwargs)
 

@@ -14,9 +14,9 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from backwave_django.conf import get_config
 from backwave_django.jobs import ports
-from backwave_django.jobs.runtime.context import current, runs_event_loop
-from backwave_django.store.backends import database_of
-from backwave_django.store.pooled import returning_connection
+from backwave_django.jobs.runtime.context import current, is_event_loop_running
+from backwave_django.store.backends import backend_for_alias
+from backwave_django.store.pooled import wrap_to_release_connection
 from backwave_django.store.sql.faults import is_transient
 
 T = TypeVar("T")
@@ -45,7 +45,7 @@ def is_autocommit_off() -> bool:
     return False
 
 
-def lacks_table(name: str) -> bool:
+def is_table_missing(name: str) -> bool:
     """Return whether the table ``name`` is missing.
 
     Always false inside a transaction.
@@ -54,22 +54,22 @@ def lacks_table(name: str) -> bool:
     return not (connection.in_atomic_block or name in connection.introspection.table_names())
 
 
-def in_harness() -> bool:
+def is_in_harness() -> bool:
     """Return whether a test ``Harness`` is running the jobs, instead of real pumps."""
     return ports.get_ports().advance is not None
 
 
-def here(call: Callable[[], T]) -> T:
+def call_outside_event_loop(call: Callable[[], T]) -> T:
     """Return ``call()``, run on this thread, or on another if this one runs an event loop.
 
     If the call takes a connection from Django's pool, it returns it.
     """
-    if runs_event_loop():
+    if is_event_loop_running():
         return _call_on_new_thread(call)
-    return returning_connection(call, using=get_config().database)()
+    return wrap_to_release_connection(call, using=get_config().database)()
 
 
-def reconnecting(call: Callable[[], T]) -> T:
+def call_with_reconnect(call: Callable[[], T]) -> T:
     """Run the database call ``call`` and return its result. Repeat it if the connection was lost.
 
     A job keeps trying for as long as its lease lasts, so that a restart of the database fails no
@@ -78,17 +78,19 @@ def reconnecting(call: Callable[[], T]) -> T:
     has_tried = False
     while True:
         try:
-            return here(call)
+            return call_outside_event_loop(call)
         except DatabaseError as error:
             ctx = current()
             may_wait = ctx is not None and timedelta(0) < ctx.lease_left < timedelta.max
             in_transaction = jobs_connection().in_atomic_block or is_autocommit_off()
             is_permanent = not (in_transaction or is_transient(error))
-            if is_permanent and here(lambda: lacks_table("backwave_celeryvalue")):
+            if is_permanent and call_outside_event_loop(
+                lambda: is_table_missing("backwave_celeryvalue")
+            ):
                 raise type(error)(_MISSING_TABLES_MESSAGE) from error
             if in_transaction or is_permanent or (has_tried and not may_wait):
                 raise
-        here(lambda: jobs_connection().close())
+        call_outside_event_loop(lambda: jobs_connection().close())
         if has_tried and ctx is not None:
             ctx.wait(_RETRY_SECONDS)
         has_tried = True
@@ -99,16 +101,16 @@ def outside_transaction(call: Callable[[], T]) -> T:
 
     On SQLite and in a test ``Harness``, it runs inside the transaction instead.
     """
-    is_possible = not (in_harness() or database_of(get_config().database).has_one_writer)
+    is_possible = not (is_in_harness() or backend_for_alias(get_config().database).has_one_writer)
     is_inside = jobs_connection().in_atomic_block or is_autocommit_off()
     if not (is_possible and is_inside):
-        return here(call)
+        return call_outside_event_loop(call)
     second = _get_second_connection()
     if second is None:
         return _call_on_new_thread(call)
     first, connections[second.alias] = jobs_connection(), second
     try:
-        return here(call)
+        return call_outside_event_loop(call)
     finally:
         connections[second.alias] = first
 
@@ -119,17 +121,15 @@ def _get_second_connection() -> BaseDatabaseWrapper | None:
     The end of an attempt releases all connections of its thread. Nothing would close one that is
     created on any other thread.
     """
-    if current() is None or runs_event_loop():
+    if current() is None or is_event_loop_running():
         return None
-    from backwave_django.pumps.sessions.connections import this_thread  # noqa: PLC0415
+    from backwave_django.pumps.sessions.connections import thread_connections  # noqa: PLC0415
 
     first = jobs_connection()
-    thread_connections = [
-        loan.wrapper for loan in this_thread.lent if loan.wrapper.alias == first.alias
-    ]
-    if first not in thread_connections:
+    lent = [loan.wrapper for loan in thread_connections.lent if loan.wrapper.alias == first.alias]
+    if first not in lent:
         return None
-    others = [connection for connection in thread_connections if connection is not first]
+    others = [connection for connection in lent if connection is not first]
     return others[0] if others else connections.create_connection(first.alias)
 
 

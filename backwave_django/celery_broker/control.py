@@ -19,26 +19,26 @@ from django.db import DatabaseError
 from kombu.utils.functional import maybe_list
 
 from backwave_django import operations
-from backwave_django.celery_broker.apps import main_app, queue_name
-from backwave_django.celery_broker.broadcasts import is_for
-from backwave_django.celery_broker.connections import lacks_table, outside_transaction
+from backwave_django.celery_broker.apps import backwave_queue_name, primary_celery_app
+from backwave_django.celery_broker.broadcasts import is_addressed_to
+from backwave_django.celery_broker.connections import is_table_missing, outside_transaction
 from backwave_django.celery_broker.messages import (
-    ANY_REVOCATION,
-    PREFIX,
+    ANY_REVOCATION_KEY,
+    CELERY_JOB_PREFIX,
     Message,
-    revocation,
-    shorten,
-    stamp_revocations,
-    termination,
+    revocation_key,
+    shorten_with_hash,
+    stamp_revocation_keys,
+    termination_signal_key,
 )
-from backwave_django.celery_broker.worker import prefork_of
+from backwave_django.celery_broker.worker import get_prefork_settings
 from backwave_django.core.actions import Actor
 from backwave_django.core.errors import InvalidOption, UndecodablePayload, UsageError
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.jobs import ports
 from backwave_django.jobs.ids import new_id
-from backwave_django.jobs.runtime.carried import as_operator
-from backwave_django.monitor.pumps import ENDED, PumpView, pump_views
+from backwave_django.jobs.runtime.carried import switch_to_public_schema
+from backwave_django.monitor.pumps import ENDED_PUMP_STATES, PumpView, read_pump_views
 from backwave_django.store import celery_results as tables
 
 _ACTOR: Final = Actor(name="celery", source="code")
@@ -46,7 +46,7 @@ _ACTOR: Final = Actor(name="celery", source="code")
 _PROCESS_REPLACEMENT_GRACE: Final = timedelta(seconds=3)
 
 
-def answer(command: dict[str, Any]) -> list[dict[str, Any]]:
+def run_control_command(command: dict[str, Any]) -> list[dict[str, Any]]:
     """Run a Celery control command, and return each worker's reply.
 
     Raises ``UsageError``.
@@ -54,7 +54,11 @@ def answer(command: dict[str, Any]) -> list[dict[str, Any]]:
     method = command["method"]
     if method in _CONTROL_HANDLERS:
         reply = {"ok": _CONTROL_HANDLERS[method](**command["arguments"])}
-        return [{name: reply} for name in _workers(command)] if "reply_to" in command else []
+        return (
+            [{name: reply} for name in _pumps_by_worker_name(command)]
+            if "reply_to" in command
+            else []
+        )
     if method not in _INSPECT_HANDLERS:
         raise UsageError(
             f"backwave:// does not support the remote control command {method!r}: use the admin, "
@@ -65,14 +69,16 @@ def answer(command: dict[str, Any]) -> list[dict[str, Any]]:
         inspect = partial(_inspect_active, is_safe=True)
     elif method == "query_task":
         inspect = partial(_inspect_query_task, ids=maybe_list(arguments.get("ids")) or ())
-    return [{name: inspect(pumps)} for name, pumps in _workers(command).items()]
+    return [{name: inspect(pumps)} for name, pumps in _pumps_by_worker_name(command).items()]
 
 
 def purge(queue: str) -> int:
     """Cancel the tasks that are waiting in one of Celery's queues, and return their number."""
-    jobs = tables.waiting(PREFIX, queue_name(main_app(), queue))
+    jobs = tables.list_scheduled_job_ids(
+        CELERY_JOB_PREFIX, backwave_queue_name(primary_celery_app(), queue)
+    )
     for job_id in jobs:
-        _cancel(job_id)
+        _cancel_job(job_id)
     return len(jobs)
 
 
@@ -82,15 +88,21 @@ def count_due(queue: str) -> int:
     As on Redis, delayed tasks do not count.
     """
     try:
-        return tables.count_due(PREFIX, queue_name(main_app(), queue), now=ports.get_ports().now())
+        return tables.count_due_jobs(
+            CELERY_JOB_PREFIX,
+            backwave_queue_name(primary_celery_app(), queue),
+            now=ports.get_ports().now(),
+        )
     except DatabaseError:
-        if lacks_table("backwave_job"):  # A project's own check may ask before the first migrate.
+        if is_table_missing(
+            "backwave_job"
+        ):  # A project's own check may ask before the first migrate.
             return 0
         raise
 
 
-def _cancel(job_id: UUID) -> None:
-    with as_operator():  # The jobs of Celery's messages carry no tenant.
+def _cancel_job(job_id: UUID) -> None:
+    with switch_to_public_schema():  # The jobs of Celery's messages carry no tenant.
         operations.cancel([job_id], actor=_ACTOR, now=ports.get_ports().now())
 
 
@@ -105,25 +117,27 @@ def _terminate_job(job_id: UUID, signal: int) -> None:
     """Cancel a running job, and store the ``signal`` that its Celery task is to receive."""
     # The ID tells a repeated request from the one before.
     value = f"{signal} {new_id()}".encode()
-    tables.write(termination(job_id), value, is_final=False, keep_for=timedelta(hours=1))
-    _cancel(job_id)
+    tables.write_value(
+        termination_signal_key(job_id), value, is_final=False, keep_for=timedelta(hours=1)
+    )
+    _cancel_job(job_id)
 
 
-def _workers(command: dict[str, Any]) -> dict[str, list[PumpView]]:
+def _pumps_by_worker_name(command: dict[str, Any]) -> dict[str, list[PumpView]]:
     """Return the running pumps that a Celery control command addresses.
 
     They are grouped by worker name: ``celery@host``.
     """
     workers: dict[str, list[PumpView]] = {}
-    now, pool = ports.get_ports().now(), prefork_of(main_app())
-    views = pump_views(clock=now)
+    now, pool = ports.get_ports().now(), get_prefork_settings(primary_celery_app())
+    views = read_pump_views(clock=now)
     for view in views:
-        if view.pulse not in ENDED:
+        if view.liveness not in ENDED_PUMP_STATES:
             workers.setdefault(f"celery@{view.pump.hostname}", []).append(view)
     for view in views if pool and (pool.max_jobs or pool.max_memory) else ():
         if view.pump.stopped_at and now - view.pump.stopped_at < _PROCESS_REPLACEMENT_GRACE:
             workers.setdefault(f"celery@{view.pump.hostname}", [view])
-    return {name: views for name, views in workers.items() if is_for(name, command)}
+    return {name: views for name, views in workers.items() if is_addressed_to(name, command)}
 
 
 def _revoke_task_ids(
@@ -134,20 +148,20 @@ def _revoke_task_ids(
     The IDs are also recorded, so that a job that arrives later is stopped too.
     """
     backend, task_ids, signal = (
-        main_app().backend,
+        primary_celery_app().backend,
         maybe_list(task_id) or [],
         _parse_signal_number(signal),
     )
     # All revocations share this row, so no transaction of the caller may keep it locked.
-    write_marker = partial(tables.write, is_final=False, keep_for=tables.REMEMBERED_FOR)
-    outside_transaction(partial(write_marker, ANY_REVOCATION, b""))
+    write_marker = partial(tables.write_value, is_final=False, keep_for=tables.MARKER_RETENTION)
+    outside_transaction(partial(write_marker, ANY_REVOCATION_KEY, b""))
     for revoked_id in task_ids:
-        tables.mark(revocation(revoked_id))
-        tables.mark(revocation(revoked_id, is_past=True))
-        jobs = tables.unfinished(PREFIX, shorten(revoked_id))
+        tables.set_marker(revocation_key(revoked_id))
+        tables.set_marker(revocation_key(revoked_id, is_past=True))
+        jobs = tables.list_unfinished_jobs(CELERY_JOB_PREFIX, shorten_with_hash(revoked_id))
         for job_id, state in jobs:
             if state != JobState.LEASED:
-                _cancel(job_id)
+                _cancel_job(job_id)
             elif terminate:
                 _terminate_job(job_id, signal)
         is_waiting = all(state != JobState.LEASED for _job_id, state in jobs)
@@ -166,34 +180,36 @@ def _revoke_by_stamped_headers(
 ) -> str:
     if isinstance(headers, list):
         headers = dict(pair.split("=", 1) for pair in headers)
-    marks, signal = set(stamp_revocations(headers)), _parse_signal_number(signal)
+    marks, signal = set(stamp_revocation_keys(headers)), _parse_signal_number(signal)
     for mark in marks:
-        tables.mark(mark)
+        tables.set_marker(mark)
     if not terminate:
         return f"headers {headers} flagged as revoked, but not terminated"
-    for job_id, message, _pump_id, _began_at in _running():
-        if not marks.isdisjoint(message.stamp_marks()):
+    for job_id, message, _pump_id, _began_at in _iter_running_tasks():
+        if not marks.isdisjoint(message.revocation_keys_for_stamps()):
             _terminate_job(job_id, signal)
     return f"headers {headers} revoked"
 
 
-def _running() -> Iterator[tuple[UUID, Message, UUID, datetime]]:
-    for job_id, wire_name, payload, pump_id, began_at in tables.running(PREFIX):
+def _iter_running_tasks() -> Iterator[tuple[UUID, Message, UUID, datetime]]:
+    for job_id, wire_name, payload, pump_id, began_at in tables.list_running_jobs(
+        CELERY_JOB_PREFIX
+    ):
         with suppress(UndecodablePayload):
             message = Message.from_payload(payload)
             message.headers.setdefault("id", str(job_id))
-            message.headers.setdefault("task", wire_name.removeprefix(PREFIX))
+            message.headers.setdefault("task", wire_name.removeprefix(CELERY_JOB_PREFIX))
             yield job_id, message, pump_id, began_at
 
 
 def _inspect_active(pumps: list[PumpView], *, is_safe: bool = False) -> list[dict[str, Any]]:
     by_id, tasks = {view.pump.pk: view.pump for view in pumps}, []
-    for _job_id, message, pump_id, began_at in _running():
+    for _job_id, message, pump_id, began_at in _iter_running_tasks():
         if pump_id in by_id:
             headers = message.headers
             args, kwargs = headers.get("argsrepr"), headers.get("kwargsrepr")
             if message.content_type == "application/json" and not is_safe:
-                args, kwargs, _embed = message.delivered(["json"]).payload
+                args, kwargs, _embed = message.to_kombu_message(["json"]).payload
             delivery = {"priority": message.properties.get("priority"), "redelivered": False}
             tasks.append(
                 {"id": headers["id"], "name": headers["task"], "type": headers["task"]}
@@ -213,16 +229,25 @@ def _inspect_query_task(pumps: list[PumpView], *, ids: Collection[str] = ()) -> 
 
 
 def _inspect_active_queues(pumps: list[PumpView]) -> list[dict[str, Any]]:
-    default = main_app().conf.task_default_queue
+    default = primary_celery_app().conf.task_default_queue
     queues = {default if name == "default" else name for view in pumps for name in view.pump.queues}
-    declared = main_app().amqp.queues
+    declared = primary_celery_app().amqp.queues
     active_queues = (declared.get(name) or declared.new_missing(name) for name in sorted(queues))
     return [queue.as_dict(recurse=True) for queue in active_queues]
 
 
 def _inspect_registered(pumps: list[PumpView]) -> list[str]:
-    names = {name for item in pumps for name in item.pump.wire_names if name.startswith(PREFIX)}
-    return sorted(item[len(PREFIX) :] for item in names if not item.startswith(f"{PREFIX}celery."))
+    names = {
+        name
+        for item in pumps
+        for name in item.pump.wire_names
+        if name.startswith(CELERY_JOB_PREFIX)
+    }
+    return sorted(
+        item[len(CELERY_JOB_PREFIX) :]
+        for item in names
+        if not item.startswith(f"{CELERY_JOB_PREFIX}celery.")
+    )
 
 
 def _inspect_stats(pumps: list[PumpView]) -> dict[str, Any]:

@@ -10,8 +10,8 @@ from typing import Any, Final
 
 from celery.utils.time import rate
 
-from backwave_django.celery_broker.apps import our_apps, queue_name
-from backwave_django.celery_broker.messages import Message, wire_name_of
+from backwave_django.celery_broker.apps import backwave_celery_apps, backwave_queue_name
+from backwave_django.celery_broker.messages import Message, task_wire_name
 from backwave_django.celery_broker.tracing import Tracer
 from backwave_django.core.lifecycle.crashes import MAX_CRASHES
 from backwave_django.core.lifecycle.retries import MAX_ATTEMPTS, Retry
@@ -20,7 +20,7 @@ from backwave_django.jobs.declare.options import build_declaration
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.limits import Limit
 from backwave_django.jobs.runtime.context import current
-from backwave_django.jobs.runtime.injection import parameters_of
+from backwave_django.jobs.runtime.injection import get_function_parameters
 from backwave_django.jobs.runtime.parameters import Call
 
 _SECONDS_PER_DAY: Final = 86_400
@@ -40,7 +40,7 @@ class CeleryJob(JobType[..., Any]):
         """
         return Call((Message.from_payload(payload),), {})
 
-    def _time_limit(self, payload: Callable[[], str]) -> timedelta | None:
+    def _get_job_timeout(self, payload: Callable[[], str]) -> timedelta | None:
         """Return a task's timeout: the hard time limit, or else the soft one, or ``None``."""
         if self.timeout is not None:
             return self.timeout
@@ -55,19 +55,21 @@ class CeleryJob(JobType[..., Any]):
         return False
 
 
-_by_task: Final[dict[str, CeleryJob]] = {}
+_job_types_by_task_name: Final[dict[str, CeleryJob]] = {}
 
 
-def job_type_of(task_name: str) -> CeleryJob | None:
+def get_task_job_type(task_name: str) -> CeleryJob | None:
     """Return the job type of a Celery task that this process has imported, or ``None``."""
-    if task_name in _by_task:
-        return _by_task[task_name]
-    task = next((app.tasks[task_name] for app in our_apps() if task_name in app.tasks), None)
+    if task_name in _job_types_by_task_name:
+        return _job_types_by_task_name[task_name]
+    task = next(
+        (app.tasks[task_name] for app in backwave_celery_apps() if task_name in app.tasks), None
+    )
     if task is None:
         return None
     job_type = CeleryJob(task)
     registry.add(job_type)
-    _by_task[task_name] = job_type
+    _job_types_by_task_name[task_name] = job_type
     return job_type
 
 
@@ -82,7 +84,7 @@ def routed_queue(app: Any, task_name: str, options: dict[str, Any]) -> str:
         queue = app.amqp.router.route(task_options | options, task_name, (), {}, task)["queue"]
     except Exception:  # A project's router may need the arguments.
         return "default"
-    return queue_name(app, queue.name)
+    return backwave_queue_name(app, queue.name)
 
 
 def _make_job_function(task: Any) -> Callable[..., Any]:
@@ -97,12 +99,14 @@ def _make_job_function(task: Any) -> Callable[..., Any]:
     task_class = type(task)
     run.__module__, run.__doc__ = task_class.__module__, task_class.__doc__
     run.__name__ = run.__qualname__ = task_class.__name__
-    vars(run).update(__wrapped__=task.run, __signature__=inspect.Signature(parameters_of(task.run)))
+    vars(run).update(
+        __wrapped__=task.run, __signature__=inspect.Signature(get_function_parameters(task.run))
+    )
     return run
 
 
 def _build_task_declaration(task: Any) -> Declaration:
-    name, retries = wire_name_of(task.name), task.max_retries
+    name, retries = task_wire_name(task.name), task.max_retries
     # Further retries get a new job.
     attempts = retries + 1 if type(retries) is int and retries >= 0 else 1000
     if task.acks_late:  # A crash uses an attempt, but none of the task's retries.

@@ -25,14 +25,19 @@ from msgspec.structs import replace
 
 from backwave_django.core.bounds import MAX_ABOUT_CHARS, MAX_WIRE_NAME_CHARS
 from backwave_django.core.errors import UndecodablePayload, UnserializableValue
-from backwave_django.core.texts import is_storable
-from backwave_django.jobs.payload.codec import MESSAGE, call_as_given, decode, encode_call
+from backwave_django.core.strings import is_storable
+from backwave_django.jobs.payload.codec import (
+    CELERY_MESSAGE_KEY,
+    decode,
+    decode_call_as_passed,
+    encode_call,
+)
 from backwave_django.jobs.payload.extended_types import Secret
 
-PREFIX: Final = "celery:"
+CELERY_JOB_PREFIX: Final = "celery:"
 HOSTNAME: Final = f"celery@{socket.gethostname()}"
 #: The mark that some task ID has been revoked lately.
-ANY_REVOCATION: Final = "revocations"
+ANY_REVOCATION_KEY: Final = "revocations"
 #: The headers that each retry changes, and that the next attempt of the same job can do without.
 _PER_ATTEMPT_HEADERS: Final = {"retries", "eta", "origin", "parent_id", "argsrepr", "kwargsrepr"}
 #: The other headers of Celery's protocol. All further ones come from the project or its libraries.
@@ -60,13 +65,13 @@ def default_repr(*args: Any, **kwargs: Any) -> str:
     return _DefaultArgsRepr(saferepr(*args, **kwargs))
 
 
-def wire_name_of(task_name: str) -> str:
+def task_wire_name(task_name: str) -> str:
     """Return the job name of a task, with any invalid characters escaped."""
     escaped = re.sub(r"[^A-Za-z0-9_.-]", lambda match: f":{ord(match[0]):x}:", task_name)
-    return shorten(PREFIX + escaped, maximum=MAX_WIRE_NAME_CHARS)
+    return shorten_with_hash(CELERY_JOB_PREFIX + escaped, maximum=MAX_WIRE_NAME_CHARS)
 
 
-def shorten(name: object, *, maximum: int = MAX_ABOUT_CHARS) -> str:
+def shorten_with_hash(name: object, *, maximum: int = MAX_ABOUT_CHARS) -> str:
     """Return ``name`` as a string of at most ``maximum`` characters, using a hash if necessary."""
     text = name.decode(errors="surrogateescape") if isinstance(name, bytes) else str(name)
     if len(text) <= maximum and is_storable(text):
@@ -75,25 +80,25 @@ def shorten(name: object, *, maximum: int = MAX_ABOUT_CHARS) -> str:
     return f"{text[: maximum - len(digest)]}{digest}" if is_storable(text) else digest
 
 
-def revocation(task_id: object, *, is_past: bool = False) -> str:
+def revocation_key(task_id: object, *, is_past: bool = False) -> str:
     """Return the key that marks a task ID as revoked, or with ``is_past`` as revoked earlier.
 
     A key with ``is_past`` stops no task. It only causes a warning if the ID is used again.
     """
-    return shorten(f"was-revoked:{task_id}" if is_past else f"revoked:{task_id}")
+    return shorten_with_hash(f"was-revoked:{task_id}" if is_past else f"revoked:{task_id}")
 
 
-def termination(job_id: object) -> str:
+def termination_signal_key(job_id: object) -> str:
     """Return the key under which ``revoke(terminate=True)`` stores the signal for this job."""
     return f"signal:{job_id}"
 
 
-def retry_headers(job_id: object) -> str:
+def retry_headers_key(job_id: object) -> str:
     """Return the key under which a retry stores its custom headers for the job's next attempt."""
     return f"headers:{job_id}"
 
 
-def stamp_revocations(stamps: dict[str, Any]) -> list[str]:
+def stamp_revocation_keys(stamps: dict[str, Any]) -> list[str]:
     """Return a key for each Celery stamp, under which a revocation by that stamp is stored."""
     values_by_stamp = {
         key: value if isinstance(value, list | tuple) else [value] for key, value in stamps.items()
@@ -104,7 +109,7 @@ def stamp_revocations(stamps: dict[str, Any]) -> list[str]:
         for value in values_by_stamp[key]
         if value is not None
     )
-    return [shorten(f"stamp:{kombu_json.dumps(pair, sort_keys=True)}") for pair in pairs]
+    return [shorten_with_hash(f"stamp:{kombu_json.dumps(pair, sort_keys=True)}") for pair in pairs]
 
 
 class Message(Struct, frozen=True, kw_only=True):
@@ -158,7 +163,7 @@ class Message(Struct, frozen=True, kw_only=True):
         """
         return not isinstance(self.headers.get(header), _DefaultArgsRepr | None)
 
-    def with_masks_of(self, earlier: dict[str, Any]) -> Message:
+    def with_custom_reprs_from(self, earlier: dict[str, Any]) -> Message:
         """Return this message with the custom ``argsrepr`` that its ``earlier`` headers had."""
         custom_reprs = {
             k: v
@@ -183,12 +188,12 @@ class Message(Struct, frozen=True, kw_only=True):
 
         A job that Celery did not publish, such as one from the admin, has no headers.
         """
-        args, kwargs = call_as_given(payload)
+        args, kwargs = decode_call_as_passed(payload)
         stored: Any = decode(payload)
-        if MESSAGE not in stored:
+        if CELERY_MESSAGE_KEY not in stored:
             return cls(headers={}, body=(args, kwargs, {}))
         try:
-            envelope = kombu_json.loads(stored[MESSAGE])
+            envelope = kombu_json.loads(stored[CELERY_MESSAGE_KEY])
             headers, masks = envelope["headers"], envelope.get("masks", ())
             for key in ("argsrepr", "kwargsrepr"):
                 if headers.get(key) is not None:  # A requeue stores the message again.
@@ -201,7 +206,7 @@ class Message(Struct, frozen=True, kw_only=True):
         except (ValueError, TypeError, KeyError, AttributeError) as error:
             raise UndecodablePayload(f"not a message of Celery: {error!r}") from error
 
-    def delivered(self, accept: Sequence[str] | None, **headers: object) -> Any:
+    def to_kombu_message(self, accept: Sequence[str] | None, **headers: object) -> Any:
         """Return the message as Kombu delivers it.
 
         Its ``payload`` decodes the body.
@@ -222,7 +227,9 @@ class Message(Struct, frozen=True, kw_only=True):
         Raises if its body cannot be decoded.
         """
         defaults = {"id": str(job_id), "task": task.name}
-        message = self.delivered(task.app.conf.accept_content, **defaults | self.headers | headers)
+        message = self.to_kombu_message(
+            task.app.conf.accept_content, **defaults | self.headers | headers
+        )
         body = self.body if self.content_type is None else message.payload
         request_class = symbol_by_name(task.Request)
         request = request_class(
@@ -231,7 +238,7 @@ class Message(Struct, frozen=True, kw_only=True):
         request.request_dict.update(body[2] or {}, is_eager=False)
         return request
 
-    def instant(self, header: str, app: Any) -> datetime | None:
+    def get_datetime_header(self, header: str, app: Any) -> datetime | None:
         """Return the header ``eta`` or ``expires``.
 
         A naive time is in the app's time zone.
@@ -242,9 +249,9 @@ class Message(Struct, frozen=True, kw_only=True):
         moment: datetime = maybe_make_aware(datetime.fromisoformat(text), app.timezone)
         return moment
 
-    def stamp_marks(self) -> list[str]:
+    def revocation_keys_for_stamps(self) -> list[str]:
         """Return the keys under which a revocation by one of this message's stamps is stored."""
-        return stamp_revocations(self.headers.get("stamps") or {})
+        return stamp_revocation_keys(self.headers.get("stamps") or {})
 
     def custom_headers(self) -> dict[str, Any]:
         """Return the headers that are not part of Celery's protocol."""
@@ -256,11 +263,11 @@ class Message(Struct, frozen=True, kw_only=True):
         names = self.headers.keys() - self.custom_headers().keys()
         return replace(self, headers={name: self.headers[name] for name in names} | custom)
 
-    def is_repeated_by(self, retry: Message) -> bool:
+    def is_same_call_as_retry(self, retry: Message) -> bool:
         """Return whether a retry differs only in its number, its time and its custom headers."""
-        return self._lasting() == retry._lasting()
+        return self._retry_invariant_parts() == retry._retry_invariant_parts()
 
-    def _lasting(self) -> tuple[object, ...]:
+    def _retry_invariant_parts(self) -> tuple[object, ...]:
         headers = {key: value for key, value in self.headers.items() if value not in (None, [], {})}
         protocol_headers = {key: headers[key] for key in headers.keys() & _PROTOCOL_HEADERS}
         return protocol_headers, self.body, self.delivery_info, self.properties.get("priority")

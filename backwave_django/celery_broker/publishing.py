@@ -10,25 +10,34 @@ from django.utils import timezone
 from kombu.exceptions import OperationalError
 from msgspec.structs import replace
 
-from backwave_django.celery_broker.apps import BrokerOptions, guess_priorities, main_app, queue_name
+from backwave_django.celery_broker.apps import (
+    BrokerOptions,
+    backwave_queue_name,
+    guess_priorities,
+    primary_celery_app,
+)
 from backwave_django.celery_broker.connections import (
-    here,
-    in_harness,
+    call_outside_event_loop,
+    is_in_harness,
     jobs_connection,
     outside_transaction,
 )
-from backwave_django.celery_broker.job_type import job_type_of
-from backwave_django.celery_broker.messages import Message, shorten, wire_name_of
-from backwave_django.celery_broker.results import adopt, note_publication
-from backwave_django.celery_broker.steps import current_step, exists, insert_jobs
+from backwave_django.celery_broker.job_type import get_task_job_type
+from backwave_django.celery_broker.messages import Message, shorten_with_hash, task_wire_name
+from backwave_django.celery_broker.results import patch_result_backend, record_uncommitted_task
+from backwave_django.celery_broker.task_attempts import (
+    current_task_attempt,
+    insert_jobs,
+    job_exists,
+)
 from backwave_django.core.bounds import MAX_PRIORITY
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.job import NewJob
-from backwave_django.core.lifecycle.workflows import BEAT_TYPE
+from backwave_django.core.lifecycle.workflows import CELERY_BEAT_JOB_TYPE
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.enqueue.enqueue import BoundOptions, warn_of_other_transactions
+from backwave_django.jobs.enqueue.enqueue import BoundOptions, warn_if_in_other_database_transaction
 from backwave_django.jobs.runtime.context import current
 from backwave_django.logs import warn_once
 
@@ -53,41 +62,47 @@ def publish(message: Message, queue: str, options: BrokerOptions) -> None:
     The job joins the caller's transaction, unless the ``outside_transaction`` option matches it.
     """
     name = message.headers["task"]
-    job_type = job_type_of(name)
+    job_type = get_task_job_type(name)
     if job_type is None:
         registry.load()  # Without its module, the job would not count against its rate limit.
-        job_type = job_type_of(name)
-    app = main_app() if job_type is None else job_type.task.app
-    step = current_step.get()
+        job_type = get_task_job_type(name)
+    app = primary_celery_app() if job_type is None else job_type.task.app
+    step = current_task_attempt.get()
     if step is not None and (step.request.id, step.request.type) == (message.headers["id"], name):
-        message = message.with_masks_of(step.request.request_dict)
+        message = message.with_custom_reprs_from(step.request.request_dict)
     job = _build_job_from_message(
-        job_type or _make_placeholder_job_type(name), message, queue_name(app, queue), app, options
+        job_type or _make_placeholder_job_type(name),
+        message,
+        backwave_queue_name(app, queue),
+        app,
+        options,
     )
-    if step is not None and step.holds(job, message):
+    if step is not None and step.hold_back_message(job, message):
         return
-    adopt(app.backend)
+    patch_result_backend(app.backend)
     try:
-        if options.is_outside(name) and not (step and step.is_ending):
+        if options.publishes_outside_transaction(name) and not (step and step.is_ending):
             outside_transaction(partial(insert_jobs, [job]))
         else:
-            warn_of_other_transactions(job.wire_name)
-            here(partial(_insert, job))
+            warn_if_in_other_database_transaction(job.wire_name)
+            call_outside_event_loop(partial(_insert_with_reconnect, job))
             if step is not None:
-                step.last_sent = job.id
-                if step.awaits_hook and step.postponed is not None:  # A rollback may follow.
-                    step.postponed.append(partial(_reinsert_if_rolled_back, job))
-            note_publication(message.headers["id"])
+                step.last_sent_job_id = job.id
+                if (
+                    step.is_in_hook_transaction and step.postponed_backend_calls is not None
+                ):  # A rollback may follow.
+                    step.postponed_backend_calls.append(partial(_reinsert_if_rolled_back, job))
+            record_uncommitted_task(message.headers["id"])
     except StoreUnavailable as error:  # Callers of Celery catch this class.
         raise OperationalError(str(error)) from error
 
 
 def _reinsert_if_rolled_back(job: NewJob) -> None:
-    if not exists(job.id):
-        _insert(job)
+    if not job_exists(job.id):
+        _insert_with_reconnect(job)
 
 
-def _insert(job: NewJob) -> None:
+def _insert_with_reconnect(job: NewJob) -> None:
     """Insert a job.
 
     Like Celery, connect again if the connection was lost while it was idle.
@@ -99,13 +114,13 @@ def _insert(job: NewJob) -> None:
         if connection.connection is None or not connection.autocommit or connection.is_usable():
             raise
         connection.close()
-        if not exists(job.id):  # Maybe only the response was lost.
+        if not job_exists(job.id):  # Maybe only the response was lost.
             insert_jobs([job])
 
 
 def _make_placeholder_job_type(task_name: str) -> JobType[..., Any]:
     """Return a placeholder job type for a Celery task whose code only other processes have."""
-    return JobType(_placeholder_function, Declaration(wire_name=wire_name_of(task_name)))
+    return JobType(_placeholder_function, Declaration(wire_name=task_wire_name(task_name)))
 
 
 def _placeholder_function(*_args: object, **_kwargs: object) -> None:
@@ -119,23 +134,27 @@ def _build_job_from_message(
     job_type: JobType[..., Any], message: Message, queue: str, app: Any, options: BrokerOptions
 ) -> NewJob:
     # Options that only repeat the task's own are not set, so that JOB_OPTIONS can override them.
-    limit, declared = (message.headers.get("timelimit") or [None])[0], job_type.in_code.timeout
+    limit, declared = (
+        (message.headers.get("timelimit") or [None])[0],
+        job_type.code_declaration.timeout,
+    )
     overrides_timeout = limit and (declared is None or limit != declared.total_seconds())
     target: Any = _PreEncodedJobType(job_type, message.to_payload(job_type.parameters.ordered))
     bound: BoundOptions[..., Any] = BoundOptions(target).options(
-        queue=None if queue == job_type.in_code.queue else queue,
-        priority=_priority(message, app, options),
+        queue=None if queue == job_type.code_declaration.queue else queue,
+        priority=_convert_priority(message, app, options),
         timeout=limit if overrides_timeout else None,
-        about=shorten(message.headers["id"]),
+        about=shorten_with_hash(message.headers["id"]),
     )
     args, kwargs = (), {}
     if any(limit.by for limit in job_type.limits):
-        args, kwargs, _embed = message.delivered([str(message.content_type)]).payload
+        args, kwargs, _embed = message.to_kombu_message([str(message.content_type)]).payload
     job, ctx = bound.new_job(args, kwargs), current()
-    if ctx is not None and ctx.leased.wire_name == BEAT_TYPE:
+    if ctx is not None and ctx.leased.wire_name == CELERY_BEAT_JOB_TYPE:
         job = replace(job, schedule=ctx.leased.schedule)
     due_at, deadline = (
-        _shift_to_virtual_clock(message.instant(header, app)) for header in ("eta", "expires")
+        _shift_to_virtual_clock(message.get_datetime_header(header, app))
+        for header in ("eta", "expires")
     )
     # Not as options, which refuse a deadline before the due time. Celery revokes such a task.
     return replace(job, due_at=due_at, deadline=deadline) if due_at or deadline else job
@@ -143,12 +162,12 @@ def _build_job_from_message(
 
 def _shift_to_virtual_clock(real_time: datetime | None) -> datetime | None:
     """Shift a real time from Celery to the virtual clock, if a test ``Harness`` is open."""
-    if real_time is None or not in_harness():
+    if real_time is None or not is_in_harness():
         return real_time
     return ports.get_ports().now() + (real_time - timezone.now())
 
 
-def _priority(message: Message, app: Any, options: BrokerOptions) -> int | None:
+def _convert_priority(message: Message, app: Any, options: BrokerOptions) -> int | None:
     number = min(max(int(message.properties.get("priority") or 0), 0), MAX_PRIORITY)
     if not number:
         return None

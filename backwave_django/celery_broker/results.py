@@ -15,17 +15,17 @@ from celery.worker.request import Request
 from django.utils import timezone
 
 from backwave_django.celery_broker.connections import (
-    in_harness,
     is_autocommit_off,
+    is_in_harness,
     jobs_connection,
     outside_transaction,
 )
-from backwave_django.celery_broker.steps import step_of
+from backwave_django.celery_broker.task_attempts import get_running_attempt
 from backwave_django.core.errors import InsideTransaction
 from backwave_django.jobs import ports
 from backwave_django.logs import warn_once
 from backwave_django.pumps.joblog import current_log
-from backwave_django.store.report.celery_values import Success
+from backwave_django.store.report.celery_values import CeleryTaskResult
 
 #: How much virtual time a harness lets pass for a ``get()`` without a timeout.
 _DEFAULT_VIRTUAL_WAIT: Final = timedelta(days=1)
@@ -42,7 +42,7 @@ _WAIT_IN_TRANSACTION_MESSAGE: Final = (
 )
 
 
-def adopt(backend: Any) -> None:
+def patch_result_backend(backend: Any) -> None:
     """Patch a Celery result backend to respect Backwave's transactions and ``Harness``.
 
     A second call changes nothing.
@@ -51,7 +51,9 @@ def adopt(backend: Any) -> None:
         backend.mark_as_done = partial(_mark_as_done_with_follow_ups, backend.mark_as_done)
         for name in ("mark_as_done", "mark_as_failure", "mark_as_retry"):
             setattr(backend, name, partial(_mark_now_or_after_hooks, getattr(backend, name)))
-        backend.store_result = partial(_store_result, backend, backend.store_result)
+        backend.store_result = partial(
+            _store_state_and_report_progress, backend, backend.store_result
+        )
         if not isinstance(backend, DisabledBackend):
             backend.wait_for_pending = partial(_wait_for_result, backend.wait_for_pending)
             backend.get_task_meta = partial(
@@ -65,19 +67,19 @@ class _UncommittedTasks:
 
     def __init__(self) -> None:
         #: When the state of each task was asked for.
-        self.asked_at: dict[str, list[float]] = {}
+        self.state_polled_at: dict[str, list[float]] = {}
 
     def __call__(self) -> None:
-        self.asked_at.clear()
+        self.state_polled_at.clear()
 
 
-def note_publication(task_id: str) -> None:
+def record_uncommitted_task(task_id: str) -> None:
     """Remember that the open transaction sent this task, to detect a wait that cannot end."""
     connection = jobs_connection()
     if connection.in_atomic_block:
         if (published := _get_uncommitted_tasks()) is None:
             connection.on_commit(published := _UncommittedTasks())
-        published.asked_at[task_id] = []
+        published.state_polled_at[task_id] = []
 
 
 def _get_uncommitted_tasks() -> _UncommittedTasks | None:
@@ -95,7 +97,9 @@ def _get_task_meta_or_detect_deadlock(
     Raises ``InsideTransaction`` if the transaction that sent the task keeps polling for it.
     """
     meta, published = original(task_id, *args, **kwargs), _get_uncommitted_tasks()
-    polled_at = None if published is None or in_harness() else published.asked_at.get(task_id)
+    polled_at = (
+        None if published is None or is_in_harness() else published.state_polled_at.get(task_id)
+    )
     if polled_at is not None and meta["status"] == states.PENDING:
         polled_at.append(time.perf_counter())
         if len(polled_at) > _MAX_PENDING_POLLS and polled_at[-1] - polled_at[0] > _POLLING_SECONDS:
@@ -110,16 +114,20 @@ def _mark_now_or_after_hooks(
 
     The call is postponed if a task hook has a transaction open.
     """
-    call, step = partial(original, task_id, *args, **kwargs), step_of(task_id)
-    if step is None or step.postponed is None or not (step.awaits_hook or is_autocommit_off()):
+    call, step = partial(original, task_id, *args, **kwargs), get_running_attempt(task_id)
+    if (
+        step is None
+        or step.postponed_backend_calls is None
+        or not (step.is_in_hook_transaction or is_autocommit_off())
+    ):
         return call()
-    return step.postponed.append(call)
+    return step.postponed_backend_calls.append(call)
 
 
 def _mark_as_done_with_follow_ups(
     original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any
 ) -> None:
-    call, step = partial(original, task_id, *args, **kwargs), step_of(task_id)
+    call, step = partial(original, task_id, *args, **kwargs), get_running_attempt(task_id)
     if step is not None and step.has_returned and step.has_next_steps:
         step.end(call)
     elif step is not None and step.has_returned and not _has_success_hooks(step.request):
@@ -144,7 +152,7 @@ def _has_success_hooks(request: Any) -> bool:
     )
 
 
-def leave_to_pump(name: str, value: bytes, *, keep_for: timedelta | None) -> bool:
+def defer_result_to_pump(name: str, value: bytes, *, keep_for: timedelta | None) -> bool:
     """Queue a Celery result for the pump to store. Return false if the caller must store it.
 
     A pump stores many results at once. A connection and a commit for each would cost more than a
@@ -154,16 +162,16 @@ def leave_to_pump(name: str, value: bytes, *, keep_for: timedelta | None) -> boo
     if (
         not _is_storing_final_result.get()
         or log is None
-        or log.board.results is None
+        or log.progress_buffer.results is None
         or len(value) > _MAX_DEFERRED_RESULT_BYTES
     ):
         return False
     expires_at = None if keep_for is None else timezone.now() + keep_for
-    log.board.results.append(Success(name, value, expires_at, log.lease_id))
+    log.progress_buffer.results.append(CeleryTaskResult(name, value, expires_at, log.lease_id))
     return True
 
 
-def _store_result(
+def _store_state_and_report_progress(
     backend: Any,
     original: Callable[..., Any],
     task_id: str,
@@ -176,18 +184,24 @@ def _store_result(
 
     A custom state is committed at once, and shown as job progress.
     """
-    call, step = partial(original, task_id, result, state, *args, **kwargs), step_of(task_id)
+    call, step = (
+        partial(original, task_id, result, state, *args, **kwargs),
+        get_running_attempt(task_id),
+    )
     if step is None or state in states.READY_STATES | {states.RETRY}:
         return call()
     if step.has_begun:
         meta = result if isinstance(result, dict) else {}
-        done, total = _number(meta.get("current", meta.get("done"))), _number(meta.get("total"))
+        done, total = (
+            _to_int_or_none(meta.get("current", meta.get("done"))),
+            _to_int_or_none(meta.get("total")),
+        )
         step.ctx.progress(done or 0, total, meta.get("description") or state)
     # The task's own transaction may have locked the row of another backend, such as django-db.
     return outside_transaction(call) if getattr(backend, "is_backwave", False) else call()
 
 
-def _number(value: Any) -> int | None:
+def _to_int_or_none(value: Any) -> int | None:
     try:
         return int(value)
     except (TypeError, ValueError, OverflowError):

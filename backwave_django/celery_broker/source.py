@@ -16,23 +16,23 @@ from celery.app import amqp
 from django.apps import apps
 from django.db import router
 
-from backwave_django.celery_broker import beat, ends, worker
-from backwave_django.celery_broker.apps import our_apps, queue_name
-from backwave_django.celery_broker.job_type import job_type_of, routed_queue
-from backwave_django.celery_broker.messages import PREFIX, default_repr, wire_name_of
-from backwave_django.celery_broker.steps import current_step
-from backwave_django.celery_broker.tracing import HANDLED
+from backwave_django.celery_broker import beat, external_outcomes, worker
+from backwave_django.celery_broker.apps import backwave_celery_apps, backwave_queue_name
+from backwave_django.celery_broker.job_type import get_task_job_type, routed_queue
+from backwave_django.celery_broker.messages import CELERY_JOB_PREFIX, default_repr, task_wire_name
+from backwave_django.celery_broker.task_attempts import current_task_attempt
+from backwave_django.celery_broker.tracing import HANDLED_RUN_TAG
 from backwave_django.conf import get_config, problems
 from backwave_django.core.bounds import MAX_PRIORITY
 from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.observers import OutcomeEvent
-from backwave_django.core.lifecycle.states import REQUEUEABLE
-from backwave_django.core.lifecycle.workflows import BEAT_TYPE
+from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES
+from backwave_django.core.lifecycle.workflows import CELERY_BEAT_JOB_TYPE
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import Declaration, JobType
-from backwave_django.jobs.declare.registry import Notice, Prefork, registry
+from backwave_django.jobs.declare.registry import PreforkPoolSettings, ShutdownNotifier, registry
 from backwave_django.jobs.observers import DeclaredObserver, observers
-from backwave_django.jobs.schedules import describe_schedule, schedules
+from backwave_django.jobs.schedules import build_declared_schedule, schedules
 from backwave_django.store import celery_results as tables
 
 
@@ -40,12 +40,19 @@ def install() -> None:
     """Hook Celery into Backwave: let the registry find its tasks, and observe how they end."""
     amqp.saferepr = default_repr  # A message does not say who has written its argsrepr.
     signals.beat_init.connect(beat.refuse_second_beat)
-    observer_job_type = _make_internal_job_type(ends.settle, "backwave.celery_end")
+    observer_job_type = _make_internal_job_type(
+        external_outcomes.report_outcome_to_celery, "backwave.celery_end"
+    )
     registry.built_in[observer_job_type.wire_name] = observer_job_type
     observers.add(
-        DeclaredObserver(REQUEUEABLE, (f"{PREFIX}*",), observer_job_type, _is_unreported_to_celery)
+        DeclaredObserver(
+            REQUEUEABLE_STATES,
+            (f"{CELERY_JOB_PREFIX}*",),
+            observer_job_type,
+            _is_unreported_to_celery,
+        )
     )
-    tasks = registry.source = Tasks()
+    tasks = registry.source = CeleryTaskSource()
     registry.finders["celery"] = tasks.find
     if router.routers:
         router.routers = [_PrimaryResultsRouter(), *router.routers]
@@ -58,7 +65,7 @@ class _PrimaryResultsRouter:
     """
 
     def db_for_read(self, model: Any, **hints: Any) -> str | None:
-        step = current_step.get()
+        step = current_task_attempt.get()
         if step is None or not step.is_ending:
             return None
         is_result = model is getattr(step.request.task.backend, "TaskModel", None)
@@ -72,15 +79,15 @@ def _make_internal_job_type(function: Callable[..., None], name: str) -> JobType
 
 
 def _is_unreported_to_celery(event: OutcomeEvent) -> bool:
-    return event.run is None or event.tags.get(HANDLED) != event.run
+    return event.run is None or event.tags.get(HANDLED_RUN_TAG) != event.run
 
 
-def _purge() -> None:
+def _purge_expired_results() -> None:
     """Delete the results of Celery's tasks that have expired."""
-    tables.purge(now=ports.get_ports().now())
+    tables.purge_expired(now=ports.get_ports().now())
 
 
-class Tasks:
+class CeleryTaskSource:
     """Supplies the registry with the tasks of the Celery apps that use Backwave."""
 
     def __init__(self) -> None:
@@ -104,30 +111,30 @@ class Tasks:
                 True  # A module that is imported here may ask for job types.
             )
             try:
-                for app in our_apps():
+                for app in backwave_celery_apps():
                     worker.import_tasks(app)
             except BaseException:
                 self._has_started_loading = False
                 raise
-            for app in our_apps():
+            for app in backwave_celery_apps():
                 self._declare_tasks_and_schedules(app)
-            if our_apps():
-                purge = _make_internal_job_type(_purge, "backwave.celery_purge")
+            if backwave_celery_apps():
+                purge = _make_internal_job_type(_purge_expired_results, "backwave.celery_purge")
                 registry.add(purge)
                 # Any process may get here late, or in a tenant, which ``add_schedule`` objects to.
                 call = purge.options(priority=0).s()
                 timing: dict[str, Any] = {"every": "1 hour", "timezone": None, "catch_up": "skip"}
-                schedules.add(describe_schedule(purge.wire_name, None, job=call, **timing))
+                schedules.add(build_declared_schedule(purge.wire_name, None, job=call, **timing))
             self._is_loaded = True
 
     def _declare_tasks_and_schedules(self, app: Any) -> None:
         for name in tuple(app.tasks):
             try:
-                job_type_of(name)
+                get_task_job_type(name)
             except (UsageError, ValueError, KeyError) as error:  # Celery's, for a bad rate limit
                 self.refused.append((name, str(error)))
-        if beat.entries_of(app):
-            publisher = _make_internal_job_type(beat.publish_entry, BEAT_TYPE)
+        if beat.get_beat_entries(app):
+            publisher = _make_internal_job_type(beat.publish_entry, CELERY_BEAT_JOB_TYPE)
             registry.add(publisher)
             self.refused += beat.declare_schedules(app, publisher)
 
@@ -136,40 +143,47 @@ class Tasks:
         if not apps.ready:
             return None
         self.load()
-        names = (task_name for app in our_apps() for task_name in tuple(app.tasks))
+        names = (task_name for app in backwave_celery_apps() for task_name in tuple(app.tasks))
         matching_name = next(
-            (task_name for task_name in names if name in {task_name, wire_name_of(task_name)}), None
+            (task_name for task_name in names if name in {task_name, task_wire_name(task_name)}),
+            None,
         )
-        return None if matching_name is None else job_type_of(matching_name)
+        return None if matching_name is None else get_task_job_type(matching_name)
 
     def queues(self) -> set[str]:
         """Return the queues that ``task_queues`` and ``beat_schedule`` name."""
         self.load()
-        queue_names = {queue_name(app, name) for app in our_apps() for name in app.amqp.queues}
+        queue_names = {
+            backwave_queue_name(app, name)
+            for app in backwave_celery_apps()
+            for name in app.amqp.queues
+        }
         return queue_names | {
             routed_queue(app, entry.get("task", ""), dict(entry.get("options") or {}))
-            for app in our_apps()
+            for app in backwave_celery_apps()
             for entry in app.conf.beat_schedule.values()
         }
 
     def prepare(self) -> None:
         """Send the signals and load the steps that a Celery worker does before its pool starts."""
         self.load()
-        for app in our_apps()[:1]:
+        for app in backwave_celery_apps()[:1]:
             worker.prepare(app)
 
-    def prefork(self) -> Prefork | None:
+    def prefork(self) -> PreforkPoolSettings | None:
         """Return the settings of Celery's prefork pool, or ``None`` if tasks run on threads."""
         self.load()
-        return next(filter(None, map(worker.prefork_of, our_apps())), None)
+        return next(filter(None, map(worker.get_prefork_settings, backwave_celery_apps())), None)
 
-    def running(self, *, is_main: bool, runs_tasks: bool) -> AbstractContextManager[Notice]:
+    def running(
+        self, *, is_main: bool, runs_tasks: bool
+    ) -> AbstractContextManager[ShutdownNotifier]:
         """Return a context manager for the lifetime of this process.
 
         It sends Celery's signals for the start and the end of a worker.
         """
         self.load()
-        apps = our_apps()
+        apps = backwave_celery_apps()
         if not apps:
             return nullcontext(bool)
         return worker.running(apps[0], is_main=is_main, runs_tasks=runs_tasks)

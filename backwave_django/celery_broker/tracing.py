@@ -18,28 +18,33 @@ from django.db import Error as DatabaseError
 from django.utils import timezone
 from kombu.utils import json as kombu_json
 
-from backwave_django.celery_broker.apps import main_app
-from backwave_django.celery_broker.connections import in_harness, reconnecting
-from backwave_django.celery_broker.limits import until_terminated, within_soft_limit
+from backwave_django.celery_broker.apps import primary_celery_app
+from backwave_django.celery_broker.connections import call_with_reconnect, is_in_harness
+from backwave_django.celery_broker.interrupts import run_until_terminated, run_with_soft_time_limit
 from backwave_django.celery_broker.messages import (
-    ANY_REVOCATION,
+    ANY_REVOCATION_KEY,
     HOSTNAME,
     Message,
-    retry_headers,
-    revocation,
+    retry_headers_key,
+    revocation_key,
 )
-from backwave_django.celery_broker.results import adopt
-from backwave_django.celery_broker.steps import Step, current_step, end_mark, step_of
-from backwave_django.celery_broker.worker import Worker
+from backwave_django.celery_broker.results import patch_result_backend
+from backwave_django.celery_broker.task_attempts import (
+    TaskAttempt,
+    current_task_attempt,
+    get_running_attempt,
+    task_ended_key,
+)
+from backwave_django.celery_broker.worker import FakeWorker
 from backwave_django.core.errors import UsageError
 from backwave_django.core.signals import Cancelled, RetryAfter, Snooze
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.logs import warn_once
-from backwave_django.pumps.forks import end_if_forked
+from backwave_django.pumps.forks import exit_if_forked
 from backwave_django.store import celery_results as tables
 
 #: The tag with the run whose failure Celery has seen, so that the observer leaves it alone.
-HANDLED: Final = "celery.handled"
+HANDLED_RUN_TAG: Final = "celery.handled"
 _build_lock: Final = threading.Lock()
 
 
@@ -51,7 +56,7 @@ class Tracer:
 
     def __init__(self, task: Any) -> None:
         self._task = task
-        self._run: object = None
+        self._traced_function: object = None
         self._trace: Any = None
         #: When the database last had no revoked task IDs.
         self._no_revocations_at: datetime | None = None
@@ -62,51 +67,55 @@ class Tracer:
         Return ``None``, or a note such as "retried as job <id>".
         """
         task = self._task
-        key = retry_headers(ctx.job_id)
-        stored = reconnecting(partial(tables.read, [key])) if ctx.attempt > 1 else {}
+        key = retry_headers_key(ctx.job_id)
+        stored = (
+            call_with_reconnect(partial(tables.read_stored_values, [key]))
+            if ctx.attempt > 1
+            else {}
+        )
         if stored:
             message = message.with_custom_headers(kombu_json.loads(stored[key]))
         request = message.request(task, ctx.job_id, **_build_retry_headers(message, ctx))
         request.delivery_info["redelivered"] |= ctx.lease_token > ctx.attempt - ctx.leased.crashed
         markers = self._read_stop_markers(message, request.id, ctx)
-        if end_mark(ctx.job_id) in markers:
+        if task_ended_key(ctx.job_id) in markers:
             return "an earlier attempt has finished the task"
         if markers:
             raise Cancelled("revoked")
-        adopt(task.backend)
-        step = Step(ctx, request)
-        token = current_step.set(step)
+        patch_result_backend(task.backend)
+        step = TaskAttempt(ctx, request)
+        token = current_task_attempt.set(step)
         try:
-            info = step.after_hooks(partial(self._run_tracer, request))
+            info = step.trace_then_run_postponed(partial(self._run_tracer, request))
             _retry_in_same_job(step, message, info)
             if stored:
                 with suppress(DatabaseError):  # They also expire.
-                    tables.delete(key)
+                    tables.delete_value(key)
             return _finish_attempt(step, info)
         finally:
-            current_step.reset(token)
+            current_task_attempt.reset(token)
 
     def _read_stop_markers(self, message: Message, task_id: str, ctx: JobContext) -> set[str]:
         """Return the stored keys that mark this task as revoked or as already ended.
 
         Most jobs of a backlog need no query, because a revocation cancels the jobs that it finds.
         """
-        job, stamps = ctx.leased, message.stamp_marks()
+        job, stamps = ctx.leased, message.revocation_keys_for_stamps()
         is_older = self._no_revocations_at is not None and job.created_at < self._no_revocations_at
         if is_older and job.run == 1 and not stamps:
             return set()
         now = job.expires_at - ctx.lease_left  # by the database's clock, or a little earlier
-        past_revocation_key = revocation(task_id, is_past=True)
+        past_revocation_key = revocation_key(task_id, is_past=True)
         names = [
-            ANY_REVOCATION,
+            ANY_REVOCATION_KEY,
             past_revocation_key,
-            end_mark(ctx.job_id),
-            revocation(task_id),
+            task_ended_key(ctx.job_id),
+            revocation_key(task_id),
             *stamps,
         ]
-        stored_keys = set(reconnecting(partial(tables.read, names)))
-        self._no_revocations_at = None if ANY_REVOCATION in stored_keys else now
-        markers = stored_keys - {ANY_REVOCATION, past_revocation_key}
+        stored_keys = set(call_with_reconnect(partial(tables.read_stored_values, names)))
+        self._no_revocations_at = None if ANY_REVOCATION_KEY in stored_keys else now
+        markers = stored_keys - {ANY_REVOCATION_KEY, past_revocation_key}
         if past_revocation_key in stored_keys and not markers and job.run == 1:
             warn_once("%s runs with a revoked ID: a revocation stops only one job", job.wire_name)
         return markers
@@ -117,13 +126,15 @@ class Tracer:
         Return Celery's ``TraceInfo``, or ``None`` for a success.
         """
         if signals.task_received.receivers:
-            signals.task_received.send(sender=Worker(request.app), request=request)
+            signals.task_received.send(sender=FakeWorker(request.app), request=request)
         # For Celery's own class, the hooks of a success only count what a worker shows.
         has_hooks = type(request) is not Request
         if has_hooks:
             request.on_accepted(os.getpid(), time.perf_counter())
-        if self._task.run is not self._run:  # at first, and whenever a test has replaced it
-            self._build()
+        if (
+            self._task.run is not self._traced_function
+        ):  # at first, and whenever a test has replaced it
+            self._build_tracer()
         value, info, runtime, text = self._trace(
             request.id, request.args, request.kwargs, request.request_dict
         )
@@ -131,11 +142,11 @@ class Tracer:
             request.on_success((0, text, runtime) if info is None else (1, value, runtime))
         return info
 
-    def _build(self) -> None:
+    def _build_tracer(self) -> None:
         task = self._task
         with _build_lock:
-            if task.run is not self._run:
-                trace.setup_worker_optimizations(main_app(), HOSTNAME)
+            if task.run is not self._traced_function:
+                trace.setup_worker_optimizations(primary_celery_app(), HOSTNAME)
                 task.run = _wrap_task_function(task, task.run)
                 if self._trace is None:
                     task.on_replace = partial(_defer_task_replacement, task, task.on_replace)
@@ -145,7 +156,9 @@ class Tracer:
                     if trace.task_has_custom(task, "__call__"):  # The tracer then calls that.
                         type(task).__call__ = _wrap_task_function(task, type(task).__call__)
                 self._trace = trace.build_tracer(task.name, task, hostname=HOSTNAME, app=task.app)
-                self._run = task.run  # Monitoring libraries wrap it while the tracer is built.
+                self._traced_function = (
+                    task.run
+                )  # Monitoring libraries wrap it while the tracer is built.
 
 
 def _build_retry_headers(message: Message, ctx: JobContext) -> dict[str, object]:
@@ -167,17 +180,19 @@ def _wrap_task_function(task: Any, run: Callable[..., Any]) -> Callable[..., Any
 
     @wraps(run)
     def guarded(*args: Any, **kwargs: Any) -> Any:
-        step = current_step.get()
+        step = current_task_attempt.get()
         if step is None or step.has_begun or step.request.task is not task:
             return run(*args, **kwargs)
         step.has_begun = True
         call = partial(_call_and_exit_if_forked, partial(run, *args, **kwargs))
         seconds = step.request.time_limits[1] or task.soft_time_limit
-        if seconds and not in_harness():
+        if seconds and not is_in_harness():
             announce = partial(step.request.on_timeout, True, seconds)  # noqa: FBT003 - Celery's
-            call = partial(within_soft_limit, call, seconds, announce)
+            call = partial(run_with_soft_time_limit, call, seconds, announce)
         try:
-            value = step.without_open_transaction(partial(until_terminated, call, step.ctx))
+            value = step.call_and_close_open_transaction(
+                partial(run_until_terminated, call, step.ctx)
+            )
         except (RetryAfter, Snooze) as error:  # Celery would fail the task, and we would run it.
             raise UsageError(f"a Celery task cannot raise {error!r}: use self.retry()") from error
         if step.ctx.signals.timed_out or step.ctx.signals.cancel_reason == "lease_lost":
@@ -197,13 +212,13 @@ def _call_and_exit_if_forked(call: Callable[[], Any]) -> Any:
     try:
         return call()
     finally:
-        end_if_forked(process)
+        exit_if_forked(process)
 
 
 def _defer_task_replacement(task: Any, on_replace: Callable[[Any], Any], signature: Any) -> Any:
     """Call ``on_replace``, but publish the task's replacement only at the end of the attempt."""
     request = task.request
-    step = step_of(request.id)
+    step = get_running_attempt(request.id)
     if step is None or request.is_eager:
         return on_replace(signature)
 
@@ -227,14 +242,14 @@ def _detect_changed_retry_headers(
     make_signature: Callable[..., Any], *args: Any, **options: Any
 ) -> Any:
     """Call ``signature_from_request`` for a retry, and note whether it is given new headers."""
-    step = current_step.get()
+    step = current_task_attempt.get()
     if step is not None:
         new_headers, received = options.get("headers") or {}, step.request.request_dict
         step.changes_headers |= any(received.get(name) != new_headers[name] for name in new_headers)
     return make_signature(*args, **options)
 
 
-def _finish_attempt(step: Step, info: Any) -> str | None:
+def _finish_attempt(step: TaskAttempt, info: Any) -> str | None:
     """Finish an attempt of a Celery task.
 
     This sends its delayed messages, and then raises its error or returns a note.
@@ -244,18 +259,18 @@ def _finish_attempt(step: Step, info: Any) -> str | None:
         raise Snooze(0) from info.retval
     has_failed = state in {states.FAILURE, states.REJECTED}
     note = "replaced by another task" if step.replacements else None
-    if state == states.RETRY and step.held:
-        note = f"retried as job {step.held[0][0].id}"
-    if step.held or step.replacements:
+    if state == states.RETRY and step.held_messages:
+        note = f"retried as job {step.held_messages[0][0].id}"
+    if step.held_messages or step.replacements:
         step.end(is_final=not has_failed)
     if state == states.FAILURE:
-        ctx.add_tags({HANDLED: ctx.lease_token})
+        ctx.add_tags({HANDLED_RUN_TAG: ctx.lease_token})
     if has_failed:
         raise info.retval
     return note
 
 
-def _retry_in_same_job(step: Step, message: Message, info: Any) -> None:
+def _retry_in_same_job(step: TaskAttempt, message: Message, info: Any) -> None:
     """Raise ``RetryAfter`` if the task retries, and another attempt of this job can do that.
 
     Instrumentation gives each message new headers, such as a trace context or a timestamp. These
@@ -265,17 +280,19 @@ def _retry_in_same_job(step: Step, message: Message, info: Any) -> None:
     ctx = step.ctx
     # After a redelivery, the job's attempts no longer count the task's retries.
     may_repeat = ctx.attempt < ctx.max_attempts and not step.request.delivery_info["redelivered"]
-    if info is None or info.state != states.RETRY or len(step.held) != 1 or not may_repeat:
+    if info is None or info.state != states.RETRY or len(step.held_messages) != 1 or not may_repeat:
         return
-    retry = step.held[0][1]
-    if step.changes_headers or not message.is_repeated_by(retry):
+    retry = step.held_messages[0][1]
+    if step.changes_headers or not message.is_same_call_as_retry(retry):
         return
-    eta, cause = retry.instant("eta", step.request.app), info.retval.exc
+    eta, cause = retry.get_datetime_header("eta", step.request.app), info.retval.exc
     delay = timedelta(0) if eta is None else max(eta - timezone.now(), timedelta(0))
     if (headers := retry.custom_headers()) != message.custom_headers():
-        key, value = retry_headers(ctx.job_id), kombu_json.dumps(headers).encode()
-        keep_for = delay + tables.REMEMBERED_FOR
-        reconnecting(partial(tables.write, key, value, is_final=False, keep_for=keep_for))
+        key, value = retry_headers_key(ctx.job_id), kombu_json.dumps(headers).encode()
+        keep_for = delay + tables.MARKER_RETENTION
+        call_with_reconnect(
+            partial(tables.write_value, key, value, is_final=False, keep_for=keep_for)
+        )
     text = "" if cause is None else f"{type(cause).__name__}: {cause}"
     retry_after = RetryAfter(delay, text)
     retry_after._is_logged = True  # noqa: SLF001 - not for the authors of jobs

@@ -17,8 +17,13 @@ from kombu.utils import json as kombu_json
 from kombu.utils import uuid
 
 from backwave_django.celery_broker import broadcasts, control
-from backwave_django.celery_broker.apps import NO_REDIS, SCHEME, BrokerOptions, main_app
-from backwave_django.celery_broker.connections import here
+from backwave_django.celery_broker.apps import (
+    NO_REDIS_MESSAGE,
+    SCHEME,
+    BrokerOptions,
+    primary_celery_app,
+)
+from backwave_django.celery_broker.connections import call_outside_event_loop
 from backwave_django.celery_broker.messages import Message
 from backwave_django.celery_broker.publishing import publish
 from backwave_django.core.errors import UsageError
@@ -44,7 +49,7 @@ class _LlenOnlyRedisClient:
 
     def llen(self, name: str) -> int:
         """Return the number of due tasks in a queue."""
-        return here(partial(control.count_due, name))
+        return call_outside_event_loop(partial(control.count_due, name))
 
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(f"backwave:// has only llen: client.{name} needs Redis itself")
@@ -64,7 +69,7 @@ class Channel(virtual.Channel):
         It is opt-in, because code takes a ``client`` to mean that the broker is Redis.
         """
         if not self._options.llen:
-            raise AttributeError(NO_REDIS)
+            raise AttributeError(NO_REDIS_MESSAGE)
         return _LlenOnlyRedisClient()
 
     @cached_property
@@ -91,13 +96,15 @@ class Channel(virtual.Channel):
             ):
                 publish(broker_message, queue, self._options)
         elif exchange.endswith(_CONTROL_EXCHANGE_SUFFIX):
-            self._answer(broker_message)
-        elif exchange != main_app().conf.event_exchange:  # A check says that events are dropped.
+            self._handle_control_message(broker_message)
+        elif (
+            exchange != primary_celery_app().conf.event_exchange
+        ):  # A check says that events are dropped.
             raise UsageError("backwave:// takes only the messages of tasks, in task_protocol 2")
 
     def _route_to_queues(self, exchange: str, routing_key: str) -> list[str]:
         """Declare the queues, as a worker would, and return those that a routing key leads to."""
-        for queue in tuple(main_app().amqp.queues.values()):
+        for queue in tuple(primary_celery_app().amqp.queues.values()):
             queue(self).declare()
         if self.typeof(exchange).type == "fanout":
             raise UsageError(f"backwave:// cannot broadcast a task to all workers: {exchange!r}")
@@ -106,12 +113,12 @@ class Channel(virtual.Channel):
             raise UsageError(f"no queue is bound to exchange {exchange!r} by {routing_key!r}")
         return queue_names
 
-    def _answer(self, broker_message: Message) -> None:
-        command = broker_message.delivered([str(broker_message.content_type)]).payload
-        if here(partial(broadcasts.is_own, command["method"])):
-            here(partial(broadcasts.broadcast, broker_message, command))
+    def _handle_control_message(self, broker_message: Message) -> None:
+        command = broker_message.to_kombu_message([str(broker_message.content_type)]).payload
+        if call_outside_event_loop(partial(broadcasts.is_project_command, command["method"])):
+            call_outside_event_loop(partial(broadcasts.broadcast, broker_message, command))
             return
-        replies = here(partial(control.answer, command))
+        replies = call_outside_event_loop(partial(control.run_control_command, command))
         serializer = serialization.registry.type_to_name[broker_message.content_type]
         for reply in replies:
             content_type, encoding, body = serialization.dumps(reply, serializer)
@@ -139,7 +146,7 @@ class Channel(virtual.Channel):
         return queue_declare_ok_t(queue or f"amq.gen-{uuid()}", count, 0)
 
     def _size(self, queue: str) -> int:
-        return here(partial(control.count_due, queue))
+        return call_outside_event_loop(partial(control.count_due, queue))
 
     def _get(self, queue: str, timeout: float | None = None) -> dict[str, Any]:  # noqa: ARG002 - Kombu's
         if not _control_replies.get(queue):
@@ -147,7 +154,7 @@ class Channel(virtual.Channel):
         return _control_replies[queue].popleft()
 
     def _purge(self, queue: str) -> int:
-        return here(partial(control.purge, queue))
+        return call_outside_event_loop(partial(control.purge, queue))
 
     def _delete(self, queue: str, *_args: object, **_kwargs: object) -> None:
         _control_replies.pop(queue, None)

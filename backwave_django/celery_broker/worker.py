@@ -27,7 +27,7 @@ from backwave_django.celery_broker import broadcasts
 from backwave_django.celery_broker.apps import BrokerOptions
 from backwave_django.celery_broker.messages import HOSTNAME
 from backwave_django.core.errors import InvalidOption
-from backwave_django.jobs.declare.registry import Notice, Prefork
+from backwave_django.jobs.declare.registry import PreforkPoolSettings, ShutdownNotifier
 from backwave_django.logs import FALLBACK_HANDLER
 
 #: The sender of the signals of a pool's process.
@@ -36,7 +36,7 @@ _POOL_PROCESS_SENDER: Final = HOSTNAME if VERSION >= (5, 7) else None
 _STDERR_FD: Final = 2
 
 
-class Worker:
+class FakeWorker:
     """A stand-in for Celery's worker, as the sender of signals and the parent of boot steps."""
 
     hostname = HOSTNAME
@@ -64,9 +64,9 @@ def boot_steps(app: Any) -> list[Any]:
 
 
 @cache
-def prepare(app: Any) -> Worker:
+def prepare(app: Any) -> FakeWorker:
     """Send the signals and load the steps that a Celery worker does before its pool starts."""
-    worker = Worker(app)
+    worker = FakeWorker(app)
     signals.celeryd_init.send(sender=HOSTNAME, instance=worker, conf=app.conf, options={})
     app.loader.init_worker()
     signals.worker_init.send(sender=worker)
@@ -79,7 +79,7 @@ def prepare(app: Any) -> Worker:
 
 
 def _should_set_up_logging(app: Any) -> bool:
-    return prefork_of(app) is not None and not signals.setup_logging.receivers
+    return get_prefork_settings(app) is not None and not signals.setup_logging.receivers
 
 
 def _set_up_logging(app: Any) -> None:
@@ -142,7 +142,7 @@ def _redirect_output(app: Any, stack: ExitStack) -> None:
         stack.enter_context(redirect_stderr(proxy))
 
 
-def prefork_of(app: Any) -> Prefork | None:
+def get_prefork_settings(app: Any) -> PreforkPoolSettings | None:
     """Return the app's prefork pool settings, or ``None`` for threads.
 
     Raises ``InvalidOption``.
@@ -150,15 +150,17 @@ def prefork_of(app: Any) -> Prefork | None:
     if BrokerOptions.read(app.conf.broker_transport_options).pool != "prefork":
         return None
     is_auto = VERSION >= (5, 7) and sysinfo.is_auto_concurrency(app.conf.worker_concurrency)
-    processes = sysinfo.cpu_budget().count if is_auto else _number(app, "worker_concurrency")
-    return Prefork(
+    processes = (
+        sysinfo.cpu_budget().count if is_auto else _read_int_setting(app, "worker_concurrency")
+    )
+    return PreforkPoolSettings(
         processes=processes or os.cpu_count() or 1,
-        max_jobs=_number(app, "worker_max_tasks_per_child") or None,
-        max_memory=_number(app, "worker_max_memory_per_child") * 1024 or None,
+        max_jobs=_read_int_setting(app, "worker_max_tasks_per_child") or None,
+        max_memory=_read_int_setting(app, "worker_max_memory_per_child") * 1024 or None,
     )
 
 
-def _number(app: Any, setting: str) -> int:
+def _read_int_setting(app: Any, setting: str) -> int:
     """Return a Celery setting as an integer, or 0 if it is not set.
 
     Raises ``InvalidOption``.
@@ -177,12 +179,12 @@ def _emulate_celery_worker(app: Any, *, is_main: bool, runs_tasks: bool) -> Iter
     """
     with ExitStack() as stack:
         if is_main:
-            stack.enter_context(broadcasts.listening(app))
+            stack.enter_context(broadcasts.listen_for_commands(app))
             _print_stacks_on_sigusr1(stack)
         # With one slot, a task that waits for another may wait forever. Celery refuses.
         # The refusal is for all threads, so not where a program runs pumps on the side.
         owns_process = not is_main or (runs_tasks and current_thread() is main_thread())
-        if owns_process and prefork_of(app) is not None:
+        if owns_process and get_prefork_settings(app) is not None:
             stack.enter_context(denied_join_result())
         if runs_tasks:
             _redirect_output(app, stack)
@@ -191,7 +193,7 @@ def _emulate_celery_worker(app: Any, *, is_main: bool, runs_tasks: bool) -> Iter
 
 
 @contextmanager
-def running(app: Any, *, is_main: bool, runs_tasks: bool) -> Iterator[Notice]:
+def running(app: Any, *, is_main: bool, runs_tasks: bool) -> Iterator[ShutdownNotifier]:
     """Send Celery's start and end signals around the block, for a main or a pool process."""
     worker = prepare(app)
 

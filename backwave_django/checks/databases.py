@@ -12,22 +12,22 @@ from django.utils.module_loading import import_string
 from django.utils.version import get_version_tuple
 
 from backwave_django import conf
-from backwave_django.checks.settings import Messages, config_check
+from backwave_django.checks.settings import CheckMessages, register_config_check
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.pumps.limitations import SERVER_TAG, connections_needed, pool_capacity
+from backwave_django.pumps.limitations import SERVER_CHECK_TAG, connections_needed, pool_capacity
 
-VENDORS: Final = ("postgresql", "mysql", "sqlite")
+SUPPORTED_VENDORS: Final = ("postgresql", "mysql", "sqlite")
 #: The first SQLite with RETURNING.
-OLDEST_SQLITE = (3, 35)
+MIN_SQLITE_VERSION = (3, 35)
 #: The first psycopg with raw cursors.
-OLDEST_PSYCOPG = (3, 2)
+MIN_PSYCOPG_VERSION = (3, 2)
 
 
-@config_check
-def check_databases(config: conf.Config) -> Messages:
+@register_config_check
+def check_databases(config: conf.Config) -> CheckMessages:
     """Report databases whose settings do not suit jobs. Opens no connection."""
     connection = connections[config.database]
-    if connection.vendor not in VENDORS:
+    if connection.vendor not in SUPPORTED_VENDORS:
         yield checks.Error(
             f'DATABASES["{config.database}"] is a {connection.display_name} database. '
             "Backwave does not support it.",
@@ -37,9 +37,9 @@ def check_databases(config: conf.Config) -> Messages:
     elif connection.vendor == "sqlite":
         yield from _check_sqlite_settings(config.database, connection.settings_dict)
     elif connection.vendor == "mysql":
-        from backwave_django.checks.mysql import settings_errors  # noqa: PLC0415
+        from backwave_django.checks.mysql import check_mysql_settings  # noqa: PLC0415
 
-        yield from settings_errors(connection)
+        yield from check_mysql_settings(connection)
     else:
         yield from _check_psycopg_version(config.database, connection)
         yield from _check_transaction_pooler_settings(config, connection.settings_dict)
@@ -48,8 +48,8 @@ def check_databases(config: conf.Config) -> Messages:
     yield from _check_table_routing(config)
 
 
-@checks.register(checks.Tags.database, SERVER_TAG)
-def check_server(
+@checks.register(checks.Tags.database, SERVER_CHECK_TAG)
+def check_database_server(
     *, databases: Sequence[str] | None = None, **_kwargs: object
 ) -> list[checks.CheckMessage]:
     """Report a database server that does not suit jobs. Runs with ``check --database``.
@@ -60,13 +60,13 @@ def check_server(
         return []
     connection = connections[alias]
     if connection.vendor == "mysql":
-        from backwave_django.checks.mysql import server_errors  # noqa: PLC0415
+        from backwave_django.checks.mysql import check_mysql_server  # noqa: PLC0415
 
-        return list(server_errors(connection))
+        return list(check_mysql_server(connection))
     if connection.vendor != "sqlite":
         return []  # Django refuses a PostgreSQL that is too old for us
     version = connection.get_database_version()
-    if version >= OLDEST_SQLITE:
+    if version >= MIN_SQLITE_VERSION:
         return []
     return [
         checks.Error(
@@ -77,7 +77,7 @@ def check_server(
     ]
 
 
-@checks.register(checks.Tags.database, SERVER_TAG)
+@checks.register(checks.Tags.database, SERVER_CHECK_TAG)
 def check_routers(
     *, databases: Sequence[str] | None = None, **_kwargs: object
 ) -> list[checks.CheckMessage]:
@@ -101,7 +101,7 @@ def _can_migrate_backwave_tables(alias: str) -> bool:
     return all(router.allow_migrate_model(alias, model) for model in models)
 
 
-def _check_table_routing(config: conf.Config) -> Messages:
+def _check_table_routing(config: conf.Config) -> CheckMessages:
     """Report a router that puts Backwave's tables outside the database that stores jobs."""
     if (
         config.is_pooled
@@ -129,7 +129,7 @@ def _check_table_routing(config: conf.Config) -> Messages:
 _TEST_DATABASE_PREFIX: Final = "file:memorydb_"
 
 
-def _check_sqlite_settings(alias: str, database_settings: Mapping[str, Any]) -> Messages:
+def _check_sqlite_settings(alias: str, database_settings: Mapping[str, Any]) -> CheckMessages:
     options = database_settings["OPTIONS"]
     where = f'DATABASES["{alias}"]'
     name = str(database_settings["NAME"])
@@ -164,9 +164,9 @@ def _check_sqlite_settings(alias: str, database_settings: Mapping[str, Any]) -> 
         )
 
 
-def _check_psycopg_version(alias: str, connection: Any) -> Messages:
+def _check_psycopg_version(alias: str, connection: Any) -> CheckMessages:
     version = get_version_tuple(connection.Database.__version__.split()[0])
-    if version < OLDEST_PSYCOPG:
+    if version < MIN_PSYCOPG_VERSION:
         yield checks.Error(
             f'DATABASES["{alias}"] uses psycopg {".".join(map(str, version))}, but pumps need '
             "psycopg 3.2 or newer.",
@@ -177,7 +177,7 @@ def _check_psycopg_version(alias: str, connection: Any) -> Messages:
 
 def _check_transaction_pooler_settings(
     config: conf.Config, database_settings: Mapping[str, Any]
-) -> Messages:
+) -> CheckMessages:
     if not config.is_pooled:
         return
     where = f'DATABASES["{config.database}"]'
@@ -200,7 +200,7 @@ def _check_transaction_pooler_settings(
 
 def _check_connection_pool_settings(
     alias: str, database_settings: Mapping[str, Any], config: conf.Config
-) -> Messages:
+) -> CheckMessages:
     size = pool_capacity(database_settings)
     if size is None:
         return
@@ -243,8 +243,8 @@ def check_foreign_keys(**_kwargs: object) -> list[checks.CheckMessage]:
     ]
 
 
-@config_check
-def check_caches(config: conf.Config) -> Messages:
+@register_config_check
+def check_caches(config: conf.Config) -> CheckMessages:
     """Report a query cache that covers our tables, because it would miss the pumps' writes."""
     for package, hint in _find_query_caches_on_backwave_tables(config):
         yield checks.Warning(

@@ -11,15 +11,15 @@ from django.db import connections
 from django.utils.module_loading import import_string
 
 from backwave_django import conf
-from backwave_django.checks.settings import Messages, config_check, plain_check
-from backwave_django.compat.limits import SameKey
+from backwave_django.checks.settings import CheckMessages, register_check, register_config_check
+from backwave_django.compat.limits import ConstantKeyFunction
 from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError, UsageError
 from backwave_django.core.limits.keys import UNLIMITED, queue_key
 from backwave_django.core.limits.rates import is_strict
 from backwave_django.jobs.declare.registry import AnyJobType, declared_limits, registry
 from backwave_django.jobs.schedules import schedules
-from backwave_django.pumps.limitations import CAN_ISOLATE, IS_LINUX, ONE_PUMP
+from backwave_django.pumps.limitations import IS_LINUX, SQLITE_ONE_PUMP_HINT, SUPPORTS_OWN_PROCESS
 
 #: psycopg's number for READ COMMITTED, PostgreSQL's default; higher ones are stricter.
 READ_COMMITTED = 2
@@ -29,11 +29,11 @@ _MAX_RECOMMENDED_THREADS: Final = 200
 _MIN_STRICT_RATE_PERIOD_FOR_OWN_PROCESS: Final = timedelta(minutes=1)
 
 
-@plain_check
-def check_own_process() -> Messages:
+@register_check
+def check_own_process_support() -> CheckMessages:
     """Warn about the first job type that needs its own process but cannot get one."""
     for job in registry.all():
-        if (job.own_process and not CAN_ISOLATE) or (job.memory_limit and not IS_LINUX):
+        if (job.own_process and not SUPPORTS_OWN_PROCESS) or (job.memory_limit and not IS_LINUX):
             yield checks.Warning(
                 f"{job.wire_name!r} cannot be isolated here: own_process needs Linux or macOS, "
                 "and memory_limit needs Linux. Its jobs run without them.",
@@ -43,8 +43,8 @@ def check_own_process() -> Messages:
             return
 
 
-@plain_check
-def check_slips() -> Messages:
+@register_check
+def check_likely_job_type_mistakes() -> CheckMessages:
     """Warn about job types with a likely mistake.
 
     An example is an unformatted ``{}`` in a unique key.
@@ -66,7 +66,7 @@ def _find_likely_mistakes(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
     if isinstance(key, str) and re.search(r"\{\w*\}|%\(\w+\)s", key):
         yield f"has the same key for all jobs: {key!r}.", "Pass a function as unique=."
     for limit in job_type.limits:
-        if isinstance(limit.by, SameKey):
+        if isinstance(limit.by, ConstantKeyFunction):
             yield f"has one limit for all jobs: {limit.by.key!r}.", "Pass by=, or remove the *."
     if job_type.own_process:
         yield from _find_strict_rates_at_risk(job_type)
@@ -86,8 +86,8 @@ def _find_strict_rates_at_risk(job_type: AnyJobType) -> Iterator[tuple[str, str]
             yield problem, "Remove own_process, or use a period of a minute or more."
 
 
-@plain_check
-def check_schedules() -> Messages:
+@register_check
+def check_schedules() -> CheckMessages:
     """Report declared schedules that cannot be stored: bad arguments, or a duplicate name."""
     try:
         schedules.specs()
@@ -99,8 +99,8 @@ def check_schedules() -> Messages:
         )
 
 
-@config_check
-def check_atomic(config: conf.Config) -> Messages:
+@register_config_check
+def check_atomic_job_types(config: conf.Config) -> CheckMessages:
     """Report settings under which atomic job types cannot work. Opens no connection."""
     atomic_job_names = [job_type.wire_name for job_type in registry.all() if job_type.atomic]
     if atomic_job_names and connections[config.database].vendor == "sqlite":
@@ -109,18 +109,18 @@ def check_atomic(config: conf.Config) -> Messages:
         yield from _check_atomic_jobs_isolation_level(atomic_job_names[0], config)
 
 
-def _check_atomic_jobs_on_sqlite(wire_name: str, config: conf.Config) -> Messages:
+def _check_atomic_jobs_on_sqlite(wire_name: str, config: conf.Config) -> CheckMessages:
     for group in config.groups.values():
         if group.pumps > 1:
             yield checks.Error(
                 f'{wire_name!r} is atomic and jobs are stored in SQLite, but group "{group.name}" '
                 f"has {group.pumps} pumps.",
-                hint=ONE_PUMP,
+                hint=SQLITE_ONE_PUMP_HINT,
                 id="backwave.E035",
             )
 
 
-def _check_atomic_jobs_isolation_level(wire_name: str, config: conf.Config) -> Messages:
+def _check_atomic_jobs_isolation_level(wire_name: str, config: conf.Config) -> CheckMessages:
     level = connections[config.database].settings_dict["OPTIONS"].get("isolation_level")
     if isinstance(level, int) and level > READ_COMMITTED:  # Django refuses other types
         yield checks.Error(
@@ -131,20 +131,20 @@ def _check_atomic_jobs_isolation_level(wire_name: str, config: conf.Config) -> M
         )
 
 
-@config_check
-def check_event_loop(config: conf.Config) -> Messages:
+@register_config_check
+def check_async_thread_usage(config: conf.Config) -> CheckMessages:
     """Warn about settings under which many concurrent jobs would each need a thread."""
     yield from _check_sync_only_middleware(config)
     yield from _check_sync_jobs_in_large_pools(config)
 
 
-def _check_sync_only_middleware(config: conf.Config) -> Messages:
+def _check_sync_only_middleware(config: conf.Config) -> CheckMessages:
     async_job_names = [job_type.wire_name for job_type in registry.all() if job_type.is_async]
     for path in config.middleware if async_job_names else ():
         try:
             is_async_capable = getattr(import_string(path), "async_capable", False)
         except ImportError:
-            continue  # check_paths reports this
+            continue  # check_dotted_paths reports this
         if not is_async_capable:
             yield checks.Warning(
                 f"Middleware {path!r} is for plain functions only, so each running async job, such "
@@ -155,7 +155,7 @@ def _check_sync_only_middleware(config: conf.Config) -> Messages:
             )
 
 
-def _check_sync_jobs_in_large_pools(config: conf.Config) -> Messages:
+def _check_sync_jobs_in_large_pools(config: conf.Config) -> CheckMessages:
     for group in config.groups.values():
         sync_jobs = [
             job_type.wire_name

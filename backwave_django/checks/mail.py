@@ -8,15 +8,19 @@ from django.conf import settings
 from django.core import checks
 
 from backwave_django import conf
-from backwave_django.checks.settings import Messages, config_check, import_problems
+from backwave_django.checks.settings import (
+    CheckMessages,
+    find_import_problems,
+    register_config_check,
+)
 from backwave_django.conf.config import ADMINS
 from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
 
-OURS = "backwave_django.mail.EmailBackend"
+BACKWAVE_EMAIL_BACKEND = "backwave_django.mail.EmailBackend"
 
 
-@config_check
-def check_mail(config: conf.Config) -> Messages:
+@register_config_check
+def check_mail(config: conf.Config) -> CheckMessages:
     """Report an email backend of Backwave whose mail would never be sent."""
     for setting_name, has_delivery_backend, queue in _iter_mail_backend_settings(config):
         if not has_delivery_backend:
@@ -43,7 +47,9 @@ def _iter_mail_backend_settings(config: conf.Config) -> Iterator[tuple[str, bool
     if django.VERSION >= (6, 1) and hasattr(settings, "MAILERS"):
         mailers: Any = settings.MAILERS
         other_aliases = {
-            alias for alias, mailer in mailers.items() if mailer.get("BACKEND") != OURS
+            alias
+            for alias, mailer in mailers.items()
+            if mailer.get("BACKEND") != BACKWAVE_EMAIL_BACKEND
         }
         for alias in sorted(mailers.keys() - other_aliases):
             options = mailers[alias].get("OPTIONS", {})
@@ -52,13 +58,17 @@ def _iter_mail_backend_settings(config: conf.Config) -> Iterator[tuple[str, bool
                 options.get("using", "default") in other_aliases,
                 options.get("queue"),
             )
-    elif getattr(settings, "EMAIL_BACKEND", None) == OURS:
+    elif getattr(settings, "EMAIL_BACKEND", None) == BACKWAVE_EMAIL_BACKEND:
         backend = config.mail.backend
-        yield "EMAIL_BACKEND", backend != OURS and not any(import_problems(backend)), None
+        yield (
+            "EMAIL_BACKEND",
+            backend != BACKWAVE_EMAIL_BACKEND and not any(find_import_problems(backend)),
+            None,
+        )
 
 
-@config_check
-def check_admins(config: conf.Config) -> Messages:
+@register_config_check
+def check_alert_recipients(config: conf.Config) -> CheckMessages:
     """Warn if ``BACKWAVE["ALERTS"]`` is "admins", but ``ADMINS`` is empty."""
     if config.alerts == ADMINS and not settings.ADMINS:
         yield checks.Warning(

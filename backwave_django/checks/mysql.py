@@ -7,12 +7,12 @@ from django.apps import apps
 from django.core import checks
 
 from backwave_django.store.backends import DATABASES
-from backwave_django.store.backends.mysql.connection import isolation_problem
+from backwave_django.store.backends.mysql.connection import find_isolation_error
 
 #: The first mysqlclient that sends many UPDATEs in one round trip.
-OLDEST_DRIVER: Final = (2, 3)
+MIN_MYSQLCLIENT_VERSION: Final = (2, 3)
 #: The key is ``mysql_is_mariadb``. Before 10.11.5, MariaDB sorts job IDs in another order.
-OLDEST_SERVER: Final = {False: (8, 4), True: (10, 11, 5)}
+MIN_SERVER_VERSION: Final = {False: (8, 4), True: (10, 11, 5)}
 #: An outcome has an output of up to 1 MiB, which escapes can double, and a traceback.
 _MIN_PACKET_BYTES: Final = 4 * 1024 * 1024
 _SELECT_LIMIT_VARIABLE: Final = "sql_select_limit"
@@ -25,20 +25,20 @@ WHERE table_schema = DATABASE() AND table_name LIKE 'backwave%' AND EXISTS (
 """
 
 
-def settings_errors(connection: Any) -> Iterator[checks.CheckMessage]:
+def check_mysql_settings(connection: Any) -> Iterator[checks.CheckMessage]:
     """Yield the errors of the driver and of ``DATABASES``. Opens no connection."""
     driver = connection.Database
-    if driver.__name__ != "MySQLdb" or driver.version_info < OLDEST_DRIVER:
+    if driver.__name__ != "MySQLdb" or driver.version_info < MIN_MYSQLCLIENT_VERSION:
         yield checks.Error(
             f'DATABASES["{connection.alias}"] does not use mysqlclient 2.3 or newer.',
             hint="Run: pip install 'backwave-django[mysql]'. Remove any install_as_MySQLdb().",
             id="backwave.E061",
         )
-    if problem := DATABASES["mysql"].problem(connection):
+    if problem := DATABASES["mysql"].find_settings_error(connection):
         yield checks.Error(problem.problem, hint=problem.hint, id="backwave.E062")
 
 
-def server_errors(connection: Any) -> Iterator[checks.CheckMessage]:
+def check_mysql_server(connection: Any) -> Iterator[checks.CheckMessage]:
     """Yield the errors of the server's version and settings, and of our tables."""
     if "tidb" in connection.mysql_server_info.lower():
         yield checks.Error(
@@ -47,7 +47,7 @@ def server_errors(connection: Any) -> Iterator[checks.CheckMessage]:
             id="backwave.E077",
         )
         return
-    if connection.mysql_version < OLDEST_SERVER[connection.mysql_is_mariadb]:
+    if connection.mysql_version < MIN_SERVER_VERSION[connection.mysql_is_mariadb]:
         yield checks.Error(
             f"{connection.display_name} {connection.mysql_server_info} is too old for jobs.",
             hint="Use MySQL 8.4 or MariaDB 10.11.5, or a newer version.",
@@ -64,8 +64,8 @@ def server_errors(connection: Any) -> Iterator[checks.CheckMessage]:
         )
         cursor.execute(_SELECT_TABLE_ENGINES_AND_COLLATIONS)
         tables = cursor.fetchall()
-    is_already_reported = DATABASES["mysql"].problem(connection) is not None
-    if not is_already_reported and (problem := isolation_problem(connection)):
+    is_already_reported = DATABASES["mysql"].find_settings_error(connection) is not None
+    if not is_already_reported and (problem := find_isolation_error(connection)):
         yield checks.Error(problem.problem, hint=problem.hint, id="backwave.E062")
     is_violated_by_requirement = {
         "default_storage_engine = InnoDB": engine != "InnoDB",

@@ -14,38 +14,38 @@ from django.utils.module_loading import import_string
 from backwave_django import conf
 from backwave_django.conf.queues import ANY_QUEUE
 from backwave_django.core.errors import ConfigurationError
-from backwave_django.core.settings.fields import settings_of
+from backwave_django.core.settings.fields import get_declared_settings
 from backwave_django.core.settings.validators import DottedPath
-from backwave_django.jobs.declare.overrides import matches
+from backwave_django.jobs.declare.overrides import matches_any_name
 from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
-from backwave_django.jobs.payload.encryption import cipher
+from backwave_django.jobs.payload.encryption import get_cipher
 from backwave_django.pumps.limitations import find_monkey_patches
 
-TAG = "backwave"
-Messages: TypeAlias = Iterator[checks.CheckMessage]
+CHECK_TAG = "backwave"
+CheckMessages: TypeAlias = Iterator[checks.CheckMessage]
 
 
-def plain_check(find: Callable[[], Messages]) -> Callable[..., list[checks.CheckMessage]]:
+def register_check(find: Callable[[], CheckMessages]) -> Callable[..., list[checks.CheckMessage]]:
     """Register a generator of messages as a system check.
 
     The check runs even if the settings are invalid.
     """
-    return checks.register(lambda **_kwargs: list(find()), TAG)
+    return checks.register(lambda **_kwargs: list(find()), CHECK_TAG)
 
 
-def config_check(
-    find: Callable[[conf.Config], Messages],
+def register_config_check(
+    find: Callable[[conf.Config], CheckMessages],
 ) -> Callable[..., list[checks.CheckMessage]]:
     """Register a generator of messages as a system check that runs only with valid settings."""
 
     def check(**_kwargs: object) -> list[checks.CheckMessage]:
         return [] if conf.problems() else list(find(conf.get_config()))
 
-    return checks.register(check, TAG)
+    return checks.register(check, CHECK_TAG)
 
 
-@plain_check
-def check_settings() -> Messages:
+@register_check
+def check_settings() -> CheckMessages:
     """Report each value of ``BACKWAVE`` that cannot work, and a project without time zones."""
     for problem in conf.problems():
         yield checks.Error(problem.text, hint=problem.hint, id=f"backwave.{problem.check}")
@@ -64,8 +64,8 @@ def check_settings() -> Messages:
         )
 
 
-@plain_check
-def check_green_threads() -> Messages:
+@register_check
+def check_green_threads() -> CheckMessages:
     """Report monkey patches that replace threads with greenlets, which nothing can interrupt."""
     if library := find_monkey_patches():
         yield checks.Warning(
@@ -76,12 +76,12 @@ def check_green_threads() -> Messages:
         )
 
 
-@config_check
-def check_paths(config: conf.Config) -> Messages:
+@register_config_check
+def check_dotted_paths(config: conf.Config) -> CheckMessages:
     """Report dotted paths in ``BACKWAVE`` that do not name a callable."""
-    for setting in settings_of(type(config)):
+    for setting in get_declared_settings(type(config)):
         for path in _iter_dotted_paths(getattr(config, setting.attribute)):
-            for problem in import_problems(path):
+            for problem in find_import_problems(path):
                 yield checks.Error(
                     f'BACKWAVE["{setting.key}"] names {str(path)!r}: {problem}',
                     hint="Set the dotted path of a function that can be imported.",
@@ -97,7 +97,7 @@ def _iter_dotted_paths(value: object) -> Iterator[DottedPath]:
             yield from _iter_dotted_paths(item)
 
 
-def import_problems(path: str) -> Iterator[str]:
+def find_import_problems(path: str) -> Iterator[str]:
     """Yield the reason why a dotted path does not lead to a callable, if there is one."""
     try:
         target = import_string(path)
@@ -108,8 +108,8 @@ def import_problems(path: str) -> Iterator[str]:
             yield f"it is a {type(target).__name__}, which cannot be called."
 
 
-@config_check
-def check_queues(config: conf.Config) -> Messages:
+@register_config_check
+def check_unserved_queues(config: conf.Config) -> CheckMessages:
     """Report the queues in use that no group serves, because their jobs would never run."""
     unserved_job_types = [
         job_type for job_type in registry.all() if job_type.queue not in config.queues
@@ -126,7 +126,7 @@ def check_queues(config: conf.Config) -> Messages:
     value = list(weights) if group.weights is None and len(group.queues) > 1 else weights
     value_json = json.dumps(value, ensure_ascii=False)
     yield checks.Warning(
-        _warn_of_unserved(
+        _format_unserved_queues_warning(
             queues, [job_type.wire_name for job_type in unserved_job_types] or ["Celery"]
         ),
         hint=f'In BACKWAVE["GROUPS"]["{group.name}"], set "QUEUES": {value_json}.',
@@ -134,8 +134,8 @@ def check_queues(config: conf.Config) -> Messages:
     )
 
 
-@config_check
-def check_queue_settings(config: conf.Config) -> Messages:
+@register_config_check
+def check_queue_settings(config: conf.Config) -> CheckMessages:
     """Report settings for a queue that no group serves.
 
     The queue's name is probably misspelled.
@@ -154,15 +154,15 @@ def check_queue_settings(config: conf.Config) -> Messages:
             )
 
 
-@config_check
-def check_job_options(config: conf.Config) -> Messages:
+@register_config_check
+def check_job_options(config: conf.Config) -> CheckMessages:
     """Report entries of ``JOB_OPTIONS`` that match no job type."""
     if not config.job_options:
         return
     names = [MAIL_TYPE, *(name for name, _version in registry.known())]
     for key in config.job_options:
         # Only a pump declares the tasks of a Celery app.
-        is_matched = key.startswith("celery:") or matches(key, names)
+        is_matched = key.startswith("celery:") or matches_any_name(key, names)
         if not is_matched and ("*" in key or registry.find(key) is None):
             yield checks.Warning(
                 f'BACKWAVE["JOB_OPTIONS"] has {key!r}, which matches no job type.',
@@ -171,8 +171,8 @@ def check_job_options(config: conf.Config) -> Messages:
             )
 
 
-@config_check
-def check_tenants(config: conf.Config) -> Messages:
+@register_config_check
+def check_tenants(config: conf.Config) -> CheckMessages:
     """Report a project with django-tenants whose jobs would run without their tenant, or never."""
     if not apps.is_installed("django_tenants"):
         return
@@ -213,12 +213,12 @@ def _is_backwave_in_tenant_apps() -> bool:
     return any(backwave_app_names.intersection(entry) for entry in app_lists)
 
 
-@config_check
-def check_secrets(config: conf.Config) -> Messages:
+@register_config_check
+def check_secrets(config: conf.Config) -> CheckMessages:
     """Report secret arguments without keys, and keys without the package that uses them."""
     if config.secret_keys or any(job_type.secret for job_type in registry.all()):
         try:
-            cipher()
+            get_cipher()
         except ConfigurationError:
             yield checks.Error(
                 'Secret arguments need BACKWAVE["SECRET_KEYS"] and the package cryptography.',
@@ -228,7 +228,7 @@ def check_secrets(config: conf.Config) -> Messages:
             )
 
 
-def _warn_of_unserved(queues: Sequence[str], names: Sequence[str]) -> str:
+def _format_unserved_queues_warning(queues: Sequence[str], names: Sequence[str]) -> str:
     subject = ", ".join(names[:3]) + (f" and {len(names) - 3} more" if names[3:] else "")
     verb = "use" if names[1:] else "uses"
     noun, pronoun = ("queues", "them") if queues[1:] else ("queue", "it")

@@ -8,18 +8,22 @@ from django.conf import settings
 from django.core import checks
 
 from backwave_django import conf
-from backwave_django.checks.settings import Messages, config_check, plain_check
+from backwave_django.checks.settings import CheckMessages, register_check, register_config_check
 from backwave_django.jobs.declare.registry import registry
 
-BACKPORT = "django_tasks"
+TASKS_BACKPORT_APP = "django_tasks"
 
 
-@plain_check
-def check_backport() -> Messages:
+@register_check
+def check_django_tasks_backport() -> CheckMessages:
     """Report a backport of Django's tasks that uses our backend, but is not an installed app."""
     # From Django 6 on, Django itself checks TASKS.
     is_needed = django.VERSION < (6, 0) and registry.uses_django_tasks
-    if is_needed and BACKPORT in sys.modules and not apps.is_installed(BACKPORT):
+    if (
+        is_needed
+        and TASKS_BACKPORT_APP in sys.modules
+        and not apps.is_installed(TASKS_BACKPORT_APP)
+    ):
         yield checks.Warning(
             "Tasks are in use, but django_tasks is not in INSTALLED_APPS: TASKS is not checked, "
             "and the framework logs nothing.",
@@ -28,8 +32,8 @@ def check_backport() -> Messages:
         )
 
 
-@config_check
-def check_celery(_config: conf.Config) -> Messages:
+@register_config_check
+def check_celery(_config: conf.Config) -> CheckMessages:
     """Report settings and features of a Celery app that ``backwave://`` does not support."""
     if registry.source is not None:
         from backwave_django.celery_broker.checks import find_problems  # noqa: PLC0415
@@ -37,8 +41,8 @@ def check_celery(_config: conf.Config) -> Messages:
         yield from find_problems()
 
 
-@config_check
-def check_celery_bridge(_config: conf.Config) -> Messages:
+@register_config_check
+def check_celery_bridge(_config: conf.Config) -> CheckMessages:
     """Report the Celery settings and tasks that ``backwave_django.celery`` ignores."""
     if "backwave_django.celery" not in sys.modules:
         return

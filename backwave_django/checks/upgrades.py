@@ -3,19 +3,19 @@
 from django.core import checks
 
 from backwave_django import conf
-from backwave_django.checks.settings import TAG, Messages, config_check
-from backwave_django.compat.deprecation import describe
+from backwave_django.checks.settings import CHECK_TAG, CheckMessages, register_config_check
+from backwave_django.compat.deprecation import deprecation_message
 from backwave_django.jobs.declare.registry import registry
 
 
-@config_check
-def check_old_settings(config: conf.Config) -> Messages:
+@register_config_check
+def check_old_settings(config: conf.Config) -> CheckMessages:
     """Report deprecated settings, because Python hides deprecation warnings by default."""
     for deprecation in config.deprecated:
-        yield checks.Info(describe(*deprecation), id="backwave.I001")
+        yield checks.Info(deprecation_message(*deprecation), id="backwave.I001")
 
 
-@checks.register(TAG, deploy=True)
+@checks.register(CHECK_TAG, deploy=True)
 def check_single_attempts(**_kwargs: object) -> list[checks.CheckMessage]:
     """Suggest ``at_most_once`` for job types with one attempt, which can still start twice."""
     return [

@@ -12,7 +12,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-def describe(old: str, advice: str) -> str:
+def deprecation_message(old: str, advice: str) -> str:
     """Return the deprecation message for ``old``.
 
     ``advice`` says what to do instead, and begins with a verb.
@@ -25,10 +25,10 @@ def warn(old: str, advice: str) -> None:
     frame, level = sys._getframe(), 1  # noqa: SLF001 - documented
     while frame.f_back and frame.f_globals.get("__name__", "").startswith("backwave_django."):
         frame, level = frame.f_back, level + 1
-    warnings.warn(describe(old, advice), DeprecationWarning, stacklevel=level)
+    warnings.warn(deprecation_message(old, advice), DeprecationWarning, stacklevel=level)
 
 
-def old_attribute(old: str, advice: str, getter: Callable[[Any], object]) -> Any:
+def deprecated_property(old: str, advice: str, getter: Callable[[Any], object]) -> Any:
     """Return a property for a deprecated attribute.
 
     The property issues a warning, and then returns the result of ``getter``.
@@ -38,7 +38,7 @@ def old_attribute(old: str, advice: str, getter: Callable[[Any], object]) -> Any
         warn(old, advice)
         return getter(instance)
 
-    return property(get, doc=describe(old, advice))
+    return property(get, doc=deprecation_message(old, advice))
 
 
 def old_keyword(old: str, *, new: str) -> Callable[[Callable[P, R]], Callable[P, R]]:

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from typing import Any
 
 from backwave_django.compat.deprecation import warn
-from backwave_django.core.limits.keys import is_pattern, queue_key, queue_of
+from backwave_django.core.limits.keys import is_pattern, parse_queue_key, queue_key
 
 
 @dataclass(frozen=True)
-class SameKey:
+class ConstantKeyFunction:
     """A ``by`` function that always returns the same key.
 
     It supports the deprecated form ``Limit("x:*")``, which has a pattern but no ``by`` function.
@@ -36,10 +36,10 @@ def translate_limit(key: Any, by: object) -> dict[str, object]:
         return _limit_fields_for_key_function(key)
     if isinstance(key, str) and is_pattern(key):
         warn(f"Limit({key!r}) without by=", "pass by=, or remove the *")
-        return _limit_fields_for_key_function(SameKey(key))
-    if isinstance(key, str) and queue_of(key) is not None:
+        return _limit_fields_for_key_function(ConstantKeyFunction(key))
+    if isinstance(key, str) and parse_queue_key(key) is not None:
         warn(f"Limit({key!r})", 'use another key, or set BACKWAVE["LIMITS"] to limit the queue')
-        return {"key": literal_key(key)}
+        return {"key": escape_queue_like_key(key)}
     return {}
 
 
@@ -48,12 +48,12 @@ def _limit_fields_for_key_function(function: Callable[..., object]) -> dict[str,
     return {"key": "*", "by": function, "is_by_job_type": True}
 
 
-def literal_key(key: str) -> str:
+def escape_queue_like_key(key: str) -> str:
     """Return a limit key, with a prefix if it would otherwise look like a queue's key."""
-    return key if queue_of(key) is None else f"key:{key}"
+    return key if parse_queue_key(key) is None else f"key:{key}"
 
 
-def old_setter(set_limit: Callable[..., None], name: str) -> Callable[..., None]:
+def build_deprecated_limit_setter(set_limit: Callable[..., None], name: str) -> Callable[..., None]:
     """Build a deprecated function that sets a limit by calling ``set_limit``.
 
     ``name`` is the name of the function, such as ``rate_queue``.
@@ -63,7 +63,7 @@ def old_setter(set_limit: Callable[..., None], name: str) -> Callable[..., None]
     def deprecated_setter(*args: Any, **kwargs: Any) -> None:
         warn(f"operations.{name}()", "call operations.set_limit()")
         arguments = dict(zip((subject, keyword), args, strict=False)) | kwargs
-        key = (queue_key if subject == "queue" else literal_key)(arguments.pop(subject))
+        key = (queue_key if subject == "queue" else escape_queue_like_key)(arguments.pop(subject))
         set_limit(
             key, **{"rate" if keyword == "rate" else "number": arguments.pop(keyword)}, **arguments
         )

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from backwave_django.core.lifecycle.outcomes import Outcome
 
 
-def without_details(outcomes: Sequence[Outcome], *, history: str) -> Sequence[Outcome]:
+def strip_failure_details(outcomes: Sequence[Outcome], *, history: str) -> Sequence[Outcome]:
     """Return the outcomes without the failure details that ``history`` excludes.
 
     ``"detail"`` keeps everything. Other values remove tracebacks, and ``"off"`` also removes error

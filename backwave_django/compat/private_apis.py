@@ -22,7 +22,7 @@ from backwave_django.core.errors import ConfigurationError
 from backwave_django.logs import warn_once
 
 
-class Api(Struct, frozen=True):
+class LibraryAttribute(Struct, frozen=True):
     """An attribute of another library. ``owner`` is ``module`` or ``module:name``."""
 
     owner: str
@@ -43,13 +43,15 @@ class Api(Struct, frozen=True):
         module, _, owner_name = self.owner.partition(":")
         if (owner := sys.modules.get(module)) is None or self.since_django > django.VERSION[:2]:
             return False
-        return not has_name(getattr(owner, owner_name, None) if owner_name else owner, self.name)
+        return not has_class_or_instance_attribute(
+            getattr(owner, owner_name, None) if owner_name else owner, self.name
+        )
 
 
-def _apis_from_paths(consequence: str, *paths: str) -> Iterator[Api]:
+def _apis_from_paths(consequence: str, *paths: str) -> Iterator[LibraryAttribute]:
     for path in paths:
         owner, _, name = path.rpartition(".")
-        yield Api(owner, name, consequence)
+        yield LibraryAttribute(owner, name, consequence)
 
 
 #: These tell whether the tasks of an async job are working, or only waiting for each other.
@@ -107,7 +109,7 @@ PRIVATE_NAMES: Final = (
         "runpumps behaves as it does under call_command()",
         "django.core.management:BaseCommand._called_from_command_line",
     ),
-    Api(
+    LibraryAttribute(
         "django.core.mail:EmailMessage",
         "_connection",
         "mail that names its own connection may not be stored",
@@ -235,7 +237,7 @@ PATCHES: Final = (
 )
 
 
-def has_name(owner: object, name: str) -> bool:
+def has_class_or_instance_attribute(owner: object, name: str) -> bool:
     """Return whether ``owner`` or its instances have the attribute ``name``.
 
     A class also counts if one of its methods uses that name. This finds instance attributes without
@@ -249,7 +251,7 @@ def has_name(owner: object, name: str) -> bool:
 
 
 @cache
-def find_missing(apis: tuple[Api, ...]) -> tuple[str, ...]:
+def describe_missing_apis(apis: tuple[LibraryAttribute, ...]) -> tuple[str, ...]:
     """Return a message for each of ``apis`` that is missing from a library that is loaded."""
     return tuple(
         f"{api} has changed, so {api.consequence}; upgrade Backwave"
@@ -258,16 +260,16 @@ def find_missing(apis: tuple[Api, ...]) -> tuple[str, ...]:
     )
 
 
-def log_missing() -> None:
+def log_missing_apis() -> None:
     """Log a warning for each private or patched name that is missing.
 
     Each warning is logged once per process.
     """
-    for message in find_missing(PRIVATE_NAMES + PATCHES):
+    for message in describe_missing_apis(PRIVATE_NAMES + PATCHES):
         warn_once("%s", message, logger="backwave.pump")
 
 
-def require(apis: tuple[Api, ...]) -> None:
+def require(apis: tuple[LibraryAttribute, ...]) -> None:
     """Raise ``ConfigurationError`` if one of ``apis`` is missing."""
-    if messages := find_missing(apis):
+    if messages := describe_missing_apis(apis):
         raise ConfigurationError(messages[0])

@@ -8,45 +8,49 @@ from msgspec import Struct, field
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.settings.validators import (
-    Reader,
-    flag,
-    one_of,
-    optional,
-    refusal,
-    text,
-    whole,
+    Validator,
+    allow_none,
+    choice_validator,
+    integer_validator,
+    invalid_value_error,
+    string_validator,
+    validate_bool,
 )
 
 
 def _parse_postgresql_url(value: object, setting_name: str) -> str:
-    url = text(maximum=10_000)(value, setting_name)
+    url = string_validator(maximum=10_000)(value, setting_name)
     if re.match(r"(?!postgres(ql)?://)[\w+.-]+://", url):
         raise InvalidOption(setting_name, "***", "must begin with postgresql://")
     return url
 
 
 #: Each key with its parser, the field of ``Config`` that keeps its purpose, and what to do instead.
-_KEYS: Final[dict[str, tuple[Reader[Any], str, str]]] = {
+_KEYS: Final[dict[str, tuple[Validator[Any], str, str]]] = {
     "POOLER": (
-        optional(one_of("transaction")),
+        allow_none(choice_validator("transaction")),
         "pooler",
         'set "DISABLE_SERVER_SIDE_CURSORS": True in DATABASES',
     ),
     "DIRECT_URL": (
-        optional(_parse_postgresql_url),
+        allow_none(_parse_postgresql_url),
         "direct_url",
         'set BACKWAVE["DIRECT_DATABASE"]',
     ),
     "HISTORY": (
-        one_of("off", "outcomes", "detail"),
+        choice_validator("off", "outcomes", "detail"),
         "history",
         'shorten BACKWAVE["RETENTION"], and give view_job_sensitive to few people',
     ),
-    "EXPOSE_SENSITIVE": (flag, "expose_sensitive", "take away the permission view_job_sensitive"),
+    "EXPOSE_SENSITIVE": (
+        validate_bool,
+        "expose_sensitive",
+        "take away the permission view_job_sensitive",
+    ),
 }
 
 
-class Translation(Struct):
+class TranslatedSettings(Struct):
     """``BACKWAVE`` with its deprecated keys converted, and a deprecation note for each."""
 
     settings: Any
@@ -54,14 +58,14 @@ class Translation(Struct):
     deprecated: list[tuple[str, str]] = field(default_factory=list)
 
 
-def translate(raw_settings: object) -> Translation:
+def translate_deprecated_settings(raw_settings: object) -> TranslatedSettings:
     """Translate the deprecated keys in ``raw_settings`` to their current form.
 
     Raises ``InvalidOption`` for an invalid value.
     """
     if not isinstance(raw_settings, Mapping):
-        return Translation(raw_settings)
-    translation = Translation(dict(raw_settings))
+        return TranslatedSettings(raw_settings)
+    translation = TranslatedSettings(dict(raw_settings))
     for key, (parse, field_name, advice) in _KEYS.items():
         if key in raw_settings:
             translation.fields[field_name] = parse(
@@ -78,17 +82,17 @@ def translate(raw_settings: object) -> Translation:
     return translation
 
 
-def _translate_schedules(raw_value: object, translation: Translation) -> None:
+def _translate_schedules(raw_value: object, translation: TranslatedSettings) -> None:
     setting_name = 'BACKWAVE["SCHEDULES"]'
     if not isinstance(raw_value, Mapping) or raw_value.keys() - {"OWNER", "RELEASE"}:
-        raise refusal(setting_name, raw_value, 'a dict with "OWNER", "RELEASE" or both')
+        raise invalid_value_error(setting_name, raw_value, 'a dict with "OWNER", "RELEASE" or both')
     if "OWNER" in raw_value:
         owner = translation.settings.setdefault("SCHEDULE_OWNER", raw_value["OWNER"])
         if owner != raw_value["OWNER"]:
             raise InvalidOption(
                 setting_name, raw_value, "remove it, because SCHEDULE_OWNER differs"
             )
-    release = optional(whole(minimum=0, maximum=2**63 - 1))(
+    release = allow_none(integer_validator(minimum=0, maximum=2**63 - 1))(
         raw_value.get("RELEASE"), f'{setting_name}["RELEASE"]'
     )
     translation.fields["schedule_release"] = release
@@ -97,12 +101,12 @@ def _translate_schedules(raw_value: object, translation: Translation) -> None:
     )
 
 
-def _translate_group(name: object, raw_group: object, translation: Translation) -> object:
+def _translate_group(name: object, raw_group: object, translation: TranslatedSettings) -> object:
     if not isinstance(raw_group, Mapping):
         return raw_group
     group, setting_name = dict(raw_group), f'BACKWAVE["GROUPS"]["{name}"]'
     if "PURGE" in group:
-        if not flag(group.pop("PURGE"), f'{setting_name}["PURGE"]'):
+        if not validate_bool(group.pop("PURGE"), f'{setting_name}["PURGE"]'):
             translation.fields["without_purge"] = (
                 *translation.fields.get("without_purge", ()),
                 name,

@@ -14,15 +14,15 @@ from django.core.signals import setting_changed
 from django.dispatch import receiver
 
 from backwave_django.compat.deprecation import warn
-from backwave_django.compat.settings import translate
+from backwave_django.compat.settings import translate_deprecated_settings
 from backwave_django.conf.config import Config
-from backwave_django.conf.reader import Place, Problem, Reader
+from backwave_django.conf.reader import SettingPath, SettingProblem, SettingsParser
 from backwave_django.core.errors import ConfigurationError, InvalidOption
 from backwave_django.core.groups import GroupSettings
 
-__all__ = ["Config", "GroupSettings", "Problem", "get_config", "problems", "read"]
+__all__ = ["Config", "GroupSettings", "SettingProblem", "get_config", "problems", "read"]
 
-_TOP: Final = Place("BACKWAVE", check="E001")
+_ROOT_SETTING_PATH: Final = SettingPath("BACKWAVE", check="E001")
 
 
 def get_config() -> Config:
@@ -33,13 +33,13 @@ def get_config() -> Config:
     return config
 
 
-def problems() -> tuple[Problem, ...]:
+def problems() -> tuple[SettingProblem, ...]:
     """Return the invalid values in ``settings.BACKWAVE``, each with a hint."""
     return _load_config()[1]
 
 
 @cache
-def _load_config() -> tuple[Config | None, tuple[Problem, ...]]:
+def _load_config() -> tuple[Config | None, tuple[SettingProblem, ...]]:
     return read(getattr(settings, "BACKWAVE", {}))
 
 
@@ -49,20 +49,22 @@ def _clear_config_cache(*, setting: str, **_kwargs: object) -> None:
         _load_config.cache_clear()
 
 
-def read(given: object) -> tuple[Config | None, tuple[Problem, ...]]:
+def read(raw_settings: object) -> tuple[Config | None, tuple[SettingProblem, ...]]:
     """Parse a ``BACKWAVE`` dict.
 
     Returns ``(config, ())`` if it is valid, and ``(None, problems)`` otherwise.
     """
-    reader = Reader(Config)
+    reader = SettingsParser(Config)
     try:
-        translation = translate(given)
+        translation = translate_deprecated_settings(raw_settings)
     except InvalidOption as error:
-        reader.refuse(error, Place(error.option, check=_TOP.check))
+        reader.report_invalid_value(
+            error, SettingPath(error.option, check=_ROOT_SETTING_PATH.check)
+        )
         return None, tuple(reader.problems)
     for deprecation in translation.deprecated:
         warn(*deprecation)
-    config = reader.section(Config, translation.settings, _TOP, defaults={})
+    config = reader.section(Config, translation.settings, _ROOT_SETTING_PATH, defaults={})
     if config is None:
         return None, tuple(reader.problems)
     config = replace(config, deprecated=tuple(translation.deprecated), **translation.fields)

@@ -18,41 +18,48 @@ from backwave_django.core.bounds import (
 )
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.groups import GroupSettings, JobDefaults
-from backwave_django.core.limits.keys import Cap
-from backwave_django.core.settings.fields import Nested, NestedByName, Section, setting
+from backwave_django.core.limits.keys import LimitSpec
+from backwave_django.core.settings.fields import (
+    NestedSection,
+    NestedSectionsByName,
+    SettingsSection,
+    setting,
+)
 from backwave_django.core.settings.validators import (
     DottedPath,
-    by_name,
-    dotted_path,
-    dotted_paths,
-    flag,
-    one_of,
-    optional,
-    refusal,
-    text,
+    allow_none,
+    choice_validator,
+    dict_validator,
+    invalid_value_error,
+    string_validator,
+    validate_bool,
+    validate_dotted_path,
+    validate_dotted_paths,
 )
 from backwave_django.core.store_settings import StoreSettings
-from backwave_django.core.texts import same_word
+from backwave_django.core.strings import match_ignoring_case
 
 ADMINS: Final = "admins"
 
 
-def _alias(value: object, name: str) -> str:
-    return one_of(*connections)(value, name)
+def _parse_database_alias(value: object, name: str) -> str:
+    return choice_validator(*connections)(value, name)
 
 
-def _options(value: object, name: str) -> Mapping[str, object]:
+def _parse_job_options(value: object, name: str) -> Mapping[str, object]:
     if isinstance(value, Mapping):
         return {str(option).strip().lower(): option_value for option, option_value in value.items()}
-    raise refusal(name, value, 'a dict of options, such as {"timeout": 60}')
+    raise invalid_value_error(name, value, 'a dict of options, such as {"timeout": 60}')
 
 
 def _parse_read_and_apply_paths(value: object, name: str) -> tuple[DottedPath, DottedPath]:
     match value:
         case [read, apply]:
-            return dotted_path(read, name), dotted_path(apply, name)
+            return validate_dotted_path(read, name), validate_dotted_path(apply, name)
         case _:
-            raise refusal(name, value, "two dotted paths: one that reads, and one that applies")
+            raise invalid_value_error(
+                name, value, "two dotted paths: one that reads, and one that applies"
+            )
 
 
 class _RedactedKey(bytes):
@@ -64,7 +71,7 @@ class _RedactedKey(bytes):
     __str__ = __repr__
 
 
-def _keys(value: object, name: str) -> tuple[bytes, ...]:
+def _parse_fernet_keys(value: object, name: str) -> tuple[bytes, ...]:
     items = [*filter(None, value.split(","))] if isinstance(value, str) else value
     if isinstance(items, list | tuple):
         encoded_keys = (
@@ -75,17 +82,17 @@ def _keys(value: object, name: str) -> tuple[bytes, ...]:
         )
         if all(re.fullmatch(rb"[\w+/-]{43}=", key) for key in keys):
             return keys
-    raise refusal(
+    raise invalid_value_error(
         name, _RedactedKey(), "a list of keys from cryptography.fernet.Fernet.generate_key()"
     )
 
 
 def _parse_alert_recipient(value: object, name: str) -> str:
-    if isinstance(value, str) and same_word(value, [ADMINS]):
+    if isinstance(value, str) and match_ignoring_case(value, [ADMINS]):
         return ADMINS
     if isinstance(value, str) and "." in value and "@" not in value:
-        return dotted_path(value, name)
-    raise refusal(name, value, '"admins" or the dotted path of a function')
+        return validate_dotted_path(value, name)
+    raise invalid_value_error(name, value, '"admins" or the dotted path of a function')
 
 
 def _parse_argument_names(value: object, name: str) -> tuple[str, ...]:
@@ -96,11 +103,13 @@ def _parse_argument_names(value: object, name: str) -> tuple[str, ...]:
         for argument in value
     ):
         return tuple(value)
-    raise refusal(name, value, 'a list of argument names without wildcards, such as ["iban"]')
+    raise invalid_value_error(
+        name, value, 'a list of argument names without wildcards, such as ["iban"]'
+    )
 
 
 @dataclass(frozen=True, kw_only=True)
-class MaskSettings(Section):
+class MaskSettings(SettingsSection):
     """The exceptions to the rule by which the admin masks arguments."""
 
     hide: tuple[str, ...] = setting(
@@ -112,35 +121,37 @@ class MaskSettings(Section):
 
 
 @dataclass(frozen=True, kw_only=True)
-class MailSettings(Section):
+class MailSettings(SettingsSection):
     """The settings of Backwave's email backend, for a project without ``MAILERS``."""
 
     backend: DottedPath = setting(
-        dotted_path,
+        validate_dotted_path,
         "django.core.mail.backends.smtp.EmailBackend",
         meaning="The email backend that the jobs send with.",
     )
     queue: str | None = setting(
-        optional(text(maximum=MAX_QUEUE_CHARS)), None, meaning="The queue of the jobs."
+        allow_none(string_validator(maximum=MAX_QUEUE_CHARS)),
+        None,
+        meaning="The queue of the jobs.",
     )
 
 
 @dataclass(frozen=True, kw_only=True)
-class SentrySettings(Section):
+class SentrySettings(SettingsSection):
     """The settings of the Sentry integration, for a project that calls ``sentry_sdk.init``."""
 
     enabled: bool = setting(
-        flag,
+        validate_bool,
         True,  # noqa: FBT003 - the default
         meaning="Whether Backwave sends events, spans and check-ins to Sentry.",
     )
     report_retries: bool = setting(
-        flag,
+        validate_bool,
         False,  # noqa: FBT003 - the default
         meaning="Whether a failed attempt is also reported if the job will be retried.",
     )
     monitor_schedules: bool = setting(
-        flag,
+        validate_bool,
         False,  # noqa: FBT003 - the default
         meaning="Whether the jobs of declared schedules send cron check-ins.",
     )
@@ -151,45 +162,49 @@ class Config(StoreSettings, JobDefaults):
     """The values of ``settings.BACKWAVE``, with defaults filled in."""
 
     database: str = setting(
-        _alias,
+        _parse_database_alias,
         DEFAULT_DB_ALIAS,
         check="E003",
         meaning="The alias in `DATABASES` of the database that stores the jobs.",
     )
     direct_database: str | None = setting(
-        optional(_alias),
+        allow_none(_parse_database_alias),
         None,
         check="E026",
         meaning="The alias in `DATABASES` that reaches the same database past a "
         "[transaction pooler](../how-to/operate/pgbouncer.md). Pumps listen there for new jobs.",
     )
     groups: Mapping[str, GroupSettings] = setting(
-        NestedByName(GroupSettings, named=text(maximum=MAX_GROUP_CHARS), example='{"default": {}}'),
+        NestedSectionsByName(
+            GroupSettings,
+            named=string_validator(maximum=MAX_GROUP_CHARS),
+            example='{"default": {}}',
+        ),
         {"default": {}},
         check="E004",
         meaning="Worker groups by name. `runpumps --group NAME` runs one.",
     )
     services: DottedPath | None = setting(
-        optional(dotted_path),
+        allow_none(validate_dotted_path),
         None,
         check="E021",
         meaning="The dotted path of a function that registers "
         "[services](../how-to/write/inside-a-job.md#give-jobs-their-services).",
     )
     middleware: tuple[DottedPath, ...] = setting(
-        dotted_paths,
+        validate_dotted_paths,
         (),
         check="E022",
         meaning="Dotted paths of functions that wrap every attempt, as Django's middleware wraps "
         "requests.",
     )
     hints: bool = setting(
-        flag,
+        validate_bool,
         True,  # noqa: FBT003 - the default
         check="E027",
         meaning="Whether commits notify pumps of new jobs. Without it, pumps only poll.",
     )
-    limits: Mapping[str, Cap] = setting(
+    limits: Mapping[str, LimitSpec] = setting(
         queues.limits,
         {},
         check="E037",
@@ -207,8 +222,10 @@ class Config(StoreSettings, JobDefaults):
         '`{"reports": "20:00-06:00 Europe/Zurich"}`. An operator\'s window takes precedence.',
     )
     job_options: Mapping[str, Mapping[str, object]] = setting(
-        by_name(
-            _options, named=text(maximum=MAX_WIRE_NAME_CHARS), example='{"mail.*": {"timeout": 60}}'
+        dict_validator(
+            _parse_job_options,
+            named=string_validator(maximum=MAX_WIRE_NAME_CHARS),
+            example='{"mail.*": {"timeout": 60}}',
         ),
         {},
         check="E050",
@@ -217,9 +234,9 @@ class Config(StoreSettings, JobDefaults):
         "decorator.",
     )
     carry: Mapping[str, tuple[DottedPath, DottedPath]] = setting(
-        by_name(
+        dict_validator(
             _parse_read_and_apply_paths,
-            named=text(maximum=100),
+            named=string_validator(maximum=100),
             example='{"tenant": ("a.read", "a.apply")}',
         ),
         {},
@@ -228,28 +245,28 @@ class Config(StoreSettings, JobDefaults):
         "dotted paths of a function that reads one, and of a context manager that applies it.",
     )
     secret_keys: tuple[bytes, ...] = setting(
-        _keys,
+        _parse_fernet_keys,
         (),
         check="E052",
         meaning="Fernet keys for [secret arguments](../how-to/integrate/secret-arguments.md) and "
         "mail. The first one encrypts, and all decrypt.",
     )
     masks: MaskSettings = setting(
-        Nested(MaskSettings),
+        NestedSection(MaskSettings),
         MaskSettings(),
         check="E085",
         meaning="The names of arguments to `HIDE` and to `SHOW`, as exceptions to the "
         "[admin's masks](../how-to/operate/use-the-admin.md#masked-arguments).",
     )
     alerts: str | None = setting(
-        optional(_parse_alert_recipient),
+        allow_none(_parse_alert_recipient),
         None,
         check="E053",
         meaning='Who [hears of problems](../how-to/operate/monitor.md#alerts): `"admins"`, '
         "or the dotted path of a function that gets a list of alerts.",
     )
     max_wait: Mapping[str, timedelta] = setting(
-        queues.waits,
+        queues.parse_max_wait,
         {},
         check="E075",
         meaning="How long jobs may be due before the "
@@ -257,21 +274,21 @@ class Config(StoreSettings, JobDefaults):
         'queue, as in `{"mail": "5m", "*": "2h"}`.',
     )
     mail: MailSettings = setting(
-        Nested(MailSettings),
+        NestedSection(MailSettings),
         MailSettings(),
         check="E054",
         meaning="The `BACKEND` and `QUEUE` for "
         "[mail through jobs](../how-to/integrate/send-mail.md).",
     )
     sentry: SentrySettings = setting(
-        Nested(SentrySettings),
+        NestedSection(SentrySettings),
         SentrySettings(),
         check="E080",
         meaning="`ENABLED`, `REPORT_RETRIES` and `MONITOR_SCHEDULES` for the "
         "[Sentry integration](../how-to/operate/monitor.md#errors-in-sentry).",
     )
     schedule_owner: str = setting(
-        text(maximum=MAX_OWNER_CHARS),
+        string_validator(maximum=MAX_OWNER_CHARS),
         "default",
         check="E029",
         meaning="The name of this project among those that share the database. `migrate` changes "

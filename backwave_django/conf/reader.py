@@ -10,18 +10,24 @@ from typing import Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from backwave_django.core import habits
-from backwave_django.core.durations import in_words
+from backwave_django.core import api_suggestions
+from backwave_django.core.durations import format_exact_duration
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.settings.fields import Nested, NestedByName, Section, Setting, settings_of
+from backwave_django.core.settings.fields import (
+    NestedSection,
+    NestedSectionsByName,
+    Setting,
+    SettingsSection,
+    get_declared_settings,
+)
 
-S = TypeVar("S", bound=Section)
+S = TypeVar("S", bound=SettingsSection)
 
 #: Users sometimes set a database's URL or settings instead of its alias.
 _MAY_CONTAIN_PASSWORD: Final = re.compile(r"://|@|password", re.IGNORECASE)
 
 
-class Problem(Struct, frozen=True):
+class SettingProblem(Struct, frozen=True):
     """An invalid setting: the id of its check, a description, and a hint."""
 
     check: str
@@ -29,7 +35,7 @@ class Problem(Struct, frozen=True):
     hint: str
 
 
-class Place(Struct, frozen=True):
+class SettingPath(Struct, frozen=True):
     """The path of a setting, and the ID of the system check that reports its errors.
 
     An example of a path is ``BACKWAVE["MAIL"]``.
@@ -38,30 +44,30 @@ class Place(Struct, frozen=True):
     name: str
     check: str
 
-    def below(self, setting: Setting) -> Place:
+    def for_setting(self, setting: Setting) -> SettingPath:
         """Return the path and check ID of ``setting``, which is in the dict at this path."""
-        return replace(self.named(setting.key), check=setting.check or self.check)
+        return replace(self.for_key(setting.key), check=setting.check or self.check)
 
-    def named(self, name: str) -> Place:
+    def for_key(self, name: str) -> SettingPath:
         """Return this path with ``["name"]`` appended."""
         return replace(self, name=f'{self.name}["{name}"]')
 
 
-class Reader:
+class SettingsParser:
     """A validator for the dicts in ``BACKWAVE``.
 
     It collects errors in ``problems`` instead of raising them.
     """
 
-    def __init__(self, root_section: type[Section]) -> None:
+    def __init__(self, root_section: type[SettingsSection]) -> None:
         self._root_section = root_section
-        self.problems: list[Problem] = []
+        self.problems: list[SettingProblem] = []
 
     def section(
         self,
         section: type[S],
         raw_values: object,
-        location: Place,
+        location: SettingPath,
         *,
         defaults: Mapping[str, object],
     ) -> S | None:
@@ -78,63 +84,67 @@ class Reader:
             return None
         problems_before = len(self.problems)
         self._report_unknown_keys(
-            raw_values, location, sorted(setting.key for setting in settings_of(section))
+            raw_values, location, sorted(setting.key for setting in get_declared_settings(section))
         )
-        values = self._values(section, raw_values, location, defaults)
+        values = self._parse_values(section, raw_values, location, defaults)
         if len(self.problems) > problems_before:
             return None
         try:
             return section(**values)
         except InvalidOption as error:  # a value that conflicts with another one
             setting = next(
-                setting for setting in settings_of(section) if setting.attribute == error.option
+                setting
+                for setting in get_declared_settings(section)
+                if setting.attribute == error.option
             )
-            self.refuse(error, location.below(setting))
+            self.report_invalid_value(error, location.for_setting(setting))
             return None
 
-    def _values(
+    def _parse_values(
         self,
-        section: type[Section],
+        section: type[SettingsSection],
         raw_values: Mapping[object, object],
-        location: Place,
+        location: SettingPath,
         defaults: Mapping[str, object],
     ) -> dict[str, object]:
         """Return the valid settings in ``raw_values``, by attribute name.
 
         The invalid ones are added to ``problems``.
         """
-        declared = settings_of(section)
+        declared = get_declared_settings(section)
         values = {
             setting.attribute: defaults[setting.attribute]
             for setting in declared
             if setting.attribute in defaults
         }
         # Named sections inherit missing values from the other settings, so they are read last.
-        for setting in sorted(declared, key=lambda setting: isinstance(setting.read, NestedByName)):
-            if setting.key in raw_values or isinstance(setting.read, NestedByName):
+        for setting in sorted(
+            declared, key=lambda setting: isinstance(setting.read, NestedSectionsByName)
+        ):
+            if setting.key in raw_values or isinstance(setting.read, NestedSectionsByName):
                 problems_before = len(self.problems)
                 value = raw_values.get(setting.key, setting.default)
-                values[setting.attribute] = self._value(
-                    setting, value, location.below(setting), values
+                values[setting.attribute] = self._parse_value(
+                    setting, value, location.for_setting(setting), values
                 )
                 if len(self.problems) > problems_before:
                     del values[setting.attribute]
         return values
 
-    def _value(
+    def _parse_value(
         self,
         setting: Setting,
         raw_value: object,
-        location: Place,
+        location: SettingPath,
         sibling_values: Mapping[str, object],
     ) -> object:
         """Validate one setting and return its value.
 
         If the value is invalid, this records the problem and returns ``None``.
         """
-        if isinstance(setting.read, Nested):
+        if isinstance(setting.read, NestedSection):
             default = sibling_values.get(setting.attribute) or setting.default
-            assert isinstance(default, Section)
+            assert isinstance(default, SettingsSection)
             return self.section(
                 setting.read.section, raw_value, location, defaults=default.values()
             )
@@ -143,18 +153,20 @@ class Reader:
         try:
             value = setting.read(raw_value, location.name)
         except InvalidOption as error:
-            self.refuse(error, replace(location, name=error.option))
+            self.report_invalid_value(error, replace(location, name=error.option))
             return None
-        if not isinstance(setting.read, NestedByName):
+        if not isinstance(setting.read, NestedSectionsByName):
             return value
         section = setting.read.section
         return {
-            name: self.section(section, raw_section, location.named(name), defaults=sibling_values)
+            name: self.section(
+                section, raw_section, location.for_key(name), defaults=sibling_values
+            )
             for name, raw_section in value.items()
         }
 
     def _report_unknown_keys(
-        self, raw_values: Mapping[object, object], location: Place, valid_keys: Sequence[str]
+        self, raw_values: Mapping[object, object], location: SettingPath, valid_keys: Sequence[str]
     ) -> None:
         for key in raw_values:
             if key not in valid_keys:
@@ -163,7 +175,7 @@ class Reader:
                     f"{self._advice_for_unknown_key(str(key), valid_keys)} "
                     f"Valid settings: {', '.join(valid_keys)}."
                 )
-                self.problems.append(Problem(location.check, text, advice.strip()))
+                self.problems.append(SettingProblem(location.check, text, advice.strip()))
 
     def _advice_for_unknown_key(self, key: str, valid_keys: Sequence[str]) -> str:
         """Return advice on where an unknown key belongs or what replaces it, or ``""``."""
@@ -174,9 +186,11 @@ class Reader:
             f"Set it under {path}."
             for path in _find_paths_accepting_key(name, self._root_section, "BACKWAVE")
         )
-        return habits.advice_for(name, habits.SETTINGS) or next(suggestions, "")
+        return api_suggestions.find_suggestion(name, api_suggestions.SETTING_SUGGESTIONS) or next(
+            suggestions, ""
+        )
 
-    def refuse(self, error: InvalidOption, location: Place) -> None:
+    def report_invalid_value(self, error: InvalidOption, location: SettingPath) -> None:
         """Add an invalid value to ``problems``, with the hint of ``error``."""
         expected = error.hint.removeprefix("must be ")
         advice = (
@@ -186,23 +200,25 @@ class Reader:
         )
         self._add_problem(location, error.value, advice)
 
-    def _add_problem(self, location: Place, value: object, advice: str) -> None:
-        description = in_words(value) if isinstance(value, timedelta) else repr(value)
+    def _add_problem(self, location: SettingPath, value: object, advice: str) -> None:
+        description = format_exact_duration(value) if isinstance(value, timedelta) else repr(value)
         if _MAY_CONTAIN_PASSWORD.search(description):
             description = "not valid, and not shown because it may contain a password"
-        self.problems.append(Problem(location.check, f"{location.name} is {description}.", advice))
+        self.problems.append(
+            SettingProblem(location.check, f"{location.name} is {description}.", advice)
+        )
 
 
-def _find_paths_accepting_key(key: str, section: type[Section], path: str) -> Iterator[str]:
+def _find_paths_accepting_key(key: str, section: type[SettingsSection], path: str) -> Iterator[str]:
     """Yield the path of each section of ``BACKWAVE`` that accepts ``key``.
 
     Outer sections come first.
     """
-    if any(setting.key == key for setting in settings_of(section)):
+    if any(setting.key == key for setting in get_declared_settings(section)):
         yield path
-    for setting in settings_of(section):
-        if isinstance(setting.read, Nested | NestedByName):
-            name = '["default"]' if isinstance(setting.read, NestedByName) else ""
+    for setting in get_declared_settings(section):
+        if isinstance(setting.read, NestedSection | NestedSectionsByName):
+            name = '["default"]' if isinstance(setting.read, NestedSectionsByName) else ""
             yield from _find_paths_accepting_key(
                 key, setting.read.section, f'{path}["{setting.key}"]{name}'
             )

@@ -8,11 +8,11 @@ from textwrap import wrap
 from typing import Final
 
 from backwave_django.core.settings.fields import (
-    Derived,
-    Section,
+    DerivedDefault,
     Setting,
+    SettingsSection,
     format_value,
-    settings_of,
+    get_declared_settings,
 )
 
 _MARKDOWN_LINK: Final = re.compile(r"\[([^]]*)\]\([^)]*\)")
@@ -21,13 +21,15 @@ _HELP_WIDTH: Final = 80
 _HELP_INDENT: Final = " " * 6
 
 
-def listing(section: type[Section], *, around: type[Section] | None = None) -> str:
+def format_settings_help(
+    section: type[SettingsSection], *, parent_section: type[SettingsSection] | None = None
+) -> str:
     """Format the settings of a section for ``--help``.
 
     Each setting is listed with its default and its description.
     """
     lines: list[str] = []
-    for setting, default in defaults_of(section, around):
+    for setting, default in iter_settings_with_defaults(section, parent_section):
         lines.append(f"  {setting.key} (default: {_strip_markdown(default)})")
         lines += wrap(
             _strip_markdown(setting.meaning),
@@ -38,16 +40,20 @@ def listing(section: type[Section], *, around: type[Section] | None = None) -> s
     return "\n".join(lines)
 
 
-def defaults_of(
-    section: type[Section], around: type[Section] | None
+def iter_settings_with_defaults(
+    section: type[SettingsSection], parent_section: type[SettingsSection] | None
 ) -> Iterator[tuple[Setting, str]]:
     """Yield each setting of a section with its formatted default, sorted by key.
 
-    If the enclosing section ``around`` has the same setting, the default is that
+    If the enclosing section ``parent_section`` has the same setting, the default is that
     section's value.
     """
-    inherited_keys = {setting.key for setting in settings_of(around)} if around else set()
-    for setting in sorted(settings_of(section), key=attrgetter("key")):
+    inherited_keys = (
+        {setting.key for setting in get_declared_settings(parent_section)}
+        if parent_section
+        else set()
+    )
+    for setting in sorted(get_declared_settings(section), key=attrgetter("key")):
         yield (
             setting,
             "the project's" if setting.key in inherited_keys else _format_default(setting.default),
@@ -56,9 +62,9 @@ def defaults_of(
 
 def _format_default(value: object) -> str:
     match value:
-        case Derived(words=words):
+        case DerivedDefault(words=words):
             return words
-        case Section():
+        case SettingsSection():
             return "see below"
         case timedelta():
             return format_value(value)

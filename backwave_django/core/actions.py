@@ -81,7 +81,7 @@ class ActionAnswer:
     dependents: tuple[ActionAnswer, ...] = ()
 
 
-class ScheduleAnswer(Struct, frozen=True, kw_only=True):
+class ScheduleActionResult(Struct, frozen=True, kw_only=True):
     """The result of an operator action on one schedule, with a sentence for the operator."""
 
     name: str

@@ -29,7 +29,7 @@ MAX_ENVIRONMENT_CHARS = 100
 MAX_UNIQUE_KEY_CHARS = 255
 MAX_LIMIT_KEY_CHARS = 200
 #: The keys of all limits of a job share one column, and a claim locks each.
-MAX_LIMITS_OF_JOB = 8
+MAX_LIMITS_PER_JOB = 8
 MAX_SHARE_CHARS = 200
 MAX_ABOUT_CHARS = 255
 MAX_GROUP_CHARS = 100
@@ -37,7 +37,7 @@ MAX_SCHEDULE_CHARS = 200
 MAX_OWNER_CHARS = 100
 MAX_WORKFLOW_CHARS = 200
 MAX_STEP_CHARS = 200
-MAX_ANSWER_NAME_CHARS = 200
+MAX_CHECKPOINT_NAME_CHARS = 200
 #: The name of a wait is stored with a prefix, in the same column.
 MAX_WAIT_NAME_CHARS = 180
 MAX_REASON_CHARS = 2_000
@@ -50,18 +50,18 @@ MAX_PRIORITY = 100
 
 MAX_BATCH = 500
 #: The jobs of one ``ctx.gather()``. Their IDs are one saved value, and each attempt reads them all.
-MAX_GATHERED = 10_000
+MAX_GATHERED_JOBS = 10_000
 #: Past 100 rows a batch gains nothing, and it holds its locks for longer.
-LARGEST_DERIVED_BATCH = 100
+MAX_DEFAULT_BATCH_SIZE = 100
 #: Children that one reporting transaction settles itself; the sweep takes the rest.
 MAX_SETTLED_IN_REPORT = 1_000
 #: Rows that one maintenance command touches, so that ordinary claims alternate with it.
 SWEEP_BATCH = 500
 PURGE_BATCH = 1_000
 #: How many schedules a pump checks for edits in each round of maintenance, due or not.
-SCHEDULE_BATCH = 50
+SCHEDULE_EDIT_CHECK_BATCH = 50
 #: How many due schedules a pump reads in one call, and updates in one transaction.
-RUN_BATCH = 100
+DUE_SCHEDULES_BATCH = 100
 #: Rows sent in one INSERT; more are sent as several statements of the same transaction.
 ENQUEUE_CHUNK = 1_000
 
@@ -72,49 +72,49 @@ MIN_SNOOZE = timedelta(seconds=1)
 MIN_UNROUTABLE_DELAY = timedelta(seconds=1)
 MAX_UNROUTABLE_DELAY = timedelta(seconds=60)
 #: After a timeout was signalled, a job function gets this long before its slot is replaced.
-SLOT_GRACE = timedelta(seconds=5)
+TIMEOUT_GRACE_PERIOD = timedelta(seconds=5)
 #: Job functions are asked to stop this long before the shutdown timeout ends.
-DRAIN_NOTICE = timedelta(seconds=2)
+DRAIN_CANCEL_LEAD_TIME = timedelta(seconds=2)
 #: How often a pump stores the progress of running jobs and asks for cancellations. A page that
 #: polls every second then shows progress within 2 s.
-NEWS_INTERVAL = timedelta(milliseconds=750)
+PROGRESS_INTERVAL = timedelta(milliseconds=750)
 #: A drain still ends if the database is down during its last report.
 EXIT_GRACE = timedelta(seconds=1)
 #: Web processes send one hint, then none for this long; pumps poll once more after it.
-HINT_WINDOW = timedelta(milliseconds=10)
+HINT_THROTTLE_WINDOW = timedelta(milliseconds=10)
 #: When hints cause empty claims, the pump delays the next by this many times the claim's duration.
-VAIN_HINTS_REST = 5
+EMPTY_HINT_BACKOFF_FACTOR = 5
 #: A pump backs off after this many hints or due times in a row have led to empty polls. One job
 #: that another pump takes causes two. So does a needless hint about the pump's own job, together
 #: with its follow-up poll.
-VAIN_POLLS = 3
+EMPTY_POLLS_BEFORE_BACKOFF = 3
 #: While jobs are announced, one of a queue's backed-off pumps polls about this often.
-TURN_GAP = timedelta(milliseconds=25)
+IDLE_POLL_STAGGER = timedelta(milliseconds=25)
 #: Jobs claimed after a hint start before their pump claims again, because both need the
 #: interpreter. A short job ends meanwhile, and is reported with the next claim.
-FUNCTIONS_FIRST = timedelta(milliseconds=1)
+CLAIM_COOLDOWN = timedelta(milliseconds=1)
 #: An outcome whose row is locked is reported again after about two round trips of a busy pump.
-BUSY_RETRY = timedelta(milliseconds=10)
+LOCKED_ROW_RETRY_DELAY = timedelta(milliseconds=10)
 PURGE_INTERVAL = timedelta(minutes=1)
 
 #: The largest value of an integer column. A higher limit is the same as no limit.
-MAX_CAP = 2**31 - 1
+MAX_CONCURRENCY_LIMIT = 2**31 - 1
 #: A token takes a whole number of microseconds, so a higher rate would limit nothing.
 MAX_RATE = 1_000_000
 MAX_RATE_PERIOD = timedelta(days=366)
 #: The clocks of pumps may differ by this much, so a bucket may take this much longer to fill.
-MAX_RATE_SKEW = timedelta(seconds=1)
+MAX_RATE_CLOCK_SKEW = timedelta(seconds=1)
 #: A job reserves slots under limits only after waiting this long, because most need none.
-RESERVE_AFTER = timedelta(seconds=1)
+RESERVE_SLOT_AFTER = timedelta(seconds=1)
 #: After this long, a higher priority in another queue no longer takes a job's reserved slot.
 STARVING_AFTER = timedelta(seconds=5)
 #: Ended holds and reservations explain for this long why jobs have waited, and whose turn it is.
-KEEP_ENDED_FOR = timedelta(days=1)
+HOLD_AND_RESERVATION_RETENTION = timedelta(days=1)
 MAX_RATE_CHARS = 40
 #: Twice the length of a string with a different window for each day of the week.
 MAX_WINDOW_CHARS = 500
 #: A stored rate or window that this code cannot read stops its own queue or key, and is read again
 #: after this.
-UNREADABLE_FOR = timedelta(minutes=1)
+INVALID_LIMIT_RECHECK_INTERVAL = timedelta(minutes=1)
 #: Pages count this many rows at most.
-MAX_COUNTED = 10_000
+MAX_ROWS_COUNTED_PER_PAGE = 10_000

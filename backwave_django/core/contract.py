@@ -34,32 +34,37 @@ from msgspec import Struct, field
 from backwave_django.core.actions import (
     ActionAnswer,
     Actor,
-    ScheduleAnswer,
+    ScheduleActionResult,
     WorkflowAnswer,
 )
 from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.core.errors import StoreError
-from backwave_django.core.lifecycle.checkpoints import Checkpoint, SavedValue, Setbacks
-from backwave_django.core.lifecycle.job import Enqueued, LeasedJob, NewJob
-from backwave_django.core.lifecycle.leases import Beat, BeatAnswer, PumpInfo, PumpStatus
-from backwave_django.core.lifecycle.outcomes import Outcome, Reported
-from backwave_django.core.lifecycle.retries import RetryTable
+from backwave_django.core.lifecycle.checkpoints import Checkpoint, FailureCounts, StoredCheckpoint
+from backwave_django.core.lifecycle.job import EnqueueResult, LeasedJob, NewJob
+from backwave_django.core.lifecycle.leases import (
+    HeartbeatRequest,
+    HeartbeatResult,
+    PumpInfo,
+    PumpStatus,
+)
+from backwave_django.core.lifecycle.outcomes import Outcome, ReportedOutcome
+from backwave_django.core.lifecycle.retries import RetryPolicies
 from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
-from backwave_django.core.limits.keys import CapChange, Declared
+from backwave_django.core.limits.keys import DeclaredLimits, LimitChange
 from backwave_django.core.schedules.schedule import (
-    Decision,
-    DeclareRow,
-    DueQuery,
-    RunsAnswer,
-    SchedulesAnswer,
+    DueSchedulesQuery,
+    EnqueueRunsResult,
+    ScheduleDecision,
+    SchedulePage,
     ScheduleSpec,
+    ScheduleSyncResult,
 )
 
 
 class Store(Protocol):
     """The database operations on jobs and schedules, with what each one guarantees."""
 
-    def enqueue(self, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+    def enqueue(self, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
         """Insert ``jobs`` in the caller's transaction, in a constant number of round trips.
 
         Parents:
@@ -96,14 +101,16 @@ class Store(Protocol):
         - If one job of a batch has ``wait``, all jobs with keys must have it, and none has parents.
         """
 
-    def start_workflow(self, workflow: NewWorkflow, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+    def start_workflow(
+        self, workflow: NewWorkflow, jobs: Sequence[NewJob]
+    ) -> tuple[EnqueueResult, ...]:
         """Enqueue ``jobs`` and, if any of them was created, the workflow that they belong to.
 
         The store writes all or nothing, in the caller's transaction. If a step is skipped as a
         duplicate, its name refers to the existing job. That job does not join the workflow.
         """
 
-    def claim(self, request: ClaimRequest, *, now: datetime) -> ClaimAnswer:
+    def claim(self, request: ClaimRequest, *, now: datetime) -> ClaimResult:
         """Lease due jobs to one pump. Each job gets a lease row, and its ``run`` grows by one.
 
         Order:
@@ -141,11 +148,11 @@ class Store(Protocol):
         - No two claims get the same run of a job.
         - The store skips a job whose deadline has passed.
         - The store skips locked jobs, keys that another claim is using, and job types that this
-          pump leaves to others. They count as *withheld*: see ``ClaimAnswer.next_due``. If only
+          pump leaves to others. They count as *withheld*: see ``ClaimResult.next_due``. If only
           another claim's key withholds jobs, the store may wait a moment for that claim.
         """
 
-    def report(self, outcomes: Sequence[Outcome], *, now: datetime) -> ReportAnswer:
+    def report(self, outcomes: Sequence[Outcome], *, now: datetime) -> ReportResult:
         """Apply each outcome whose lease still exists, in one transaction and constant round trips.
 
         Each outcome gets one verdict:
@@ -186,9 +193,9 @@ class Store(Protocol):
         - If it has a gather and other waits, it becomes due when the job ``Wait.part`` has ended.
         """
 
-    def report_inside(
+    def report_in_transaction(
         self, outcome: Outcome, *, max_wait: timedelta | None, now: datetime
-    ) -> Reported:
+    ) -> ReportedOutcome:
         """Record an atomic job's success in the open transaction that holds the job's writes.
 
         This works like ``report`` for one outcome, but waits for locked rows. After ``max_wait``,
@@ -196,12 +203,12 @@ class Store(Protocol):
         if the result is not ``applied``.
         """
 
-    def is_recorded(self, *, job_id: UUID, run: int) -> bool:
+    def has_run_succeeded(self, *, job_id: UUID, run: int) -> bool:
         """Return whether a run succeeded, for a caller that lost the response to its commit."""
 
     def read_checkpoints(
         self, *, job_id: UUID, names: Sequence[str] | None = None
-    ) -> list[SavedValue]:
+    ) -> list[StoredCheckpoint]:
         """Return a job's checkpoints with these ``names``, in the order of their first save.
 
         Without ``names``, return all of the job's checkpoints, but with empty values.
@@ -212,7 +219,7 @@ class Store(Protocol):
         checkpoint: Checkpoint,
         *,
         lease_id: UUID,
-        setbacks: Setbacks | None,
+        failure_counts: FailureCounts | None,
         max_wait: timedelta | None,
         now: datetime,
     ) -> bool:
@@ -222,12 +229,12 @@ class Store(Protocol):
         number differs, or the lease no longer exists, this returns false. The caller must then roll
         the transaction back.
 
-        If ``setbacks`` are given, they replace the job's counts of used, lost and crashed attempts,
-        and the job loses its deadline. The store waits for a locked lease, and raises
+        If ``failure_counts`` are given, they replace the job's counts of used, lost and crashed
+        attempts, and the job loses its deadline. The store waits for a locked lease, and raises
         ``StoreUnavailable`` after ``max_wait``.
         """
 
-    def save_late(
+    def save_checkpoints_after_lease(
         self, job_id: UUID, values: Sequence[Checkpoint], *, run: int, now: datetime
     ) -> bool:
         """Save new checkpoints for a run whose lease has ended. Existing ones stay unchanged.
@@ -266,13 +273,13 @@ class Store(Protocol):
         it must have exactly one such wait. ``conflict`` if the wait is over already.
         """
 
-    def turn(
+    def report_and_claim(
         self, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
-    ) -> tuple[ReportAnswer, ClaimAnswer]:
+    ) -> tuple[ReportResult, ClaimResult]:
         """Record ``outcomes`` and then claim jobs, in as few round trips as possible.
 
         The result is that of ``report`` followed by ``claim``. If the claim fails after the report
-        was applied, this raises ``TurnFailed``, which carries the report's result.
+        was applied, this raises ``ClaimFailedAfterReport``, which carries the report's result.
         """
 
     def register(self, pump: PumpInfo, *, now: datetime) -> datetime:
@@ -291,7 +298,7 @@ class Store(Protocol):
         those of the last heartbeat stay.
         """
 
-    def heartbeat(self, beat: Beat, *, now: datetime) -> BeatAnswer:
+    def heartbeat(self, beat: HeartbeatRequest, *, now: datetime) -> HeartbeatResult:
         """Renew the listed leases to ``now + lease_duration``, and store the pump's status.
 
         The result for a lease is ``lost`` if it is gone or owned by another pump, and ``busy`` if
@@ -304,7 +311,9 @@ class Store(Protocol):
         leaves ``unlisted`` empty.
         """
 
-    def recover(self, *, pump_id: UUID, held: Sequence[UUID], now: datetime) -> SweepAnswer:
+    def release_unknown_leases(
+        self, *, pump_id: UUID, held: Sequence[UUID], now: datetime
+    ) -> SweepResult:
         """Release the pump's leases that are not in ``held``, because it never learned of them.
 
         Their jobs become due now without using an attempt, unless a cancellation was requested
@@ -312,10 +321,10 @@ class Store(Protocol):
         may reach the store late, after the pump has claimed more jobs.
         """
 
-    def dispose(self, *, pumps: Sequence[UUID], now: datetime) -> SweepAnswer:
+    def expire_dead_pump_leases(self, *, pumps: Sequence[UUID], now: datetime) -> SweepResult:
         """End the leases of dead pumps immediately, as if the leases had expired."""
 
-    def expire_leases(self, *, limit: int, now: datetime) -> SweepAnswer:
+    def expire_leases(self, *, limit: int, now: datetime) -> SweepResult:
         """End each expired lease exactly once, using no attempt; reschedule jobs without a lease.
 
         - The leases that expired earliest go first.
@@ -329,7 +338,7 @@ class Store(Protocol):
         - If somebody has deleted a job, the store deletes its lease, expired or not.
         """
 
-    def settle(self, *, limit: int, now: datetime) -> SweepAnswer:
+    def settle(self, *, limit: int, now: datetime) -> SweepResult:
         """Schedule or cancel jobs whose parents have ended, and end jobs past their deadline.
 
         - One call takes at most ``limit`` queued parents and ``limit`` jobs, earliest deadlines
@@ -345,13 +354,13 @@ class Store(Protocol):
           follow.
         """
 
-    def purge(self, *, limit: int, now: datetime) -> SweepAnswer:
+    def purge(self, *, limit: int, now: datetime) -> SweepResult:
         """Delete ended jobs past their retention, oldest first, with all their related rows.
 
         A job stays while an unfinished or requeueable job needs it, and up to a day longer. The
         store also deletes old operator actions, long unseen pumps without leases, and token buckets
         that have been full for ``PURGE_INTERVAL``. It deletes holds and reservations
-        ``KEEP_ENDED_FOR`` after their end. The result counts only jobs.
+        ``HOLD_AND_RESERVATION_RETENTION`` after their end. The result counts only jobs.
         """
 
     def cancel(
@@ -432,9 +441,9 @@ class Store(Protocol):
         """Requeue the failed jobs of a workflow, all together or none; see ``RetryScope``. Audited.
 
         Requeued jobs wait for each other again, but not for ended jobs that are not requeued. The
-        jobs that ``to_start_over`` returns lose their checkpoints, except for events. The result is
-        ``refused`` if there is nothing to retry, and ``conflict`` if an unfinished job holds the
-        unique key of a job to retry.
+        jobs that ``select_jobs_losing_checkpoints`` returns lose their checkpoints, except for
+        events. The result is ``refused`` if there is nothing to retry, and ``conflict`` if an
+        unfinished job holds the unique key of a job to retry.
         """
 
     def restart_workflow(
@@ -456,7 +465,7 @@ class Store(Protocol):
         """Let ``queue`` be claimed again. Audited."""
 
     def set_limit(
-        self, key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChange]
+        self, key: str, *, actor: Actor, now: datetime, **change: Unpack[LimitChange]
     ) -> None:
         """Limit a queue (``queue:NAME``), a limit key or a pattern. Audited.
 
@@ -486,7 +495,7 @@ class Store(Protocol):
         Return false if the pump is not running.
         """
 
-    def load_due_schedules(self, query: DueQuery, *, now: datetime) -> SchedulesAnswer:
+    def load_due_schedules(self, query: DueSchedulesQuery, *, now: datetime) -> SchedulePage:
         """Return the active schedules due by ``query.until``, or by ``now`` if that is unset.
 
         They are sorted by due time, then by name in the store's collation. A schedule with a
@@ -494,14 +503,16 @@ class Store(Protocol):
         schedules that are not due.
         """
 
-    def load_schedules(self, *, after: str, limit: int) -> SchedulesAnswer:
+    def load_schedules(self, *, after: str, limit: int) -> SchedulePage:
         """Return the next ``limit`` active schedules after the name ``after``, due or not.
 
         They are sorted by name in the store's collation. Schedules that code saved at run time
-        (``put_schedule``) are left out.
+        (``save_runtime_schedule``) are left out.
         """
 
-    def put_schedule(self, spec: ScheduleSpec, *, owner: str, now: datetime) -> ScheduleAnswer:
+    def save_runtime_schedule(
+        self, spec: ScheduleSpec, *, owner: str, now: datetime
+    ) -> ScheduleActionResult:
         """Create or change a schedule that code saves at run time.
 
         Saving the same values again changes nothing. Only a new rule changes the next run, and a
@@ -509,19 +520,23 @@ class Store(Protocol):
         for one name wait for each other, and none fails.
         """
 
-    def drop_schedule(self, name: str, *, owner: str) -> ScheduleAnswer:
+    def delete_runtime_schedule(self, name: str, *, owner: str) -> ScheduleActionResult:
         """Delete a schedule that code saved at run time.
 
         Its jobs stay. The result is ``refused`` if the schedule has another ``owner``.
         """
 
-    def acknowledge_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+    def acknowledge_schedule(
+        self, name: str, *, actor: Actor, now: datetime
+    ) -> ScheduleActionResult:
         """Clear the alert about a schedule's skipped run. Audited.
 
         The result is ``refused`` if there is no such alert.
         """
 
-    def enqueue_runs(self, decisions: Sequence[Decision], *, now: datetime) -> RunsAnswer:
+    def enqueue_runs(
+        self, decisions: Sequence[ScheduleDecision], *, now: datetime
+    ) -> EnqueueRunsResult:
         """Enqueue or skip schedules' due runs, unless a schedule changed since it was read.
 
         The store compares the last handled time, the next scheduled time and the rule. It returns
@@ -540,7 +555,7 @@ class Store(Protocol):
         only_missing: bool,
         now: datetime,
         aliases: Mapping[str, Sequence[str]] | None = None,
-    ) -> tuple[DeclareRow, ...]:
+    ) -> tuple[ScheduleSyncResult, ...]:
         """Create or update an owner's schedules, so that they match the declared ``specs``.
 
         A schedule that the owner no longer declares is retired. With ``only_missing``, existing
@@ -553,16 +568,18 @@ class Store(Protocol):
         With ``only_missing``, the store keeps the old one and does not create the new one.
         """
 
-    def save_schedule(self, spec: ScheduleSpec, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+    def save_schedule(
+        self, spec: ScheduleSpec, *, actor: Actor, now: datetime
+    ) -> ScheduleActionResult:
         """Create or change a schedule for an operator. Audited.
 
         The result is ``refused`` if the schedule is declared in code.
         """
 
-    def delete_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+    def delete_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleActionResult:
         """Delete a schedule, unless code still declares it. Its jobs stay. Audited."""
 
-    def trigger_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+    def trigger_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleActionResult:
         """Enqueue one job of the schedule, due now and without a scheduled time. Audited.
 
         The next regular run stays as planned, and the schedule may be paused. The result is
@@ -570,10 +587,10 @@ class Store(Protocol):
         while a job of the schedule is unfinished.
         """
 
-    def pause_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+    def pause_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleActionResult:
         """Stop the schedule from enqueueing jobs. Audited."""
 
-    def resume_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+    def resume_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleActionResult:
         """Restart a paused schedule from now. Audited.
 
         Runs during the pause do not count as missed. The result is ``refused`` if the schedule is
@@ -588,7 +605,7 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
     where the store searches first. ``declared`` has the limits and windows from the pump's code and
     settings.
 
-    The pump's first round of turns begins at the fraction ``first_turn``. Pumps that end after a
+    The pump's first round of turns begins at the fraction ``turn_offset``. Pumps that end after a
     few jobs would otherwise all serve the same shares and keys.
     """
 
@@ -596,10 +613,10 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
     queues: tuple[str, ...]
     limit: int
     lease_duration: timedelta
-    retries: RetryTable = field(default_factory=RetryTable)
-    declared: Declared = field(default_factory=Declared)
+    retries: RetryPolicies = field(default_factory=RetryPolicies)
+    declared: DeclaredLimits = field(default_factory=DeclaredLimits)
     hinted: tuple[tuple[str, int], ...] = ()
-    first_turn: float = 0.0
+    turn_offset: float = 0.0
 
     @property
     def size(self) -> int:
@@ -607,10 +624,10 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
         return min(self.limit, MAX_BATCH)
 
 
-class ClaimAnswer(Struct, frozen=True, kw_only=True):
+class ClaimResult(Struct, frozen=True, kw_only=True):
     """The store's result for a claim: the leased jobs, in claim order.
 
-    ``short`` means that the store searched everywhere and found fewer jobs than requested.
+    ``exhausted`` means that the store searched everywhere and found fewer jobs than requested.
     ``next_due`` advises when to claim again. It is the earliest of these times, or ``None``:
 
     - ``now``, if due jobs were withheld by a concurrency limit, a lock or the batch size, or have a
@@ -622,26 +639,26 @@ class ClaimAnswer(Struct, frozen=True, kw_only=True):
     In an exhausted result, ``next_opening`` is the earliest of these times that is after ``now``,
     or an earlier time at which to try again for a key that another queue is using.
 
-    ``prompt`` has the leases of the jobs that must start without delay, because they count under a
-    strict rate, or because other jobs wait for their key.
+    ``start_immediately`` has the leases of the jobs that must start without delay, because they
+    count under a strict rate, or because other jobs wait for their key.
     """
 
     jobs: tuple[LeasedJob, ...]
-    short: bool
+    exhausted: bool
     next_due: datetime | None
     clock: datetime
     next_opening: datetime | None = None
-    prompt: frozenset[UUID] = frozenset()
+    start_immediately: frozenset[UUID] = frozenset()
 
 
-class ReportAnswer(Struct, frozen=True, kw_only=True):
+class ReportResult(Struct, frozen=True, kw_only=True):
     """The result of a report: whether each outcome was recorded, in the same order."""
 
-    rows: tuple[Reported, ...]
+    rows: tuple[ReportedOutcome, ...]
     clock: datetime
 
 
-class SweepAnswer(Struct, frozen=True, kw_only=True):
+class SweepResult(Struct, frozen=True, kw_only=True):
     """The result of a sweep.
 
     ``count`` rows were handled. If ``full`` is true, more may remain.
@@ -652,10 +669,10 @@ class SweepAnswer(Struct, frozen=True, kw_only=True):
     clock: datetime
 
 
-class TurnFailed(StoreError):
+class ClaimFailedAfterReport(StoreError):
     """The error when a pump's outcomes were recorded, but its claim failed with ``fault``."""
 
-    def __init__(self, answer: ReportAnswer, fault: StoreError) -> None:
+    def __init__(self, answer: ReportResult, fault: StoreError) -> None:
         super().__init__(str(fault))
         self.answer = answer
         self.fault = fault

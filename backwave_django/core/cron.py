@@ -24,7 +24,7 @@ from cronsim import CronSim, CronSimError
 from msgspec import Struct
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.texts import same_word, trim
+from backwave_django.core.strings import match_ignoring_case, strip_invisible
 
 MAX_EXPRESSION_CHARS = 200
 _SECOND = timedelta(seconds=1)
@@ -32,7 +32,7 @@ _DAY = timedelta(days=1)
 #: Where the search for a past scheduled time begins; it goes back by ever longer spans.
 _INITIAL_LOOKBACK = timedelta(minutes=2)
 #: ``cronsim`` looks 50 years ahead, and the calendar ends with the year 9999.
-LAST_YEAR = 9900
+MAX_SCHEDULE_YEAR = 9900
 #: ``cronsim`` requires a start time even where it does not matter.
 _DUMMY_START_TIME = datetime(2024, 1, 1)  # noqa: DTZ001 - a wall clock time has no zone
 
@@ -69,14 +69,14 @@ class _CronField(Struct, frozen=True):
     first: int = 0
     names: tuple[str, ...] = ()
 
-    def respelled(self, text: str) -> str:
+    def normalize(self, text: str) -> str:
         """Normalize the field's ``text``.
 
         Names are shortened to three letters, and ranges like ``22-2`` are split in two.
         """
         if text == "?" and self in {_MONTH_DAY, _WEEK_DAY}:
             return "*"
-        abbreviated = re.sub("[A-Z]+", lambda word: short_name(word[0], self.names), text)
+        abbreviated = re.sub("[A-Z]+", lambda word: abbreviate_name(word[0], self.names), text)
         if self is _WEEK_DAY:
             abbreviated = re.sub(r"\b7-(?!7)", "0-", abbreviated)
         return ",".join(map(self._split_wrapping_range, abbreviated.split(",")))
@@ -102,19 +102,21 @@ class _CronField(Struct, frozen=True):
         wrapped_values = [*range(begin, values.stop), *range(self.first, end + 1)]
         return ",".join(map(str, wrapped_values[:: int(match[3])]))
 
-    def wrong(self, text: str) -> str | None:
+    def find_syntax_error(self, text: str) -> str | None:
         """Return a message about the syntax error in this field's ``text``, or ``None``."""
         for item in text.split(","):
             if re.fullmatch(self.special, item):
                 continue
             match = re.fullmatch(r"(\*|[0-9A-Z]+(-[0-9A-Z]+)?)(/([0-9]{1,4}))?", item)
             if match is None or "L" in re.sub("JUL", "", item):
-                return self.refuse(text)
+                return self.invalid_value_message(text)
             if match[4] and int(match[4]) > self.count:
-                return f"{self.refuse(text)}; for steps of {match[4]}, use an interval"
+                return (
+                    f"{self.invalid_value_message(text)}; for steps of {match[4]}, use an interval"
+                )
         return None
 
-    def refuse(self, text: str) -> str:
+    def invalid_value_message(self, text: str) -> str:
         """Return the message for an invalid string, with the values that are valid."""
         return f"the {self.name} field cannot be {text!r}: {self.hint}"
 
@@ -148,12 +150,12 @@ class Cron(Struct, frozen=True, dict=True):
     timezone: str = "UTC"
 
     def __post_init__(self) -> None:
-        _fields(self.expression)
-        zone_of(self.timezone)
+        _validate_cron_fields(self.expression)
+        load_timezone(self.timezone)
 
     @cached_property
     def _zone(self) -> tzinfo:
-        return zone_of(self.timezone)
+        return load_timezone(self.timezone)
 
     @cached_property
     def _has_fixed_times(self) -> bool:
@@ -169,7 +171,7 @@ class Cron(Struct, frozen=True, dict=True):
 
     def times_after(self, instant: datetime) -> Iterator[datetime]:
         """Iterate over the scheduled times after ``instant``, strictly increasing, in UTC."""
-        if instant.year > LAST_YEAR:
+        if instant.year > MAX_SCHEDULE_YEAR:
             return iter(())
         return (
             self._iter_fixed_times(instant)
@@ -177,17 +179,17 @@ class Cron(Struct, frozen=True, dict=True):
             else self._iter_wildcard_times(instant)
         )
 
-    def loses_run(self, tick: datetime, next_run_at: datetime) -> bool:
+    def clock_change_skips_run(self, run_at: datetime, next_run_at: datetime) -> bool:
         """Return whether a clock change skips a fixed-hour run between two scheduled times."""
         begin, end = (
-            instant.astimezone(self._zone).replace(tzinfo=UTC) for instant in (tick, next_run_at)
+            instant.astimezone(self._zone).replace(tzinfo=UTC) for instant in (run_at, next_run_at)
         )
-        if end - begin <= next_run_at - tick or self.expression.split()[1] == "*":
+        if end - begin <= next_run_at - run_at or self.expression.split()[1] == "*":
             return False
         wall_clock_runs = takewhile(end.__ge__, Cron(self.expression).times_after(begin))
         return len(list(islice(wall_clock_runs, 2))) > 1
 
-    def last_by(self, until: datetime, *, since: datetime) -> datetime | None:
+    def last_time_until(self, until: datetime, *, since: datetime) -> datetime | None:
         """Return the last scheduled time after ``since`` and up to ``until``, or ``None``."""
         lookback = _INITIAL_LOOKBACK
         while True:
@@ -217,7 +219,7 @@ class Cron(Struct, frozen=True, dict=True):
     def _iter_fixed_times(self, instant: datetime) -> Iterator[datetime]:
         last = instant
         for wall_time in CronSim(self.expression, _to_naive_local_time(instant, self._zone)):
-            run_at = first_shown(wall_time, self._zone)
+            run_at = local_time_to_utc(wall_time, self._zone)
             # Several skipped times map to the same instant. And if ``instant`` is in the repetition
             # of an hour, that hour's times have already passed.
             if run_at > last:
@@ -242,7 +244,7 @@ class Cron(Struct, frozen=True, dict=True):
         offset = _utc_offset_at(since, self._zone)
         for local_time in CronSim(self.expression, wall_time):
             run_at = local_time.replace(tzinfo=UTC) - offset
-            clock_change = _change(since, run_at, self._zone)
+            clock_change = _find_clock_change(since, run_at, self._zone)
             if clock_change is not None:
                 return clock_change
             since = run_at
@@ -250,28 +252,28 @@ class Cron(Struct, frozen=True, dict=True):
         return None
 
 
-def read_cron(text: str) -> str:
+def normalize_cron_expression(text: str) -> str:
     """Convert a cron expression, as a user typed it, to the plain form that ``Cron`` takes.
 
     People also write ``@daily``, ``monday``, ``22-2`` and ``1, 15``. Only the plain form is stored,
     because pumps of every release can read it. Raises ``InvalidOption``.
     """
-    trimmed = trim(text)
+    trimmed = strip_invisible(text)
     words = re.sub(" ?, ?", ",", " ".join(_MACROS.get(trimmed.lower(), trimmed).upper().split()))
     fields = words.split()
     if len(fields) == len(_FIELDS):
         fields = [
-            field.respelled(field_text) for field, field_text in zip(_FIELDS, fields, strict=True)
+            field.normalize(field_text) for field, field_text in zip(_FIELDS, fields, strict=True)
         ]
     normalized = text if fields == text.upper().split() else " ".join(fields)
     try:
-        _fields(normalized)
+        _validate_cron_fields(normalized)
     except InvalidOption as error:
         raise InvalidOption("cron", text, error.hint) from None
     return normalized
 
 
-def short_name(word: str, names: tuple[str, ...]) -> str:
+def abbreviate_name(word: str, names: tuple[str, ...]) -> str:
     """Shorten ``word`` to three letters if it abbreviates one of ``names``."""
     return word[:_ABBREVIATION_LENGTH] if any(name.startswith(word) for name in names) else word
 
@@ -280,21 +282,21 @@ def _is_every_weekday(rule: CronSim) -> bool:
     return rule.weekdays >= set(range(1, 7)) and not rule.weekdays.isdisjoint({0, 7})
 
 
-def read_zone(text: str) -> str:
+def normalize_timezone_name(text: str) -> str:
     """Return the IANA name of a zone typed in any letter case. Raises ``InvalidOption``."""
-    name = same_word(text, ["UTC"]) or trim(text)
+    name = match_ignoring_case(text, ["UTC"]) or strip_invisible(text)
     try:
-        zone_of(name)
+        load_timezone(name)
     except InvalidOption:
-        name = same_word(name.replace(" ", "_"), _available_zone_names()) or text
-        zone_of(name)
+        name = match_ignoring_case(name.replace(" ", "_"), _available_zone_names()) or text
+        load_timezone(name)
     return name
 
 
 _available_zone_names = cache(available_timezones)
 
 
-def zone_of(name: str) -> tzinfo:
+def load_timezone(name: str) -> tzinfo:
     """Return the IANA time zone. Raises ``InvalidOption`` when there is none of that name."""
     if name == "UTC":
         return UTC  # needs no zone data, which a slim machine may not have
@@ -311,7 +313,7 @@ def zone_of(name: str) -> tzinfo:
     )
 
 
-def _fields(expression: str) -> list[str]:
+def _validate_cron_fields(expression: str) -> list[str]:
     """Validate a cron expression, and return its five fields in upper case.
 
     Raises ``InvalidOption``, which names the invalid field.
@@ -325,7 +327,7 @@ def _fields(expression: str) -> list[str]:
         hint = f"must have at most {MAX_EXPRESSION_CHARS} characters when it is written out"
         raise InvalidOption("cron", expression, hint)
     for field, text in zip(_FIELDS, field_values, strict=True):
-        problem = field.wrong(text)
+        problem = field.find_syntax_error(text)
         if problem is not None:
             raise InvalidOption("cron", expression, problem)
     try:
@@ -343,7 +345,7 @@ def _describe_cronsim_error(problem: str, field_values: list[str]) -> str:
     """Reword ``cronsim``'s error ``problem`` to name the invalid field, if there is one."""
     for field, text in zip(_FIELDS, field_values, strict=True):
         if problem == f"Bad {field.name}":
-            return field.refuse(text)
+            return field.invalid_value_message(text)
     return problem
 
 
@@ -355,17 +357,17 @@ def _to_naive_local_time(instant: datetime, zone: tzinfo) -> datetime:
     return instant.astimezone(zone).replace(tzinfo=None)
 
 
-def first_shown(wall_time: datetime, zone: tzinfo) -> datetime:
+def local_time_to_utc(wall_time: datetime, zone: tzinfo) -> datetime:
     """Return the UTC time at which ``zone`` first reaches local time ``wall_time``, or skips it."""
     first = wall_time.replace(tzinfo=zone, fold=0).astimezone(UTC)
     if _to_naive_local_time(first, zone) == wall_time:
         return first
     # In a gap: read by the clocks after it, the time lies before the change, and vice versa.
     before = wall_time.replace(tzinfo=zone, fold=1).astimezone(UTC)
-    return _change(before, first, zone) or first
+    return _find_clock_change(before, first, zone) or first
 
 
-def _change(since: datetime, until: datetime, zone: tzinfo) -> datetime | None:
+def _find_clock_change(since: datetime, until: datetime, zone: tzinfo) -> datetime | None:
     """Return the first clock change after ``since`` and up to ``until``, or ``None``."""
     offset = _utc_offset_at(since, zone)
     while since < until:

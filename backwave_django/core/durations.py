@@ -9,14 +9,14 @@ from math import inf
 from typing import Final, TypeAlias
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.texts import trim
+from backwave_django.core.strings import strip_invisible
 
 #: The types that callers may pass; an ``int`` counts as a ``float`` for type checkers.
 Duration: TypeAlias = timedelta | float | str
 
 ZERO: Final = timedelta(0)
 #: The minimum for a duration that must not be zero.
-ABOVE_ZERO: Final = timedelta.resolution
+MIN_POSITIVE_DURATION: Final = timedelta.resolution
 #: Ten years. Longer ones are milliseconds by mistake, or would leave the calendar.
 MAX_DURATION: Final = timedelta(days=3660)
 #: A ``timedelta`` names its unit, so a delay may be longer that way: 1,000 years.
@@ -28,8 +28,10 @@ _DISPLAY_UNITS: Final = (
     (timedelta(minutes=1), "min", "min"),
 )
 #: Digits, perhaps in groups as we print them: 10,000.
-DIGITS: Final = r"(?:[1-9]\d{0,2}(?:,\d{3}){1,5}|\d{1,18})"
-_NUMBER_AND_UNIT_PATTERN: Final = re.compile(rf"({DIGITS}(?:\.\d+)?|\.\d+)\s*([a-zA-Z]*)\s*")
+GROUPED_DIGITS_PATTERN: Final = r"(?:[1-9]\d{0,2}(?:,\d{3}){1,5}|\d{1,18})"
+_NUMBER_AND_UNIT_PATTERN: Final = re.compile(
+    rf"({GROUPED_DIGITS_PATTERN}(?:\.\d+)?|\.\d+)\s*([a-zA-Z]*)\s*"
+)
 _UNIT_LENGTH_BY_NAME: Final = {
     word: length
     for length, words in (
@@ -57,7 +59,7 @@ def as_duration(
         raise InvalidOption(option, value, _duration_format_hint(value))
     if duration is None or not minimum <= duration <= maximum:
         raise InvalidOption(
-            option, value, f"must be {valid_durations(minimum=minimum, maximum=maximum)}"
+            option, value, f"must be {describe_valid_durations(minimum=minimum, maximum=maximum)}"
         )
     return duration
 
@@ -71,7 +73,7 @@ def as_delay(value: object, *, option: str, minimum: timedelta = ZERO) -> timede
     return as_duration(value, option=option, minimum=minimum, maximum=maximum)
 
 
-def as_wait(value: object, *, option: str) -> timedelta:
+def as_delay_or_zero(value: object, *, option: str) -> timedelta:
     """Parse a computed wait, such as ``reset_at - now``.
 
     This works like ``as_delay``, but treats a negative value as zero.
@@ -83,13 +85,13 @@ def as_wait(value: object, *, option: str) -> timedelta:
 def as_timeout(value: object, *, option: str) -> timedelta:
     """Parse how long a call may block.
 
-    This works like ``as_wait``, but treats infinity as ``MAX_DURATION``.
+    This works like ``as_delay_or_zero``, but treats infinity as ``MAX_DURATION``.
     """
     is_endless = value == inf or (isinstance(value, timedelta) and value > MAX_DURATION)
-    return MAX_DURATION if is_endless else as_wait(value, option=option)
+    return MAX_DURATION if is_endless else as_delay_or_zero(value, option=option)
 
 
-def unit_of(word: str) -> timedelta | None:
+def parse_time_unit(word: str) -> timedelta | None:
     """Return the length of a unit such as ``min``, or ``None`` if it is unknown.
 
     ``M`` counts as unknown, because it could mean months.
@@ -97,18 +99,24 @@ def unit_of(word: str) -> timedelta | None:
     return None if word == "M" else _UNIT_LENGTH_BY_NAME.get(word.lower())
 
 
-def stored_duration(seconds: float) -> timedelta:
+def clamp_seconds_to_duration(seconds: float) -> timedelta:
     """Return a stored number of seconds as a duration, clamped to the valid range."""
     return timedelta(seconds=min(max(0.0, seconds), MAX_DURATION.total_seconds()))
 
 
-def valid_durations(*, minimum: timedelta = ZERO, maximum: timedelta = MAX_DURATION) -> str:
+def describe_valid_durations(
+    *, minimum: timedelta = ZERO, maximum: timedelta = MAX_DURATION
+) -> str:
     """Return a phrase for error messages that describes the accepted durations."""
-    bounds = f"from {in_words(minimum)} to" if minimum != ABOVE_ZERO else "above 0 s, at most"
-    return f"a timedelta or a number of seconds, {bounds} {in_words(maximum)}"
+    bounds = (
+        f"from {format_exact_duration(minimum)} to"
+        if minimum != MIN_POSITIVE_DURATION
+        else "above 0 s, at most"
+    )
+    return f"a timedelta or a number of seconds, {bounds} {format_exact_duration(maximum)}"
 
 
-def in_words(duration: timedelta) -> str:
+def format_exact_duration(duration: timedelta) -> str:
     """Return a duration in the largest unit that measures it exactly: ``90 s``, ``5 min``."""
     for unit, singular, plural in _DISPLAY_UNITS:
         if duration and not duration % unit:
@@ -122,7 +130,7 @@ def _coerce_to_timedelta(value: object) -> timedelta | None:
         return value
     try:
         if isinstance(value, str):
-            return _parse_duration_string(trim(value))
+            return _parse_duration_string(strip_invisible(value))
         if isinstance(value, int | float) and not isinstance(value, bool):
             return timedelta(seconds=value)
     except (OverflowError, ValueError):  # ValueError: not a number
@@ -134,7 +142,7 @@ def _parse_duration_string(text: str) -> timedelta | None:
     """Parse a string such as ``1h 30m`` or ``90``. Return ``None`` if it is invalid."""
     total, start = ZERO, 0
     while match := _NUMBER_AND_UNIT_PATTERN.match(text, start):
-        unit = unit_of(match[2] or ("s" if match[0] == text else ""))
+        unit = parse_time_unit(match[2] or ("s" if match[0] == text else ""))
         if unit is None:
             return None
         total += float(match[1].replace(",", "")) * unit

@@ -10,36 +10,43 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct
 
-from backwave_django.core.bounds import LARGEST_DERIVED_BATCH, MAX_BATCH, MAX_QUEUE_CHARS
-from backwave_django.core.durations import ABOVE_ZERO, in_words
+from backwave_django.core.bounds import MAX_BATCH, MAX_DEFAULT_BATCH_SIZE, MAX_QUEUE_CHARS
+from backwave_django.core.durations import MIN_POSITIVE_DURATION, format_exact_duration
 from backwave_django.core.lifecycle.retention import JobRetention
 from backwave_django.core.lifecycle.retries import Retry
-from backwave_django.core.settings.fields import Derived, Nested, Section, setting
+from backwave_django.core.settings.fields import (
+    DerivedDefault,
+    NestedSection,
+    SettingsSection,
+    setting,
+)
 from backwave_django.core.settings.validators import (
-    duration,
-    one_of,
-    optional,
-    refusal,
-    text,
-    whole,
+    allow_none,
+    choice_validator,
+    duration_validator,
+    integer_validator,
+    invalid_value_error,
+    string_validator,
 )
 
 #: The names of queues in strict order, or the weight of each.
 QueueOrder: TypeAlias = tuple[str, ...] | Mapping[str, int]
 
 SECOND: Final = timedelta(seconds=1)
-_validate_queue_name: Final = text(maximum=MAX_QUEUE_CHARS)
-_validate_weight: Final = whole()
+_validate_queue_name: Final = string_validator(maximum=MAX_QUEUE_CHARS)
+_validate_weight: Final = integer_validator()
 
 
 def _validate_queues(value: object, name: str) -> QueueOrder:
     if isinstance(value, str):
         value = value.split(",")
     if not isinstance(value, Mapping | list | tuple) or not value:
-        raise refusal(name, value, 'a list of queues, such as ["default"], or {queue: weight}')
+        raise invalid_value_error(
+            name, value, 'a list of queues, such as ["default"], or {queue: weight}'
+        )
     names = tuple(_validate_queue_name(queue, f"A queue in {name}") for queue in value)
     if len(set(names)) < len(names):
-        raise refusal(name, value, "a list that names each queue once")
+        raise invalid_value_error(name, value, "a list that names each queue once")
     if not isinstance(value, Mapping):
         return names
     weights = (_validate_weight(weight, f'{name}["{queue}"]') for queue, weight in value.items())
@@ -49,34 +56,34 @@ def _validate_queues(value: object, name: str) -> QueueOrder:
 def _check_max_poll_interval(group: GroupSettings) -> str:
     if group.max_poll_interval is None or group.max_poll_interval >= group.poll_interval:
         return ""
-    return f"POLL_INTERVAL ({in_words(group.poll_interval)}) or more, or None"
+    return f"POLL_INTERVAL ({format_exact_duration(group.poll_interval)}) or more, or None"
 
 
 def _check_heartbeat_interval(group: GroupSettings) -> str:
     if group.heartbeat_interval < group.lease_duration:
         return ""
-    return f"a duration below LEASE_DURATION ({in_words(group.lease_duration)})"
+    return f"a duration below LEASE_DURATION ({format_exact_duration(group.lease_duration)})"
 
 
-_DEFAULT_BATCH_SIZE: Final = Derived(
-    lambda group: min(group.pool_size, LARGEST_DERIVED_BATCH),
-    f"`POOL_SIZE`, at most {LARGEST_DERIVED_BATCH}",
+_DEFAULT_BATCH_SIZE: Final = DerivedDefault(
+    lambda group: min(group.pool_size, MAX_DEFAULT_BATCH_SIZE),
+    f"`POOL_SIZE`, at most {MAX_DEFAULT_BATCH_SIZE}",
 )
 
 
 # Only a base class, and each generated method adds to the time of ``django.setup()``.
 @dataclass(frozen=True, kw_only=True, init=False, repr=False, eq=False)
-class JobDefaults(Section):
+class JobDefaults(SettingsSection):
     """The defaults for job types, of the project or of one group."""
 
     retry: Retry = setting(
-        Nested(Retry),
+        NestedSection(Retry),
         Retry(),
         check="E017",
         meaning="When failed attempts are tried again, for job types without a `retry=`.",
     )
     timeout: timedelta | None = setting(
-        optional(duration(minimum=ABOVE_ZERO)),
+        allow_none(duration_validator(minimum=MIN_POSITIVE_DURATION)),
         None,
         check="E018",
         meaning="How long an attempt may take, for job types without a `timeout=`.",
@@ -96,36 +103,41 @@ class GroupSettings(JobDefaults):
         '`{"imports": 6, "reports": 1}`, shares free slots by weight.',
     )
     pool_size: int = setting(
-        whole(), 20, check="E007", meaning="How many jobs one pump runs at the same time."
+        integer_validator(),
+        20,
+        check="E007",
+        meaning="How many jobs one pump runs at the same time.",
     )
     async_threads: int = setting(
-        whole(),
+        integer_validator(),
         20,
         check="E005",
         meaning="How many threads, and so database connections, the async jobs of one pump share "
         "for synchronous calls such as the ORM's. Never more than `POOL_SIZE`.",
     )
-    pumps: int = setting(whole(), 1, check="E008", meaning="How many pumps each process has.")
+    pumps: int = setting(
+        integer_validator(), 1, check="E008", meaning="How many pumps each process has."
+    )
     max_claim_batch: int = setting(
-        whole(maximum=MAX_BATCH),
+        integer_validator(maximum=MAX_BATCH),
         _DEFAULT_BATCH_SIZE,
         check="E009",
         meaning="Most jobs in one claim. A pump never claims more than it has free slots.",
     )
     max_outcome_batch: int = setting(
-        whole(maximum=MAX_BATCH),
+        integer_validator(maximum=MAX_BATCH),
         _DEFAULT_BATCH_SIZE,
         check="E010",
         meaning="Most outcomes in one report.",
     )
     poll_interval: timedelta = setting(
-        duration(minimum=ABOVE_ZERO),
+        duration_validator(minimum=MIN_POSITIVE_DURATION),
         SECOND,
         check="E011",
         meaning="How often an idle pump looks for work, and tries again after a database error.",
     )
     max_poll_interval: timedelta | None = setting(
-        optional(duration(minimum=ABOVE_ZERO)),
+        allow_none(duration_validator(minimum=MIN_POSITIVE_DURATION)),
         None,
         check="E012",
         rule=_check_max_poll_interval,
@@ -133,40 +145,40 @@ class GroupSettings(JobDefaults):
         "know when that is, each empty poll doubles the wait.",
     )
     maintenance_interval: timedelta = setting(
-        duration(minimum=ABOVE_ZERO),
+        duration_validator(minimum=MIN_POSITIVE_DURATION),
         5 * SECOND,
         check="E013",
         meaning="How often a pump looks for expired leases, passed deadlines and schedules.",
     )
     lease_duration: timedelta = setting(
-        duration(minimum=SECOND),
+        duration_validator(minimum=SECOND),
         60 * SECOND,
         check="E014",
         meaning="How long a lease lasts without renewal. Jobs of a killed pump wait at most "
         "this long plus `MAINTENANCE_INTERVAL`.",
     )
     heartbeat_interval: timedelta = setting(
-        duration(minimum=ABOVE_ZERO),
-        Derived(lambda group: group.lease_duration / 3, "a third of `LEASE_DURATION`"),
+        duration_validator(minimum=MIN_POSITIVE_DURATION),
+        DerivedDefault(lambda group: group.lease_duration / 3, "a third of `LEASE_DURATION`"),
         check="E015",
         rule=_check_heartbeat_interval,
         meaning="How often leases are renewed.",
     )
     shutdown_timeout: timedelta = setting(
-        duration(),
+        duration_validator(),
         30 * SECOND,
         check="E016",
         meaning="How long running jobs may take to finish when a pump shuts down.",
     )
     retention: JobRetention = setting(
-        Nested(JobRetention),
+        NestedSection(JobRetention),
         JobRetention(),
         check="E020",
         meaning="How long ended jobs in the group's queues are kept. If groups that share a queue "
         "differ, the longest time counts.",
     )
     connections: str = setting(
-        one_of("fresh", "new_session"),
+        choice_validator("fresh", "new_session"),
         "fresh",
         check="E019",
         meaning='`"fresh"`: each attempt gets a fresh Django connection, on a server session '
@@ -180,7 +192,7 @@ class GroupSettings(JobDefaults):
         return self.queues if isinstance(self.queues, Mapping) else None
 
 
-class StopRule(Struct, frozen=True, kw_only=True):
+class PumpStopConditions(Struct, frozen=True, kw_only=True):
     """The conditions on which a pump stops by itself, after its running jobs have ended.
 
     ``when_idle``: once nothing is due and nothing runs. ``once``: after one claim.

@@ -5,9 +5,15 @@ from email.utils import parsedate_to_datetime
 from enum import StrEnum
 from typing import Final, Protocol, TypeAlias
 
-from backwave_django.core.durations import MAX_DURATION, ZERO, Duration, as_duration, as_wait
+from backwave_django.core.durations import (
+    MAX_DURATION,
+    ZERO,
+    Duration,
+    as_delay_or_zero,
+    as_duration,
+)
 from backwave_django.core.errors import BackwaveError, InvalidOption, UsageError
-from backwave_django.core.texts import trim
+from backwave_django.core.strings import strip_invisible
 
 #: A duration, an instant, or the value of a ``Retry-After`` header, which may be missing.
 Delay: TypeAlias = Duration | datetime | None
@@ -45,7 +51,9 @@ class DelaySignal(AttemptSignal):
     max_delay: timedelta | None = None
     hold: str | None = None
 
-    def _read(self, delay: Delay, hold: str | _Limit | None, max_delay: Duration | None) -> None:
+    def _set_delay_and_hold(
+        self, delay: Delay, hold: str | _Limit | None, max_delay: Duration | None
+    ) -> None:
         self.hold = getattr(hold, "key", hold)  # type: ignore[arg-type]  # A string has no key.
         if max_delay is not None:
             self.max_delay = as_duration(max_delay, option="max_delay")
@@ -91,7 +99,7 @@ class RetryAfter(DelaySignal):
         hold: str | _Limit | None = None,
         max_delay: Duration | None = None,
     ) -> None:
-        self._read(delay, hold, max_delay)
+        self._set_delay_and_hold(delay, hold, max_delay)
         super().__init__(reason or f"retry after {self.delay}")
 
 
@@ -112,7 +120,7 @@ class Snooze(DelaySignal):
     def __init__(
         self, delay: Delay, *, hold: str | _Limit | None = None, max_delay: Duration | None = None
     ) -> None:
-        self._read(delay, hold, max_delay)
+        self._set_delay_and_hold(delay, hold, max_delay)
         preposition = "until" if isinstance(self.delay, datetime) else "for"
         super().__init__(f"snoozed {preposition} {self.delay}")
 
@@ -120,7 +128,7 @@ class Snooze(DelaySignal):
 def _parse_delay(value: object, *, maximum: timedelta | None) -> timedelta | datetime:
     """Return a ``Delay`` as an aware instant, or as a duration of at most ``maximum``."""
     if isinstance(value, str):
-        value = _parse_retry_after_header(trim(value))
+        value = _parse_retry_after_header(strip_invisible(value))
     if isinstance(value, datetime):
         if value.utcoffset() is None:
             hint = "must have a time zone: use timezone.make_aware(value)"
@@ -128,7 +136,7 @@ def _parse_delay(value: object, *, maximum: timedelta | None) -> timedelta | dat
         return value
     if maximum is not None and isinstance(value, int | float) and value > maximum.total_seconds():
         return maximum
-    delay = _DELAY_WITHOUT_HEADER if value is None else as_wait(value, option="delay")
+    delay = _DELAY_WITHOUT_HEADER if value is None else as_delay_or_zero(value, option="delay")
     return delay if maximum is None else min(delay, maximum)
 
 

@@ -8,34 +8,38 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from backwave_django.core.bounds import MAX_ENVIRONMENT_CHARS
-from backwave_django.core.lifecycle.observers import NOBODY, Observers
+from backwave_django.core.lifecycle.observers import NO_OBSERVERS, Observers
 from backwave_django.core.lifecycle.retention import Retention
-from backwave_django.core.settings.fields import Nested, Section, setting
-from backwave_django.core.settings.validators import duration, optional, text
+from backwave_django.core.settings.fields import NestedSection, SettingsSection, setting
+from backwave_django.core.settings.validators import (
+    allow_none,
+    duration_validator,
+    string_validator,
+)
 
 
 @dataclass(frozen=True, kw_only=True)
-class StoreSettings(Section):
+class StoreSettings(SettingsSection):
     """The settings of a store, and the observers of its jobs."""
 
     unroutable_grace: timedelta = setting(
-        duration(),
+        duration_validator(),
         timedelta(minutes=5),
         check="E023",
         meaning="How long jobs of an unknown type, version or arguments wait for a pump that can "
         "run them before they are quarantined.",
     )
     retention: Retention = setting(
-        Nested(Retention),
+        NestedSection(Retention),
         Retention(),
         check="E020",
         meaning="How long ended jobs and records are kept. `None` keeps everything.",
     )
     environment: str | None = setting(
-        optional(text(maximum=MAX_ENVIRONMENT_CHARS)),
+        allow_none(string_validator(maximum=MAX_ENVIRONMENT_CHARS)),
         None,
         check="E081",
         meaning='The name of this environment, such as `"production"`. The database remembers it, '
         "and pumps with another name or none [refuse to start](../how-to/operate/backups.md).",
     )
-    observers: Observers = NOBODY
+    observers: Observers = NO_OBSERVERS

@@ -15,8 +15,8 @@ from asgiref.sync import sync_to_async
 from django.db import connections
 
 from backwave_django.conf import get_config
-from backwave_django.core import habits
-from backwave_django.core.durations import as_timeout, in_words
+from backwave_django.core import api_suggestions
+from backwave_django.core.durations import as_timeout, format_exact_duration
 from backwave_django.core.errors import (
     InsideTransaction,
     InvalidOption,
@@ -24,13 +24,13 @@ from backwave_django.core.errors import (
     WaitTimeout,
     WorkflowGone,
 )
-from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
-from backwave_django.core.lifecycle.workflows import RetryScope, status_of
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
+from backwave_django.core.lifecycle.workflows import RetryScope, workflow_status_from_counts
 from backwave_django.jobs import ports
-from backwave_django.jobs.ids import read_id
+from backwave_django.jobs.ids import parse_id
 from backwave_django.jobs.payload.codec import decode
-from backwave_django.jobs.tags import causes
-from backwave_django.jobs.validators import actor_of
+from backwave_django.jobs.tags import causing_observers
+from backwave_django.jobs.validators import build_actor
 from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
     from backwave_django.core.actions import ActionAnswer, Actor, WorkflowAnswer
     from backwave_django.core.durations import Duration
-    from backwave_django.core.lifecycle.job import Enqueued
+    from backwave_django.core.lifecycle.job import EnqueueResult
     from backwave_django.core.lifecycle.workflows import WorkflowStatus
     from backwave_django.jobs.ports import (
         JobHistory,
@@ -74,14 +74,14 @@ class _AnyOutputMarker:
     """
 
 
-class Output:
+class OutputDescriptor:
     """The descriptor behind ``JobHandle.output``.
 
     It types the output of an async job as the awaited value.
     """
 
     @overload
-    def __get__(self, handle: None, owner: type[Any]) -> Output: ...
+    def __get__(self, handle: None, owner: type[Any]) -> OutputDescriptor: ...
     @overload
     def __get__(self, handle: JobHandle[_AnyOutputMarker], owner: type[Any]) -> Any: ...
     @overload
@@ -99,7 +99,9 @@ class Output:
         return None if encoded is None else decode(encoded)
 
 
-@habits.explaining(habits.HANDLE, private=("set_record", "set_enqueued"))
+@api_suggestions.suggest_on_attribute_error(
+    api_suggestions.HANDLE_ATTRIBUTE_SUGGESTIONS, private=("set_record", "set_enqueued")
+)
 class JobHandle(Generic[R_co]):
     """A job's ID, with the state and output that were last read from the database.
 
@@ -117,7 +119,7 @@ class JobHandle(Generic[R_co]):
     def __init__(
         self, job_id: UUID | str, *, state: JobState | None = None, created: bool = False
     ) -> None:
-        self.id = read_id(job_id, option="job_id")
+        self.id = parse_id(job_id, option="job_id")
         self.created = created
         self._state = state
         self._created_at: datetime | None = None
@@ -180,7 +182,7 @@ class JobHandle(Generic[R_co]):
         return self._record
 
     #: The value that the job function returned or set as ``ctx.output``, as last read.
-    output = Output()
+    output = OutputDescriptor()
 
     @property
     def cause(self) -> Cause | None:
@@ -199,8 +201,8 @@ class JobHandle(Generic[R_co]):
         name of the person or program that cancels, for the audit log. The ``result`` of the
         response is ``done``, ``requested``, ``refused`` or ``gone``.
         """
-        audit_actor, app_ports = actor_of(actor, reason), ports.get_ports()
-        result = self._act("cancel", audit_actor)
+        audit_actor, app_ports = build_actor(actor, reason), ports.get_ports()
+        result = self._run_operator_action("cancel", audit_actor)
         if with_parts:
             gathered_job_ids = app_ports.operations.find_parts([self.id])
             list(
@@ -239,7 +241,7 @@ class JobHandle(Generic[R_co]):
         ``done``, ``refused`` without such a wait, ``conflict`` if the wait is over, or ``gone``.
         ``actor`` is as for ``cancel``.
         """
-        audit_actor, app_ports = actor_of(actor, reason), ports.get_ports()
+        audit_actor, app_ports = build_actor(actor, reason), ports.get_ports()
         return app_ports.operations.end_wait(self.id, name, actor=audit_actor, now=app_ports.now())
 
     def requeue(
@@ -262,12 +264,12 @@ class JobHandle(Generic[R_co]):
         has succeeded is requeued only with ``repeat_succeeded=True``.
         """
         resume_options = {"from_beginning": from_beginning, "from_step": from_step}
-        audit_actor = actor_of(actor, reason)
-        record = ports.get_ports().monitor.read_record(self.id) if causes.get() else None
+        audit_actor = build_actor(actor, reason)
+        record = ports.get_ports().monitor.read_record(self.id) if causing_observers.get() else None
         if record is not None and record.run >= _REQUEUE_LOOP_WARNING_ATTEMPTS:
             message = "an observer requeued job %s after %d attempts: make sure that this loop ends"
             logger.warning(message, self.id, record.run)
-        return self._act(
+        return self._run_operator_action(
             "requeue", audit_actor, repeat_succeeded=repeat_succeeded, **resume_options
         )
 
@@ -276,16 +278,16 @@ class JobHandle(Generic[R_co]):
 
         To end ``ctx.snooze`` or ``wait_for``, use ``end_wait`` instead.
         """
-        return self._act("run_now", actor_of(actor, reason))
+        return self._run_operator_action("run_now", build_actor(actor, reason))
 
     def delete(self, *, actor: str, reason: str = "") -> ActionAnswer:
         """Delete a job that has ended, together with its attempts.
 
         ``actor`` is your name for the audit log.
         """
-        return self._act("delete", actor_of(actor, reason))
+        return self._run_operator_action("delete", build_actor(actor, reason))
 
-    def _act(self, action: str, actor: Actor, **options: Any) -> ActionAnswer:
+    def _run_operator_action(self, action: str, actor: Actor, **options: Any) -> ActionAnswer:
         app_ports = ports.get_ports()
         (result,) = app_ports.operations.on_jobs(
             action, [self.id], actor=actor, now=app_ports.now(), **options
@@ -344,14 +346,15 @@ class JobHandle(Generic[R_co]):
         while not self._has_ended():
             if remaining_seconds <= 0:
                 raise WaitTimeout(
-                    f"job {self.id} has not ended after {in_words(max_wait)}: it is {self.state}"
+                    f"job {self.id} has not ended after {format_exact_duration(max_wait)}: "
+                    f"it is {self.state}"
                 )
             yield min(pause, remaining_seconds)
             remaining_seconds -= pause
             pause = min(pause * 2, _MAX_POLL_SECONDS)
 
     def _has_ended(self) -> bool:
-        return self.refresh().state in TERMINAL
+        return self.refresh().state in TERMINAL_JOB_STATES
 
     def _raise_if_in_transaction(self) -> None:
         alias = get_config().database
@@ -365,7 +368,7 @@ class JobHandle(Generic[R_co]):
         self._record, self._state = record, record.state
         return self
 
-    def _set_enqueued(self, enqueued: Enqueued) -> Self:
+    def _set_enqueued(self, enqueued: EnqueueResult) -> Self:
         """Copy the result of an enqueue into this handle, and return the handle."""
         self.id, self.created, self._state, self._created_at = enqueued
         return self
@@ -376,7 +379,7 @@ set_record: Final = JobHandle._set_record  # noqa: SLF001
 set_enqueued: Final = JobHandle._set_enqueued  # noqa: SLF001
 
 
-@habits.explaining(habits.WORKFLOW_HANDLE)
+@api_suggestions.suggest_on_attribute_error(api_suggestions.WORKFLOW_HANDLE_ATTRIBUTE_SUGGESTIONS)
 class WorkflowHandle:
     """A reference to a workflow. Create one from the ID of any workflow.
 
@@ -388,7 +391,7 @@ class WorkflowHandle:
     __slots__ = ("_record", "id")
 
     def __init__(self, workflow_id: UUID | str) -> None:
-        self.id = read_id(workflow_id, option="workflow_id")
+        self.id = parse_id(workflow_id, option="workflow_id")
         self._record: WorkflowRecord | None = None
 
     def __repr__(self) -> str:
@@ -435,7 +438,7 @@ class WorkflowHandle:
     @property
     def status(self) -> WorkflowStatus:
         """The state of the whole workflow, as last read. Raises ``WorkflowGone``."""
-        status = status_of(self.record.counts)
+        status = workflow_status_from_counts(self.record.counts)
         assert status is not None, "a workflow goes with its last job"
         return status
 
@@ -449,7 +452,7 @@ class WorkflowHandle:
 
         ``actor`` is your name for the audit log.
         """
-        app_ports, audit_actor = ports.get_ports(), actor_of(actor, reason)
+        app_ports, audit_actor = ports.get_ports(), build_actor(actor, reason)
         return app_ports.operations.cancel_workflow(self.id, actor=audit_actor, now=app_ports.now())
 
     def retry(
@@ -468,7 +471,7 @@ class WorkflowHandle:
         """
         if scope not in tuple(RetryScope):
             raise InvalidOption("scope", scope, "must be 'failed' or 'failed_and_below'")
-        app_ports, audit_actor = ports.get_ports(), actor_of(actor, reason)
+        app_ports, audit_actor = ports.get_ports(), build_actor(actor, reason)
         options: dict[str, Any] = {"scope": RetryScope(scope), "repeat_succeeded": repeat_succeeded}
         return app_ports.operations.retry_workflow(
             self.id, actor=audit_actor, now=app_ports.now(), **options
@@ -482,7 +485,7 @@ class WorkflowHandle:
         The response's ``restarted_as`` is the ID of the copy. The result is ``conflict`` if the
         unique key of a failed job has succeeded since, unless ``repeat_succeeded``.
         """
-        app_ports, audit_actor = ports.get_ports(), actor_of(actor, reason)
+        app_ports, audit_actor = ports.get_ports(), build_actor(actor, reason)
         return app_ports.operations.restart_workflow(
             self.id, repeat_succeeded=repeat_succeeded, actor=audit_actor, now=app_ports.now()
         )

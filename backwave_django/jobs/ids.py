@@ -13,7 +13,7 @@ from typing import Final
 from uuid import UUID, uuid5
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.texts import trim
+from backwave_django.core.strings import strip_invisible
 
 _COUNTER_BITS: Final = 74
 # Ids of one millisecond count up in steps that nobody can guess; 42 bits remain for the count.
@@ -21,7 +21,7 @@ _RANDOM_INCREMENT_BYTES: Final = 4
 _ENTROPY_BUFFER_BYTES: Final = 4096
 
 
-class IdSource:
+class UUID7Generator:
     """Makes ids that strictly increase within the process, whatever the wall clock does.
 
     Safe to call from any thread; ``reseed`` makes it safe after a fork.
@@ -71,43 +71,43 @@ def _build_uuid7(milliseconds: int, counter: int) -> UUID:
     return UUID(int=milliseconds << 80 | 0x7 << 76 | high << 64 | 0x2 << 62 | low)
 
 
-def as_id(value: object) -> UUID | None:
+def parse_id_or_none(value: object) -> UUID | None:
     """Return a UUID or its string form as a ``UUID``, or ``None`` for any other value."""
     if isinstance(value, UUID):
         return value
     try:
-        return UUID(trim(value)) if isinstance(value, str) else None
+        return UUID(strip_invisible(value)) if isinstance(value, str) else None
     except ValueError:
         return None
 
 
-def read_id(value: object, *, option: str) -> UUID:
+def parse_id(value: object, *, option: str) -> UUID:
     """Return a UUID, or its string form, as a ``UUID``.
 
     Raises ``InvalidOption`` for any other value.
     """
-    parsed_id = as_id(value)
+    parsed_id = parse_id_or_none(value)
     if parsed_id is None:
         raise InvalidOption(option, value, "use all 36 characters, as in the admin or a log line")
     return parsed_id
 
 
-def task_id_of(publisher: UUID) -> str:
+def derive_celery_task_id(publisher: UUID) -> str:
     """Return the ID of the Celery task that the scheduled job ``publisher`` publishes."""
     return str(uuid5(publisher, "task"))
 
 
-def first_id_at(at: datetime) -> UUID:
+def min_id_for_time(at: datetime) -> UUID:
     """Return an ID that sorts before all IDs that are created at ``at`` or later."""
     return UUID(int=max(int(at.timestamp() * 1000), 0) << 80)
 
 
-def instant_of(generated_id: UUID) -> datetime:
+def get_id_timestamp(generated_id: UUID) -> datetime:
     """Return when ``new_id`` created an ID, to the millisecond."""
     return datetime.fromtimestamp((generated_id.int >> 80) / 1000, tz=UTC)
 
 
-_id_generator: Final = IdSource(entropy=os.urandom)
+_id_generator: Final = UUID7Generator(entropy=os.urandom)
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_id_generator.reseed)
 

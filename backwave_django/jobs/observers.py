@@ -22,15 +22,15 @@ from msgspec.structs import replace
 
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption, WrongArguments
 from backwave_django.core.lifecycle.job import NewJob
-from backwave_django.core.lifecycle.observers import Ended, OutcomeEvent
-from backwave_django.core.lifecycle.states import TERMINAL, JobState
-from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
-from backwave_django.core.texts import make_storable, object_in
+from backwave_django.core.lifecycle.observers import EndedJob, OutcomeEvent
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
+from backwave_django.core.lifecycle.workflows import REQUEUE_REST_JOB_TYPE
+from backwave_django.core.strings import dict_or_empty, make_storable
 from backwave_django.jobs.declare.decorators import job
 from backwave_django.jobs.declare.job_type import JobType, is_reloaded
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.tags import CAUSED_BY, OBSERVES
-from backwave_django.jobs.tasks.adapter import as_job
+from backwave_django.jobs.tags import CAUSING_OBSERVERS_TAG, OBSERVED_JOB_TAG
+from backwave_django.jobs.tasks.adapter import task_to_job_type
 from backwave_django.jobs.validators import is_task
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ class DeclaredObserver(Struct, frozen=True):
     patterns: tuple[str, ...]
     job_type: JobType[..., Any]
     #: Returns whether to enqueue a job for an event that matches.
-    wants: Callable[[OutcomeEvent], bool] = bool
+    should_enqueue: Callable[[OutcomeEvent], bool] = bool
 
 
 class ObserverRegistry:
@@ -89,7 +89,7 @@ class ObserverRegistry:
         """The terminal states that have at least one observer."""
         return self._states
 
-    def jobs(self, ended: Ended) -> tuple[NewJob, ...]:
+    def jobs(self, ended: EndedJob) -> tuple[NewJob, ...]:
         """Return a new job for each observer of the job that has ``ended``.
 
         The jobs of observers are not observed. An observer also ignores the jobs that it has
@@ -98,19 +98,19 @@ class ObserverRegistry:
         observers = self._get_matching_observers(ended.wire_name, ended.state)
         if not observers:
             return ()
-        tags = object_in(json.loads(ended.tags))
-        if OBSERVES in tags:
+        tags = dict_or_empty(json.loads(ended.tags))
+        if OBSERVED_JOB_TAG in tags:
             return ()
-        event = _event(ended, tags)
-        observes_tag = {OBSERVES: str(ended.job_id)}
+        event = _build_outcome_event(ended, tags)
+        observes_tag = {OBSERVED_JOB_TAG: str(ended.job_id)}
         interested_types = dict.fromkeys(
-            observer.job_type for observer in observers if observer.wants(event)
+            observer.job_type for observer in observers if observer.should_enqueue(event)
         )
         non_looping_types = (
             job_type for job_type in interested_types if not _has_enqueued_job(job_type, tags)
         )
         jobs = (
-            job_type.options().new_job((event,), {}, carries=False)
+            job_type.options().new_job((event,), {}, include_carried_values=False)
             for job_type in non_looping_types
         )
         tagged = (
@@ -134,7 +134,9 @@ class ObserverRegistry:
         job_type = registry.find(wire_name)
         names = {wire_name} if job_type is None else {wire_name, job_type.wire_name}
         declared = self._declared
-        if wire_name == TRIAL_TYPE or any(observer.job_type is job_type for observer in declared):
+        if wire_name == REQUEUE_REST_JOB_TYPE or any(
+            observer.job_type is job_type for observer in declared
+        ):
             return ()
         return tuple(
             observer
@@ -147,7 +149,7 @@ class ObserverRegistry:
 observers: Final = ObserverRegistry()
 
 
-class Declare(Protocol):
+class ObserverDecorator(Protocol):
     """The decorator that ``@backwave.on_outcome(...)`` returns.
 
     It takes a job type or a function.
@@ -164,7 +166,7 @@ class Declare(Protocol):
 def on_outcome(
     *states: JobState | str,
     jobs: Observed | Sequence[Observed] = "*",
-) -> Declare:
+) -> ObserverDecorator:
     """Run a job each time that another job ends in one of ``states``.
 
     ``jobs`` selects the jobs to observe: pass job types, tasks, or job names with ``*`` as a
@@ -187,7 +189,7 @@ def on_outcome(
     patterns = _parse_job_patterns(jobs)
 
     def declare(observer: Any) -> Any:
-        job_or_function = as_job(observer)
+        job_or_function = task_to_job_type(observer)
         job_type = job_or_function if isinstance(job_or_function, JobType) else job(job_or_function)
         _validate_observer(job_type)
         observers.add(DeclaredObserver(observed_states, patterns, job_type))
@@ -197,11 +199,11 @@ def on_outcome(
 
 
 def _parse_terminal_states(states: Sequence[object]) -> frozenset[JobState]:
-    choices = ", ".join(repr(state.value) for state in JobState if state in TERMINAL)
+    choices = ", ".join(repr(state.value) for state in JobState if state in TERMINAL_JOB_STATES)
     if not states:
         raise InvalidOption("states", states, f"must name at least one of {choices}")
     for state in states:
-        if state not in TERMINAL:
+        if state not in TERMINAL_JOB_STATES:
             raise InvalidOption("state", state, f"must be one of {choices}")
     return frozenset(JobState(str(state)) for state in states)
 
@@ -209,7 +211,7 @@ def _parse_terminal_states(states: Sequence[object]) -> frozenset[JobState]:
 def _parse_job_patterns(jobs: object) -> tuple[str, ...]:
     job_list = [jobs] if isinstance(jobs, str | JobType) or is_task(jobs) else jobs
     if isinstance(job_list, Sequence) and job_list:
-        jobs_or_names = map(as_job, job_list)
+        jobs_or_names = map(task_to_job_type, job_list)
         patterns = tuple(
             item.wire_name if isinstance(item, JobType) else item for item in jobs_or_names
         )
@@ -254,11 +256,11 @@ def _has_enqueued_job(observer: JobType[..., Any], tags: dict[str, object]) -> b
 
     Observing that job would start an endless loop.
     """
-    causes = f" {tags.get(CAUSED_BY, '')} "
-    return any(f" {name} " in causes for name in (observer.wire_name, *observer.aliases))
+    causing_observers = f" {tags.get(CAUSING_OBSERVERS_TAG, '')} "
+    return any(f" {name} " in causing_observers for name in (observer.wire_name, *observer.aliases))
 
 
-def _event(ended: Ended, tags: dict[str, object]) -> OutcomeEvent:
+def _build_outcome_event(ended: EndedJob, tags: dict[str, object]) -> OutcomeEvent:
     return OutcomeEvent(
         job_id=ended.job_id,
         wire_name=ended.wire_name,

@@ -11,18 +11,18 @@ from uuid import UUID
 
 from django.db.models import Model
 
-from backwave_django.core.bounds import MAX_CAP
+from backwave_django.core.bounds import MAX_CONCURRENCY_LIMIT
 from backwave_django.core.durations import Duration, as_duration
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.keys import CapChange, queue_key
-from backwave_django.core.settings.validators import flag, optional, whole
-from backwave_django.core.texts import same_word
+from backwave_django.core.limits.keys import LimitChange, queue_key
+from backwave_django.core.settings.validators import allow_none, integer_validator, validate_bool
+from backwave_django.core.strings import match_ignoring_case
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import JobType
-from backwave_django.jobs.enqueue.about import about_text
+from backwave_django.jobs.enqueue.about import format_about_subject
 from backwave_django.jobs.handles import JobHandle
-from backwave_django.jobs.tasks.adapter import as_job
-from backwave_django.jobs.validators import actor_of, check_queue, validate_instant
+from backwave_django.jobs.tasks.adapter import task_to_job_type
+from backwave_django.jobs.validators import build_actor, check_queue, validate_instant
 
 
 def find_jobs(**conditions: object) -> list[JobHandle]:
@@ -54,12 +54,12 @@ def find_jobs(**conditions: object) -> list[JobHandle]:
 
 
 def _condition_to_string(name: str, value: object) -> str:
-    if name == "type" and isinstance(job_type := as_job(value), JobType):
+    if name == "type" and isinstance(job_type := task_to_job_type(value), JobType):
         return job_type.wire_name
     if name == "search" and type(value) is int:
         return str(value)
     if name == "about" and isinstance(value, Model):
-        return about_text(value)
+        return format_about_subject(value)
     if name in {"since", "until"} and isinstance(value, timedelta):
         value = ports.get_ports().now() - as_duration(value, option=name)
     if name in {"since", "until"} and isinstance(value, datetime):
@@ -112,7 +112,7 @@ class QueueHandle:
         app_ports = ports.get_ports()
         if until is not None and not isinstance(until, datetime):
             until = app_ports.now() + as_duration(until, option="until")
-        audit_actor = actor_of(actor, reason)
+        audit_actor = build_actor(actor, reason)
         app_ports.operations.pause(
             self._resolve_queue_name(), until=until, actor=audit_actor, now=app_ports.now()
         )
@@ -121,7 +121,7 @@ class QueueHandle:
         """Let jobs of this queue start again, no matter who paused it."""
         app_ports = ports.get_ports()
         app_ports.operations.resume(
-            self._resolve_queue_name(), actor=actor_of(actor, reason), now=app_ports.now()
+            self._resolve_queue_name(), actor=build_actor(actor, reason), now=app_ports.now()
         )
 
     def set_limit(
@@ -139,22 +139,24 @@ class QueueHandle:
         ``strict`` says whether the rate is strict, as for ``Limit``. A rate that is strict in the
         settings stays strict.
         """
-        change: CapChange = {}
+        change: LimitChange = {}
         if number is not ...:
-            change["number"] = optional(whole(minimum=0, maximum=MAX_CAP))(number, "number")
+            change["number"] = allow_none(
+                integer_validator(minimum=0, maximum=MAX_CONCURRENCY_LIMIT)
+            )(number, "number")
         if rate is not ...:
             change["rate"] = rate
         if strict is not ...:
-            change["strict"] = flag(strict, "strict")
+            change["strict"] = validate_bool(strict, "strict")
         if not change:
             raise InvalidOption("number", number, "pass a number, a rate=, or both")
-        key, audit_actor = queue_key(self._resolve_queue_name()), actor_of(actor, reason)
+        key, audit_actor = queue_key(self._resolve_queue_name()), build_actor(actor, reason)
         app_ports = ports.get_ports()
         app_ports.operations.set_limit(key, actor=audit_actor, now=app_ports.now(), **change)
 
     def _resolve_queue_name(self) -> str:
         queues = ports.get_ports().monitor.queue_names()
-        queue = same_word(self.name, queues)
+        queue = match_ignoring_case(self.name, queues)
         if queue is None:
             raise InvalidOption("queue", self.name, f"must be one of {', '.join(sorted(queues))}")
         return queue

@@ -14,18 +14,18 @@ from uuid import UUID
 from django.core.exceptions import AppRegistryNotReady
 from msgspec import Struct
 
-from backwave_django.core.actions import ActionAnswer, Actor, ScheduleAnswer, WorkflowAnswer
+from backwave_django.core.actions import ActionAnswer, Actor, ScheduleActionResult, WorkflowAnswer
 from backwave_django.core.errors import UndecodablePayload
-from backwave_django.core.lifecycle.job import Enqueued, NewJob
+from backwave_django.core.lifecycle.job import EnqueueResult, NewJob
 from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.lifecycle.workflows import NewWorkflow
-from backwave_django.core.limits.keys import CapChange
+from backwave_django.core.limits.keys import LimitChange
 from backwave_django.core.schedules.schedule import ScheduleSpec
-from backwave_django.jobs.payload.codec import UNNAMED, decode_call
+from backwave_django.jobs.payload.codec import UNNAMED_ARGS_KEY, decode_call
 
 
-class Intake(Protocol):
+class EnqueueStore(Protocol):
     """The part of the store that inserts jobs and schedules.
 
     It also reads the database's clock.
@@ -37,16 +37,20 @@ class Intake(Protocol):
         While a test ``Harness`` is open, this is its virtual time.
         """
 
-    def enqueue(self, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+    def enqueue(self, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
         """Insert ``jobs``, in the caller's transaction on the jobs' database."""
 
-    def start_workflow(self, workflow: NewWorkflow, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+    def start_workflow(
+        self, workflow: NewWorkflow, jobs: Sequence[NewJob]
+    ) -> tuple[EnqueueResult, ...]:
         """Insert a workflow with its jobs, in the caller's transaction."""
 
-    def put_schedule(self, spec: ScheduleSpec, *, owner: str, now: datetime) -> ScheduleAnswer:
+    def save_runtime_schedule(
+        self, spec: ScheduleSpec, *, owner: str, now: datetime
+    ) -> ScheduleActionResult:
         """Create or change a schedule, in the caller's transaction."""
 
-    def drop_schedule(self, name: str, *, owner: str) -> ScheduleAnswer:
+    def delete_runtime_schedule(self, name: str, *, owner: str) -> ScheduleActionResult:
         """Delete a schedule, in the caller's transaction."""
 
 
@@ -158,10 +162,10 @@ class JobHistory:
             args, kwargs = decode_call(self.payload)
         except UndecodablePayload:
             return None
-        return {UNNAMED: list(args), **kwargs} if args else kwargs
+        return {UNNAMED_ARGS_KEY: list(args), **kwargs} if args else kwargs
 
 
-class Ancestors(Protocol):
+class AncestorLookup(Protocol):
     """Looks up the ancestors of a running job."""
 
     def parents(self, job_id: UUID) -> tuple[JobRecord, ...]:
@@ -209,7 +213,7 @@ class _MonitorPort(Protocol):
     """
 
     @property
-    def DatabaseAncestors(self) -> Callable[[], Ancestors]: ...  # noqa: N802 - a class
+    def DatabaseAncestors(self) -> Callable[[], AncestorLookup]: ...  # noqa: N802 - a class
     def read_record(self, job_id: UUID) -> JobRecord | None: ...
     def read_history(self, job_id: UUID) -> JobHistory | None: ...
     def read_workflow(self, workflow_id: UUID) -> WorkflowRecord | None: ...
@@ -238,7 +242,7 @@ class _OperationsPort(Protocol):
     def pause(self, queue: str, *, until: datetime | None, actor: Actor, now: datetime) -> None: ...
     def resume(self, queue: str, *, actor: Actor, now: datetime) -> None: ...
     def set_limit(
-        self, key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChange]
+        self, key: str, *, actor: Actor, now: datetime, **change: Unpack[LimitChange]
     ) -> None: ...
     def cancel_workflow(
         self, workflow_id: UUID, *, actor: Actor, now: datetime
@@ -254,18 +258,18 @@ class Ports(Struct, frozen=True, kw_only=True):
     condition is true.
     """
 
-    store: Callable[[], Intake]
+    store: Callable[[], EnqueueStore]
     operations: _OperationsPort
     monitor: _MonitorPort
     advance: Callable[[timedelta, Callable[[], bool]], object] | None = None
 
     @property
-    def intake(self) -> Intake:
+    def intake(self) -> EnqueueStore:
         """The store that inserts jobs, using the calling thread's Django connection."""
         return self.store()
 
     @property
-    def ancestors(self) -> Ancestors:
+    def ancestors(self) -> AncestorLookup:
         """An object that looks up the ancestors of running jobs."""
         return self.monitor.DatabaseAncestors()
 

@@ -16,14 +16,14 @@ from django.conf import settings
 from msgspec import Struct
 from msgspec.structs import replace
 
-from backwave_django.core.actions import ActionResult, ScheduleAnswer
+from backwave_django.core.actions import ActionResult, ScheduleActionResult
 from backwave_django.core.bounds import MAX_SCHEDULE_CHARS
-from backwave_django.core.cron import read_cron, read_zone
+from backwave_django.core.cron import normalize_cron_expression, normalize_timezone_name
 from backwave_django.core.durations import Duration, as_duration
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption
-from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import (
-    FOLLOWS,
+    INHERITED_OPTIONS_TAG,
     CatchUp,
     CatchUpName,
     ScheduleRow,
@@ -31,13 +31,17 @@ from backwave_django.core.schedules.schedule import (
 )
 from backwave_django.jobs.declare.job_type import JobType, is_reloaded
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.enqueue.limits import keys_by_limit, limit_key_of, stored_key
-from backwave_django.jobs.enqueue.shares import share_of
+from backwave_django.jobs.enqueue.limits import (
+    compute_limit_key,
+    join_limit_keys,
+    match_stored_keys_to_limits,
+)
+from backwave_django.jobs.enqueue.shares import compute_share
 from backwave_django.jobs.enqueue.signatures import Signature, is_importing
 from backwave_django.jobs.ports import get_ports
-from backwave_django.jobs.runtime.carried import applied, private_schema
-from backwave_django.jobs.tags import CARRIED, causes
-from backwave_django.jobs.tasks.adapter import as_job
+from backwave_django.jobs.runtime.carried import apply_carried_values, private_schema
+from backwave_django.jobs.tags import CARRY_TAG_PREFIX, causing_observers
+from backwave_django.jobs.tasks.adapter import task_to_job_type
 from backwave_django.jobs.validators import check_key
 from backwave_django.logs import SafeLogger, warn_once
 
@@ -59,30 +63,32 @@ class DeclaredSchedule(Struct, frozen=True, kw_only=True):
     """One declared schedule. Default names and the default time zone are added later."""
 
     name: str | None
-    rule: Rule
+    rule: ScheduleRule
     timezone: str | None
     catch_up: CatchUp
     no_overlap: bool
     call: Signature
 
-    def spec(self, *, carries: bool = False) -> ScheduleSpec:
+    def spec(self, *, include_carried_values: bool = False) -> ScheduleSpec:
         """Return the schedule to store.
 
         Raises ``UsageError`` if the job type rejects the arguments.
         """
         zone = self.rule.timezone if self.timezone else settings.TIME_ZONE
-        rule = Rule(cron=self.rule.cron, every_seconds=self.rule.every_seconds, timezone=zone)
+        rule = ScheduleRule(
+            cron=self.rule.cron, every_seconds=self.rule.every_seconds, timezone=zone
+        )
         rule.timetable(anchor=_VALIDATION_ANCHOR)
         return self.call.schedule_spec(
             self.name,
             rule=rule,
             catch_up=self.catch_up,
             no_overlap=self.no_overlap,
-            carries=carries,
+            include_carried_values=include_carried_values,
         )
 
 
-class Schedules:
+class ScheduleRegistry:
     """All schedules that the code declares. Safe to use from any thread."""
 
     def __init__(self) -> None:
@@ -126,7 +132,7 @@ class Schedules:
         return tuple(specs[name] for name in sorted(specs))
 
 
-schedules: Final = Schedules()
+schedules: Final = ScheduleRegistry()
 
 
 def schedule(
@@ -166,13 +172,13 @@ def schedule(
     options: dict[str, Any] = {"every": every, "timezone": timezone, "catch_up": catch_up}
 
     def declare(scheduled: JobOrTask) -> JobOrTask:
-        job_type = as_job(scheduled)
+        job_type = task_to_job_type(scheduled)
         if not isinstance(job_type, JobType):
             raise InvalidDeclaration(
                 "@backwave.schedule goes above @backwave.job or @task: it schedules a job type"
             )
         _register_schedule(
-            describe_schedule(name, cron, job=job_type, no_overlap=no_overlap, **options)
+            build_declared_schedule(name, cron, job=job_type, no_overlap=no_overlap, **options)
         )
         return scheduled
 
@@ -199,7 +205,7 @@ def add_schedule(
     >>> backwave.add_schedule("hourly sum", job=add.s(1, 2), every="1 hour")
     """
     _register_schedule(
-        describe_schedule(
+        build_declared_schedule(
             name,
             cron,
             job=job,
@@ -238,7 +244,7 @@ def save_schedule(
         raise InvalidOption("timezone", timezone, 'must be an IANA name like "Europe/Zurich"')
     if type(no_overlap) is not bool:
         raise InvalidOption("no_overlap", no_overlap, "must be True or False")
-    declared = describe_schedule(
+    declared = build_declared_schedule(
         stored_name,
         cron,
         job=job,
@@ -249,17 +255,19 @@ def save_schedule(
     )
     # An observer that saves a schedule must still observe the schedule's jobs.
     context = copy_context()
-    context.run(causes.set, "")
-    spec = context.run(declared.spec, carries=True)
+    context.run(causing_observers.set, "")
+    spec = context.run(declared.spec, include_carried_values=True)
     job_type = registry.declared(spec.wire_name)
     inherited = [
         option
         for option in _INHERITED_OPTIONS
         if getattr(spec, option) == getattr(job_type, option, None)
     ]
-    spec = replace(spec, tags=json.dumps(json.loads(spec.tags) | {FOLLOWS: " ".join(inherited)}))
+    spec = replace(
+        spec, tags=json.dumps(json.loads(spec.tags) | {INHERITED_OPTIONS_TAG: " ".join(inherited)})
+    )
     store = get_ports().intake
-    _raise_if_name_is_taken(name, store.put_schedule(spec, owner=owner, now=store.clock()))
+    _raise_if_name_is_taken(name, store.save_runtime_schedule(spec, owner=owner, now=store.clock()))
 
 
 def delete_schedule(name: str, /) -> bool:
@@ -272,12 +280,12 @@ def delete_schedule(name: str, /) -> bool:
     False
     """
     stored_name, owner = _get_stored_name_and_owner(name)
-    deletion = get_ports().intake.drop_schedule(stored_name, owner=owner)
+    deletion = get_ports().intake.delete_runtime_schedule(stored_name, owner=owner)
     _raise_if_name_is_taken(name, deletion)
     return deletion.result is ActionResult.DONE
 
 
-def follow_job_type(row: ScheduleRow) -> ScheduleRow:
+def apply_current_job_type_options(row: ScheduleRow) -> ScheduleRow:
     """Return ``row`` with its job type's current queue, priority and limits.
 
     This only affects schedules from ``save_schedule``.
@@ -285,8 +293,8 @@ def follow_job_type(row: ScheduleRow) -> ScheduleRow:
     spec = row.spec
     if not row.shape or (job_type := registry.declared(spec.wire_name)) is None:
         return row
-    keys = keys_by_limit(job_type.limits, spec.limit_key)
-    limit_key = stored_key((limit, keys.get(limit.key)) for limit in job_type.limits)
+    keys = match_stored_keys_to_limits(job_type.limits, spec.limit_key)
+    limit_key = join_limit_keys((limit, keys.get(limit.key)) for limit in job_type.limits)
     inherited = spec.split_tags()[1]
     options = {
         option: getattr(job_type, option) for option in _INHERITED_OPTIONS if option in inherited
@@ -294,13 +302,13 @@ def follow_job_type(row: ScheduleRow) -> ScheduleRow:
     return replace(row, spec=replace(spec, limit_key=limit_key, **options))
 
 
-def prepare_run(row: ScheduleRow) -> ScheduleRow:
-    """Return ``follow_job_type(row)``, with the limit keys and the share computed again.
+def refresh_schedule_for_run(row: ScheduleRow) -> ScheduleRow:
+    """Return ``apply_current_job_type_options(row)``, with its limit keys and share recomputed.
 
     This calls the job type's ``by`` and ``share``. If that fails, the stored values apply, because
     one schedule must not stop the runs of the others.
     """
-    row = follow_job_type(row)
+    row = apply_current_job_type_options(row)
     spec = row.spec
     if not row.shape or (job_type := registry.declared(spec.wire_name)) is None:
         return row
@@ -319,12 +327,12 @@ def _recompute_limit_key_and_share(spec: ScheduleSpec, job_type: JobType[..., An
     share, limits, parameters = job_type.share, job_type.limits, job_type.parameters
     if share is None and not any(limit.by for limit in limits):
         return replace(spec, share="")
-    with applied(spec.tags) if CARRIED in spec.tags else nullcontext():
+    with apply_carried_values(spec.tags) if CARRY_TAG_PREFIX in spec.tags else nullcontext():
         call = job_type.decode(spec.payload, spec.payload_version)
         return replace(
             spec,
-            limit_key=limit_key_of(limits, parameters, *call),
-            share="" if share is None else share_of(share, parameters, *call),
+            limit_key=compute_limit_key(limits, parameters, *call),
+            share="" if share is None else compute_share(share, parameters, *call),
         )
 
 
@@ -344,13 +352,13 @@ def _get_stored_name_and_owner(name: str) -> tuple[str, str]:
     )
 
 
-def _raise_if_name_is_taken(name: str, response: ScheduleAnswer) -> None:
+def _raise_if_name_is_taken(name: str, response: ScheduleActionResult) -> None:
     if response.result is ActionResult.REFUSED:
         hint = f"another schedule has this name, and {response.detail}: use another name"
         raise InvalidOption("name", name, hint)
 
 
-def describe_schedule(
+def build_declared_schedule(
     name: str | None,
     cron: str | None,
     *,
@@ -401,14 +409,14 @@ def _register_schedule(declared: DeclaredSchedule) -> None:
 
 
 def _signature_without_arguments(job: object) -> Signature:
-    job_type = as_job(job)
+    job_type = task_to_job_type(job)
     if not callable(getattr(job_type, "options", None)):
         hint = "pass a job type, a task or one call, such as cleanup.s(30); a job can start a chain"
         raise InvalidOption("job", job, hint)
     return Signature(job_type.options(), (), {})
 
 
-def spec_for_user(
+def build_operator_schedule_spec(
     *,
     wire_name: str,
     arguments: object,
@@ -416,20 +424,22 @@ def spec_for_user(
     priority: int | None = None,
     **options: Any,
 ) -> ScheduleSpec:
-    """Return the schedule that an operator creates in the admin. See ``spec_of`` for ``options``.
+    """Return the schedule that an operator creates in the admin.
+
+    See ``build_schedule_spec`` for ``options``.
 
     ``arguments`` is a list, or a dictionary of arguments by name. If ``queue`` or ``priority`` is
     ``None``, that of the job type applies. Raises ``UnknownJobType`` if the job type does not exist
     or is not ``schedulable``, ``WrongArguments`` and ``InvalidOption``.
     """
     job_type = registry.get_schedulable(wire_name)
-    args, kwargs = _call(arguments)
+    args, kwargs = _split_json_arguments(arguments)
     call: Signature = Signature(job_type.options(queue=queue, priority=priority), args, kwargs)
     call.check_schedulable()
-    return spec_of(call, **options)
+    return build_schedule_spec(call, **options)
 
 
-def spec_of(
+def build_schedule_spec(
     call: Signature,
     *,
     name: str,
@@ -450,7 +460,7 @@ def spec_of(
     )
 
 
-def _call(arguments: object) -> tuple[tuple[Any, ...], dict[str, Any]]:
+def _split_json_arguments(arguments: object) -> tuple[tuple[Any, ...], dict[str, Any]]:
     if isinstance(arguments, list):
         return tuple(arguments), {}
     if isinstance(arguments, dict):
@@ -460,7 +470,9 @@ def _call(arguments: object) -> tuple[tuple[Any, ...], dict[str, Any]]:
     )
 
 
-def _parse_schedule_rule(cron: object, every: object, timezone: str | tzinfo | None) -> Rule:
+def _parse_schedule_rule(
+    cron: object, every: object, timezone: str | tzinfo | None
+) -> ScheduleRule:
     if (cron is None) == (every is None):
         raise InvalidOption("every" if cron is None else "cron", cron, _RULE_HINT)
     if cron is not None and not isinstance(cron, str):
@@ -470,10 +482,10 @@ def _parse_schedule_rule(cron: object, every: object, timezone: str | tzinfo | N
     if every is not None:
         interval = as_duration(every, option="every")
         seconds = interval.total_seconds()
-    rule = Rule(
-        cron=None if cron is None else read_cron(cron),
+    rule = ScheduleRule(
+        cron=None if cron is None else normalize_cron_expression(cron),
         every_seconds=seconds,
-        timezone=read_zone(timezone or "UTC"),
+        timezone=normalize_timezone_name(timezone or "UTC"),
     )
     rule.timetable(anchor=_VALIDATION_ANCHOR)
     return rule

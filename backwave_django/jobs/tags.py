@@ -11,25 +11,25 @@ from django.db.models import Choices
 
 from backwave_django.core.bounds import MAX_TAGS_BYTES
 from backwave_django.core.errors import InvalidOption, PayloadTooLarge
-from backwave_django.core.lifecycle.job import Enqueued, NewJob
-from backwave_django.core.texts import object_in
+from backwave_django.core.lifecycle.job import EnqueueResult, NewJob
+from backwave_django.core.strings import dict_or_empty
 from backwave_django.jobs.payload.codec import encode
 
 TagValue: TypeAlias = str | int | float | bool
-Insert: TypeAlias = Callable[[Sequence[NewJob]], tuple[Enqueued, ...]]
+InsertJobs: TypeAlias = Callable[[Sequence[NewJob]], tuple[EnqueueResult, ...]]
 
 NO_TAGS: Final = "{}"
 #: The beginning of the tags that hold the values of ``BACKWAVE["CARRY"]``.
-CARRIED: Final = "backwave.carry."
+CARRY_TAG_PREFIX: Final = "backwave.carry."
 #: The tag on an observer's job, which holds the ID of the observed job. It also shows a process
 #: that does not know the observer that this job's own end must not be observed.
-OBSERVES: Final = "backwave.observes"
+OBSERVED_JOB_TAG: Final = "backwave.observes"
 #: The tag that names the observers that led to a job, with blanks between them.
-CAUSED_BY: Final = "backwave.observers"
-#: The common prefix of ``OBSERVES`` and ``CAUSED_BY``.
-OBSERVING: Final = "backwave.observe"
-#: The value of ``CAUSED_BY`` for the jobs that are enqueued now.
-causes: Final = ContextVar("backwave_causes", default="")
+CAUSING_OBSERVERS_TAG: Final = "backwave.observers"
+#: The common prefix of ``OBSERVED_JOB_TAG`` and ``CAUSING_OBSERVERS_TAG``.
+OBSERVER_TAG_PREFIX: Final = "backwave.observe"
+#: The value of ``CAUSING_OBSERVERS_TAG`` for the jobs that are enqueued now.
+causing_observers: Final = ContextVar("backwave_causes", default="")
 
 
 class _CarryHooks:
@@ -40,9 +40,9 @@ class _CarryHooks:
 
     read: Callable[[], dict[str, TagValue]] | None = None
     read_tenant: Callable[[], str | None] | None = None
-    guard: Callable[[Insert, Sequence[NewJob]], tuple[Enqueued, ...]] | None = None
+    guard: Callable[[InsertJobs, Sequence[NewJob]], tuple[EnqueueResult, ...]] | None = None
 
-    def guarded(self, insert: Insert) -> Insert:
+    def with_tenant_key_check(self, insert: InsertJobs) -> InsertJobs:
         """Wrap ``insert`` with the check for unique keys across tenants.
 
         The wrapper rejects a unique key that another tenant's job holds.
@@ -57,17 +57,18 @@ class _CarryHooks:
         return None if self.read_tenant is None else self.read_tenant()
 
 
-carrier: Final = _CarryHooks()
+carry_hooks: Final = _CarryHooks()
 
 
-def causes_in(wire_name: str, tags: str) -> str:
+def get_causing_observers(wire_name: str, tags: str) -> str:
     """Return the names of the observers that caused a job.
 
     These are the observers that enqueued it, directly or indirectly, and the job's own name if it
     is an observer.
     """
-    stored = object_in(json.loads(tags))
-    return f"{stored.get(CAUSED_BY, '')} {wire_name if OBSERVES in stored else ''}".strip()
+    stored = dict_or_empty(json.loads(tags))
+    observer = wire_name if OBSERVED_JOB_TAG in stored else ""
+    return f"{stored.get(CAUSING_OBSERVERS_TAG, '')} {observer}".strip()
 
 
 def validate_tags(tags: object) -> dict[str, TagValue]:
@@ -82,7 +83,7 @@ def validate_tags(tags: object) -> dict[str, TagValue]:
     for name, value in plain_tags.items():
         if type(name) is not str or not name:
             raise InvalidOption("tags", name, "the name of a tag must be a non-empty str")
-        if name.startswith(CARRIED):
+        if name.startswith(CARRY_TAG_PREFIX):
             raise InvalidOption("tags", name, 'is set by BACKWAVE["CARRY"]: use another name')
         if type(value) not in (str, int, float, bool):
             raise InvalidOption(f"tags[{name!r}]", value, "must be a str, a number, True or False")

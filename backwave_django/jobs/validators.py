@@ -25,8 +25,8 @@ from backwave_django.core.bounds import (
 )
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption
 from backwave_django.core.lifecycle.retries import MAX_ATTEMPTS, Retry
-from backwave_django.core.settings.validators import whole
-from backwave_django.core.texts import is_storable, trim
+from backwave_django.core.settings.validators import integer_validator
+from backwave_django.core.strings import is_storable, strip_invisible
 
 if TYPE_CHECKING:
     from backwave_django.jobs.framework import Task
@@ -92,7 +92,7 @@ def validate_instant(option: str, value: object) -> datetime:
         ) from None
 
 
-def as_name(option: str, value: object, *, hint: str) -> str | None:
+def key_value_to_string(option: str, value: object, *, hint: str) -> str | None:
     """Convert a string, an integer or a UUID to a string.
 
     ``None`` is returned unchanged. Raises ``InvalidOption`` for any other value.
@@ -105,7 +105,7 @@ def as_name(option: str, value: object, *, hint: str) -> str | None:
 
 
 def _validate_name(option: str, name: object, *, max_chars: int, example: str) -> str:
-    trimmed = trim(name) if isinstance(name, str) else ""
+    trimmed = strip_invisible(name) if isinstance(name, str) else ""
     if len(trimmed) <= max_chars and _VALID_NAME_PATTERN.fullmatch(trimmed):
         return trimmed
     raise InvalidOption(
@@ -113,7 +113,7 @@ def _validate_name(option: str, name: object, *, max_chars: int, example: str) -
     )
 
 
-def is_found(module: str) -> bool:
+def is_autodiscovered_module(module: str) -> bool:
     """Return whether Backwave imports ``module`` at startup.
 
     It does so for the ``jobs`` and ``tasks`` modules of each app.
@@ -146,7 +146,7 @@ def derive_wire_name(function: Callable[..., Any]) -> str:
 
 
 #: Where ``job_options`` leaves its declaration: on the function, which every task backend keeps.
-DECLARATION: Final = "backwave_declaration"
+DECLARATION_ATTRIBUTE: Final = "backwave_declaration"
 
 
 def is_task(value: object) -> TypeIs[Task[..., Any]]:
@@ -156,13 +156,13 @@ def is_task(value: object) -> TypeIs[Task[..., Any]]:
 
 def task_names(task: Task[..., Any]) -> tuple[str, ...]:
     """Return a task's job name (by default its dotted path), followed by its aliases."""
-    declaration = getattr(task.func, DECLARATION, None)
+    declaration = getattr(task.func, DECLARATION_ATTRIBUTE, None)
     aliases = () if declaration is None else declaration.aliases
     declared_name = None if declaration is None else declaration.wire_name
     return (check_wire_name(task.module_path) if declared_name is None else declared_name, *aliases)
 
 
-def check_member(enum_class: type[Word], value: object, option: str) -> Word:
+def check_enum_member(enum_class: type[Word], value: object, option: str) -> Word:
     """Return the member of the enum ``enum_class`` with this value. Raises ``InvalidOption``."""
     if isinstance(value, str) and value in set(enum_class):
         return enum_class(value)
@@ -179,7 +179,7 @@ def check_retry(value: object) -> Retry:
 
 def check_attempts(value: object) -> int:
     """Return ``value`` if it is a valid number of attempts. Raises ``InvalidOption``."""
-    return whole(maximum=MAX_ATTEMPTS)(value, "max_attempts")
+    return integer_validator(maximum=MAX_ATTEMPTS)(value, "max_attempts")
 
 
 def check_exceptions(option: str, value: object) -> tuple[type[BaseException], ...]:
@@ -193,7 +193,7 @@ def check_exceptions(option: str, value: object) -> tuple[type[BaseException], .
     raise InvalidOption(option, value, "must be a tuple of exception classes, such as (OSError,)")
 
 
-def actor_of(actor: object, reason: object) -> Actor:
+def build_actor(actor: object, reason: object) -> Actor:
     """Return an ``Actor`` for the audit log.
 
     Raises ``InvalidOption`` if the name or the reason is invalid.

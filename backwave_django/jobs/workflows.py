@@ -26,20 +26,20 @@ from django.core.exceptions import SynchronousOnlyOperation
 from msgspec.structs import replace
 
 from backwave_django import telemetry
-from backwave_django.core import habits
+from backwave_django.core import api_suggestions
 from backwave_django.core.bounds import MAX_STEP_CHARS, MAX_WORKFLOW_CHARS
 from backwave_django.core.errors import InvalidOption, UsageError, WorkflowClosed
 from backwave_django.core.lifecycle.job import EdgeMode, NewJob
 from backwave_django.core.lifecycle.workflows import NewWorkflow
 from backwave_django.jobs import ports
-from backwave_django.jobs.enqueue.enqueue import warn_of_other_transactions
+from backwave_django.jobs.enqueue.enqueue import warn_if_in_other_database_transaction
 from backwave_django.jobs.enqueue.options import validate_after
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle, WorkflowHandle, set_enqueued
 from backwave_django.jobs.ids import new_id
-from backwave_django.jobs.tags import TagValue, carrier, encode_tags
-from backwave_django.jobs.tasks.adapter import as_job
-from backwave_django.jobs.validators import check_key, check_member
+from backwave_django.jobs.tags import TagValue, carry_hooks, encode_tags
+from backwave_django.jobs.tasks.adapter import task_to_job_type
+from backwave_django.jobs.validators import check_enum_member, check_key
 
 if TYPE_CHECKING:
     from backwave_django.jobs.framework import Task
@@ -56,7 +56,7 @@ _STEP_HINT = "pass a job type, its options, or a call: flow.add(charge.s(42), af
 _PART_HINT: Final = "pass calls, chains and groups: chain(fetch.s(1), parse.s())"
 
 
-class Callee(Protocol[P, R_co]):
+class SignatureFactory(Protocol[P, R_co]):
     """A job type, with or without ``options()``, as ``Workflow.add`` takes it."""
 
     def s(self, *args: P.args, **kwargs: P.kwargs) -> Signature[R_co]:
@@ -72,14 +72,14 @@ class _SyncThreadCarryValues:
     def __init__(
         self, loop_values: Mapping[str, TagValue], read: Callable[[], Mapping[str, TagValue]]
     ) -> None:
-        self._loop_values, self._values, self._tenant = loop_values, read(), carrier.tenant()
+        self._loop_values, self._values, self._tenant = loop_values, read(), carry_hooks.tenant()
 
-    def put_into(self, jobs: Iterable[NewJob]) -> list[NewJob]:
+    def apply_to_jobs(self, jobs: Iterable[NewJob]) -> list[NewJob]:
         """Return ``jobs`` with the sync thread's ``CARRY`` tags added.
 
         Tags that the ``async with`` block has changed keep their values.
         """
-        if carrier.tenant() != self._tenant:
+        if carry_hooks.tenant() != self._tenant:
             raise UsageError(
                 "the tenant changed inside `async with backwave.workflow(...)`: use a plain `with` "
                 "in synchronous code"
@@ -111,30 +111,30 @@ class Workflow:
         self.id = new_id()
         self._jobs: list[NewJob] = []
         self._handles: list[JobHandle] = []
-        self._named: dict[str, JobHandle] = {}
-        self._open: bool | None = None
+        self._named_steps: dict[str, JobHandle] = {}
+        self._is_open: bool | None = None
         self._thread_values: _SyncThreadCarryValues | None = None
 
     def __repr__(self) -> str:
         return f"<workflow {self.name!r} {self.id}>"
 
     def __enter__(self) -> Self:
-        if self._open is not None:
+        if self._is_open is not None:
             raise WorkflowClosed(f"{self!r} was entered before; make another one")
-        self._open = True
+        self._is_open = True
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self._open = False
-        if kind is None and self._jobs:
+    def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
+        self._is_open = False
+        if error_type is None and self._jobs:
             if self._thread_values is not None:
-                self._jobs = self._thread_values.put_into(self._jobs)
-            self._insert()
+                self._jobs = self._thread_values.apply_to_jobs(self._jobs)
+            self._insert_workflow()
 
     async def __aenter__(self) -> Self:
-        if carrier.read is not None:
+        if carry_hooks.read is not None:
             self._thread_values = await sync_to_async(_SyncThreadCarryValues)(
-                carrier.read(), carrier.read
+                carry_hooks.read(), carry_hooks.read
             )
         return self.__enter__()
 
@@ -152,7 +152,7 @@ class Workflow:
     @property
     def steps(self) -> Mapping[str, JobHandle]:
         """The handles of the named steps, by name."""
-        return dict(self._named)
+        return dict(self._named_steps)
 
     @overload
     def add(
@@ -166,11 +166,16 @@ class Workflow:
     ) -> JobHandle[R]: ...
     @overload
     def add(
-        self, step: Callee[P, R] | Task[P, R], /, *args: P.args, **kwargs: P.kwargs
+        self, step: SignatureFactory[P, R] | Task[P, R], /, *args: P.args, **kwargs: P.kwargs
     ) -> JobHandle[R]: ...
     @overload
     def add(
-        self, step: Callee[..., R] | Task[..., R], /, *args: Any, after: After, **kwargs: Any
+        self,
+        step: SignatureFactory[..., R] | Task[..., R],
+        /,
+        *args: Any,
+        after: After,
+        **kwargs: Any,
     ) -> JobHandle[R]: ...
     def add(self, step: Any, /, *args: Any, **kwargs: Any) -> JobHandle[Any]:
         """Add one step and return its handle. Pass the handle to later steps as ``after``.
@@ -182,11 +187,11 @@ class Workflow:
 
         Raises ``InvalidOption``, and what ``enqueue`` raises.
         """
-        if not self._open:
+        if not self._is_open:
             raise WorkflowClosed(f"{self!r} takes steps inside its `with` block only")
         if isinstance(step, Signature):
-            return self._add(step, *args, **kwargs)
-        step = as_job(step)
+            return self._add_signature(step, *args, **kwargs)
+        step = task_to_job_type(step)
         if not callable(getattr(step, "s", None)):
             raise InvalidOption("step", step, _STEP_HINT)
         has_after = "after" in kwargs
@@ -200,9 +205,9 @@ class Workflow:
             # A decorator or ``**kwargs`` would accept it as an argument.
             hint = 'needs a call: flow.add(alarm.s(42), after=ok, after_mode="on_any")'
             raise InvalidOption("after_mode", kwargs["after_mode"], hint)
-        return self._add(call, after=after)
+        return self._add_signature(call, after=after)
 
-    def _add(
+    def _add_signature(
         self,
         call: Signature[R],
         *,
@@ -210,8 +215,8 @@ class Workflow:
         after_mode: EdgeMode | str = EdgeMode.ON_SUCCESS,
         name: str | None = None,
     ) -> JobHandle[R]:
-        mode = check_member(EdgeMode, after_mode, "after_mode")
-        if name is not None and check_key("name", name, cap=MAX_STEP_CHARS) in self._named:
+        mode = check_enum_member(EdgeMode, after_mode, "after_mode")
+        if name is not None and check_key("name", name, cap=MAX_STEP_CHARS) in self._named_steps:
             raise InvalidOption("name", name, "another step of this workflow has this name")
         parents = tuple((parent, mode) for parent in validate_after(after))
         job = call.new_step()
@@ -220,16 +225,16 @@ class Workflow:
         self._jobs.append(job)
         self._handles.append(handle)
         if name is not None:
-            self._named[name] = handle
+            self._named_steps[name] = handle
         return handle
 
-    def _insert(self) -> None:
+    def _insert_workflow(self) -> None:
         intake = ports.get_ports().intake
-        steps = {name: handle.id for name, handle in self._named.items()}
+        steps = {name: handle.id for name, handle in self._named_steps.items()}
         new_workflow = NewWorkflow(id=self.id, name=self.name, steps=steps)
-        warn_of_other_transactions("a workflow")
+        warn_if_in_other_database_transaction("a workflow")
         try:
-            insert = carrier.guarded(partial(intake.start_workflow, new_workflow))
+            insert = carry_hooks.with_tenant_key_check(partial(intake.start_workflow, new_workflow))
             results = telemetry.send(self._jobs, insert)
         except SynchronousOnlyOperation:
             raise SynchronousOnlyOperation(
@@ -253,7 +258,7 @@ def workflow(name: str) -> Workflow:
     return Workflow(name)
 
 
-@habits.explaining(habits.CALL)
+@api_suggestions.suggest_on_attribute_error(api_suggestions.ENQUEUE_METHOD_SUGGESTIONS)
 class Graph:
     """Calls that run in order or in parallel. ``chain`` and ``parallel`` return one.
 
@@ -266,7 +271,7 @@ class Graph:
 
     def __init__(self, parts: tuple[Part, ...], *, is_parallel: bool) -> None:
         self._parts = parts
-        self._side_by_side = is_parallel
+        self._is_parallel = is_parallel
 
     def __repr__(self) -> str:
         fragments: list[str] = []
@@ -274,7 +279,7 @@ class Graph:
         while pending:
             part = pending.pop()
             if isinstance(part, Graph):
-                fragments.append("parallel(" if part._side_by_side else "chain(")  # noqa: SLF001 - the same class
+                fragments.append("parallel(" if part._is_parallel else "chain(")  # noqa: SLF001 - the same class
                 separated = [item for inner in part._parts for item in (", ", inner)][1:]  # noqa: SLF001 - the same class
                 pending.extend((")", *reversed(separated)))
             else:
@@ -291,7 +296,7 @@ class Graph:
         Returns the handles that the next step must wait for.
         """
         # Each ``then`` nests one level deeper, so recursion would end after a few hundred.
-        walkers, last_jobs = [self._placing(after)], None
+        walkers, last_jobs = [self._walk_parts_with_parents(after)], None
         while walkers:
             try:
                 part, parents = walkers[-1].send(last_jobs)  # type: ignore[arg-type]  # None starts it
@@ -300,19 +305,21 @@ class Graph:
                 last_jobs = after = stop.value
                 continue
             if isinstance(part, Graph):
-                walkers.append(part._placing(parents))  # noqa: SLF001 - the same class
+                walkers.append(part._walk_parts_with_parents(parents))  # noqa: SLF001 - the same class
                 last_jobs = None
             else:
                 last_jobs = (flow.add(part, after=parents),)
         return after
 
-    def _placing(self, after: Handles) -> Generator[tuple[Part, Handles], Handles, Handles]:
+    def _walk_parts_with_parents(
+        self, after: Handles
+    ) -> Generator[tuple[Part, Handles], Handles, Handles]:
         """Yield each part of this graph with the jobs that it must wait for.
 
         The caller sends back the last jobs of that part. The generator returns the last jobs of the
         whole graph.
         """
-        if not self._side_by_side:
+        if not self._is_parallel:
             for part in self._parts:
                 after = yield part, after
             return after
@@ -327,7 +334,7 @@ class Graph:
         The admin shows ``name``. Without one, the workflow is named after its first call. A graph
         without calls inserts nothing.
         """
-        with Workflow(name or self._name()) as flow:
+        with Workflow(name or self._build_default_name()) as flow:
             self.place(flow)
         return flow.handle
 
@@ -335,7 +342,7 @@ class Graph:
         """``enqueue`` for async code."""
         return await sync_to_async(self.enqueue)(name=name)
 
-    def _name(self) -> str:
+    def _build_default_name(self) -> str:
         """Return the default workflow name.
 
         It consists of the first call's job name and the number of other calls.

@@ -22,22 +22,31 @@ from backwave_django.core.signals import GiveUp
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.decorators import job
 from backwave_django.jobs.declare.registry import MAIL_TYPE
-from backwave_django.jobs.ids import instant_of
+from backwave_django.jobs.ids import get_id_timestamp
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.payload.encryption import decrypt
 from backwave_django.jobs.runtime.context import current
 from backwave_django.jobs.validators import check_queue
 from backwave_django.logs import SafeLogger
 from backwave_django.mail import providers, smtp
-from backwave_django.mail.messages import MAX_MAIL_BYTES, fields_of, message_of, suits_old_pumps
-from backwave_django.mail.replies import Replies, hidden, without_addresses
+from backwave_django.mail.messages import (
+    MAX_MAIL_BYTES,
+    deserialize_message,
+    is_readable_by_old_pumps,
+    serialize_message,
+)
+from backwave_django.mail.replies import (
+    DeliveryStatuses,
+    encrypt_if_configured,
+    mask_addresses_in_errors,
+)
 from backwave_django.store import inputs
-from backwave_django.store.pooled import returning_connection
+from backwave_django.store.pooled import wrap_to_release_connection
 
 logger = SafeLogger("backwave")
 
 #: While this is true, the backend sends without jobs.
-directly: Final = ContextVar("backwave_mail_directly", default=False)
+send_directly: Final = ContextVar("backwave_mail_directly", default=False)
 #: A longer message is stored beside its job, in parts of this size, which fit into a payload.
 _PART_CHARS: Final = 128 * 1024
 
@@ -76,19 +85,19 @@ class EmailBackend(BaseEmailBackend):
 
     def send_messages(self, email_messages: Sequence[mail.EmailMessage]) -> int:
         """Enqueue the messages that have recipients, and return their number."""
-        if directly.get() or _is_called_by_log_handler():
+        if send_directly.get() or _is_called_by_log_handler():
             return self._send_now(email_messages)
         addressed = [message for message in email_messages if message.recipients()]
-        messages = [fields_of(message) for message in addressed]
+        messages = [serialize_message(message) for message in addressed]
         delivery_backend = None
         with suppress(Exception):  # Only the pumps may have the settings that it needs.
-            delivery_backend = sender(self.using)
+            delivery_backend = get_delivery_backend(self.using)
         for message in addressed:
             smtp.check_addresses(delivery_backend, message)
             if not self.fail_silently:  # With it, Anymail raises nothing.
                 providers.check_payload(delivery_backend, message)
         try:
-            returning_connection(self._enqueue_all, using=get_config().database)(messages)
+            wrap_to_release_connection(self._enqueue_all, using=get_config().database)(messages)
         except (StoreError, DatabaseError):
             if not self.fail_silently:
                 raise
@@ -98,7 +107,7 @@ class EmailBackend(BaseEmailBackend):
 
     def _send_now(self, messages: Sequence[mail.EmailMessage]) -> int:
         try:
-            return sender(self.using).send_messages(messages)
+            return get_delivery_backend(self.using).send_messages(messages)
         except Exception:  # API backends raise their own classes, and logging must not raise.
             if not self.fail_silently:
                 raise
@@ -113,17 +122,19 @@ class EmailBackend(BaseEmailBackend):
         encoded = encode(fields, where="the mail", limit=2 * MAX_MAIL_BYTES)
         enqueue = send_mail.options(queue=self.queue).enqueue
         if len(encoded) <= _PART_CHARS:
-            extra_kwargs = {} if suits_old_pumps(fields, encoded) else {"packed": True}
-            enqueue(self.using, hidden(fields), **extra_kwargs)
+            extra_kwargs = {} if is_readable_by_old_pumps(fields, encoded) else {"packed": True}
+            enqueue(self.using, encrypt_if_configured(fields), **extra_kwargs)
             return
         starts = range(0, len(encoded), _PART_CHARS)
         parts = [
-            encode(hidden(encoded[start : start + _PART_CHARS]), where="the mail")
+            encode(encrypt_if_configured(encoded[start : start + _PART_CHARS]), where="the mail")
             for start in starts
         ]
         summary = str([fields[name] for name in ("to", "cc", "bcc", "subject")])[:_PART_CHARS]
         # The number is encrypted too, so that a pump without the key leaves the job to another.
-        handle = enqueue(self.using, hidden(len(parts)), packed=hidden(summary))
+        handle = enqueue(
+            self.using, encrypt_if_configured(len(parts)), packed=encrypt_if_configured(summary)
+        )
         inputs.store_input(handle.id, parts, now=ports.get_ports().now())
 
 
@@ -142,7 +153,7 @@ def _is_called_by_log_handler() -> bool:
     return False
 
 
-def sender(using: str | None) -> BaseEmailBackend:
+def get_delivery_backend(using: str | None) -> BaseEmailBackend:
     """Return the backend that delivers mail.
 
     Raises ``ConfigurationError`` if it is Backwave's.
@@ -182,12 +193,14 @@ def send_mail(using: str | None, message: dict[str, Any] | int, *, packed: objec
             raise GiveUp("the stored parts of this mail were deleted")
         fields = decode("".join(decrypt(decode(part)) for part in parts))
     # An earlier release stored no date.
-    email_message = message_of({"date": format_datetime(instant_of(ctx.job_id)), **fields})
-    replies = Replies(ctx)
-    backend = sender(using)
+    email_message = deserialize_message(
+        {"date": format_datetime(get_id_timestamp(ctx.job_id)), **fields}
+    )
+    replies = DeliveryStatuses(ctx)
+    backend = get_delivery_backend(using)
     deliver = smtp.deliver if isinstance(backend, SMTPBackend) else providers.deliver
-    with without_addresses(email_message.recipients()):
+    with mask_addresses_in_errors(email_message.recipients()):
         sent = deliver(backend, email_message, replies)
     if sent == 0:
         raise OSError(f"{type(backend).__module__} did not send the mail")
-    replies.conclude()
+    replies.raise_unless_delivered()

@@ -21,7 +21,7 @@ from backwave_django.core.errors import InvalidOption, PayloadTooLarge, Unserial
 from backwave_django.core.signals import GiveUp
 from backwave_django.jobs.runtime.context import current
 from backwave_django.logs import warn_once
-from backwave_django.mail.values import KIND, pack, unpack
+from backwave_django.mail.values import TYPE_TAG_KEY, deserialize_value, serialize_value
 
 MAX_MAIL_BYTES: Final = 25 * 2**20
 _HEADER_ATTRIBUTES: Final = ("subject", "from_email", "to", "cc", "bcc", "reply_to")
@@ -72,11 +72,11 @@ class StoredMessage(EmailMessage):
         raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
 
 
-class StoredAlternatives(StoredMessage, EmailMultiAlternatives):
+class StoredMultiAlternatives(StoredMessage, EmailMultiAlternatives):
     """A ``StoredMessage`` whose MIME message includes its alternatives."""
 
 
-def fields_of(message: EmailMessage) -> dict[str, Any]:
+def serialize_message(message: EmailMessage) -> dict[str, Any]:
     """Return a message as values that jobs can store.
 
     Raises ``InvalidOption``, ``PayloadTooLarge``, ``UnserializableValue``, and what Django raises
@@ -87,11 +87,11 @@ def fields_of(message: EmailMessage) -> dict[str, Any]:
         raise InvalidOption("message", type(message).__qualname__, hint)
     alternatives = [list(item) for item in getattr(message, "alternatives", None) or ()]
     contents = {
-        "body": pack(message.body, where="message.body"),
-        "alternatives": pack(alternatives, where="message.alternatives"),
+        "body": serialize_value(message.body, where="message.body"),
+        "alternatives": serialize_value(alternatives, where="message.alternatives"),
         "attachments": [_serialize_attachment(item) for item in message.attachments],
     }
-    if (size := _size(contents)) > MAX_MAIL_BYTES:
+    if (size := _content_size(contents)) > MAX_MAIL_BYTES:
         raise PayloadTooLarge("the mail", size, MAX_MAIL_BYTES)
     rendered = copy(message)
     rendered.body = message.body or ""  # Anymail takes None.
@@ -109,26 +109,27 @@ def fields_of(message: EmailMessage) -> dict[str, Any]:
     }
 
 
-def suits_old_pumps(fields: dict[str, Any], text: str) -> bool:
+def is_readable_by_old_pumps(fields: dict[str, Any], text: str) -> bool:
     """Return whether pumps of earlier releases build the same mail from ``fields``.
 
     ``text`` is the JSON of ``fields``.
     """
     has_none = any(fields[name] is None for name in ("from_email", "reply_to", "body"))
-    return not (KIND in text or has_none or fields["is_plain"])
+    return not (TYPE_TAG_KEY in text or has_none or fields["is_plain"])
 
 
-def message_of(fields: dict[str, Any]) -> StoredMessage:
+def deserialize_message(fields: dict[str, Any]) -> StoredMessage:
     """Rebuild an email from the ``fields`` that a job stores, in this or an earlier release."""
-    message = StoredMessage() if fields.get("is_plain") else StoredAlternatives()
+    message = StoredMessage() if fields.get("is_plain") else StoredMultiAlternatives()
     # The constructor and attach() would put defaults in the place of None.
     vars(message).update(
-        {name: unpack(fields[name]) for name in _HEADER_ATTRIBUTES},
-        **unpack(fields["more"]),
-        body=_content(fields["body"]),
-        extra_headers=unpack(fields["headers"]),
+        {name: deserialize_value(fields[name]) for name in _HEADER_ATTRIBUTES},
+        **deserialize_value(fields["more"]),
+        body=_deserialize_content(fields["body"]),
+        extra_headers=deserialize_value(fields["headers"]),
         alternatives=[
-            EmailAlternative(_content(text), mimetype) for text, mimetype in fields["alternatives"]
+            EmailAlternative(_deserialize_content(text), mimetype)
+            for text, mimetype in fields["alternatives"]
         ],
         attachments=[_deserialize_attachment(*item) for item in fields["attachments"]],
         _stamps={"Message-ID": fields["id"], "Date": fields["date"]},
@@ -151,9 +152,9 @@ def _find_overridden_render_method(message_class: type) -> str | None:
     return None
 
 
-def _size(value: object) -> int:
+def _content_size(value: object) -> int:
     if isinstance(value, dict | list | tuple):
-        return sum(map(_size, value.values() if isinstance(value, dict) else value))
+        return sum(map(_content_size, value.values() if isinstance(value, dict) else value))
     return len(value) if isinstance(value, str | bytes) else 0
 
 
@@ -165,35 +166,37 @@ def _serialize_header(value: object, name: object) -> Any:
     if isinstance(value, list):
         return [_serialize_header(item, name) for item in value]
     try:
-        return pack(value, where=f"header {name}")
+        return serialize_value(value, where=f"header {name}")
     except UnserializableValue:
         # A member of an enumeration has two string forms, and Anymail's UNSET, a class, has none.
         if isinstance(value, str | type):
             raise
-        return pack(str(value), where=f"header {name}")
+        return serialize_value(str(value), where=f"header {name}")
 
 
 def _serialize_attachment(attachment: Any) -> list[Any]:
     where = "message.attachments"
     if isinstance(attachment, Message):
-        return [pack(attachment, where=where)]
+        return [serialize_value(attachment, where=where)]
     name, content, mimetype = attachment
     if not isinstance(content, EmailMessage):
-        content = pack(content, where=where)
+        content = serialize_value(content, where=where)
     elif _find_overridden_render_method(type(content)):
-        content = pack(content.message(), where=where)
+        content = serialize_value(content.message(), where=where)
     else:
-        content = {KIND: "message", "value": fields_of(content)}
-    return [content, _serialize_header(name, "filename"), pack(mimetype, where=where)]
+        content = {TYPE_TAG_KEY: "message", "value": serialize_message(content)}
+    return [content, _serialize_header(name, "filename"), serialize_value(mimetype, where=where)]
 
 
 def _deserialize_attachment(content: Any, *name_and_mimetype: Any) -> Any:
     if name_and_mimetype:
         return EmailAttachment(
-            unpack(name_and_mimetype[0]), _content(content), name_and_mimetype[1]
+            deserialize_value(name_and_mimetype[0]),
+            _deserialize_content(content),
+            name_and_mimetype[1],
         )
     if not isinstance(content, bytes):
-        return unpack(content)
+        return deserialize_value(content)
     # An earlier release stored the bytes of a MIME part.
     if django.VERSION >= (6, 0):
         part_class: Any = MIMEPart
@@ -203,12 +206,12 @@ def _deserialize_attachment(content: Any, *name_and_mimetype: Any) -> Any:
     return part
 
 
-def _content(stored: Any) -> Any:
+def _deserialize_content(stored: Any) -> Any:
     if isinstance(stored, list):  # An earlier release stored text that databases refuse like this.
         return stored[0].decode(errors="surrogatepass")
-    if isinstance(stored, dict) and stored.get(KIND) == "message":
-        return message_of(stored["value"])
-    return unpack(stored)
+    if isinstance(stored, dict) and stored.get(TYPE_TAG_KEY) == "message":
+        return deserialize_message(stored["value"])
+    return deserialize_value(stored)
 
 
 def _serialize_extra_attributes(message: EmailMessage) -> dict[str, Any]:
@@ -236,7 +239,7 @@ def _serialize_extra_attributes(message: EmailMessage) -> dict[str, Any]:
         ):
             continue
         try:
-            extra[name] = pack(
+            extra[name] = serialize_value(
                 _make_send_at_aware(value) if name == "send_at" else value, where=f"message.{name}"
             )
         except UnserializableValue:

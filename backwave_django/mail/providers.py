@@ -9,7 +9,7 @@ from django.core.mail import EmailMessage
 from backwave_django.core.signals import Cancelled, GiveUp
 from backwave_django.logs import SafeLogger
 from backwave_django.mail import smtp
-from backwave_django.mail.replies import Replies, Reply
+from backwave_django.mail.replies import DeliveryStatuses, RecipientStatus
 
 logger = SafeLogger("backwave")
 
@@ -51,19 +51,19 @@ def check_payload(backend: Any, message: EmailMessage) -> None:
             payload.serialize_data()
 
 
-def deliver(backend: Any, message: EmailMessage, replies: Replies) -> int:
+def deliver(backend: Any, message: EmailMessage, replies: DeliveryStatuses) -> int:
     """Send a mail through ``backend``, unless it is sent already.
 
     Return 0 if that failed.
     """
-    if not replies.having("sent"):
+    if not replies.in_states("sent"):
         return _send(backend, message, replies)
-    if replies.having("waiting"):
+    if replies.in_states("waiting"):
         raise GiveUp("some recipients have this mail, and only SMTP can leave them out")
     return 1
 
 
-def _send(backend: Any, message: EmailMessage, replies: Replies) -> int:
+def _send(backend: Any, message: EmailMessage, replies: DeliveryStatuses) -> int:
     try:
         sent: int = backend.send_messages([message])
     except Exception as error:
@@ -83,7 +83,7 @@ def _send(backend: Any, message: EmailMessage, replies: Replies) -> int:
     return sent
 
 
-def _read_recipient_statuses(backend: Any, message: EmailMessage) -> dict[str, Reply]:
+def _read_recipient_statuses(backend: Any, message: EmailMessage) -> dict[str, RecipientStatus]:
     """Return Anymail's result for each address.
 
     A retry goes to all recipients or to none.
@@ -106,7 +106,9 @@ def _read_recipient_statuses(backend: Any, message: EmailMessage) -> dict[str, R
         else unsent - {"failed"}
     )
     return {
-        address: Reply("refused" if status in refused else "sent" if is_sent else "waiting", status)
+        address: RecipientStatus(
+            "refused" if status in refused else "sent" if is_sent else "waiting", status
+        )
         for address, status in statuses.items()
     }
 
@@ -134,7 +136,7 @@ def _reason_not_to_retry(error: Exception, message: EmailMessage) -> str | None:
     anymail = sys.modules.get("anymail.exceptions")
     if anymail is None or not isinstance(error, anymail.AnymailError):
         return (
-            _PERMANENT_REFUSAL_MESSAGE if smtp.is_permanent(error) else None
+            _PERMANENT_REFUSAL_MESSAGE if smtp.is_permanent_refusal(error) else None
         )  # It may wrap an SMTP backend.
     if isinstance(response := error.response, dict):  # Amazon SES
         first, *_ = response.get("BulkEmailEntryResults") or [{}]

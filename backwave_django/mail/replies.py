@@ -8,7 +8,7 @@ from typing import Any, Final, Literal, NamedTuple
 from backwave_django.conf import get_config
 from backwave_django.core.errors import BackwaveError
 from backwave_django.core.signals import GiveUp
-from backwave_django.core.texts import make_storable
+from backwave_django.core.strings import make_storable
 from backwave_django.jobs import ports
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.payload.encryption import decrypt, encrypt
@@ -30,7 +30,7 @@ class NotDelivered(BackwaveError, OSError):
     """Some recipients do not have the mail yet. The job's output names them."""
 
 
-class Reply(NamedTuple):
+class RecipientStatus(NamedTuple):
     """The server's last reply for one recipient, with an SMTP code or a provider's status."""
 
     state: Literal["sent", "waiting", "refused"]
@@ -38,7 +38,7 @@ class Reply(NamedTuple):
     text: str = ""
 
 
-def hidden(value: object) -> Any:
+def encrypt_if_configured(value: object) -> Any:
     """Return ``value`` encrypted if ``SECRET_KEYS`` is set, and otherwise unchanged."""
     if not get_config().secret_keys:
         return value
@@ -46,7 +46,7 @@ def hidden(value: object) -> Any:
 
 
 @contextmanager
-def without_addresses(recipients: Collection[object]) -> Iterator[None]:
+def mask_addresses_in_errors(recipients: Collection[object]) -> Iterator[None]:
     """Mask email addresses in the block's exceptions, if ``SECRET_KEYS`` is set.
 
     Those exceptions are stored with the job.
@@ -63,7 +63,7 @@ def without_addresses(recipients: Collection[object]) -> Iterator[None]:
         raise
 
 
-class Replies:
+class DeliveryStatuses:
     """The mail server's last reply for each recipient, across all attempts of a mail's job.
 
     They are not checkpoints: a mail that was sent stays sent, even if its attempt has lost the
@@ -80,13 +80,15 @@ class Replies:
         self._ctx = ctx
         self._save_count = 0
         self._latest_by_address = {
-            address: Reply(*reply) for entry in stored for address, *reply in decrypt(decode(entry))
+            address: RecipientStatus(*reply)
+            for entry in stored
+            for address, *reply in decrypt(decode(entry))
         }
-        if ctx.attempt == 1 and (refused := self.having("refused")):
+        if ctx.attempt == 1 and (refused := self.in_states("refused")):
             # An operator has requeued the job, and may have removed the cause.
             self.add({key: entry._replace(state="waiting") for key, entry in refused.items()})
 
-    def having(self, *states: str) -> dict[str, Reply]:
+    def in_states(self, *states: str) -> dict[str, RecipientStatus]:
         """Return the replies in these states, by address."""
         return {
             address: reply
@@ -94,7 +96,7 @@ class Replies:
             if reply.state in states
         }
 
-    def add(self, replies: Mapping[str, Reply], *, is_complete: bool = False) -> None:
+    def add(self, replies: Mapping[str, RecipientStatus], *, is_complete: bool = False) -> None:
         """Record the server's replies, and save them unless the job is about to succeed.
 
         ``is_complete`` means that the backend has offered the mail to all waiting recipients. Their
@@ -102,14 +104,14 @@ class Replies:
         not report them.
         """
         self._latest_by_address = {
-            **(self.having("sent", "refused") if is_complete else self._latest_by_address),
+            **(self.in_states("sent", "refused") if is_complete else self._latest_by_address),
             **replies,
         }
         self._update_job_output()
-        succeeds = is_complete and not (self.having("waiting") or self._ctx.cancelled)
+        succeeds = is_complete and not (self.in_states("waiting") or self._ctx.cancelled)
         if replies and not succeeds:
             self._save_count += 1
-            rows = hidden([[address, *reply] for address, reply in replies.items()])
+            rows = encrypt_if_configured([[address, *reply] for address, reply in replies.items()])
             inputs.store_input(
                 self._ctx.job_id,
                 [encode(rows, where="the replies", limit=2 * MAX_MAIL_BYTES)],
@@ -117,21 +119,21 @@ class Replies:
                 now=ports.get_ports().now(),
             )
 
-    def conclude(self) -> None:
+    def raise_unless_delivered(self) -> None:
         """Raise an exception unless the job may succeed.
 
         Raises ``NotDelivered`` if a recipient needs a retry, or ``GiveUp`` if all were refused.
         """
-        if self.having("waiting"):
+        if self.in_states("waiting"):
             raise NotDelivered(self._summarize_state("waiting", "did not accept the mail yet"))
-        if self.having("refused"):
+        if self.in_states("refused"):
             summary = self._summarize_state("refused", "refused the mail permanently")
-            if not self.having("sent"):
+            if not self.in_states("sent"):
                 raise GiveUp(summary)
             logger.warning("job %s: %s", self._ctx.job_id, summary)
 
     def _summarize_state(self, state: str, verb: str) -> str:
-        matching = self.having(state)
+        matching = self.in_states(state)
         codes = ", ".join(sorted({str(reply.code) for reply in matching.values()}))
         recipient_count = f"{len(matching)} of {len(self._latest_by_address)} recipients"
         return f"the server {verb} for {recipient_count} ({codes}): see the job's output"
@@ -143,10 +145,12 @@ class Replies:
                 for address, reply in list(matching.items())[:_MAX_RECIPIENTS_IN_OUTPUT]
             ]
             for state in ("waiting", "refused")
-            if (matching := self.having(state))
+            if (matching := self.in_states(state))
         }
         if lines_by_state or self._ctx.output:
-            self._ctx.output = hidden({"sent": len(self.having("sent")), **lines_by_state})
+            self._ctx.output = encrypt_if_configured(
+                {"sent": len(self.in_states("sent")), **lines_by_state}
+            )
 
 
 def _truncate(text: str) -> str:

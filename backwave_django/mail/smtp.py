@@ -16,7 +16,7 @@ from django.core.mail import message as djangos
 from django.core.mail.backends.smtp import EmailBackend
 
 from backwave_django.core.signals import GiveUp
-from backwave_django.mail.replies import Replies, Reply
+from backwave_django.mail.replies import DeliveryStatuses, RecipientStatus
 
 #: How long a backend without a timeout waits for each reply.
 TIMEOUT_SECONDS: Final = 30
@@ -29,7 +29,7 @@ _AUTH_REQUIRED_CODE: Final = 530
 _TOO_MANY_RECIPIENTS_CODES: Final = (452, 552)
 _SUCCESS_CODES: Final = range(200, 300)
 _PERMANENT_FAILURE_CODES: Final = range(500, 600)
-_NO_RESPONSE_REPLY: Final = Reply("waiting", "no answer", "before the connection ended")
+_NO_RESPONSE_REPLY: Final = RecipientStatus("waiting", "no answer", "before the connection ended")
 _SEND_METHOD_NAMES: Final = ("send_messages", "_send")
 _REFUSAL_ERRORS: Final = (SMTPDataError, SMTPRecipientsRefused, SMTPSenderRefused)
 
@@ -53,7 +53,7 @@ def check_addresses(backend: Any, message: EmailMessage) -> None:
             djangos.sanitize_address(address, encoding)
 
 
-def is_permanent(error: Exception) -> bool:
+def is_permanent_refusal(error: Exception) -> bool:
     """Return whether an ``smtplib`` error refuses a mail permanently, for all recipients."""
     if isinstance(error, SMTPRecipientsRefused):
         replies = [
@@ -65,14 +65,14 @@ def is_permanent(error: Exception) -> bool:
     return is_reply and _classify_smtp_reply(error.smtp_code, b"").state == "refused"  # type: ignore[attr-defined]
 
 
-def deliver(backend: Any, message: EmailMessage, replies: Replies) -> int:
+def deliver(backend: Any, message: EmailMessage, replies: DeliveryStatuses) -> int:
     """Send a mail to the recipients who still lack it.
 
     Return 0 if the backend did not send it.
     """
     recipient_count = len(set(map(str, message.recipients())))
     while True:
-        recorder = _SmtpReplyRecorder(backend, settled=replies.having("sent", "refused"))
+        recorder = _SmtpReplyRecorder(backend, settled=replies.in_states("sent", "refused"))
         try:
             sent: int = backend.send_messages([message])
         except BaseException as error:
@@ -82,15 +82,15 @@ def deliver(backend: Any, message: EmailMessage, replies: Replies) -> int:
             if not (isinstance(error, _REFUSAL_ERRORS) and recorder.replies):
                 raise
             # A subclass that sends to one recipient after another has stopped at this refusal.
-            has_more = len(replies.having("sent", "waiting", "refused")) < recipient_count
-            if not (has_more and recorder.has("refused")):
+            has_more = len(replies.in_states("sent", "waiting", "refused")) < recipient_count
+            if not (has_more and recorder.has_reply_in_state("refused")):
                 return 1
         else:
             replies.add(recorder.replies, is_complete=sent != 0)
             hit_recipient_limit = any(
                 reply.code in _TOO_MANY_RECIPIENTS_CODES for reply in recorder.replies.values()
             )
-            if not (hit_recipient_limit and recorder.has("sent")):
+            if not (hit_recipient_limit and recorder.has_reply_in_state("sent")):
                 return sent or len(recorder.replies)
 
 
@@ -101,16 +101,16 @@ class _SmtpReplyRecorder:
     """
 
     def __init__(self, backend: Any, *, settled: Collection[str]) -> None:
-        self.replies: dict[str, Reply] = {}
+        self.replies: dict[str, RecipientStatus] = {}
         self.opened = False
         self._settled = settled
         self._accepted: list[str] = []
-        _wrap_method(backend, "open", self._open)
+        _wrap_method(backend, "open", self._intercept_open)
 
-    def has(self, state: str) -> bool:
+    def has_reply_in_state(self, state: str) -> bool:
         return any(reply.state == state for reply in self.replies.values())
 
-    def _open(self, backend: Any, call: Callable[[], object]) -> object:
+    def _intercept_open(self, backend: Any, call: Callable[[], object]) -> object:
         is_new = call()
         if (connection := backend.connection) is not None:
             self.opened = True
@@ -144,7 +144,7 @@ class _SmtpReplyRecorder:
                 affected, _classify_smtp_reply(error.smtp_code, error.smtp_error)
             )
             raise
-        self.replies |= dict.fromkeys(self._accepted, Reply("sent", 250))
+        self.replies |= dict.fromkeys(self._accepted, RecipientStatus("sent", 250))
         return refused
 
     def _intercept_rcpt(
@@ -170,7 +170,9 @@ def _wrap_method(owner: object, name: str, wrapper: Callable[..., object]) -> No
     setattr(owner, name, partial(wrapper, owner, method))
 
 
-def _classify_smtp_reply(code: int, text: bytes | str, *, temporary: Collection[int] = ()) -> Reply:
+def _classify_smtp_reply(
+    code: int, text: bytes | str, *, temporary: Collection[int] = ()
+) -> RecipientStatus:
     is_final = code in _PERMANENT_FAILURE_CODES and code not in {_AUTH_REQUIRED_CODE, *temporary}
     decoded = text.decode(errors="replace") if isinstance(text, bytes) else text
-    return Reply("refused" if is_final else "waiting", code, decoded.replace("\0", " "))
+    return RecipientStatus("refused" if is_final else "waiting", code, decoded.replace("\0", " "))

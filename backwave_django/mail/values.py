@@ -1,6 +1,7 @@
 """Converts the values of a message to forms that jobs can store, and back.
 
-A value that the payload codec takes stays as it is. Any other becomes a dict with the key ``KIND``.
+A value that the payload codec takes stays as it is. Any other becomes a dict with the key
+``TYPE_TAG_KEY``.
 """
 
 from __future__ import annotations
@@ -17,10 +18,10 @@ from typing import Any, Final
 from django.utils.functional import Promise
 
 from backwave_django.core.errors import UnserializableValue
-from backwave_django.core.texts import is_storable
+from backwave_django.core.strings import is_storable
 from backwave_django.jobs.payload.codec import encode
 
-KIND: Final = "backwave.kind"
+TYPE_TAG_KEY: Final = "backwave.kind"
 _MAX_DEPTH: Final = 50
 #: Django and Anymail treat each of these in another way. Subclasses come before their bases.
 _MIME_PART_CLASSES: Final[dict[str, Any]] = {
@@ -28,7 +29,7 @@ _MIME_PART_CLASSES: Final[dict[str, Any]] = {
 }
 
 
-def pack(value: object, *, where: str, depth: int = 0) -> Any:
+def serialize_value(value: object, *, where: str, depth: int = 0) -> Any:
     """Return ``value`` in a storable form.
 
     Raises ``UnserializableValue``, naming ``where``.
@@ -37,14 +38,17 @@ def pack(value: object, *, where: str, depth: int = 0) -> Any:
         raise UnserializableValue(where, "it is nested too deeply, or contains itself")
 
     def serialize_nested(item: object, step: object = "") -> Any:
-        return pack(item, where=f"{where}[{step!r}]", depth=depth + 1)
+        return serialize_value(item, where=f"{where}[{step!r}]", depth=depth + 1)
 
     if isinstance(value, Message):
-        return {KIND: "part", "value": serialize_nested(_serialize_mime_part(value))}
+        return {TYPE_TAG_KEY: "part", "value": serialize_nested(_serialize_mime_part(value))}
     if isinstance(value, Mapping):
-        if all(type(key) is str and key != KIND and is_storable(key) for key in value):
+        if all(type(key) is str and key != TYPE_TAG_KEY and is_storable(key) for key in value):
             return {key: serialize_nested(item, key) for key, item in value.items()}
-        return {KIND: "dict", "value": [serialize_nested(pair, pair[0]) for pair in value.items()]}
+        return {
+            TYPE_TAG_KEY: "dict",
+            "value": [serialize_nested(pair, pair[0]) for pair in value.items()],
+        }
     if isinstance(value, list | tuple | AbstractSet | ValuesView):
         items = [serialize_nested(item, index) for index, item in enumerate(value)]
         return tuple(items) if isinstance(value, tuple) else items
@@ -62,23 +66,23 @@ def _serialize_scalar(value: object, *, where: str) -> Any:
         text = str.__str__(value)
         if is_storable(text):
             return text
-        return {KIND: "text", "value": text.encode(errors="surrogatepass")}
+        return {TYPE_TAG_KEY: "text", "value": text.encode(errors="surrogatepass")}
     encode(value, where=where)
     return value
 
 
-def unpack(value: Any) -> Any:
-    """Rebuild a value of an email from the storable form that ``pack`` returned."""
+def deserialize_value(value: Any) -> Any:
+    """Rebuild a value of an email from the storable form that ``serialize_value`` returned."""
     if isinstance(value, list | tuple):
-        return type(value)(map(unpack, value))
+        return type(value)(map(deserialize_value, value))
     if not isinstance(value, dict):
         return value
-    if KIND not in value:
-        return {key: unpack(item) for key, item in value.items()}
-    content = unpack(value["value"])
-    if value[KIND] == "text":
+    if TYPE_TAG_KEY not in value:
+        return {key: deserialize_value(item) for key, item in value.items()}
+    content = deserialize_value(value["value"])
+    if value[TYPE_TAG_KEY] == "text":
         return content.decode(errors="surrogatepass")
-    return dict(content) if value[KIND] == "dict" else _deserialize_mime_part(**content)
+    return dict(content) if value[TYPE_TAG_KEY] == "dict" else _deserialize_mime_part(**content)
 
 
 def _serialize_mime_part(part: Message) -> dict[str, object]:

@@ -16,26 +16,28 @@ from backwave_django import monitor
 from backwave_django.core.actions import Actor
 from backwave_django.core.bounds import MAX_ACTOR_CHARS
 from backwave_django.core.errors import InvalidOption, StoreError
-from backwave_django.core.texts import printable, same_word, trim
+from backwave_django.core.strings import escape_control_chars, match_ignoring_case, strip_invisible
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.ids import read_id
-from backwave_django.management.terminal import TerminalCommand
+from backwave_django.jobs.ids import parse_id
+from backwave_django.management.terminal import EscapedOutputCommand
 from backwave_django.store.sql.faults import translate_errors
 
 
-class DatabaseCommand(TerminalCommand):
+class DatabaseCommand(EscapedOutputCommand):
     """A command that reports a database error or a refused value in one line."""
 
     #: The exit code after a database error.
-    outage_code = 1
+    outage_exit_code = 1
 
     def execute(self, *args: Any, **options: Any) -> Any:
         """Run the checks and the command."""
         try:
             return translate_errors(super().execute)(*args, **options)
         except StoreError as error:
-            message = f"Cannot use the database: {printable(' '.join(str(error).split()))}"
-            raise CommandError(message, returncode=self.outage_code) from error
+            message = (
+                f"Cannot use the database: {escape_control_chars(' '.join(str(error).split()))}"
+            )
+            raise CommandError(message, returncode=self.outage_exit_code) from error
         except InvalidOption as error:
             raise CommandError(str(error)) from error
         except UnicodeEncodeError as error:
@@ -56,9 +58,9 @@ def add_actor_arguments(parser: ArgumentParser) -> None:
     )
 
 
-def actor_from(options: dict[str, Any]) -> Actor:
+def actor_from_options(options: dict[str, Any]) -> Actor:
     """Return the ``Actor`` for the audit log, from ``--actor`` and ``--reason``."""
-    name = trim(options["actor"]) or _get_os_username()
+    name = strip_invisible(options["actor"]) or _get_os_username()
     return Actor(name=name[:MAX_ACTOR_CHARS], source="command", reason=options["reason"].strip())
 
 
@@ -69,15 +71,15 @@ def _get_os_username() -> str:
         return "unknown"  # a container's user may have no name
 
 
-def job_id(text: str) -> UUID:
+def parse_job_id_argument(text: str) -> UUID:
     """Parse a job ID, for argparse."""
     try:
-        return read_id(text, option="job")
+        return parse_id(text, option="job")
     except InvalidOption as error:
         raise ArgumentTypeError(f"{text!r} is not a job ID: {error.hint}") from None
 
 
-def span(text: str) -> timedelta:
+def parse_duration_argument(text: str) -> timedelta:
     """Parse a duration such as ``30m``, ``4h``, ``1d`` or a number of seconds, for argparse."""
     try:
         return monitor.parse_duration(text, option="span")
@@ -85,14 +87,14 @@ def span(text: str) -> timedelta:
         raise ArgumentTypeError(f"{text!r} is not a duration: {error.hint}") from None
 
 
-def instant(text: str) -> datetime:
+def parse_datetime_argument(text: str) -> datetime:
     """Parse a date and time, for argparse.
 
     The result is naive unless the string includes a time zone.
     """
     hint = "use 2027-03-01T14:30, or add an offset: +02:00"
     try:
-        if parsed := monitor.read_time(text, option="time"):
+        if parsed := monitor.parse_typed_datetime(text, option="time"):
             return parsed
     except InvalidOption as error:
         hint = error.hint
@@ -104,7 +106,7 @@ def assume_utc(command: BaseCommand, option: str, at: datetime) -> datetime:
     if at.tzinfo is not None:
         return at
     at = at.replace(tzinfo=UTC)
-    if (zoned := monitor.local(at)).utcoffset():
+    if (zoned := monitor.to_local_time(at)).utcoffset():
         command.stderr.write(
             f"{option} was read as UTC, which is {zoned:%Y-%m-%d %H:%M} in {zoned.tzinfo}. "
             f"For local time, add the zone: '{at:%Y-%m-%d %H:%M} {zoned.tzinfo}'."
@@ -112,7 +114,7 @@ def assume_utc(command: BaseCommand, option: str, at: datetime) -> datetime:
     return at
 
 
-def add_pause_target(parser: ArgumentParser, *, help_of_all: str) -> None:
+def add_pause_target_arguments(parser: ArgumentParser, *, help_of_all: str) -> None:
     """Add the name of a queue, and ``--type`` and ``--all`` as alternatives to it."""
     target = parser.add_mutually_exclusive_group(required=True)
     target.add_argument("queue", nargs="?", metavar="QUEUE", help="The name of the queue.")
@@ -122,7 +124,7 @@ def add_pause_target(parser: ArgumentParser, *, help_of_all: str) -> None:
     target.add_argument("--all", action="store_true", help=help_of_all)
 
 
-def add_queue_check(parser: ArgumentParser) -> None:
+def add_new_queue_argument(parser: ArgumentParser) -> None:
     """Add the option that skips the check of a queue's name."""
     parser.add_argument(
         "--new-queue",
@@ -131,21 +133,23 @@ def add_queue_check(parser: ArgumentParser) -> None:
     )
 
 
-def queue_from(command: BaseCommand, options: dict[str, Any], *, undo: bool = False) -> str:
+def resolve_queue_option(
+    command: BaseCommand, options: dict[str, Any], *, undo: bool = False
+) -> str:
     """Return the queue that the options name. Raises ``CommandError`` for a likely typo.
 
     With ``undo``, the name of a queue that has an operator's pause, limit or window is accepted
     exactly as it was typed, even if it is misspelled.
     """
     raw_name = options["queue"]
-    name = trim(raw_name)
-    view = monitor.queue_view(raw_name, clock=monitor.database_clock()) if undo else None
+    name = strip_invisible(raw_name)
+    view = monitor.read_queue_view(raw_name, clock=monitor.database_clock()) if undo else None
     if view is not None and (view.has_own_pause or "operator" in view.sources.values()):
         return str(raw_name)
     if options.get("new_queue") or not name or name.endswith("*"):
         return name
     known_queues = monitor.queues_in_use()
-    if exact_match := same_word(name, known_queues):
+    if exact_match := match_ignoring_case(name, known_queues):
         return exact_match
     problem = f"No group, job type or waiting job has the queue {name!r}."
     if "type" in options and registry.declared(name) is not None:
@@ -157,22 +161,22 @@ def queue_from(command: BaseCommand, options: dict[str, Any], *, undo: bool = Fa
     return name
 
 
-def job_type_from(text: str) -> str:
+def resolve_job_type_name(text: str) -> str:
     """Resolve a user's input to the name of a job type.
 
     Raises ``CommandError`` if there is no such job type.
     """
-    clock, name = monitor.database_clock(), trim(text)
-    known_names = monitor.known_wire_names(monitor.pump_views(clock=clock, gone=False))
+    clock, name = monitor.database_clock(), strip_invisible(text)
+    known_names = monitor.known_wire_names(monitor.read_pump_views(clock=clock, gone=False))
     known_names.update(monitor.paused_types(clock=clock))
     if name.endswith("*"):
         matching = ", ".join(
             sorted(known_name for known_name in known_names if known_name.startswith(name[:-1]))
         )
         raise CommandError(f"Name one job type at a time. {name!r} matches: {matching or 'none'}.")
-    if monitor.type_view(name, clock=clock) is not None:
+    if monitor.read_job_type_view(name, clock=clock) is not None:
         return name
-    if exact_match := same_word(name, known_names):
+    if exact_match := match_ignoring_case(name, known_names):
         return exact_match
     if name and registry.resolve(name) is not None:
         return name

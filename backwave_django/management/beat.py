@@ -16,9 +16,9 @@ from backwave_django.core.schedules.schedule import ScheduleSpec
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.payload.documents import read_json
-from backwave_django.jobs.schedules import spec_of
+from backwave_django.jobs.schedules import build_schedule_spec
 
-TABLE: Final = "django_celery_beat_periodictask"
+PERIODIC_TASK_TABLE: Final = "django_celery_beat_periodictask"
 #: Celery's own clean-up of results is left out: pumps purge old jobs without a schedule.
 _SELECT_PERIODIC_TASKS: Final = """
     SELECT p.name, p.task, p.args, p.kwargs, p.queue, p.enabled, p.one_off,
@@ -53,7 +53,7 @@ class BeatSchedule(Struct, frozen=True):
         return bool(self.row["enabled"])
 
     @property
-    def ignored(self) -> tuple[str, ...]:
+    def ignored_columns(self) -> tuple[str, ...]:
         """The columns that are set, but that Backwave's schedules do not have."""
         return tuple(
             name for name in _UNSUPPORTED_COLUMNS if self.row[name] not in {None, "", "{}"}
@@ -69,7 +69,7 @@ class BeatSchedule(Struct, frozen=True):
         kwargs = read_json(self.row["kwargs"] or "{}", option="kwargs")
         if not (isinstance(args, list) and isinstance(kwargs, dict)):
             raise InvalidOption("args, kwargs", (args, kwargs), "must be a list and an object")
-        return spec_of(
+        return build_schedule_spec(
             Signature(job_type.options(queue=self.row["queue"] or None), tuple(args), kwargs),
             name=self.name,
             **self._build_cron_or_interval_kwargs(),
@@ -110,10 +110,10 @@ def _make_aware(value: datetime | None) -> datetime | None:
     return timezone.make_aware(value, UTC if settings.USE_TZ else None)
 
 
-def read_schedules(*, using: str) -> list[BeatSchedule] | None:
+def read_beat_schedules(*, using: str) -> list[BeatSchedule] | None:
     """Return django-celery-beat's schedules in name order, or ``None`` without its tables."""
     with connections[using].cursor() as cursor:
-        if TABLE not in connections[using].introspection.table_names(cursor):
+        if PERIODIC_TASK_TABLE not in connections[using].introspection.table_names(cursor):
             return None
         cursor.execute(_SELECT_PERIODIC_TASKS)
         column_names = [column[0] for column in cursor.description]

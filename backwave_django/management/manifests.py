@@ -8,12 +8,12 @@ from django.core.management.base import BaseCommand, CommandError
 
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.jobs.declare import manifest
-from backwave_django.jobs.declare.manifest import Change, Entry
+from backwave_django.jobs.declare.manifest import ManifestChange, ManifestEntry
 
-FILE: Final = "backwave_manifest.json"
+DEFAULT_MANIFEST_PATH: Final = "backwave_manifest.json"
 
 
-def read_manifest(path: Path) -> dict[str, Entry] | None:
+def read_manifest(path: Path) -> dict[str, ManifestEntry] | None:
     """Return the manifest in a file, or ``None`` if there is no such file."""
     try:
         data = path.read_bytes()
@@ -27,9 +27,9 @@ def read_manifest(path: Path) -> dict[str, Entry] | None:
         raise CommandError(f"{path}: {error}") from error
 
 
-def print_changes(command: BaseCommand, changes: Sequence[Change]) -> None:
+def print_manifest_changes(command: BaseCommand, changes: Sequence[ManifestChange]) -> None:
     """Print each change, and mark those that break waiting jobs."""
     for change in changes:
-        style = command.style.ERROR if change.breaks else command.style.NOTICE
-        sign = "!!" if change.breaks else "  "
+        style = command.style.ERROR if change.is_breaking else command.style.NOTICE
+        sign = "!!" if change.is_breaking else "  "
         command.stdout.write(style(f"{sign} {change.wire_name}: {change.text}"))

@@ -16,7 +16,7 @@ _INTERRUPT_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 _ERASE_LINE: Final = "\r\x1b[K"
 
 
-class LongWork:
+class InterruptibleProgress:
     """A context manager that defers Ctrl-C and SIGTERM until a command's current batch is done.
 
     A second signal has its usual effect. Raises ``CommandError`` at the end if a signal came.
@@ -55,7 +55,7 @@ class LongWork:
             while not self._received_signal:
                 yield next(iterator)
 
-    def show(self, text: str) -> None:
+    def show_progress(self, text: str) -> None:
         """Replace the progress line on a terminal. An empty string removes it."""
         if self._stderr.isatty() and (text or self._is_showing_progress):
             self._is_showing_progress = bool(text)

@@ -16,16 +16,18 @@ from backwave_django.core.actions import (
     ActionAnswer,
     ActionResult,
 )
-from backwave_django.management.progress import LongWork
+from backwave_django.management.progress import InterruptibleProgress
 
 _SUCCESS_MESSAGE_BY_ACTION: Final = {
     "requeue": "Requeued {}.",
     "cancel": "Cancelled {}.",
     "delete": "Deleted {}.",
 }
-LEFT_OUT: Final = "Left out: {} whose unique key has succeeded since. See --repeat-succeeded."
+KEY_SUCCEEDED_MESSAGE: Final = (
+    "Left out: {} whose unique key has succeeded since. See --repeat-succeeded."
+)
 #: The summary lines of a requeue, by the ``detail`` of the results that they count.
-NOTES: Final = {
+REQUEUE_MESSAGE_BY_DETAIL: Final = {
     OUTDATED: "Left out: {} whose debounce key has a failed job with newer arguments.",
     OVERLAPS: "Warning: {} may run at the same time as others of a schedule with no_overlap. "
     "To avoid this, requeue such jobs one by one, while their schedule is idle.",
@@ -43,7 +45,7 @@ def format_job_count(number: int, noun: str = "job") -> str:
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
-def act_and_report(
+def run_action_and_print_results(
     command: BaseCommand, action: str, ids: Iterable[UUID], **options: Any
 ) -> Counter[ActionResult]:
     """Run an action on jobs, print the results even if it is interrupted, and count them.
@@ -55,7 +57,7 @@ def act_and_report(
     details: Counter[str] = Counter()
     dependents: dict[UUID, ActionAnswer] = {}
     lines, repeats = [], set[UUID]()
-    with LongWork(command) as work:
+    with InterruptibleProgress(command) as work:
         try:
             for answer in operations.on_jobs(action, work.until_interrupted(ids), **options):
                 counts[answer.result] += 1
@@ -68,12 +70,12 @@ def act_and_report(
                             action, answer.result, f"job {answer.job_id}", answer
                         )
                     )
-                elif answer.detail in NOTES:
+                elif answer.detail in REQUEUE_MESSAGE_BY_DETAIL:
                     details[answer.detail] += 1
                 if not counts.total() % bounds.MAX_BATCH:
-                    work.show(f"{format_job_count(counts.total())} so far")
+                    work.show_progress(f"{format_job_count(counts.total())} so far")
         finally:
-            work.show("")
+            work.show_progress("")
             lines = lines or [
                 _format_result_message(action, item, format_job_count(count))
                 for item, count in counts.items()
@@ -84,16 +86,19 @@ def act_and_report(
                         action, result, format_job_count(number, "dependent job")
                     )
                 )
-            lines += [LEFT_OUT.format(format_job_count(len(repeats)))] if repeats else []
+            lines += (
+                [KEY_SUCCEEDED_MESSAGE.format(format_job_count(len(repeats)))] if repeats else []
+            )
             lines += [
-                NOTES[item].format(format_job_count(count)) for item, count in details.items()
+                REQUEUE_MESSAGE_BY_DETAIL[item].format(format_job_count(count))
+                for item, count in details.items()
             ]
             for line in lines:
                 command.stdout.write(line)
     return counts
 
 
-def check_changed(counts: Counter[ActionResult]) -> None:
+def raise_unless_all_changed(counts: Counter[ActionResult]) -> None:
     """Raise ``CommandError`` if an action found no jobs, or left any job unchanged."""
     unchanged = sum(number for result, number in counts.items() if not result.changed)
     if unchanged:

@@ -11,13 +11,22 @@ from django.core.management.base import BaseCommand, CommandError
 from backwave_django import monitor, operations
 from backwave_django.core.actions import OUTDATED, OVERLAPS
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.states import CANCELLABLE, TERMINAL, JobState
+from backwave_django.core.lifecycle.states import CANCELLABLE_STATES, TERMINAL_JOB_STATES, JobState
 from backwave_django.management import results
-from backwave_django.management.base import actor_from, add_actor_arguments, assume_utc, job_id
-from backwave_django.management.results import act_and_report, check_changed, format_job_count
+from backwave_django.management.base import (
+    actor_from_options,
+    add_actor_arguments,
+    assume_utc,
+    parse_job_id_argument,
+)
+from backwave_django.management.results import (
+    format_job_count,
+    raise_unless_all_changed,
+    run_action_and_print_results,
+)
 
 #: The maximum number of jobs that a dry run lists.
-MAX_NAMED: Final = 20
+MAX_LISTED_ITEMS: Final = 20
 _FLAG_BY_CONDITION: Final = {name: f"--{name.replace('_', '-')}" for name in monitor.CONDITIONS}
 _HELP_BY_CONDITION: Final = {
     "state": "The state, such as dead-lettered, scheduled or cancelled.",
@@ -55,9 +64,11 @@ class _StoreOnceAction(Action):
         setattr(namespace, self.dest, values)
 
 
-def add_job_arguments(parser: ArgumentParser) -> None:
+def add_job_selection_arguments(parser: ArgumentParser) -> None:
     """Add the options that select jobs, and those for the actor and the reason."""
-    parser.add_argument("job", nargs="*", type=job_id, metavar="JOB_ID", help="The ID of a job.")
+    parser.add_argument(
+        "job", nargs="*", type=parse_job_id_argument, metavar="JOB_ID", help="The ID of a job."
+    )
     group = parser.add_argument_group("conditions", "Act on all jobs that meet all of these.")
     for name, option in _FLAG_BY_CONDITION.items():
         group.add_argument(option, action=_StoreOnceAction, help=_HELP_BY_CONDITION[name])
@@ -67,7 +78,9 @@ def add_job_arguments(parser: ArgumentParser) -> None:
     add_actor_arguments(parser)
 
 
-def act(command: BaseCommand, action: str, options: dict[str, Any], **action_options: Any) -> None:
+def run_action_on_selected_jobs(
+    command: BaseCommand, action: str, options: dict[str, Any], **action_options: Any
+) -> None:
     """Run ``action`` on the jobs that a command's ``options`` select, and print the results.
 
     ``how`` holds the options of the operation. Raises ``CommandError`` if any job is unchanged.
@@ -79,10 +92,12 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **action_opt
         raise CommandError(
             f"choose jobs either by ID or by {', '.join(_FLAG_BY_CONDITION.values())}"
         )
-    action_options["actor"] = actor_from(options)
+    action_options["actor"] = actor_from_options(options)
     if options["job"]:
         ids, now = dict.fromkeys(options["job"]), monitor.database_clock()
-        check_changed(act_and_report(command, action, ids, now=now, **action_options))
+        raise_unless_all_changed(
+            run_action_and_print_results(command, action, ids, now=now, **action_options)
+        )
         return
     conditions, selection = _select_jobs_by_conditions(command, action, raw_conditions, options)
     if action == "delete":
@@ -96,7 +111,7 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **action_opt
         selection = monitor.Selection(
             conditions, states=operations.target_states(action, conditions.state)
         )
-    counts = act_and_report(
+    counts = run_action_and_print_results(
         command,
         action,
         selection.ids(),
@@ -107,7 +122,7 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **action_opt
     _print_skipped_arguments_note(command, selection)
     if action == "delete":
         _print_unfinished_job_count(command, conditions)
-    check_changed(counts)
+    raise_unless_all_changed(counts)
 
 
 def _select_jobs_by_conditions(
@@ -116,7 +131,9 @@ def _select_jobs_by_conditions(
     try:
         conditions = _parse_job_conditions(command, raw_conditions)
         states = operations.target_states(action, conditions.state)
-        states |= CANCELLABLE if options["dry_run"] and options.get("include_waiting") else set()
+        states |= (
+            CANCELLABLE_STATES if options["dry_run"] and options.get("include_waiting") else set()
+        )
         selection = monitor.Selection(conditions, states=states)
     except InvalidOption as error:
         raise CommandError(
@@ -140,11 +157,11 @@ def _build_requeue_warnings(
     """Return the lines about the jobs that a requeue would skip or warn about."""
     ids = list(selection.ids())
     jobs_by_template = {
-        results.LEFT_OUT: set()
+        results.KEY_SUCCEEDED_MESSAGE: set()
         if action_options["repeat_succeeded"]
         else operations.find_repeats(ids),
-        results.NOTES[OUTDATED]: operations.find_outdated(ids),
-        results.NOTES[OVERLAPS]: operations.find_overlaps(ids),
+        results.REQUEUE_MESSAGE_BY_DETAIL[OUTDATED]: operations.find_outdated(ids),
+        results.REQUEUE_MESSAGE_BY_DETAIL[OVERLAPS]: operations.find_overlaps(ids),
     }
     return [
         template.format(format_job_count(len(jobs)))
@@ -154,7 +171,7 @@ def _build_requeue_warnings(
 
 
 def _print_dry_run(command: BaseCommand, selection: monitor.Selection, notes: list[str]) -> None:
-    for job in selection.survey(count=MAX_NAMED, samples=MAX_NAMED)[1]:
+    for job in selection.survey(count=MAX_LISTED_ITEMS, samples=MAX_LISTED_ITEMS)[1]:
         command.stdout.write(f"{job.pk} {job.wire_name} {job.state}")
     for note in notes:
         command.stdout.write(note)
@@ -169,7 +186,7 @@ def _parse_job_conditions(
 ) -> monitor.JobConditions:
     conditions = monitor.JobConditions(raw_conditions, monitor.database_clock())
     for name in ("since", "until"):
-        if parsed_time := monitor.read_time(raw_conditions.get(name, ""), option=name):
+        if parsed_time := monitor.parse_typed_datetime(raw_conditions.get(name, ""), option=name):
             assume_utc(command, _FLAG_BY_CONDITION[name], parsed_time)
     return conditions
 
@@ -188,7 +205,7 @@ def _cancel_before_delete(
 
     Returns the conditions that select the jobs to delete.
     """
-    states = CANCELLABLE if options["include_waiting"] else frozenset[JobState]()
+    states = CANCELLABLE_STATES if options["include_waiting"] else frozenset[JobState]()
     waiting_jobs = monitor.Selection(conditions, states=states)
     if (count := _count_selected_jobs(ended_jobs) + _count_selected_jobs(waiting_jobs)) != options[
         "number"
@@ -198,23 +215,23 @@ def _cancel_before_delete(
     if not states:
         return conditions
     # The log does not get the conditions: they may name a customer whose data is deleted.
-    actor = actor_from(options)
-    act_and_report(
+    actor = actor_from_options(options)
+    run_action_and_print_results(
         command, "cancel", waiting_jobs.ids(), chosen={}, actor=actor, now=conditions.now
     )
     return replace(conditions, now=monitor.database_clock())
 
 
 def _print_matching_schedules(command: BaseCommand, conditions: monitor.JobConditions) -> None:
-    names = monitor.schedules_about(conditions)
-    for name in names[:MAX_NAMED]:
+    names = monitor.find_matching_schedules(conditions)
+    for name in names[:MAX_LISTED_ITEMS]:
         command.stderr.write(f"Schedule {name!r} also matches, and stays. Delete it separately.")
-    if len(names) > MAX_NAMED:
+    if len(names) > MAX_LISTED_ITEMS:
         command.stderr.write(f"In total, {len(names):,} schedules match.")
 
 
 def _print_skipped_arguments_note(command: BaseCommand, *selections: monitor.Selection) -> None:
-    if note := monitor.skipped_text(
+    if note := monitor.describe_skipped_masked_arguments(
         {name for selection in selections for name in selection.skipped}
     ):
         command.stderr.write(note)
@@ -222,7 +239,7 @@ def _print_skipped_arguments_note(command: BaseCommand, *selections: monitor.Sel
 
 def _print_unfinished_job_count(command: BaseCommand, conditions: monitor.JobConditions) -> None:
     if count := _count_selected_jobs(
-        monitor.Selection(conditions, states=frozenset(JobState) - TERMINAL)
+        monitor.Selection(conditions, states=frozenset(JobState) - TERMINAL_JOB_STATES)
     ):
         formatted_count = format_job_count(count, "unfinished job")
         command.stdout.write(

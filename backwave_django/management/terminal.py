@@ -10,10 +10,10 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError, OutputWrapper, SystemCheckError
 
-from backwave_django.core.texts import printable
+from backwave_django.core.strings import escape_control_chars
 
 
-class Verbatim(str):
+class UnescapedString(str):
     """A string that commands print without escaping, such as JSON or a line in colour."""
 
     __slots__ = ()
@@ -21,7 +21,7 @@ class Verbatim(str):
 
 class _EscapingOutputWrapper(OutputWrapper):
     def write(self, msg: str = "", *args: Any, **kwargs: Any) -> None:
-        text = msg if isinstance(msg, Verbatim) else printable(msg)
+        text = msg if isinstance(msg, UnescapedString) else escape_control_chars(msg)
         encoding = getattr(self, "encoding", None) or "utf-8"
         super().write(text.encode(encoding, "backslashreplace").decode(encoding), *args, **kwargs)
 
@@ -32,12 +32,12 @@ class _EscapingStyle:
     def __init__(self, style: object) -> None:
         self._style = style
 
-    def __getattr__(self, role: str) -> Callable[[str], Verbatim]:
+    def __getattr__(self, role: str) -> Callable[[str], UnescapedString]:
         apply_style = getattr(self._style, role)
-        return lambda text: Verbatim(apply_style(printable(text)))
+        return lambda text: UnescapedString(apply_style(escape_control_chars(text)))
 
 
-class TerminalCommand(BaseCommand):
+class EscapedOutputCommand(BaseCommand):
     """A command that escapes control characters in its output.
 
     Each ``write`` therefore prints exactly one line.
@@ -67,5 +67,5 @@ class TerminalCommand(BaseCommand):
             return super().execute(*args, **options)
         except CommandError as error:
             if not isinstance(error, SystemCheckError):
-                error.args = (printable(str(error)),)
+                error.args = (escape_control_chars(str(error)),)
             raise

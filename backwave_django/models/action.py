@@ -9,7 +9,7 @@ from django.db import models
 from django.db.models.fields.related_descriptors import ForwardManyToOneDescriptor
 from django.utils.translation import gettext_lazy as _
 
-from backwave_django.models.shapes import ObjectField, PartlyIndexed
+from backwave_django.models.shapes import JSONDictField, PartiallyIndexedModel
 
 
 class _NoneIfDeletedDescriptor(ForwardManyToOneDescriptor):  # type: ignore[type-arg]  # generic in stubs only
@@ -37,7 +37,7 @@ class _DeletableUserForeignKey(models.ForeignKey):
         return name, "django.db.models.ForeignKey", args, kwargs
 
 
-class OperatorAction(PartlyIndexed):
+class OperatorAction(PartiallyIndexedModel):
     """One operator action, written in the transaction that carried it out. Append-only.
 
     An action on many jobs has a summary entry of the kind ``jobs``, whose ``after`` counts the
@@ -63,8 +63,8 @@ class OperatorAction(PartlyIndexed):
     target_kind = models.CharField(max_length=16)
     target = models.CharField(_("target"), max_length=200)
     reason = models.TextField(_("reason"), default="", blank=True)
-    before = ObjectField(default=dict)
-    after = ObjectField(default=dict)
+    before = JSONDictField(default=dict)
+    after = JSONDictField(default=dict)
     result = models.CharField(_("result"), max_length=16)
     part_of = models.ForeignKey(
         "self",

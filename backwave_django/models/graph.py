@@ -3,10 +3,10 @@
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 
-from backwave_django.models.shapes import ObjectField, PartlyIndexed
+from backwave_django.models.shapes import JSONDictField, PartiallyIndexedModel
 
 
-class Dependency(PartlyIndexed):
+class Dependency(PartiallyIndexedModel):
     """An edge that makes ``child`` wait until ``parent`` has ended. Then it is ``settled``.
 
     The edges of a deleted parent stay, so that the next sweep finds the children that wait for it.
@@ -83,7 +83,7 @@ class Workflow(models.Model):
     id = models.UUIDField(primary_key=True, editable=False)
     name = models.CharField(_("name"), max_length=200)
     created_at = models.DateTimeField(_("created"))
-    steps = ObjectField(null=True)
+    steps = JSONDictField(null=True)
     size = models.IntegerField(_("jobs"), null=True)
 
     class Meta:

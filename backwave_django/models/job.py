@@ -10,10 +10,14 @@ from backwave_django.models.choices import (
     STATES,
     TERMINAL_STATES,
 )
-from backwave_django.models.shapes import ObjectField, PartialUnique, PartlyIndexed
+from backwave_django.models.shapes import (
+    JSONDictField,
+    PartiallyIndexedModel,
+    PartialUniqueConstraint,
+)
 
 
-class Job(PartlyIndexed):
+class Job(PartiallyIndexedModel):
     """One piece of work and its state.
 
     ``priority`` is stored inverted (-100 is most urgent), so that one ascending index serves the
@@ -62,7 +66,7 @@ class Job(PartlyIndexed):
     payload_version = models.IntegerField(_("payload version"), default=1)
     output = models.TextField(_("output"), null=True)  # noqa: DJ001 - NULL is "returned nothing yet"
     progress = models.TextField(_("progress"), null=True)  # noqa: DJ001 - NULL is "reported none"
-    tags = ObjectField(_("tags"), default=dict)
+    tags = JSONDictField(_("tags"), default=dict)
     unique_key = models.CharField(_("unique key"), max_length=255, null=True)  # noqa: DJ001
     unique_live = models.CharField(max_length=255, null=True)  # noqa: DJ001
     if_duplicate = models.CharField(max_length=24, null=True)  # noqa: DJ001 - or "debounce"
@@ -116,12 +120,12 @@ class Job(PartlyIndexed):
                 condition=Q(unique_live__isnull=True) | Q(unique_live=F("unique_key")),
             ),
             # Most jobs have neither, and each index that lists them costs every insert and update.
-            PartialUnique(
+            PartialUniqueConstraint(
                 name="backwave_job_live_key",
                 fields=["unique_live"],
                 condition=Q(unique_live__isnull=False),
             ),
-            PartialUnique(
+            PartialUniqueConstraint(
                 name="backwave_job_one_tick",
                 fields=["schedule", "scheduled_for"],
                 condition=Q(schedule__isnull=False),

@@ -3,10 +3,10 @@
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 
-from backwave_django.models.shapes import PartlyIndexed
+from backwave_django.models.shapes import PartiallyIndexedModel
 
 
-class Lease(PartlyIndexed):
+class Lease(PartiallyIndexedModel):
     """A pump's right to run one attempt of a job, until ``expires_at``.
 
     The row is deleted exactly once, when an outcome is recorded. ``retry`` holds the attempt's

@@ -3,7 +3,7 @@
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 
-from backwave_django.models.shapes import NamesField, ObjectField
+from backwave_django.models.shapes import JSONDictField, JSONNameListField
 
 
 class Pump(models.Model):
@@ -20,9 +20,9 @@ class Pump(models.Model):
     boot_id = models.CharField(max_length=64)
     pid_namespace = models.CharField(max_length=64)
     version = models.CharField(_("version"), max_length=64)
-    queues = NamesField(_("queues"), default=list)
-    wire_names = ObjectField(_("job types"), default=dict)
-    settings = ObjectField(_("settings"), null=True)
+    queues = JSONNameListField(_("queues"), default=list)
+    wire_names = JSONDictField(_("job types"), default=dict)
+    settings = JSONDictField(_("settings"), null=True)
     pool_size = models.IntegerField(_("slots"))
     lease_seconds = models.FloatField()
     health = models.CharField(_("health"), max_length=16)

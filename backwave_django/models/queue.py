@@ -4,7 +4,7 @@ from django.db import models
 from django.db.models import Q
 from django.utils.translation import gettext_lazy as _
 
-from backwave_django.models.shapes import PartlyIndexed
+from backwave_django.models.shapes import PartiallyIndexedModel
 
 
 class Queue(models.Model):
@@ -77,7 +77,7 @@ class ParkedJob(models.Model):
         return str(self.pk)
 
 
-class Limit(PartlyIndexed):
+class Limit(PartiallyIndexedModel):
     """An operator's limit for one key: a queue's (``queue:mail``), a limit key, or a pattern.
 
     Limits that code and settings declare are not here. Rows of the source ``code`` were written by

@@ -8,13 +8,13 @@ from django.db.models import Q
 from django.utils.translation import gettext_lazy as _
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.schedules.rules import Rule
-from backwave_django.models.shapes import ObjectField, PartlyIndexed
+from backwave_django.core.schedules.rules import ScheduleRule
+from backwave_django.models.shapes import JSONDictField, PartiallyIndexedModel
 
 _ARBITRARY_ANCHOR_TIME = datetime(2024, 1, 1, tzinfo=UTC)
 
 
-class Schedule(PartlyIndexed):
+class Schedule(PartiallyIndexedModel):
     """A cron expression or an interval, with the job that it enqueues.
 
     ``cursor`` is the instant up to which every scheduled time has been handled, and ``next_at`` is
@@ -30,7 +30,7 @@ class Schedule(PartlyIndexed):
     priority = models.SmallIntegerField(default=0)
     payload = models.TextField(_("payload"))
     payload_version = models.IntegerField(default=1)
-    tags = ObjectField(_("tags"), null=True, blank=True)
+    tags = JSONDictField(_("tags"), null=True, blank=True)
     limit_key = models.CharField(_("limit key"), max_length=200, null=True, blank=True)  # noqa: DJ001
     share = models.CharField(_("share"), max_length=200, default="", db_default="", blank=True)
     about = models.CharField(_("about"), max_length=255, null=True)  # noqa: DJ001
@@ -92,7 +92,7 @@ class Schedule(PartlyIndexed):
         ``save`` does not call this.
         """
         try:
-            Rule(
+            ScheduleRule(
                 cron=self.cron, every_seconds=self.every_seconds, timezone=self.timezone
             ).timetable(anchor=_ARBITRARY_ANCHOR_TIME)
         except InvalidOption as error:

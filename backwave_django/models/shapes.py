@@ -12,7 +12,7 @@ from django.db import models
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.models.expressions import Col, Expression
 
-from backwave_django.core.texts import names_in, object_in
+from backwave_django.core.strings import dict_or_empty, strings_in_list
 
 
 class _CoercingJSONField(models.JSONField):
@@ -39,19 +39,19 @@ class _CoercingJSONField(models.JSONField):
         return name, "django.db.models.JSONField", args, kwargs
 
 
-class ObjectField(_CoercingJSONField):
+class JSONDictField(_CoercingJSONField):
     """A JSON column that always reads as a dict."""
 
-    coerce = staticmethod(object_in)
+    coerce = staticmethod(dict_or_empty)
 
 
-class NamesField(_CoercingJSONField):
+class JSONNameListField(_CoercingJSONField):
     """A JSON column that always reads as a list of names."""
 
-    coerce = staticmethod(names_in)
+    coerce = staticmethod(strings_in_list)
 
 
-class PartlyIndexed(models.Model):
+class PartiallyIndexedModel(models.Model):
     """A base class for models with partial indexes.
 
     MySQL has no partial indexes, so a migration creates substitutes there.
@@ -67,7 +67,7 @@ class PartlyIndexed(models.Model):
         return [message for message in super().check(**kwargs) if message.id not in ignored]
 
 
-class PartialUnique(models.UniqueConstraint):
+class PartialUniqueConstraint(models.UniqueConstraint):
     """A conditional unique constraint that MySQL can skip on a model with database defaults.
 
     If such a table is made without migrations, Django would send the string "None" to MySQL as SQL.

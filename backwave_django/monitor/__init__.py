@@ -1,6 +1,6 @@
 """Read-only queries for operators: counts, timelines, and why a job is not running.
 
-No query reads more rows than it shows: counts stop at ``CAP``, lists have a limit, and no
+No query reads more rows than it shows: counts stop at ``COUNT_LIMIT``, lists have a limit, and no
 statement walks the history. Ages of heartbeats and leases are measured by the database's clock,
 ``database_clock``, because the nodes' clocks differ.
 

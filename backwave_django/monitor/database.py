@@ -17,13 +17,13 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from backwave_django.conf import get_config
 from backwave_django.core.errors import StoreError
 from backwave_django.store import default_store, load_database
-from backwave_django.store.pooled import returns_connection
+from backwave_django.store.pooled import releases_pooled_connection
 from backwave_django.store.sql.time_limits import StatementTimeout
 
 T = TypeVar("T")
 
 #: The errors of a database that is down or too slow.
-NO_ANSWER: Final = (DatabaseError, StoreError, StatementTimeout)
+DATABASE_UNAVAILABLE_ERRORS: Final = (DatabaseError, StoreError, StatementTimeout)
 TIMEOUT_SECONDS: Final = 3
 _SELECT_IS_READ_ONLY: Final = {
     "postgresql": "SELECT pg_is_in_recovery()"
@@ -69,7 +69,7 @@ class ConnectionLimit(NamedTuple):
     connections: int
 
 
-class Snapshot(NamedTuple):
+class OpenTransaction(NamedTuple):
     """The open transaction of a database session.
 
     ``later_writes`` counts the write transactions since it began.
@@ -90,7 +90,7 @@ def statement_timeout() -> Iterator[None]:
         yield
 
 
-def read_in_time(read: Callable[[datetime], T]) -> T:
+def read_with_timeout(read: Callable[[datetime], T]) -> T:
     """Return ``read(database_clock())``. Raises ``StatementTimeout`` if the server hangs.
 
     A frozen or unreachable server cannot cancel a statement, so ``read`` runs on another thread.
@@ -153,9 +153,11 @@ def find_connection_limit() -> ConnectionLimit | None:
     )
 
 
-def find_oldest_snapshot() -> Snapshot | None:
+def find_oldest_transaction() -> OpenTransaction | None:
     """Return the PostgreSQL session with the oldest transaction that keeps dead rows alive."""
-    return next((Snapshot(*row) for row in _fetch_if_postgresql(_SELECT_OLDEST_SNAPSHOT)), None)
+    return next(
+        (OpenTransaction(*row) for row in _fetch_if_postgresql(_SELECT_OLDEST_SNAPSHOT)), None
+    )
 
 
 def _fetch_if_postgresql(query: str) -> list[tuple[Any, ...]]:
@@ -172,7 +174,7 @@ def _fetch_boolean(query: str) -> bool:
         return any(value for (value,) in cursor.fetchall())
 
 
-@returns_connection
+@releases_pooled_connection
 def database_clock() -> datetime:
     """Return the current time of the jobs' database."""
     return default_store().clock()

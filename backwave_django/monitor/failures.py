@@ -1,6 +1,6 @@
 """Failures: the jobs of each type whose last attempt failed in the same way.
 
-The queries read an index that has only failing jobs, and count up to ``CAP`` jobs of each
+The queries read an index that has only failing jobs, and count up to ``COUNT_LIMIT`` jobs of each
 failure. So their cost does not depend on the number of successful jobs.
 """
 
@@ -12,17 +12,23 @@ from uuid import UUID
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.lifecycle.workflows import FAILURES, TRIAL_TYPE
+from backwave_django.core.lifecycle.workflows import FAILED_STATES, REQUEUE_REST_JOB_TYPE
 from backwave_django.jobs.runtime.carried import tenant_tags
 from backwave_django.models import Dependency, FailureGroup, Job, OperatorAction, Outcome
 from backwave_django.models.choices import FAILING_STATES
-from backwave_django.monitor.labels import kind_label
-from backwave_django.monitor.messages import MAX_READ, code_of, fold, raised_in, sum_up
-from backwave_django.monitor.stats.counts import CAP, ZERO, Capped
+from backwave_django.monitor.labels import outcome_kind_label
+from backwave_django.monitor.messages import (
+    MAX_MESSAGE_CHARS_READ,
+    extract_exception_lines,
+    hash_error_message,
+    merge_error_messages,
+    normalize_error_message,
+)
+from backwave_django.monitor.stats.counts import COUNT_LIMIT, ZERO, CappedCount
 from backwave_django.store import default_store
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import for_each
+from backwave_django.store.sql.steps import select_for_each_item
 
 #: The maximum number of groups that are read, most recent first.
 MAX_GROUPS: Final = 200
@@ -31,9 +37,9 @@ MAX_MESSAGES: Final = 5
 #: The maximum number of tracebacks that are read for one message.
 _MAX_SAMPLE_TRACEBACKS: Final = 10
 #: How far back ``FailureRow.hours`` goes.
-HOURS: Final = 24
+FAILURE_HISTORY_HOURS: Final = 24
 #: The number of jobs that a trial requeues first, to see whether the rest would succeed.
-TRIAL: Final = 10
+TRIAL_REQUEUE_SIZE: Final = 10
 #: The maximum number of recent actions on many jobs that are searched for a trial.
 _MAX_BULK_ACTIONS_SEARCHED: Final = 50
 
@@ -50,9 +56,9 @@ class FailureRow(NamedTuple):
     wire_name: str
     fingerprint: str
     error: str
-    total: Capped
-    dead: Capped
-    retrying: Capped
+    total: CappedCount
+    dead: CappedCount
+    retrying: CappedCount
     first_at: datetime
     last_at: datetime
     hours: tuple[int, ...]
@@ -61,7 +67,7 @@ class FailureRow(NamedTuple):
     acknowledged_by: str
     note: str
     #: The jobs among ``dead`` that no pump could start.
-    quarantined: Capped = ZERO
+    quarantined: CappedCount = ZERO
 
     @property
     def came_back(self) -> bool:
@@ -75,7 +81,7 @@ class FailureRow(NamedTuple):
         return acknowledged_at is not None and (back_at is None or back_at <= acknowledged_at)
 
 
-class Sample(NamedTuple):
+class FailureSample(NamedTuple):
     """One failed attempt, as an example of a failure.
 
     Its message and traceback are sensitive.
@@ -117,7 +123,7 @@ class _JobErrorMessage(NamedTuple):
     message: str | None
 
 
-class Trial(NamedTuple):
+class TrialRequeue(NamedTuple):
     """The results of a trial requeue.
 
     In a trial, an operator requeues only the first few jobs of a failure.
@@ -164,7 +170,7 @@ WHERE {_SAME_FAILURE_CONDITION} LIMIT 1) IS NOT NULL
 ORDER BY f.last_at DESC LIMIT {MAX_GROUPS}"""  # noqa: S608 - constants
 _SELECT_NEWEST_FAILING_JOBS: Final = f"""
 SELECT j.state, j.failed_at FROM {_JOB_TABLE_WITH_FAILING_INDEX} WHERE {_SAME_FAILURE_CONDITION}
-ORDER BY j.failed_at DESC LIMIT {CAP + 1}"""  # noqa: S608 - constants
+ORDER BY j.failed_at DESC LIMIT {COUNT_LIMIT + 1}"""  # noqa: S608 - constants
 _COUNT_COLUMNS: Final = """count(*) AS number,
   sum(CASE WHEN n.state IN ('dead_lettered', 'quarantined') THEN 1 ELSE 0 END) AS dead,
   sum(CASE WHEN n.state = 'quarantined' THEN 1 ELSE 0 END) AS quarantined,
@@ -175,7 +181,7 @@ _SELECT_FAILURE_GROUP_KEYS: Final = Statement(
 _SELECT_NEWEST_JOBS_OF_GROUP: Final = _SELECT_NEWEST_FAILING_JOBS.replace(
     "f.wire_name", "%(wire_name)s"
 ).replace("f.fingerprint", "%(print)s")
-_SELECT_HOURLY_COUNTS_PER_GROUP: Final = for_each(
+_SELECT_HOURLY_COUNTS_PER_GROUP: Final = select_for_each_item(
     "groups",
     f"""
 SELECT %(id)s AS failure, {{hours_since:n.failed_at}} AS hour, {_COUNT_COLUMNS}
@@ -194,7 +200,7 @@ def _fetch_hourly_counts_stepwise(
     )
 
 
-PARTS: Final = Statement(
+SELECT_HOURLY_FAILURE_COUNTS: Final = Statement(
     f"""
 SELECT f.id AS failure, p.* FROM (SELECT f.* {_FROM_RECENT_FAILURE_GROUPS}) f CROSS JOIN LATERAL (
   SELECT {{hours_since:n.failed_at}} AS hour, {_COUNT_COLUMNS}
@@ -215,14 +221,16 @@ GROUP BY f.id, {{hours_since:n.failed_at}}
 _SELECT_LAST_FAILED_JOB_IDS: Final = f"""
 SELECT j.id FROM {_JOB_TABLE_WITH_FAILING_INDEX} WHERE {_SAME_FAILURE_CONDITION} \
 ORDER BY j.failed_at DESC LIMIT %(most)s"""  # noqa: S608 - constants
-_MESSAGE_COLUMNS: Final = f"l.state, o.id AS outcome, substr(o.message, 1, {MAX_READ}) AS message"
+_MESSAGE_COLUMNS: Final = (
+    f"l.state, o.id AS outcome, substr(o.message, 1, {MAX_MESSAGE_CHARS_READ}) AS message"
+)
 _JOIN_LAST_FAILED_ATTEMPT: Final = """JOIN {outcome} o ON o.id = (
   SELECT p.id FROM {outcome} p WHERE p.job_id = l.id AND p.run <= l.run AND p.kind IN {failing}
   ORDER BY p.run DESC LIMIT 1)"""
 _SELECT_LAST_FAILED_RUNS: Final = _SELECT_LAST_FAILED_JOB_IDS.replace(
     "j.id", "j.id, j.run, j.state"
 )
-MESSAGES: Final = Statement(
+SELECT_FAILURE_MESSAGES: Final = Statement(
     f"""
 SELECT f.id AS failure, {_MESSAGE_COLUMNS} FROM {{failure}} f \
 CROSS JOIN LATERAL ({_SELECT_LAST_FAILED_RUNS}) l
@@ -234,7 +242,7 @@ SELECT f.id AS failure, {_MESSAGE_COLUMNS} FROM {{failure}} f \
 CROSS JOIN {{job}} l ON l.id IN ({_SELECT_LAST_FAILED_JOB_IDS})
 {_JOIN_LAST_FAILED_ATTEMPT} WHERE f.id {{any:failures}}
 """,  # noqa: S608 - constants
-    stepwise=for_each(
+    stepwise=select_for_each_item(
         "groups",
         f"SELECT %(id)s AS failure, {_MESSAGE_COLUMNS} FROM ({_SELECT_LAST_FAILED_RUNS}) l "  # noqa: S608 - constants
         f"{_JOIN_LAST_FAILED_ATTEMPT}".replace("f.wire_name", "%(wire_name)s").replace(
@@ -246,20 +254,20 @@ CROSS JOIN {{job}} l ON l.id IN ({_SELECT_LAST_FAILED_JOB_IDS})
 )
 
 
-def failure_groups(*, now: datetime) -> list[FailureRow]:
+def read_failure_groups(*, now: datetime) -> list[FailureRow]:
     """Return the failing jobs grouped by type and fingerprint, the largest group first.
 
     This takes two statements, and returns only the ``MAX_GROUPS`` most recent groups.
     """
     counts_by_group: dict[int, list[_HourlyFailureCounts]] = defaultdict(list)
-    for hourly_counts in default_store().executor.fetch(PARTS, {"now": now}):
+    for hourly_counts in default_store().executor.fetch(SELECT_HOURLY_FAILURE_COUNTS, {"now": now}):
         counts_by_group[hourly_counts.failure].append(hourly_counts)
     groups = FailureGroup.objects.using(get_config().database).filter(pk__in=counts_by_group)
-    rows = [_row(group, counts_by_group[group.pk]) for group in groups]
+    rows = [_build_failure_row(group, counts_by_group[group.pk]) for group in groups]
     return sorted(rows, key=lambda row: (-row.total.number, row.wire_name, row.key))
 
 
-def errors_of(jobs: Sequence[Job]) -> dict[UUID, str]:
+def read_error_classes(jobs: Sequence[Job]) -> dict[UUID, str]:
     """Return the exception class of each failing job, by job ID.
 
     This takes at most one statement.
@@ -273,16 +281,16 @@ def errors_of(jobs: Sequence[Job]) -> dict[UUID, str]:
     return {job.pk: errors.get((job.wire_name, job.fingerprint or ""), "") for job in failing}
 
 
-def failure_messages(rows: Sequence[FailureRow]) -> dict[str, list[FailureMessage]]:
+def read_failure_messages(rows: Sequence[FailureRow]) -> dict[str, list[FailureMessage]]:
     """Map each failure's key to its error messages, the commonest first, in one statement.
 
-    This reads up to ``CAP`` jobs in all, so of a large failure only the newest ones. A
+    This reads up to ``COUNT_LIMIT`` jobs in all, so of a large failure only the newest ones. A
     tenant gets no messages, because failures belong to all tenants together.
     """
     if tenant_tags():
         return {row.key: [] for row in rows}
-    max_jobs_per_group = CAP
-    while sum(min(row.total.number, max_jobs_per_group) for row in rows) > CAP:
+    max_jobs_per_group = COUNT_LIMIT
+    while sum(min(row.total.number, max_jobs_per_group) for row in rows) > COUNT_LIMIT:
         max_jobs_per_group = max_jobs_per_group * 3 // 4
     groups = [(int(row.key), row.wire_name, row.fingerprint) for row in rows]
     parameters = {
@@ -291,23 +299,27 @@ def failure_messages(rows: Sequence[FailureRow]) -> dict[str, list[FailureMessag
         "most": max_jobs_per_group,
     }
     jobs_by_message: dict[tuple[str, str], list[_JobErrorMessage]] = defaultdict(list)
-    for job in default_store().executor.fetch(MESSAGES, parameters):
-        jobs_by_message[str(job.failure), fold(job.message)].append(job)
+    for job in default_store().executor.fetch(SELECT_FAILURE_MESSAGES, parameters):
+        jobs_by_message[str(job.failure), normalize_error_message(job.message)].append(job)
     messages: dict[str, list[FailureMessage]] = {row.key: [] for row in rows}
     for (key, normalized), jobs in sorted(
         jobs_by_message.items(), key=lambda item: (-len(item[1]), item[0])
     ):
-        text = sum_up([job.message for job in jobs])
-        dead = sum(job.state in FAILURES for job in jobs)
+        text = merge_error_messages([job.message for job in jobs])
+        dead = sum(job.state in FAILED_STATES for job in jobs)
         attempts = sorted((job.outcome for job in jobs), reverse=True)
         sample_attempts = tuple(attempts[:: len(attempts) // _MAX_SAMPLE_TRACEBACKS + 1])
         messages[key].append(
-            FailureMessage(code_of(normalized), text, dead, len(jobs) - dead, sample_attempts)
+            FailureMessage(
+                hash_error_message(normalized), text, dead, len(jobs) - dead, sample_attempts
+            )
         )
     return messages
 
 
-def failure_samples(messages: Mapping[str, Sequence[FailureMessage]]) -> dict[str, Sample]:
+def read_failure_samples(
+    messages: Mapping[str, Sequence[FailureMessage]],
+) -> dict[str, FailureSample]:
     """Return a sample attempt for each failure, by the failure's key.
 
     The sample is the last attempt with the failure's most common message. It is sensitive data.
@@ -319,16 +331,16 @@ def failure_samples(messages: Mapping[str, Sequence[FailureMessage]]) -> dict[st
         for pk in group_messages[0].attempts
     }
     attempts = Outcome.objects.using(get_config().database).filter(pk__in=keys).order_by("pk")
-    samples: dict[str, Sample] = {}
+    samples: dict[str, FailureSample] = {}
     causes: defaultdict[str, set[str]] = defaultdict(set)
     for row in attempts.values_list("pk", "job_id", "message", "traceback"):
         key = keys[row[0]]
-        causes[key].update(line.partition(":")[0] for line in raised_in(row[3])[:1])
-        samples[key] = Sample(*row, causes=tuple(sorted(causes[key])))
+        causes[key].update(line.partition(":")[0] for line in extract_exception_lines(row[3])[:1])
+        samples[key] = FailureSample(*row, causes=tuple(sorted(causes[key])))
     return samples
 
 
-def failure_trials(rows: Sequence[FailureRow]) -> dict[str, Trial]:
+def read_trial_requeues(rows: Sequence[FailureRow]) -> dict[str, TrialRequeue]:
     """Return the trial requeue of each failure, by the failure's key.
 
     A failure is included only if its last requeue was a trial.
@@ -349,7 +361,7 @@ def failure_trials(rows: Sequence[FailureRow]) -> dict[str, Trial]:
     trials = {
         keys[type_and_fingerprint]: action
         for type_and_fingerprint, action in last_requeues.items()
-        if type_and_fingerprint in keys and sum(action.after.values()) <= TRIAL
+        if type_and_fingerprint in keys and sum(action.after.values()) <= TRIAL_REQUEUE_SIZE
     }
     if not trials:
         return {}
@@ -361,7 +373,9 @@ def failure_trials(rows: Sequence[FailureRow]) -> dict[str, Trial]:
         job_ids_by_action[action_id].append(UUID(job_id))
     ids = [job_id for job_ids in job_ids_by_action.values() for job_id in job_ids]
     jobs = Job.objects.using(alias).only("state", "failed_at").in_bulk(ids)
-    edges = Dependency.objects.using(alias).filter(parent_id__in=ids, child__wire_name=TRIAL_TYPE)
+    edges = Dependency.objects.using(alias).filter(
+        parent_id__in=ids, child__wire_name=REQUEUE_REST_JOB_TYPE
+    )
     # A job may have been in several trials. The last one replaces the others here.
     child_rows = edges.order_by("pk").values_list("parent_id", "child_id", "child__state")
     follow_up_jobs = {parent: Job(pk=child, state=state) for parent, child, state in child_rows}
@@ -377,11 +391,11 @@ def failure_trials(rows: Sequence[FailureRow]) -> dict[str, Trial]:
 
 def _summarize_trial(
     action: OperatorAction, jobs: Sequence[Job], follow_up_jobs: Mapping[UUID, Job]
-) -> Trial:
+) -> TrialRequeue:
     succeeded = sum(job.state == JobState.SUCCEEDED for job in jobs)
     failed = sum(job.failed_at is not None and job.failed_at > action.at for job in jobs)
     follow_up_job = follow_up_jobs.get(jobs[0].pk) if jobs else None
-    return Trial(
+    return TrialRequeue(
         action.at,
         action.actor_name,
         succeeded,
@@ -391,21 +405,23 @@ def _summarize_trial(
     )
 
 
-def _row(group: FailureGroup, hourly_counts: Sequence[_HourlyFailureCounts]) -> FailureRow:
+def _build_failure_row(
+    group: FailureGroup, hourly_counts: Sequence[_HourlyFailureCounts]
+) -> FailureRow:
     total = sum(counts.number for counts in hourly_counts)
     dead = sum(counts.dead for counts in hourly_counts)
-    hours = [0] * HOURS
+    hours = [0] * FAILURE_HISTORY_HOURS
     for counts in hourly_counts:
-        if counts.hour < HOURS:
+        if counts.hour < FAILURE_HISTORY_HOURS:
             hours[max(counts.hour, 0)] += counts.number
     return FailureRow(
         key=str(group.pk),
         wire_name=group.wire_name,
         fingerprint=group.fingerprint,
-        error=group.error_class or kind_label(group.fingerprint),
-        total=Capped(min(total, CAP), more=total > CAP),
-        dead=_part(dead, total=total),
-        retrying=_part(total - dead, total=total),
+        error=group.error_class or outcome_kind_label(group.fingerprint),
+        total=CappedCount(min(total, COUNT_LIMIT), more=total > COUNT_LIMIT),
+        dead=_cap_partial_count(dead, total=total),
+        retrying=_cap_partial_count(total - dead, total=total),
         first_at=group.first_at,
         last_at=max(counts.last_at for counts in hourly_counts),
         hours=tuple(hours),
@@ -413,15 +429,17 @@ def _row(group: FailureGroup, hourly_counts: Sequence[_HourlyFailureCounts]) -> 
         acknowledged_at=group.acknowledged_at,
         acknowledged_by=group.acknowledged_by,
         note=group.note,
-        quarantined=_part(sum(counts.quarantined for counts in hourly_counts), total=total),
+        quarantined=_cap_partial_count(
+            sum(counts.quarantined for counts in hourly_counts), total=total
+        ),
     )
 
 
-def _part(number: int, *, total: int) -> Capped:
+def _cap_partial_count(number: int, *, total: int) -> CappedCount:
     """Return ``number``, which is part of ``total``, as a count for display.
 
     If ``total`` exceeds the count limit, the result is a rounded lower bound.
     """
-    if total <= CAP:
-        return Capped(number, more=False)
-    return Capped(number // 1_000 * 1_000 or number, more=True)
+    if total <= COUNT_LIMIT:
+        return CappedCount(number, more=False)
+    return CappedCount(number // 1_000 * 1_000 or number, more=True)

@@ -13,10 +13,10 @@ from django.utils.formats import date_format, number_format
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
-from backwave_django.core.cron import read_zone, zone_of
-from backwave_django.core.durations import ABOVE_ZERO, as_duration
+from backwave_django.core.cron import load_timezone, normalize_timezone_name
+from backwave_django.core.durations import MIN_POSITIVE_DURATION, as_duration
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.texts import trim
+from backwave_django.core.strings import strip_invisible
 
 if TYPE_CHECKING:
     from django_stubs_ext import StrPromise
@@ -27,7 +27,7 @@ DAY = 24 * HOUR
 #: A date and time, and then the name of a time zone.
 _DATETIME_WITH_ZONE_PATTERN: Final = r"(?i)(.*\d) ([a-z][\w/+-]{2,})"
 #: From this number of seconds on, a duration has no decimals.
-WHOLE_FROM = 10
+MIN_SECONDS_WITHOUT_DECIMALS = 10
 
 _DURATION_UNITS: tuple[tuple[int, Callable[[int], str], int, StrPromise], ...] = (
     (
@@ -43,16 +43,16 @@ _DURATION_UNITS: tuple[tuple[int, Callable[[int], str], int, StrPromise], ...] =
 
 def parse_duration(text: str, *, option: str) -> timedelta:
     """Parse a positive duration, such as 90 (seconds) or 4h. Raises ``InvalidOption``."""
-    return as_duration(text, option=option, minimum=ABOVE_ZERO)
+    return as_duration(text, option=option, minimum=MIN_POSITIVE_DURATION)
 
 
-def read_time(text: str, *, option: str) -> datetime | None:
+def parse_typed_datetime(text: str, *, option: str) -> datetime | None:
     """Parse a date and time, or return ``None`` if the string is not one.
 
     The result is naive unless the string names a time zone. Raises ``InvalidOption`` for a time
     zone that does not exist.
     """
-    normalized = " ".join(trim(text).split())
+    normalized = " ".join(strip_invisible(text).split())
     zone_match = re.fullmatch(_DATETIME_WITH_ZONE_PATTERN, normalized)
     try:
         parsed = parse_datetime((zone_match[1] if zone_match else normalized).upper())
@@ -68,23 +68,23 @@ def read_time(text: str, *, option: str) -> datetime | None:
                 tzinfo=timezone.get_fixed_timezone(in_current_zone.utcoffset() or 0)
             )
     try:
-        zone = zone_of(read_zone(zone_match[2]))
+        zone = load_timezone(normalize_timezone_name(zone_match[2]))
     except InvalidOption:
         hint = f"{zone_match[2]} is not a time zone: use Europe/Zurich, or an offset, +02:00"
         raise InvalidOption(option, text, hint) from None
     return _attach_time_zone(parsed, zone, option=option)
 
 
-def read_instant(text: str, *, option: str, now: datetime, zone: tzinfo = UTC) -> datetime:
+def parse_datetime_or_age(text: str, *, option: str, now: datetime, zone: tzinfo = UTC) -> datetime:
     """Parse an instant: a date and a time in ``zone``, or how long ago.
 
     Raises ``InvalidOption`` for anything else, and for an instant outside the calendar.
     """
-    parsed = read_time(text, option=option)
+    parsed = parse_typed_datetime(text, option=option)
     if parsed is not None:
         return _attach_time_zone(parsed, parsed.tzinfo or zone, option=option)
     try:
-        return now - parse_duration(re.sub(r"(?i)\sago$", "", trim(text)), option=option)
+        return now - parse_duration(re.sub(r"(?i)\sago$", "", strip_invisible(text)), option=option)
     except (InvalidOption, OverflowError):
         hint = "use how long ago, 30m, 4h or 1d, or a date and time, 2027-03-01T14:30"
         raise InvalidOption(option, text, hint) from None
@@ -102,7 +102,7 @@ def _attach_time_zone(wall_time: datetime, zone: tzinfo, *, option: str) -> date
     return first
 
 
-def local(at: datetime) -> datetime:
+def to_local_time(at: datetime) -> datetime:
     """Return an instant in the user's time zone; in UTC if that zone has no such date."""
     try:
         return timezone.localtime(at)
@@ -115,9 +115,9 @@ def format_instant(at: datetime, *, now: datetime) -> str:
 
     The date is given for another day only. Times are as the locale writes them.
     """
-    is_today = local(at).date() == local(now).date()
-    absolute = date_format(local(at), "TIME_FORMAT" if is_today else "DATETIME_FORMAT")
-    params = {"time": absolute, "distance": format_distance(abs(at - now))}
+    is_today = to_local_time(at).date() == to_local_time(now).date()
+    absolute = date_format(to_local_time(at), "TIME_FORMAT" if is_today else "DATETIME_FORMAT")
+    params = {"time": absolute, "distance": format_approximate_duration(abs(at - now))}
     if at > now:
         return _("in %(distance)s (%(time)s)") % params
     return _("%(distance)s ago (%(time)s)") % params
@@ -128,7 +128,7 @@ def format_number(number: float, *, decimals: int = 0) -> str:
     return number_format(f"{number:.{decimals}f}", force_grouping=True)
 
 
-def format_distance(duration: timedelta) -> str:
+def format_approximate_duration(duration: timedelta) -> str:
     """Format a duration approximately, in one unit.
 
     The unit is minutes below 3 hours, hours below 3 days, and otherwise days.
@@ -142,7 +142,7 @@ def format_duration(duration: timedelta) -> str:
     """Return a duration in its two largest units, such as ``2 h 5 min``."""
     seconds = duration.total_seconds()
     if seconds < MINUTE:
-        omit_decimals = seconds >= WHOLE_FROM or seconds == int(seconds)
+        omit_decimals = seconds >= MIN_SECONDS_WITHOUT_DECIMALS or seconds == int(seconds)
         return _("%(seconds)s s") % {
             "seconds": format_number(seconds, decimals=0 if omit_decimals else 1)
         }

@@ -7,7 +7,7 @@ from django.utils.formats import number_format
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
-from backwave_django.core.durations import stored_duration
+from backwave_django.core.durations import clamp_seconds_to_duration
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.lifecycle.states import Cause
@@ -33,7 +33,7 @@ CAUSE_LABELS: Final[dict[str, object]] = {
     Cause.JOB: gettext_lazy("cancelled by its own code"),
 }
 
-KIND_LABELS: Final[dict[str, object]] = {
+OUTCOME_KIND_LABELS: Final[dict[str, object]] = {
     OutcomeKind.SUCCEEDED: gettext_lazy("succeeded"),
     OutcomeKind.FAILED: gettext_lazy("failed"),
     OutcomeKind.TIMED_OUT: gettext_lazy("timed out"),
@@ -76,17 +76,17 @@ def outcome_label(outcome: Outcome) -> str:
 
     An example is "failed → scheduled".
     """
-    kind = kind_label(outcome.kind)
+    kind = outcome_kind_label(outcome.kind)
     state = state_label(outcome.state)
     return kind if kind == state else f"{kind} → {state}"
 
 
-def kind_label(kind: str) -> str:
+def outcome_kind_label(kind: str) -> str:
     """Return the label of an outcome kind.
 
     A kind that this release does not know is returned as it is stored.
     """
-    return str(KIND_LABELS.get(kind, kind))
+    return str(OUTCOME_KIND_LABELS.get(kind, kind))
 
 
 def state_label(state: str) -> str:
@@ -110,7 +110,7 @@ def _normalize_stored_cause(cause: str | None) -> str:
         return ""
 
 
-def describe_ending(job: Job, last_outcome: Outcome | None) -> str:
+def describe_how_job_ended(job: Job, last_outcome: Outcome | None) -> str:
     """Return a sentence that says how a job ended.
 
     If ``last_outcome`` has an error, a second sentence names it.
@@ -142,7 +142,7 @@ def describe_ending(job: Job, last_outcome: Outcome | None) -> str:
     return sentence
 
 
-def own_policy(job: Job) -> Iterator[tuple[str, str]]:
+def describe_job_overrides(job: Job) -> Iterator[tuple[str, str]]:
     """Yield the label and value of each per-job retry or timeout override."""
     policy = None if job.own_retry is None else Retry.decode(job.own_retry)
     attempts = job.own_attempts or (policy and policy.max_attempts)
@@ -157,5 +157,5 @@ def own_policy(job: Job) -> Iterator[tuple[str, str]]:
         }
         yield _("Waits (this job only)"), text % params
     if job.own_timeout_seconds is not None:
-        timeout = format_duration(stored_duration(job.own_timeout_seconds))
+        timeout = format_duration(clamp_seconds_to_duration(job.own_timeout_seconds))
         yield _("Timeout (this job only)"), timeout

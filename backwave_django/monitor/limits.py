@@ -16,29 +16,29 @@ from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.buckets import Bucket, decode_starts
+from backwave_django.core.limits.buckets import RateBucket, decode_starts
 from backwave_django.core.limits.capacity import Capacity
 from backwave_django.core.limits.keys import (
-    JOINED_RANGE,
+    JOINED_KEYS_RANGE,
     OLD_PUMPS_PATTERN,
-    OPERATOR,
-    PATTERN,
+    OPERATOR_SOURCE,
+    PATTERN_SOURCE,
     UNLIMITED,
-    Cap,
     EffectiveLimit,
-    Limits,
-    Origin,
+    LimitOrigin,
+    LimitSpec,
+    LimitTable,
     escape_key,
     is_pattern,
-    keys_of,
-    own_keys,
+    job_limit_keys,
+    parse_queue_key,
+    queue_and_limit_keys,
     queue_key,
-    queue_of,
     resolve_limit,
 )
-from backwave_django.core.limits.rates import UnreadableRate, is_strict, stored_rate
-from backwave_django.core.limits.windows import UnreadableWindow, stored_window
-from backwave_django.core.texts import shell_word, trim
+from backwave_django.core.limits.rates import UnreadableRate, is_strict, parse_stored_rate
+from backwave_django.core.limits.windows import UnreadableWindow, parse_stored_window
+from backwave_django.core.strings import quote_for_shell, strip_invisible
 from backwave_django.jobs.declare.registry import declared_limits
 from backwave_django.models import Job, Lease, Limit, Queue
 from backwave_django.models.queue import Hold
@@ -48,13 +48,13 @@ from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.time_limits import StatementTimeout
 
-#: The source of a queue's limit, if it is not ``OPERATOR``.
+#: The source of a queue's limit, if it is not ``OPERATOR_SOURCE``.
 SETTINGS: Final = "settings"
 #: The maximum number of limits on one page.
 MAX_SHOWN: Final = 200
 #: The maximum number of stored rates, and of windows, that are checked for errors.
 MAX_LIMITS: Final = 1_000
-_HAS_MULTIPLE_LIMIT_KEYS: Final = Q(limit_key__range=JOINED_RANGE)
+_HAS_MULTIPLE_LIMIT_KEYS: Final = Q(limit_key__range=JOINED_KEYS_RANGE)
 
 
 class _LimitStateRow(NamedTuple):
@@ -100,8 +100,8 @@ class LimitView(NamedTuple):
     """
 
     key: str
-    holding: EffectiveLimit
-    declared: Cap
+    effective: EffectiveLimit
+    declared: LimitSpec
     running: int
     next_start: datetime | None
     last_hold: Hold | None
@@ -114,12 +114,12 @@ class LimitView(NamedTuple):
         return self.last_hold if self.last_hold and self.last_hold.until > self.clock else None
 
     @property
-    def cap(self) -> Cap:
+    def cap(self) -> LimitSpec:
         """The concurrency limit and the rate limit that apply to the key."""
-        return self.holding.cap
+        return self.effective.cap
 
 
-def limit_views(
+def read_limit_views(
     keys: Sequence[str],
     *,
     clock: datetime,
@@ -133,13 +133,13 @@ def limit_views(
     """
     declared = declared_limits()
     type_by_key = _find_legacy_limit_job_types(keys) if job_types is None else job_types
-    declared_for_keys = declared.limits_of(
+    declared_for_keys = declared.with_job_type_limits(
         {limit_key: name for limit_key, name in type_by_key.items() if name in declared.by_job_type}
     )
     rows = default_store().executor.fetch(_SELECT_LIMIT_STATE, {"keys": list(keys)})
-    operator_limits = Limits(
+    operator_limits = LimitTable(
         {
-            state_row.key: Cap(state_row.number, stored_rate(state_row.rate))
+            state_row.key: LimitSpec(state_row.number, parse_stored_rate(state_row.rate))
             for state_row in rows
             if state_row.kind == "limit"
         }
@@ -155,7 +155,7 @@ def limit_views(
         if state_row.job_id and state_row.at
     }
     buckets = {
-        row.key: Bucket(row.at, row.rate, row.taken_at, starts=decode_starts(row.starts))
+        row.key: RateBucket(row.at, row.rate, row.taken_at, starts=decode_starts(row.starts))
         for row in rows
         if row.kind == "bucket" and row.at
     }
@@ -166,8 +166,8 @@ def limit_views(
         next_start = capacity.opens_at()
         views[key] = LimitView(
             key=key,
-            holding=effective,
-            declared=resolve_limit(key, chosen=Limits(), declared=declared_for_keys).cap,
+            effective=effective,
+            declared=resolve_limit(key, chosen=LimitTable(), declared=declared_for_keys).cap,
             running=running.get(key, 0),
             next_start=next_start if next_start > clock else None,
             last_hold=holds.get(key),
@@ -198,14 +198,16 @@ def _find_legacy_limit_job_types(keys: Sequence[str]) -> dict[str, str]:
     return type_by_key
 
 
-def known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitView]:
+def list_known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitView]:
     """Return every limit whose queue, key or pattern starts with ``prefix``, at most 200.
 
     Held keys come first, then queues, patterns and other keys. A key is listed if it has a limit of
     its own, or if it falls under a pattern and has running jobs.
     """
     alias = get_config().database
-    operator_limits = Limit.objects.using(alias).filter(source__in=(OPERATOR, PATTERN))
+    operator_limits = Limit.objects.using(alias).filter(
+        source__in=(OPERATOR_SOURCE, PATTERN_SOURCE)
+    )
     running = Lease.objects.using(alias).filter(
         Q(limit_key__startswith=prefix) | _HAS_MULTIPLE_LIMIT_KEYS
     )
@@ -216,17 +218,17 @@ def known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitView]:
     has_prefix = Q(key__startswith=prefix) | Q(key__startswith=queue_key(prefix))
     declared = declared_limits().limits.caps
     keys = {
-        *(key for key in declared if (queue_of(key) or key).startswith(prefix)),
+        *(key for key in declared if (parse_queue_key(key) or key).startswith(prefix)),
         *operator_limits.filter(has_prefix).values_list("key", flat=True)[: MAX_SHOWN + 1],
         *(
             key
             for joined_keys in running_keys
-            for key in own_keys(joined_keys)
+            for key in job_limit_keys(joined_keys)
             if key.startswith(prefix)
         ),
         *holds.values_list("key", flat=True)[:MAX_SHOWN],
     } - {OLD_PUMPS_PATTERN}
-    views = limit_views(sorted(keys, key=_limit_display_order), clock=clock).values()
+    views = read_limit_views(sorted(keys, key=_limit_display_order), clock=clock).values()
     limited_views = (view for view in views if view.cap != UNLIMITED or view.hold)
     return sorted(limited_views, key=lambda view: view.hold is None)[:MAX_SHOWN]
 
@@ -238,14 +240,14 @@ def read_limit_key(text: str, *, undo: bool = False) -> str:
     it also stays if an operator has set a limit for that exact key.
     """
     alias = get_config().database
-    if trim(text) == text or text in declared_limits().limits.caps:
+    if strip_invisible(text) == text or text in declared_limits().limits.caps:
         return text
     if undo and Limit.objects.using(alias).filter(pk=text).exists():
         return text
     try:
         with statement_timeout():
             jobs = Job.objects.using(alias).filter(has_key(text), state="scheduled")
-            return text if jobs.exists() else trim(text)
+            return text if jobs.exists() else strip_invisible(text)
     except StatementTimeout:
         raise InvalidOption("key", text, "remove the blanks around it") from None
 
@@ -259,26 +261,28 @@ def find_strict_key() -> str | None:
     for key, limit in (*declared.limits.caps.items(), *declared.by_job_type.items()):
         if is_strict(limit.rate):
             return key
-    rows = Limit.objects.using(get_config().database).filter(source__in=(OPERATOR, PATTERN))
+    rows = Limit.objects.using(get_config().database).filter(
+        source__in=(OPERATOR_SOURCE, PATTERN_SOURCE)
+    )
     return rows.filter(rate__endswith=" strict").values_list("key", flat=True).first()
 
 
-def limited_queues() -> set[str]:
+def find_queues_with_limits() -> set[str]:
     """Return the queues that have any limit, or a window in the settings."""
     rows = Limit.objects.using(get_config().database).filter(pk__startswith=queue_key(""))
     operator_keys = rows.values_list("key", flat=True)[:MAX_SHOWN]
     declared = declared_limits()
-    queues = {queue_of(key) for key in (*operator_keys, *declared.limits.caps)}
+    queues = {parse_queue_key(key) for key in (*operator_keys, *declared.limits.caps)}
     return {queue for queue in (*queues, *declared.windows) if queue is not None}
 
 
 def _limit_display_order(key: str) -> tuple[bool, bool, str]:
-    return queue_of(key) is None, not is_pattern(key), key
+    return parse_queue_key(key) is None, not is_pattern(key), key
 
 
 def _count_running_jobs_by_key(keys: Collection[str]) -> Mapping[str, int]:
     leases = Lease.objects.using(get_config().database).order_by()
-    queues = [queue for key in keys if (queue := queue_of(key)) is not None]
+    queues = [queue for key in keys if (queue := parse_queue_key(key)) is not None]
     matching_leases = leases.filter(
         Q(queue__in=queues) | Q(limit_key__in=keys) | _HAS_MULTIPLE_LIMIT_KEYS
     )
@@ -286,7 +290,7 @@ def _count_running_jobs_by_key(keys: Collection[str]) -> Mapping[str, int]:
     for queue, limit_key, count in matching_leases.values_list("queue", "limit_key").annotate(
         Count("pk")
     ):
-        counts.update(dict.fromkeys(keys_of(queue, limit_key), count))
+        counts.update(dict.fromkeys(queue_and_limit_keys(queue, limit_key), count))
     return counts
 
 
@@ -295,41 +299,46 @@ def opens_at(window: str | None, *, now: datetime) -> datetime | None:
 
     Returns ``None`` if it is open, or if ``window`` is ``None``.
     """
-    return None if window is None else stored_window(window).opens_at(now)
+    return None if window is None else parse_stored_window(window).opens_at(now)
 
 
-def set_by(key: str, origin: Origin) -> str:
+def describe_limit_source(key: str, origin: LimitOrigin) -> str:
     """Return a sentence that says where a limit of ``key`` was set."""
     if origin.by_operator:
         if origin.key == key:
             return _("Set by an operator.")
         return _("Set by the pattern %(pattern)s.") % {"pattern": origin.key}
-    if queue_of(key) is not None:
+    if parse_queue_key(key) is not None:
         return _("Set in BACKWAVE.")
     if origin.key == key:
         return _("Set in code.")
     return _("Set in code for %(pattern)s.") % {"pattern": origin.key}
 
 
-def limit_notes(view: LimitView) -> list[str]:
+def describe_limits(view: LimitView) -> list[str]:
     """Return a key's concurrency limit and rate limit in sentences, each with its source."""
-    limit, number_from, rate_from = view.holding
+    limit, number_from, rate_from = view.effective
     notes = []
     if number_from is not None:
         text = _("Concurrency limit: %(limit)d.") % {"limit": limit.number or 0}
         notes.append(f"{text} {_describe_origin(view.key, number_from, view.declared.number)}")
     if isinstance(limit.rate, UnreadableRate):
-        notes.append(unreadable_rate_text(view.key, limit.rate))
+        notes.append(describe_invalid_rate(view.key, limit.rate))
     elif rate_from is not None:
         text = _("Rate limit: %(rate)s.") % {"rate": limit.rate}
         notes.append(f"{text} {_describe_origin(view.key, rate_from, view.declared.rate)}")
-    return [*notes, hold_text(view.hold, clock=view.clock)] if view.hold else notes
+    return [*notes, describe_hold(view.hold, clock=view.clock)] if view.hold else notes
 
 
-def unknown_key_notes(view: LimitView) -> list[str]:
+def unknown_key_warnings(view: LimitView) -> list[str]:
     """Return a warning if an operator limits a key that no job type has, as after a typo."""
     declared, key = declared_limits(), view.key
-    if queue_of(key) or view.cap == UNLIMITED or view.declared != UNLIMITED or declared.by_job_type:
+    if (
+        parse_queue_key(key)
+        or view.cap == UNLIMITED
+        or view.declared != UNLIMITED
+        or declared.by_job_type
+    ):
         return []
     is_used = is_pattern(key) and any(
         declared_key.startswith(key[:-1]) for declared_key in declared.limits.caps
@@ -337,26 +346,26 @@ def unknown_key_notes(view: LimitView) -> list[str]:
     return [] if is_used else [_("No job type has the limit key %s. Check its spelling.") % key]
 
 
-def hold_text(hold: Hold, *, clock: datetime) -> str:
+def describe_hold(hold: Hold, *, clock: datetime) -> str:
     """Return a message that says which job put a limit key on hold, and until when."""
     ends_at = format_instant(hold.until, now=clock)
     text = _("Limit key %(name)s is on hold. Job %(job)s requested that. The hold ends %(at)s.")
     return text % {"name": hold.key, "job": hold.job_id, "at": ends_at}
 
 
-def _describe_origin(key: str, origin: Origin, declared_value: object) -> str:
+def _describe_origin(key: str, origin: LimitOrigin, declared_value: object) -> str:
     """Return the source of the effective limit, and the declared value that it overrides."""
-    text = set_by(key, origin)
+    text = describe_limit_source(key, origin)
     if not origin.by_operator or declared_value is None:
         return text
     code_template, settings_template = _("The code has %(value)s."), _("BACKWAVE has %(value)s.")
-    template = code_template if queue_of(key) is None else settings_template
+    template = code_template if parse_queue_key(key) is None else settings_template
     return f"{text} {template % {'value': declared_value}}"
 
 
-def full_text(view: LimitView) -> str:
+def describe_reached_concurrency_limit(view: LimitView) -> str:
     """Return a sentence about a concurrency limit that has been reached."""
-    queue = queue_of(view.key)
+    queue = parse_queue_key(view.key)
     params = {"name": queue or view.key, "running": view.running, "limit": view.cap.number}
     if queue is None:
         text = _("Limit key %(name)s is at its limit: %(running)d of %(limit)d jobs are running.")
@@ -365,12 +374,12 @@ def full_text(view: LimitView) -> str:
     return text % params
 
 
-def rate_text(view: LimitView, next_start: datetime, *, clock: datetime) -> str:
+def describe_reached_rate_limit(view: LimitView, next_start: datetime, *, clock: datetime) -> str:
     """Return a sentence or two that say why the rate lets no job start, and until when."""
-    queue, rate = queue_of(view.key), view.cap.rate
+    queue, rate = parse_queue_key(view.key), view.cap.rate
     params = {"name": queue or view.key, "rate": rate, "at": format_instant(next_start, now=clock)}
     if isinstance(rate, UnreadableRate):
-        return unreadable_rate_text(view.key, rate)
+        return describe_invalid_rate(view.key, rate)
     if queue is None:
         text = _(
             "Limit key %(name)s is at its rate limit of %(rate)s. The next job can start %(at)s."
@@ -380,9 +389,9 @@ def rate_text(view: LimitView, next_start: datetime, *, clock: datetime) -> str:
     return text % params
 
 
-def unreadable_rate_text(key: str, rate: UnreadableRate) -> str:
+def describe_invalid_rate(key: str, rate: UnreadableRate) -> str:
     """Return a sentence about a stored rate that this code cannot read."""
-    queue = queue_of(key)
+    queue = parse_queue_key(key)
     params = {"name": queue or key, "rate": rate.text, "hint": rate.problem}
     if queue is None:
         text = _("No job starts under key %(name)s. The rate “%(rate)s” is not valid: %(hint)s.")
@@ -391,9 +400,9 @@ def unreadable_rate_text(key: str, rate: UnreadableRate) -> str:
     return text % params
 
 
-def closed_text(queue: str, window: str, opening: datetime, *, clock: datetime) -> str:
+def describe_closed_window(queue: str, window: str, opening: datetime, *, clock: datetime) -> str:
     """Return a sentence or two that say that a queue is closed, and until when."""
-    parsed_window = stored_window(window)
+    parsed_window = parse_stored_window(window)
     params = {"queue": queue, "window": window, "at": format_instant(opening, now=clock)}
     if isinstance(parsed_window, UnreadableWindow):
         text = _("Queue %(queue)s is closed. The window “%(window)s” is not valid: %(hint)s.")
@@ -401,13 +410,15 @@ def closed_text(queue: str, window: str, opening: datetime, *, clock: datetime) 
     return _("Queue %(queue)s is closed. It opens %(at)s. The window is %(window)s.") % params
 
 
-def unreadable() -> Iterator[tuple[str, str]]:
+def find_invalid_rates_and_windows() -> Iterator[tuple[str, str]]:
     """Find the stored rates and windows that are invalid.
 
     For each one, this yields a description and the command that repairs it.
     """
     alias = get_config().database
-    rates = Limit.objects.using(alias).filter(rate__isnull=False, source__in=(OPERATOR, PATTERN))
+    rates = Limit.objects.using(alias).filter(
+        rate__isnull=False, source__in=(OPERATOR_SOURCE, PATTERN_SOURCE)
+    )
     windows = Queue.objects.using(alias).filter(window__isnull=False)
     # One query for both, because the dashboard has a query budget.
     window_rows = windows.annotate(is_rate=Value(0)).values_list("name", "window", "is_rate")
@@ -416,16 +427,20 @@ def unreadable() -> Iterator[tuple[str, str]]:
     )
     rows = rows[: 2 * MAX_LIMITS]
     for key, text in (row[:2] for row in rows if row[2]):
-        rate = stored_rate(text)
+        rate = parse_stored_rate(text)
         if isinstance(rate, UnreadableRate):
-            queue = queue_of(key)
-            target = f"--key {shell_word(key)}" if queue is None else f"--queue {shell_word(queue)}"
-            yield unreadable_rate_text(key, rate), f"backwave_limit {target} --rate RATE"
+            queue = parse_queue_key(key)
+            target = (
+                f"--key {quote_for_shell(key)}"
+                if queue is None
+                else f"--queue {quote_for_shell(queue)}"
+            )
+            yield describe_invalid_rate(key, rate), f"backwave_limit {target} --rate RATE"
     for queue, text in (row[:2] for row in rows if not row[2]):
-        window = stored_window(text or "")
+        window = parse_stored_window(text or "")
         if isinstance(window, UnreadableWindow):
             params = {"queue": queue, "window": window.text, "hint": window.problem}
             template = _(
                 "Queue %(queue)s is closed. The window “%(window)s” is not valid: %(hint)s."
             )
-            yield template % params, f"backwave_window {shell_word(queue)} WINDOW"
+            yield template % params, f"backwave_window {quote_for_shell(queue)} WINDOW"

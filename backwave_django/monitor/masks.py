@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from backwave_django.conf import get_config
-from backwave_django.jobs.payload.codec import MESSAGE
+from backwave_django.jobs.payload.codec import CELERY_MESSAGE_KEY
 from backwave_django.jobs.payload.extended_types import MASK, Secret
 
 _CAMEL_CASE_BOUNDARY: Final = re.compile(r"(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z]{2})")
@@ -69,7 +69,7 @@ def _to_lowercase_words(name: str) -> str:
     return " ".join(_WORD_PATTERN.findall(_CAMEL_CASE_BOUNDARY.sub(" ", name))).lower()
 
 
-def may_be_masked() -> str:
+def build_masked_json_regex() -> str:
     """Return a regex for the database that matches all JSON in which something is masked."""
     hidden_stems = (
         max(_to_lowercase_words(name).split(), key=len) for name in get_config().masks.hide
@@ -80,13 +80,13 @@ def may_be_masked() -> str:
     return f"{in_name}|{in_pair}|{in_url}"
 
 
-def kwargsrepr_of(call: Any) -> str | None:
+def get_celery_kwargsrepr(call: Any) -> str | None:
     """Return Celery's ``kwargsrepr`` of a task whose arguments are pickled or compressed.
 
     The string is empty if it may name a secret. Returns ``None`` for any other payload.
     """
     try:
-        message = json.loads(call[MESSAGE])
+        message = json.loads(call[CELERY_MESSAGE_KEY])
         if call["args"] or call["kwargs"] or "body" not in message or "masks" in message:
             return None
         kwargsrepr = str(message["headers"].get("kwargsrepr") or "{}")
@@ -150,15 +150,15 @@ def _mask_embedded_value(match: re.Match[str]) -> str:
     )
 
 
-def masked_names(value: object) -> Iterator[str]:
+def iter_masked_names(value: object) -> Iterator[str]:
     """Yield the names in a value whose items pages do not show, at any depth."""
     if pairs := (list(value.items()) if isinstance(value, dict) else _as_name_value_pairs(value)):
         for name, item in pairs:
             is_masked = is_secret(name) or isinstance(item, Secret)
-            yield from [name] if is_masked else masked_names(item)
+            yield from [name] if is_masked else iter_masked_names(item)
     elif isinstance(value, list | tuple):
         for item in value:
-            yield from masked_names(item)
+            yield from iter_masked_names(item)
     elif isinstance(value, str):
         yield from filter(
             is_secret, map(_name_of_matched_value, _EMBEDDED_NAMED_VALUE_PATTERN.finditer(value))

@@ -18,11 +18,11 @@ from django.db.models import Case, OuterRef, QuerySet, Subquery, When
 
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
-from backwave_django.core.lifecycle.outcomes import FAILING
+from backwave_django.core.lifecycle.outcomes import FAILURE_KINDS
 from backwave_django.models import Job, Outcome
 
 #: The characters of a message that are compared, before and after its variable parts are left out.
-MAX_READ: Final = 1_000
+MAX_MESSAGE_CHARS_READ: Final = 1_000
 _MAX_NORMALIZED_LENGTH: Final = 400
 _MAX_DISTINCT_VALUES_SHOWN: Final = 3
 _CODE_OR_VALUE_PATTERN: Final = re.compile(
@@ -68,7 +68,7 @@ _EXCEPTION_LINE_PATTERN: Final = re.compile(
 )
 
 
-def raised_in(traceback: str | None) -> list[str]:
+def extract_exception_lines(traceback: str | None) -> list[str]:
     """Return the exception lines of a traceback, without its frames.
 
     The first line names the root cause.
@@ -110,22 +110,22 @@ def _replace_value_with_ellipsis(text: str, match: re.Match[str]) -> str:
     return text[start:end] if match["code"] and not is_id else f"{match['noun'] or ''}…"
 
 
-def fold(message: str | None) -> str:
+def normalize_error_message(message: str | None) -> str:
     """Normalize an error message, so that similar messages become equal.
 
     The result is one line, with "…" for each value that differs from job to job.
     """
-    return _replace_codes_and_values((message or "")[:MAX_READ], _replace_value_with_ellipsis)[
-        :_MAX_NORMALIZED_LENGTH
-    ]
+    return _replace_codes_and_values(
+        (message or "")[:MAX_MESSAGE_CHARS_READ], _replace_value_with_ellipsis
+    )[:_MAX_NORMALIZED_LENGTH]
 
 
-def sum_up(messages: Sequence[str | None]) -> str:
+def merge_error_messages(messages: Sequence[str | None]) -> str:
     """Merge similar error messages into one line.
 
     Where they differ, the line shows up to three of the values.
     """
-    texts = [(message or "")[:MAX_READ] for message in messages]
+    texts = [(message or "")[:MAX_MESSAGE_CHARS_READ] for message in messages]
     values_per_message = (
         [text[slice(*match.span())] for match in _find_codes_and_values(text)]
         for text in dict.fromkeys(texts)
@@ -140,33 +140,33 @@ def sum_up(messages: Sequence[str | None]) -> str:
     return _replace_codes_and_values(texts[0], format_values)
 
 
-def code_of(normalized_message: str) -> str:
+def hash_error_message(normalized_message: str) -> str:
     """Return the short hash that identifies a normalized error message in URLs and commands."""
     return blake2b(normalized_message.encode(), digest_size=6).hexdigest()
 
 
-def failed_attempts() -> QuerySet[Outcome]:
+def failed_attempts_subquery() -> QuerySet[Outcome]:
     """Return a subquery for the failed attempts of the outer query's job, newest first."""
     attempts = Outcome.objects.filter(job_id=OuterRef("pk"), run__lte=OuterRef("run"))
-    return attempts.filter(kind__in=sorted(FAILING)).order_by("-run")
+    return attempts.filter(kind__in=sorted(FAILURE_KINDS)).order_by("-run")
 
 
-def last_error(column: str) -> Case:
+def last_error_expression(column: str) -> Case:
     """Return an expression for one column of a job's last error.
 
     It is NULL unless the job's last attempt failed.
     """
-    last = Subquery(failed_attempts().values(column)[:1])
+    last = Subquery(failed_attempts_subquery().values(column)[:1])
     return Case(When(fingerprint__isnull=False, then=last))
 
 
-def commonest_first(job_ids: Sequence[UUID]) -> list[UUID]:
+def sort_by_error_frequency(job_ids: Sequence[UUID]) -> list[UUID]:
     """Return the job IDs, sorted so that jobs with the commonest error message come first."""
-    jobs = Job.objects.using(get_config().database).annotate(text=last_error("message"))
+    jobs = Job.objects.using(get_config().database).annotate(text=last_error_expression("message"))
     error_by_job: dict[UUID, tuple[str | None, str]] = {}
     for start in range(0, len(job_ids), bounds.MAX_BATCH):
         batch = jobs.filter(pk__in=job_ids[start : start + bounds.MAX_BATCH])
         for job_id, fingerprint, text in batch.values_list("pk", "fingerprint", "text"):
-            error_by_job[job_id] = fingerprint, fold(text)
+            error_by_job[job_id] = fingerprint, normalize_error_message(text)
     counts = Counter(error_by_job.get(job_id) for job_id in job_ids)
     return sorted(job_ids, key=lambda job_id: -counts[error_by_job.get(job_id)])

@@ -8,17 +8,17 @@ from django.db.models import Min, Q, QuerySet
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import UNTIL_RESUMED
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.limits.keys import keys_of
+from backwave_django.core.limits.keys import queue_and_limit_keys
 from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.jobs.ports import JobRecord
 from backwave_django.models import Job, Lease, Queue, Schedule
 from backwave_django.models.queue import JobTypePause
-from backwave_django.monitor.jobs.records import record_of
-from backwave_django.monitor.limits import limit_views, opens_at
-from backwave_django.monitor.schedules import saved_samples
+from backwave_django.monitor.jobs.records import to_job_record
+from backwave_django.monitor.limits import opens_at, read_limit_views
+from backwave_django.monitor.schedules import iter_sample_saved_schedules
 
 
-def next_instant(
+def find_next_due_time(
     *, after: datetime, using: str, schedules: Collection[str] | None = None
 ) -> datetime | None:
     """Return the first time after ``after`` at which a pump may have work, or ``None``.
@@ -59,13 +59,13 @@ def _iter_unblock_times(
     windows = {**declared_limits().windows, **dict(operator_windows.values_list("name", "window"))}
     for queue in queues:
         yield opens_at(windows.get(queue), now=after)
-    keys = sorted({key for pair in queue_key_pairs for key in keys_of(*pair)})
-    for view in limit_views(keys, clock=after).values():
+    keys = sorted({key for pair in queue_key_pairs for key in queue_and_limit_keys(*pair)})
+    for view in read_limit_views(keys, clock=after).values():
         yield view.next_start
         yield view.hold.until if view.hold else None
 
 
-def queues_in_use(*, using: str) -> tuple[str, ...]:
+def find_queues_to_serve(*, using: str) -> tuple[str, ...]:
     """Return every queue that a group serves, a job type names, or a waiting job is in."""
     config = get_config()
     served = [queue for group in config.groups.values() for queue in group.queues]
@@ -74,7 +74,7 @@ def queues_in_use(*, using: str) -> tuple[str, ...]:
     job_queues = sorted(scheduled_jobs.values_list("queue", flat=True).distinct())
     unsaved = Schedule.objects.using(using).filter(shape="").values_list("queue", flat=True)
     schedule_queues = sorted(
-        {*unsaved.distinct(), *(row.queue for row in saved_samples(using=using))}
+        {*unsaved.distinct(), *(row.queue for row in iter_sample_saved_schedules(using=using))}
     )
     return tuple(
         dict.fromkeys(filter(None, [*served, *job_type_queues, *job_queues, *schedule_queues]))
@@ -89,7 +89,7 @@ def list_waiting_jobs(wire_name: str | None, *, using: str) -> list[JobRecord]:
     rows = Job.objects.using(using).filter(state__in=(JobState.SCHEDULED, JobState.AWAITING))
     if wire_name is not None:
         rows = rows.filter(wire_name=wire_name)
-    return [record_of(job) for job in rows.order_by("due_at", "priority", "pk")]
+    return [to_job_record(job) for job in rows.order_by("due_at", "priority", "pk")]
 
 
 def has_schedule(name: str, *, using: str) -> bool:

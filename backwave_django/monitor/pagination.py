@@ -41,7 +41,7 @@ class Segment(Struct, frozen=True, kw_only=True):
         sign = "-" if self.descending != backwards else ""
         return [f"{sign}{column}" for column in self.columns]
 
-    def beyond(self, values: Sequence[object], *, backwards: bool) -> Iterator[Q]:
+    def iter_conditions_after(self, values: Sequence[object], *, backwards: bool) -> Iterator[Q]:
         """Yield conditions that together select the rows after ``values``, the nearest first."""
         lookup = "lt" if self.descending != backwards else "gt"
         for last in reversed(range(len(self.columns))):
@@ -108,10 +108,10 @@ def read_page(
     if before is not None:
         entries = _read_rows_after_cursor(rows, segments, before, backwards=True, maximum=size + 1)
         if len(entries) > size:
-            return _page(entries[size - 1 :: -1], segments, has_newer=True, has_older=True)
+            return _build_page(entries[size - 1 :: -1], segments, has_newer=True, has_older=True)
         # Fewer rows than a page are left up there: show the first page whole.
     entries = _read_rows_after_cursor(rows, segments, after, backwards=False, maximum=size + 1)
-    return _page(
+    return _build_page(
         entries[:size], segments, has_newer=after is not None, has_older=len(entries) > size
     )
 
@@ -135,7 +135,7 @@ def search_page(  # noqa: C901 - Both directions share the inner function.
     full.
     """
     deadline = monotonic() + seconds
-    search = partial(scan, rows, segments, among=among, reach=reach)
+    search = partial(scan_in_bounded_ranges, rows, segments, among=among, reach=reach)
     batch_size = MAX_BATCH if accepts else size + 1
 
     def find(start: Cursor | None, *, backwards: bool) -> tuple[list[Any], Cursor | None]:
@@ -152,18 +152,18 @@ def search_page(  # noqa: C901 - Both directions share the inner function.
     if before is not None:
         entries, end = find(before, backwards=True)
         if len(entries) > size:
-            return _page(entries[size - 1 :: -1], segments, has_newer=True, has_older=True)
+            return _build_page(entries[size - 1 :: -1], segments, has_newer=True, has_older=True)
         if end is not None:  # the search stopped before it reached the first page
-            page = _page(entries[::-1], segments, has_newer=True, has_older=True)
+            page = _build_page(entries[::-1], segments, has_newer=True, has_older=True)
             return page._replace(newer=end.encode(), older=page.older or end.encode())
     entries, end = find(after, backwards=False)
-    page = _page(
+    page = _build_page(
         entries[:size], segments, has_newer=after is not None, has_older=len(entries) > size
     )
     return page if end is None else page._replace(older=end.encode(), stopped=end)
 
 
-def scan(
+def scan_in_bounded_ranges(
     rows: QuerySet[Any],
     segments: Sequence[Segment],
     start: Cursor | None,
@@ -245,7 +245,9 @@ def _after_key_condition(
     With ``negated``, it selects all other rows. The database can use an index for either form.
     """
     if load_database(rows.db).is_stepwise:
-        any_condition = reduce(or_, segment.beyond(values, backwards=backwards != negated))
+        any_condition = reduce(
+            or_, segment.iter_conditions_after(values, backwards=backwards != negated)
+        )
         return (
             any_condition | Q(**dict(zip(segment.columns, values, strict=True)))
             if negated
@@ -257,7 +259,7 @@ def _after_key_condition(
     )
     return Q(
         (up_to_lookup if negated else after_lookup)(
-            _row(*segment.columns), _row(*map(Value, values))
+            _sql_row_value(*segment.columns), _sql_row_value(*map(Value, values))
         )
     )
 
@@ -279,12 +281,12 @@ def _read_last_sort_key(
     return tuple(getattr(row, name) for row in rows.raw(sql, params) for name in segment.columns)
 
 
-def _row(*parts: object) -> Func:
+def _sql_row_value(*parts: object) -> Func:
     """Return the SQL row value ``(a, b, ...)``, which a database can compare using an index."""
     return Func(*parts, function="", output_field=Field())
 
 
-def walk(rows: QuerySet[Any], segment: Segment, *, size: int) -> Iterator[list[Any]]:
+def iter_row_batches(rows: QuerySet[Any], segment: Segment, *, size: int) -> Iterator[list[Any]]:
     """Yield the ``rows`` that meet ``segment``'s condition, in its order, in lists of ``size``.
 
     Each read starts at a key in the index, so rows that have left the segment cause no gap. A row
@@ -340,13 +342,13 @@ def _iter_conditions_after_cursor(
         if start is None:
             yield segment_index, segment.condition, 0
         elif segment_index == start.segment:
-            for after_cursor in segment.beyond(start.values, backwards=backwards):
+            for after_cursor in segment.iter_conditions_after(start.values, backwards=backwards):
                 yield segment_index, segment.condition & after_cursor, len(after_cursor) - 1
         elif (segment_index < start.segment) is backwards:
             yield segment_index, segment.condition, 0
 
 
-def _page(
+def _build_page(
     entries: list[tuple[int, Any]], segments: Sequence[Segment], *, has_newer: bool, has_older: bool
 ) -> Page:
     def encode_cursor(entry: tuple[int, Any]) -> str:

@@ -14,15 +14,21 @@ from django.utils.functional import Promise
 from django.utils.translation import gettext_lazy as _
 
 from backwave_django.conf import get_config
-from backwave_django.core.durations import stored_duration
-from backwave_django.core.lifecycle.leases import DIED, FINISHING, PumpHealth, can_run, is_running
+from backwave_django.core.durations import clamp_seconds_to_duration
+from backwave_django.core.lifecycle.leases import (
+    PUMP_DIED_MESSAGE,
+    PUMP_FINISHING_MESSAGE,
+    PumpHealth,
+    can_run,
+    is_pump_running,
+)
 from backwave_django.logs import warn_once
 from backwave_django.models import Pump
 
 #: Registry rows of dead pumps are purged after a day; a page shows no more than this anyway.
 MAX_PUMPS = 500
 #: The fraction of its lease that a pump may be silent for: two missed heartbeats by default.
-LATE_AFTER = 2 / 3
+LATE_HEARTBEAT_LEASE_FRACTION = 2 / 3
 
 
 class PumpLiveness(StrEnum):
@@ -47,26 +53,26 @@ LIVENESS_LABELS: Final = {
     PumpLiveness.GONE: _("not responding"),
 }
 #: The liveness values of pumps that claim jobs.
-CLAIMING = frozenset({PumpLiveness.LIVE, PumpLiveness.LATE, PumpLiveness.DEGRADED})
+CLAIMING_STATES = frozenset({PumpLiveness.LIVE, PumpLiveness.LATE, PumpLiveness.DEGRADED})
 #: The liveness values of pumps that have ended. A pump that is draining still finishes its jobs.
-ENDED = frozenset({PumpLiveness.HALTED, PumpLiveness.STOPPED, PumpLiveness.GONE})
+ENDED_PUMP_STATES = frozenset({PumpLiveness.HALTED, PumpLiveness.STOPPED, PumpLiveness.GONE})
 
 
 class PumpView(NamedTuple):
     """One pump with its liveness.
 
-    ``silent`` is the time since its last heartbeat.
+    ``silent_for`` is the time since its last heartbeat.
     """
 
     pump: Pump
-    pulse: PumpLiveness
-    silent: timedelta
+    liveness: PumpLiveness
+    silent_for: timedelta
     expires_at: datetime
 
     @property
-    def claims(self) -> bool:
+    def is_claiming(self) -> bool:
         """Whether this pump takes work."""
-        return self.pulse in CLAIMING
+        return self.liveness in CLAIMING_STATES
 
     @property
     def is_finishing(self) -> bool:
@@ -74,33 +80,35 @@ class PumpView(NamedTuple):
 
         That happens when it has reached its job limit or its memory limit.
         """
-        return self.pump.problem == FINISHING and self.pulse not in ENDED
+        return (
+            self.pump.problem == PUMP_FINISHING_MESSAGE and self.liveness not in ENDED_PUMP_STATES
+        )
 
     @property
     def label(self) -> Promise:
         """The pump's state as a label, such as "running" or "heartbeat late"."""
-        return LIVENESS_LABELS[self.pulse]
+        return LIVENESS_LABELS[self.liveness]
 
     def serves(self, queue: str) -> bool:
         """Return whether this pump claims from ``queue``."""
-        return self.claims and queue in self.pump.queues
+        return self.is_claiming and queue in self.pump.queues
 
-    def knows(self, wire_name: str, version: int) -> bool:
+    def can_run_job_type(self, wire_name: str, version: int) -> bool:
         """Return whether this pump can run jobs of that type with that payload version."""
         return can_run(dict(self.pump.wire_names), wire_name, version)
 
 
 def view(pump: Pump, *, clock: datetime) -> PumpView:
     """Return a pump with its liveness at the database's time ``clock``."""
-    lease_duration = stored_duration(pump.lease_seconds)
-    silent = max(clock - pump.seen_at, timedelta(0))
+    lease_duration = clamp_seconds_to_duration(pump.lease_seconds)
+    silent_for = max(clock - pump.seen_at, timedelta(0))
     expires_at = min(pump.seen_at, clock) + lease_duration
     return PumpView(
-        pump, _determine_liveness(pump, lease_duration, clock=clock), silent, expires_at
+        pump, _determine_liveness(pump, lease_duration, clock=clock), silent_for, expires_at
     )
 
 
-def pump_views(*, clock: datetime, gone: bool = True) -> Sequence[PumpView]:
+def read_pump_views(*, clock: datetime, gone: bool = True) -> Sequence[PumpView]:
     """Return the pumps, the one with the newest heartbeat first.
 
     If ``gone`` is false, only the pumps that claim jobs are returned.
@@ -110,34 +118,36 @@ def pump_views(*, clock: datetime, gone: bool = True) -> Sequence[PumpView]:
     if len(views) == MAX_PUMPS:
         text = "pages, alerts and metrics count only the %d pumps that were seen last"
         warn_once(text, MAX_PUMPS, logger="backwave.pump")
-    return views if gone else [pump_view for pump_view in views if pump_view.claims]
+    return views if gone else [pump_view for pump_view in views if pump_view.is_claiming]
 
 
-def process_before_1_0(views: Iterable[PumpView]) -> str | None:
+def find_process_older_than_1_0(views: Iterable[PumpView]) -> str | None:
     """Return the name of one running process with a version before 1.0, or ``None``."""
     old_views = (
         pump_view
         for pump_view in views
-        if pump_view.claims and pump_view.pump.version.startswith("0.")
+        if pump_view.is_claiming and pump_view.pump.version.startswith("0.")
     )
     return next((pump_view.pump.node for pump_view in old_views), None)
 
 
-def pumps_before_1_1(views: Iterable[PumpView]) -> list[Pump]:
+def find_pumps_older_than_1_1(views: Iterable[PumpView]) -> list[Pump]:
     """Return the running pumps whose version knows neither strict rates nor paused job types."""
     return [
         pump_view.pump
         for pump_view in views
-        if pump_view.claims and not pump_view.pump.enforces_strict_rates
+        if pump_view.is_claiming and not pump_view.pump.enforces_strict_rates
     ]
 
 
-def rival_servers(views: Iterable[PumpView]) -> list[str]:
+def find_concurrently_written_servers(views: Iterable[PumpView]) -> list[str]:
     """Return the database servers that running pumps have written to during the same period."""
     spans = [
         (pump_view.pump.server, pump_view.pump.server_since, pump_view.pump.seen_at)
         for pump_view in views
-        if pump_view.pump.server and pump_view.pump.server_since and pump_view.pulse not in ENDED
+        if pump_view.pump.server
+        and pump_view.pump.server_since
+        and pump_view.liveness not in ENDED_PUMP_STATES
     ]
     pairs = permutations(spans, 2) if len({server for server, *_span in spans}) > 1 else ()
     return sorted(
@@ -149,14 +159,14 @@ def rival_servers(views: Iterable[PumpView]) -> list[str]:
     )
 
 
-def hide_problems(views: Sequence[PumpView]) -> None:
+def redact_pump_errors(views: Sequence[PumpView]) -> None:
     """Replace the pumps' error messages with a notice, because they can quote job data."""
     for pump_view in views:
-        if pump_view.pump.problem not in {"", FINISHING}:
+        if pump_view.pump.problem not in {"", PUMP_FINISHING_MESSAGE}:
             pump_view.pump.problem = str(_("The details need “Can view sensitive job data”."))
 
 
-def pump_of(pump_id: UUID, *, clock: datetime) -> PumpView | None:
+def read_pump_view(pump_id: UUID, *, clock: datetime) -> PumpView | None:
     """Return one pump, or ``None`` when its registry row was purged."""
     pump = Pump.objects.using(get_config().database).filter(pk=pump_id).first()
     return None if pump is None else view(pump, clock=clock)
@@ -167,7 +177,7 @@ def _determine_liveness(pump: Pump, lease_duration: timedelta, *, clock: datetim
         return PumpLiveness.HALTED
     if pump.stopped_at is not None:
         return PumpLiveness.STOPPED
-    if not is_running(
+    if not is_pump_running(
         seen_at=pump.seen_at, lease_duration=lease_duration, stopped_at=None, now=clock
     ):
         return PumpLiveness.GONE
@@ -177,16 +187,20 @@ def _determine_liveness(pump: Pump, lease_duration: timedelta, *, clock: datetim
         return PumpLiveness.DEGRADED
     return (
         PumpLiveness.LATE
-        if clock - pump.seen_at > lease_duration * LATE_AFTER
+        if clock - pump.seen_at > lease_duration * LATE_HEARTBEAT_LEASE_FRACTION
         else PumpLiveness.LIVE
     )
 
 
 _UNHEALTHY_STATES: Final = frozenset({PumpLiveness.LATE, PumpLiveness.DEGRADED})
 #: How long a vanished pump counts against its group. Its row is deleted at this age.
-LOST_FOR: Final = timedelta(days=1)
+LOST_PUMP_COUNTS_FOR: Final = timedelta(days=1)
 #: Pumps keep dying if three die within an hour. That is over after 15 minutes without a death.
-_DEATHS, _CRASH_LOOP_WINDOW, _CRASH_LOOP_ENDS_AFTER = 3, timedelta(hours=1), timedelta(minutes=15)
+_CRASH_LOOP_MIN_DEATHS, _CRASH_LOOP_WINDOW, _CRASH_LOOP_ENDS_AFTER = (
+    3,
+    timedelta(hours=1),
+    timedelta(minutes=15),
+)
 
 
 class GroupHealth(StrEnum):
@@ -209,17 +223,19 @@ def group_health(views: Iterable[PumpView]) -> Mapping[str, GroupHealth]:
     }
 
 
-def missed_pumps(views: Iterable[PumpView], pulse: PumpLiveness) -> Sequence[PumpView]:
-    """Return the ended pumps in the state ``pulse`` (halted or gone) that were not replaced."""
+def find_unreplaced_pumps(views: Iterable[PumpView], liveness: PumpLiveness) -> Sequence[PumpView]:
+    """Return the ended pumps in the state ``liveness`` (halted or gone) that were not replaced."""
     unreplaced = (
         view
         for group in _split_by_worker_group(views).values()
         for view in _find_unreplaced_failed_pumps(group)
     )
-    return [view for view in unreplaced if view.pulse is pulse]
+    return [view for view in unreplaced if view.liveness is liveness]
 
 
-def dying_pumps(views: Iterable[PumpView], *, clock: datetime) -> Mapping[str, list[PumpView]]:
+def find_crash_looping_pumps(
+    views: Iterable[PumpView], *, clock: datetime
+) -> Mapping[str, list[PumpView]]:
     """Return the dead or halted pumps of each group whose pumps keep dying, oldest first.
 
     Pumps that die together, as with their machine, are one event. So a group counts only if a pump
@@ -238,7 +254,7 @@ def dying_pumps(views: Iterable[PumpView], *, clock: datetime) -> Mapping[str, l
         group: dead
         for group, dead in _split_by_worker_group(sorted(recent, key=noticed_at)).items()
         if any(view.pump.started_at > noticed_at(dead[0]) for view in dead)
-        and _count_dead_processes(dead) >= _DEATHS
+        and _count_dead_processes(dead) >= _CRASH_LOOP_MIN_DEATHS
         and clock - noticed_at(dead[-1]) < _CRASH_LOOP_ENDS_AFTER
     }
 
@@ -267,12 +283,12 @@ def _split_by_worker_group(views: Iterable[PumpView]) -> Mapping[str, list[PumpV
 
 
 def _determine_group_health(group: Sequence[PumpView]) -> GroupHealth:
-    running = [view for view in group if view.pulse not in ENDED]
+    running = [view for view in group if view.liveness not in ENDED_PUMP_STATES]
     if not running:
         last = max(group, key=_ended_at)
         return GroupHealth.HALTED if _is_halted_or_lost(last) else GroupHealth.STOPPED
     if _find_unreplaced_failed_pumps(group) or any(
-        view.pulse in _UNHEALTHY_STATES for view in running
+        view.liveness in _UNHEALTHY_STATES for view in running
     ):
         return GroupHealth.DEGRADED
     return GroupHealth.HEALTHY
@@ -295,17 +311,27 @@ def _find_unreplaced_failed_pumps(group: Sequence[PumpView]) -> list[PumpView]:
 
 
 def _is_halted_or_lost(view: PumpView) -> bool:
-    return view.pulse is PumpLiveness.HALTED or _has_vanished_unexpectedly(view)
+    return view.liveness is PumpLiveness.HALTED or _has_vanished_unexpectedly(view)
 
 
 def _has_vanished_unexpectedly(view: PumpView) -> bool:
     """Return whether a pump vanished although nobody had asked it to stop."""
-    was_draining = view.pump.health == PumpHealth.DRAINING and view.pump.problem != FINISHING
+    was_draining = (
+        view.pump.health == PumpHealth.DRAINING and view.pump.problem != PUMP_FINISHING_MESSAGE
+    )
     was_stopping = view.pump.drain_requested or was_draining
-    return view.pulse is PumpLiveness.GONE and view.silent < LOST_FOR and not was_stopping
+    return (
+        view.liveness is PumpLiveness.GONE
+        and view.silent_for < LOST_PUMP_COUNTS_FOR
+        and not was_stopping
+    )
 
 
 def _ended_at(view: PumpView) -> datetime:
     # A death is recorded by the pump that replaces it, so after that one has started.
     pump = view.pump
-    return pump.seen_at if pump.stopped_at is None or pump.problem == DIED else pump.stopped_at
+    return (
+        pump.seen_at
+        if pump.stopped_at is None or pump.problem == PUMP_DIED_MESSAGE
+        else pump.stopped_at
+    )

@@ -8,131 +8,141 @@ from backwave_django.jobs.ports import Alert
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.failures import (
     MAX_MESSAGES,
-    TRIAL,
+    TRIAL_REQUEUE_SIZE,
     FailureMessage,
     FailureRow,
-    Sample,
-    Trial,
-    errors_of,
-    failure_groups,
-    failure_messages,
-    failure_samples,
-    failure_trials,
+    FailureSample,
+    TrialRequeue,
+    read_error_classes,
+    read_failure_groups,
+    read_failure_messages,
+    read_failure_samples,
+    read_trial_requeues,
 )
 from backwave_django.monitor.formats import (
     format_duration,
     format_instant,
-    local,
+    parse_datetime_or_age,
     parse_duration,
-    read_instant,
-    read_time,
+    parse_typed_datetime,
+    to_local_time,
 )
 from backwave_django.monitor.health.alerts import alerts, alerts_by_cause
-from backwave_django.monitor.health.doctor import examine
+from backwave_django.monitor.health.doctor import run_diagnostics
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.health.overview import Overview, overview, status
-from backwave_django.monitor.health.preflight import find_stranded
+from backwave_django.monitor.health.preflight import find_unrunnable_work
 from backwave_django.monitor.jobs.checkpoints import (
     Step,
-    have_saved,
-    held_back,
-    held_back_text,
-    label_waits,
-    saved_steps,
-    waits_of,
-    workflows_of,
+    describe_skipped_steps,
+    get_open_waits,
+    has_any_saved_progress,
+    read_gather_workflow_ids,
+    read_saved_steps,
+    read_steps_skipped_on_cancel,
+    read_wait_labels,
 )
 from backwave_django.monitor.jobs.details import (
     AttemptDetail,
-    JobAbout,
     JobDetail,
-    Relative,
-    jobs_about,
+    JobWithReason,
+    RelatedJob,
     read_job,
+    read_jobs_about_subject,
 )
 from backwave_django.monitor.jobs.explain import (
     blocking_reasons,
+    describe_parked_jobs,
+    describe_pause,
     explain,
-    held_job_notes,
-    paused_text,
-    why,
+    explain_job_state,
 )
 from backwave_django.monitor.jobs.records import (
     DatabaseAncestors,
-    progress_of,
+    get_job_progress,
     read_history,
     read_record,
 )
-from backwave_django.monitor.jobs.search import skipped_text
+from backwave_django.monitor.jobs.search import describe_skipped_masked_arguments
 from backwave_django.monitor.jobs.selection import (
     CONDITIONS,
+    JobCategory,
     JobConditions,
-    Kind,
     Selection,
-    ended_by,
+    filter_jobs_ended_by,
     find_jobs,
-    schedules_about,
+    find_matching_schedules,
 )
 from backwave_django.monitor.labels import (
     cause_label,
-    kind_label,
+    describe_job_overrides,
+    outcome_kind_label,
     outcome_label,
-    own_policy,
     state_label,
 )
 from backwave_django.monitor.limits import (
     LimitView,
-    closed_text,
-    known_limits,
-    limit_notes,
-    limit_views,
+    describe_closed_window,
+    describe_limits,
+    list_known_limits,
     read_limit_key,
+    read_limit_views,
 )
-from backwave_django.monitor.messages import commonest_first
-from backwave_django.monitor.pumps import PumpView, group_health, hide_problems, pump_of, pump_views
+from backwave_django.monitor.messages import sort_by_error_frequency
+from backwave_django.monitor.pumps import (
+    PumpView,
+    group_health,
+    read_pump_view,
+    read_pump_views,
+    redact_pump_errors,
+)
 from backwave_django.monitor.queues import (
     QueueView,
     known_queues,
     known_wire_names,
     queue_names,
     queue_pauses,
-    queue_view,
-    queue_views,
     queues_in_use,
-    worst_first,
+    read_queue_view,
+    read_queue_views,
+    sort_queues_by_urgency,
 )
 from backwave_django.monitor.schedules import (
-    Run,
+    ScheduledRun,
     ScheduleStatus,
     ScheduleView,
     next_runs,
-    pile_up_warnings,
-    schedule_view,
-    schedule_views,
+    read_schedule_view,
+    read_schedule_views,
+    schedule_backlog_warnings,
 )
 from backwave_django.monitor.stats.attempts import (
     SPANS,
-    History,
-    Runs,
-    Span,
-    TypeView,
-    attempts_since,
-    histories,
+    AttemptHistory,
+    AttemptStats,
+    JobTypeView,
+    TimeSpan,
+    count_attempts_since,
     history,
-    type_view,
-    type_views,
+    read_attempt_histories,
+    read_job_type_view,
+    read_job_type_views,
 )
-from backwave_django.monitor.stats.counts import Capped, job_counts, lane_counts
-from backwave_django.monitor.stats.shares import waiting_shares
+from backwave_django.monitor.stats.counts import (
+    CappedCount,
+    count_jobs_by_queue,
+    count_jobs_by_state,
+)
+from backwave_django.monitor.stats.shares import read_waiting_shares
 from backwave_django.monitor.type_pauses import old_pump_warnings, paused_types
 from backwave_django.monitor.workflows import (
     MAX_NODES,
     GraphNode,
     WorkflowDetail,
     WorkflowGraph,
-    member_counts,
+    count_workflow_jobs_by_state,
     read_workflow,
-    status_label,
-    workflow_detail,
-    workflow_graph,
+    read_workflow_detail,
+    read_workflow_graph,
+    workflow_status_label,
 )

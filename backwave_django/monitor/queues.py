@@ -9,19 +9,23 @@ from typing import NamedTuple
 
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import ALL_QUEUES
-from backwave_django.core.limits.keys import OPERATOR, Cap, queue_key
+from backwave_django.core.limits.keys import OPERATOR_SOURCE, LimitSpec, queue_key
 from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.models import Queue
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.limits import (
     SETTINGS,
     LimitView,
-    limit_views,
-    limited_queues,
+    find_queues_with_limits,
     opens_at,
+    read_limit_views,
 )
-from backwave_django.monitor.pumps import PumpView, pump_views
-from backwave_django.monitor.stats.counts import NOTHING, LaneCounts, lane_counts
+from backwave_django.monitor.pumps import PumpView, read_pump_views
+from backwave_django.monitor.stats.counts import (
+    EMPTY_QUEUE_COUNTS,
+    QueueCounts,
+    count_jobs_by_queue,
+)
 from backwave_django.monitor.type_pauses import paused_types
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
@@ -64,33 +68,33 @@ _SELECT_QUEUES_WITH_JOBS = Statement(
 
 
 class QueueView(NamedTuple):
-    """One queue with its job counts, pumps and limit. ``switches`` is its ``Queue`` row, if any.
+    """One queue with its job counts, pumps and limit. ``queue_row`` is its ``Queue`` row, if any.
 
-    ``pause_of_all`` is the row of ``backwave_pause --all``, while that pause lasts.
+    ``global_pause`` is the row of ``backwave_pause --all``, while that pause lasts.
     """
 
     name: str
-    counts: LaneCounts
+    counts: QueueCounts
     pumps: tuple[PumpView, ...]
     groups: tuple[str, ...]
-    switches: Queue | None
+    queue_row: Queue | None
     limit: LimitView
     declared_window: str | None
     clock: datetime
-    pause_of_all: Queue | None = None
+    global_pause: Queue | None = None
 
     @property
     def has_own_pause(self) -> bool:
         """Whether the queue is paused by its name now."""
-        return self.switches is not None and is_paused(self.switches, now=self.clock)
+        return self.queue_row is not None and is_paused(self.queue_row, now=self.clock)
 
     @property
     def paused(self) -> bool:
         """Whether the queue is paused now, by its name or together with all others."""
-        return self.has_own_pause or self.pause_of_all is not None
+        return self.has_own_pause or self.global_pause is not None
 
     @property
-    def cap(self) -> Cap:
+    def cap(self) -> LimitSpec:
         """The concurrency limit and the rate limit that apply to the queue."""
         return self.limit.cap
 
@@ -100,20 +104,22 @@ class QueueView(NamedTuple):
 
         Each source is either an operator or the settings.
         """
-        effective = self.limit.holding
+        effective = self.limit.effective
         set_by = {
-            name: OPERATOR if origin.by_operator else SETTINGS
+            name: OPERATOR_SOURCE if origin.by_operator else SETTINGS
             for name, origin in (("limit", effective.number_from), ("rate", effective.rate_from))
             if origin is not None
         }
         if self.window is not None:
-            set_by["window"] = OPERATOR if self.switches and self.switches.window else SETTINGS
+            set_by["window"] = (
+                OPERATOR_SOURCE if self.queue_row and self.queue_row.window else SETTINGS
+            )
         return set_by
 
     @property
     def window(self) -> str | None:
         """The hours in which the queue is open, as a string; ``None`` if it is always open."""
-        return (self.switches.window if self.switches else None) or self.declared_window
+        return (self.queue_row.window if self.queue_row else None) or self.declared_window
 
     @property
     def opens_at(self) -> datetime | None:
@@ -121,14 +127,14 @@ class QueueView(NamedTuple):
         return opens_at(self.window, now=self.clock)
 
     @property
-    def next_token(self) -> datetime | None:
+    def next_start_at(self) -> datetime | None:
         """When the queue's rate lets the next job start, if it is used up now."""
         return self.limit.next_start
 
     @property
     def is_held(self) -> bool:
         """Whether a pause, a window, a limit of 0 or a rate lets no job start now."""
-        return bool(self.paused or self.opens_at or self.cap.number == 0 or self.next_token)
+        return bool(self.paused or self.opens_at or self.cap.number == 0 or self.next_start_at)
 
     @property
     def is_full(self) -> bool:
@@ -154,7 +160,7 @@ def queue_pauses(names: Sequence[str], *, clock: datetime) -> dict[str, Queue]:
     return {name: pause for name in names if (pause := pauses.get(name) or pauses.get(ALL_QUEUES))}
 
 
-def queue_views(
+def read_queue_views(
     *,
     clock: datetime,
     names: Sequence[str] | None = None,
@@ -165,8 +171,8 @@ def queue_views(
 
     A caller that has read the ``pumps`` or the ``paused`` job types can pass them to save a query.
     """
-    all_pumps = pump_views(clock=clock) if pumps is None else pumps
-    pumps = [view for view in all_pumps if view.claims]
+    all_pumps = read_pump_views(clock=clock) if pumps is None else pumps
+    pumps = [view for view in all_pumps if view.is_claiming]
     config = get_config()
     rows = Queue.objects.using(config.database)
     if names is None:
@@ -178,20 +184,20 @@ def queue_views(
         rows_by_name = rows.in_bulk([*names, ALL_QUEUES])
     paused = paused_types(clock=clock) if paused is None else paused
     global_pause_row = rows_by_name.get(ALL_QUEUES)
-    counts = lane_counts(names, paused_types=paused, now=clock)
-    limits = limit_views([queue_key(name) for name in names], clock=clock, job_types={})
+    counts = count_jobs_by_queue(names, paused_types=paused, now=clock)
+    limits = read_limit_views([queue_key(name) for name in names], clock=clock, job_types={})
     windows = declared_limits().windows
     return [
         QueueView(
             name=name,
-            counts=counts.get(name, NOTHING),
+            counts=counts.get(name, EMPTY_QUEUE_COUNTS),
             pumps=tuple(pump for pump in pumps if pump.serves(name)),
             groups=tuple(group.name for group in config.groups.values() if name in group.queues),
-            switches=rows_by_name.get(name),
+            queue_row=rows_by_name.get(name),
             limit=limits[queue_key(name)],
             declared_window=windows.get(name),
             clock=clock,
-            pause_of_all=global_pause_row
+            global_pause=global_pause_row
             if global_pause_row and is_paused(global_pause_row, now=clock)
             else None,
         )
@@ -202,7 +208,7 @@ def queue_views(
 def queue_names(pumps: Sequence[PumpView] | None = None) -> set[str]:
     """Return every queue that a scheduled job, group, job type, pump, pause or limit names."""
     if pumps is None:
-        pumps = pump_views(clock=database_clock(), gone=False)
+        pumps = read_pump_views(clock=database_clock(), gone=False)
     stored_names = Queue.objects.using(get_config().database).values_list("pk", flat=True)
     return _collect_queue_names(stored_names[: MAX_QUEUES + 1], pumps)
 
@@ -215,12 +221,12 @@ def _collect_queue_names(stored_names: Iterable[str], pumps: Sequence[PumpView])
     return {
         *stored_names,
         *known_queues(pumps),
-        *limited_queues(),
+        *find_queues_with_limits(),
         *_read_queues_with_scheduled_jobs(),
     } - {ALL_QUEUES}
 
 
-def worst_first(views: Iterable[QueueView]) -> list[QueueView]:
+def sort_queues_by_urgency(views: Iterable[QueueView]) -> list[QueueView]:
     """Sort queues by how urgently they need attention.
 
     Queues that no pump serves come first, then those whose jobs have been due the longest.
@@ -234,9 +240,9 @@ def worst_first(views: Iterable[QueueView]) -> list[QueueView]:
     return sorted(views, key=severity, reverse=True)
 
 
-def queue_view(name: str, *, clock: datetime) -> QueueView:
+def read_queue_view(name: str, *, clock: datetime) -> QueueView:
     """Return the view of one queue. An unknown queue has no jobs and no pumps."""
-    return queue_views(clock=clock, names=[name])[0]
+    return read_queue_views(clock=clock, names=[name])[0]
 
 
 def known_queues(pumps: Iterable[PumpView]) -> set[str]:
@@ -248,7 +254,7 @@ def known_queues(pumps: Iterable[PumpView]) -> set[str]:
 def queues_in_use() -> set[str]:
     """Return the queues of groups, job types, running pumps and scheduled jobs."""
     return (
-        known_queues(pump_views(clock=database_clock(), gone=False))
+        known_queues(read_pump_views(clock=database_clock(), gone=False))
         | _read_queues_with_scheduled_jobs()
     )
 

@@ -3,23 +3,23 @@
 from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
-from backwave_django.core.texts import shell_word
+from backwave_django.core.strings import quote_for_shell
 
 
 def command(name: str, *arguments: object) -> str:
     """Return the shell command line that runs a management command."""
     return " ".join(
-        ["python manage.py", name, *(shell_word(str(argument)) for argument in arguments)]
+        ["python manage.py", name, *(quote_for_shell(str(argument)) for argument in arguments)]
     )
 
 
-def group_for(queue: str) -> str | None:
+def find_group_for_queue(queue: str) -> str | None:
     """Return the first worker group of the settings that serves a queue, if there is one."""
     groups = get_config().groups.values()
     return next((group.name for group in groups if queue in group.queues), None)
 
 
-def start_command(group: str | None = None) -> str:
+def start_pumps_command(group: str | None = None) -> str:
     """Return the command that starts the pumps of ``group``, by default of the first group."""
     return command("runpumps", "--group", group or next(iter(get_config().groups)))
 

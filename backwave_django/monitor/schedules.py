@@ -17,30 +17,30 @@ from django.utils.translation import gettext_lazy
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import ALL_QUEUES
 from backwave_django.core.errors import UsageError
-from backwave_django.core.lifecycle.states import TERMINAL, JobState
-from backwave_django.core.lifecycle.workflows import BEAT_TYPE, FAILURES
-from backwave_django.core.schedules.rules import Rule, Timetable
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
+from backwave_django.core.lifecycle.workflows import CELERY_BEAT_JOB_TYPE, FAILED_STATES
+from backwave_django.core.schedules.rules import ScheduleRule, Timetable
 from backwave_django.core.schedules.schedule import (
     ScheduleRow,
     ScheduleSpec,
     describe_clock_problem,
 )
-from backwave_django.core.schedules.transitions import differences
-from backwave_django.jobs.ids import task_id_of
-from backwave_django.jobs.schedules import follow_job_type, schedules
+from backwave_django.core.schedules.transitions import find_changed_fields
+from backwave_django.jobs.ids import derive_celery_task_id
+from backwave_django.jobs.schedules import apply_current_job_type_options, schedules
 from backwave_django.models import Job, Queue, Schedule
 from backwave_django.monitor.labels import state_label
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import for_each
+from backwave_django.store.sql.steps import select_for_each_item
 
 #: The maximum number of runs that are shown of each schedule.
 MAX_RUNS: Final = 30
 #: A schedule is failing when this many runs in a row failed, or all its runs if it has fewer.
-IN_A_ROW: Final = 3
+CONSECUTIVE_RUNS_THRESHOLD: Final = 3
 
 
-class Run(NamedTuple):
+class ScheduledRun(NamedTuple):
     """The job that a schedule enqueued for one scheduled time."""
 
     schedule: str
@@ -66,33 +66,37 @@ FROM {{texts:names}} JOIN {{job}} j ON j.schedule = s.value AND j.scheduled_for 
      ORDER BY scheduled_for DESC LIMIT {MAX_RUNS}) AS last)
 ORDER BY j.scheduled_for DESC
 """,  # noqa: S608 - constants
-    Run,
-    stepwise=for_each(
+    ScheduledRun,
+    stepwise=select_for_each_item(
         "names",
         "SELECT schedule, id, state, scheduled_for, terminal_at"  # noqa: S608 - a constant
         " FROM {job}{index:backwave_job_one_tick} WHERE schedule = %(value)s"
         f" AND scheduled_for IS NOT NULL ORDER BY scheduled_for DESC LIMIT {MAX_RUNS}",
-        Run,
+        ScheduledRun,
     ),
 )
 
 
-def last_runs(schedules: Sequence[str]) -> Mapping[str, tuple[Run, ...]]:
+def read_recent_runs(schedules: Sequence[str]) -> Mapping[str, tuple[ScheduledRun, ...]]:
     """Return the last runs of each schedule, newest first, in one statement."""
-    runs_by_schedule: defaultdict[str, list[Run]] = defaultdict(list)
+    runs_by_schedule: defaultdict[str, list[ScheduledRun]] = defaultdict(list)
     runs = default_store().executor.fetch(_SELECT_RECENT_RUNS, {"names": list(schedules)})
     for run in sorted(runs, key=lambda run: run.scheduled_for, reverse=True):
         runs_by_schedule[run.schedule].append(run)
     return {name: tuple(runs) for name, runs in runs_by_schedule.items()}
 
 
-def _resolve_celery_task_runs(runs: Mapping[str, Sequence[Run]]) -> dict[str, tuple[Run, ...]]:
+def _resolve_celery_task_runs(
+    runs: Mapping[str, Sequence[ScheduledRun]],
+) -> dict[str, tuple[ScheduledRun, ...]]:
     """Replace the job in each run of a ``beat_schedule`` entry with its Celery task.
 
     The run gets the ID and the state of the task's job.
     """
     task_ids = {
-        run.id: task_id_of(run.id) for schedule_runs in runs.values() for run in schedule_runs
+        run.id: derive_celery_task_id(run.id)
+        for schedule_runs in runs.values()
+        for run in schedule_runs
     }
     jobs = Job.objects.using(get_config().database).filter(about__in=task_ids.values())
     rows = jobs.values_list("about", "wire_name", "pk", "state", "terminal_at").order_by("pk")
@@ -108,25 +112,25 @@ def _resolve_celery_task_runs(runs: Mapping[str, Sequence[Run]]) -> dict[str, tu
     }
 
 
-def is_failing(runs: Sequence[Run]) -> bool:
-    """Return whether the last ``IN_A_ROW`` runs that have ended all failed.
+def is_failing(runs: Sequence[ScheduledRun]) -> bool:
+    """Return whether the last ``CONSECUTIVE_RUNS_THRESHOLD`` runs that have ended all failed.
 
     If fewer runs have ended, all of them must have failed.
     """
-    ended = [run for run in runs if run.state in TERMINAL][:IN_A_ROW]
-    return bool(ended) and all(run.state in FAILURES for run in ended)
+    ended = [run for run in runs if run.state in TERMINAL_JOB_STATES][:CONSECUTIVE_RUNS_THRESHOLD]
+    return bool(ended) and all(run.state in FAILED_STATES for run in ended)
 
 
 #: The maximum number of schedules in a list.
 MAX_SCHEDULES: Final = 500
 #: How many of the further schedules a list shows for each reason, such as being due next.
-MAX_FURTHER: Final = 50
+MAX_EXTRA_SCHEDULES: Final = 50
 #: The names are chosen first, because MariaDB would sort the table to return whole rows.
 _SELECT_FIRST_SCHEDULES: Final = """
 SELECT s.* FROM (SELECT name FROM backwave_schedule ORDER BY shape, name LIMIT %s) k
 JOIN backwave_schedule s ON s.name = k.name
 """
-NEXT_RUNS: Final = 10
+NEXT_RUNS_SHOWN: Final = 10
 #: A run this late means that no pump takes care of the schedule.
 OVERDUE_AFTER: Final = timedelta(minutes=1)
 
@@ -163,18 +167,18 @@ class ScheduleView(NamedTuple):
     schedule: Schedule
     rule: str
     raw: str
-    standing: ScheduleStatus
+    status: ScheduleStatus
     problem: str
-    runs: tuple[Run, ...]
+    runs: tuple[ScheduledRun, ...]
     drift: tuple[str, ...]
 
     @property
     def label(self) -> str:
         """The schedule's status as a label, such as "active" or "overdue"."""
-        return str(STATUS_LABELS[self.standing])
+        return str(STATUS_LABELS[self.status])
 
     @property
-    def of_code(self) -> bool:
+    def is_defined_in_code(self) -> bool:
         """Whether code declared or saved the schedule, and not a user of the admin."""
         return self.schedule.owner is not None
 
@@ -186,12 +190,12 @@ class ScheduleView(NamedTuple):
         has_later_run = missed_at is not None and any(
             run.scheduled_for > missed_at for run in self.runs
         )
-        return None if has_later_run or self.standing is ScheduleStatus.RETIRED else missed_at
+        return None if has_later_run or self.status is ScheduleStatus.RETIRED else missed_at
 
     @property
     def next_at(self) -> datetime | None:
         """The time of the next run, if there is one."""
-        return self.schedule.next_at if self.standing in _ENQUEUING_STATUSES else None
+        return self.schedule.next_at if self.status in _ENQUEUING_STATUSES else None
 
 
 _STATUS_SORT_ORDER: Final = {
@@ -205,7 +209,7 @@ _ENQUEUING_STATUSES: Final = frozenset(
 )
 
 
-def schedule_views(
+def read_schedule_views(
     *, clock: datetime, begin: str = "", all_paused: bool | None = None
 ) -> Sequence[ScheduleView]:
     """Return schedules by name, in a bounded number of bounded statements.
@@ -216,28 +220,29 @@ def schedule_views(
     pass ``all_paused``, which saves a query.
     """
     if begin:
-        page = _rows().filter(name__gte=begin).order_by("name")[:MAX_FURTHER]
+        page = _schedule_queryset().filter(name__gte=begin).order_by("name")[:MAX_EXTRA_SCHEDULES]
         return _build_schedule_views(page, clock=clock, all_paused=all_paused)
     first_rows = sorted(
-        _rows().raw(_SELECT_FIRST_SCHEDULES, [MAX_SCHEDULES]), key=lambda row: (row.shape, row.name)
+        _schedule_queryset().raw(_SELECT_FIRST_SCHEDULES, [MAX_SCHEDULES]),
+        key=lambda row: (row.shape, row.name),
     )
-    rows = first_rows[: sum(not row.shape for row in first_rows) + MAX_FURTHER]
+    rows = first_rows[: sum(not row.shape for row in first_rows) + MAX_EXTRA_SCHEDULES]
     if len(rows) < len(first_rows) or len(first_rows) == MAX_SCHEDULES:
-        active = _rows().filter(enabled=True, retired_at=None)
+        active = _schedule_queryset().filter(enabled=True, retired_at=None)
         # A schedule with an error has no next time, or one that is overdue.
-        rows += active.filter(next_at=None)[:MAX_FURTHER]
-        rows += active.filter(next_at__isnull=False).order_by("next_at")[:MAX_FURTHER]
-        missed = _rows().filter(missed_at__isnull=False, retired_at=None)
-        rows += missed.order_by("-missed_at")[:MAX_FURTHER]
+        rows += active.filter(next_at=None)[:MAX_EXTRA_SCHEDULES]
+        rows += active.filter(next_at__isnull=False).order_by("next_at")[:MAX_EXTRA_SCHEDULES]
+        missed = _schedule_queryset().filter(missed_at__isnull=False, retired_at=None)
+        rows += missed.order_by("-missed_at")[:MAX_EXTRA_SCHEDULES]
     views = _build_schedule_views(
         sorted(set(rows), key=lambda row: row.name), clock=clock, all_paused=all_paused
     )
     return sorted(
-        views, key=lambda view: _STATUS_SORT_ORDER.get(view.standing, -bool(view.missed_at))
+        views, key=lambda view: _STATUS_SORT_ORDER.get(view.status, -bool(view.missed_at))
     )
 
 
-def saved_samples(*, using: str) -> Iterator[Schedule]:
+def iter_sample_saved_schedules(*, using: str) -> Iterator[Schedule]:
     """Yield one ``save_schedule`` row for each distinct kind of call.
 
     The ``shape`` column identifies the kind of call.
@@ -250,36 +255,40 @@ def saved_samples(*, using: str) -> Iterator[Schedule]:
         shape = row.shape
 
 
-def schedule_view(name: str, *, clock: datetime) -> ScheduleView | None:
+def read_schedule_view(name: str, *, clock: datetime) -> ScheduleView | None:
     """Return the schedule ``name`` with its status, or ``None`` if it does not exist."""
-    views = _build_schedule_views(_rows().filter(pk=name), clock=clock)
+    views = _build_schedule_views(_schedule_queryset().filter(pk=name), clock=clock)
     return views[0] if views else None
 
 
 def next_runs(
-    view: ScheduleView, *, clock: datetime, count: int = NEXT_RUNS, until: datetime | None = None
+    view: ScheduleView,
+    *,
+    clock: datetime,
+    count: int = NEXT_RUNS_SHOWN,
+    until: datetime | None = None,
 ) -> Sequence[datetime]:
     """Return the times of the next runs; none for a schedule that is paused or retired."""
-    if view.standing not in _ENQUEUING_STATUSES:
+    if view.status not in _ENQUEUING_STATUSES:
         return ()
     row = view.schedule
     since = max(row.cursor or clock, clock)
-    times = _iter_scheduled_times(rule_of(row).timetable(anchor=row.created_at), since)
+    times = _iter_scheduled_times(get_schedule_rule(row).timetable(anchor=row.created_at), since)
     if until is not None:
         times = takewhile(lambda run_at: run_at <= until, times)
     return tuple(islice(times, count))
 
 
-def rule_of(row: Schedule) -> Rule:
+def get_schedule_rule(row: Schedule) -> ScheduleRule:
     """Return the rule of a stored schedule."""
-    return Rule(cron=row.cron, every_seconds=row.every_seconds, timezone=row.timezone)
+    return ScheduleRule(cron=row.cron, every_seconds=row.every_seconds, timezone=row.timezone)
 
 
 def to_schedule_row(row: Schedule) -> ScheduleRow:
     """Convert a ``Schedule`` model to the core's ``ScheduleRow``."""
     columns = {*ScheduleSpec.__struct_fields__} - {"rule", "tags"}
     values = {name: getattr(row, name) for name in columns}
-    spec = ScheduleSpec(rule=rule_of(row), tags=json.dumps(row.tags or {}), **values)
+    spec = ScheduleSpec(rule=get_schedule_rule(row), tags=json.dumps(row.tags or {}), **values)
     return ScheduleRow(
         spec=spec,
         created_at=row.created_at,
@@ -297,7 +306,7 @@ def _iter_scheduled_times(timetable: Timetable, since: datetime) -> Iterator[dat
         run_at = timetable.next_after(run_at)
 
 
-def _rows() -> QuerySet[Schedule]:
+def _schedule_queryset() -> QuerySet[Schedule]:
     return Schedule.objects.using(get_config().database)
 
 
@@ -305,9 +314,13 @@ def _build_schedule_views(
     rows: Iterable[Schedule], *, clock: datetime, all_paused: bool | None = None
 ) -> list[ScheduleView]:
     schedule_rows = list(rows)
-    runs = dict(last_runs([row.pk for row in schedule_rows])) if schedule_rows else {}
+    runs = dict(read_recent_runs([row.pk for row in schedule_rows])) if schedule_rows else {}
     runs |= _resolve_celery_task_runs(
-        {row.pk: runs.get(row.pk, ()) for row in schedule_rows if row.wire_name == BEAT_TYPE}
+        {
+            row.pk: runs.get(row.pk, ())
+            for row in schedule_rows
+            if row.wire_name == CELERY_BEAT_JOB_TYPE
+        }
     )
     declared: dict[str, ScheduleSpec] = {}
     with suppress(UsageError):  # A system check reports it.
@@ -315,7 +328,9 @@ def _build_schedule_views(
     if all_paused is None:
         all_paused = bool(schedule_rows) and _is_global_pause_active(clock)
     return [
-        _view(row, runs=runs.get(row.pk, ()), declared=declared, all_paused=all_paused, clock=clock)
+        _build_schedule_view(
+            row, runs=runs.get(row.pk, ()), declared=declared, all_paused=all_paused, clock=clock
+        )
         for row in schedule_rows
     ]
 
@@ -325,10 +340,10 @@ def _is_global_pause_active(clock: datetime) -> bool:
     return pause.exclude(paused_until__lte=clock).exists()
 
 
-def _view(
+def _build_schedule_view(
     row: Schedule,
     *,
-    runs: tuple[Run, ...],
+    runs: tuple[ScheduledRun, ...],
     declared: Mapping[str, ScheduleSpec],
     all_paused: bool,
     clock: datetime,
@@ -337,18 +352,18 @@ def _view(
     problem = rule_error or row.problem
     if row.shape and row.cursor is not None:  # Pumps read a saved schedule only when it is due.
         problem = problem or describe_clock_problem(row.cursor, now=clock)
-        spec = follow_job_type(to_schedule_row(row)).spec
+        spec = apply_current_job_type_options(to_schedule_row(row)).spec
         row.queue, row.priority, row.limit_key = spec.queue, spec.priority, spec.limit_key
-    standing = _determine_status(row, problem=problem, clock=clock)
-    if all_paused and standing in _ENQUEUING_STATUSES:
-        standing = ScheduleStatus.PAUSED
-    if standing is ScheduleStatus.ACTIVE and is_failing(runs):
-        standing = ScheduleStatus.FAILING
+    status = _determine_status(row, problem=problem, clock=clock)
+    if all_paused and status in _ENQUEUING_STATUSES:
+        status = ScheduleStatus.PAUSED
+    if status is ScheduleStatus.ACTIVE and is_failing(runs):
+        status = ScheduleStatus.FAILING
     return ScheduleView(
         schedule=row,
         rule=rule,
         raw=row.cron or _("every %(seconds)s s") % {"seconds": f"{row.every_seconds or 0:g}"},
-        standing=standing,
+        status=status,
         problem=problem,
         runs=runs,
         drift=_find_differences_from_code(row, declared),
@@ -361,7 +376,7 @@ def _describe_rule(row: Schedule) -> tuple[str, str]:
     The description is empty if the rule is invalid, and the error message is empty otherwise.
     """
     try:
-        return rule_of(row).timetable(anchor=row.created_at).describe(), ""
+        return get_schedule_rule(row).timetable(anchor=row.created_at).describe(), ""
     except ValueError as error:
         return "", str(error)
 
@@ -385,14 +400,14 @@ def _find_differences_from_code(
     spec = declared.get(row.name)
     if spec is None:
         return () if row.retired_at is not None else ("no longer declared",)
-    return tuple(differences(to_schedule_row(row), spec))
+    return tuple(find_changed_fields(to_schedule_row(row), spec))
 
 
-def pile_up_warnings(wire_name: str) -> Iterator[str]:
+def schedule_backlog_warnings(wire_name: str) -> Iterator[str]:
     """Yield a warning if a schedule would keep enqueueing jobs of a type during its pause."""
     using = get_config().database
     unsaved = Schedule.objects.using(using).filter(shape="", wire_name=wire_name)
-    for row in (*unsaved, *saved_samples(using=using)):
+    for row in (*unsaved, *iter_sample_saved_schedules(using=using)):
         is_active = row.enabled and row.retired_at is None
         if row.wire_name == wire_name and is_active and not row.no_overlap:
             text = _(

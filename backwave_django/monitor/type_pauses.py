@@ -9,7 +9,7 @@ from django.utils.translation import gettext as _
 from backwave_django.conf import get_config
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models.queue import JobTypePause
-from backwave_django.monitor.pumps import PumpView, pumps_before_1_1
+from backwave_django.monitor.pumps import PumpView, find_pumps_older_than_1_1
 
 
 def paused_types(*, clock: datetime) -> dict[str, JobTypePause]:
@@ -19,13 +19,15 @@ def paused_types(*, clock: datetime) -> dict[str, JobTypePause]:
     """
     rows = JobTypePause.objects.using(get_config().database).order_by("name")
     pauses = list(rows.filter(Q(paused_until=None) | Q(paused_until__gt=clock)))
-    by_alias = {alias: pause for pause in pauses for alias in registry.names_of(pause.name)}
+    by_alias = {
+        alias: pause for pause in pauses for alias in registry.get_name_and_aliases(pause.name)
+    }
     return by_alias | {pause.name: pause for pause in pauses}
 
 
 def old_pump_warnings(pumps: Iterable[PumpView]) -> Iterator[str]:
     """Yield a warning if some of ``pumps`` would start the jobs of a paused type."""
-    if old_pumps := pumps_before_1_1(pumps):
+    if old_pumps := find_pumps_older_than_1_1(pumps):
         text = _(
             "Pumps of older versions, such as %(pump)s, ignore the pause of a job type. Replace "
             "them, or pause the queue."

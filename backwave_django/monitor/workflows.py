@@ -14,16 +14,20 @@ from django.utils.translation import gettext_lazy
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.job import EdgeMode
-from backwave_django.core.lifecycle.states import REQUEUEABLE, Cause, JobState
-from backwave_django.core.lifecycle.workflows import FAILURES, WorkflowStatus, status_of
+from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, Cause, JobState
+from backwave_django.core.lifecycle.workflows import (
+    FAILED_STATES,
+    WorkflowStatus,
+    workflow_status_from_counts,
+)
 from backwave_django.jobs.ports import WorkflowRecord
 from backwave_django.models import Dependency, Job, OperatorAction, Outcome, Workflow
-from backwave_django.monitor.jobs.details import MAX_ACTIONS, SENSITIVE_JOB
+from backwave_django.monitor.jobs.details import MAX_ACTIONS, SENSITIVE_JOB_COLUMNS
 from backwave_django.store.tenant_jobs import foreign_jobs
 
 #: These limits keep the page fast for a workflow of 100,000 jobs.
 MAX_MEMBERS: Final = 200
-MAX_GATES: Final = 1_000
+MAX_PENDING_PARENTS: Final = 1_000
 #: A larger picture would not be more useful.
 MAX_NODES: Final = 5_000
 MAX_EDGES: Final = 10_000
@@ -48,7 +52,7 @@ def read_workflow(workflow_id: UUID) -> WorkflowRecord | None:
         id=row.pk,
         name=row.name,
         created_at=row.created_at,
-        counts=member_counts([row.pk])[row.pk],
+        counts=count_workflow_jobs_by_state([row.pk])[row.pk],
         steps=dict(_iter_named_steps(row)),
     )
 
@@ -60,7 +64,9 @@ def _iter_named_steps(row: Workflow) -> Iterator[tuple[str, UUID]]:
             yield name, UUID(job_id)
 
 
-def member_counts(workflow_ids: Iterable[UUID]) -> Mapping[UUID, Mapping[JobState, int]]:
+def count_workflow_jobs_by_state(
+    workflow_ids: Iterable[UUID],
+) -> Mapping[UUID, Mapping[JobState, int]]:
     """Return how many jobs of each workflow are in each state, in the order of ``JobState``.
 
     States without jobs are left out. A workflow without jobs has an empty mapping.
@@ -78,7 +84,7 @@ def member_counts(workflow_ids: Iterable[UUID]) -> Mapping[UUID, Mapping[JobStat
     return counts
 
 
-class Gate(NamedTuple):
+class PendingParent(NamedTuple):
     """A parent that a workflow's job is still waiting for.
 
     ``wire_name`` is empty if the parent was deleted.
@@ -88,12 +94,12 @@ class Gate(NamedTuple):
     wire_name: str
 
 
-class Member(NamedTuple):
+class WorkflowMember(NamedTuple):
     """One job of a workflow, the name of its step, and the parents that it still waits for."""
 
     job: Job
     step: str
-    gates: tuple[Gate, ...]
+    gates: tuple[PendingParent, ...]
 
 
 class WorkflowDetail(NamedTuple):
@@ -104,7 +110,7 @@ class WorkflowDetail(NamedTuple):
 
     record: WorkflowRecord
     status: WorkflowStatus | None
-    members: tuple[Member, ...]
+    members: tuple[WorkflowMember, ...]
     actions: tuple[OperatorAction, ...]
     stranded: bool = False
 
@@ -114,13 +120,13 @@ class WorkflowDetail(NamedTuple):
         return sum(self.record.counts.values()) - len(self.members)
 
 
-def workflow_detail(workflow_id: UUID) -> WorkflowDetail | None:
+def read_workflow_detail(workflow_id: UUID) -> WorkflowDetail | None:
     """Return the data of a workflow's page, or ``None`` if the workflow does not exist."""
     record = read_workflow(workflow_id)
     if record is None:
         return None
     alias = get_config().database
-    jobs = Job.objects.using(alias).filter(workflow=workflow_id).defer(*SENSITIVE_JOB)
+    jobs = Job.objects.using(alias).filter(workflow=workflow_id).defer(*SENSITIVE_JOB_COLUMNS)
     listed_jobs = list(jobs.order_by("id")[:MAX_MEMBERS])
     parents_by_job = _read_pending_parents([job.pk for job in listed_jobs if job.pending_parents])
     steps = {job_id: name for name, job_id in record.steps.items()}
@@ -129,9 +135,9 @@ def workflow_detail(workflow_id: UUID) -> WorkflowDetail | None:
     )
     return WorkflowDetail(
         record=record,
-        status=status_of(record.counts),
+        status=workflow_status_from_counts(record.counts),
         members=tuple(
-            Member(job, steps.get(job.pk, ""), tuple(parents_by_job.get(job.pk, ())))
+            WorkflowMember(job, steps.get(job.pk, ""), tuple(parents_by_job.get(job.pk, ())))
             for job in listed_jobs
         ),
         actions=tuple(audit_log.order_by("-id")[:MAX_ACTIONS]),
@@ -142,7 +148,7 @@ def workflow_detail(workflow_id: UUID) -> WorkflowDetail | None:
 
 def _has_cancelled_child_of_requeued_parent(workflow_id: UUID) -> bool:
     jobs = Job.objects.using(get_config().database)
-    not_failed = jobs.filter(pk=OuterRef("parent_id")).exclude(state__in=REQUEUEABLE)
+    not_failed = jobs.filter(pk=OuterRef("parent_id")).exclude(state__in=REQUEUEABLE_STATES)
     required_edges = Dependency.objects.filter(
         child_id=OuterRef("pk"), mode=EdgeMode.ON_SUCCESS.value
     )
@@ -150,19 +156,19 @@ def _has_cancelled_child_of_requeued_parent(workflow_id: UUID) -> bool:
     return jobs.filter(~has_failed_parent, workflow=workflow_id, cause=Cause.PARENT.value).exists()
 
 
-def _read_pending_parents(child_ids: Iterable[UUID]) -> Mapping[UUID, list[Gate]]:
+def _read_pending_parents(child_ids: Iterable[UUID]) -> Mapping[UUID, list[PendingParent]]:
     alias = get_config().database
     edges = Dependency.objects.using(alias).filter(child_id__in=list(child_ids), settled=False)
-    pairs = list(edges.order_by("id").values_list("child_id", "parent_id")[:MAX_GATES])
+    pairs = list(edges.order_by("id").values_list("child_id", "parent_id")[:MAX_PENDING_PARENTS])
     parents = Job.objects.using(alias).filter(pk__in={parent for _child, parent in pairs})
     names = dict(parents.values_list("pk", "wire_name"))
-    parents_by_child: defaultdict[UUID, list[Gate]] = defaultdict(list)
+    parents_by_child: defaultdict[UUID, list[PendingParent]] = defaultdict(list)
     for child, parent in pairs:
-        parents_by_child[child].append(Gate(parent, names.get(parent, "")))
+        parents_by_child[child].append(PendingParent(parent, names.get(parent, "")))
     return parents_by_child
 
 
-def status_label(status: WorkflowStatus | None) -> str:
+def workflow_status_label(status: WorkflowStatus | None) -> str:
     """Return the label of a workflow's status. ``None``, for no jobs, gives "empty"."""
     return str(_STATUS_LABELS[status]) if status is not None else _("empty")
 
@@ -197,7 +203,7 @@ class WorkflowGraph(NamedTuple):
     failures: tuple[GraphFailure, ...]
 
 
-def workflow_graph(
+def read_workflow_graph(
     workflow_id: UUID, steps: Mapping[str, UUID], *, messages: bool
 ) -> WorkflowGraph:
     """Return the graph of a workflow. Error messages are read only if ``messages`` is true."""
@@ -215,7 +221,9 @@ def workflow_graph(
     nodes = read_nodes(jobs.order_by("id"), MAX_NODES)
     node_ids = {node.id for node in nodes}
     pairs = edges.order_by("id").values_list("parent_id", "child_id")[:MAX_EDGES]
-    failed = read_nodes(jobs.filter(state__in=FAILURES).order_by("terminal_at", "id"), MAX_FAILURES)
+    failed = read_nodes(
+        jobs.filter(state__in=FAILED_STATES).order_by("terminal_at", "id"), MAX_FAILURES
+    )
     return WorkflowGraph(
         nodes=nodes,
         edges=tuple(pair for pair in pairs if node_ids.issuperset(pair)),

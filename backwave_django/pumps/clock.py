@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from typing import Final, Protocol
 
 #: How far the time in a response may differ from ours before it is measured again.
-TOLERANCE_SECONDS: Final = 1.0
+MAX_CLOCK_DRIFT_SECONDS: Final = 1.0
 #: The longest single wait that is passed to the operating system.
 LONGEST_WAIT_SECONDS: Final = 60.0
 
@@ -24,17 +24,21 @@ class Clock(Protocol):
     def now(self) -> datetime:
         """Return the database's time, as well as it is known, in UTC."""
 
-    def mark(self) -> float:
+    def monotonic(self) -> float:
         """Return the monotonic time in seconds."""
 
-    def observe(self, database_clock: datetime, *, sent_at: float, received_at: float) -> bool:
+    def adjust_to_database_time(
+        self, database_clock: datetime, *, sent_at: float, received_at: float
+    ) -> bool:
         """Correct this clock by ``database_clock``, read between ``sent_at`` and ``received_at``.
 
         Returns false, and changes nothing, if the two clocks differ by over a second. The caller
-        then measures again and calls ``adopt``.
+        then measures again and calls ``set_to_database_time``.
         """
 
-    def adopt(self, database_clock: datetime, *, sent_at: float, received_at: float) -> None:
+    def set_to_database_time(
+        self, database_clock: datetime, *, sent_at: float, received_at: float
+    ) -> None:
         """Set this clock to ``database_clock``, however much the two differ."""
 
     def seconds_until(self, instant: datetime) -> float:
@@ -49,14 +53,14 @@ class SystemClock:
 
     def __init__(self) -> None:
         # A guess until the first response: the wall clock of this machine.
-        self._offset_seconds = time.time() - self.mark()
+        self._offset_seconds = time.time() - self.monotonic()
         self._is_synchronized = False
 
     def now(self) -> datetime:
         """Return the database's time, as well as it is known, in UTC."""
-        return datetime.fromtimestamp(self.mark() + self._offset_seconds, UTC)
+        return datetime.fromtimestamp(self.monotonic() + self._offset_seconds, UTC)
 
-    def mark(self) -> float:
+    def monotonic(self) -> float:
         """Return the monotonic time in seconds."""
         return (
             time.monotonic()
@@ -64,23 +68,31 @@ class SystemClock:
             else time.clock_gettime(_BOOTTIME_CLOCK_ID)
         )
 
-    def observe(self, database_clock: datetime, *, sent_at: float, received_at: float) -> bool:
+    def adjust_to_database_time(
+        self, database_clock: datetime, *, sent_at: float, received_at: float
+    ) -> bool:
         """Correct this clock by ``database_clock``. Return false if they differ by over 1 s.
 
         The database read its clock between ``sent_at`` and ``received_at``, which gives two bounds
         for this clock's offset. An offset within them is left alone, so that time runs evenly.
         """
         if not self._is_synchronized:
-            self.adopt(database_clock, sent_at=sent_at, received_at=received_at)
+            self.set_to_database_time(database_clock, sent_at=sent_at, received_at=received_at)
             return True
         timestamp = database_clock.timestamp()
         minimum, maximum = timestamp - received_at, timestamp - sent_at
-        if not minimum - TOLERANCE_SECONDS <= self._offset_seconds <= maximum + TOLERANCE_SECONDS:
+        if (
+            not minimum - MAX_CLOCK_DRIFT_SECONDS
+            <= self._offset_seconds
+            <= maximum + MAX_CLOCK_DRIFT_SECONDS
+        ):
             return False
         self._offset_seconds = min(max(self._offset_seconds, minimum), maximum)
         return True
 
-    def adopt(self, database_clock: datetime, *, sent_at: float, received_at: float) -> None:
+    def set_to_database_time(
+        self, database_clock: datetime, *, sent_at: float, received_at: float
+    ) -> None:
         """Set this clock to ``database_clock``.
 
         The database is assumed to have read it halfway between ``sent_at`` and ``received_at``.
@@ -90,5 +102,5 @@ class SystemClock:
 
     def seconds_until(self, instant: datetime) -> float:
         """Return the seconds to wait for ``instant``: 0 if it has passed, and at most 60."""
-        seconds = instant.timestamp() - self._offset_seconds - self.mark()
+        seconds = instant.timestamp() - self._offset_seconds - self.monotonic()
         return min(max(seconds, 0.0), LONGEST_WAIT_SECONDS)

@@ -22,7 +22,7 @@ from backwave_django.core.signals import (
 _CONTROL_EXCEPTIONS = (AttemptSignal, Cancelled, Suspended, CancelledError)
 
 
-def leaves(error: BaseException) -> Iterator[BaseException]:
+def iter_leaf_exceptions(error: BaseException) -> Iterator[BaseException]:
     """Yield the exceptions in an exception group, at any depth.
 
     If ``error`` is not a group, this yields ``error`` itself.
@@ -37,12 +37,14 @@ def leaves(error: BaseException) -> Iterator[BaseException]:
             yield exception
 
 
-def signal_of(group: BaseExceptionGroup[BaseException], *, now: datetime) -> BaseException | None:
+def find_control_exception(
+    group: BaseExceptionGroup[BaseException], *, now: datetime
+) -> BaseException | None:
     """Return the control exception in ``group``, such as ``Snooze``, that ends the attempt.
 
     Returns ``None`` if the group as a whole must fail the attempt, as when it has a real error.
     """
-    exceptions = list(leaves(group))
+    exceptions = list(iter_leaf_exceptions(group))
     if not all(isinstance(exception, _CONTROL_EXCEPTIONS) for exception in exceptions):
         return None
     with_hold = [

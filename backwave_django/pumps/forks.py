@@ -38,7 +38,7 @@ def _reset_sigterm() -> None:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
-def end_if_forked(original_pid: int) -> None:
+def exit_if_forked(original_pid: int) -> None:
     """Exit if this process's ID is not ``original_pid``, because a job function has forked it.
 
     Call this after a job function returns. The fork is a copy of a worker. It would report the

@@ -13,10 +13,10 @@ _BOOT_ID_PATH = Path("/proc/sys/kernel/random/boot_id")
 _PID_NAMESPACE_PATH = Path("/proc/self/ns/pid")
 _STATM_RESIDENT_PAGES_INDEX = 1
 #: The IDs of the pumps that this process runs now. One process may run several nodes.
-OWN_PUMPS: set[UUID] = set()
+LOCAL_PUMP_IDS: set[UUID] = set()
 
 
-class Identity(Struct, frozen=True, kw_only=True):
+class ProcessIdentity(Struct, frozen=True, kw_only=True):
     """The fields that identify a process in the table of pumps.
 
     ``boot_id`` and ``pid_namespace`` are empty where the system has none. No pump is then declared
@@ -35,14 +35,14 @@ class Identity(Struct, frozen=True, kw_only=True):
         return f"{self.hostname}:{self.pid}"
 
 
-def this_process() -> Identity:
+def get_process_identity() -> ProcessIdentity:
     """Return the identity of this process."""
     boot_id = pid_namespace = ""
     with suppress(OSError):
         boot_id = _BOOT_ID_PATH.read_text().strip()
     with suppress(OSError):
         pid_namespace = str(_PID_NAMESPACE_PATH.stat().st_ino)
-    return Identity(
+    return ProcessIdentity(
         hostname=socket.gethostname(),
         pid=os.getpid(),
         boot_id=boot_id,
@@ -51,11 +51,11 @@ def this_process() -> Identity:
     )
 
 
-def is_gone(pid: int) -> bool:
+def is_process_dead(pid: int) -> bool:
     """Return whether process ``pid`` never existed here, has ended, or is a zombie.
 
     A pid that was given to another process counts as running. Our own pid counts as gone: a pump
-    that has this pid and is not in ``OWN_PUMPS`` has ended, or belonged to an earlier process.
+    that has this pid and is not in ``LOCAL_PUMP_IDS`` has ended, or belonged to an earlier process.
     """
     if pid == os.getpid():
         return True

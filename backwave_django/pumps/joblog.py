@@ -23,14 +23,14 @@ from uuid import UUID
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import PumpInfo
-from backwave_django.core.texts import make_storable
+from backwave_django.core.strings import make_storable
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.runtime.libraries import is_library_file, package_of
-from backwave_django.pumps.reporting.attempt_log import FIELDS, fields_of
-from backwave_django.pumps.reporting.tracebacks import cut
+from backwave_django.jobs.runtime.libraries import get_top_level_package, is_library_file
+from backwave_django.pumps.reporting.attempt_log import JOB_LOG_FIELDS, job_log_fields
+from backwave_django.pumps.reporting.tracebacks import truncate_middle
 
 if TYPE_CHECKING:
-    from backwave_django.pumps.reporting.progress import ProgressBoard
+    from backwave_django.pumps.reporting.progress import ProgressBuffer
 
 #: A log is read next to the outcome. Longer logs belong in a logging system.
 MAX_LOG_CHARS: Final = 16_000
@@ -39,20 +39,22 @@ _MAX_LINE_CHARS: Final = 1_000
 _MAX_LINES: Final = 500
 #: Lines that people see while the attempt is running.
 _LIVE_TAIL_LINES: Final = 10
-_NO_JOB_FIELDS: Final = dict.fromkeys(FIELDS)
+_NO_JOB_FIELDS: Final = dict.fromkeys(JOB_LOG_FIELDS)
 
 
 class JobLog:
     """The lines that one attempt has logged so far."""
 
-    __slots__ = ("_dropped_count", "_job", "_lines", "_pump", "_tail", "board")
+    __slots__ = ("_dropped_count", "_job", "_lines", "_pump", "_tail", "progress_buffer")
 
-    def __init__(self, job: LeasedJob, *, pump: PumpInfo | None, board: ProgressBoard) -> None:
+    def __init__(
+        self, job: LeasedJob, *, pump: PumpInfo | None, progress_buffer: ProgressBuffer
+    ) -> None:
         self._job = job
         self._pump = pump
         self._lines: list[str] = []
         self._dropped_count = 0
-        self.board = board
+        self.progress_buffer = progress_buffer
         self._tail: tuple[str, ...] = ()
 
     @property
@@ -73,15 +75,15 @@ class JobLog:
             message = "<a message that has no text form>"
         timestamp = datetime.fromtimestamp(record.created, UTC).strftime("%H:%M:%S.%f")[:-3]
         line = f"{timestamp} {record.levelname} {record.name}: {message}"
-        line = cut(make_storable(line), maximum=_MAX_LINE_CHARS)
+        line = truncate_middle(make_storable(line), maximum=_MAX_LINE_CHARS)
         if len(self._lines) < _MAX_LINES:
             self._lines.append(line)
         else:
             self._dropped_count += 1
         self._tail = (*self._tail[1 - _LIVE_TAIL_LINES :], line)
-        self.board.note_lines(self._job.lease_id, self._tail)
+        self.progress_buffer.set_log_lines(self._job.lease_id, self._tail)
 
-    def wants_info_of(self, logger: logging.Logger) -> bool:
+    def should_capture_info_from(self, logger: logging.Logger) -> bool:
         """Return whether to keep the ``INFO`` lines of a logger that would drop them by default.
 
         Libraries are left out, because their lines may have secrets, such as the URL of a request.
@@ -92,13 +94,16 @@ class JobLog:
             or _has_configured_level(logger)
         ):
             return False
-        package, job_type = package_of(logger.name), registry.declared(self._job.wire_name)
-        is_job_package = job_type is not None and package_of(job_type.module) == package
+        package, job_type = (
+            get_top_level_package(logger.name),
+            registry.declared(self._job.wire_name),
+        )
+        is_job_package = job_type is not None and get_top_level_package(job_type.module) == package
         return is_job_package or not _is_library_package(package)
 
     def fields(self) -> Mapping[str, object]:
         """Return the job's ID, type and other fields that structured logging adds to each line."""
-        return fields_of(self._job, pump=self._pump)
+        return job_log_fields(self._job, pump=self._pump)
 
     def text(self) -> str | None:
         """Return the attempt's log as one string, or ``None`` if nothing was logged."""
@@ -107,7 +112,7 @@ class JobLog:
         dropped_note = (
             [f"... {self._dropped_count:,} more lines ..."] if self._dropped_count else []
         )
-        return cut("\n".join([*self._lines, *dropped_note]), maximum=MAX_LOG_CHARS)
+        return truncate_middle("\n".join([*self._lines, *dropped_note]), maximum=MAX_LOG_CHARS)
 
 
 def _has_configured_level(logger: logging.Logger) -> bool:
@@ -168,7 +173,7 @@ class _CapturingRecordFactory:
         return record
 
 
-def keep_log_lines() -> None:
+def install_job_log_capture() -> None:
     """Set up logging in this process so that each attempt stores the lines that it logs."""
     factory = logging.getLogRecordFactory()
     if not isinstance(factory, _CapturingRecordFactory):
@@ -183,7 +188,7 @@ def _enable_info_in_jobs() -> None:
 
     def is_captured(logger: logging.Logger, level: int) -> bool:
         log = current_log.get() if logging.INFO <= level < logging.WARNING else None
-        return log is not None and log.wants_info_of(logger)
+        return log is not None and log.should_capture_info_from(logger)
 
     def is_enabled_or_captured(self: logging.Logger, level: int) -> bool:
         return is_enabled(self, level) or (level >= logging.INFO and is_captured(self, level))

@@ -16,12 +16,12 @@ if TYPE_CHECKING:
 
 #: The default of psycopg_pool.
 _DEFAULT_POOL_SIZE: Final = 4
-CAN_ISOLATE: Final = os.name == "posix"
+SUPPORTS_OWN_PROCESS: Final = os.name == "posix"
 #: Only Linux is forked, and only there is memory limited.
 IS_LINUX: Final = sys.platform.startswith("linux")
 #: The tag of the checks that query the server. Django skips these unless a command asks for them.
-SERVER_TAG: Final = "backwave_server"
-ONE_PUMP: Final = (
+SERVER_CHECK_TAG: Final = "backwave_server"
+SQLITE_ONE_PUMP_HINT: Final = (
     "An atomic job locks SQLite for writing while it runs, so no other pump could renew its "
     "leases. Run one process with one pump, use PostgreSQL, or remove atomic=True."
 )

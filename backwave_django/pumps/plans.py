@@ -10,15 +10,15 @@ from uuid import UUID
 from msgspec import Struct, field, structs
 
 from backwave_django.conf import Config, GroupSettings
-from backwave_django.core.bounds import NEWS_INTERVAL
+from backwave_django.core.bounds import PROGRESS_INTERVAL
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.errors import ConfigurationError, JobTimedOut
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.jobs.declare.options import has_claim_option
-from backwave_django.jobs.declare.registry import Prefork, declared_limits, registry
+from backwave_django.jobs.declare.registry import PreforkPoolSettings, declared_limits, registry
 from backwave_django.jobs.ids import new_id
-from backwave_django.pumps.identity import Identity
+from backwave_django.pumps.identity import ProcessIdentity
 
 #: How long a pool of Celery's tasks waits for them at a shutdown. Celery's own has no limit.
 _PREFORK_SHUTDOWN_TIMEOUT: Final = timedelta(days=7)
@@ -32,10 +32,10 @@ class NodePlan(Struct, frozen=True, kw_only=True):
     """
 
     groups: tuple[GroupSettings, ...]
-    stop: StopRule = field(default_factory=StopRule)
+    stop: PumpStopConditions = field(default_factory=PumpStopConditions)
     health_file: Path | None = None
     max_memory: int | None = None
-    prefork: Prefork | None = None
+    prefork: PreforkPoolSettings | None = None
     checks_alerts: bool = True
     finds_dead_pumps: bool = True
 
@@ -50,7 +50,7 @@ def plan_node(
     *,
     groups: Sequence[str],
     queues: Sequence[str] | None = None,
-    stop: StopRule | None = None,
+    stop: PumpStopConditions | None = None,
 ) -> NodePlan:
     """Return the plan for running ``groups``. With ``queues``, they serve only these queues.
 
@@ -65,10 +65,10 @@ def plan_node(
     selected_groups = [config.group(name) for name in groups]
     if queues is not None:
         selected_groups = _restrict_groups_to_queues(selected_groups, queues)
-    return NodePlan(groups=tuple(selected_groups), stop=stop or StopRule())
+    return NodePlan(groups=tuple(selected_groups), stop=stop or PumpStopConditions())
 
 
-def as_prefork(plan: NodePlan, pool: Prefork) -> NodePlan:
+def adapt_plan_to_prefork(plan: NodePlan, pool: PreforkPoolSettings) -> NodePlan:
     """Return ``plan`` for a process of Celery's pool: one job at a time, and a long shutdown.
 
     Raises ``ConfigurationError`` for several groups, because each would run a job.
@@ -85,7 +85,7 @@ def as_prefork(plan: NodePlan, pool: Prefork) -> NodePlan:
 
 
 def driver_config(
-    group: GroupSettings, *, pump_id: UUID, stop: StopRule, purges: bool = True
+    group: GroupSettings, *, pump_id: UUID, stop: PumpStopConditions, purges: bool = True
 ) -> DriverConfig:
     """Return the driver settings for one pump of ``group``.
 
@@ -96,13 +96,13 @@ def driver_config(
         name=group.name,
         pump_id=pump_id,
         purges=purges,
-        news_interval=NEWS_INTERVAL,
+        progress_interval=PROGRESS_INTERVAL,
         stop=stop,
         **_job_type_tables(group),
     )
 
 
-def pump_info(group: GroupSettings, identity: Identity, *, now: datetime) -> PumpInfo:
+def pump_info(group: GroupSettings, identity: ProcessIdentity, *, now: datetime) -> PumpInfo:
     """Return the data with which a new pump of ``group`` registers itself."""
     return PumpInfo(
         **structs.asdict(identity),
@@ -118,7 +118,7 @@ def pump_info(group: GroupSettings, identity: Identity, *, now: datetime) -> Pum
     )
 
 
-def config_with(wire_name: str, config: DriverConfig) -> DriverConfig | None:
+def import_job_type_and_update_config(wire_name: str, config: DriverConfig) -> DriverConfig | None:
     """Import a job type. Return ``config`` with its options, or ``None`` if claims need none.
 
     A pump imports one of Django's tasks only when it claims its first job. This raises whatever
@@ -140,13 +140,13 @@ def _job_type_tables(group: GroupSettings) -> dict[str, Any]:
         "retries": registry.retry_table(group.retry),
         "declared": declared_limits(),
         "timeouts": registry.timeouts(),
-        "final_timeouts": registry.final_timeouts(),
+        "no_retry_on_timeout": registry.no_retry_on_timeout(),
         "own_process": registry.own_process(),
         "on_loop": registry.on_loop(),
     }
 
 
-def drain_seconds(plan: NodePlan) -> float:
+def max_shutdown_seconds(plan: NodePlan) -> float:
     """Return how many seconds a graceful shutdown may take at most."""
     longest = max((group.shutdown_timeout for group in plan.groups), default=timedelta(0))
     return longest.total_seconds()

@@ -10,18 +10,18 @@ import re
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple, cast
 
-from backwave_django.core.durations import as_wait
+from backwave_django.core.durations import as_delay_or_zero
 from backwave_django.core.errors import InvalidOption, JobTimedOut
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.retries import Retry
-from backwave_django.core.limits.keys import own_keys
+from backwave_django.core.limits.keys import job_limit_keys
 from backwave_django.core.signals import DelaySignal, GiveUp, Suspended
 from backwave_django.jobs.declare.registry import AnyJobType, registry
-from backwave_django.jobs.enqueue.limits import keys_by_limit
+from backwave_django.jobs.enqueue.limits import match_stored_keys_to_limits
 from backwave_django.jobs.runtime.carried import load_tenants
-from backwave_django.jobs.tags import CARRIED
+from backwave_django.jobs.tags import CARRY_TAG_PREFIX
 from backwave_django.logs import SafeLogger, warn_once
-from backwave_django.pumps.exception_groups import leaves
+from backwave_django.pumps.exception_groups import iter_leaf_exceptions
 
 logger = SafeLogger("backwave.job")
 
@@ -44,7 +44,7 @@ class RetryDecision(NamedTuple):
     retry_after: timedelta | None = None
 
 
-def decide(
+def decide_retry(
     error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None, now: datetime
 ) -> RetryDecision:
     """Return whether and when to retry ``job`` after ``error``.
@@ -63,18 +63,20 @@ def decide(
     )
 
 
-def holds_of(
+def collect_limit_holds(
     error: BaseException, *, job: LeasedJob, now: datetime
 ) -> tuple[tuple[tuple[str, timedelta], ...], InvalidOption | None]:
     """Return the limit keys that the signals in ``error`` put on hold, with delays.
 
     The second value is an error if ``hold`` names a limit that the job does not have.
     """
-    signals = [leaf for leaf in leaves(error) if issubclass(type(leaf), DelaySignal)]
+    signals = [leaf for leaf in iter_leaf_exceptions(error) if issubclass(type(leaf), DelaySignal)]
     job_type = registry.declared(job.wire_name) if signals else None
     limits = () if job_type is None else job_type.limits
     keys: dict[str, str | None] = {limit.key: None for limit in limits}
-    keys |= {key: key for key in own_keys(job.limit_key)} | keys_by_limit(limits, job.limit_key)
+    keys |= {key: key for key in job_limit_keys(job.limit_key)} | match_stored_keys_to_limits(
+        limits, job.limit_key
+    )
     holds, invalid_hold = [], None
     for signal in cast("list[DelaySignal]", signals):
         if isinstance(signal.hold, str) and signal.hold in keys:
@@ -97,9 +99,11 @@ def _is_key_missing_tenant(key: str, tags: str) -> bool:
 
     The result is false if the job has no such values.
     """
-    decoded_tags = json.loads(tags) if CARRIED in tags and load_tenants() else {}
+    decoded_tags = json.loads(tags) if CARRY_TAG_PREFIX in tags and load_tenants() else {}
     values = [
-        re.escape(str(decoded_tags[name])) for name in decoded_tags if name.startswith(CARRIED)
+        re.escape(str(decoded_tags[name]))
+        for name in decoded_tags
+        if name.startswith(CARRY_TAG_PREFIX)
     ]
     return bool(values) and not re.search(rf"(?<![^\W_])({'|'.join(values)})(?![^\W_])", key)
 
@@ -116,7 +120,7 @@ def _can_retry(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | N
         # The author's retry rules apply only to errors known to come from the job function.
         return not job.at_most_once if job_type is None else job_type.retries(error_type)
 
-    error_types = [type(leaf) for leaf in leaves(error)]
+    error_types = [type(leaf) for leaf in iter_leaf_exceptions(error)]
     if job_type is not None and job_type.names_group(type(error)):
         return is_retryable(type(error)) and not any(
             issubclass(error_type, GiveUp) for error_type in error_types
@@ -124,7 +128,7 @@ def _can_retry(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | N
     return all(map(is_retryable, error_types))
 
 
-def is_last(job: LeasedJob) -> bool:
+def is_final_timeout(job: LeasedJob) -> bool:
     """Return whether ``job`` gets no further attempt if its current attempt times out."""
     job_type = registry.declared(job.wire_name)
     retries = not job.at_most_once and (job_type is None or job_type.retries(JobTimedOut))
@@ -139,7 +143,7 @@ def _compute_retry_delay(
         return None
     try:
         delay = job_type.retry_delay(job.attempt, error)
-        return None if delay is None else as_wait(delay, option="retry_delay")
+        return None if delay is None else as_delay_or_zero(delay, option="retry_delay")
     except Exception:
         logger.exception("retry_delay of %s failed, using the retry policy", job.wire_name)
         return None

@@ -14,8 +14,8 @@ import sentry_sdk
 from backwave_django.core.errors import UndecodablePayload
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.payload.codec import call_as_given
-from backwave_django.jobs.payload.encryption import NoKey, decrypt
+from backwave_django.jobs.payload.codec import decode_call_as_passed
+from backwave_django.jobs.payload.encryption import NoDecryptionKey, decrypt
 from backwave_django.jobs.payload.extended_types import MASK, SECRET_TAG, Secret
 from backwave_django.telemetry.sentry import is_celery_task
 
@@ -50,7 +50,7 @@ def _may_send_arguments() -> bool:
 def _read_arguments(job: LeasedJob) -> tuple[dict[str, object], list[object]]:
     """Return the arguments by name or position with secrets masked, and the secret values."""
     try:
-        args, kwargs = call_as_given(job.payload)
+        args, kwargs = decode_call_as_passed(job.payload)
     except UndecodablePayload:
         return {}, []
     job_type = registry.declared(job.wire_name)
@@ -86,7 +86,7 @@ def _iter_secret_strings(value: object) -> Iterator[str]:
     """Yield the strings and numbers in a secret value, as a message would quote them."""
     match value:
         case Secret():
-            with suppress(NoKey):  # The job's code has not seen it either.
+            with suppress(NoDecryptionKey):  # The job's code has not seen it either.
                 yield from _iter_secret_strings(decrypt(value))
         case dict():
             yield from _iter_secret_strings(list(value.values()))

@@ -14,8 +14,8 @@ from sentry_sdk.crons import capture_checkin
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.observers import Ended
-from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.lifecycle.observers import EndedJob
+from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.jobs.schedules import schedules
 from backwave_django.logs import warn_once
 
@@ -27,7 +27,7 @@ _MAX_SLUG_CHARS: Final = 50
 _CELERY_JOB_NAME_PREFIX: Final = "backwave.celery_"
 
 
-def check_in(job: LeasedJob | Ended, status: Literal["in_progress", "ok", "error"]) -> None:
+def check_in(job: LeasedJob | EndedJob, status: Literal["in_progress", "ok", "error"]) -> None:
     """Send a check-in if ``job`` is a scheduled run, and ``MONITOR_SCHEDULES`` is on."""
     if job.scheduled_for is None or not get_config().sentry.monitor_schedules:
         return
@@ -43,7 +43,7 @@ def check_in(job: LeasedJob | Ended, status: Literal["in_progress", "ok", "error
     capture_checkin(_make_monitor_slug(name), job.job_id.hex, status, monitor_config=config)
 
 
-def _build_monitor_config(rule: Rule) -> MonitorConfig | None:
+def _build_monitor_config(rule: ScheduleRule) -> MonitorConfig | None:
     if rule.cron is not None:
         return {"schedule": {"type": "crontab", "value": rule.cron}, "timezone": rule.timezone}
     minutes, seconds = divmod(rule.every_seconds or 0, 60)

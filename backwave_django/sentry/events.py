@@ -10,12 +10,12 @@ import sentry_sdk
 from backwave_django import telemetry
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.observers import Ended
+from backwave_django.core.lifecycle.observers import EndedJob
 from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.core.lifecycle.states import Cause
 from backwave_django.logs import IS_FINAL_FAILURE
 from backwave_django.sentry.check_ins import check_in
-from backwave_django.telemetry.sentry import continue_trace, is_celery_task, logging_errors
+from backwave_django.telemetry.sentry import continue_trace, is_celery_task, log_and_suppress_errors
 
 if TYPE_CHECKING:
     from sentry_sdk.types import Event, Hint
@@ -31,7 +31,7 @@ _FAILURE_BY_CAUSE: Final = {
 }
 
 
-def tag_scope(job: LeasedJob | Ended) -> None:
+def tag_scope(job: LeasedJob | EndedJob) -> None:
     """Put the job's ID, name, queue and attempt on all events of the current isolation scope."""
     tags = {"job_id": job.job_id, "job_type": job.wire_name, "queue": job.queue}
     for key, value in (tags | {"attempt": job.attempt}).items():
@@ -83,8 +83,8 @@ def capture_failure(failure: Failure, *, wire_name: str, is_final: bool) -> None
     sentry_sdk.capture_event(event)
 
 
-@logging_errors()
-def report_end(job: Ended) -> None:
+@log_and_suppress_errors()
+def report_failure_outside_attempt(job: EndedJob) -> None:
     """Report a job that the store has dead-lettered or quarantined on its own.
 
     Raises nothing.

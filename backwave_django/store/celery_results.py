@@ -16,10 +16,10 @@ from backwave_django.core.bounds import PURGE_BATCH
 from backwave_django.models import Job
 from backwave_django.models.celery import CeleryChord, CeleryPart, CeleryValue
 from backwave_django.store.opening import DjangoExecutor, load_database
-from backwave_django.store.report.celery_values import WRITE
+from backwave_django.store.report.celery_values import UPSERT_CELERY_VALUE
 
 #: How long a revocation, the end of a step, or an ended chord is remembered.
-REMEMBERED_FOR: Final = timedelta(days=30)
+MARKER_RETENTION: Final = timedelta(days=30)
 _NAMES_PER_QUERY: Final = 500
 
 # Each task runs this statement, and the ORM would take longer to write it than a short
@@ -32,7 +32,7 @@ def transaction() -> AbstractContextManager[None]:
     return DjangoExecutor(get_config().database).transaction()
 
 
-def read(names: Sequence[str]) -> dict[str, bytes]:
+def read_stored_values(names: Sequence[str]) -> dict[str, bytes]:
     """Return the stored results and markers of Celery's tasks by name, omitting missing ones."""
     values: dict[str, bytes] = {}
     with connections[get_config().database].cursor() as cursor:
@@ -43,13 +43,13 @@ def read(names: Sequence[str]) -> dict[str, bytes]:
     return values
 
 
-def names_between(first: str, last: str) -> list[str]:
+def list_names_between(first: str, last: str) -> list[str]:
     """Return each stored name that sorts between ``first`` and ``last``, both included."""
     values = CeleryValue.objects.using(get_config().database)
     return list(values.filter(name__range=(first, last)).values_list("name", flat=True))
 
 
-def write(name: str, value: bytes, *, is_final: bool, keep_for: timedelta | None) -> bool:
+def write_value(name: str, value: bytes, *, is_final: bool, keep_for: timedelta | None) -> bool:
     """Store a Celery result or marker.
 
     Return false, unchanged, if ``name`` has a final value.
@@ -57,7 +57,7 @@ def write(name: str, value: bytes, *, is_final: bool, keep_for: timedelta | None
     expires_at = None if keep_for is None else timezone.now() + keep_for
     row = {"name": name, "value": value, "is_final": is_final, "expires_at": expires_at}
     executor = DjangoExecutor(get_config().database)
-    return bool(executor.execute(WRITE, row | {"hex": _to_hex_on_mysql(value)}))
+    return bool(executor.execute(UPSERT_CELERY_VALUE, row | {"hex": _to_hex_on_mysql(value)}))
 
 
 def _to_hex_on_mysql(value: bytes) -> str | None:
@@ -65,20 +65,20 @@ def _to_hex_on_mysql(value: bytes) -> str | None:
     return value.hex() if load_database(get_config().database).is_stepwise else None
 
 
-def mark(name: str) -> bool:
+def set_marker(name: str) -> bool:
     """Store an empty value as a marker under ``name``.
 
     Return false if it already exists.
     """
-    return write(name, b"", is_final=True, keep_for=REMEMBERED_FOR)
+    return write_value(name, b"", is_final=True, keep_for=MARKER_RETENTION)
 
 
-def delete(name: str) -> None:
+def delete_value(name: str) -> None:
     """Delete the value or marker that is stored under ``name``."""
     CeleryValue.objects.using(get_config().database).filter(name=name).delete()
 
 
-class Part(Struct, frozen=True, kw_only=True):
+class ChordPartResult(Struct, frozen=True, kw_only=True):
     """How one task of a Celery chord ended.
 
     Results without a ``position`` are sorted last.
@@ -90,7 +90,7 @@ class Part(Struct, frozen=True, kw_only=True):
     has_failed: bool
 
 
-def size_chord(name: str, size: int) -> None:
+def set_chord_size(name: str, size: int) -> None:
     """Set how many tasks a Celery chord waits for.
 
     A chord that has ended begins again.
@@ -112,7 +112,7 @@ def grow_chord(name: str) -> None:
         chord.save(using=get_config().database)
 
 
-def add_part(name: str, part: Part) -> list[bytes] | None:
+def add_chord_part(name: str, part: ChordPartResult) -> list[bytes] | None:
     """Record the end of a chord's task, once. Return all tasks' results if it was the last.
 
     Call this in a transaction. A member that failed and then succeeds completes the chord again,
@@ -144,7 +144,7 @@ def add_part(name: str, part: Part) -> list[bytes] | None:
             values = [
                 bytes(stored_value) for stored_value in ordered.values_list("value", flat=True)
             ]
-        chord.expires_at = timezone.now() + REMEMBERED_FOR
+        chord.expires_at = timezone.now() + MARKER_RETENTION
     if chord.is_done:
         parts.delete()
     chord.save(using=get_config().database)
@@ -156,7 +156,7 @@ def _lock_chord(name: str) -> CeleryChord:
     chords = CeleryChord.objects.using(using).select_for_update()
     for chord in chords.filter(name=name):
         return chord
-    load_database(using).lock_keys(DjangoExecutor(using), [f"chord {name}"])
+    load_database(using).lock_unique_keys(DjangoExecutor(using), [f"chord {name}"])
     return chords.get_or_create(name=name)[0]
 
 
@@ -164,7 +164,7 @@ def _query_chord_parts(name: str) -> QuerySet[CeleryPart]:
     return CeleryPart.objects.using(get_config().database).filter(chord_id=name)
 
 
-def purge(*, now: datetime) -> None:
+def purge_expired(*, now: datetime) -> None:
     """Delete the expired results, markers and chords of Celery's tasks, in small batches."""
     using = get_config().database
     for model in (CeleryValue, CeleryChord):
@@ -179,7 +179,7 @@ def _query_jobs_by_name_prefix(prefix: str) -> QuerySet[Job]:
     return Job.objects.using(get_config().database).filter(wire_name__startswith=prefix)
 
 
-def unfinished(prefix: str, about: str) -> list[tuple[UUID, str]]:
+def list_unfinished_jobs(prefix: str, about: str) -> list[tuple[UUID, str]]:
     """Return the ID and state of each unfinished job of the Celery task with the ID ``about``."""
     return list(
         _query_jobs_by_name_prefix(prefix)
@@ -194,7 +194,7 @@ def _query_scheduled_jobs(prefix: str, queue: str) -> list[QuerySet[Job]]:
     return [jobs.filter(limit_key__isnull=is_null) for is_null in (True, False)]
 
 
-def waiting(prefix: str, queue: str) -> list[UUID]:
+def list_scheduled_job_ids(prefix: str, queue: str) -> list[UUID]:
     """Return the IDs of a queue's scheduled jobs whose job names begin with ``prefix``."""
     return [
         job_id
@@ -203,14 +203,14 @@ def waiting(prefix: str, queue: str) -> list[UUID]:
     ]
 
 
-def count_due(prefix: str, queue: str, *, now: datetime) -> int:
+def count_due_jobs(prefix: str, queue: str, *, now: datetime) -> int:
     """Count a queue's due jobs whose job names begin with ``prefix``."""
     return sum(
         jobs.filter(due_at__lte=now).count() for jobs in _query_scheduled_jobs(prefix, queue)
     )
 
 
-def running(prefix: str) -> Iterable[tuple[UUID, str, str, UUID, datetime]]:
+def list_running_jobs(prefix: str) -> Iterable[tuple[UUID, str, str, UUID, datetime]]:
     """Return the ID, job name, payload, pump and start of each running Celery job."""
     columns = ("id", "wire_name", "payload", "lease__pump_id", "lease__acquired_at")
     return _query_jobs_by_name_prefix(prefix).filter(state="leased").values_list(*columns)

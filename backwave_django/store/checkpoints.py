@@ -7,12 +7,12 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.lifecycle.checkpoints import (
-    ALL_WAITS,
+    ALL_WAITS_CHECKPOINT,
     HANDLE_PREFIX,
-    WAITING,
+    WAITING_CHECKPOINT,
     Checkpoint,
-    SavedValue,
-    Setbacks,
+    FailureCounts,
+    StoredCheckpoint,
     Wait,
     decode_waits,
 )
@@ -25,9 +25,11 @@ SELECT c.id, c.name, VALUE AS value, length(c.value) AS size, c.version, c.saves
 FROM {checkpoint} c WHERE c.job_id = %(job)s
 """
 # Python sorts them, because an order by ID would tempt the planner to walk over the whole table.
-READ_ALL: Final = Statement(_SELECT_CHECKPOINTS_SQL.replace("VALUE", "''"), SavedValue)
-READ_NAMED: Final = Statement(
-    _SELECT_CHECKPOINTS_SQL.replace("VALUE", "c.value") + "AND c.name {any:names}", SavedValue
+SELECT_CHECKPOINTS_WITHOUT_VALUES: Final = Statement(
+    _SELECT_CHECKPOINTS_SQL.replace("VALUE", "''"), StoredCheckpoint
+)
+SELECT_NAMED_CHECKPOINTS: Final = Statement(
+    _SELECT_CHECKPOINTS_SQL.replace("VALUE", "c.value") + "AND c.name {any:names}", StoredCheckpoint
 )
 
 
@@ -47,7 +49,7 @@ RETURNING job_id
 # The lease is locked from here until the commit. If the process froze now, no pump could take the
 # job over, so the server ends a session that stays idle. FOR KEY SHARE does not block heartbeats,
 # because they change no key.
-SAVE: Final = Statement(
+UPSERT_CHECKPOINT: Final = Statement(
     _INSERT_CHECKPOINT_SQL  # noqa: S608 - constants
     + """
 SELECT l.job_id, %(name)s, %(value)s, %(version)s, l.run, 1, %(now)s
@@ -84,7 +86,7 @@ class _CheckpointValueRow(NamedTuple):
     value: str
 
 
-WAITS: Final = Statement(
+SELECT_WAIT_CHECKPOINTS: Final = Statement(
     """
 SELECT c.job_id, c.name, c.value FROM {checkpoint} c
 WHERE c.job_id {any:jobs} AND c.name {any:names}
@@ -101,7 +103,8 @@ def read_waits(session: Session, job_ids: Collection[UUID]) -> dict[UUID, tuple[
     """
     values: dict[UUID, dict[str, str]] = {}
     for row in session.executor.fetch(
-        WAITS, {"jobs": list(job_ids), "names": [WAITING, ALL_WAITS]}
+        SELECT_WAIT_CHECKPOINTS,
+        {"jobs": list(job_ids), "names": [WAITING_CHECKPOINT, ALL_WAITS_CHECKPOINT]},
     ):
         values.setdefault(row.job_id, {})[row.name] = row.value
     return {job_id: decode_waits(by_name) for job_id, by_name in values.items()}
@@ -109,14 +112,16 @@ def read_waits(session: Session, job_ids: Collection[UUID]) -> dict[UUID, tuple[
 
 def read_checkpoints(
     session: Session, *, job_id: UUID, names: Sequence[str] | None = None
-) -> list[SavedValue]:
+) -> list[StoredCheckpoint]:
     """Return a job's checkpoints with these ``names``.
 
     Without ``names``, return all of its checkpoints, but without their values.
     """
     if names is None:
-        return sorted(session.executor.fetch(READ_ALL, {"job": job_id}))
-    return sorted(session.executor.fetch(READ_NAMED, {"job": job_id, "names": list(names)}))
+        return sorted(session.executor.fetch(SELECT_CHECKPOINTS_WITHOUT_VALUES, {"job": job_id}))
+    return sorted(
+        session.executor.fetch(SELECT_NAMED_CHECKPOINTS, {"job": job_id, "names": list(names)})
+    )
 
 
 def save_checkpoint(
@@ -124,7 +129,7 @@ def save_checkpoint(
     checkpoint: Checkpoint,
     *,
     lease_id: UUID,
-    setbacks: Setbacks | None,
+    failure_counts: FailureCounts | None,
     max_wait: timedelta | None,
     now: datetime,
 ) -> bool:
@@ -133,16 +138,18 @@ def save_checkpoint(
     If this returns false, roll that back.
     """
     values = checkpoint._asdict() | {"lease": lease_id, "now": now}
-    job_id = session.database.save(session, values, max_wait=max_wait)
-    if job_id is not None and setbacks is not None:
-        session.executor.execute(_UPDATE_FAILURE_COUNTS, {"job": job_id, **setbacks._asdict()})
+    job_id = session.database.save_checkpoint_row(session, values, max_wait=max_wait)
+    if job_id is not None and failure_counts is not None:
+        session.executor.execute(
+            _UPDATE_FAILURE_COUNTS, {"job": job_id, **failure_counts._asdict()}
+        )
     for referenced_id in sorted({*_JOB_HANDLE_PATTERN.findall(checkpoint.value)}) if job_id else ():
         row = {"name": HANDLE_PREFIX + referenced_id, "value": UUID(referenced_id).hex, "saves": 0}
-        session.database.save(session, values | row, max_wait=max_wait)
+        session.database.save_checkpoint_row(session, values | row, max_wait=max_wait)
     return job_id is not None
 
 
-def save_at_once(
+def upsert_checkpoint_row(
     session: Session, values: Mapping[str, Any], *, max_wait: timedelta | None
 ) -> UUID | None:
     """Save a checkpoint in one statement.
@@ -150,5 +157,5 @@ def save_at_once(
     Return its job's ID, or ``None`` if it was refused.
     """
     milliseconds = None if max_wait is None else f"{int(max_wait.total_seconds() * 1000)}ms"
-    saved = session.executor.fetch(SAVE, {**values, "patience": milliseconds})
+    saved = session.executor.fetch(UPSERT_CHECKPOINT, {**values, "patience": milliseconds})
     return saved[0].job_id if saved else None

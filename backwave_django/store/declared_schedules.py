@@ -5,7 +5,7 @@ from datetime import datetime
 from backwave_django.conf import get_config
 from backwave_django.core.contract import Store
 from backwave_django.core.errors import UsageError
-from backwave_django.core.schedules.schedule import DeclareResult, DeclareRow
+from backwave_django.core.schedules.schedule import ScheduleSyncResult, ScheduleSyncStatus
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.schedules import schedules
 from backwave_django.logs import SafeLogger
@@ -22,7 +22,7 @@ def sync_schedules(
     owner: str | None = None,
     release: int | None = None,
     now: datetime,
-) -> tuple[DeclareRow, ...]:
+) -> tuple[ScheduleSyncResult, ...]:
     """Create, update and retire schedules, so that they match the code's declarations.
 
     With ``only_missing``, existing schedules stay unchanged and differences are logged, because
@@ -58,7 +58,7 @@ def _collect_job_type_aliases() -> dict[str, tuple[str, ...]]:
 
 def _sync_unless_newer_release(
     *, owner: str, release: int, now: datetime
-) -> tuple[DeclareRow, ...]:
+) -> tuple[ScheduleSyncResult, ...]:
     """Write the declared schedules and their ``release`` atomically.
 
     Existing schedules stay unchanged if a higher release has already synced.
@@ -81,13 +81,13 @@ def _sync_unless_newer_release(
     detail = f"release {newest} has written it"
     return tuple(
         row
-        if row.result is DeclareResult.CREATED
-        else DeclareRow(row.name, DeclareResult.REFUSED, detail)
+        if row.result is ScheduleSyncStatus.CREATED
+        else ScheduleSyncResult(row.name, ScheduleSyncStatus.REFUSED, detail)
         for row in rows
     )
 
 
-def sync_at_start(store: Store, *, only_missing: bool, now: datetime) -> None:
+def sync_schedules_at_pump_start(store: Store, *, only_missing: bool, now: datetime) -> None:
     """Sync schedules for a starting pump.
 
     An invalid declaration is logged, not raised.
@@ -99,14 +99,14 @@ def sync_at_start(store: Store, *, only_missing: bool, now: datetime) -> None:
         logger.exception("could not declare the schedules of this code")
 
 
-def _log_sync_result(row: DeclareRow) -> None:
-    if row.result is DeclareResult.DRIFTED:
+def _log_sync_result(row: ScheduleSyncResult) -> None:
+    if row.result is ScheduleSyncStatus.DRIFTED:
         logger.warning(
             "schedule %r differs from this code (%s): run migrate to update it",
             row.name,
             row.detail,
         )
-    elif row.result is DeclareResult.REFUSED:
+    elif row.result is ScheduleSyncStatus.REFUSED:
         logger.warning("schedule %r was not changed: %s", row.name, row.detail)
-    elif row.result is not DeclareResult.UNCHANGED:
+    elif row.result is not ScheduleSyncStatus.UNCHANGED:
         logger.info("schedule %r was %s", row.name, row.result)

@@ -5,12 +5,12 @@ from typing import Final
 
 from backwave_django.core.actions import Actor
 from backwave_django.core.bounds import ALL_QUEUES
-from backwave_django.core.durations import in_words
+from backwave_django.core.durations import format_exact_duration
 from backwave_django.core.errors import ConfigurationError, StoreUnavailable
 from backwave_django.logs import SafeLogger
-from backwave_django.store.operators.audit import audited
+from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.operators.queues import pause
-from backwave_django.store.pumps import running_pumps
+from backwave_django.store.pumps import list_running_pumps
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -60,7 +60,7 @@ def adopt(session: Session, name: str | None, *, actor: Actor, now: datetime) ->
     Raises ``ConfigurationError`` while a pump counts as running. In a copy, no heartbeat arrives,
     so that ends one lease duration after the dump was taken.
     """
-    with audited(session, actor, now) as audit:
+    with audited_transaction(session, actor, now) as audit:
         owner = _read_owning_environment(session, name)
         if owner in {None, name}:
             return None
@@ -69,13 +69,15 @@ def adopt(session: Session, name: str | None, *, actor: Actor, now: datetime) ->
         session.executor.execute(_MARK_PUMPS_STOPPED, {"now": now})
         session.executor.execute(_DELETE_ENVIRONMENT, {})
         check_environment(session, name, remember=True)
-        audit.note("adopt", ("queue", ALL_QUEUES), {"environment": owner}, {"environment": name})
+        audit.add_entry(
+            "adopt", ("queue", ALL_QUEUES), {"environment": owner}, {"environment": name}
+        )
     return owner
 
 
 def _raise_if_pumps_running(session: Session, owner: str | None, *, now: datetime) -> None:
-    if pumps := running_pumps(session, now=now):
-        wait = in_words(max(pump.lease_duration for pump in pumps))
+    if pumps := list_running_pumps(session, now=now):
+        wait = format_exact_duration(max(pump.lease_duration for pump in pumps))
         raise ConfigurationError(
             f"Pumps of the environment {owner!r} have sent heartbeats within the last {wait}, so "
             "this may be its live database.",

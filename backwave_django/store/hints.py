@@ -2,8 +2,8 @@
 
 Pumps of this process are notified immediately when the transaction commits. Other processes receive
 a NOTIFY. Each NOTIFY takes a lock that is shared by the whole server. So after one for a queue, a
-process sends no other for ``HINT_WINDOW``. A pump that was notified polls once more after that
-moment, which covers the suppressed ones.
+process sends no other for ``HINT_THROTTLE_WINDOW``. A pump that was notified polls once more after
+that moment, which covers the suppressed ones.
 """
 
 from __future__ import annotations
@@ -16,7 +16,12 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
-from backwave_django.core.bounds import HINT_WINDOW, MAX_CAP, MAX_PRIORITY, MIN_PRIORITY
+from backwave_django.core.bounds import (
+    HINT_THROTTLE_WINDOW,
+    MAX_CONCURRENCY_LIMIT,
+    MAX_PRIORITY,
+    MIN_PRIORITY,
+)
 from backwave_django.logs import SafeLogger
 from backwave_django.store.sql.faults import database_errors
 from backwave_django.store.sql.session import Session
@@ -47,10 +52,10 @@ class Hint(NamedTuple):
 
 
 #: The number of jobs is not known either, so this wakes each pump.
-ANY: Final = Hint(None, jobs=MAX_CAP)
+ANY_QUEUE_HINT: Final = Hint(None, jobs=MAX_CONCURRENCY_LIMIT)
 
 
-def encode(hint: Hint) -> str:
+def encode_hint(hint: Hint) -> str:
     """Return a wake-up notification as the payload of a PostgreSQL ``NOTIFY``."""
     if hint.cancel:
         return '{"cancel": true}'
@@ -58,7 +63,7 @@ def encode(hint: Hint) -> str:
     return payload if len(payload) <= _MAX_PAYLOAD_BYTES else "{}"
 
 
-def probe(token: str) -> str:
+def build_probe_payload(token: str) -> str:
     """Return the payload of a NOTIFY that only tests delivery to its own sender."""
     return f'{_PROBE_PREFIX}"{token}"}}'
 
@@ -69,7 +74,7 @@ def is_probe(payload: str) -> bool:
 
 
 @lru_cache(maxsize=256)
-def decode(payload: str) -> Hint:
+def decode_hint(payload: str) -> Hint:
     """Parse a ``NOTIFY`` payload as a wake-up notification. An invalid one wakes all queues.
 
     Any database role may send a NOTIFY, so this accepts every string.
@@ -77,18 +82,18 @@ def decode(payload: str) -> Hint:
     try:
         fields = json.loads(payload)
     except (ValueError, RecursionError):
-        return ANY
+        return ANY_QUEUE_HINT
     if not isinstance(fields, dict):
-        return ANY
+        return ANY_QUEUE_HINT
     if fields.get("cancel") is True:
         return Hint(None, cancel=True)
     queue, priority, jobs = fields.get("q"), fields.get("p"), fields.get("n", 1)
     if isinstance(queue, str) and isinstance(priority, int) and priority in _VALID_PRIORITIES:
-        return Hint(queue, priority, jobs=jobs if isinstance(jobs, int) else MAX_CAP)
-    return ANY
+        return Hint(queue, priority, jobs=jobs if isinstance(jobs, int) else MAX_CONCURRENCY_LIMIT)
+    return ANY_QUEUE_HINT
 
 
-class Hub:
+class HintHub:
     """Passes wake-up notifications to this process's pumps, and throttles those to others.
 
     Safe to use from any thread. ``clock`` returns monotonic seconds.
@@ -98,7 +103,7 @@ class Hub:
         self._clock = clock
         self._lock = threading.Lock()
         self._listeners: tuple[Callable[[Hint], object], ...] = ()
-        self._sent: dict[tuple[str, str | None], float] = {}
+        self._last_sent_at: dict[tuple[str, str | None], float] = {}
 
     def subscribe(self, listener: Callable[[Hint], object]) -> Callable[[], None]:
         """Call ``listener`` with each wake-up notification. Return a function that stops this.
@@ -128,23 +133,26 @@ class Hub:
     def may_send(self, using: str, hint: Hint) -> bool:
         """Return whether to notify other processes.
 
-        Hints for one queue are throttled to one per ``HINT_WINDOW``. Cancel requests are not.
+        Hints for one queue are throttled to one per ``HINT_THROTTLE_WINDOW``. Cancel requests are
+        not.
         """
-        sent_at = self._sent.get((using, hint.queue))
+        sent_at = self._last_sent_at.get((using, hint.queue))
         return (
-            hint.cancel or sent_at is None or self._clock() - sent_at >= HINT_WINDOW.total_seconds()
+            hint.cancel
+            or sent_at is None
+            or self._clock() - sent_at >= HINT_THROTTLE_WINDOW.total_seconds()
         )
 
-    def sent(self, using: str, hint: Hint) -> None:
+    def record_sent(self, using: str, hint: Hint) -> None:
         """Record that a queue's wake-up notification was sent, which starts its throttling."""
-        self._sent[using, hint.queue] = self._clock()
+        self._last_sent_at[using, hint.queue] = self._clock()
 
 
 #: The hub of this process.
-hub: Final = Hub()
+hub: Final = HintHub()
 
 
-def announce(session: Session, levels: Iterable[tuple[str, int]]) -> None:
+def announce_due_jobs(session: Session, levels: Iterable[tuple[str, int]]) -> None:
     """Notify pumps after the commit that jobs are due.
 
     ``levels`` has one pair of queue and priority for each job, and higher priorities are more
@@ -155,10 +163,10 @@ def announce(session: Session, levels: Iterable[tuple[str, int]]) -> None:
         _send_on_commit(session, hints)
 
 
-def announce_any(session: Session) -> None:
+def announce_any_queue(session: Session) -> None:
     """Notify pumps after the commit that a job may be due in any queue."""
     if session.hints:
-        _send_on_commit(session, [ANY])
+        _send_on_commit(session, [ANY_QUEUE_HINT])
 
 
 def announce_cancel(session: Session) -> None:
@@ -214,9 +222,9 @@ def _broadcast_hints(session: Session, hints: Iterable[Hint]) -> None:
 
 def _send_notify(session: Session, notify: Statement[Any], hint: Hint) -> None:
     try:
-        session.executor.fetch(notify, {"channel": CHANNEL, "payload": encode(hint)})
+        session.executor.fetch(notify, {"channel": CHANNEL, "payload": encode_hint(hint)})
     except database_errors() as error:
         # The jobs are committed, so this error must not reach the caller.
         logger.warning("could not notify other processes, their pumps will poll: %s", error)
     else:
-        hub.sent(session.executor.using, hint)
+        hub.record_sent(session.executor.using, hint)

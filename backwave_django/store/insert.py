@@ -63,24 +63,26 @@ class _CreatedAtRow(NamedTuple):
     created_at: datetime
 
 
-def insert_plain(session: Session, jobs: Sequence[NewJob]) -> list[datetime]:
+def insert_simple_jobs(session: Session, jobs: Sequence[NewJob]) -> list[datetime]:
     """Insert jobs without unique keys and parents, all or none.
 
     Return their creation times.
     """
-    now = session.present()
+    now = session.clock_unless_in_sql()
     if len(jobs) == 1 and now is None:  # most requests enqueue one job, so this is a shortcut
-        row = job_row(jobs[0], now=None)
+        row = build_job_row(jobs[0], now=None)
         return [
             session.executor.fetch(
                 _build_single_insert_returning_time(_non_null_columns([row])), row
             )[0].created_at
         ]
-    created = session.database.insert(session, [job_row(job, now=now) for job in jobs], keyed=False)
+    created = session.database.insert(
+        session, [build_job_row(job, now=now) for job in jobs], keyed=False
+    )
     return [created[job.id] for job in jobs]
 
 
-def insert_related(
+def insert_with_keys_and_parents(
     session: Session,
     jobs: Sequence[NewJob],
     *,
@@ -97,7 +99,10 @@ def insert_related(
     rows = []
     for job in sorted(jobs, key=lambda job: job.unique_key or ""):
         held_key = None if job.id in followed else job.unique_key
-        row = job_row(job, now=clock) | {"unique_key": job.unique_key, "unique_live": held_key}
+        row = build_job_row(job, now=clock) | {
+            "unique_key": job.unique_key,
+            "unique_live": held_key,
+        }
         policy = "debounce" if job.debounce else job.if_duplicate.value
         row["if_duplicate"] = policy if job.unique_key else None
         if job.id in superseded:
@@ -115,7 +120,7 @@ _SUPERSEDED_COLUMNS: Final = {
 }
 
 
-def job_row(job: NewJob, *, now: datetime | None) -> dict[str, Any]:
+def build_job_row(job: NewJob, *, now: datetime | None) -> dict[str, Any]:
     """Return the column values of a new job.
 
     Without ``now``, the database's clock is used.
@@ -149,7 +154,7 @@ def job_row(job: NewJob, *, now: datetime | None) -> dict[str, Any]:
     }
 
 
-def insert_one_by_one(
+def insert_jobs_one_by_one(
     session: Session, rows: Sequence[NewRow], *, keyed: bool
 ) -> dict[UUID, datetime]:
     """Insert the jobs whose unique keys are free, singly.
@@ -209,7 +214,7 @@ def _coalesce_share_column(values: dict[str, str]) -> None:
         values["share"] = f"COALESCE({values['share']}, '')"
 
 
-def insert_at_once(
+def insert_jobs_in_bulk(
     session: Session, rows: Sequence[NewRow], *, keyed: bool
 ) -> dict[UUID, datetime]:
     """Insert jobs on PostgreSQL, up to 1,000 in each statement.
@@ -217,7 +222,7 @@ def insert_at_once(
     Jobs whose unique key is taken are skipped. Return the creation time of each other job by ID.
     """
     if len(rows) == 1:
-        return insert_one_by_one(session, rows, keyed=keyed)
+        return insert_jobs_one_by_one(session, rows, keyed=keyed)
     if len(rows) <= ENQUEUE_CHUNK:
         return _insert_job_chunk(session, rows, keyed=keyed)
     created: dict[UUID, datetime] = {}

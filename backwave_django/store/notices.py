@@ -12,11 +12,11 @@ from backwave_django.conf import get_config
 from backwave_django.models import Notice
 
 #: The least time between two checks. It is under a minute, or cron would skip every other run.
-INTERVAL: Final = timedelta(seconds=50)
+ALERT_CHECK_INTERVAL: Final = timedelta(seconds=50)
 #: How long others wait for a check that does not end, because its process has died.
-MAX_DURATION: Final = timedelta(minutes=5)
+MAX_ALERT_CHECK_DURATION: Final = timedelta(minutes=5)
 #: A problem that was gone for this long counts as new.
-FORGET_AFTER: Final = timedelta(minutes=15)
+FORGET_ALERT_AFTER: Final = timedelta(minutes=15)
 
 
 def _query_notices() -> QuerySet[Notice]:
@@ -24,7 +24,7 @@ def _query_notices() -> QuerySet[Notice]:
 
 
 @contextmanager
-def turn_to_check(*, late: timedelta, now: datetime) -> Iterator[bool]:
+def claim_alert_check(*, late: timedelta, now: datetime) -> Iterator[bool]:
     """Yield whether the caller should check for alerts now.
 
     Only one of several concurrent callers gets true, and only if the check is overdue by ``late``.
@@ -35,18 +35,18 @@ def turn_to_check(*, late: timedelta, now: datetime) -> Iterator[bool]:
     election = _query_notices().filter(cause="")
     is_due = last.next_check_at is None or last.next_check_at + late <= now
     unchanged = election.filter(next_check_at=last.next_check_at)
-    if not (is_due and unchanged.update(seen_at=now, next_check_at=now + MAX_DURATION)):
+    if not (is_due and unchanged.update(seen_at=now, next_check_at=now + MAX_ALERT_CHECK_DURATION)):
         yield False
         return
     try:
         missed = _query_notices().filter(seen_at__lt=last.seen_at).exclude(cause="")
-        missed.filter(Q(reported_at=None) | Q(seen_at__lte=now - FORGET_AFTER)).delete()
+        missed.filter(Q(reported_at=None) | Q(seen_at__lte=now - FORGET_ALERT_AFTER)).delete()
         yield True
     finally:
-        election.filter(seen_at=now).update(next_check_at=now + INTERVAL)
+        election.filter(seen_at=now).update(next_check_at=now + ALERT_CHECK_INTERVAL)
 
 
-def note(causes: Iterable[str], *, now: datetime) -> list[str]:
+def record_alert_causes(causes: Iterable[str], *, now: datetime) -> list[str]:
     """Record the causes of alerts that this check sees. Return the causes to report now.
 
     A cause is reported once, when two checks in a row have seen it.

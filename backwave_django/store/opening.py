@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 class DjangoExecutor(Executor):
     """Runs statements on the thread's Django connection, inside any open transaction."""
 
-    guards_statements = True
+    is_shared_with_caller = True
 
     def __init__(self, using: str) -> None:
         self.using = using
@@ -56,8 +56,8 @@ class DjangoExecutor(Executor):
         if statement.steps is not None and self.database.is_stepwise:
             return statement.steps(self, parameters)
         with self._cursor() as cursor:
-            rendered = statement.on(self.database)
-            cursor.execute(rendered.named, self.values.bound(parameters, rendered.names))
+            rendered = statement.render(self.database)
+            cursor.execute(rendered.named, self.values.bind_parameters(parameters, rendered.names))
             return self.values.rows(statement, cursor)
 
     def execute(self, statement: Statement[Any], parameters: Mapping[str, object]) -> int:
@@ -65,8 +65,8 @@ class DjangoExecutor(Executor):
         if statement.steps is not None and self.database.is_stepwise:
             return len(statement.steps(self, parameters))
         with self._cursor() as cursor:
-            rendered = statement.on(self.database)
-            cursor.execute(rendered.named, self.values.bound(parameters, rendered.names))
+            rendered = statement.render(self.database)
+            cursor.execute(rendered.named, self.values.bind_parameters(parameters, rendered.names))
             changed: int = cursor.rowcount
             return changed
 
@@ -79,15 +79,15 @@ class DjangoExecutor(Executor):
                 statement.steps(self, row)
         elif parameters:
             with self._cursor() as cursor:
-                rendered = statement.on(self.database)
-                bound = [self.values.bound(row, rendered.names) for row in parameters]
+                rendered = statement.render(self.database)
+                bound = [self.values.bind_parameters(row, rendered.names) for row in parameters]
                 cursor.executemany(rendered.named, bound)
 
     def _cursor(self) -> AbstractContextManager[Any]:
         wrapper = connections[self.using]
         return (
             _cursor_marking_rollback(wrapper)
-            if self.database.loses_transactions
+            if self.database.deadlock_ends_transaction
             else wrapper.cursor()
         )
 
@@ -160,9 +160,9 @@ def load_database(using: str) -> Database:
 
     Raises ``ConfigurationError`` if it cannot work.
     """
-    from backwave_django.store.backends import database_of  # noqa: PLC0415
+    from backwave_django.store.backends import backend_for_alias  # noqa: PLC0415
 
-    return database_of(using)
+    return backend_for_alias(using)
 
 
 #: The clocks that replace those of databases, by alias.
@@ -219,7 +219,7 @@ def open_pump_store(
     Nothing is opened before the first call.
     """
     config = get_config()
-    executor = load_database(using).open_pump(
+    executor = load_database(using).open_pump_connection(
         using,
         application_name=application_name,
         lease_duration=lease_duration,

@@ -14,16 +14,16 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.bounds import UNTIL_RESUMED
-from backwave_django.store.hints import announce_any
+from backwave_django.store.hints import announce_any_queue
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Id, Statement
-from backwave_django.store.sql.steps import lock_found
+from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.steps import lock_by_ids_sql
 
 #: The maximum number of jobs that one transaction parks or restores.
-BATCH: Final = 1_000
+PARKING_BATCH_SIZE: Final = 1_000
 
 
-class Pause(NamedTuple):
+class JobTypePauseRow(NamedTuple):
     """The pause of the job type ``name``, which may have ended."""
 
     name: str
@@ -36,15 +36,19 @@ class Pause(NamedTuple):
 
 
 SELECT_PAUSES: Final = "SELECT p.name, p.paused_until, p.is_finished FROM {type_pause} p"
-_LOCK_PAUSE: Final = Statement(SELECT_PAUSES + " WHERE p.name = %(name)s {lock:p}", Pause)
-_TRY_LOCK_JOBS: Final = Statement(lock_found("job", among="jobs"), Id)
+_LOCK_PAUSE: Final = Statement(SELECT_PAUSES + " WHERE p.name = %(name)s {lock:p}", JobTypePauseRow)
+_TRY_LOCK_JOBS: Final = Statement(lock_by_ids_sql("job", among="jobs"), IdRow)
 _TRY_LOCK_DUE_JOBS: Final = Statement(
-    lock_found(
-        "job", among="jobs", still="AND (t.state = 'scheduled' AND t.due_at <= %(now)s) IS TRUE"
+    lock_by_ids_sql(
+        "job",
+        among="jobs",
+        extra_condition="AND (t.state = 'scheduled' AND t.due_at <= %(now)s) IS TRUE",
     ),
-    Id,
+    IdRow,
 )
-_SELECT_ALREADY_PARKED: Final = Statement("SELECT p.id FROM {parked} p WHERE p.id {any:jobs}", Id)
+_SELECT_ALREADY_PARKED: Final = Statement(
+    "SELECT p.id FROM {parked} p WHERE p.id {any:jobs}", IdRow
+)
 _EXTEND_PARKING: Final = Statement(
     "UPDATE {parked} SET pause = %(name)s, parked_until = %(until)s WHERE id {any:jobs}"
 )
@@ -63,9 +67,9 @@ _SELECT_FIRST_PARKED_JOBS: Final = Statement(
 SELECT p.id FROM {parked} p {in_index_order}
 WHERE p.pause = %(name)s ORDER BY p.priority, p.due_at LIMIT %(limit)s
 """,
-    Id,
+    IdRow,
 )
-_SELECT_EXISTING_JOBS: Final = Statement("SELECT j.id FROM {job} j WHERE j.id {any:jobs}", Id)
+_SELECT_EXISTING_JOBS: Final = Statement("SELECT j.id FROM {job} j WHERE j.id {any:jobs}", IdRow)
 # A job that has got another due time meanwhile, for example from a debounce, keeps that one.
 _RESTORE_DUE_TIMES: Final = Statement(
     """
@@ -79,12 +83,12 @@ _MARK_PAUSE_FINISHED: Final = Statement(
 )
 
 
-def lock_pause(session: Session, name: str) -> Pause:
+def lock_pause(session: Session, name: str) -> JobTypePauseRow:
     """Lock and return the pause of a job type, which must have a row."""
     return session.executor.fetch(_LOCK_PAUSE, {"name": name})[0]
 
 
-def park(session: Session, name: str, job_ids: Sequence[UUID], *, now: datetime) -> None:
+def park_jobs(session: Session, name: str, job_ids: Sequence[UUID], *, now: datetime) -> None:
     """Park due jobs under the pause ``name``, if it has not ended.
 
     Locked jobs are skipped.
@@ -106,7 +110,7 @@ def park(session: Session, name: str, job_ids: Sequence[UUID], *, now: datetime)
         executor.execute(_POSTPONE_JOBS, {"jobs": locked, "until": until})
 
 
-def restore(session: Session, name: str, *, now: datetime) -> bool:
+def restore_parked_jobs(session: Session, name: str, *, now: datetime) -> bool:
     """Restore some parked jobs of a pause that has ended, in the order in which they start.
 
     Return whether another call would restore more. Locked jobs are left for a later call.
@@ -117,7 +121,9 @@ def restore(session: Session, name: str, *, now: datetime) -> bool:
             return False
         parked = [
             row.id
-            for row in executor.fetch(_SELECT_FIRST_PARKED_JOBS, {"name": name, "limit": BATCH})
+            for row in executor.fetch(
+                _SELECT_FIRST_PARKED_JOBS, {"name": name, "limit": PARKING_BATCH_SIZE}
+            )
         ]
         locked = _select_ids(session, _TRY_LOCK_JOBS, parked)
         skipped = set(
@@ -125,16 +131,16 @@ def restore(session: Session, name: str, *, now: datetime) -> bool:
         )
         if locked:
             executor.execute(_RESTORE_DUE_TIMES, {"jobs": locked})
-            announce_any(session)
+            announce_any_queue(session)
         if restored := [job_id for job_id in parked if job_id not in skipped]:
             executor.execute(_DELETE_PARKED_ROWS, {"jobs": restored})
-        if len(parked) < BATCH and not skipped:
+        if len(parked) < PARKING_BATCH_SIZE and not skipped:
             executor.execute(_MARK_PAUSE_FINISHED, {"name": name})
-    return len(parked) == BATCH and bool(restored)
+    return len(parked) == PARKING_BATCH_SIZE and bool(restored)
 
 
 def _select_ids(
-    session: Session, statement: Statement[Id], job_ids: Sequence[UUID], **parameters: object
+    session: Session, statement: Statement[IdRow], job_ids: Sequence[UUID], **parameters: object
 ) -> list[UUID]:
     if not job_ids:
         return []

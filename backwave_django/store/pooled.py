@@ -25,7 +25,7 @@ def has_pool(using: str) -> bool:
     return bool(connections.settings.get(using, {}).get("OPTIONS", {}).get("pool"))
 
 
-def returning_connection(call: Callable[P, T], *, using: str) -> Callable[P, T]:
+def wrap_to_release_connection(call: Callable[P, T], *, using: str) -> Callable[P, T]:
     """Wrap ``call``, so that it returns the connection if it took one from the pool of ``using``.
 
     A connection that the thread already had stays open, and so does one with a transaction.
@@ -46,12 +46,12 @@ def returning_connection(call: Callable[P, T], *, using: str) -> Callable[P, T]:
     return generator if isgeneratorfunction(call) else function
 
 
-def returns_connection(call: Callable[P, T]) -> Callable[P, T]:
-    """Decorate a public function with ``returning_connection``, for the database of the jobs."""
+def releases_pooled_connection(call: Callable[P, T]) -> Callable[P, T]:
+    """Decorate a public function with ``wrap_to_release_connection``, for the jobs' database."""
 
     @wraps(call)
     def function(*args: P.args, **kwargs: P.kwargs) -> T:
-        return returning_connection(call, using=get_config().database)(*args, **kwargs)
+        return wrap_to_release_connection(call, using=get_config().database)(*args, **kwargs)
 
     return function
 
@@ -67,7 +67,7 @@ def _release_new_connection(using: str) -> Iterator[None]:
             connection.close()
 
 
-class ReturningConnections:
+class ConnectionReleasingProxy:
     """A proxy for an object or a module.
 
     Its functions return the connections that they take to the pool.
@@ -80,7 +80,7 @@ class ReturningConnections:
     def __getattr__(self, name: str) -> Any:
         attribute = getattr(self._target, name)
         return (
-            returning_connection(attribute, using=self._using)
+            wrap_to_release_connection(attribute, using=self._using)
             if isroutine(attribute)
             else attribute
         )

@@ -8,18 +8,18 @@ from uuid import UUID
 
 from msgspec.structs import asdict
 
-from backwave_django.core.driver.handover import Predecessor
-from backwave_django.core.durations import stored_duration
+from backwave_django.core.driver.handover import EarlierPump
+from backwave_django.core.durations import clamp_seconds_to_duration
 from backwave_django.core.lifecycle.leases import (
-    DIED,
-    FINISHING,
+    PUMP_DIED_MESSAGE,
+    PUMP_FINISHING_MESSAGE,
     PumpHealth,
     PumpInfo,
     PumpStatus,
     can_run,
-    is_running,
+    is_pump_running,
 )
-from backwave_django.core.texts import make_storable, names_in, object_in
+from backwave_django.core.strings import dict_or_empty, make_storable, strings_in_list
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -73,7 +73,7 @@ FROM {pump} p WHERE p.stopped_at IS NULL
 _SELECT_RECENT_OTHER_PUMPS: Final = Statement(
     "SELECT p.started_at, p.seen_at, p.stopped_at FROM {pump} p"
     " WHERE p.seen_at > %(since)s AND p.id <> %(pump)s",
-    Predecessor,
+    EarlierPump,
 )
 
 
@@ -132,16 +132,22 @@ def retire(
     row = {"id": pump_id, "health": health.value, "problem": make_storable(problem), "now": now}
     counts = {name: getattr(status, name, None) for name in ("executing", "succeeded", "failed")}
     session.executor.execute(
-        _MARK_PUMP_STOPPED, {**row, **counts, "has_died": problem == DIED, "finishing": FINISHING}
+        _MARK_PUMP_STOPPED,
+        {
+            **row,
+            **counts,
+            "has_died": problem == PUMP_DIED_MESSAGE,
+            "finishing": PUMP_FINISHING_MESSAGE,
+        },
     )
 
 
-def find_predecessors(session: Session, *, pump_id: UUID, since: datetime) -> list[Predecessor]:
+def find_predecessors(session: Session, *, pump_id: UUID, since: datetime) -> list[EarlierPump]:
     """Return the times of the other pumps, running or not, that were seen after ``since``."""
     return session.executor.fetch(_SELECT_RECENT_OTHER_PUMPS, {"pump": pump_id, "since": since})
 
 
-def measure_lease_silence(session: Session, *, pump_id: UUID) -> timedelta:
+def measure_time_since_leases_expired(session: Session, *, pump_id: UUID) -> timedelta:
     """Return for how long other pumps have been seen since the last of all leases expired."""
     ((first_at, last_at),) = session.executor.fetch(
         _SELECT_HEARTBEATS_AFTER_LAST_LEASE, {"pump": pump_id}
@@ -149,13 +155,13 @@ def measure_lease_silence(session: Session, *, pump_id: UUID) -> timedelta:
     return last_at - first_at if first_at and last_at else timedelta(0)
 
 
-def running_pumps(session: Session, *, now: datetime) -> list[RunningPump]:
+def list_running_pumps(session: Session, *, now: datetime) -> list[RunningPump]:
     """Return the pumps that run at ``now``."""
     pumps = []
     for row in session.executor.fetch(_SELECT_UNSTOPPED_PUMPS, {}):
-        duration = stored_duration(row.lease_seconds)
-        if is_running(seen_at=row.seen_at, lease_duration=duration, stopped_at=None, now=now):
-            queues = tuple(names_in(json.loads(row.queues)))
-            wire_names = object_in(json.loads(row.wire_names))
+        duration = clamp_seconds_to_duration(row.lease_seconds)
+        if is_pump_running(seen_at=row.seen_at, lease_duration=duration, stopped_at=None, now=now):
+            queues = tuple(strings_in_list(json.loads(row.queues)))
+            wire_names = dict_or_empty(json.loads(row.wire_names))
             pumps.append(RunningPump(row.id, duration, queues, wire_names))
     return pumps

@@ -8,7 +8,7 @@ from uuid import UUID
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.tenant_jobs import tenant_in
+from backwave_django.store.tenant_jobs import extract_tenant_tags
 
 
 class _RepeatCandidateRow(NamedTuple):
@@ -30,7 +30,7 @@ WHERE s.unique_key = j.unique_key AND (s.state = 'succeeded') IS TRUE
     AND s.terminal_at >= j.created_at AND COALESCE(j.if_duplicate, '') <> 'debounce')"""
 _FAILED_JOBS_SQL: Final = """{job} j{index:PRIMARY} WHERE j.id {any:jobs} AND j.state <> 'succeeded'
   AND COALESCE(j.if_duplicate, '') <> 'wait' AND (j.key_has_succeeded IS TRUE OR (SELECT 1 FROM"""
-REPEATS: Final = Statement(
+SELECT_JOBS_WITH_LATER_SUCCESS: Final = Statement(
     _COLUMNS_SQL % "j" + _FAILED_JOBS_SQL + _LATER_SUCCESSES_SQL + " LIMIT 1) IS NOT NULL)",
     _RepeatCandidateRow,
 )
@@ -78,7 +78,7 @@ def _is_outdated(job: _DebouncedJobRow) -> bool:
     rule = getattr(registry.declared(job.wire_name), "unique", None)
     if job.newer_tags is None or not (job.if_duplicate or (rule and rule.debounce)):
         return False
-    return _is_same_or_public_tenant(tenant_in(json.loads(job.tags)), job.newer_tags)
+    return _is_same_or_public_tenant(extract_tenant_tags(json.loads(job.tags)), job.newer_tags)
 
 
 def find_repeats(session: Session, job_ids: Collection[UUID]) -> set[UUID]:
@@ -86,7 +86,11 @@ def find_repeats(session: Session, job_ids: Collection[UUID]) -> set[UUID]:
 
     That is the case if a job of the same tenant has succeeded with their unique key.
     """
-    candidates = session.executor.fetch(REPEATS, {"jobs": list(job_ids)}) if job_ids else ()
+    candidates = (
+        session.executor.fetch(SELECT_JOBS_WITH_LATER_SUCCESS, {"jobs": list(job_ids)})
+        if job_ids
+        else ()
+    )
     return {job.id for job in candidates if _has_succeeded_in_same_tenant(session, job)}
 
 
@@ -95,7 +99,7 @@ def _has_succeeded_in_same_tenant(session: Session, job: _RepeatCandidateRow) ->
     rule = None if job.if_duplicate else getattr(registry.declared(job.wire_name), "unique", None)
     if rule and rule.if_duplicate == "wait" and not rule.debounce:
         return False
-    tenant = tenant_in(json.loads(job.tags))
+    tenant = extract_tenant_tags(json.loads(job.tags))
     if job.key_has_succeeded or not tenant:
         return True
     successes = session.executor.fetch(_SELECT_LATER_SUCCESS_TAGS, {"job": job.id})
@@ -104,5 +108,5 @@ def _has_succeeded_in_same_tenant(session: Session, job: _RepeatCandidateRow) ->
 
 def _is_same_or_public_tenant(tenant: Mapping[str, object], other_tags: str) -> bool:
     # As at an enqueue, a job of the public schema counts for all tenants.
-    other = tenant_in(json.loads(other_tags))
+    other = extract_tenant_tags(json.loads(other_tags))
     return all(tenant[name] == other[name] for name in tenant.keys() & other.keys())

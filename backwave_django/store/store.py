@@ -1,8 +1,9 @@
 """The storage contract over Django, as a table of contents: one module implements each method."""
 
 from backwave_django.store import checkpoints, environment, pumps, repeats, tenant_jobs
-from backwave_django.store.claim import claim, turn
+from backwave_django.store.claim import claim, report_and_claim
 from backwave_django.store.enqueue import dependencies, enqueue
+from backwave_django.store.maintenance import deadlines, expired, heartbeat, purge
 from backwave_django.store.operators import (
     delete,
     job_types,
@@ -17,7 +18,6 @@ from backwave_django.store.report import attempt_counts, celery_values, report, 
 from backwave_django.store.schedules import actions, runs
 from backwave_django.store.sql.faults import translate_errors
 from backwave_django.store.sql.session import Session
-from backwave_django.store.upkeep import deadlines, expired, heartbeat, purge
 
 
 class DatabaseStore(Session):
@@ -32,22 +32,22 @@ class DatabaseStore(Session):
     start_workflow = translate_errors(workflows.start_workflow)
 
     claim = translate_errors(claim.claim)
-    turn = translate_errors(turn.turn)
-    report_inside = translate_errors(report.report_inside)
-    is_recorded = translate_errors(report.is_recorded)
+    report_and_claim = translate_errors(report_and_claim.report_and_claim)
+    report_in_transaction = translate_errors(report.report_in_transaction)
+    has_run_succeeded = translate_errors(report.has_run_succeeded)
     report = translate_errors(report.report)
     read_checkpoints = translate_errors(checkpoints.read_checkpoints)
     save_checkpoint = translate_errors(checkpoints.save_checkpoint)
     await_jobs = translate_errors(dependencies.await_jobs)
-    save_late = translate_errors(steps.save_late)
+    save_checkpoints_after_lease = translate_errors(steps.save_checkpoints_after_lease)
     send_event = translate_errors(steps.send_event)
     end_wait = translate_errors(steps.end_wait)
 
     register = translate_errors(pumps.register)
     retire = translate_errors(pumps.retire)
     heartbeat = translate_errors(heartbeat.heartbeat)
-    recover = translate_errors(expired.recover)
-    dispose = translate_errors(expired.dispose)
+    release_unknown_leases = translate_errors(expired.release_unknown_leases)
+    expire_dead_pump_leases = translate_errors(expired.expire_dead_pump_leases)
     expire_leases = translate_errors(expired.expire_leases)
     settle = translate_errors(deadlines.settle)
     purge = translate_errors(purge.purge)
@@ -55,11 +55,11 @@ class DatabaseStore(Session):
     # Beside the contract:
     retry_unroutable = translate_errors(unroutable.retry_unroutable)
     find_predecessors = translate_errors(pumps.find_predecessors)
-    measure_lease_silence = translate_errors(pumps.measure_lease_silence)
+    measure_time_since_leases_expired = translate_errors(pumps.measure_time_since_leases_expired)
     check_environment = translate_errors(environment.check_environment)
     adopt = translate_errors(environment.adopt)
-    add_attempts = translate_errors(attempt_counts.add_attempts)
-    write_successes = translate_errors(celery_values.write_successes)
+    add_attempt_counts = translate_errors(attempt_counts.add_attempt_counts)
+    write_celery_results = translate_errors(celery_values.write_celery_results)
     find_parts = translate_errors(steps.find_parts)
     foreign_jobs = staticmethod(tenant_jobs.foreign_jobs)
     find_repeats = translate_errors(repeats.find_repeats)
@@ -84,8 +84,8 @@ class DatabaseStore(Session):
     lift_hold = translate_errors(limits.lift_hold)
     set_window = translate_errors(limits.set_window)
 
-    put_schedule = translate_errors(actions.put_schedule)
-    drop_schedule = translate_errors(actions.drop_schedule)
+    save_runtime_schedule = translate_errors(actions.save_runtime_schedule)
+    delete_runtime_schedule = translate_errors(actions.delete_runtime_schedule)
     acknowledge_schedule = translate_errors(actions.acknowledge_schedule)
     load_due_schedules = translate_errors(runs.load_due_schedules)
     load_schedules = translate_errors(runs.load_schedules)

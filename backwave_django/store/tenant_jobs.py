@@ -9,7 +9,7 @@ from uuid import UUID
 from backwave_django.conf import get_config
 from backwave_django.jobs.runtime.carried import load_tenants, tenant_tags
 from backwave_django.jobs.runtime.context import current
-from backwave_django.jobs.tags import CARRIED
+from backwave_django.jobs.tags import CARRY_TAG_PREFIX
 from backwave_django.models import Job
 
 
@@ -19,21 +19,27 @@ def foreign_jobs(**lookups: object) -> set[UUID]:
         return set()
     rows = Job.objects.using(get_config().database).filter(**lookups).values_list("pk", "tags")
     # Jobs of earlier releases have only the carried tag.
-    assumed = {name: value for name, value in current_tenant.items() if CARRIED not in name}
+    assumed = {
+        name: value for name, value in current_tenant.items() if CARRY_TAG_PREFIX not in name
+    }
     foreign = {
         job_id for job_id, tags in rows if not current_tenant.items() <= (assumed | tags).items()
     }
     return foreign - {getattr(current(), "job_id", None)}
 
 
-def tenant_in(tags: Mapping[str, object]) -> dict[str, object]:
+def extract_tenant_tags(tags: Mapping[str, object]) -> dict[str, object]:
     """Return the tags of a job that say which tenant it belongs to.
 
     A job of the public schema has none.
     """
     tenants = load_tenants()
-    names, public = ({tenants.KEY}, {tenants.public_schema()}) if tenants else (set(), set())
-    carried = {CARRIED + entry[0]: repr(entry).lower() for entry in get_config().carry.items()}
+    names, public = (
+        ({tenants.TENANT_ID_TAG}, {tenants.public_schema()}) if tenants else (set(), set())
+    )
+    carried = {
+        CARRY_TAG_PREFIX + entry[0]: repr(entry).lower() for entry in get_config().carry.items()
+    }
     names |= {
         name
         for name, description in carried.items()

@@ -15,9 +15,9 @@ from functools import partial
 from typing import Final, TypeAlias
 
 from backwave_django.conf import get_config, problems
-from backwave_django.core.lifecycle.job import Enqueued, LeasedJob, NewJob
+from backwave_django.core.lifecycle.job import EnqueueResult, LeasedJob, NewJob
 
-Insert: TypeAlias = Callable[[Sequence[NewJob]], tuple[Enqueued, ...]]
+Insert: TypeAlias = Callable[[Sequence[NewJob]], tuple[EnqueueResult, ...]]
 
 _OTEL_PROVIDER_GETTERS: Final = (
     ("opentelemetry.trace", "get_tracer_provider"),
@@ -38,7 +38,7 @@ def reports_to_sentry() -> bool:
     return has_sentry() and get_config().sentry.enabled
 
 
-def send(jobs: Sequence[NewJob], insert: Insert) -> tuple[Enqueued, ...]:
+def send(jobs: Sequence[NewJob], insert: Insert) -> tuple[EnqueueResult, ...]:
     """Call ``insert(jobs)`` in a span and return its result.
 
     Each job stores the span's context.

@@ -22,7 +22,7 @@ _BAGGAGE_KEYS_BY_PRIORITY: Final = (
 )
 
 
-def with_sentry(traceparent: str | None, *, sentry_trace: str, baggage: str) -> str:
+def encode_trace_context(traceparent: str | None, *, sentry_trace: str, baggage: str) -> str:
     """Return what a job stores for a W3C ``traceparent``, if any, and Sentry's two headers."""
     stored = f"{_SENTRY_PREFIX}{sentry_trace} "
     if traceparent is not None:
@@ -35,7 +35,7 @@ def with_sentry(traceparent: str | None, *, sentry_trace: str, baggage: str) -> 
     return stored.rstrip(", ")
 
 
-def sentry_headers(stored: str | None) -> dict[str, str]:
+def decode_sentry_headers(stored: str | None) -> dict[str, str]:
     """Return Sentry's headers from what a job has stored, or an empty dictionary."""
     sentry_trace, _space, items = (stored or "").partition(_SENTRY_PREFIX)[2].partition(" ")
     if not sentry_trace:

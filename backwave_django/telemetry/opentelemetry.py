@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from backwave_django.core.lifecycle.job import Enqueued, LeasedJob, NewJob
+from backwave_django.core.lifecycle.job import EnqueueResult, LeasedJob, NewJob
 from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
@@ -45,8 +45,8 @@ def _get_cached_tracer(provider: TracerProvider) -> Tracer:
 
 
 def send(
-    jobs: Sequence[NewJob], insert: Callable[[Sequence[NewJob]], tuple[Enqueued, ...]]
-) -> tuple[Enqueued, ...]:
+    jobs: Sequence[NewJob], insert: Callable[[Sequence[NewJob]], tuple[EnqueueResult, ...]]
+) -> tuple[EnqueueResult, ...]:
     """Call ``insert(jobs)`` in a span and return its result.
 
     Each job stores the span's context.
@@ -65,7 +65,7 @@ def send(
         record_exception=False,
         set_status_on_exception=False,
     ) as span:
-        trace = current()
+        trace = current_traceparent()
         try:
             results = insert([replace(job, trace=trace) for job in jobs])
         except BaseException as error:
@@ -96,7 +96,7 @@ def add_creation_span(job: NewJob) -> NewJob:
         with tracer.start_as_current_span(
             name, kind=SpanKind.PRODUCER, attributes=initial_attributes
         ):
-            return replace(job, trace=current())
+            return replace(job, trace=current_traceparent())
     except Exception:  # a project's sampler must not halt a pump
         logger.exception("could not trace a job of schedule %s", job.schedule)
         return job
@@ -129,7 +129,7 @@ def mark_failed(span: Span, error: str) -> None:
     span.set_status(StatusCode.ERROR)
 
 
-def current() -> str | None:
+def current_traceparent() -> str | None:
     """Return the current span's W3C ``traceparent`` header, which jobs store."""
     from opentelemetry.trace.propagation import tracecontext  # noqa: PLC0415
 
@@ -138,7 +138,7 @@ def current() -> str | None:
     return carrier.get(_TRACEPARENT_HEADER)
 
 
-def context_of(traceparent: str | None) -> Context:
+def context_from_traceparent(traceparent: str | None) -> Context:
     """Return the context for a ``traceparent`` header, or an empty context if it is invalid."""
     from opentelemetry.context import Context  # noqa: PLC0415
     from opentelemetry.trace.propagation import tracecontext  # noqa: PLC0415
@@ -147,9 +147,9 @@ def context_of(traceparent: str | None) -> Context:
     return tracecontext.TraceContextTextMapPropagator().extract(carrier, Context())
 
 
-def follow(span: str | None) -> None:
+def attach_parent_span(span: str | None) -> None:
     """Make this thread's next spans children of ``span``, a header from another process."""
     if span is not None:
         from opentelemetry.context import attach  # noqa: PLC0415
 
-        attach(context_of(span))
+        attach(context_from_traceparent(span))

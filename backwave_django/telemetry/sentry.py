@@ -15,9 +15,9 @@ from typing import Any, Final, TypeAlias
 import sentry_sdk
 from msgspec.structs import replace
 
-from backwave_django.core.lifecycle.job import Enqueued, LeasedJob, NewJob
+from backwave_django.core.lifecycle.job import EnqueueResult, LeasedJob, NewJob
 from backwave_django.logs import SafeLogger
-from backwave_django.telemetry.contexts import sentry_headers, with_sentry
+from backwave_django.telemetry.contexts import decode_sentry_headers, encode_trace_context
 
 logger = SafeLogger("backwave.job")
 
@@ -30,7 +30,7 @@ _sdk: Final[Any] = sentry_sdk
 
 
 @contextmanager
-def logging_errors() -> Iterator[None]:
+def log_and_suppress_errors() -> Iterator[None]:
     """Log and swallow the errors of the block, because a failing Sentry must fail no job."""
     try:
         yield
@@ -78,12 +78,12 @@ class Span:
 def continue_trace(stored: str | None) -> None:
     """Put the current scopes into the trace that a job has stored, or else into a new trace."""
     continue_from = _sdk.traces.continue_trace if _uses_span_streaming() else _sdk.continue_trace
-    continue_from(sentry_headers(stored))
+    continue_from(decode_sentry_headers(stored))
 
 
 def start_root_span(name: str, *, op: str, stored: str | None, attributes: Attributes) -> Span:
     """Start this process's outermost span in the trace that a job has stored, or in a new one."""
-    headers = sentry_headers(stored)
+    headers = decode_sentry_headers(stored)
     if _uses_span_streaming():
         _sdk.traces.continue_trace(headers)
         span_attributes = {
@@ -127,10 +127,12 @@ def current_context(traceparent: str | None) -> str | None:
     sentry_trace = _sdk.get_traceparent()
     if not sentry_trace:
         return traceparent
-    return with_sentry(traceparent, sentry_trace=sentry_trace, baggage=_sdk.get_baggage() or "")
+    return encode_trace_context(
+        traceparent, sentry_trace=sentry_trace, baggage=_sdk.get_baggage() or ""
+    )
 
 
-def attributes_of(jobs: Sequence[NewJob | LeasedJob]) -> dict[str, str | int | float]:
+def messaging_attributes(jobs: Sequence[NewJob | LeasedJob]) -> dict[str, str | int | float]:
     """Return the attributes that Sentry's queue monitoring reads of producers and consumers."""
     attributes: dict[str, str | int | float] = {
         "messaging.system": "backwave",
@@ -144,18 +146,20 @@ def attributes_of(jobs: Sequence[NewJob | LeasedJob]) -> dict[str, str | int | f
 
 
 def send(
-    jobs: Sequence[NewJob], insert: Callable[[Sequence[NewJob]], tuple[Enqueued, ...]]
-) -> tuple[Enqueued, ...]:
+    jobs: Sequence[NewJob], insert: Callable[[Sequence[NewJob]], tuple[EnqueueResult, ...]]
+) -> tuple[EnqueueResult, ...]:
     """Call ``insert(jobs)`` in a span and return its result. Each job stores the span's context.
 
     Outside any span, the jobs store nothing. They would otherwise all join the one trace that the
     SDK gives a whole process, and share its sampling decision.
     """
     names, span, results = {job.wire_name for job in jobs}, None, None
-    with logging_errors():
+    with log_and_suppress_errors():
         if not all(map(is_celery_task, names)):
             name = jobs[0].wire_name if len(names) == 1 else "several job types"
-            span = _start_child_span(name, op="queue.publish", attributes=attributes_of(jobs))
+            span = _start_child_span(
+                name, op="queue.publish", attributes=messaging_attributes(jobs)
+            )
         if span is not None:
             stored = {trace: current_context(trace) for trace in {job.trace for job in jobs}}
             jobs = [replace(job, trace=stored[job.trace]) for job in jobs]
@@ -164,7 +168,7 @@ def send(
         return results
     finally:
         if span is not None:
-            with logging_errors():
+            with log_and_suppress_errors():
                 if results is not None and len(results) == 1:
                     span.set({"messaging.message.id": str(results[0].id)})
                 span.end(has_failed=results is None)
@@ -182,7 +186,7 @@ def unsampled() -> Iterator[None]:
         yield
 
 
-@logging_errors()
+@log_and_suppress_errors()
 def stop_sampling() -> None:
     """Put the current scope into a trace that is not sampled, until something starts another."""
     if _uses_span_streaming():

@@ -18,9 +18,9 @@ register = template.Library()
 def backwave_overview(context: RequestContext) -> dict[str, Any]:
     """Show the alerts and the current activity that the user has permission to see."""
     # Django imports this module at its start, also in projects without the admin.
-    from backwave_django.admin.overview import panel  # noqa: PLC0415
+    from backwave_django.admin.overview import dashboard_context  # noqa: PLC0415
 
-    return {**panel(context["request"]), "csp_nonce": _get_csp_nonce(context)}
+    return {**dashboard_context(context["request"]), "csp_nonce": _get_csp_nonce(context)}
 
 
 @register.simple_tag(takes_context=True)

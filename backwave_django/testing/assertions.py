@@ -13,7 +13,7 @@ from backwave_django.core.errors import JobGone, UndecodablePayload, WrongArgume
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.declare.registry import AnyJobType, registry
 from backwave_django.jobs.handles import JobHandle
-from backwave_django.jobs.payload.codec import UNNAMED
+from backwave_django.jobs.payload.codec import UNNAMED_ARGS_KEY
 from backwave_django.jobs.payload.extended_types import MASK, SECRET_TAG
 from backwave_django.jobs.ports import JobHistory, JobRecord
 
@@ -49,7 +49,7 @@ class NamedCall(NamedTuple):
         """Return whether ``actual`` has this job type and all expected arguments."""
         return not any(self.distance(actual))
 
-    def matches_as_text(self, actual: NamedCall) -> bool:
+    def matches_ignoring_types(self, actual: NamedCall) -> bool:
         """Return whether ``actual`` would match if types did not count, as with 1 and "1"."""
         expected, stored = (
             call._replace(arguments=_stringify_values(call.arguments)) for call in (self, actual)
@@ -63,7 +63,7 @@ def expected_call(wire_name: str, args: Sequence[Any], kwargs: Mapping[str, Any]
     Raises ``TypeError`` if the job cannot take it.
     """
     job_type = registry.get(wire_name)
-    if not job_type.parameters.is_guess:
+    if not job_type.parameters.is_signature_uncertain:
         job_type.parameters.signature.bind_partial(*args, **kwargs)
     return _bind_argument_names(job_type, args, kwargs)
 
@@ -111,7 +111,7 @@ def _bind_argument_names(
         job_type.parameters.ordered,
         job_type.parameters.signature.parameters.values(),
     )
-    variadic = {UNNAMED: rest} if (rest := args[len(names) :]) else {}
+    variadic = {UNNAMED_ARGS_KEY: rest} if (rest := args[len(names) :]) else {}
     arguments = {**dict(zip(names, args, strict=False)), **variadic, **kwargs}
     defaults = {
         parameter.name: parameter.default

@@ -31,7 +31,7 @@ class VirtualClock:
         """Return the virtual time, in UTC."""
         return self._now
 
-    def as_timezone_now(self) -> AbstractContextManager[Any]:
+    def patch_timezone_now(self) -> AbstractContextManager[Any]:
         """Return a context manager in which Django's ``timezone.now()`` gives the virtual time."""
 
         def now(tz: tzinfo | None = None) -> datetime:
@@ -46,18 +46,22 @@ class VirtualClock:
         """Move forward to ``instant``. A time in the past changes nothing."""
         self._now = max(self._now, instant)
 
-    def mark(self) -> float:
+    def monotonic(self) -> float:
         """Return the seconds since the clock was made."""
         return (self._now - self._start).total_seconds()
 
-    def observe(self, database_clock: datetime, *, sent_at: float, received_at: float) -> bool:
+    def adjust_to_database_time(
+        self, database_clock: datetime, *, sent_at: float, received_at: float
+    ) -> bool:
         """Return whether the database's reported time equals the virtual time.
 
         Changes nothing.
         """
         return database_clock == self._now and sent_at <= received_at
 
-    def adopt(self, database_clock: datetime, *, sent_at: float, received_at: float) -> None:
+    def set_to_database_time(
+        self, database_clock: datetime, *, sent_at: float, received_at: float
+    ) -> None:
         """Move the virtual time forward to ``database_clock``."""
         if sent_at <= received_at:
             self.move_to(database_clock)

@@ -70,7 +70,7 @@ class CommitHooks:
                         if not is_robust:
                             yield error
 
-    def count_earlier(self) -> int:
+    def count_callbacks_before_open(self) -> int:
         """Count the project's ``on_commit`` callbacks from before the ``Harness`` was opened."""
         return sum(
             not isinstance(callback, _RunOnceCallback)
@@ -81,7 +81,7 @@ class CommitHooks:
 
 
 @contextmanager
-def refusing_bare_locks(wrapper: BaseDatabaseWrapper) -> Iterator[None]:
+def forbid_locks_outside_atomic(wrapper: BaseDatabaseWrapper) -> Iterator[None]:
     """Refuse ``select_for_update`` if only the test's transaction is open, as production would."""
     for_update_sql = wrapper.ops.for_update_sql
 

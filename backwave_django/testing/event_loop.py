@@ -26,7 +26,7 @@ def _get_shared_event_loop(_process: int) -> EventLoop:
     return EventLoop("harness-loop")
 
 
-class CallingThread:
+class InlineSyncCallRunner:
     """Runs the ``sync_to_async`` calls of async jobs on the test's own thread and connections."""
 
     def __init__(self) -> None:
@@ -48,11 +48,11 @@ class CallingThread:
         )
         while isinstance(message := self._events.get(), SyncCallExecutor):
             message.run()
-            if message.has_more():
+            if message.has_queued_calls():
                 self._events.put(message)
         return message[0]
 
-    def ask(self, sync_calls: SyncCallExecutor) -> None:
+    def request_thread(self, sync_calls: SyncCallExecutor) -> None:
         """Queue an attempt's next synchronous call, to run on the test's thread."""
         self._events.put(sync_calls)
 
@@ -62,10 +62,10 @@ class CallingThread:
         A pump would replace a stuck thread, but tests have no timeouts.
         """
 
-    def arrive(self) -> None:
+    def attach_to_thread(self) -> None:
         """Do nothing when an attempt takes the thread, as it uses the test's connections."""
 
-    def leave(self) -> bool:
+    def try_detach_from_thread(self) -> bool:
         """Return true, because the attempt may always leave the test's thread."""
         return True
 

@@ -24,16 +24,20 @@ from backwave_django.jobs.enqueue.enqueue import BoundOptions
 from backwave_django.jobs.enqueue.options import NO_OPTIONS
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle
-from backwave_django.jobs.tasks.adapter import as_job
+from backwave_django.jobs.tasks.adapter import task_to_job_type
 from backwave_django.logs import SafeLogger
-from backwave_django.monitor.next_due import list_waiting_jobs, next_instant, queues_in_use
+from backwave_django.monitor.next_due import (
+    find_next_due_time,
+    find_queues_to_serve,
+    list_waiting_jobs,
+)
 from backwave_django.store.opening import DjangoExecutor, override_clock, with_observers
 from backwave_django.testing.assertions import NamedCall, calls_of_type, expected_call, read_calls
 from backwave_django.testing.clock import VirtualClock
 from backwave_django.testing.commit_hooks import CommitHooks
 from backwave_django.testing.inline import InlineAttempts
+from backwave_django.testing.inline_pump import AttemptFunction, InlinePump, groups_by_retry_policy
 from backwave_django.testing.schedules import HarnessStore
-from backwave_django.testing.turns import Round, Run, groups_for
 
 logger = SafeLogger("backwave")
 
@@ -110,7 +114,7 @@ class Harness:
         with ExitStack() as exits:
             exits.enter_context(override_clock(self._using, self._clock.now))
             if self._virtual_now:
-                exits.enter_context(self._clock.as_timezone_now())
+                exits.enter_context(self._clock.patch_timezone_now())
             exits.callback(
                 ports.wire, ports.wire(replace(ports.get_ports(), advance=self._advance_until))
             )
@@ -150,10 +154,10 @@ class Harness:
         """
         self._run_commit_callbacks()
         attempt_count = self._run_due_jobs(self._attempts.run)
-        if not (attempt_count or self._has_run) and self._hooks.count_earlier():
+        if not (attempt_count or self._has_run) and self._hooks.count_callbacks_before_open():
             logger.warning("the harness found no job, and %s", _EARLIER_CALLBACKS_HINT)
         self._has_run = True
-        errors, lost_writes = self._attempts.take_errors(), self._attempts.take_lost_writes()
+        errors, lost_writes = self._attempts.take_errors(), self._attempts.take_lost_writes_error()
         if errors and self.raises:
             errors[0].add_note("A job raised this. To let jobs fail, use Harness(raises=False).")
             raise errors[0]
@@ -177,7 +181,9 @@ class Harness:
         target = self.now + step
         attempt_count = self.run_until_idle()
         while self.now < target and not should_stop():
-            instant = next_instant(after=self.now, using=self._using, schedules=self._store.chosen)
+            instant = find_next_due_time(
+                after=self.now, using=self._using, schedules=self._store.chosen
+            )
             self._clock.move_to(min(instant or target, target))
             attempt_count += self.run_until_idle()
         return attempt_count
@@ -213,7 +219,7 @@ class Harness:
         error = AssertionError(f"{expected} is not enqueued. Nearest waiting jobs:{listing}")
         if not nearest:
             error.add_note("Jobs that have run are no longer waiting, so assert before they run.")
-        if self._hooks.count_earlier():
+        if self._hooks.count_callbacks_before_open():
             error.add_note(f"Note that the harness {_EARLIER_CALLBACKS_HINT}.")
         raise error
 
@@ -235,7 +241,7 @@ class Harness:
         if calls:
             listing = "".join(f"\n  {call}" for call in calls[:5])
             raise AssertionError(f"Expected no such job, but found {len(calls):,}:{listing}")
-        if self._hooks.count_earlier():
+        if self._hooks.count_callbacks_before_open():
             logger.warning("the harness found no job, and %s", _EARLIER_CALLBACKS_HINT)
 
     def assert_ran(self, job: Any, /, *args: Any, **kwargs: Any) -> JobHandle:
@@ -269,13 +275,13 @@ class Harness:
 
     def _executed_calls_of_type(self, expected: NamedCall) -> dict[JobHandle, NamedCall]:
         self._check_open()
-        return calls_of_type(self._attempts.ran.values(), expected)
+        return calls_of_type(self._attempts.attempted_jobs.values(), expected)
 
     def fail_next(self, job: Any, error: BaseException | type[BaseException] | None = None) -> None:
         """Make the next attempt of ``job``, a job type or wire name, fail with ``error``."""
         self._check_open()
         error = error() if isinstance(error, type) else error
-        self._attempts.failures[_wire_name_ignoring_arguments(job)].append(
+        self._attempts.planned_failures[_wire_name_ignoring_arguments(job)].append(
             error or RuntimeError("planned by the test")
         )
 
@@ -289,7 +295,7 @@ class Harness:
         self._check_open()
         if after < 1:
             raise ValueError(f"after={after}: must be 1 or more")
-        self._attempts.stops[_wire_name_ignoring_arguments(job)].append(after)
+        self._attempts.planned_stops[_wire_name_ignoring_arguments(job)].append(after)
 
     def crash_pump(self) -> int:
         """Simulate a pump that claims all due jobs and dies. Return the number of these jobs.
@@ -306,13 +312,13 @@ class Harness:
         for error in () if self._is_running else self._hooks.run():
             raise error
 
-    def _run_due_jobs(self, run: Run) -> int:
+    def _run_due_jobs(self, run: AttemptFunction) -> int:
         if self._is_running:
             raise RuntimeError(
                 "a job waits for another job, but a harness runs one job at a time; "
                 "use options(after=...) or a workflow, or raise backwave.Snooze"
             )
-        self._store.check_chosen()
+        self._store.check_selected_schedules_exist()
         if self._restarts_schedules:
             self._restarts_schedules = False
             self._store.restart_later_schedules()
@@ -320,9 +326,12 @@ class Harness:
         try:
             attempt_count = 0
             while True:
-                previous_count, groups = attempt_count, groups_for(queues_in_use(using=self._using))
+                previous_count, groups = (
+                    attempt_count,
+                    groups_by_retry_policy(find_queues_to_serve(using=self._using)),
+                )
                 for group in groups:
-                    attempt_count = Round(
+                    attempt_count = InlinePump(
                         store=self._store,
                         clock=self._clock,
                         group=group,
@@ -358,7 +367,7 @@ def _get_signature_arguments(job: Any) -> tuple[Sequence[Any], Mapping[str, Any]
 
 def _warn_if_only_argument_types_differ(expected: NamedCall, calls: Iterable[NamedCall]) -> None:
     """Warn if a negative assertion holds only because its arguments have other types."""
-    if similar := next(filter(expected.matches_as_text, calls), None):
+    if similar := next(filter(expected.matches_ignoring_types, calls), None):
         text = f"{expected} differs from {similar} only in the types of its arguments"
         warnings.warn(text, stacklevel=3)
 
@@ -399,4 +408,4 @@ def _resolve_wire_name(job: Any) -> str:
     """
     if hasattr(job, "apply_async"):  # a Celery task
         job = registry.get(job.name)
-    return job if isinstance(job, str) else str(as_job(job).wire_name)
+    return job if isinstance(job, str) else str(task_to_job_type(job).wire_name)

@@ -22,27 +22,32 @@ from django.utils import timezone, translation
 
 from backwave_django.conf import get_config
 from backwave_django.core.driver import events as e
-from backwave_django.core.lifecycle.checkpoints import Setbacks
+from backwave_django.core.lifecycle.checkpoints import FailureCounts
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.core.signals import CannotReplay, GiveUp, RetryAfter
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime import services
-from backwave_django.jobs.runtime.cancellation import Signals
-from backwave_django.jobs.runtime.carried import applied, load_tenants
-from backwave_django.jobs.tags import CARRIED, OBSERVING, causes, causes_in
+from backwave_django.jobs.runtime.cancellation import AttemptSignals
+from backwave_django.jobs.runtime.carried import apply_carried_values, load_tenants
+from backwave_django.jobs.tags import (
+    CARRY_TAG_PREFIX,
+    OBSERVER_TAG_PREFIX,
+    causing_observers,
+    get_causing_observers,
+)
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner
 from backwave_django.pumps.attempts.execution import make_failure_event
 from backwave_django.pumps.attempts.runner import AttemptRunner
-from backwave_django.pumps.attempts.scope import Scopes
+from backwave_django.pumps.attempts.scope import AttemptScopes
 from backwave_django.pumps.attempts.setup import load_middleware
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger
-from backwave_django.pumps.reporting.progress import ProgressBoard
-from backwave_django.pumps.retries import RetryDecision, decide
-from backwave_django.testing.commit_hooks import CommitHooks, refusing_bare_locks
-from backwave_django.testing.event_loop import CallingThread
-from backwave_django.testing.turns import harness_group
+from backwave_django.pumps.reporting.progress import ProgressBuffer
+from backwave_django.pumps.retries import RetryDecision, decide_retry
+from backwave_django.testing.commit_hooks import CommitHooks, forbid_locks_outside_atomic
+from backwave_django.testing.event_loop import InlineSyncCallRunner
+from backwave_django.testing.inline_pump import harness_group
 
 if TYPE_CHECKING:
     from backwave_django.store.store import DatabaseStore
@@ -77,7 +82,7 @@ class _ErrorCollectingLogger(AttemptLogger):
         """Do nothing, so that the exception keeps its frames for a debugger."""
 
 
-class _VirtualTimeSignals(Signals):
+class _VirtualTimeSignals(AttemptSignals):
     """The stop signals of a job in a test.
 
     ``ctx.wait`` advances virtual time instead of sleeping.
@@ -87,7 +92,7 @@ class _VirtualTimeSignals(Signals):
         super().__init__()
         self._advance_time = pass_time
         self._wait_count = 0
-        self._waited = 0.0
+        self._waited_seconds = 0.0
 
     def wait(self, seconds: float) -> str:
         reason = super().wait(0)
@@ -99,14 +104,14 @@ class _VirtualTimeSignals(Signals):
                 f"the job function has waited {MAX_WAITS:,} times: in a harness, nothing else "
                 "happens meanwhile; to wait for other jobs, use ctx.gather"
             )
-        self._waited += seconds
+        self._waited_seconds += seconds
         self._advance_time(timedelta(seconds=seconds))
         return ""
 
     async def asleep(self, seconds: float) -> str:
-        until = self._waited + seconds
+        until = self._waited_seconds + seconds
         await asyncio.sleep(0)  # the job's other tasks run meanwhile, and may move the time
-        return self.wait(max(0.0, until - self._waited))
+        return self.wait(max(0.0, until - self._waited_seconds))
 
 
 class _StoppableAssignment(Assignment, kw_only=True):
@@ -117,8 +122,10 @@ class _StoppableAssignment(Assignment, kw_only=True):
 
     saves_left: int | None
 
-    def saved(self, setbacks: Setbacks | None) -> None:
-        Assignment.saved(self, setbacks)  # a class with slots does not know its own super()
+    def set_failure_counts_if_given(self, failure_counts: FailureCounts | None) -> None:
+        Assignment.set_failure_counts_if_given(
+            self, failure_counts
+        )  # a class with slots does not know its own super()
         if self.saves_left is not None:
             self.saves_left -= 1
             if self.saves_left <= 0:
@@ -131,27 +138,27 @@ class InlineAttempts:
     def __init__(self, *, clock: VirtualClock, store: DatabaseStore, hooks: CommitHooks) -> None:
         self._clock = clock
         self._hooks = hooks
-        self._thread = CallingThread()
+        self._thread = InlineSyncCallRunner()
         self._errors = _ErrorCollectingLogger()
-        self.progress = ProgressBoard()
+        self.progress = ProgressBuffer()
         self._attempts = AttemptRunner(
             clock=clock,
-            scopes=Scopes(new_container=services.new_container, connections=None),
+            scopes=AttemptScopes(new_container=services.new_container, connections=None),
             progress=self.progress,
             # No other connection holds a lock here, and a lock timeout would outlive the attempt.
             transactions=AtomicRunner(
                 open_store=lambda: store, clock=clock, max_wait=None, progress=self.progress
             ),
             middleware=load_middleware(get_config().middleware),
-            activity=self._errors,
+            attempt_logger=self._errors,
             new_sync_calls=self._thread.new_sync_calls,
         )
         #: By job name, the errors with which the next attempts fail instead of running.
-        self.failures: dict[str, list[BaseException]] = defaultdict(list)
+        self.planned_failures: dict[str, list[BaseException]] = defaultdict(list)
         #: By job name, after how many saves a shutdown begins in each of the next attempts.
-        self.stops: dict[str, list[int]] = defaultdict(list)
+        self.planned_stops: dict[str, list[int]] = defaultdict(list)
         #: Each job that has had an attempt. Retention may have deleted its row since.
-        self.ran: dict[UUID, LeasedJob] = {}
+        self.attempted_jobs: dict[UUID, LeasedJob] = {}
         self._lost_writes_error: Exception | None = None
 
     def take_errors(self) -> list[BaseException]:
@@ -159,7 +166,7 @@ class InlineAttempts:
         raised, self._errors.raised = self._errors.raised, []
         return raised
 
-    def take_lost_writes(self) -> Exception | None:
+    def take_lost_writes_error(self) -> Exception | None:
         """Return and clear the error for a job whose writes a broken test transaction lost."""
         error, self._lost_writes_error = self._lost_writes_error, None
         return error
@@ -169,20 +176,23 @@ class InlineAttempts:
 
         The last is how it ended.
         """
-        self.ran[job.job_id] = job
+        self.attempted_jobs[job.job_id] = job
         tenants = load_tenants()
         # A pump does not inherit the tenant of the test or its last request.
-        with tenants.in_public() if tenants else nullcontext():
-            return self._run(job, pump_id)
+        with tenants.in_public_schema() if tenants else nullcontext():
+            return self._run_in_savepoints(job, pump_id)
 
-    def _run(self, job: LeasedJob, pump_id: UUID) -> tuple[e.Event, ...]:
-        planned_errors = self.failures.get(job.wire_name)
+    def _run_in_savepoints(self, job: LeasedJob, pump_id: UUID) -> tuple[e.Event, ...]:
+        planned_errors = self.planned_failures.get(job.wire_name)
         if planned_errors:
             return (self._build_failure_event(job, planned_errors.pop(0)),)
         events: list[e.Event] = []
-        stops = self.stops.get(job.wire_name)
+        planned_stops = self.planned_stops.get(job.wire_name)
         assignment = _StoppableAssignment(
-            job, pump_id=pump_id, tell=events.append, saves_left=stops.pop(0) if stops else None
+            job,
+            pump_id=pump_id,
+            send_to_pump=events.append,
+            saves_left=planned_stops.pop(0) if planned_stops else None,
         )
         assignment.signals = _VirtualTimeSignals(partial(self._advance_time, assignment))
         self._advance_time(assignment, timedelta(0))  # jobs of the same claim may have waited
@@ -191,7 +201,7 @@ class InlineAttempts:
         with ExitStack() as stack:
             for savepoint in savepoints:
                 stack.enter_context(savepoint.wrapper.execute_wrapper(savepoint))
-                stack.enter_context(refusing_bare_locks(savepoint.wrapper))
+                stack.enter_context(forbid_locks_outside_atomic(savepoint.wrapper))
             ended = copy_context().run(self._run_attempt, assignment)
         for savepoint in savepoints:
             if not savepoint.end() and savepoint.has_writes:
@@ -215,11 +225,14 @@ class InlineAttempts:
         The job's ``CARRY`` values, such as its tenant, apply while the callbacks run.
         """
         with ExitStack() as stack:
-            if OBSERVING in job.tags:
-                stack.callback(causes.reset, causes.set(causes_in(job.wire_name, job.tags)))
-            if CARRIED in job.tags:
+            if OBSERVER_TAG_PREFIX in job.tags:
+                stack.callback(
+                    causing_observers.reset,
+                    causing_observers.set(get_causing_observers(job.wire_name, job.tags)),
+                )
+            if CARRY_TAG_PREFIX in job.tags:
                 with suppress(Exception):  # The attempt has failed with it, and left no callbacks.
-                    stack.enter_context(applied(job.tags))
+                    stack.enter_context(apply_carried_values(job.tags))
             return list(self._hooks.run())
 
     def _run_attempt(self, assignment: Assignment) -> e.AttemptEnded:
@@ -239,9 +252,14 @@ class InlineAttempts:
 
     def _build_failure_event(self, job: LeasedJob, error: BaseException) -> e.AttemptFailed:
         now = self._clock.now()
-        decision = decide(error, job=job, job_type=registry.find(job.wire_name), now=now)
+        decision = decide_retry(error, job=job, job_type=registry.find(job.wire_name), now=now)
         return make_failure_event(
-            error, job=job, decision=decision, started_at=now, now=now, activity=AttemptLogger()
+            error,
+            job=job,
+            decision=decision,
+            started_at=now,
+            now=now,
+            attempt_logger=AttemptLogger(),
         )
 
 

@@ -5,17 +5,21 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from backwave_django.core.schedules.schedule import DueQuery, SchedulesAnswer
-from backwave_django.core.schedules.transitions import restart
+from backwave_django.core.schedules.schedule import DueSchedulesQuery, SchedulePage
+from backwave_django.core.schedules.transitions import replan_from_now
 from backwave_django.monitor.next_due import first_schedule_names, has_schedule
-from backwave_django.store.schedules.rows import read_schedules, select_active, update_schedules
+from backwave_django.store.schedules.rows import (
+    build_active_schedules_query,
+    read_schedules,
+    update_schedules,
+)
 from backwave_django.store.store import DatabaseStore
 
-_SELECT_CHOSEN_SCHEDULES: Final = select_active(
+_SELECT_CHOSEN_SCHEDULES: Final = build_active_schedules_query(
     "(s.name {any:chosen} OR s.wire_name {any:chosen}) AND (s.shape = '' OR s.next_at <= %(now)s)"
     " ORDER BY s.next_at, s.name"
 )
-_SELECT_SCHEDULES_CREATED_LATER: Final = select_active("s.created_at > %(now)s")
+_SELECT_SCHEDULES_CREATED_LATER: Final = build_active_schedules_query("s.created_at > %(now)s")
 
 
 class HarnessStore(DatabaseStore):
@@ -24,7 +28,7 @@ class HarnessStore(DatabaseStore):
     #: Names of schedules and wire names of their job types. ``None`` stands for all.
     chosen: frozenset[str] | None = None
 
-    def load_due_schedules(self, query: DueQuery, *, now: datetime) -> SchedulesAnswer:
+    def load_due_schedules(self, query: DueSchedulesQuery, *, now: datetime) -> SchedulePage:
         """Return the schedules that a pump should examine now, among those the test has chosen."""
         if self.chosen is None:
             return super().load_due_schedules(query, now=now)
@@ -33,9 +37,9 @@ class HarnessStore(DatabaseStore):
             if self.chosen
             else ()
         )
-        return SchedulesAnswer(schedules=tuple(rows), full=False, clock=self.clock())
+        return SchedulePage(schedules=tuple(rows), full=False, clock=self.clock())
 
-    def check_chosen(self) -> None:
+    def check_selected_schedules_exist(self) -> None:
         """Raise ``ValueError`` if the test has chosen a schedule that is not stored."""
         using = self.executor.using
         for name in sorted(self.chosen or ()):
@@ -47,4 +51,6 @@ class HarnessStore(DatabaseStore):
         """Restart the schedules created after the virtual time, so that they count from it."""
         now = self.clock()
         later = read_schedules(self, _SELECT_SCHEDULES_CREATED_LATER, now=now)
-        update_schedules(self, [restart(replace(row, created_at=now), now=now) for row in later])
+        update_schedules(
+            self, [replan_from_now(replace(row, created_at=now), now=now) for row in later]
+        )

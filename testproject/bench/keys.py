@@ -10,7 +10,7 @@ from django.db import connection
 from django.utils import timezone
 
 from backwave_django.core.contract import ClaimRequest
-from backwave_django.core.limits.keys import Cap, Declared, Limits
+from backwave_django.core.limits.keys import DeclaredLimits, LimitSpec, LimitTable
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.store import default_store
@@ -24,7 +24,9 @@ FEW_KEYS, MANY_KEYS = 100, 20_000
 _SETTLE_SECONDS: Final = 12
 _IDLE_POLLS: Final = 100
 #: The limits of the job types ``full`` and ``orm-1-limit``, for claims without a pump.
-_DECLARED: Final = Declared(Limits({"bench.full": Cap(1), "bench.customer:*": Cap(10_000)}))
+_DECLARED: Final = DeclaredLimits(
+    LimitTable({"bench.full": LimitSpec(1), "bench.customer:*": LimitSpec(10_000)})
+)
 
 
 def many_keys(bench: Bench) -> dict[str, Any]:

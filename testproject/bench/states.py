@@ -15,12 +15,12 @@ from django.utils import timezone
 from backwave_django.conf import get_config
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.driver.events import AttemptSucceeded
-from backwave_django.core.driver.verdicts import judge
-from backwave_django.core.lifecycle.checkpoints import WAITING, WaitKind
+from backwave_django.core.driver.verdicts import decide_outcome
+from backwave_django.core.lifecycle.checkpoints import WAITING_CHECKPOINT, WaitKind
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
-from backwave_django.core.lifecycle.retries import Retry, RetryTable
-from backwave_django.core.limits.keys import Declared
+from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
+from backwave_django.core.limits.keys import DeclaredLimits
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.store import PumpStore, open_pump_store
@@ -103,7 +103,7 @@ def _sleeping(bench: Bench, rows: int) -> None:
             "INSERT INTO backwave_outcome (job_id, run, attempt, kind, state, finished_at)"
             " SELECT id, 1, 1, 'snoozed', state, created_at FROM backwave_job WHERE run = 1"
         )
-        for name in (WaitKind.SNOOZE.key("trial"), WAITING):
+        for name in (WaitKind.SNOOZE.key("trial"), WAITING_CHECKPOINT):
             cursor.execute(
                 "INSERT INTO backwave_checkpoint"
                 " (job_id, name, value, version, run, saves, saved_at)"
@@ -231,7 +231,7 @@ def time_claims(
     *,
     count: int,
     explain: bool = False,
-    declared: Declared | None = None,
+    declared: DeclaredLimits | None = None,
     apart: timedelta = timedelta(0),
 ) -> tuple[list[float], dict[str, str]]:
     """Claim and report without job functions. Return the milliseconds of each round trip.
@@ -244,14 +244,14 @@ def time_claims(
         application_name="bench",
         lease_duration=_LEASE,
     )
-    pump, retries = new_id(), RetryTable(default=Retry(), own={})
+    pump, retries = new_id(), RetryPolicies(default=Retry(), own={})
     request = ClaimRequest(
         pump_id=pump,
         queues=QUEUES,
         limit=CLAIM_SIZE,
         lease_duration=_LEASE,
         retries=retries,
-        declared=declared or Declared(),
+        declared=declared or DeclaredLimits(),
     )
     took: list[float] = []
     outcomes: list[Outcome] = []
@@ -261,7 +261,7 @@ def time_claims(
             began = time.perf_counter()
             # As a pump does: the first claims, all others report as well.
             if outcomes:
-                _, answer = store.turn(outcomes, request, now=now)
+                _, answer = store.report_and_claim(outcomes, request, now=now)
             else:
                 answer = store.claim(request, now=now)
             took.append(1000 * (time.perf_counter() - began))
@@ -275,7 +275,7 @@ def time_claims(
 def _returned(job: LeasedJob) -> Outcome:
     now = timezone.now()
     ended = AttemptSucceeded(job.lease_id, now, now)
-    return judge(ended, job=job, signalled=None, now=now)
+    return decide_outcome(ended, job=job, signalled=None, now=now)
 
 
 def _plans(store: PumpStore) -> str:

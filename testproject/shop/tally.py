@@ -10,7 +10,7 @@ from django.db import connection
 from django.db.models import Count, Max, Sum
 
 from backwave_django import JobHandle
-from backwave_django.core.lifecycle.states import TERMINAL, JobState
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from backwave_django.models import Job, Outcome
 from testproject.shop.models import Invoice, Order
 
@@ -45,7 +45,7 @@ class Tally:
     @property
     def ended(self) -> int:
         """Jobs in a terminal state."""
-        return sum(jobs for (_, state), jobs in self.counts.items() if state in TERMINAL)
+        return sum(jobs for (_, state), jobs in self.counts.items() if state in TERMINAL_JOB_STATES)
 
     def table(self) -> list[str]:
         """Job types down, states that occur across."""

@@ -9,7 +9,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from backwave_django import monitor
-from backwave_django.admin.failures import excerpt
+from backwave_django.admin.failures import traceback_excerpt
 from backwave_django.models import FailureGroup, Job, OperatorAction
 from tests.admin.conftest import confirm, text_of, told
 from tests.failures import worst_failures
@@ -79,11 +79,11 @@ def test_message_and_traceback_are_for_those_who_may_see_them(person):
 def test_excerpt_shows_where_it_happened_however_long_the_message_is():
     frames = "".join(f'  File "shop/{name}.py", line 3, in f\n    g()\n' for name in "abc")
     lines = f"Traceback (most recent call last):\n{frames}ValueError: {'long ' * 500}\n"
-    shown = excerpt(monitor.Sample(1, uuid7(1), "", lines))
+    shown = traceback_excerpt(monitor.FailureSample(1, uuid7(1), "", lines))
     assert "a.py" not in shown
     assert "c.py" in shown
     assert len(shown) < 600
-    assert excerpt(monitor.Sample(1, uuid7(1), "lost", None)) == "lost"
+    assert traceback_excerpt(monitor.FailureSample(1, uuid7(1), "lost", None)) == "lost"
 
 
 def test_all_jobs_of_a_failure_are_requeued_and_stay_until_they_succeed(person):

@@ -8,7 +8,7 @@ from django.core.serializers import serialize
 from django.db import connection
 from django.utils import timezone
 
-from backwave_django.jobs.tags import OBSERVES
+from backwave_django.jobs.tags import OBSERVED_JOB_TAG
 from backwave_django.models import Checkpoint, Job, OperatorAction, Outcome
 from tests.admin.conftest import text_of
 from tests.admin_tour import pages, times
@@ -69,7 +69,7 @@ def test_last_lines_of_a_running_job_are_sensitive(person):
 
 def test_job_of_an_observer_links_to_what_it_observed(admin_client):
     observed = f.JobFactory.create().pk
-    url = pages.url("job_change", f.JobFactory.create(tags={OBSERVES: str(observed)}).pk)
+    url = pages.url("job_change", f.JobFactory.create(tags={OBSERVED_JOB_TAG: str(observed)}).pk)
     assert pages.url("job_change", observed) in text_of(admin_client.get(url))
 
 

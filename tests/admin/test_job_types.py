@@ -110,9 +110,11 @@ def test_hours_are_in_the_users_time_zone(settings):
         count(4, period=NOON + timedelta(minutes=25))  # 17:55, by a clock that is ahead
         count(8, period=NOON - timedelta(hours=23, minutes=30))  # 18:00 yesterday
         count(16, period=NOON - timedelta(hours=23, minutes=35))  # 17:55 yesterday
-        view = monitor.type_view("tests.admin.export", clock=NOON)
+        view = monitor.read_job_type_view("tests.admin.export", clock=NOON)
         (listed,) = (
-            each for each in monitor.type_views(clock=NOON) if each.name == "tests.admin.export"
+            each
+            for each in monitor.read_job_type_views(clock=NOON)
+            if each.name == "tests.admin.export"
         )
     assert view is not None
     for hours in (view.history.periods, listed.history.periods):

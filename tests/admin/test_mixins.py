@@ -105,11 +105,11 @@ def test_page_reads_as_much_for_many_jobs_as_for_a_few(supporter, order):
     client, counts = supporter(), []
     client.get(page_of(order))  # Django remembers some of what it has read
     for _ in range(2):
-        for _ in range(details.MAX_ABOUT):
+        for _ in range(details.MAX_JOBS_PER_SUBJECT):
             about(order)
         with CaptureQueriesContext(connection) as captured:
             text = text_of(client.get(page_of(order)))
-        assert text.count("shop.send_receipt") == details.MAX_ABOUT
+        assert text.count("shop.send_receipt") == details.MAX_JOBS_PER_SUBJECT
         counts.append(len(captured))
     assert counts[0] == counts[1]
 
@@ -120,7 +120,10 @@ def test_jobs_of_an_order_are_found_by_an_index_among_all_others(order, request)
     about(order)
     analyze(request)
     with CaptureQueriesContext(connection) as captured:
-        assert len(monitor.jobs_about(f"shop.order:{order.pk}", clock=timezone.now())) == 1
+        assert (
+            len(monitor.read_jobs_about_subject(f"shop.order:{order.pk}", clock=timezone.now()))
+            == 1
+        )
     explain = "EXPLAIN QUERY PLAN" if connection.vendor == "sqlite" else "EXPLAIN"
     for query in captured.captured_queries[:2]:
         with connection.cursor() as cursor:

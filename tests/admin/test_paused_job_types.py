@@ -16,7 +16,14 @@ from backwave_django.store import default_store
 from backwave_django.testing import Harness
 from tests.admin.conftest import VIEW, confirm, text_of, told
 from tests.support.builders import ACTOR
-from tests.support.factories import FailureGroupFactory, JobFactory, PumpFactory, ScheduleFactory
+from tests.support.factories import (
+    AttemptCountFactory,
+    FailureGroupFactory,
+    JobFactory,
+    PumpFactory,
+    ScheduleFactory,
+    current_period,
+)
 
 pytestmark = pytest.mark.django_db
 
@@ -55,6 +62,7 @@ def test_operator_pauses_and_resumes_a_type_from_a_list(person, page):
         wire_name=NAME, state="dead_lettered", fingerprint="ab12", failed_at=timezone.now()
     )
     FailureGroupFactory.create(wire_name=NAME, fingerprint="ab12")
+    AttemptCountFactory.create(wire_name=NAME, kind="failed", period=current_period())
     client = person(*OPERATOR)
     assert PAUSE in text_of(client.get(page))
 

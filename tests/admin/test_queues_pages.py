@@ -11,7 +11,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from backwave_django import monitor
-from backwave_django.core.lifecycle.attempt_counts import PERIOD
+from backwave_django.core.lifecycle.attempt_counts import COUNT_PERIOD
 from backwave_django.models import OperatorAction, Queue
 from tests.admin.conftest import VIEW, confirm, text_of, told
 from tests.support.factories import (
@@ -54,7 +54,7 @@ def test_page_shows_every_queue_with_its_state(person):
 
 
 def test_page_begins_with_the_worst_queue_and_shows_the_last_hour_of_each(person):
-    until(lambda: current_period() + PERIOD - timezone.now() > timedelta(seconds=10))
+    until(lambda: current_period() + COUNT_PERIOD - timezone.now() > timedelta(seconds=10))
     now = timezone.now()
     PumpFactory.create(queues=["fine", "late"], seen_at=now)
     JobFactory.create(queue="late", due_at=now - timedelta(minutes=9))

@@ -9,7 +9,7 @@ from zlib import crc32
 from django.utils import timezone
 
 from backwave_django.models import Job, Outcome, Pump
-from backwave_django.monitor.schedules import rule_of
+from backwave_django.monitor.schedules import get_schedule_rule
 from testproject.shop.models import Customer, Order
 from tests.support import factories as f
 from tests.support.factories import MINUTE, SECOND
@@ -189,7 +189,9 @@ class Incident:
 
     def _schedule(self, name: str, wire_name: str, cron: str, *, state: str = "succeeded") -> None:
         row = f.ScheduleFactory.build(name=name, wire_name=wire_name, cron=cron)
-        row.next_at = rule_of(row).timetable(anchor=self.now).next_after(self.now + 10 * MINUTE)
+        row.next_at = (
+            get_schedule_rule(row).timetable(anchor=self.now).next_after(self.now + 10 * MINUTE)
+        )
         row.save()
         runs = [
             self._job(wire_name, n * 4 * HOUR, state=state if n < 5 else "succeeded", schedule=name)

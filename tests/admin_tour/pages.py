@@ -5,7 +5,7 @@ from django.contrib.admin.utils import quote
 from django.urls import reverse
 
 from backwave_django import models
-from backwave_django.admin.base.actions import ActingAdmin
+from backwave_django.admin.base.actions import RowActionsAdmin
 from testproject.shop.models import Order
 
 FIRST = "first page"
@@ -57,9 +57,9 @@ def questions() -> dict[str, str]:
     found: dict[str, str] = {}
     for model, key in _keys().items():
         (page,) = (e for e in admin.site._registry.values() if e.opts.model_name == model)
-        assert isinstance(page, ActingAdmin)
+        assert isinstance(page, RowActionsAdmin)
         found |= {f"ask {model} {e.name}": url(f"{model}_{e.name}", key) for e in page.row_actions}
-        if page.adds is not None:
+        if page.add_action is not None:
             found[f"ask {model} add"] = url(f"{model}_add")
     return found
 

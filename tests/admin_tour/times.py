@@ -73,7 +73,9 @@ def searches(client: Client) -> Iterator[str]:
         seconds = max(_timed(request) for _ in range(2))
         began, listed = time.perf_counter(), request().context_data["cl"]  # type: ignore[attr-defined]
         seconds = max(seconds, time.perf_counter() - began)
-        note = "timed out" if listed.timed_out else listed.page.stopped and listed.stopped_note
+        note = (
+            "timed out" if listed.timed_out else listed.page.stopped and listed.partial_search_note
+        )
         yield f"| `{term}` {state} | {seconds * 1000:.0f} | {listed.result_count} | {note or ''} |"
     failures = partial(client.get, pages.lists()["failures"])
     yield f"| page Failures | {max(_timed(failures) for _ in range(3)) * 1000:.0f} | | |"

@@ -22,7 +22,7 @@ def app(monkeypatch):
         for name in names:
             value = getattr(owner, name)
             monkeypatch.setattr(owner, name, value.copy() if type(value) in {dict, list} else value)
-    monkeypatch.setattr(job_type, "_by_task", {})
+    monkeypatch.setattr(job_type, "_job_types_by_task_name", {})
     monkeypatch.setattr(_state._tls, "current_app", None)
     work.app.set_default()
     work.NOTES.clear()

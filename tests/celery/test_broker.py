@@ -24,8 +24,8 @@ from kombu.exceptions import ContentDisallowed
 import backwave_django as backwave
 from backwave_django import monitor, operations
 from backwave_django.celery_broker import source
-from backwave_django.celery_broker.beat import entries_of, refuse_second_beat
-from backwave_django.celery_broker.messages import wire_name_of
+from backwave_django.celery_broker.beat import get_beat_entries, refuse_second_beat
+from backwave_django.celery_broker.messages import task_wire_name
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.schedules import schedules
 from backwave_django.jobs.validators import check_wire_name
@@ -112,7 +112,7 @@ def test_any_text_is_a_task_id(harness, task_id):
 
 def test_each_task_name_has_a_wire_name_of_its_own():
     names = ["a b", "a:20:b", "ü/ß", "x" * 300, "x" * 301]
-    assert len({check_wire_name(wire_name_of(name)) for name in names}) == len(names)
+    assert len({check_wire_name(task_wire_name(name)) for name in names}) == len(names)
 
 
 def test_pickle_is_decoded_only_if_it_is_accepted(harness, conf, admin_client, monkeypatch):
@@ -385,10 +385,10 @@ def test_schedule_of_an_entry_shows_the_end_of_its_task(conf, db):
         conf.beat_schedule = {name: entry}
         sync_schedules(default_store(), now=harness.now)
         harness.advance(hours=6)
-        view = monitor.schedule_view(name, clock=harness.now)
+        view = monitor.read_schedule_view(name, clock=harness.now)
     task = Job.objects.get(wire_name="celery:mill.add", schedule=name)
     assert [(run.id, run.state) for run in view.runs] == [(task.pk, "dead_lettered")]
-    assert view.standing == "failing"
+    assert view.status == "failing"
 
 
 @pytest.mark.parametrize("options", [{"expires": 30}, {"expires": 50, "countdown": 40}], ids=str)
@@ -423,7 +423,7 @@ def test_results_and_ended_chords_expire(harness):
 
 
 def test_loading_the_tasks_declares_the_purge_without_a_warning(app, caplog):
-    source.Tasks().load()
+    source.CeleryTaskSource().load()
     assert schedules.has("backwave.celery_purge")
     assert "declared after" not in caplog.text
 
@@ -482,11 +482,11 @@ def test_open_transactions_revoke_without_waiting_for_each_other(app, transactio
 
 
 def test_results_that_do_not_expire_by_themselves_get_the_cleanup_of_beat(app, conf, monkeypatch):
-    assert "celery.backend_cleanup" not in entries_of(app)
+    assert "celery.backend_cleanup" not in get_beat_entries(app)
     monkeypatch.setattr(type(app.backend), "supports_autoexpire", False)
-    assert entries_of(app)["celery.backend_cleanup"]["schedule"] == crontab("0", "4")
+    assert get_beat_entries(app)["celery.backend_cleanup"]["schedule"] == crontab("0", "4")
     conf.beat_schedule = {}
-    assert entries_of(app) == {}
+    assert get_beat_entries(app) == {}
 
 
 def test_a_check_names_an_old_url_that_wins_without_its_password(db, settings, monkeypatch):

@@ -10,7 +10,7 @@ from celery.utils import sysinfo
 from django.core import checks
 
 from backwave_django.celery_broker import checks as ours
-from backwave_django.celery_broker.worker import prefork_of
+from backwave_django.celery_broker.worker import get_prefork_settings
 from tests.docs.pages import Guide
 
 pytestmark = pytest.mark.django_db
@@ -96,7 +96,7 @@ def test_the_guide_has_a_replacement_for_all_that_the_check_names():
     section = Guide("integrate/come-from-celery.md").text.partition("## Replace what")[2]
     cells = re.findall(r"(?m)^\| (.*?) \|", section.partition("\n## ")[0])
     listed = re.findall(r"`(.*?)`", " ".join(cells))
-    named = {*IGNORED, *WORK_WITH_PREFORK, *ours._UNSENT, *ours._SENT_BY_PREFORK}
+    named = {*IGNORED, *WORK_WITH_PREFORK, *ours._UNSENT_SIGNALS, *ours._PREFORK_ONLY_SIGNALS}
     named |= {"global_keyprefix", "beat_init", "start()", "Strategy", "retry_on"}
     assert {name for name in named if not any(fnmatchcase(name, each) for each in listed)} == set()
 
@@ -107,4 +107,4 @@ def test_automatic_concurrency_is_the_number_that_celery_chooses(app, conf, monk
     monkeypatch.setattr(sysinfo, "available_cpu_count", lambda: 64)
     monkeypatch.setattr(sysinfo, "cgroup_cpu_quota", lambda: 4.5)
     conf.update(worker_concurrency=value, broker_transport_options={"pool": "prefork"})
-    assert prefork_of(app).processes == 5
+    assert get_prefork_settings(app).processes == 5

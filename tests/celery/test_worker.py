@@ -39,7 +39,7 @@ def start(app, transactional_db, monkeypatch):
 @pytest.fixture
 def reloads(monkeypatch):
     """The calls of the project's own command ``reload_prices``."""
-    monkeypatch.setattr("backwave_django.celery_broker.broadcasts._LOOK_SECONDS", 0.01)
+    monkeypatch.setattr("backwave_django.celery_broker.broadcasts._POLL_INTERVAL_SECONDS", 0.01)
     for name in ("data", "meta"):
         monkeypatch.setattr(Panel, name, dict(getattr(Panel, name)))
     calls = []

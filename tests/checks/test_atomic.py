@@ -10,7 +10,7 @@ from psycopg import IsolationLevel
 
 from backwave_django import conf
 from backwave_django.checks import declarations
-from backwave_django.checks.declarations import check_atomic
+from backwave_django.checks.declarations import check_atomic_job_types
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import Registry
@@ -54,7 +54,7 @@ def databases(monkeypatch):
 def test_pumps_that_an_atomic_job_would_hold_up_are_an_error(databases):
     databases("sqlite3")
     with override_settings(BACKWAVE=TWO):
-        (found,) = check_atomic()
+        (found,) = check_atomic_job_types()
     assert found.id == "backwave.E035"
     assert found.msg == (
         "'shop.pay' is atomic and jobs are stored in SQLite, but group \"a\" has 2 pumps."
@@ -67,14 +67,14 @@ def test_pumps_that_an_atomic_job_would_hold_up_are_an_error(databases):
 def test_settings_that_suit_atomic_jobs_are_clean(databases, engine):
     databases(engine)
     with override_settings(BACKWAVE={} if engine == "sqlite3" else TWO):
-        assert check_atomic() == []
+        assert check_atomic_job_types() == []
 
 
 def test_without_atomic_jobs_there_is_nothing_to_say(databases, monkeypatch):
     monkeypatch.setattr(declarations, "registry", Registry())
     databases("sqlite3")
     with override_settings(BACKWAVE=TWO):
-        assert check_atomic() == []
+        assert check_atomic_job_types() == []
 
 
 @pytest.mark.usefixtures("job_types")
@@ -82,7 +82,7 @@ def test_without_atomic_jobs_there_is_nothing_to_say(databases, monkeypatch):
 def test_isolation_in_which_no_atomic_job_could_be_committed_is_an_error(databases, level):
     databases("postgresql", isolation_level=level)
     with override_settings(BACKWAVE={}):
-        found = check_atomic()
+        found = check_atomic_job_types()
     strict = level > IsolationLevel.READ_COMMITTED
     assert [each.id for each in found] == (["backwave.E036"] if strict else [])
 

@@ -17,8 +17,12 @@ from django.test import override_settings
 from backwave_django import checks, conf
 from backwave_django.checks import databases as database_checks
 from backwave_django.checks import settings as setting_checks
-from backwave_django.checks.databases import check_databases, check_server
-from backwave_django.checks.settings import check_paths, check_queues, check_settings
+from backwave_django.checks.databases import check_database_server, check_databases
+from backwave_django.checks.settings import (
+    check_dotted_paths,
+    check_settings,
+    check_unserved_queues,
+)
 from backwave_django.checks.tasks import check_celery_bridge
 from backwave_django.conf import config
 from backwave_django.jobs.declare.job_type import Declaration, JobType
@@ -116,7 +120,7 @@ def test_project_without_time_zones_is_an_error():
 )
 def test_path_that_leads_nowhere_is_an_error(values, identifier, words):
     with override_settings(BACKWAVE=values):
-        (found,) = check_paths()
+        (found,) = check_dotted_paths()
     assert found.id == identifier
     assert words in found.msg
 
@@ -127,7 +131,7 @@ def test_job_type_whose_queue_no_group_serves_is_a_warning(job_types):
     for name in ("a", "b", "c", "d"):
         job_types.add(JobType(body, Declaration(wire_name=f"shop.{name}", queue="bulk")))
     with override_settings(BACKWAVE={}):
-        found = check_queues()
+        found = check_unserved_queues()
     assert found == [
         django_checks.Warning(
             "shop.a, shop.b, shop.c and 1 more use queue 'bulk', but no group serves it.",
@@ -151,11 +155,11 @@ def test_many_queues_get_one_warning_whose_setting_serves_them(job_types, settin
     for number in range(39):
         job_types.add(JobType(body, Declaration(wire_name=f"shop.{number}", queue=f"q{number}")))
     settings.BACKWAVE = {"GROUPS": {"main": {"QUEUES": given}}}
-    (found,) = check_queues()
+    (found,) = check_unserved_queues()
     value = found.hint.removeprefix('In BACKWAVE["GROUPS"]["main"], set "QUEUES": ')
     assert value.startswith(start)
     settings.BACKWAVE = {"GROUPS": {"main": {"QUEUES": ast.literal_eval(value[:-1])}}}
-    assert check_queues() == []
+    assert check_unserved_queues() == []
 
 
 def test_job_type_with_a_served_queue_is_clean(job_types):
@@ -163,7 +167,7 @@ def test_job_type_with_a_served_queue_is_clean(job_types):
 
     job_types.add(JobType(body, Declaration(wire_name="shop.a")))
     with override_settings(BACKWAVE={}):
-        assert check_queues() == []
+        assert check_unserved_queues() == []
 
 
 def test_sqlite_without_wal_and_immediate_is_warned_about(databases):
@@ -296,15 +300,15 @@ def test_wrong_settings_are_reported_alone(databases):
 
 @pytest.mark.django_db
 def test_the_server_of_these_tests_is_new_enough():
-    assert check_server(databases=list(connections)) == []
+    assert check_database_server(databases=list(connections)) == []
 
 
 @pytest.mark.vendor("sqlite")
 @pytest.mark.django_db
 def test_sqlite_without_returning_is_an_error(monkeypatch):
-    monkeypatch.setattr(database_checks, "OLDEST_SQLITE", (99, 0))
-    assert ids(check_server(databases=["default"])) == ["backwave.E032"]
-    assert check_server() == []
+    monkeypatch.setattr(database_checks, "MIN_SQLITE_VERSION", (99, 0))
+    assert ids(check_database_server(databases=["default"])) == ["backwave.E032"]
+    assert check_database_server() == []
 
 
 @pytest.mark.parametrize("version", ["2.9.10 (dt dec pq3 ext lo64)", "3.1.20"])

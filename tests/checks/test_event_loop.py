@@ -4,7 +4,7 @@ import pytest
 from django.test import override_settings
 
 from backwave_django.checks import declarations
-from backwave_django.checks.declarations import check_event_loop
+from backwave_django.checks.declarations import check_async_thread_usage
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import Registry
 
@@ -32,7 +32,7 @@ def job_types(monkeypatch):
 @pytest.mark.usefixtures("job_types")
 def test_middleware_that_keeps_async_jobs_on_threads_is_named():
     with override_settings(BACKWAVE={"MIDDLEWARE": [BOTH, PLAIN, "shop.nowhere"]}):
-        (found,) = check_event_loop()
+        (found,) = check_async_thread_usage()
     assert found.id == "backwave.W010"
     assert PLAIN in found.msg
     assert "'shop.ask'" in found.msg
@@ -40,8 +40,8 @@ def test_middleware_that_keeps_async_jobs_on_threads_is_named():
 
 def test_plain_jobs_in_a_very_large_group_are_warned_about(job_types):
     with override_settings(BACKWAVE={"GROUPS": LARGE}):
-        assert check_event_loop() == []
+        assert check_async_thread_usage() == []
         job_types.add(JobType(plain, Declaration(wire_name="shop.compute", queue="llm")))
-        (found,) = check_event_loop()
+        (found,) = check_async_thread_usage()
     assert found.id == "backwave.W013"
     assert "'shop.compute'" in found.msg

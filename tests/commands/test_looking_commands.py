@@ -12,7 +12,7 @@ from django.db.migrations.recorder import MigrationRecorder
 from django.test.utils import override_settings
 
 from backwave_django import monitor
-from backwave_django.monitor.health.doctor import examine
+from backwave_django.monitor.health.doctor import run_diagnostics
 from tests.support.factories import (
     BucketFactory,
     DependencyFactory,
@@ -50,7 +50,7 @@ def live_pump(clock):
 
 
 def codes(clock, found=None):
-    return [alert.code for alert in found or examine(node_clock=clock)]
+    return [alert.code for alert in found or run_diagnostics(node_clock=clock)]
 
 
 def test_status_is_calm_when_a_pump_serves_what_is_due(live_pump):
@@ -119,7 +119,7 @@ def test_doctor_prints_alerts_and_exits_with_1_if_they_are_severe(clock):
 
 
 def test_doctor_compares_clocks(live_pump, clock):
-    found = examine(node_clock=clock - timedelta(minutes=5, seconds=30))
+    found = run_diagnostics(node_clock=clock - timedelta(minutes=5, seconds=30))
     (alert,) = (alert for alert in found if alert.code == "clock")
     assert alert.text.startswith("This machine's clock and the database's differ by 5 min 3")
 
@@ -145,7 +145,7 @@ def test_doctor_finds_rows_that_should_not_be(live_pump, clock):
 def test_doctor_finds_jobs_past_their_retention(live_pump, clock):
     JobFactory.create(state="succeeded", terminal_at=clock - timedelta(days=7, hours=2))
     JobFactory.create(state="cancelled", terminal_at=clock - timedelta(days=7, minutes=2))
-    found = [alert for alert in examine(node_clock=clock) if alert.code == "purge"]
+    found = [alert for alert in run_diagnostics(node_clock=clock) if alert.code == "purge"]
     assert [alert.text for alert in found] == [
         "Queue default has succeeded jobs older than RETENTION allows."
     ]
@@ -158,7 +158,7 @@ def test_doctor_reports_wrong_settings(live_pump, clock):
 
 def test_doctor_asks_for_migrations_before_anything_else(clock):
     MigrationRecorder(connection).migration_qs.filter(app="backwave").delete()
-    found = examine(node_clock=clock)
+    found = run_diagnostics(node_clock=clock)
     assert {alert.code for alert in found} == {"migration"}
     assert found[0].remedy == "python manage.py migrate backwave --database default"
 

@@ -9,9 +9,9 @@ import pytest
 PRINTS_LINES = """
 from django.conf import settings
 settings.configure()
-from backwave_django.management.terminal import TerminalCommand
+from backwave_django.management.terminal import EscapedOutputCommand
 
-class Command(TerminalCommand):
+class Command(EscapedOutputCommand):
     requires_system_checks = []
 
     def handle(self, *args, **options):

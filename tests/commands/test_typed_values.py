@@ -14,10 +14,10 @@ from hypothesis import strategies as st
 
 import backwave_django as backwave
 from backwave_django import monitor, operations, views
-from backwave_django.admin.display.cells import exact
+from backwave_django.admin.display.cells import format_exact_time
 from backwave_django.core.actions import Actor
 from backwave_django.core.errors import InvalidOption
-from backwave_django.jobs.enqueue.about import about_text, read_about
+from backwave_django.jobs.enqueue.about import format_about_subject, normalize_about_query
 from backwave_django.jobs.enqueue.options import NO_OPTIONS
 from backwave_django.jobs.payload.documents import read_json
 from backwave_django.logs import SafeLogger
@@ -42,8 +42,11 @@ def test_a_time_is_read_as_the_admin_and_iso_8601_write_it(data):
     zone = ZoneInfo(data.draw(st.sampled_from(["Asia/Tokyo", "America/Chicago", "Asia/Dubai"])))
     at = T0 + timedelta(minutes=data.draw(st.integers(0, 10**6)))
     with timezone.override(zone):
-        for text in (at.astimezone(zone).isoformat(), *exact(at).split(", ")):
-            assert monitor.read_instant(typed(data, text), option="x", now=T0, zone=zone) == at
+        for text in (at.astimezone(zone).isoformat(), *format_exact_time(at).split(", ")):
+            assert (
+                monitor.parse_datetime_or_age(typed(data, text), option="x", now=T0, zone=zone)
+                == at
+            )
 
 
 @pytest.mark.parametrize(
@@ -58,24 +61,28 @@ def test_a_time_is_read_as_the_admin_and_iso_8601_write_it(data):
 )
 def test_an_ambiguous_time_is_refused(text, cause):
     with pytest.raises(InvalidOption, match=cause):
-        monitor.read_instant(text, option="x", now=T0, zone=ZoneInfo("America/Chicago"))
+        monitor.parse_datetime_or_age(text, option="x", now=T0, zone=ZoneInfo("America/Chicago"))
 
 
 @seeded
 def test_ids_subjects_and_options_are_read_as_they_are_printed(data):
     job_id, key = data.draw(st.uuids()), data.draw(st.integers(0, 10**9))
     assert backwave.JobHandle(typed(data, str(job_id))).id == job_id
-    subject = about_text(Order(pk=key))
-    assert read_about(typed(data, subject)) == read_about(f"shop.Order : {key}") == subject
+    subject = format_about_subject(Order(pk=key))
+    assert (
+        normalize_about_query(typed(data, subject))
+        == normalize_about_query(f"shop.Order : {key}")
+        == subject
+    )
     given = {"queue": "Mail", "priority": str(key % 100), "delay": "300", "after": str(job_id)}
     clean = {"queue": "Mail", "priority": key % 100, "delay": 300, "after": job_id}
     texts = {name: typed(data, text, any_case=False) for name, text in given.items()}
-    assert NO_OPTIONS.with_(texts) == NO_OPTIONS.with_(clean)
+    assert NO_OPTIONS.merged_with(texts) == NO_OPTIONS.merged_with(clean)
 
 
 def test_an_empty_text_is_not_an_empty_list_of_parents():
     with pytest.raises(InvalidOption, match="after=''"):
-        NO_OPTIONS.with_({"after": ""})
+        NO_OPTIONS.merged_with({"after": ""})
 
 
 @seeded

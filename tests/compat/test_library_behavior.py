@@ -44,7 +44,7 @@ def test_asyncio_fut_waiter_is_the_future_that_a_task_awaits():
     async def body():
         await asyncio.create_task(asyncio.sleep(3600), name="awaited")
 
-    assert inspect_suspended(body, tasks.blocker_of).get_name() == "awaited"
+    assert inspect_suspended(body, tasks.get_awaited_future).get_name() == "awaited"
 
 
 @pytest.mark.parametrize(
@@ -61,7 +61,9 @@ def test_asyncio_shows_which_tasks_a_task_waits_for(wait, is_between_tasks):
         await wait()
 
     def look(task):
-        return tasks.waits_for_tasks(task, asyncio.all_tasks()), tasks.waits_for_tasks(task, set())
+        return tasks.is_waiting_for_tasks(task, asyncio.all_tasks()), tasks.is_waiting_for_tasks(
+            task, set()
+        )
 
     assert inspect_suspended(body, look) == (is_between_tasks, False)
 
@@ -71,7 +73,7 @@ def test_asyncio_callbacks_show_whether_a_task_is_awaited():
         await sleeper()
 
     def look(task):
-        return tasks.is_awaited(task), tasks.is_awaited(tasks.blocker_of(task))
+        return tasks.is_awaited(task), tasks.is_awaited(tasks.get_awaited_future(task))
 
     assert inspect_suspended(body, look) == (False, True)
 
@@ -87,7 +89,7 @@ async def wait_with_timeout():
 
 @pytest.mark.parametrize("body", [sleep_in_timeout, wait_with_timeout])
 def test_asyncio_timers_show_the_timeout_around_a_task(body):
-    assert 30 < inspect_suspended(body, lambda task: tasks.next_timeout({task})) <= 60
+    assert 30 < inspect_suspended(body, lambda task: tasks.seconds_until_next_timeout({task})) <= 60
 
 
 def test_email_payload_keeps_bytes_that_are_not_ascii():

@@ -13,8 +13,13 @@ import pytest
 
 import backwave_django
 from backwave_django.compat import private_apis
-from backwave_django.compat.private_apis import PATCHES, PRIVATE_NAMES, Api, has_name
-from backwave_django.core.groups import StopRule
+from backwave_django.compat.private_apis import (
+    PATCHES,
+    PRIVATE_NAMES,
+    LibraryAttribute,
+    has_class_or_instance_attribute,
+)
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.jobs.runtime.durable import concurrency
 from backwave_django.logs import warn_once
 from tests.pumps.running import RunningNode
@@ -35,8 +40,15 @@ DOCUMENTED = {
 OURS = {
     *("_backwave_is_final_failure", "_backwave_mark", "_lost", "_stamps", "_value"),
     *("_bucket", "_count", "_saved_schedules", "_sum", "_total"),
-    *("_is_logged", "_lasting", "_options", "_set_enqueued", "_set_record", "_time_limit"),
-    *("_parts", "_placing", "_side_by_side"),
+    *(
+        "_is_logged",
+        "_retry_invariant_parts",
+        "_options",
+        "_set_enqueued",
+        "_set_record",
+        "_get_job_timeout",
+    ),
+    *("_parts", "_walk_parts_with_parents", "_is_parallel"),
 }
 
 
@@ -104,7 +116,11 @@ def inherited_names(kind):
     codes = [each.__code__ for each in members if inspect.isfunction(each)]
     written = [code for code in codes if code.co_filename.startswith(str(PACKAGE))]
     names = {name for code in written for name in (code.co_name, *code.co_names)}
-    return {name for name in filter(is_private, names) if any(has_name(b, name) for b in bases)}
+    return {
+        name
+        for name in filter(is_private, names)
+        if any(has_class_or_instance_attribute(b, name) for b in bases)
+    }
 
 
 @pytest.mark.ci
@@ -153,13 +169,13 @@ def test_library_still_has_the_name(api):
 
 def test_library_that_is_not_loaded_stays_so(monkeypatch):
     monkeypatch.delitem(sys.modules, "wave", raising=False)
-    assert not Api("wave", "_gone", "nothing works").is_missing()
+    assert not LibraryAttribute("wave", "_gone", "nothing works").is_missing()
     assert "wave" not in sys.modules
 
 
 @pytest.mark.parametrize("owner", ["asyncio", "asyncio:Timeout", "asyncio:Gone"])
 def test_name_that_is_gone_is_missing(owner):
-    assert Api(owner, "_gone", "nothing works").is_missing()
+    assert LibraryAttribute(owner, "_gone", "nothing works").is_missing()
 
 
 @pytest.fixture
@@ -172,17 +188,17 @@ def hide(monkeypatch):
 
     def hide(name):
         monkeypatch.setattr(asyncio, "Task", type("Task", (asyncio.Task,), {name: Hidden()}))
-        private_apis.find_missing.cache_clear()
+        private_apis.describe_missing_apis.cache_clear()
         warn_once.cache_clear()
 
     yield hide
-    private_apis.find_missing.cache_clear()
+    private_apis.describe_missing_apis.cache_clear()
 
 
 @pytest.mark.django_db(transaction=True)
 def test_node_logs_a_missing_name_when_it_starts(hide, caplog):
     hide("_callbacks")
-    with RunningNode(stop=StopRule(when_idle=True)) as node:
+    with RunningNode(stop=PumpStopConditions(when_idle=True)) as node:
         node.join()
     (line,) = (line for line in caplog.messages if "has changed" in line)
     assert line.startswith("asyncio.Task._callbacks has changed, so async jobs cannot")
@@ -190,8 +206,8 @@ def test_node_logs_a_missing_name_when_it_starts(hide, caplog):
 
 @pytest.mark.parametrize("name", ["_fut_waiter", "_callbacks"])
 def test_concurrent_waits_name_what_asyncio_lacks(start, hide, monkeypatch, name):  # noqa: F811 - a fixture
-    monkeypatch.setattr(concurrency, "BACKGROUND_SECONDS", 0.05)
-    monkeypatch.setattr(concurrency, "HELD_UP_SECONDS", 0.1)
+    monkeypatch.setattr(concurrency, "BACKGROUND_TASK_AFTER_SECONDS", 0.05)
+    monkeypatch.setattr(concurrency, "MAX_BLOCKED_WAIT_SECONDS", 0.1)
     hide(name)
 
     async def body():

@@ -4,7 +4,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from backwave_django.core.lifecycle.job import Enqueued, LeasedJob
+from backwave_django.core.lifecycle.job import EnqueueResult, LeasedJob
 from backwave_django.core.lifecycle.states import JobState
 from tests.memory import Snapshot
 from tests.support.builders import uid
@@ -86,11 +86,11 @@ class _Sometime:
 SOMETIME: Any = _Sometime()
 
 
-def made(number: int, state: JobState) -> Enqueued:
+def made(number: int, state: JobState) -> EnqueueResult:
     """The answer for a job that was inserted."""
-    return Enqueued(uid(number), created=True, state=state, created_at=SOMETIME)
+    return EnqueueResult(uid(number), created=True, state=state, created_at=SOMETIME)
 
 
-def met(number: int, state: JobState) -> Enqueued:
+def met(number: int, state: JobState) -> EnqueueResult:
     """The answer for a job whose unique key another one holds."""
-    return Enqueued(uid(number), created=False, state=state, created_at=None)
+    return EnqueueResult(uid(number), created=False, state=state, created_at=None)

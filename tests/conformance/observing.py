@@ -12,10 +12,10 @@ from backwave_django.core.lifecycle.checkpoints import Checkpoint
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.core.lifecycle.outcomes import Failure
-from backwave_django.core.lifecycle.states import TERMINAL
-from backwave_django.core.limits.keys import Cap, source_of
-from backwave_django.core.limits.rates import stored_rate
-from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
+from backwave_django.core.limits.keys import LimitSpec, limit_source_for_key
+from backwave_django.core.limits.rates import parse_stored_rate
+from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import ScheduleRow, ScheduleSpec
 from tests.memory import Snapshot
 from tests.memory.rows import ActionRow, CheckpointRow, WorkflowRow
@@ -91,7 +91,10 @@ def observe_database(using: str = "default") -> Snapshot:
             for row in edges
             if row["parent_id"] in waiting
             and not row["settled"]
-            and (row["parent_id"] not in jobs or jobs[row["parent_id"]]["state"] in TERMINAL)
+            and (
+                row["parent_id"] not in jobs
+                or jobs[row["parent_id"]]["state"] in TERMINAL_JOB_STATES
+            )
         },
         queues={
             row["name"]: _columns(row, _QUEUE) for row in models.Queue.objects.using(using).values()
@@ -126,7 +129,7 @@ def _columns(row: Row, names: Iterable[str]) -> dict[str, object]:
 
 def _check_live_keys(jobs: Mapping[UUID, Row], edges: Iterable[Row]) -> None:
     """The nullable copy of a unique key exists exactly while its job is live, and last in line."""
-    unfinished = {job_id for job_id, row in jobs.items() if row["state"] not in TERMINAL}
+    unfinished = {job_id for job_id, row in jobs.items() if row["state"] not in TERMINAL_JOB_STATES}
     lines = [row for row in edges if row["kind"] == "line" and not row["settled"]]
     followed = {row["parent_id"] for row in lines if row["child_id"] in unfinished}
     for row in jobs.values():
@@ -141,9 +144,9 @@ def _lease(row: Row) -> dict[str, object]:
     return _columns(row, _LEASE) | {"progress": progress}
 
 
-def _limit(row: Row) -> Cap:
-    assert row["source"] == source_of(row["key"])
-    return Cap(row["limit"], stored_rate(row["rate"]))
+def _limit(row: Row) -> LimitSpec:
+    assert row["source"] == limit_source_for_key(row["key"])
+    return LimitSpec(row["limit"], parse_stored_rate(row["rate"]))
 
 
 def _outcomes(using: str) -> dict[UUID, tuple[dict[str, object], ...]]:
@@ -173,7 +176,7 @@ def _pump(row: Row) -> dict[str, object]:
 
 
 def _schedule(row: Row) -> ScheduleRow:
-    rule = Rule(**{name: row[name] for name in ("cron", "every_seconds", "timezone")})
+    rule = ScheduleRule(**{name: row[name] for name in ("cron", "every_seconds", "timezone")})
     kept = {name: row[name] for name in _SCHEDULE_SPEC}
     spec = ScheduleSpec(rule=rule, tags=json.dumps(row["tags"] or {}), **kept)
     return ScheduleRow(spec=spec, **{name: row[name] for name in _SCHEDULE})

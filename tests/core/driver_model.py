@@ -9,14 +9,14 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from uuid import UUID
 
-from backwave_django.core.bounds import DRAIN_NOTICE, EXIT_GRACE
+from backwave_django.core.bounds import DRAIN_CANCEL_LEAD_TIME, EXIT_GRACE
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.leases import LeaseHealth
-from backwave_django.core.lifecycle.outcomes import OutcomeKind, Verdict
+from backwave_django.core.lifecycle.leases import RenewalStatus
+from backwave_django.core.lifecycle.outcomes import OutcomeKind, ReportStatus
 from tests.core.drivers import SECOND, T0
 
 ZERO = timedelta(0)
@@ -35,7 +35,7 @@ KINDS: dict[type[e.AttemptEnded], OutcomeKind] = {
 
 @dataclass
 class Body:
-    """A body in a slot. ``void``: its end counts for nothing any more.
+    """A body in a slot. ``discarded``: its end counts for nothing any more.
 
     ``began`` is ``None`` until a process of its own is there.
     """
@@ -43,7 +43,7 @@ class Body:
     job: LeasedJob
     began: timedelta | None
     signalled: c.CancelReason | None = None
-    void: bool = False
+    discarded: bool = False
 
 
 @dataclass
@@ -107,11 +107,11 @@ class Watched:
                 self._landed(c.Heartbeat)
                 self.beaten = self.shown
                 for renewal in news.renewals:
-                    if renewal.health is LeaseHealth.LOST:
+                    if renewal.health is RenewalStatus.LOST:
                         self._lose(renewal.lease_id)
             case e.StoreFaulted(commands=commands):
                 self._faulted(commands)
-            case e.Swept():
+            case e.SweepReturned():
                 self.in_flight.pop(0)
                 self._answer()
             case e.AttemptBegan(lease_id=lease_id):
@@ -130,7 +130,7 @@ class Watched:
         if isinstance(event, e.AttemptCommitted):
             self._forget(event.lease_id)
             return
-        if body is None or body.void:
+        if body is None or body.discarded:
             return
         kind = KINDS.get(type(event), OutcomeKind.CANCELLED)
         stopping = self.drained is not None and body.signalled is None
@@ -147,10 +147,10 @@ class Watched:
     def _answer(self) -> None:
         self.contact = self.shown if self.contact is None else self.contact
 
-    def _answered(self, lease_id: UUID, verdict: Verdict) -> None:
+    def _answered(self, lease_id: UUID, verdict: ReportStatus) -> None:
         if lease_id not in self.owed:
             return
-        if verdict is Verdict.BUSY:
+        if verdict is ReportStatus.BUSY:
             self.busy.add(lease_id)
         else:
             self._forget(lease_id)
@@ -158,7 +158,7 @@ class Watched:
     def _lose(self, lease_id: UUID) -> None:
         self._forget(lease_id)
         body = self.bodies.get(lease_id)
-        if body is not None and not body.void:
+        if body is not None and not body.discarded:
             self.lost.add(lease_id)
 
     def _forget(self, lease_id: UUID) -> None:
@@ -169,7 +169,7 @@ class Watched:
         for command in commands:
             assert command == self.in_flight.pop(0)
             self.handed_back = self.handed_back and not isinstance(command, c.Release)
-        self.penance = [c.Heartbeat, c.Recover]
+        self.penance = [c.Heartbeat, c.ReleaseUnknownLeases]
         self.beaten = self.contact = None
 
     # What commands do
@@ -181,7 +181,7 @@ class Watched:
         for command in asked:
             if isinstance(command, c.Release):
                 continue  # a drain's last words wait for nothing
-            if self.penance == [c.Recover] and isinstance(command, c.Heartbeat):
+            if self.penance == [c.ReleaseUnknownLeases] and isinstance(command, c.Heartbeat):
                 continue  # a cancellation was hinted meanwhile
             if self.penance:
                 assert isinstance(command, self.penance.pop(0)), "not in order after a fault"
@@ -196,9 +196,9 @@ class Watched:
                     self.bodies[job.lease_id] = Body(job, began)
             case c.SignalCancel(lease_id=lease_id, reason=reason):
                 self._signalled(self.bodies[lease_id], reason)
-            case c.Abandon(lease_id=lease_id):
+            case c.AbandonAttempt(lease_id=lease_id):
                 self.lost.remove(lease_id)
-                self.bodies[lease_id].void = True
+                self.bodies[lease_id].discarded = True
             case c.ReplaceSlot(lease_id=lease_id):
                 del self.bodies[lease_id]
                 self.replaced.add(lease_id)
@@ -210,13 +210,13 @@ class Watched:
                 self._asked(command)
 
     def _signalled(self, body: Body, reason: c.CancelReason) -> None:
-        assert not body.void
+        assert not body.discarded
         assert body.signalled is not reason, "the same signal twice"
         body.signalled = reason
         if reason is c.CancelReason.TIMEOUT:
             assert body.began is not None, "timed out before its process was there"
             assert self.shown - body.began >= self.config.timeouts[body.job.wire_name]
-            body.void = True
+            body.discarded = True
             self.owed[body.job.lease_id] = OutcomeKind.TIMED_OUT
 
     def _asked(self, command: c.StoreCommand) -> None:
@@ -226,11 +226,11 @@ class Watched:
             case c.Release(outcomes=outcomes):
                 self.handed_back = True
                 for body in self.bodies.values():
-                    if not body.void:
-                        body.void = True
+                    if not body.discarded:
+                        body.discarded = True
                         self.owed[body.job.lease_id] = OutcomeKind.RELEASED
                 self._check_outcomes({one.lease_id: one.kind for one in outcomes}, len(self.owed))
-            case c.Heartbeat() | c.Recover():
+            case c.Heartbeat() | c.ReleaseUnknownLeases():
                 self._check_leases(command)
             case c.ExpireLeases():
                 assert self.beaten is not None
@@ -243,12 +243,12 @@ class Watched:
                 pass  # chores may come at any time
         self.in_flight.append(command)
 
-    def _check_leases(self, command: c.Heartbeat | c.Recover) -> None:
+    def _check_leases(self, command: c.Heartbeat | c.ReleaseUnknownLeases) -> None:
         """Renewed is what counts; held is also what runs on for nothing."""
-        if isinstance(command, c.Recover):
+        if isinstance(command, c.ReleaseUnknownLeases):
             assert Counter(command.held) == Counter(set(self.bodies) | set(self.owed))
             return
-        live = {lease for lease, body in self.bodies.items() if not body.void}
+        live = {lease for lease, body in self.bodies.items() if not body.discarded}
         assert Counter(command.leases) == Counter(live | set(self.owed))
 
     def _check_outcomes(self, reported: dict[UUID, OutcomeKind], count: int) -> None:
@@ -265,7 +265,7 @@ class Watched:
             if self.shown < late:
                 assert not self.owed
                 assert not self.in_flight
-                assert all(body.void for body in self.bodies.values())
+                assert all(body.discarded for body in self.bodies.values())
 
     # What holds between steps
 
@@ -316,7 +316,7 @@ class Watched:
         return [
             body.began + timeouts[body.job.wire_name]
             for body in self.bodies.values()
-            if body.began is not None and not body.void and body.job.wire_name in timeouts
+            if body.began is not None and not body.discarded and body.job.wire_name in timeouts
         ]
 
     def _of_drain(self) -> list[timedelta]:
@@ -325,6 +325,6 @@ class Watched:
         end = self.drained + self.config.shutdown_timeout
         deadlines = [end + EXIT_GRACE]
         asked = {c.CancelReason.DRAIN, c.CancelReason.OPERATOR}
-        if any(not b.void and b.signalled not in asked for b in self.bodies.values()):
-            deadlines.append(end - DRAIN_NOTICE)
+        if any(not b.discarded and b.signalled not in asked for b in self.bodies.values()):
+            deadlines.append(end - DRAIN_CANCEL_LEAD_TIME)
         return deadlines

@@ -6,14 +6,20 @@ from typing import Any
 from uuid import UUID
 
 from backwave_django.core.bounds import SWEEP_BATCH
-from backwave_django.core.contract import ClaimAnswer, ClaimRequest, ReportAnswer, SweepAnswer
+from backwave_django.core.contract import ClaimRequest, ClaimResult, ReportResult, SweepResult
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.leases import BeatAnswer, LeaseHealth, Renewal
-from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind, Reported, Verdict
+from backwave_django.core.lifecycle.leases import HeartbeatResult, LeaseRenewal, RenewalStatus
+from backwave_django.core.lifecycle.outcomes import (
+    Failure,
+    Outcome,
+    OutcomeKind,
+    ReportedOutcome,
+    ReportStatus,
+)
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.lifecycle.states import Cause, JobState
 
@@ -174,8 +180,8 @@ def heartbeat(*numbers: int) -> c.Heartbeat:
     return c.Heartbeat(leases=tuple(lease(number) for number in numbers))
 
 
-def recover(*numbers: int) -> c.Recover:
-    return c.Recover(held=tuple(lease(number) for number in numbers))
+def recover(*numbers: int) -> c.ReleaseUnknownLeases:
+    return c.ReleaseUnknownLeases(held=tuple(lease(number) for number in numbers))
 
 
 def execute(*numbers: int, **fields: Any) -> c.Execute:
@@ -187,31 +193,31 @@ def cancel(number: int, reason: c.CancelReason) -> c.SignalCancel:
 
 
 EXPIRE = c.ExpireLeases(limit=SWEEP_BATCH)
-SETTLE = c.Settle(limit=SWEEP_BATCH)
+SETTLE = c.SettleJobs(limit=SWEEP_BATCH)
 
 
 # What the store answers
 
 
 def claimed(
-    *found: LeasedJob, short: bool = True, next_due: datetime | None = None, **cursors: str
+    *found: LeasedJob, exhausted: bool = True, next_due: datetime | None = None, **cursors: str
 ) -> e.Claimed:
     return e.Claimed(
-        answer=ClaimAnswer(jobs=found, short=short, next_due=next_due, clock=T0, **cursors)
+        answer=ClaimResult(jobs=found, exhausted=exhausted, next_due=next_due, clock=T0, **cursors)
     )
 
 
-def answered(*rows: tuple[int, Verdict]) -> e.ReportReturned:
-    reported = tuple(Reported(lease(number), verdict) for number, verdict in rows)
-    return e.ReportReturned(answer=ReportAnswer(rows=reported, clock=T0))
+def answered(*rows: tuple[int, ReportStatus]) -> e.ReportReturned:
+    reported = tuple(ReportedOutcome(lease(number), verdict) for number, verdict in rows)
+    return e.ReportReturned(answer=ReportResult(rows=reported, clock=T0))
 
 
 def applied(*numbers: int) -> e.ReportReturned:
-    return answered(*((number, Verdict.APPLIED) for number in numbers))
+    return answered(*((number, ReportStatus.APPLIED) for number in numbers))
 
 
 def busy(*numbers: int) -> e.ReportReturned:
-    return answered(*((number, Verdict.BUSY) for number in numbers))
+    return answered(*((number, ReportStatus.BUSY) for number in numbers))
 
 
 def held_up(*jobs: LeasedJob, **settings: Any) -> Driver:
@@ -232,15 +238,15 @@ def beaten(
     drain: bool = False,
 ) -> e.HeartbeatReturned:
     renewals = (
-        *(Renewal(lease(number), LeaseHealth.LOST) for number in lost),
-        *(Renewal(lease(number), LeaseHealth.RENEWED) for number in renewed),
+        *(LeaseRenewal(lease(number), RenewalStatus.LOST) for number in lost),
+        *(LeaseRenewal(lease(number), RenewalStatus.RENEWED) for number in renewed),
         *(
-            Renewal(lease(number), LeaseHealth.RENEWED, cancel_requested=True)
+            LeaseRenewal(lease(number), RenewalStatus.RENEWED, cancel_requested=True)
             for number in cancelled
         ),
     )
     return e.HeartbeatReturned(
-        answer=BeatAnswer(
+        answer=HeartbeatResult(
             renewals=renewals,
             unlisted=tuple(lease(number) for number in unlisted),
             drain_requested=drain,
@@ -250,20 +256,20 @@ def beaten(
     )
 
 
-def swept(count: int = 0, *, full: bool = False) -> SweepAnswer:
-    return SweepAnswer(count=count, full=full, clock=T0)
+def swept(count: int = 0, *, full: bool = False) -> SweepResult:
+    return SweepResult(count=count, full=full, clock=T0)
 
 
-def recovered(count: int = 0) -> e.Swept:
-    return e.Swept(answer=swept(count))
+def recovered(count: int = 0) -> e.SweepReturned:
+    return e.SweepReturned(answer=swept(count))
 
 
-def expired(count: int = 0, *, full: bool = False) -> e.Swept:
-    return e.Swept(answer=swept(count, full=full))
+def expired(count: int = 0, *, full: bool = False) -> e.SweepReturned:
+    return e.SweepReturned(answer=swept(count, full=full))
 
 
-def settled(count: int = 0, *, full: bool = False) -> e.Swept:
-    return e.Swept(answer=swept(count, full=full))
+def settled(count: int = 0, *, full: bool = False) -> e.SweepReturned:
+    return e.SweepReturned(answer=swept(count, full=full))
 
 
 def fault(*commands: c.Command, fatal: bool = False) -> e.StoreFaulted:
@@ -294,16 +300,18 @@ def oblige(driver: Driver, commands: Iterable[c.Command], *, now: datetime) -> N
 _QUIET: dict[type[c.StoreCommand], e.Event] = {
     c.Claim: claimed(),
     c.Heartbeat: beaten(),
-    c.Recover: recovered(),
-    c.Dispose: e.Swept(answer=swept()),
+    c.ReleaseUnknownLeases: recovered(),
+    c.ExpireDeadPumpLeases: e.SweepReturned(answer=swept()),
     c.ExpireLeases: expired(),
-    c.Settle: settled(),
-    c.Purge: e.Swept(answer=swept()),
+    c.SettleJobs: settled(),
+    c.Purge: e.SweepReturned(answer=swept()),
 }
 
 
 def _answer(command: c.StoreCommand) -> e.Event:
     if isinstance(command, c.Report | c.Release):
-        rows = tuple(Reported(one.lease_id, Verdict.APPLIED) for one in command.outcomes)
-        return e.ReportReturned(answer=ReportAnswer(rows=rows, clock=T0))
+        rows = tuple(
+            ReportedOutcome(one.lease_id, ReportStatus.APPLIED) for one in command.outcomes
+        )
+        return e.ReportReturned(answer=ReportResult(rows=rows, clock=T0))
     return _QUIET[type(command)]

@@ -5,7 +5,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from cronsim import CronSimError
 
-from backwave_django.core.cron import Cron, zone_of
+from backwave_django.core.cron import Cron, load_timezone
 from backwave_django.core.errors import InvalidOption
 
 MINUTE = timedelta(minutes=1)
@@ -273,8 +273,8 @@ def test_what_is_no_zone_is_refused(name):
 
 
 def test_utc_needs_no_zone_data():
-    assert zone_of("UTC") is UTC
-    assert zone_of("Asia/Kathmandu") == ZoneInfo("Asia/Kathmandu")
+    assert load_timezone("UTC") is UTC
+    assert load_timezone("Asia/Kathmandu") == ZoneInfo("Asia/Kathmandu")
 
 
 # Questions
@@ -303,12 +303,12 @@ def test_runs_end_where_the_walker_gives_up(rule, monkeypatch):
 
 def test_last_run_is_found_however_long_ago():
     rule = Cron("0 2 1 * *", "Europe/Berlin")
-    assert rule.last_by(at("08-20 00:00"), since=at("01-01 00:00")) == at("08-01 00:00")
-    assert rule.last_by(at("08-01 00:00"), since=at("01-01 00:00")) == at("08-01 00:00")
-    assert rule.last_by(at("08-01 00:01"), since=at("08-01 00:00")) is None
-    assert rule.last_by(at("08-20 00:00"), since=at("08-01 00:00")) is None
+    assert rule.last_time_until(at("08-20 00:00"), since=at("01-01 00:00")) == at("08-01 00:00")
+    assert rule.last_time_until(at("08-01 00:00"), since=at("01-01 00:00")) == at("08-01 00:00")
+    assert rule.last_time_until(at("08-01 00:01"), since=at("08-01 00:00")) is None
+    assert rule.last_time_until(at("08-20 00:00"), since=at("08-01 00:00")) is None
     minutely = Cron("* * * * *")
-    assert minutely.last_by(at("08-20 00:00"), since=at("01-01 00:00")) == at("08-20 00:00")
+    assert minutely.last_time_until(at("08-20 00:00"), since=at("01-01 00:00")) == at("08-20 00:00")
 
 
 def test_runs_are_counted_up_to_a_bound():
@@ -351,4 +351,4 @@ def test_a_rule_says_what_it_means():
 def test_rule_knows_whether_the_skipped_hour_costs_it_a_run(expression, loses):
     rule = Cron(expression, "Europe/Berlin")
     ticks = list(islice(rule.times_after(datetime(2025, 3, 29, tzinfo=UTC)), 40))
-    assert sum(rule.loses_run(*pair) for pair in pairwise(ticks)) == loses
+    assert sum(rule.clock_change_skips_run(*pair) for pair in pairwise(ticks)) == loses

@@ -4,12 +4,12 @@ from math import inf, nan
 import pytest
 
 from backwave_django.core.durations import (
-    ABOVE_ZERO,
     MAX_DURATION,
+    MIN_POSITIVE_DURATION,
     as_duration,
     as_timeout,
-    in_words,
-    stored_duration,
+    clamp_seconds_to_duration,
+    format_exact_duration,
 )
 from backwave_django.core.errors import InvalidOption
 
@@ -58,8 +58,8 @@ def test_other_values_and_extremes_are_refused(value):
 @pytest.mark.parametrize(
     ("value", "minimum", "words"),
     [
-        (0, ABOVE_ZERO, "above 0 s, at most 1 min"),
-        (1e-9, ABOVE_ZERO, "above 0 s, at most 1 min"),
+        (0, MIN_POSITIVE_DURATION, "above 0 s, at most 1 min"),
+        (1e-9, MIN_POSITIVE_DURATION, "above 0 s, at most 1 min"),
         (0.5, SECOND, "from 1 s to 1 min"),
         (61, SECOND, "from 1 s to 1 min"),
     ],
@@ -86,7 +86,7 @@ def test_bounds_are_named(value, minimum, words):
     ],
 )
 def test_a_duration_in_words(seconds, words):
-    assert in_words(timedelta(seconds=seconds)) == words
+    assert format_exact_duration(timedelta(seconds=seconds)) == words
 
 
 @pytest.mark.parametrize(
@@ -94,7 +94,7 @@ def test_a_duration_in_words(seconds, words):
     [(1.5, 1.5 * SECOND), (-1, 0 * SECOND), (nan, 0 * SECOND), (inf, MAX_DURATION)],
 )
 def test_stored_number_of_seconds_is_read_as_the_nearest_duration(seconds, duration):
-    assert stored_duration(seconds) == duration
+    assert clamp_seconds_to_duration(seconds) == duration
 
 
 @pytest.mark.parametrize(

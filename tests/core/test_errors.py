@@ -3,7 +3,7 @@
 import pytest
 
 from backwave_django.core import errors
-from backwave_django.core.contract import ReportAnswer, TurnFailed
+from backwave_django.core.contract import ClaimFailedAfterReport, ReportResult
 from tests.support.builders import T0, uid
 
 ONE, TWO = uid(1), uid(2)
@@ -90,8 +90,8 @@ def test_an_error_is_also_of_the_kind_that_python_would_raise(kind, standard):
 
 
 def test_a_turn_whose_claim_failed_keeps_what_was_reported():
-    answer, fault = ReportAnswer(rows=(), clock=T0), errors.StoreUnavailable("connection lost")
-    error = TurnFailed(answer, fault)
+    answer, fault = ReportResult(rows=(), clock=T0), errors.StoreUnavailable("connection lost")
+    error = ClaimFailedAfterReport(answer, fault)
     assert (str(error), error.answer, error.fault) == ("connection lost", answer, fault)
 
 

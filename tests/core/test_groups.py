@@ -3,7 +3,7 @@ from datetime import timedelta
 import pytest
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.groups import GroupSettings, StopRule
+from backwave_django.core.groups import GroupSettings, PumpStopConditions
 from backwave_django.core.lifecycle.retries import Retry
 from tests.core.drivers import config
 from tests.support.builders import MINUTE, SECOND
@@ -11,7 +11,11 @@ from tests.support.builders import MINUTE, SECOND
 
 def test_a_driver_has_the_settings_of_a_group():
     driver = config(pool_size=3)
-    assert (driver.pool_size, driver.poll_interval, driver.stop) == (3, SECOND, StopRule())
+    assert (driver.pool_size, driver.poll_interval, driver.stop) == (
+        3,
+        SECOND,
+        PumpStopConditions(),
+    )
 
 
 def test_batches_and_heartbeats_follow_from_other_settings():

@@ -3,12 +3,12 @@ import pickle
 
 import pytest
 
-from backwave_django.core import habits
+from backwave_django.core import api_suggestions
 from backwave_django.core.errors import UnknownJobType
 from backwave_django.core.lifecycle.retries import Retry
 
 
-@habits.explaining({"delay defer": "use enqueue()"}, private=["old"])
+@api_suggestions.suggest_on_attribute_error({"delay defer": "use enqueue()"}, private=["old"])
 class Thing:
     _old = 1
 
@@ -40,7 +40,9 @@ def test_name_that_became_private_still_works():
     [("run_after", "pass due_at="), ("aftr", "did you mean after?"), ("x", "valid options: after")],
 )
 def test_replacement_comes_before_a_similar_name(name, hint):
-    assert hint in habits.not_an_option(name, ["after"], habits.ENQUEUE_OPTIONS)
+    assert hint in api_suggestions.unknown_option_hint(
+        name, ["after"], api_suggestions.ENQUEUE_OPTION_SUGGESTIONS
+    )
 
 
 @pytest.mark.parametrize(
@@ -52,7 +54,7 @@ def test_replacement_comes_before_a_similar_name(name, hint):
     ],
 )
 def test_each_foreign_flag_gets_a_line(message, lines):
-    first, *rest = habits.with_flag_advice(message).splitlines()
+    first, *rest = api_suggestions.append_flag_suggestions(message).splitlines()
     assert (first, [line.partition(":")[0] for line in rest]) == (message, lines)
 
 

@@ -71,7 +71,8 @@ def test_snapshots_of_equal_histories_are_equal_whatever_the_ids_of_leases():
         lambda store: store.set_limit("gateway", number=4, actor=ACTOR, now=T0),
         lambda store: store.retire(pump_id=PUMP, problem="", now=T0),
         lambda store: (
-            store.claim(claim_request("default"), now=T0) and store.dispose(pumps=[PUMP], now=T0)
+            store.claim(claim_request("default"), now=T0)
+            and store.expire_dead_pump_leases(pumps=[PUMP], now=T0)
         ),
     ],
 )

@@ -1,18 +1,22 @@
 import pytest
 
-from backwave_django.core.texts import (
-    flaw,
+from backwave_django.core.strings import (
+    describe_unstorable_char,
+    dict_or_empty,
     is_storable,
     make_storable,
-    names_in,
-    object_in,
-    without_passwords,
+    mask_passwords,
+    strings_in_list,
 )
 
 
 @pytest.mark.parametrize("text", ["", "plain", "\x01\x7f", "häß 🜂", "\ue000"])
 def test_text_is_kept_as_it_is(text):
-    assert (flaw(text), is_storable(text), make_storable(text)) == (None, True, text)
+    assert (describe_unstorable_char(text), is_storable(text), make_storable(text)) == (
+        None,
+        True,
+        text,
+    )
 
 
 @pytest.mark.parametrize(
@@ -24,7 +28,7 @@ def test_text_is_kept_as_it_is(text):
     ],
 )
 def test_what_databases_refuse_is_found_and_spelled_out(text, problem, spelled):
-    assert (flaw(text), make_storable(text)) == (problem, spelled)
+    assert (describe_unstorable_char(text), make_storable(text)) == (problem, spelled)
     assert is_storable(make_storable(text))
 
 
@@ -38,15 +42,15 @@ def test_what_databases_refuse_is_found_and_spelled_out(text, problem, spelled):
     ],
 )
 def test_a_drivers_message_loses_only_its_passwords(text, shown):
-    assert without_passwords(text) == shown
+    assert mask_passwords(text) == shown
 
 
 @pytest.mark.parametrize("value", [None, 3, "text", ["a"], True])
 def test_what_is_no_object_reads_as_an_empty_one(value):
-    assert object_in(value) == {}
+    assert dict_or_empty(value) == {}
 
 
 def test_only_texts_are_names():
-    assert names_in(["a", 1, None, ["b"], "c"]) == ["a", "c"]
-    assert names_in({"a": 1}) == names_in("abc") == names_in(None) == []
-    assert object_in({"a": 1}) == {"a": 1}
+    assert strings_in_list(["a", 1, None, ["b"], "c"]) == ["a", "c"]
+    assert strings_in_list({"a": 1}) == strings_in_list("abc") == strings_in_list(None) == []
+    assert dict_or_empty({"a": 1}) == {"a": 1}

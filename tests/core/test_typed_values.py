@@ -8,13 +8,18 @@ import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
-from backwave_django.core.cron import WEEKDAYS, Cron, read_cron, read_zone
-from backwave_django.core.durations import MAX_DURATION, as_duration, in_words
+from backwave_django.core.cron import (
+    WEEKDAYS,
+    Cron,
+    normalize_cron_expression,
+    normalize_timezone_name,
+)
+from backwave_django.core.durations import MAX_DURATION, as_duration, format_exact_duration
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.windows import Window
-from backwave_django.core.settings.validators import whole
-from backwave_django.core.texts import printable, same_word, shell_word
+from backwave_django.core.settings.validators import integer_validator
+from backwave_django.core.strings import escape_control_chars, match_ignoring_case, quote_for_shell
 
 BLANKS = st.sampled_from(["", " ", "\t", "\n", "\r\n", "\xa0", "\ufeff"])
 CASES = st.sampled_from([str, str.lower, str.upper, str.title])
@@ -41,7 +46,7 @@ def typed(data, text, *, any_case=True):
 def test_a_duration_is_read_as_it_is_printed(data):
     milliseconds = data.draw(st.integers(0, MAX_DURATION // timedelta(milliseconds=1)))
     for duration in (timedelta(milliseconds=milliseconds), timedelta(minutes=milliseconds % 9999)):
-        assert as_duration(typed(data, in_words(duration)), option="x") == duration
+        assert as_duration(typed(data, format_exact_duration(duration)), option="x") == duration
 
 
 @seeded
@@ -69,7 +74,7 @@ def test_an_ambiguous_duration_is_refused(text, cause):
 def test_a_whole_number_is_read_as_it_is_printed(data):
     number = data.draw(st.integers(-(10**9), 10**9))
     for text in (str(number), f"{number:,}"):
-        assert whole(minimum=-(10**9))(typed(data, text), "x") == number
+        assert integer_validator(minimum=-(10**9))(typed(data, text), "x") == number
 
 
 @seeded
@@ -88,7 +93,7 @@ def test_a_rate_by_the_week_is_stored_in_days():
 @seeded
 def test_a_time_zone_is_found_in_any_letter_case(data):
     name = data.draw(st.sampled_from(["UTC", "America/New_York", "America/Port-au-Prince"]))
-    assert read_zone(typed(data, name)) == name
+    assert normalize_timezone_name(typed(data, name)) == name
 
 
 @seeded
@@ -110,9 +115,9 @@ def test_a_cron_range_goes_around_the_end_of_its_field(data):
     text += f"{WEEKDAYS[day]}-{WEEKDAYS[(day + days - 1) % 7]}"
     listed_hours = ",".join(str((hour + n) % 24) for n in range(0, hours, step))
     listed_days = ",".join(str((day + n) % 7) for n in range(days))
-    stored = read_cron(typed(data, text))
+    stored = normalize_cron_expression(typed(data, text))
     assert ticks(stored) == ticks(f"0 {listed_hours} * * {listed_days}")
-    assert read_cron(stored) == stored
+    assert normalize_cron_expression(stored) == stored
 
 
 @pytest.mark.parametrize(
@@ -127,24 +132,24 @@ def test_a_cron_range_goes_around_the_end_of_its_field(data):
     ],
 )
 def test_only_a_new_cron_form_is_rewritten(text, stored):
-    assert read_cron(text) == stored
+    assert normalize_cron_expression(text) == stored
 
 
 @pytest.mark.parametrize("text", ["@reboot", "0 0 28-3/2 * *", "0 25-2 * * *", "0 0 * * mo", ""])
 def test_a_refused_cron_expression_is_named_as_it_was_typed(text):
     with pytest.raises(InvalidOption) as refusal:
-        read_cron(text)
+        normalize_cron_expression(text)
     assert refusal.value.value == text
 
 
 def test_letter_case_counts_where_it_tells_two_words_apart():
-    assert same_word("Mail ", ["mail", "Mail"]) == "Mail"
-    assert same_word("MAIL", ["mail", "Mail"]) is None
+    assert match_ignoring_case("Mail ", ["mail", "Mail"]) == "Mail"
+    assert match_ignoring_case("MAIL", ["mail", "Mail"]) is None
 
 
 @seeded
 def test_printed_text_is_one_line_without_controls(data):
-    shown = printable(data.draw(st.text(st.characters(max_codepoint=0x2070))) + "é")
+    shown = escape_control_chars(data.draw(st.text(st.characters(max_codepoint=0x2070))) + "é")
     assert len(shown.splitlines()) == 1
     assert not any(ord(each) < 0x20 or 0x7F <= ord(each) < 0xA0 for each in shown)
     assert shown.endswith("é")
@@ -152,8 +157,8 @@ def test_printed_text_is_one_line_without_controls(data):
 
 def test_a_shell_reads_a_quoted_word_as_the_text():
     texts = ["mail", "it's $HOME `x`", "a\x1b[2J\n\\n'b", "é\u202e1", ""]
-    words = " ".join(map(shell_word, texts))
-    assert printable(words) == words
+    words = " ".join(map(quote_for_shell, texts))
+    assert escape_control_chars(words) == words
     done = subprocess.run(
         ["/bin/bash", "-c", rf"printf '%s\0' {words}"], capture_output=True, check=True
     )

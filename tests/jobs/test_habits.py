@@ -13,14 +13,14 @@ from django.db import connections, models
 import backwave_django as backwave
 from backwave_django import conf
 from backwave_django.checks.databases import check_databases
-from backwave_django.checks.declarations import check_slips
+from backwave_django.checks.declarations import check_likely_job_type_mistakes
 from backwave_django.checks.settings import check_settings
-from backwave_django.core import habits
+from backwave_django.core import api_suggestions
 from backwave_django.jobs.declare.options import OPTIONS
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.options import OptionValues
 from backwave_django.jobs.ids import new_id
-from backwave_django.jobs.runtime.direct_call import local_attempt
+from backwave_django.jobs.runtime.direct_call import direct_call_context
 from backwave_django.testing import Harness
 from testproject.bench.models import Row
 from tests.tasks.framework import task
@@ -30,7 +30,7 @@ Rank = models.IntegerChoices("Rank", "LOW")
 CONTEXT = backwave.context()
 
 
-@backwave.job("habits.echo")
+@backwave.job("api_suggestions.echo")
 def echo(value=None):
     return value
 
@@ -55,22 +55,25 @@ def names(table):
 
 
 def test_each_foreign_attribute_is_missing_with_its_advice():
-    with local_attempt("habits.echo", queue="default") as ctx:
+    with direct_call_context("api_suggestions.echo", queue="default") as ctx:
         for thing, table in (
-            (echo, habits.JOB),
-            (echo.options(), habits.JOB),
-            (echo.s(), habits.SIGNATURE),
-            (echo_task, habits.TASK),
-            (backwave.chain(), habits.CALL),
-            (backwave.JobHandle(new_id()), habits.HANDLE),
-            (backwave.WorkflowHandle(new_id()), habits.WORKFLOW_HANDLE),
-            (ctx, habits.CONTEXT),
-            (backwave, habits.PACKAGE),
+            (echo, api_suggestions.JOB_ATTRIBUTE_SUGGESTIONS),
+            (echo.options(), api_suggestions.JOB_ATTRIBUTE_SUGGESTIONS),
+            (echo.s(), api_suggestions.SIGNATURE_ATTRIBUTE_SUGGESTIONS),
+            (echo_task, api_suggestions.TASK_ATTRIBUTE_SUGGESTIONS),
+            (backwave.chain(), api_suggestions.ENQUEUE_METHOD_SUGGESTIONS),
+            (backwave.JobHandle(new_id()), api_suggestions.HANDLE_ATTRIBUTE_SUGGESTIONS),
+            (
+                backwave.WorkflowHandle(new_id()),
+                api_suggestions.WORKFLOW_HANDLE_ATTRIBUTE_SUGGESTIONS,
+            ),
+            (ctx, api_suggestions.CONTEXT_ATTRIBUTE_SUGGESTIONS),
+            (backwave, api_suggestions.PACKAGE_ATTRIBUTE_SUGGESTIONS),
         ):
             for name in names(table):
                 with pytest.raises(AttributeError) as caught:
                     getattr(thing, name)
-                assert str(caught.value).endswith(habits.advice_for(name, table))
+                assert str(caught.value).endswith(api_suggestions.find_suggestion(name, table))
 
 
 def test_foreign_import_gets_its_advice():
@@ -80,13 +83,13 @@ def test_foreign_import_gets_its_advice():
 
 def test_each_foreign_option_is_refused_with_its_advice():
     for call, table, valid in (
-        (backwave.job, habits.JOB_OPTIONS, OPTIONS),
-        (echo.options, habits.ENQUEUE_OPTIONS, OptionValues.__annotations__),
+        (backwave.job, api_suggestions.JOB_OPTION_SUGGESTIONS, OPTIONS),
+        (echo.options, api_suggestions.ENQUEUE_OPTION_SUGGESTIONS, OptionValues.__annotations__),
     ):
         for name in set(names(table)).difference(valid):
             with pytest.raises(backwave.InvalidOption) as caught:
                 call(**{name: 1})
-            assert caught.value.hint.endswith(habits.advice_for(name, table))
+            assert caught.value.hint.endswith(api_suggestions.find_suggestion(name, table))
 
 
 @pytest.mark.parametrize(
@@ -224,12 +227,12 @@ def test_a_check_names_declarations_that_only_seem_right(monkeypatch):
     backwave.job("reports", queue="reports", unique="report")(lambda: None)
     backwave.job("slips.sync", unique="sync:{customer_id}")(lambda: None)
     backwave.job("slips.call", limit=backwave.Limit("shop:*", 1))(lambda: None)
-    assert {each.hint for each in check_slips()} == {
+    assert {each.hint for each in check_likely_job_type_mistakes()} == {
         'To choose a queue, pass queue="mail".',
         "Pass a function as unique=.",
         "Pass by=, or remove the *.",
     }
-    assert len(check_slips()) == 3
+    assert len(check_likely_job_type_mistakes()) == 3
 
 
 def test_celerys_operator_for_chains_gets_its_advice():

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from backwave_django.jobs.ids import IdSource, instant_of, new_id
+from backwave_django.jobs.ids import UUID7Generator, get_id_timestamp, new_id
 
 MS = 1_000_000
 
@@ -24,7 +24,7 @@ class Entropy:
 
 def source(instants, *, byte=0):
     given_instants = iter(instants)
-    return IdSource(clock_ns=lambda: next(given_instants), entropy=Entropy(byte))
+    return UUID7Generator(clock_ns=lambda: next(given_instants), entropy=Entropy(byte))
 
 
 def test_an_id_is_a_uuid_of_version_7():
@@ -35,7 +35,7 @@ def test_an_id_is_a_uuid_of_version_7():
 def test_id_contains_its_creation_time():
     at = datetime(2040, 1, 2, 3, 4, 5, 678_000, tzinfo=UTC)
     made = source([int(at.timestamp() * 1000) * MS]).new()
-    assert instant_of(made) == at
+    assert get_id_timestamp(made) == at
 
 
 @given(

@@ -8,15 +8,15 @@ import pytest
 from django.db import transaction
 
 import backwave_django as backwave
-from backwave_django.core.lifecycle.observers import Ended
+from backwave_django.core.lifecycle.observers import EndedJob
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.observers import ObserverRegistry, observers
 from backwave_django.jobs.payload.codec import decode, encode
-from backwave_django.jobs.tags import OBSERVES
+from backwave_django.jobs.tags import OBSERVED_JOB_TAG
 from backwave_django.models import Job
 from backwave_django.testing import Harness
-from backwave_django.trials import REQUEUE_REST
+from backwave_django.trials import REQUEUE_REMAINING_JOB_TYPE
 
 ONCE = backwave.Retry(max_attempts=1)
 EVENTS: list[backwave.OutcomeEvent] = []
@@ -73,7 +73,7 @@ def test_a_dead_letter_runs_its_observers_once_each(harness):
     assert event.message == "no such order: 7"
     assert event.tags == {"team": "billing", "order": 7}
     assert event.finished_at == harness.now
-    mark = {OBSERVES: str(handle.id)}
+    mark = {OBSERVED_JOB_TAG: str(handle.id)}
     assert jobs_of("alerts.note").get().tags == {"team": "billing", "order": 7, **mark}
     assert jobs_of("observed.also").count() == 1
 
@@ -151,12 +151,12 @@ def ended(**options):
         "run": 1,
         "finished_at": T0,
     }
-    return Ended(**(values | options))
+    return EndedJob(**(values | options))
 
 
 def test_an_unknown_observer_of_another_process_is_known_by_its_mark():
     assert len(observers.jobs(ended(wire_name="observed.elsewhere"))) == 1
-    marked = ended(wire_name="observed.elsewhere", tags=f'{{"{OBSERVES}":"x"}}')
+    marked = ended(wire_name="observed.elsewhere", tags=f'{{"{OBSERVED_JOB_TAG}":"x"}}')
     assert observers.jobs(marked) == ()
 
 
@@ -259,7 +259,7 @@ def apart(monkeypatch):
 def test_observer_of_everything_does_not_observe_trials(apart):
     backwave.on_outcome("cancelled")(backwave.job("all.hear")(lambda event: event.attempt))
     with Harness() as harness:
-        REQUEUE_REST.enqueue([], as_of="", actor={}, options={}).cancel(actor="ann")
+        REQUEUE_REMAINING_JOB_TYPE.enqueue([], as_of="", actor={}, options={}).cancel(actor="ann")
         refund.enqueue().cancel(actor="ann")
         assert len(harness.enqueued("all.hear")) == 1
 

@@ -13,7 +13,7 @@ from django.utils import translation
 
 import backwave_django as backwave
 from backwave_django import monitor
-from backwave_django.core.driver import upkeep
+from backwave_django.core.driver import maintenance
 from backwave_django.jobs.schedules import schedules
 from backwave_django.models import Job, Schedule
 from backwave_django.monitor import database_clock
@@ -165,7 +165,7 @@ def test_nothing_reads_all_schedules_and_problems_among_them_are_found(admin_cli
     page = reverse("admin:backwave_schedule_changelist")
     assert "only some schedules" in text_of(admin_client.get(page))
     assert "copy:001234" in text_of(admin_client.get(page, {"from": "copy:001234"}))
-    assert not monitor.find_stranded()[0]
+    assert not monitor.find_unrunnable_work()[0]
     assert len(read) < 2000
 
 
@@ -175,7 +175,7 @@ def test_preflight_finds_each_shape_of_call_that_the_code_cannot_run():
     renamed = Schedule.objects.get(name="a").payload.replace("customer", "client")
     save("c", job=report.options(queue="mail").s(3))
     Schedule.objects.filter(name="c").update(payload=renamed)
-    assert [each.schedule for each in monitor.find_stranded()[0]] == ["c"]
+    assert [each.schedule for each in monitor.find_unrunnable_work()[0]] == ["c"]
 
 
 @pytest.mark.each_database
@@ -206,8 +206,8 @@ def test_concurrent_saves_of_one_name_all_succeed():
 )
 @pytest.mark.timeout(600)
 def test_schedules_due_together_run_once_while_other_work_goes_on(count, monkeypatch):
-    monkeypatch.setattr(upkeep, "PURGE_INTERVAL", timedelta(seconds=0.1))
-    monkeypatch.setattr(upkeep, "RUN_BATCH", count // 100)
+    monkeypatch.setattr(maintenance, "PURGE_INTERVAL", timedelta(seconds=0.1))
+    monkeypatch.setattr(maintenance, "DUE_SCHEDULES_BATCH", count // 100)
     save(cron=None, every=DAY, catch_up="coalesce", job=report.options(priority=-1).s(7))
     now = database_clock().replace(microsecond=0)
     long_ago = now - 100 * DAY

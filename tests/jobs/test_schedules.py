@@ -15,9 +15,9 @@ from backwave_django.core.errors import (
     UnserializableValue,
     WrongArguments,
 )
-from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
-from backwave_django.jobs.schedules import schedules, spec_for_user
+from backwave_django.jobs.schedules import build_operator_schedule_spec, schedules
 from backwave_django.models import Job
 
 QUARTER = timedelta(minutes=15)
@@ -62,7 +62,7 @@ def test_the_decorator_schedules_a_job_type():
     assert decorated is nightly
     assert only() == ScheduleSpec(
         name="tests.schedules.nightly",
-        rule=Rule(cron="0 2 * * *", timezone="Europe/Zurich"),
+        rule=ScheduleRule(cron="0 2 * * *", timezone="Europe/Zurich"),
         wire_name="tests.schedules.nightly",
         queue="default",
         payload=only().payload,
@@ -75,7 +75,7 @@ def test_a_call_with_arguments_can_be_scheduled():
     backwave.add_schedule("cleanup", every=900, job=cleanup.s(30, dry_run=True))
     assert only() == ScheduleSpec(
         name="cleanup",
-        rule=Rule(every_seconds=900.0),
+        rule=ScheduleRule(every_seconds=900.0),
         wire_name="tests.schedules.cleanup",
         queue="bulk",
         priority=7,
@@ -220,7 +220,7 @@ def person(**values):
         "arguments": {"days": 7},
         "cron": "0 2 * * *",
     }
-    return spec_for_user(**{**given, **values})
+    return build_operator_schedule_spec(**{**given, **values})
 
 
 def test_people_schedule_job_types_that_are_open_to_them():
@@ -228,7 +228,7 @@ def test_people_schedule_job_types_that_are_open_to_them():
     assert (spec.queue, spec.priority, spec.limit_key) == ("bulk", -3, "disk")
     assert cleanup.decode(spec.payload, 3).kwargs == {"days": 7}
     assert person(arguments=[7]).payload == person().payload
-    assert person(cron=None, every=QUARTER, queue="x").rule == Rule(every_seconds=900.0)
+    assert person(cron=None, every=QUARTER, queue="x").rule == ScheduleRule(every_seconds=900.0)
 
 
 @pytest.mark.parametrize(

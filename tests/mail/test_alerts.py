@@ -19,8 +19,8 @@ from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django import alerting
-from backwave_django.checks.mail import check_admins
-from backwave_django.checks.settings import check_paths
+from backwave_django.checks.mail import check_alert_recipients
+from backwave_django.checks.settings import check_dotted_paths
 from backwave_django.models import FailureGroup, Job, Notice
 from backwave_django.store import notices
 from backwave_django.testing import Harness
@@ -70,13 +70,13 @@ def harness(db):
 def checks(harness):
     """Check each minute, while no job runs. Return the codes of each report so far."""
 
-    def check(times=1):
+    def check_and_send_alerts(times=1):
         for _ in range(times):
             harness._clock.move_to(harness.now + timedelta(minutes=1))
-            alerting.check()
+            alerting.check_and_send_alerts()
         return [[alert.code for alert in each] for each in reports]
 
-    return check
+    return check_and_send_alerts
 
 
 def test_problem_is_reported_at_its_second_check_and_once_while_it_grows(checks):
@@ -153,7 +153,7 @@ def test_one_of_several_checkers_is_elected(transactional_db):
 
     def compete():
         start.wait()
-        with notices.turn_to_check(late=timedelta(0), now=now) as is_elected:
+        with notices.claim_alert_check(late=timedelta(0), now=now) as is_elected:
             elected.append(is_elected)
         connections.close_all()
 
@@ -214,14 +214,14 @@ def test_mail_of_a_function_does_not_wait_in_the_queue(checks, set_alerts, smtp,
 
 @pytest.mark.vendor("postgresql", "sqlite")
 def test_each_outage_of_the_database_is_reported_once(db):
-    outage = alerting._Outage()
+    outage = alerting._OutageAwareAlertChecker()
     for number in (1, 2):
         for _ in range(4):
             with pytest.raises(DatabaseError), transaction.atomic():  # noqa: PT012 - rolled back
                 connections["default"].cursor().execute("DROP TABLE backwave_notice")
-                outage.check()
+                outage.check_and_send_alerts()
         assert [[alert.code for alert in each] for each in reports] == [["database"]] * number
-        outage.check()
+        outage.check_and_send_alerts()
 
 
 def join_checkers():
@@ -231,8 +231,8 @@ def join_checkers():
 
 
 def test_process_with_pumps_checks(transactional_db, monkeypatch):
-    monkeypatch.setattr(alerting, "LOOK_SECONDS", 0.05)
-    monkeypatch.setattr(notices, "INTERVAL", timedelta(0))
+    monkeypatch.setattr(alerting, "ALERT_POLL_SECONDS", 0.05)
+    monkeypatch.setattr(notices, "ALERT_CHECK_INTERVAL", timedelta(0))
     broken[0].enqueue()
     running = RunningNode()
     running.node._config = replace(running.node._config, alerts=f"{__name__}.report")
@@ -245,15 +245,15 @@ def test_web_process_takes_over_a_late_check(transactional_db, monkeypatch):
     def request(*, late, sender=WSGIHandler, is_time=True):
         Notice.objects.filter(cause="").update(next_check_at=timezone.now() - timedelta(hours=late))
         if is_time:
-            monkeypatch.setattr(alerting.after_request, "next_look", float("-inf"))
+            monkeypatch.setattr(alerting.check_alerts_after_request, "next_poll_at", float("-inf"))
         request_finished.send(sender)
         join_checkers()
         return len(reports)
 
-    monkeypatch.setattr(alerting, "LOOK_SECONDS", 3600)
-    monkeypatch.setattr(alerting, "WEB_AFTER", timedelta(hours=1))
+    monkeypatch.setattr(alerting, "ALERT_POLL_SECONDS", 3600)
+    monkeypatch.setattr(alerting, "WEB_TAKEOVER_DELAY", timedelta(hours=1))
     idle.enqueue()
-    alerting.check()
+    alerting.check_and_send_alerts()
     assert request(late=0) == 0
     assert request(late=2, is_time=False) == 0
     assert request(late=2, sender=None) == 0  # the test client
@@ -262,9 +262,9 @@ def test_web_process_takes_over_a_late_check(transactional_db, monkeypatch):
 
 def test_checks_report_alerts_that_reach_nobody(set_alerts, db):
     set_alerts("admins")
-    assert [each.id for each in check_admins()] == ["backwave.W023"]
+    assert [each.id for each in check_alert_recipients()] == ["backwave.W023"]
     set_alerts("shop.nowhere")
-    assert [each.id for each in check_paths()] == ["backwave.E053"]
+    assert [each.id for each in check_dotted_paths()] == ["backwave.E053"]
     set_alerts(None)
     with pytest.raises(CommandError, match="--notify needs"):
         call_command("backwave_status", "--notify")

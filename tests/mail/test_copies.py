@@ -13,7 +13,7 @@ from django.utils import timezone, translation
 from hypothesis import event, given
 
 import backwave_django as backwave
-from backwave_django.mail.backend import sender
+from backwave_django.mail.backend import get_delivery_backend
 from backwave_django.models import Job, Outcome
 from tests.mail.conftest import Server, examples, send_through_jobs, serving
 from tests.mail.generated import LikeDjoser, messages
@@ -41,7 +41,7 @@ def compare(message, harness, take):
             harness.run_until_idle()
         queued = take()
         try:
-            sender(None).send_messages([message])
+            get_delivery_backend(None).send_messages([message])
         except Exception:
             assert queued == [], "a job sent what Django or Anymail refuses"
     direct = take()

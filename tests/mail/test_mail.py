@@ -24,7 +24,7 @@ import backwave_django as backwave
 from backwave_django import monitor
 from backwave_django.checks.mail import check_mail
 from backwave_django.mail import EmailBackend
-from backwave_django.mail.backend import sender
+from backwave_django.mail.backend import get_delivery_backend
 from backwave_django.models import Checkpoint, Job, Outcome
 from tests.mail.conftest import DROP, OURS, SMTP, send_through_jobs
 
@@ -98,7 +98,7 @@ def test_server_gets_what_it_would_get_without_jobs(smtp, run, size):
         smtp.accepted.clear()
         assert each.send() == 1
         run()
-        sender(None).send_messages([each])
+        get_delivery_backend(None).send_messages([each])
         queued, direct = smtp.accepted
         assert described(queued) == described(direct)
         assert smtp.recipients[-1] == smtp.recipients[-2]
@@ -185,7 +185,7 @@ def test_large_encrypted_mail_outlasts_a_requeue_from_the_beginning(smtp, harnes
     assert ("Grüezi" in stored, "example.com" in stored) == (False, False)
     (failed,) = backwave.find_jobs(state="dead_lettered")
     failed.requeue(from_beginning=True, actor="ada")
-    assert not monitor.find_stranded()[0]
+    assert not monitor.find_unrunnable_work()[0]
     harness.run_until_idle()
     big = next(part for each in smtp.accepted for part in each.iter_attachments())
     assert big.get_content().count("😀") == 50_000
@@ -264,10 +264,10 @@ django.setup()
 from django.core.management import call_command
 from django.utils import timezone
 from backwave_django.checks.settings import check_job_options
-from backwave_django.monitor.stats.attempts import type_view
+from backwave_django.monitor.stats.attempts import read_job_type_view
 assert check_job_options() == []
 call_command("migrate", verbosity=0)
-assert type_view("backwave.send_mail", clock=timezone.now()).declared.priority == 7
+assert read_job_type_view("backwave.send_mail", clock=timezone.now()).declared.priority == 7
 """
 
 

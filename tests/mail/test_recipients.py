@@ -23,7 +23,7 @@ import backwave_django as backwave
 from backwave_django.jobs.observers import observers
 from backwave_django.mail import EmailBackend
 from backwave_django.mail import smtp as our_smtp
-from backwave_django.mail.backend import sender
+from backwave_django.mail.backend import get_delivery_backend
 from backwave_django.models import Checkpoint, Job
 from tests.mail.conftest import DROP, SMTP, examples, send_through_jobs, serving
 
@@ -220,7 +220,7 @@ def test_retry_keeps_the_date(smtp, harness):
 def test_silent_server_ends_the_attempt(harness, settings, monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         send_through_jobs(settings, SMTP, host="127.0.0.1", port=silent.getsockname()[1])
-        assert sender(None).timeout == 30
+        assert get_delivery_backend(None).timeout == 30
         monkeypatch.setattr(our_smtp, "TIMEOUT_SECONDS", 0.05)
         mail.send_mail("Hello", "", None, PEOPLE)
         harness.run_until_idle()

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.lifecycle.checkpoints import SavedValue
+from backwave_django.core.lifecycle.checkpoints import StoredCheckpoint
 from tests.memory.rows import CheckpointRow
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.lifecycle.checkpoints import Checkpoint, Setbacks
+    from backwave_django.core.lifecycle.checkpoints import Checkpoint, FailureCounts
     from tests.memory.tables import Tables
 
 
@@ -23,12 +23,14 @@ def read_checkpoints(tables, *, job_id, names):
         if names is None or saved.name in names:
             value, size = "" if names is None else saved.value, len(saved.value)
             found.append(
-                SavedValue(place, saved.name, value, size, saved.version, saved.saves, run, at)
+                StoredCheckpoint(
+                    place, saved.name, value, size, saved.version, saved.saves, run, at
+                )
             )
     return found
 
 
-def save_late(tables, job_id, values, *, run, now):
+def save_checkpoints_after_lease(tables, job_id, values, *, run, now):
     """Save new values of a run that has ended, unless the job has gone on."""
     job = tables.jobs.get(job_id)
     if job is None or job.state in {"leased", "succeeded"}:
@@ -46,7 +48,7 @@ def save_checkpoint(
     checkpoint: Checkpoint,
     *,
     lease_id: UUID,
-    setbacks: Setbacks | None,
+    failure_counts: FailureCounts | None,
     max_wait: timedelta | None,
     now: datetime,
 ) -> bool:
@@ -62,8 +64,8 @@ def save_checkpoint(
         return False
     saves = 1 if known is None else known.checkpoint.saves + 1
     saved[checkpoint.name] = CheckpointRow(checkpoint._replace(saves=saves), lease.run, now)
-    if setbacks is not None:
+    if failure_counts is not None:
         job = tables.jobs[lease.job_id]
-        job.spent, job.lost, job.crashed = setbacks
+        job.spent, job.lost, job.crashed = failure_counts
         job.deadline = None
     return True

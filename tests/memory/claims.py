@@ -6,28 +6,28 @@ from contextlib import nullcontext
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from backwave_django.core.claim.search import Search
-from backwave_django.core.claim.tables import Level, Page, Survey
+from backwave_django.core.claim.search import ClaimSearch
+from backwave_django.core.claim.tables import DueJobsPage, Level, Survey
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.capacity import Capacity
-from backwave_django.core.limits.keys import UNLIMITED, keys_of, queue_key
-from backwave_django.core.limits.subqueues import Position, Subqueue
-from backwave_django.core.limits.windows import stored_window
+from backwave_django.core.limits.keys import UNLIMITED, queue_and_limit_keys, queue_key
+from backwave_django.core.limits.subqueues import JobPosition, Subqueue
+from backwave_django.core.limits.windows import parse_stored_window
 from tests.memory.rows import LeaseRow
 
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from backwave_django.core.contract import ClaimAnswer, ClaimRequest
+    from backwave_django.core.contract import ClaimRequest, ClaimResult
     from tests.memory.rows import JobRow
     from tests.memory.tables import Tables
 
 
-def claim(tables: Tables, request: ClaimRequest, *, now: datetime) -> ClaimAnswer:
+def claim(tables: Tables, request: ClaimRequest, *, now: datetime) -> ClaimResult:
     """Lease due jobs; see the contract."""
     view = MemoryTables(tables, request, now=now)
-    return Search(view, tables.claim_memory, request, exact=True, now=now).run()
+    return ClaimSearch(view, tables.claim_memory, request, exact=True, now=now).run()
 
 
 class MemoryTables:
@@ -79,7 +79,7 @@ class MemoryTables:
             if job.due_at <= self._now and _position(job) > after
         )[:size]
         firsts = {subqueue: position for position, subqueue in reversed(page)}
-        return Page(firsts, len(page), page[-1][0] if page else after)
+        return DueJobsPage(firsts, len(page), page[-1][0] if page else after)
 
     def list_subqueues(self, queue, *, limit):
         keyed = (
@@ -110,7 +110,7 @@ class MemoryTables:
         running = [
             lease.queue
             for lease in tables.leases.values()
-            if key in keys_of(lease.queue, lease.limit_key)
+            if key in queue_and_limit_keys(lease.queue, lease.limit_key)
         ]
         return Capacity(
             tables.cap_of(key, self._request.declared),
@@ -129,7 +129,7 @@ class MemoryTables:
         jobs = self._subqueues.get(found.waiter.subqueue)
         return found if jobs and jobs[0].due_at <= self._now else None
 
-    def last_operator_action(self):
+    def operator_action_version(self):
         return len(self._tables.actions)
 
     def last_reserved_starts(self, keys):
@@ -166,7 +166,7 @@ class MemoryTables:
         merged = self._tables.reservations | changes
         self._tables.reservations = {key: each for key, each in merged.items() if each}
 
-    def note_reserved_starts(self, keys):
+    def record_reserved_starts(self, keys):
         self._tables.turns.update(dict.fromkeys(keys, self._now))
 
 
@@ -174,8 +174,8 @@ def _subqueue(job: JobRow) -> Subqueue:
     return Subqueue(job.new.queue, -job.new.priority, job.new.share, job.new.limit_key)
 
 
-def _position(job: JobRow) -> Position:
-    return Position(job.due_at, job.id.int)
+def _position(job: JobRow) -> JobPosition:
+    return JobPosition(job.due_at, job.id.int)
 
 
 def _is_left(tables: Tables, request: ClaimRequest, job: JobRow, *, now: datetime) -> bool:
@@ -206,12 +206,12 @@ def _opens_at(
     row = tables.queues.get(queue)
     own = None if row is None else row.window
     text = own or request.declared.windows.get(queue)
-    return None if text is None else stored_window(text).opens_at(now)
+    return None if text is None else parse_stored_window(text).opens_at(now)
 
 
 def _lease(tables: Tables, job: JobRow, request: ClaimRequest, *, now: datetime) -> LeasedJob:
     new = job.new
-    policy = request.retries.of(
+    policy = request.retries.policy_for(
         new.wire_name, own_retry=new.own_retry, own_attempts=new.own_attempts
     )
     tables.move(job, JobState.LEASED, at=now)

@@ -6,16 +6,19 @@ from collections import deque
 from typing import TYPE_CHECKING, NamedTuple
 
 from backwave_django.core.bounds import MAX_SETTLED_IN_REPORT
-from backwave_django.core.lifecycle.crashes import Loss, after_loss
-from backwave_django.core.lifecycle.dependencies import due_after_release, is_dead
+from backwave_django.core.lifecycle.crashes import LostAttempt, next_state_after_loss
+from backwave_django.core.lifecycle.dependencies import (
+    due_at_after_parents_end,
+    is_dependency_failed,
+)
 from backwave_django.core.lifecycle.outcomes import (
-    LOST,
-    NOT_STARTED,
-    SPENDING,
-    SURVIVED,
+    ATTEMPT_USING_KINDS,
+    LOST_ATTEMPT_FAILURE,
+    NOT_STARTED_KINDS,
+    PROCESS_SURVIVED_KINDS,
     OutcomeKind,
 )
-from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
 from tests.memory.rows import OutcomeRow
 from tests.memory.waits import after_snooze, has_ended_part
 
@@ -76,10 +79,10 @@ def end_lease(
     if record.kind is OutcomeKind.SNOOZED and state is JobState.SCHEDULED:
         state, due_at = after_snooze(tables, job, due_at=due_at, now=now)
     tables.move(job, state, at=now, cause=ending.cause)
-    job.spent += record.kind in SPENDING
+    job.spent += record.kind in ATTEMPT_USING_KINDS
     job.lost += record.kind is OutcomeKind.LAPSED
     job.crashed += record.kind is OutcomeKind.CRASHED
-    if record.kind in SURVIVED:
+    if record.kind in PROCESS_SURVIVED_KINDS:
         job.lost = job.crashed = 0
     job.due_at = due_at or job.due_at
     return ending.state
@@ -87,24 +90,24 @@ def end_lease(
 
 def note_body(job: JobRow, kind: OutcomeKind) -> None:
     """Stop the clock of hand-backs when a body ran after all."""
-    if kind not in NOT_STARTED:
+    if kind not in NOT_STARTED_KINDS:
         job.unroutable_since = None
 
 
 def lapse(tables: Tables, lease: LeaseRow, *, now: datetime) -> JobState:
     """End a lease whose pump is gone: nobody knows why, so no attempt is spent."""
     job = tables.jobs[lease.job_id]
-    loss = Loss(job.id, job.due_at, job.lost, job.at_most_once, lease.retry)
-    ending = Ending(*after_loss(loss, now=now))
+    loss = LostAttempt(job.id, job.due_at, job.lost, job.at_most_once, lease.retry)
+    ending = Ending(*next_state_after_loss(loss, now=now))
     note_body(job, OutcomeKind.LAPSED)
-    record = Record(OutcomeKind.LAPSED, lease.acquired_at, now, LOST)
+    record = Record(OutcomeKind.LAPSED, lease.acquired_at, now, LOST_ATTEMPT_FAILURE)
     return end_lease(tables, lease, ending, record, now=now)
 
 
 def end_leases(tables: Tables, endings: Iterable[tuple[UUID, JobState]], *, now: datetime) -> int:
     """Settle what waits for the jobs that rest now; return how many leases ended."""
     ended = tuple(endings)
-    settle(tables, (job_id for job_id, state in ended if state in TERMINAL), now=now)
+    settle(tables, (job_id for job_id, state in ended if state in TERMINAL_JOB_STATES), now=now)
     return len(ended)
 
 
@@ -137,10 +140,10 @@ def _settle_edge(tables: Tables, edge: EdgeRow, *, now: datetime) -> bool:
         child.due_at = min(child.due_at, now)
     if child.state is not JobState.AWAITING:
         return False
-    if is_dead(edge.mode, tables.state_of(edge.parent)):
+    if is_dependency_failed(edge.mode, tables.state_of(edge.parent)):
         tables.end_waiting(child, JobState.CANCELLED, cause=Cause.PARENT, at=now)
         return True
     if child.pending_parents == 0:
         tables.move(child, JobState.SCHEDULED, at=now)
-        child.due_at = due_after_release(child.due_at, now=now)
+        child.due_at = due_at_after_parents_end(child.due_at, now=now)
     return False

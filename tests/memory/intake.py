@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING
 
 from backwave_django.core.errors import UnknownParent
 from backwave_django.core.lifecycle.dependencies import (
-    initial_state_of,
-    is_over,
-    parents_first,
+    has_parent_ended,
+    initial_state_from_parents,
     resolve_edges,
+    sort_parents_first,
 )
-from backwave_django.core.lifecycle.job import Enqueued, IfDuplicate
-from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
-from backwave_django.core.lifecycle.workflows import FAILURES
+from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
+from backwave_django.core.lifecycle.workflows import FAILED_STATES
 from tests.memory.lines import is_in_line, join_line
 from tests.memory.rows import EdgeRow, JobRow
 
@@ -44,7 +44,7 @@ class _Keys:
         return self.holders.get(job_id, job_id)
 
 
-def enqueue(tables: Tables, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+def enqueue(tables: Tables, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
     """Insert ``jobs``; see the contract."""
     batch = {job.id: job for job in jobs}
     assert len(batch) == len(jobs), "a job id comes twice"
@@ -59,7 +59,7 @@ def enqueue(tables: Tables, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         for job in jobs
         if job.id not in keys.holders
     }
-    order = parents_first(tuple(edges), parents=edges)
+    order = sort_parents_first(tuple(edges), parents=edges)
     at = tables.clock()
     for holder in sorted(keys.superseded - batch.keys()):
         _supersede(tables, tables.jobs[holder], at=at)
@@ -114,10 +114,10 @@ def _never_started(tables: Tables, holder: UUID) -> bool:
 def _terminal_holder(tables: Tables, key: str, policy: IfDuplicate) -> UUID | None:
     if policy is IfDuplicate.REJECT_AFTER_FAILURE:
         last = _terminal_holder(tables, key, IfDuplicate.REJECT)
-        return last if last is not None and tables.jobs[last].state in FAILURES else None
+        return last if last is not None and tables.jobs[last].state in FAILED_STATES else None
     blocking = {
         IfDuplicate.ALLOW_AFTER_FAILURE: frozenset({JobState.SUCCEEDED}),
-        IfDuplicate.REJECT: TERMINAL,
+        IfDuplicate.REJECT: TERMINAL_JOB_STATES,
     }.get(policy, frozenset())
     holders = (
         job.id
@@ -136,7 +136,7 @@ def _insert(
     tables: Tables, job: NewJob, edges: dict[UUID, EdgeMode], keys: _Keys, *, at: datetime
 ) -> None:
     states = {parent: tables.state_of(parent) for parent in edges}
-    born = initial_state_of((mode, states[parent]) for parent, mode in edges.items())
+    born = initial_state_from_parents((mode, states[parent]) for parent, mode in edges.items())
     row = JobRow(
         new=job,
         created_at=at,
@@ -146,7 +146,7 @@ def _insert(
         pending_parents=born.pending,
     )
     for parent, mode in edges.items():
-        over = is_over(states[parent])
+        over = has_parent_ended(states[parent])
         tables.add_edge(EdgeRow(parent=parent, child=job.id, mode=mode, settled=over))
         if not over:
             tables.settle_queue[parent] = None
@@ -158,9 +158,9 @@ def _insert(
         tables.move(row, born.state, at=at)
 
 
-def _answer(tables: Tables, keys: _Keys, job_id: UUID) -> Enqueued:
+def _answer(tables: Tables, keys: _Keys, job_id: UUID) -> EnqueueResult:
     holder = keys.resolve(job_id)
     row = tables.jobs[holder]
     assert row.state is not None
     created = holder == job_id
-    return Enqueued(holder, created, row.state, row.created_at if created else None)
+    return EnqueueResult(holder, created, row.state, row.created_at if created else None)

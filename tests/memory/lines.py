@@ -2,8 +2,8 @@
 
 from msgspec.structs import replace
 
-from backwave_django.core.lifecycle.dependencies import is_over
-from backwave_django.core.lifecycle.job import EdgeMode, Enqueued
+from backwave_django.core.lifecycle.dependencies import has_parent_ended
+from backwave_django.core.lifecycle.job import EdgeMode, EnqueueResult
 from backwave_django.core.lifecycle.states import JobState
 from tests.memory.rows import EdgeRow, JobRow
 
@@ -14,7 +14,7 @@ def join_line(tables, job, *, at):
     if last is not None and _takes_arguments(tables, last, job, at=at):
         last.new, last.tags = replace(job, id=last.id), job.tags
         last.due_at = job.debounce.due_at(first=last.created_at, last=at)
-        return Enqueued(last.id, created=False, state=last.state, created_at=None)
+        return EnqueueResult(last.id, created=False, state=last.state, created_at=None)
     due_at = job.debounce.due_at(first=at, last=at) if job.debounce else job.due_at or at
     row = JobRow(new=job, created_at=at, due_at=due_at, deadline=job.deadline, tags=job.tags)
     if last is not None:
@@ -23,7 +23,7 @@ def join_line(tables, job, *, at):
         _link(tables, last.id, job.id)
         row.pending_parents = 1
     tables.move(row, JobState.AWAITING if row.pending_parents else JobState.SCHEDULED, at=at)
-    return Enqueued(job.id, created=True, state=row.state, created_at=at)
+    return EnqueueResult(job.id, created=True, state=row.state, created_at=at)
 
 
 def _takes_arguments(tables, last, job, *, at):
@@ -52,7 +52,9 @@ def places_of(tables, job_ids):
         for job_id in dict.fromkeys(job_ids)
         if tables.state_of(job_id) is JobState.AWAITING
         for edge in tables.parents.get(job_id, {}).values()
-        if edge.kind == "line" and not edge.settled and not is_over(tables.state_of(edge.parent))
+        if edge.kind == "line"
+        and not edge.settled
+        and not has_parent_ended(tables.state_of(edge.parent))
     ]
 
 
@@ -66,7 +68,7 @@ def close_gaps(tables, places):
         ahead = job_id
         while ahead in before:
             ahead = before[ahead]
-        if is_over(tables.state_of(ahead)):
+        if has_parent_ended(tables.state_of(ahead)):
             continue
         behind = [edge for edge in tables.open_edges(job_id) if edge.kind == "line"]
         for edge in behind:

@@ -6,23 +6,32 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from backwave_django.core.actions import ActionAnswer, ActionResult
-from backwave_django.core.lifecycle.checkpoints import describe_start
+from backwave_django.core.lifecycle.checkpoints import requeue_start_audit_fields
 from backwave_django.core.lifecycle.dependencies import (
-    initial_state_of,
-    is_dead,
-    is_over,
-    parents_first,
+    has_parent_ended,
+    initial_state_from_parents,
+    is_dependency_failed,
+    sort_parents_first,
 )
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import (
-    CANCELLABLE,
-    REQUEUEABLE,
-    TERMINAL,
+    CANCELLABLE_STATES,
+    REQUEUEABLE_STATES,
+    TERMINAL_JOB_STATES,
     Cause,
     JobState,
 )
-from backwave_django.core.lifecycle.workflows import TRIAL_TYPE, Edge, requeued_parent
-from backwave_django.core.limits.keys import UNLIMITED, cap_view, changed_cap, queue_of
+from backwave_django.core.lifecycle.workflows import (
+    REQUEUE_REST_JOB_TYPE,
+    Edge,
+    find_requeued_parent,
+)
+from backwave_django.core.limits.keys import (
+    UNLIMITED,
+    apply_limit_change,
+    limit_to_audit_values,
+    parse_queue_key,
+)
 from backwave_django.core.limits.windows import Window
 from tests.memory.endings import settle
 from tests.memory.lines import close_gaps, places_of
@@ -44,7 +53,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.actions import Actor
-    from backwave_django.core.limits.keys import CapChange
+    from backwave_django.core.limits.keys import LimitChange
     from tests.memory.rows import JobRow, QueueRow
     from tests.memory.tables import Tables
 
@@ -73,10 +82,10 @@ class Desk:
         tables = self._tables
         ids = sorted(self._with_dependents(job_ids), key=self._key_of)
         parents = {job_id: tuple(e.parent for e in edges_into(tables, job_id)) for job_id in ids}
-        more = describe_start(from_beginning=from_beginning, from_step=from_step)
+        more = requeue_start_audit_fields(from_beginning=from_beginning, from_step=from_step)
         answers: dict[UUID, ActionAnswer] = {}
         roots: dict[UUID, UUID] = {}
-        for job_id in parents_first(ids, parents=parents):
+        for job_id in sort_parents_first(ids, parents=parents):
             edges = [Edge(e.parent, job_id, e.mode) for e in edges_into(tables, job_id)]
             states = {edge.parent: tables.state_of(edge.parent) for edge in edges}
             if job_id in job_ids:
@@ -87,7 +96,7 @@ class Desk:
                     roots[job_id] = job_id
                     if more:
                         forget_steps(tables, job_id, from_step)
-            elif parent := requeued_parent(edges, states, requeued=roots):
+            elif parent := find_requeued_parent(edges, states, requeued=roots):
                 root = answers[roots[parent]]
                 answer = self._requeue_dependent(tables.jobs[job_id], root=root.job_id)
                 answers[root.job_id] = replace(root, dependents=(*root.dependents, answer))
@@ -97,11 +106,13 @@ class Desk:
 
     def _with_dependents(self, job_ids: Sequence[UUID]) -> list[UUID]:
         tables = self._tables
-        found = [job_id for job_id in job_ids if tables.state_of(job_id) in REQUEUEABLE]
+        found = [job_id for job_id in job_ids if tables.state_of(job_id) in REQUEUEABLE_STATES]
         for parent in found:
             for child, edge in tables.children.get(parent, {}).items():
                 job = tables.jobs.get(child)
-                cascaded = job and job.cause is Cause.PARENT and job.new.wire_name != TRIAL_TYPE
+                cascaded = (
+                    job and job.cause is Cause.PARENT and job.new.wire_name != REQUEUE_REST_JOB_TYPE
+                )
                 if cascaded and edge.mode is EdgeMode.ON_SUCCESS and child not in found:
                     found.append(child)
         return list(dict.fromkeys([*job_ids, *sorted(found)]))
@@ -182,16 +193,18 @@ class Desk:
         before, row.window = row.window, after
         self._audit("set_window", ("queue", queue), {"window": before}, {"window": after})
 
-    def set_limit(self, key: str, change: CapChange) -> None:
+    def set_limit(self, key: str, change: LimitChange) -> None:
         """Limit a queue, a limit key or a pattern; what has no limit left is forgotten."""
         before = self._tables.limits.get(key, UNLIMITED)
-        after = changed_cap(before, change)
+        after = apply_limit_change(before, change)
         self._tables.limits.pop(key, None)
         if after != UNLIMITED:
             self._tables.limits[key] = after
-        queue = queue_of(key)
+        queue = parse_queue_key(key)
         target = ("limit_key", key) if queue is None else ("queue", queue)
-        self._audit("set_limit", target, cap_view(before), cap_view(after))
+        self._audit(
+            "set_limit", target, limit_to_audit_values(before), limit_to_audit_values(after)
+        )
 
     def lift_hold(self, key: str) -> bool:
         """End the hold of a key, if it has one."""
@@ -238,7 +251,7 @@ class Desk:
         return answers
 
     def _cancel(self, job: JobRow) -> tuple[ActionResult, str]:
-        if job.state in CANCELLABLE:
+        if job.state in CANCELLABLE_STATES:
             tables, now = self._tables, self._now
             tables.end_waiting(job, JobState.CANCELLED, cause=Cause.OPERATOR, at=now)
             return ActionResult.DONE, ""
@@ -251,11 +264,11 @@ class Desk:
     def _requeue(self, job: JobRow, step: str | None = None) -> tuple[ActionResult, str]:
         if step is not None and (why_not := check_step(self._tables, job.id, step)):
             return ActionResult.REFUSED, why_not
-        if job.state not in REQUEUEABLE:
+        if job.state not in REQUEUEABLE_STATES:
             return _refused(job, "requeued")
         edges = edges_into(self._tables, job.id)
         states = {edge.parent: self._tables.state_of(edge.parent) for edge in edges}
-        failed = [str(e.parent) for e in edges if is_dead(e.mode, states[e.parent])]
+        failed = [str(e.parent) for e in edges if is_dependency_failed(e.mode, states[e.parent])]
         if failed:
             return ActionResult.REFUSED, f"requeue its parent first: {', '.join(sorted(failed))}"
         key = job.new.unique_key
@@ -264,8 +277,8 @@ class Desk:
             return ActionResult.CONFLICT, f"job {holder} holds its unique key"
         end_gathers(self._tables, job.id)
         for edge in edges:
-            edge.settled = is_over(states[edge.parent])
-        born = initial_state_of((edge.mode, states[edge.parent]) for edge in edges)
+            edge.settled = has_parent_ended(states[edge.parent])
+        born = initial_state_from_parents((edge.mode, states[edge.parent]) for edge in edges)
         self._tables.move(job, born.state, at=self._now)
         job.pending_parents = born.pending
         job.lost = job.crashed = 0
@@ -282,7 +295,7 @@ class Desk:
     def _move(
         self, job: JobRow, queue: str | None, priority: int | None
     ) -> tuple[ActionResult, str]:
-        if job.state not in CANCELLABLE:
+        if job.state not in CANCELLABLE_STATES:
             return _refused(job, "moved")
         new = job.new
         job.new = replace(
@@ -293,10 +306,12 @@ class Desk:
         return ActionResult.DONE, ""
 
     def _may_go(self, job: JobRow) -> tuple[ActionResult, str]:
-        if job.state not in TERMINAL:
+        if job.state not in TERMINAL_JOB_STATES:
             return _refused(job, "deleted")
         workflow, jobs = job.new.workflow, self._tables.jobs.values()
-        living = {each.new.workflow for each in jobs if each.state not in TERMINAL} - {None}
+        living = {each.new.workflow for each in jobs if each.state not in TERMINAL_JOB_STATES} - {
+            None
+        }
         if workflow in living or has_live_child(self._tables, job):
             needed = "others that have not ended depend on it, or belong to its workflow"
             return ActionResult.REFUSED, needed

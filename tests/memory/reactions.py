@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from backwave_django.core.lifecycle.observers import Ended
+from backwave_django.core.lifecycle.observers import EndedJob
 from tests.memory.intake import enqueue
 
 if TYPE_CHECKING:
@@ -21,10 +21,10 @@ def react(tables: Tables) -> None:
         enqueue(tables, jobs)
 
 
-def _ended(tables: Tables, row: OutcomeRow) -> Ended:
+def _ended(tables: Tables, row: OutcomeRow) -> EndedJob:
     job = tables.jobs[row.job_id]
     assert row.cause is not None, "an end has a cause"
-    return Ended(
+    return EndedJob(
         job_id=row.job_id,
         wire_name=job.new.wire_name,
         queue=job.new.queue,

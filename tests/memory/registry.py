@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from backwave_django.core.lifecycle.leases import (
-    DIED,
-    FINISHING,
-    BeatAnswer,
-    LeaseHealth,
+    PUMP_DIED_MESSAGE,
+    PUMP_FINISHING_MESSAGE,
+    HeartbeatResult,
+    LeaseRenewal,
     PumpHealth,
     PumpStatus,
-    Renewal,
+    RenewalStatus,
 )
 from tests.memory.rows import PumpRow
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.lifecycle.leases import Beat, PumpInfo
+    from backwave_django.core.lifecycle.leases import HeartbeatRequest, PumpInfo
     from tests.memory.tables import Tables
 
 
@@ -45,9 +45,9 @@ def retire(
     """Note that the pump is gone; see the contract."""
     pump = tables.pumps.get(pump_id)
     if pump is not None:
-        was_draining = pump.health is PumpHealth.DRAINING and pump.problem != FINISHING
+        was_draining = pump.health is PumpHealth.DRAINING and pump.problem != PUMP_FINISHING_MESSAGE
         was_told = pump.drain_requested or was_draining or pump.health is PumpHealth.STOPPED
-        has_stopped = not problem or (problem == DIED and was_told)
+        has_stopped = not problem or (problem == PUMP_DIED_MESSAGE and was_told)
         pump.health = PumpHealth.STOPPED if has_stopped else PumpHealth.HALTED
         pump.problem = problem
         pump.stopped_at = now
@@ -60,7 +60,7 @@ def retire(
             )
 
 
-def heartbeat(tables: Tables, beat: Beat, *, now: datetime) -> BeatAnswer:
+def heartbeat(tables: Tables, beat: HeartbeatRequest, *, now: datetime) -> HeartbeatResult:
     """Renew leases and exchange news; see the contract."""
     if not beat.renews:
         return _exchange_news(tables, beat)
@@ -73,7 +73,7 @@ def heartbeat(tables: Tables, beat: Beat, *, now: datetime) -> BeatAnswer:
         pump.status = beat.status
         pump.health = beat.status.health
         pump.problem = beat.status.problem
-    return BeatAnswer(
+    return HeartbeatResult(
         renewals=renewals,
         unlisted=tuple(lease_id for lease_id in owned if lease_id not in beat.leases),
         drain_requested=pump is not None and pump.drain_requested,
@@ -89,13 +89,13 @@ def heartbeat(tables: Tables, beat: Beat, *, now: datetime) -> BeatAnswer:
     )
 
 
-def _exchange_news(tables: Tables, beat: Beat) -> BeatAnswer:
+def _exchange_news(tables: Tables, beat: HeartbeatRequest) -> HeartbeatResult:
     owned = {key: each for key, each in tables.leases.items() if each.pump_id == beat.pump_id}
     _note_progress(tables, beat, {k for k in beat.leases if k in owned and not tables.is_held(k)})
     pump = tables.pumps.get(beat.pump_id)
-    return BeatAnswer(
+    return HeartbeatResult(
         renewals=tuple(
-            Renewal(key, LeaseHealth.BUSY, key in owned and owned[key].cancel_requested)
+            LeaseRenewal(key, RenewalStatus.BUSY, key in owned and owned[key].cancel_requested)
             for key in beat.leases
         ),
         unlisted=(),
@@ -105,21 +105,23 @@ def _exchange_news(tables: Tables, beat: Beat) -> BeatAnswer:
     )
 
 
-def _renew(tables: Tables, lease_id: UUID, beat: Beat, *, now: datetime) -> Renewal:
+def _renew(
+    tables: Tables, lease_id: UUID, beat: HeartbeatRequest, *, now: datetime
+) -> LeaseRenewal:
     lease = tables.leases.get(lease_id)
     if lease is None or lease.pump_id != beat.pump_id:
-        return Renewal(lease_id, LeaseHealth.LOST)
+        return LeaseRenewal(lease_id, RenewalStatus.LOST)
     if tables.is_held(lease_id):
-        return Renewal(lease_id, LeaseHealth.BUSY, lease.cancel_requested)
+        return LeaseRenewal(lease_id, RenewalStatus.BUSY, lease.cancel_requested)
     lease.expires_at = now + beat.lease_duration
-    return Renewal(lease_id, LeaseHealth.RENEWED, lease.cancel_requested)
+    return LeaseRenewal(lease_id, RenewalStatus.RENEWED, lease.cancel_requested)
 
 
-def _is_renewed(row: Renewal) -> bool:
-    return row.health is LeaseHealth.RENEWED
+def _is_renewed(row: LeaseRenewal) -> bool:
+    return row.health is RenewalStatus.RENEWED
 
 
-def _note_progress(tables: Tables, beat: Beat, renewed: set[UUID]) -> None:
+def _note_progress(tables: Tables, beat: HeartbeatRequest, renewed: set[UUID]) -> None:
     """Keep what attempts say of themselves, as far as their leases still are this pump's."""
     for progress in beat.progress:
         if progress.lease_id in renewed:

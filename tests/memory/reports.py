@@ -6,10 +6,15 @@ import json
 from typing import TYPE_CHECKING
 
 from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY
-from backwave_django.core.contract import ReportAnswer
+from backwave_django.core.contract import ReportResult
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.lifecycle.outcomes import OutcomeKind, Reported, Unroutable, Verdict
-from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.outcomes import (
+    OutcomeKind,
+    ReportedOutcome,
+    ReportStatus,
+    UnroutableReason,
+)
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
 from tests.memory.endings import Ending, Record, end_lease, note_body, settle
 
 if TYPE_CHECKING:
@@ -22,37 +27,39 @@ if TYPE_CHECKING:
     from tests.memory.tables import Tables
 
 
-def report(tables: Tables, outcomes: Sequence[Outcome], *, now: datetime) -> ReportAnswer:
+def report(tables: Tables, outcomes: Sequence[Outcome], *, now: datetime) -> ReportResult:
     """Apply ``outcomes``, then settle what waited for them; see the contract."""
     ended: list[UUID] = []
     rows = tuple(_apply(tables, outcome, ended, now=now) for outcome in outcomes)
     settle(tables, ended, now=now)
-    return ReportAnswer(rows=rows, clock=tables.clock())
+    return ReportResult(rows=rows, clock=tables.clock())
 
 
-def report_inside(
+def report_in_transaction(
     tables: Tables, outcome: Outcome, *, max_wait: timedelta | None, now: datetime
-) -> Reported:
+) -> ReportedOutcome:
     """Apply the success of an atomic body; a row that is held is as good as waited for."""
     (row,) = report(tables, [outcome], now=now).rows
-    if row.verdict is Verdict.BUSY:
+    if row.verdict is ReportStatus.BUSY:
         raise StoreUnavailable(f"job {outcome.job_id} is held, for longer than {max_wait}")
     return row
 
 
-def is_recorded(tables: Tables, *, job_id: UUID, run: int) -> bool:
+def has_run_succeeded(tables: Tables, *, job_id: UUID, run: int) -> bool:
     """Tell whether a run of a job has succeeded."""
     history = tables.outcomes.get(job_id, ())
     return any(row.run == run and row.kind is OutcomeKind.SUCCEEDED for row in history)
 
 
-def _apply(tables: Tables, outcome: Outcome, ended: list[UUID], *, now: datetime) -> Reported:
+def _apply(
+    tables: Tables, outcome: Outcome, ended: list[UUID], *, now: datetime
+) -> ReportedOutcome:
     """Apply one outcome if its lease is there, and note in ``ended`` a job that rests now."""
     lease = tables.leases.get(outcome.lease_id)
     if lease is None or lease.job_id not in tables.jobs:
-        return Reported(outcome.lease_id, Verdict.STALE)
+        return ReportedOutcome(outcome.lease_id, ReportStatus.STALE)
     if tables.is_held(lease.id, lease.job_id):
-        return Reported(outcome.lease_id, Verdict.BUSY)
+        return ReportedOutcome(outcome.lease_id, ReportStatus.BUSY)
     job = tables.jobs[lease.job_id]
     ending = Ending(outcome.state, outcome.due_at, outcome.cause)
     if outcome.kind is OutcomeKind.UNROUTABLE:
@@ -65,14 +72,14 @@ def _apply(tables: Tables, outcome: Outcome, ended: list[UUID], *, now: datetime
     for key, delay in outcome.holds:
         until = outcome.finished_at + delay
         tables.holds[key] = max(until, tables.holds.get(key, until))
-    if state in TERMINAL:
+    if state in TERMINAL_JOB_STATES:
         ended.append(job.id)
     if state is JobState.SUCCEEDED or outcome.output is not None:
         job.output = outcome.output
     job.progress = outcome.progress
     if outcome.tags is not None:
         job.tags = json.dumps({**json.loads(job.tags), **json.loads(outcome.tags)})
-    return Reported(outcome.lease_id, Verdict.APPLIED, state)
+    return ReportedOutcome(outcome.lease_id, ReportStatus.APPLIED, state)
 
 
 def _hand_back(
@@ -82,7 +89,7 @@ def _hand_back(
     job.unroutable_since = job.unroutable_since or now
     grace_is_over = now - job.unroutable_since >= tables.settings.unroutable_grace
     able = _able(tables, job, now=now)
-    misfit = outcome.unroutable is Unroutable.ARGUMENTS
+    misfit = outcome.unroutable is UnroutableReason.ARGUMENTS
     if grace_is_over and (misfit or not able):
         return Ending(JobState.QUARANTINED, cause=Cause.UNROUTABLE)
     if able and not misfit and pump_id not in able:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from backwave_django.core.lifecycle.leases import PumpHealth, PumpInfo, PumpStatus
     from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
     from backwave_django.core.lifecycle.states import Cause, JobState
-    from backwave_django.core.limits.keys import Cap
+    from backwave_django.core.limits.keys import LimitSpec
     from backwave_django.core.schedules.schedule import ScheduleRow
 
 
@@ -179,7 +179,7 @@ class Snapshot:
     edges: Mapping[tuple[UUID, UUID], tuple[EdgeMode, bool]]
     unsettled: Set[UUID]
     queues: Mapping[str, Mapping[str, object]]
-    limits: Mapping[str, Cap]
+    limits: Mapping[str, LimitSpec]
     buckets: Mapping[str, datetime]
     pumps: Mapping[UUID, Mapping[str, object]]
     actions: tuple[ActionRow, ...]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
-from backwave_django.core.lifecycle.dependencies import is_over
+from backwave_django.core.lifecycle.dependencies import has_parent_ended
 from tests.memory.rows import Snapshot
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ def snapshot(tables: Tables) -> Snapshot:
         unsettled={
             parent
             for parent in tables.settle_queue
-            if is_over(tables.state_of(parent)) and tables.open_edges(parent)
+            if has_parent_ended(tables.state_of(parent)) and tables.open_edges(parent)
         },
         queues={name: _queue(row) for name, row in tables.queues.items()},
         limits=dict(tables.limits),

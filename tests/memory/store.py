@@ -28,21 +28,31 @@ if TYPE_CHECKING:
     from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.actions import ActionAnswer, Actor, ScheduleAnswer, WorkflowAnswer
-    from backwave_django.core.contract import ClaimAnswer, ClaimRequest, ReportAnswer, SweepAnswer
-    from backwave_django.core.lifecycle.checkpoints import Checkpoint, Setbacks
-    from backwave_django.core.lifecycle.job import Enqueued, NewJob
-    from backwave_django.core.lifecycle.leases import Beat, BeatAnswer, PumpInfo, PumpStatus
-    from backwave_django.core.lifecycle.outcomes import Outcome, Reported
+    from backwave_django.core.actions import (
+        ActionAnswer,
+        Actor,
+        ScheduleActionResult,
+        WorkflowAnswer,
+    )
+    from backwave_django.core.contract import ClaimRequest, ClaimResult, ReportResult, SweepResult
+    from backwave_django.core.lifecycle.checkpoints import Checkpoint, FailureCounts
+    from backwave_django.core.lifecycle.job import EnqueueResult, NewJob
+    from backwave_django.core.lifecycle.leases import (
+        HeartbeatRequest,
+        HeartbeatResult,
+        PumpInfo,
+        PumpStatus,
+    )
+    from backwave_django.core.lifecycle.outcomes import Outcome, ReportedOutcome
     from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
-    from backwave_django.core.limits.keys import CapChange
+    from backwave_django.core.limits.keys import LimitChange
     from backwave_django.core.schedules.schedule import (
-        Decision,
-        DeclareRow,
-        DueQuery,
-        RunsAnswer,
-        SchedulesAnswer,
+        DueSchedulesQuery,
+        EnqueueRunsResult,
+        ScheduleDecision,
+        SchedulePage,
         ScheduleSpec,
+        ScheduleSyncResult,
     )
     from tests.memory.rows import Snapshot
 
@@ -94,58 +104,62 @@ class MemoryStore:
         self.tables.held.discard(row_id)
 
     @reacting
-    def enqueue(self, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+    def enqueue(self, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
         """See ``Store.enqueue``."""
         return intake.enqueue(self.tables, jobs)
 
     @reacting
-    def start_workflow(self, workflow: NewWorkflow, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+    def start_workflow(
+        self, workflow: NewWorkflow, jobs: Sequence[NewJob]
+    ) -> tuple[EnqueueResult, ...]:
         """See ``Store.start_workflow``."""
         return start_workflow(self.tables, workflow, jobs)
 
-    def claim(self, request: ClaimRequest, *, now: datetime) -> ClaimAnswer:
+    def claim(self, request: ClaimRequest, *, now: datetime) -> ClaimResult:
         """See ``Store.claim``."""
         return claims.claim(self.tables, request, now=now)
 
     @reacting
-    def report(self, outcomes: Sequence[Outcome], *, now: datetime) -> ReportAnswer:
+    def report(self, outcomes: Sequence[Outcome], *, now: datetime) -> ReportResult:
         """See ``Store.report``."""
         return reports.report(self.tables, outcomes, now=now)
 
     @reacting
-    def report_inside(
+    def report_in_transaction(
         self, outcome: Outcome, *, max_wait: timedelta | None, now: datetime
-    ) -> Reported:
-        """See ``Store.report_inside``. There is nobody who would let go of a row meanwhile."""
-        return reports.report_inside(self.tables, outcome, max_wait=max_wait, now=now)
+    ) -> ReportedOutcome:
+        """See ``Store.report_in_transaction``. Nobody would unlock a row meanwhile."""
+        return reports.report_in_transaction(self.tables, outcome, max_wait=max_wait, now=now)
 
-    def is_recorded(self, *, job_id: UUID, run: int) -> bool:
-        """See ``Store.is_recorded``."""
-        return reports.is_recorded(self.tables, job_id=job_id, run=run)
+    def has_run_succeeded(self, *, job_id: UUID, run: int) -> bool:
+        """See ``Store.has_run_succeeded``."""
+        return reports.has_run_succeeded(self.tables, job_id=job_id, run=run)
 
     def read_checkpoints(self, *, job_id, names=None):
         """See ``Store.read_checkpoints``."""
         return checkpoints.read_checkpoints(self.tables, job_id=job_id, names=names)
 
-    def save_late(self, job_id, values, *, run, now):
-        """See ``Store.save_late``."""
-        return checkpoints.save_late(self.tables, job_id, values, run=run, now=now)
+    def save_checkpoints_after_lease(self, job_id, values, *, run, now):
+        """See ``Store.save_checkpoints_after_lease``."""
+        return checkpoints.save_checkpoints_after_lease(
+            self.tables, job_id, values, run=run, now=now
+        )
 
     def save_checkpoint(
         self,
         checkpoint: Checkpoint,
         *,
         lease_id: UUID,
-        setbacks: Setbacks | None,
+        failure_counts: FailureCounts | None,
         max_wait: timedelta | None,
         now: datetime,
     ) -> bool:
-        """See ``Store.save_checkpoint``. There is nobody who would let go of a row meanwhile."""
+        """See ``Store.save_checkpoint``. Nobody would unlock a row meanwhile."""
         return checkpoints.save_checkpoint(
             self.tables,
             checkpoint,
             lease_id=lease_id,
-            setbacks=setbacks,
+            failure_counts=failure_counts,
             max_wait=max_wait,
             now=now,
         )
@@ -164,10 +178,10 @@ class MemoryStore:
         """See ``Store.end_wait``."""
         return self._desk(actor, now).end_wait(job_id, name)
 
-    def turn(
+    def report_and_claim(
         self, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
-    ) -> tuple[ReportAnswer, ClaimAnswer]:
-        """See ``Store.turn``. Nothing can come between the two here."""
+    ) -> tuple[ReportResult, ClaimResult]:
+        """See ``Store.report_and_claim``. Nothing can come between the two here."""
         return self.report(outcomes, now=now), self.claim(request, now=now)
 
     def register(self, pump: PumpInfo, *, now: datetime) -> datetime:
@@ -180,31 +194,33 @@ class MemoryStore:
         """See ``Store.retire``."""
         registry.retire(self.tables, pump_id=pump_id, problem=problem, status=status, now=now)
 
-    def heartbeat(self, beat: Beat, *, now: datetime) -> BeatAnswer:
+    def heartbeat(self, beat: HeartbeatRequest, *, now: datetime) -> HeartbeatResult:
         """See ``Store.heartbeat``."""
         return registry.heartbeat(self.tables, beat, now=now)
 
     @reacting
-    def recover(self, *, pump_id: UUID, held: Sequence[UUID], now: datetime) -> SweepAnswer:
-        """See ``Store.recover``."""
+    def release_unknown_leases(
+        self, *, pump_id: UUID, held: Sequence[UUID], now: datetime
+    ) -> SweepResult:
+        """See ``Store.release_unknown_leases``."""
         return sweeps.recover(self.tables, pump_id=pump_id, held=held, now=now)
 
     @reacting
-    def dispose(self, *, pumps: Sequence[UUID], now: datetime) -> SweepAnswer:
-        """See ``Store.dispose``."""
-        return sweeps.dispose(self.tables, pumps=pumps, now=now)
+    def expire_dead_pump_leases(self, *, pumps: Sequence[UUID], now: datetime) -> SweepResult:
+        """See ``Store.expire_dead_pump_leases``."""
+        return sweeps.expire_dead_pump_leases(self.tables, pumps=pumps, now=now)
 
     @reacting
-    def expire_leases(self, *, limit: int, now: datetime) -> SweepAnswer:
+    def expire_leases(self, *, limit: int, now: datetime) -> SweepResult:
         """See ``Store.expire_leases``."""
         return sweeps.expire_leases(self.tables, limit=limit, now=now)
 
     @reacting
-    def settle(self, *, limit: int, now: datetime) -> SweepAnswer:
+    def settle(self, *, limit: int, now: datetime) -> SweepResult:
         """See ``Store.settle``."""
         return sweeps.settle_queue(self.tables, limit=limit, now=now)
 
-    def purge(self, *, limit: int, now: datetime) -> SweepAnswer:
+    def purge(self, *, limit: int, now: datetime) -> SweepResult:
         """See ``Store.purge``."""
         return sweeps.purge(self.tables, limit=limit, now=now)
 
@@ -280,7 +296,7 @@ class MemoryStore:
         self._desk(actor, now).resume(queue)
 
     def set_limit(
-        self, key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChange]
+        self, key: str, *, actor: Actor, now: datetime, **change: Unpack[LimitChange]
     ) -> None:
         """See ``Store.set_limit``."""
         self._desk(actor, now).set_limit(key, change)
@@ -297,27 +313,33 @@ class MemoryStore:
         """See ``Store.request_drain``."""
         return self._desk(actor, now).request_drain(pump_id)
 
-    def load_due_schedules(self, query: DueQuery, *, now: datetime) -> SchedulesAnswer:
+    def load_due_schedules(self, query: DueSchedulesQuery, *, now: datetime) -> SchedulePage:
         """See ``Store.load_due_schedules``."""
         return schedules.load_due_schedules(self.tables, query, now=now)
 
-    def put_schedule(self, spec: ScheduleSpec, *, owner: str, now: datetime) -> ScheduleAnswer:
-        """See ``Store.put_schedule``."""
-        return schedules.put_schedule(self.tables, spec, owner=owner, now=now)
+    def save_runtime_schedule(
+        self, spec: ScheduleSpec, *, owner: str, now: datetime
+    ) -> ScheduleActionResult:
+        """See ``Store.save_runtime_schedule``."""
+        return schedules.save_runtime_schedule(self.tables, spec, owner=owner, now=now)
 
-    def drop_schedule(self, name: str, *, owner: str) -> ScheduleAnswer:
-        """See ``Store.drop_schedule``."""
-        return schedules.drop_schedule(self.tables, name, owner=owner)
+    def delete_runtime_schedule(self, name: str, *, owner: str) -> ScheduleActionResult:
+        """See ``Store.delete_runtime_schedule``."""
+        return schedules.delete_runtime_schedule(self.tables, name, owner=owner)
 
-    def acknowledge_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+    def acknowledge_schedule(
+        self, name: str, *, actor: Actor, now: datetime
+    ) -> ScheduleActionResult:
         """See ``Store.acknowledge_schedule``."""
         return self._schedules(actor, now).acknowledge(name)
 
-    def load_schedules(self, *, after: str, limit: int) -> SchedulesAnswer:
+    def load_schedules(self, *, after: str, limit: int) -> SchedulePage:
         """See ``Store.load_schedules``."""
         return schedules.load_schedules(self.tables, after=after, limit=limit)
 
-    def enqueue_runs(self, decisions: Sequence[Decision], *, now: datetime) -> RunsAnswer:
+    def enqueue_runs(
+        self, decisions: Sequence[ScheduleDecision], *, now: datetime
+    ) -> EnqueueRunsResult:
         """See ``Store.enqueue_runs``."""
         return schedules.enqueue_runs(self.tables, decisions, now=now)
 
@@ -329,29 +351,31 @@ class MemoryStore:
         only_missing: bool,
         now: datetime,
         aliases: Mapping[str, Sequence[str]] | None = None,
-    ) -> tuple[DeclareRow, ...]:
+    ) -> tuple[ScheduleSyncResult, ...]:
         """See ``Store.declare_schedules``."""
         return schedules.declare_schedules(
             self.tables, specs, owner=owner, only_missing=only_missing, now=now, aliases=aliases
         )
 
-    def save_schedule(self, spec: ScheduleSpec, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+    def save_schedule(
+        self, spec: ScheduleSpec, *, actor: Actor, now: datetime
+    ) -> ScheduleActionResult:
         """See ``Store.save_schedule``."""
         return self._schedules(actor, now).save(spec)
 
-    def delete_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+    def delete_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleActionResult:
         """See ``Store.delete_schedule``."""
         return self._schedules(actor, now).delete(name)
 
-    def trigger_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+    def trigger_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleActionResult:
         """See ``Store.trigger_schedule``."""
         return self._schedules(actor, now).trigger(name)
 
-    def pause_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+    def pause_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleActionResult:
         """See ``Store.pause_schedule``."""
         return self._schedules(actor, now).pause(name)
 
-    def resume_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+    def resume_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleActionResult:
         """See ``Store.resume_schedule``."""
         return self._schedules(actor, now).resume(name)
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from backwave_django.core.bounds import KEEP_ENDED_FOR, PURGE_INTERVAL
-from backwave_django.core.contract import SweepAnswer
-from backwave_django.core.lifecycle.dependencies import is_over
+from backwave_django.core.bounds import HOLD_AND_RESERVATION_RETENTION, PURGE_INTERVAL
+from backwave_django.core.contract import SweepResult
+from backwave_django.core.lifecycle.dependencies import has_parent_ended
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
-from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
 from tests.memory.endings import (
     Ending,
     Record,
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from tests.memory.tables import Tables
 
 
-def recover(tables: Tables, *, pump_id: UUID, held: Sequence[UUID], now: datetime) -> SweepAnswer:
+def recover(tables: Tables, *, pump_id: UUID, held: Sequence[UUID], now: datetime) -> SweepResult:
     """Release what the pump owns and does not hold; see the contract."""
     known = set(held)
     lost = [
@@ -42,14 +42,14 @@ def recover(tables: Tables, *, pump_id: UUID, held: Sequence[UUID], now: datetim
     return _swept(tables, end_leases(tables, released, now=now))
 
 
-def dispose(tables: Tables, *, pumps: Sequence[UUID], now: datetime) -> SweepAnswer:
+def expire_dead_pump_leases(tables: Tables, *, pumps: Sequence[UUID], now: datetime) -> SweepResult:
     """End the leases of dead pumps; see the contract."""
     lost = _leases_of(tables, set(pumps))
     lapsed = [(lease.job_id, lapse(tables, lease, now=now)) for lease in lost]
     return _swept(tables, end_leases(tables, lapsed, now=now))
 
 
-def expire_leases(tables: Tables, *, limit: int, now: datetime) -> SweepAnswer:
+def expire_leases(tables: Tables, *, limit: int, now: datetime) -> SweepResult:
     """End lapsed leases and put back leaseless jobs; see the contract."""
     jobless = [lease for lease in tables.leases.values() if lease.job_id not in tables.jobs][:limit]
     for lease in jobless:
@@ -67,15 +67,15 @@ def expire_leases(tables: Tables, *, limit: int, now: datetime) -> SweepAnswer:
     for job in back:
         _put_back(tables, job, now=now)
         count += 1
-    settle(tables, [job.id for job in back if job.state in TERMINAL], now=now)
+    settle(tables, [job.id for job in back if job.state in TERMINAL_JOB_STATES], now=now)
     full = limit in {count, len(jobless)}
-    return SweepAnswer(count=count + len(jobless), full=full, clock=tables.clock())
+    return SweepResult(count=count + len(jobless), full=full, clock=tables.clock())
 
 
-def settle_queue(tables: Tables, *, limit: int, now: datetime) -> SweepAnswer:
+def settle_queue(tables: Tables, *, limit: int, now: datetime) -> SweepResult:
     """Drain the settle queue, then end passed deadlines; see the contract."""
     tables.settle_queue.update(dict.fromkeys(tables.deleted_parents()))
-    over = (parent for parent in tables.settle_queue if is_over(tables.state_of(parent)))
+    over = (parent for parent in tables.settle_queue if has_parent_ended(tables.state_of(parent)))
     parents = tuple(islice(over, limit))
     for parent in parents:
         del tables.settle_queue[parent]
@@ -87,24 +87,26 @@ def settle_queue(tables: Tables, *, limit: int, now: datetime) -> SweepAnswer:
         tables.end_waiting(job, state, cause=Cause.EXPIRED, at=now, kind=OutcomeKind.EXPIRED)
     settle(tables, [job.id for job in late], now=now)
     full = limit in {len(parents), len(late)}
-    return SweepAnswer(count=len(parents) + len(late), full=full, clock=tables.clock())
+    return SweepResult(count=len(parents) + len(late), full=full, clock=tables.clock())
 
 
-def purge(tables: Tables, *, limit: int, now: datetime) -> SweepAnswer:
+def purge(tables: Tables, *, limit: int, now: datetime) -> SweepResult:
     """Delete what is past its retention; see the contract."""
     retention = tables.settings.retention
     for key, (full_at, *_rest) in tuple(tables.buckets.items()):
         if full_at < now - PURGE_INTERVAL:
             del tables.buckets[key]
-    tables.holds = {key: at for key, at in tables.holds.items() if at >= now - KEEP_ENDED_FOR}
+    tables.holds = {
+        key: at for key, at in tables.holds.items() if at >= now - HOLD_AND_RESERVATION_RETENTION
+    }
     living = {job.new.workflow for state in LIVE for job in tables.by_state[state].values()}
     needed = _needed(tables, now=now)
     old = sorted(
         (job.terminal_at, job.id)
-        for state in TERMINAL
+        for state in TERMINAL_JOB_STATES
         for job in tables.free_jobs(state)
         if job.terminal_at is not None
-        and (horizon := retention.horizon(state, queue=job.new.queue, now=now)) is not None
+        and (horizon := retention.purge_cutoff(state, queue=job.new.queue, now=now)) is not None
         and job.terminal_at < horizon
         and (job.new.workflow is None or job.new.workflow not in living)
         and not has_live_child(tables, job)
@@ -125,7 +127,7 @@ def _needed(tables: Tables, *, now: datetime) -> set[UUID]:
     def may_run(job: JobRow) -> bool:
         if job.terminal_at is None or job.state is JobState.SUCCEEDED:
             return job.terminal_at is None
-        horizon = tables.settings.retention.horizon(job.state, queue=job.new.queue, now=now)
+        horizon = tables.settings.retention.purge_cutoff(job.state, queue=job.new.queue, now=now)
         return horizon is None or job.terminal_at >= horizon
 
     needs: dict[UUID, set[UUID]] = {}
@@ -158,8 +160,8 @@ def forget(tables: Tables, job_ids: Sequence[UUID]) -> None:
         tables.workflows.pop(workflow_id, None)  # type: ignore[arg-type]  # None is no key
 
 
-def _swept(tables: Tables, count: int, *, limit: int | None = None) -> SweepAnswer:
-    return SweepAnswer(count=count, full=count == limit, clock=tables.clock())
+def _swept(tables: Tables, count: int, *, limit: int | None = None) -> SweepResult:
+    return SweepResult(count=count, full=count == limit, clock=tables.clock())
 
 
 def _free_leases(tables: Tables) -> list[LeaseRow]:

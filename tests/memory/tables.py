@@ -8,10 +8,10 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from backwave_django.core.claim.search import ClaimMemory
+from backwave_django.core.claim.search import ClaimCache
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
-from backwave_django.core.lifecycle.states import TERMINAL, JobState
-from backwave_django.core.limits.keys import Declared, Limits, resolve_limit
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
+from backwave_django.core.limits.keys import DeclaredLimits, LimitTable, resolve_limit
 from tests.memory.rows import OutcomeRow, QueueRow
 from tests.transitions import is_legal
 
@@ -21,9 +21,9 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.lifecycle.states import Cause
-    from backwave_django.core.limits.buckets import Bucket
+    from backwave_django.core.limits.buckets import RateBucket
     from backwave_django.core.limits.capacity import Reservation
-    from backwave_django.core.limits.keys import Cap
+    from backwave_django.core.limits.keys import LimitSpec
     from backwave_django.core.schedules.schedule import ScheduleRow
     from backwave_django.core.store_settings import StoreSettings
     from tests.memory.rows import (
@@ -36,8 +36,8 @@ if TYPE_CHECKING:
         WorkflowRow,
     )
 
-LIVE = frozenset(JobState) - TERMINAL
-NOTHING = Declared()
+LIVE = frozenset(JobState) - TERMINAL_JOB_STATES
+NOTHING = DeclaredLimits()
 
 
 @dataclass(slots=True, kw_only=True)
@@ -65,8 +65,8 @@ class Tables:
     parents: dict[UUID, dict[UUID, EdgeRow]] = field(default_factory=dict)
     settle_queue: dict[UUID, None] = field(default_factory=dict)
     queues: dict[str, QueueRow] = field(default_factory=dict)
-    limits: dict[str, Cap] = field(default_factory=dict)
-    buckets: dict[str, Bucket] = field(default_factory=dict)
+    limits: dict[str, LimitSpec] = field(default_factory=dict)
+    buckets: dict[str, RateBucket] = field(default_factory=dict)
     holds: dict[str, datetime] = field(default_factory=dict)
     reservations: dict[str, Reservation] = field(default_factory=dict)
     #: When the jobs with each queue and stored limit key last used a reservation.
@@ -77,7 +77,7 @@ class Tables:
     workflows: dict[UUID, WorkflowRow] = field(default_factory=dict)
     endings: list[OutcomeRow] = field(default_factory=list)
     held: set[UUID] = field(default_factory=set)
-    claim_memory: ClaimMemory = field(default_factory=ClaimMemory)
+    claim_memory: ClaimCache = field(default_factory=ClaimCache)
     #: Until when a pump leaves a job type, at a version, to others.
     left: dict[tuple[UUID, str, int], datetime] = field(default_factory=dict)
     held_schedules: set[str] = field(default_factory=set)
@@ -91,7 +91,7 @@ class Tables:
         self, job: JobRow, state: JobState, *, at: datetime, cause: Cause | None = None
     ) -> None:
         """Bring a job into ``state``, along an edge of the transition table."""
-        over = state in TERMINAL
+        over = state in TERMINAL_JOB_STATES
         assert is_legal(job.state, state), f"legal-transition: {job.state} to {state}"
         assert (cause is not None) == over, f"terminal-stamped: {state} with cause {cause}"
         if job.state is None:
@@ -193,13 +193,13 @@ class Tables:
         """Return the switches of a queue, a fresh row when nobody touched them yet."""
         return self.queues.setdefault(name, QueueRow())
 
-    def cap_of(self, key: str, declared: Declared = NOTHING) -> Cap:
+    def cap_of(self, key: str, declared: DeclaredLimits = NOTHING) -> LimitSpec:
         """Return what limits a key: operators' choices, then what a pump declares."""
-        return resolve_limit(key, chosen=Limits(self.limits), declared=declared.limits).cap
+        return resolve_limit(key, chosen=LimitTable(self.limits), declared=declared.limits).cap
 
     def forget(self, job: JobRow) -> None:
         """Delete a job with its history and its edges."""
-        assert job.state in TERMINAL, f"purge of a live job: {job.id} is {job.state}"
+        assert job.state in TERMINAL_JOB_STATES, f"purge of a live job: {job.id} is {job.state}"
         del self.jobs[job.id]
         del self.by_state[job.state][job.id]
         self.outcomes.pop(job.id, None)

@@ -2,21 +2,21 @@
 
 from backwave_django.core.actions import ActionResult
 from backwave_django.core.lifecycle.checkpoints import (
-    ALL_WAITS,
-    WAITING,
+    ALL_WAITS_CHECKPOINT,
+    WAITING_CHECKPOINT,
     Checkpoint,
     WaitKind,
-    choose_wait,
+    check_can_requeue_from_step,
+    checkpoints_to_delete_from_step,
+    choose_wait_to_end,
+    decode_wait_deadline,
     decode_waits,
-    encode_end,
+    encode_wait_deadline,
     encode_waits,
     event_key,
-    forgotten_from,
     is_only_gathering,
-    read_end,
-    why_not_from_step,
 )
-from backwave_django.core.lifecycle.dependencies import circle_error, is_over
+from backwave_django.core.lifecycle.dependencies import gather_cycle_error, has_parent_ended
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import JobState
 from tests.memory.checkpoints import read_checkpoints
@@ -27,7 +27,9 @@ from tests.support.values import replace
 def waits_of(tables, job):
     """Return the waits that the last run of a job has saved."""
     saved = tables.checkpoints.get(job.id, {})
-    rows = {name: saved[name] for name in (WAITING, ALL_WAITS) if name in saved}
+    rows = {
+        name: saved[name] for name in (WAITING_CHECKPOINT, ALL_WAITS_CHECKPOINT) if name in saved
+    }
     return decode_waits({n: row.checkpoint.value for n, row in rows.items() if row.run == job.run})
 
 
@@ -55,7 +57,7 @@ def send_event(tables, job, name, value, *, now):
         return ActionResult.REFUSED, "a job that is succeeded cannot be sent an event"
     saved, key = tables.checkpoints.setdefault(job.id, {}), event_key(name)
     begun = saved.get(WaitKind.EVENT.key(name))
-    if key in saved or (begun and read_end(begun.checkpoint.value) <= now):
+    if key in saved or (begun and decode_wait_deadline(begun.checkpoint.value) <= now):
         return ActionResult.CONFLICT, "the event was sent before, or the wait has timed out"
     saved[key] = CheckpointRow(Checkpoint(key, value, 1, 1), 0, now)
     awaited = [wait.name for wait in waits_of(tables, job) if wait.kind is WaitKind.EVENT]
@@ -67,14 +69,14 @@ def send_event(tables, job, name, value, *, now):
 def end_wait(tables, job, name, *, now):
     """End a wait, and return the result, its detail, and what the operator log keeps."""
     waits = waits_of(tables, job) if job.state is JobState.SCHEDULED else ()
-    wait, saved = choose_wait(waits, name), tables.checkpoints.get(job.id, {})
+    wait, saved = choose_wait_to_end(waits, name), tables.checkpoints.get(job.id, {})
     if isinstance(wait, str):
         return ActionResult.REFUSED, wait, {}
     has_event = wait.kind is WaitKind.EVENT and event_key(wait.name) in saved
     if has_event or (wait.until and wait.until <= now):
         return ActionResult.CONFLICT, "the wait is over already", {}
     values = encode_waits([replace(each, until=now) if each == wait else each for each in waits])
-    for key, value in (values | {wait.kind.key(wait.name): encode_end(now)}).items():
+    for key, value in (values | {wait.kind.key(wait.name): encode_wait_deadline(now)}).items():
         if key in saved:
             saved[key] = saved[key]._replace(checkpoint=saved[key].checkpoint._replace(value=value))
     job.due_at = min(job.due_at, now)
@@ -83,13 +85,13 @@ def end_wait(tables, job, name, *, now):
 
 def check_step(tables, job_id, name):
     """Return why a job cannot be requeued from a step, or ``None``."""
-    return why_not_from_step(name, read_checkpoints(tables, job_id=job_id, names=None))
+    return check_can_requeue_from_step(name, read_checkpoints(tables, job_id=job_id, names=None))
 
 
 def forget_steps(tables, job_id, step=None):
     """Delete what a job has saved from a step on, or from the beginning. Events stay."""
     rows = read_checkpoints(tables, job_id=job_id, names=None)
-    first, also = (0, ()) if step is None else forgotten_from(step, rows)
+    first, also = (0, ()) if step is None else checkpoints_to_delete_from_step(step, rows)
     kept = {row.name for row in rows if not row.run or (row.id < first and row.name not in also)}
     saved = tables.checkpoints.get(job_id, {})
     tables.checkpoints[job_id] = {key: row for key, row in saved.items() if key in kept}
@@ -111,13 +113,13 @@ def end_gathers(tables, job_id, but=()):
 
 def await_jobs(tables, job_id, gathered):
     """Make other jobs the parents of one; see the contract."""
-    live = [each for each in gathered if not is_over(tables.state_of(each))]
+    live = [each for each in gathered if not has_parent_ended(tables.state_of(each))]
     above = list(live)
     for each in above:
         edges = tables.parents.get(each, {}).values()
         above += [edge.parent for edge in edges if not edge.settled and edge.parent not in above]
     if job_id in above:
-        raise circle_error(job_id)
+        raise gather_cycle_error(job_id)
     for each in gathered:
         if each in tables.jobs and each not in tables.parents.get(job_id, {}):
             mode = EdgeMode.ON_ANY

@@ -5,21 +5,26 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from backwave_django.core.actions import ActionResult, WorkflowAnswer
-from backwave_django.core.lifecycle.dependencies import initial_state_of, is_over
+from backwave_django.core.lifecycle.dependencies import has_parent_ended, initial_state_from_parents
 from backwave_django.core.lifecycle.job import IfDuplicate
-from backwave_django.core.lifecycle.states import CANCELLABLE, TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.states import (
+    CANCELLABLE_STATES,
+    TERMINAL_JOB_STATES,
+    Cause,
+    JobState,
+)
 from backwave_django.core.lifecycle.workflows import (
     NOTHING_TO_CANCEL,
     NOTHING_TO_RETRY,
-    STILL_ALIVE,
+    WORKFLOW_NOT_ENDED,
     Edge,
-    Standing,
-    key_is_held,
-    partly_purged,
-    shared_key,
-    tally,
-    to_retry,
-    to_start_over,
+    StateAndCause,
+    count_by_state,
+    find_duplicate_unique_key,
+    partly_purged_message,
+    select_jobs_losing_checkpoints,
+    select_jobs_to_retry,
+    unique_key_conflict_message,
 )
 from tests.memory.endings import settle
 from tests.memory.intake import enqueue
@@ -33,7 +38,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.actions import Actor
-    from backwave_django.core.lifecycle.job import Enqueued, NewJob
+    from backwave_django.core.lifecycle.job import EnqueueResult, NewJob
     from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
     from tests.memory.rows import JobRow
     from tests.memory.tables import Tables
@@ -41,7 +46,7 @@ if TYPE_CHECKING:
 
 def start_workflow(
     tables: Tables, workflow: NewWorkflow, jobs: Sequence[NewJob]
-) -> tuple[Enqueued, ...]:
+) -> tuple[EnqueueResult, ...]:
     """Insert a workflow with its jobs; see the contract."""
     answers = enqueue(tables, jobs)
     created = sum(answer.created for answer in answers)
@@ -81,7 +86,7 @@ class WorkflowDesk:
 
     def _cancel(self) -> WorkflowAnswer:
         tables = self._tables
-        waiting = [job for job in self._members if job.state in CANCELLABLE]
+        waiting = [job for job in self._members if job.state in CANCELLABLE_STATES]
         running = [lease for job in self._members if (lease := tables.lease_of.get(job.id))]
         for job in waiting:
             tables.end_waiting(job, JobState.CANCELLED, cause=Cause.OPERATOR, at=self._now)
@@ -103,23 +108,23 @@ class WorkflowDesk:
             for edge in edges
             if edge.parent not in known and (state := tables.state_of(edge.parent)) is not None
         }
-        members = {job.id: Standing(_state(job), job.cause) for job in self._members}
-        chosen = to_retry(members, edges, outside, scope=scope)
+        members = {job.id: StateAndCause(_state(job), job.cause) for job in self._members}
+        chosen = select_jobs_to_retry(members, edges, outside, scope=scope)
         if not chosen:
             return self._answer(ActionResult.REFUSED, NOTHING_TO_RETRY)
         back = [tables.jobs[job_id] for job_id in chosen]
         in_the_way = self._holder_in_the_way(back)
         if in_the_way is not None:
-            return self._answer(ActionResult.CONFLICT, key_is_held(*in_the_way))
+            return self._answer(ActionResult.CONFLICT, unique_key_conflict_message(*in_the_way))
         for job in back:
             self._reschedule(job)
-        for job_id in to_start_over(chosen, members, edges, scope=scope):
+        for job_id in select_jobs_losing_checkpoints(chosen, members, edges, scope=scope):
             forget_steps(tables, job_id)
         return self._answer(ActionResult.DONE, jobs=sorted(chosen))
 
     def _holder_in_the_way(self, jobs: Sequence[JobRow]) -> tuple[UUID, UUID] | None:
         """Return a job that cannot have its unique key, and who has it: one of them, or another."""
-        shared = shared_key((job.id, job.new.unique_key) for job in jobs)
+        shared = find_duplicate_unique_key((job.id, job.new.unique_key) for job in jobs)
         if shared is not None:
             return shared
         held = ((job.id, self._tables.live_keys.get(job.new.unique_key or "")) for job in jobs)
@@ -130,8 +135,8 @@ class WorkflowDesk:
         end_gathers(self._tables, job.id)
         states = {edge.parent: self._tables.state_of(edge.parent) for edge in edges}
         for edge in edges:
-            edge.settled = is_over(states[edge.parent])
-        born = initial_state_of((edge.mode, states[edge.parent]) for edge in edges)
+            edge.settled = has_parent_ended(states[edge.parent])
+        born = initial_state_from_parents((edge.mode, states[edge.parent]) for edge in edges)
         due_at = max(job.due_at, self._now) if job.cause is Cause.PARENT else self._now
         self._tables.move(job, born.state, at=self._now)
         job.pending_parents = born.pending
@@ -142,16 +147,16 @@ class WorkflowDesk:
     def _restart(self, new_id: Callable[[], UUID]) -> WorkflowAnswer:
         tables = self._tables
         row = tables.workflows[self._id]
-        if any(job.state not in TERMINAL for job in self._members):
-            return self._answer(ActionResult.REFUSED, STILL_ALIVE)
+        if any(job.state not in TERMINAL_JOB_STATES for job in self._members):
+            return self._answer(ActionResult.REFUSED, WORKFLOW_NOT_ENDED)
         if len(self._members) < row.size:
-            detail = partly_purged(row.size - len(self._members), row.size)
+            detail = partly_purged_message(row.size - len(self._members), row.size)
             return self._answer(ActionResult.REFUSED, detail)
         # Another step took the place of a superseded one.
         again = [job for job in self._members if job.cause is not Cause.SUPERSEDED]
         in_the_way = self._holder_in_the_way(again)
         if in_the_way is not None:
-            return self._answer(ActionResult.CONFLICT, key_is_held(*in_the_way))
+            return self._answer(ActionResult.CONFLICT, unique_key_conflict_message(*in_the_way))
         new = new_id()
         ids = {job.id: new_id() for job in again}
         enqueue(tables, [self._anew(job, ids, new) for job in again])
@@ -231,7 +236,7 @@ class WorkflowDesk:
         return answer
 
     def _view(self) -> dict[str, object]:
-        counts = tally(_state(job) for job in self._members)
+        counts = count_by_state(_state(job) for job in self._members)
         return {str(state): count for state, count in counts.items()}
 
 

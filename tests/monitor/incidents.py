@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from django.utils import timezone
 
 from backwave_django.core.lifecycle.attempt_counts import ALL_TIME
-from backwave_django.core.lifecycle.leases import DIED, FINISHING
+from backwave_django.core.lifecycle.leases import PUMP_DIED_MESSAGE, PUMP_FINISHING_MESSAGE
 from backwave_django.store import default_store
 from tests.support import factories as f
 
@@ -73,7 +73,7 @@ class Scene:
     def die(self, ago, lived=MINUTE, **values):
         end = self.now - ago
         times = {"started_at": end - lived, "seen_at": end, "stopped_at": end}
-        return self.pump(**{"health": "halted", "problem": DIED} | times | values)
+        return self.pump(**{"health": "halted", "problem": PUMP_DIED_MESSAGE} | times | values)
 
 
 class Fault(Scene):
@@ -203,17 +203,21 @@ class Fault(Scene):
         return Finding("unserved", self.name)
 
     def large_process_waits_for_a_long_job(self):
-        self.run(self.pump(health="draining", problem=FINISHING), self.long, active_at=self.now)
+        self.run(
+            self.pump(health="draining", problem=PUMP_FINISHING_MESSAGE),
+            self.long,
+            active_at=self.now,
+        )
         self.due()
         return Finding("unserved", f"waiting for {self.type}")
 
     def last_attempt_of_a_pump_hangs(self):
-        self.run(self.pump(pool_size=5, problem=FINISHING), self.long)
+        self.run(self.pump(pool_size=5, problem=PUMP_FINISHING_MESSAGE), self.long)
         self.due()
         return Finding("hung", f"waiting for {self.type}")
 
     def large_process_is_lost_while_it_waits(self):
-        self.pump(health="draining", problem=FINISHING, seen_at=self.now - HOUR)
+        self.pump(health="draining", problem=PUMP_FINISHING_MESSAGE, seen_at=self.now - HOUR)
         return Finding("gone", self.name)
 
 
@@ -356,9 +360,9 @@ class Harmless(Scene):
 
     def last_attempts_of_a_pump_are_no_worse_than_others(self):
         if self.rng.random() < 0.5:
-            self.fill(self.long, pump={"problem": FINISHING}, active_at=self.now)
+            self.fill(self.long, pump={"problem": PUMP_FINISHING_MESSAGE}, active_at=self.now)
         else:
-            self.run(self.pump(pool_size=5, problem=FINISHING), 20 * MINUTE)
+            self.run(self.pump(pool_size=5, problem=PUMP_FINISHING_MESSAGE), 20 * MINUTE)
         self.due()
 
     def pumps_start_from_cron_or_scale_to_zero(self):
@@ -391,7 +395,7 @@ class Harmless(Scene):
             told = self.rng.choice([{"health": "draining"}, {"drain_requested": True}])
             end = self.now - (1 + 5 * number) * MINUTE
             pump = self.pump(started_at=end - MINUTE, seen_at=end, **told)
-            default_store().retire(pump_id=pump.pk, problem=DIED, now=end)
+            default_store().retire(pump_id=pump.pk, problem=PUMP_DIED_MESSAGE, now=end)
         self.pump(started_at=self.now)
 
     def pumps_have_just_started(self):

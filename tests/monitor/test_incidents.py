@@ -17,12 +17,12 @@ from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django import monitor, views
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.models import Job, Lease, Pump
 from backwave_django.monitor import pumps
-from backwave_django.monitor.health import alerts, doctor, standstill
-from backwave_django.monitor.health.metrics import metrics_text
-from backwave_django.monitor.health.standstill import Movement, Running
+from backwave_django.monitor.health import alerts, doctor, stall_detector
+from backwave_django.monitor.health.metrics import render_metrics
+from backwave_django.monitor.health.stall_detector import RunningJob, StallDetector
 from backwave_django.monitor.queues import QueueView
 from tests.monitor.incidents import FAULTS, build
 from tests.pumps.running import RunningNode
@@ -81,9 +81,9 @@ def test_all_who_are_asked_agree(seed, rf, admin_client):
         assert (answer.status_code, exit_code_of_status()) == ((503, 2) if codes else (200, 0))
         assert monitor.status(clock=clock)["healthy"] is not bool(codes)
         assert [alert.code for alert in monitor.alerts_by_cause(clock=clock).values()] == codes
-        examined = severe(doctor.examine(node_clock=clock))
+        examined = severe(doctor.run_diagnostics(node_clock=clock))
         assert [each.code for each in examined if "." not in each.code] == codes
-        metrics = metrics_text()
+        metrics = render_metrics()
         assert f"backwave_healthy{{}} {int(not codes)}\n" in metrics
         assert all(f'backwave_alerts{{code="{code}",severe="true"}} 1' in metrics for code in codes)
         with CaptureQueriesContext(connection) as queries:
@@ -110,17 +110,21 @@ def test_people_who_may_see_neither_jobs_nor_schedules_read_no_job_types(
 
 
 BUGS = {
-    "nothing hangs": (Movement, "hung", frozenset()),
-    "progress is ignored": (Running, "silent_since", property(lambda job: job.acquired_at)),
-    "the past of a type is ignored": (standstill, "_MARGIN", 0),
+    "nothing hangs": (StallDetector, "hung", frozenset()),
+    "progress is ignored": (RunningJob, "silent_since", property(lambda job: job.acquired_at)),
+    "the past of a type is ignored": (stall_detector, "_HUNG_RUN_TIME_FACTOR", 0),
     "a closed queue needs a pump": (QueueView, "is_held", property(lambda view: view.paused)),
-    "limits hold nothing back": (standstill, "_may_start", lambda *_, **__: True),
-    "a resumed queue is late": (Movement, "_was_held", lambda *_, **__: False),
-    "nothing starves": (Movement, "_has_moved", lambda *_, **__: True),
-    "a deploy fails": (alerts, "DEPLOY_GAP", timedelta(0)),
-    "a halted group passes": (alerts, "_is_down", lambda *_: False),
-    "cron is an outage": (alerts, "_may_wait", lambda *_: False),
-    "deaths are forgotten": (pumps, "_DEATHS", 100),
+    "limits hold nothing back": (stall_detector, "_limits_allow_start", lambda *_, **__: True),
+    "a resumed queue is late": (
+        StallDetector,
+        "_was_queue_recently_blocked",
+        lambda *_, **__: False,
+    ),
+    "nothing starves": (StallDetector, "_has_run_jobs_recently", lambda *_, **__: True),
+    "a deploy fails": (alerts, "DEPLOY_GRACE_PERIOD", timedelta(0)),
+    "a halted group passes": (alerts, "_is_worker_group_down", lambda *_: False),
+    "cron is an outage": (alerts, "_is_within_grace_period", lambda *_: False),
+    "deaths are forgotten": (pumps, "_CRASH_LOOP_MIN_DEATHS", 100),
 }
 
 
@@ -143,7 +147,7 @@ def test_moving_backlog_and_lone_hung_job_are_shown_without_failing():
 def test_memory_of_the_largest_running_process_is_a_metric():
     for size, stopped_at in ((5, None), (7, None), (9, timezone.now())):
         f.PumpFactory(seen_at=timezone.now(), memory_bytes=size, stopped_at=stopped_at)
-    assert 'backwave_memory_bytes{group="default"} 7\n' in metrics_text()
+    assert 'backwave_memory_bytes{group="default"} 7\n' in render_metrics()
 
 
 @pytest.mark.vendor("postgresql")
@@ -204,7 +208,9 @@ def test_long_job_that_keeps_a_spent_pump_from_ending_is_named():
 
     ANSWER.clear(), REPORT.set()
     sync.enqueue_many([()] * 2)
-    with RunningNode(stop=StopRule(max_jobs=1), HEARTBEAT_INTERVAL=0.1, SHUTDOWN_TIMEOUT=0):
+    with RunningNode(
+        stop=PumpStopConditions(max_jobs=1), HEARTBEAT_INTERVAL=0.1, SHUTDOWN_TIMEOUT=0
+    ):
         until(Lease.objects.exclude(active_at=None).exists)
         assert found() == []
         earlier = timezone.now() - timedelta(hours=3)

@@ -6,9 +6,9 @@ import pytest
 
 import backwave_django as backwave
 from backwave_django import monitor
-from backwave_django.core.limits.keys import Cap
+from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.models import Limit
-from backwave_django.monitor.next_due import next_instant
+from backwave_django.monitor.next_due import find_next_due_time
 from tests.support.factories import (
     MINUTE,
     SECOND,
@@ -34,7 +34,7 @@ def live_pump():
 
 
 def reasons(job):
-    return [(reason.code, reason.text) for reason in monitor.why(job, clock=T0)]
+    return [(reason.code, reason.text) for reason in monitor.explain_job_state(job, clock=T0)]
 
 
 def soon_closed():
@@ -60,7 +60,7 @@ def test_window_that_cannot_be_read_is_named_wherever_users_look():
     ((code, text),) = reasons(JobFactory.create())
     assert code == "window"
     assert "The window “00:00-00:01 Nowhere/Else” is not valid: " in text
-    view = monitor.queue_view("default", clock=T0)
+    view = monitor.read_queue_view("default", clock=T0)
     assert (view.window, view.opens_at) == ("00:00-00:01 Nowhere/Else", T0 + MINUTE)
     (alert,) = [found for found in monitor.alerts(clock=T0) if found.code == "unreadable"]
     assert text.startswith(alert.text)
@@ -82,7 +82,7 @@ def test_rate_that_cannot_be_read_is_named_wherever_users_look(key, name, option
     (alert,) = [found for found in monitor.alerts(clock=T0) if found.code == "unreadable"]
     assert text.startswith(alert.text)
     assert f"backwave_limit {option} --rate RATE" in alert.remedy
-    assert "10/month" in monitor.limit_notes(monitor.limit_views([key], clock=T0)[key])[0]
+    assert "10/month" in monitor.describe_limits(monitor.read_limit_views([key], clock=T0)[key])[0]
 
 
 def test_job_under_a_used_up_rate_says_when_the_next_may_start():
@@ -93,9 +93,9 @@ def test_job_under_a_used_up_rate_says_when_the_next_may_start():
     assert text.startswith(
         "Queue default is at its rate limit of 2/minute. The next job can start in 20 s ("
     )
-    view = monitor.queue_view("default", clock=T0)
-    assert view.next_token == T0 + 20 * SECOND
-    assert monitor.queue_view("default", clock=T0 + 20 * SECOND).next_token is None
+    view = monitor.read_queue_view("default", clock=T0)
+    assert view.next_start_at == T0 + 20 * SECOND
+    assert monitor.read_queue_view("default", clock=T0 + 20 * SECOND).next_start_at is None
 
 
 def test_limit_and_rate_of_a_queue_say_whether_settings_or_an_operator_set_them(settings):
@@ -126,7 +126,7 @@ def test_view_of_a_queue_has_what_holds_and_who_set_it(settings):
     LimitFactory.create(key="queue:a", limit=0)
     LimitFactory.create(key="queue:b", limit=None, rate="9/hour")
     BucketFactory.create(key="queue:a", full_at=T0 + MINUTE)
-    views = {name: monitor.queue_view(name, clock=T0) for name in ("a", "b", "c")}
+    views = {name: monitor.read_queue_view(name, clock=T0) for name in ("a", "b", "c")}
     shown = {name: (view.cap.number, str(view.cap.rate)) for name, view in views.items()}
     assert shown == {"a": (0, "2/minute"), "b": (4, "9/hour"), "c": (None, "None")}
     assert {name: view.sources for name, view in views.items()} == {
@@ -134,8 +134,8 @@ def test_view_of_a_queue_has_what_holds_and_who_set_it(settings):
         "b": {"limit": "settings", "rate": "operator", "window": "settings"},
         "c": {},
     }
-    assert views["a"].next_token == T0 + MINUTE / 2
-    assert monitor.limit_notes(views["a"].limit) == [
+    assert views["a"].next_start_at == T0 + MINUTE / 2
+    assert monitor.describe_limits(views["a"].limit) == [
         "Concurrency limit: 0. Set by an operator. BACKWAVE has 9.",
         "Rate limit: 2/minute. Set in BACKWAVE.",
     ]
@@ -162,7 +162,9 @@ def test_job_under_a_pattern_in_code_says_so():
     ((code, text),) = reasons(JobFactory.create(limit_key="scanned:a"))
     assert (code, text.endswith(" Set in code for scanned:*.")) == ("limit", True)
     LimitFactory.create(key="scanned:a", limit=2)
-    (note,) = monitor.limit_notes(monitor.limit_views(["scanned:a"], clock=T0)["scanned:a"])
+    (note,) = monitor.describe_limits(
+        monitor.read_limit_views(["scanned:a"], clock=T0)["scanned:a"]
+    )
     assert note == "Concurrency limit: 2. Set by an operator. The code has 3."
 
 
@@ -171,7 +173,7 @@ def test_limits_are_seen_with_their_use():
     LimitFactory.create(key="b*", limit=1)
     BucketFactory.create(key="a", full_at=T0 + MINUTE)
     LeaseFactory.create(limit_key="a")
-    views = monitor.limit_views(["a", "b1", "c", "queue:default"], clock=T0)
+    views = monitor.read_limit_views(["a", "b1", "c", "queue:default"], clock=T0)
     shown = {key: (view.cap.number, view.running, view.next_start) for key, view in views.items()}
     assert shown == {
         "a": (3, 1, T0 + MINUTE),
@@ -187,19 +189,19 @@ def test_known_limits_are_queues_patterns_and_keys_from_everywhere(settings):
     LimitFactory.create(key="gateway", limit=5)
     LeaseFactory.create(limit_key="scanned:host")
     LeaseFactory.create(limit_key="unlimited")
-    views = {view.key: view.cap for view in monitor.known_limits(clock=T0)}
+    views = {view.key: view.cap for view in monitor.list_known_limits(clock=T0)}
     expected = {
-        "queue:bulk": Cap(2),
-        "queue:mail": Cap(4),
-        "queue:scans": Cap(1),
-        "scanned:*": Cap(3),
-        "gateway": Cap(5),
-        "scanned:host": Cap(3),
+        "queue:bulk": LimitSpec(2),
+        "queue:mail": LimitSpec(4),
+        "queue:scans": LimitSpec(1),
+        "scanned:*": LimitSpec(3),
+        "gateway": LimitSpec(5),
+        "scanned:host": LimitSpec(3),
     }
     assert {key: views[key] for key in expected} == expected
     assert [key for key in views if key in expected] == list(expected)
     assert "unlimited" not in views
-    found = [view.key for view in monitor.known_limits("sca", clock=T0)]
+    found = [view.key for view in monitor.list_known_limits("sca", clock=T0)]
     assert found == ["queue:scans", "scanned:*", "scanned:host"]
 
 
@@ -211,9 +213,9 @@ def test_next_instant_is_an_opening_or_a_start_only_where_a_job_waits_for_it(set
     BucketFactory.create(key="a", full_at=T0 + SECOND)
     instants = []
     for options in ({"queue": "mail"}, {"queue": "slow"}, {"limit_key": "a"}, {"limit_key": "b"}):
-        instants.append(next_instant(after=T0, using="default"))
+        instants.append(find_next_due_time(after=T0, using="default"))
         JobFactory.create(**options)
-    instants.append(next_instant(after=T0, using="default"))
+    instants.append(find_next_due_time(after=T0, using="default"))
     clamped = T0 + MINUTE + SECOND
     assert instants == [None, T0 + 120 * MINUTE, clamped, T0 + SECOND, T0 + SECOND]
     assert clamped - T0 == timedelta(seconds=61)

@@ -42,7 +42,7 @@ def test_the_cap_on_pumps_is_warned_of_once(monkeypatch, caplog):
     warn_once.cache_clear()
     for lines in (0, 1, 1):
         PumpFactory.create()
-        monitor.pump_views(clock=T0)
+        monitor.read_pump_views(clock=T0)
         assert caplog.text.count("only the 2 pumps") == lines
 
 
@@ -52,7 +52,7 @@ def test_jobs_are_counted_by_state():
     JobFactory.create_batch(3, state="succeeded")
     LeaseFactory.create()
     DependencyFactory.create(parent=JobFactory.create(state="leased"))
-    found = monitor.job_counts()
+    found = monitor.count_jobs_by_state()
     assert {state: str(count) for state, count in found.items()} == {
         "scheduled": "3",
         "awaiting": "1",
@@ -68,25 +68,25 @@ def test_jobs_are_counted_by_state():
 def test_job_that_awaits_two_parents_counts_once():
     child = DependencyFactory.create().child
     DependencyFactory.create(child=child)
-    assert monitor.job_counts()[JobState.AWAITING].number == 1
+    assert monitor.count_jobs_by_state()[JobState.AWAITING].number == 1
 
 
 def test_counts_stop_at_the_cap(monkeypatch):
-    monkeypatch.setattr(counts, "CAP", 2)
+    monkeypatch.setattr(counts, "COUNT_LIMIT", 2)
     JobFactory.create_batch(4)
     JobFactory.create_batch(2, state="cancelled")
-    found = monitor.job_counts()
+    found = monitor.count_jobs_by_state()
     assert str(found[JobState.SCHEDULED]) == "2+"
     assert str(found[JobState.CANCELLED]) == "2"
-    assert str(monitor.lane_counts(["default"], now=T0)["default"].due) == "2+"
+    assert str(monitor.count_jobs_by_queue(["default"], now=T0)["default"].due) == "2+"
 
 
 def test_counting_takes_one_statement_that_only_counts_what_it_limited():
     with CaptureQueriesContext(
         connection,
     ) as captured:
-        monitor.job_counts()
-        monitor.lane_counts(["a", "b", "c"], now=T0)
+        monitor.count_jobs_by_state()
+        monitor.count_jobs_by_queue(["a", "b", "c"], now=T0)
     assert len(captured) == 2
     for query in captured:
         assert query["sql"].lower().count("count(*)") <= query["sql"].count("LIMIT 10001")
@@ -98,11 +98,11 @@ def test_lane_counts_distinguish_due_later_and_running():
     JobFactory.create(queue="mail", due_at=T0 + MINUTE)
     LeaseFactory.create(job__queue="mail")
     JobFactory.create(queue="mail", state="succeeded")
-    found = monitor.lane_counts(["mail", "empty"], now=T0)
+    found = monitor.count_jobs_by_queue(["mail", "empty"], now=T0)
     assert found["mail"][:3] == ((2, False), (1, False), (1, False))
     assert found["mail"].oldest_due == T0 - 7 * MINUTE
     assert found["empty"].oldest_due is None
-    assert monitor.lane_counts([], now=T0) == {}
+    assert monitor.count_jobs_by_queue([], now=T0) == {}
 
 
 def test_queues_are_known_from_settings_jobs_pumps_and_switches():
@@ -113,7 +113,7 @@ def test_queues_are_known_from_settings_jobs_pumps_and_switches():
     PumpFactory.create(queues=["by-dead-pump"], seen_at=GONE)
     QueueFactory.create(name="by-switch")
     with override_settings(BACKWAVE={"GROUPS": {"g": {"QUEUES": ["by-group"]}}}):
-        names = [view.name for view in monitor.queue_views(clock=T0)]
+        names = [view.name for view in monitor.read_queue_views(clock=T0)]
     expected = {"by-job", "by-keyed-job", "by-pump", "by-switch", "by-group"}
     assert expected <= set(names)
     assert not {"ended-only", "by-dead-pump"} & set(names)
@@ -125,25 +125,25 @@ def test_queue_shows_its_pumps_groups_and_pause():
     PumpFactory.create(queues=["mail"])
     QueueFactory.create(name="mail", paused=True, paused_at=T0, paused_by="ops")
     with override_settings(BACKWAVE={"GROUPS": {"g": {"QUEUES": ["mail"]}}}):
-        view = monitor.queue_view("mail", clock=T0)
+        view = monitor.read_queue_view("mail", clock=T0)
     assert (view.paused, view.unserved, view.groups, len(view.pumps)) == (True, False, ("g",), 1)
 
 
 def test_queue_with_due_jobs_and_no_pump_is_unserved():
     JobFactory.create(queue="mail")
     PumpFactory.create(queues=["other"])
-    assert monitor.queue_view("mail", clock=T0).unserved
-    assert not monitor.queue_view("other", clock=T0).unserved
+    assert monitor.read_queue_view("mail", clock=T0).unserved
+    assert not monitor.read_queue_view("other", clock=T0).unserved
 
 
 def test_pause_with_an_end_ends_by_itself():
     QueueFactory.create(name="mail", paused=True, paused_until=T0)
-    assert monitor.queue_view("mail", clock=T0 - SECOND).paused
-    assert not monitor.queue_view("mail", clock=T0).paused
+    assert monitor.read_queue_view("mail", clock=T0 - SECOND).paused
+    assert not monitor.read_queue_view("mail", clock=T0).paused
 
 
 @pytest.mark.parametrize(
-    ("changes", "pulse", "claims"),
+    ("changes", "liveness", "is_claiming"),
     [
         ({}, "live", True),
         ({"seen_at": T0 - 40 * SECOND}, "live", True),
@@ -158,11 +158,11 @@ def test_pause_with_an_end_ends_by_itself():
         ({"health": "stopped", "stopped_at": T0}, "stopped", False),
     ],
 )
-def test_liveness_of_a_pump_follows_the_databases_clock(changes, pulse, claims):
+def test_liveness_of_a_pump_follows_the_databases_clock(changes, liveness, is_claiming):
     PumpFactory.create(**changes)
-    (view,) = monitor.pump_views(clock=T0)
-    assert (view.pulse, view.claims) == (pulse, claims)
-    assert len(monitor.pump_views(clock=T0, gone=False)) == int(claims)
+    (view,) = monitor.read_pump_views(clock=T0)
+    assert (view.liveness, view.is_claiming) == (liveness, is_claiming)
+    assert len(monitor.read_pump_views(clock=T0, gone=False)) == int(is_claiming)
 
 
 def test_job_is_read_with_all_that_hangs_on_it():
@@ -235,7 +235,7 @@ def test_slow_statement_is_cancelled_and_the_connection_stays_usable(monkeypatch
         _run_for_ever()
     monkeypatch.undo()
     with database.statement_timeout():
-        assert monitor.job_counts()[JobState.SCHEDULED].number == 0
+        assert monitor.count_jobs_by_state()[JobState.SCHEDULED].number == 0
 
 
 @pytest.mark.vendor("postgresql")

@@ -22,13 +22,13 @@ from django.utils import timezone
 import backwave_django as backwave
 from backwave_django import monitor, operations
 from backwave_django.core.actions import Actor
-from backwave_django.core.lifecycle.leases import Beat
+from backwave_django.core.lifecycle.leases import HeartbeatRequest
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job, Lease, Limit, Pump, Queue, Schedule
 from backwave_django.models.environment import Environment
 from backwave_django.monitor.health import doctor
-from backwave_django.monitor.health.findings import FINDINGS
-from backwave_django.pumps.identity import this_process
+from backwave_django.monitor.health.alert_rules import ALERT_RULES
+from backwave_django.pumps.identity import get_process_identity
 from backwave_django.store import default_store
 from backwave_django.testing import Harness
 from tests.admin.conftest import confirm, text_of, told
@@ -91,12 +91,14 @@ def _one_group(settings):
 
 
 def alert(code: str) -> monitor.Alert:
-    return next(each for each in doctor.examine(node_clock=timezone.now()) if each.code == code)
+    return next(
+        each for each in doctor.run_diagnostics(node_clock=timezone.now()) if each.code == code
+    )
 
 
 def alerts() -> list[str]:
     """Return all but the system checks, which are about the job types of other tests too."""
-    found = doctor.examine(node_clock=timezone.now())
+    found = doctor.run_diagnostics(node_clock=timezone.now())
     return [each.code for each in found if not each.code.startswith("backwave.")]
 
 
@@ -387,13 +389,15 @@ def test_group_is_degraded_until_a_lost_pump_is_replaced(code):
 
 
 def health() -> str:
-    return monitor.group_health(monitor.pump_views(clock=monitor.database_clock()))["our group"]
+    return monitor.group_health(monitor.read_pump_views(clock=monitor.database_clock()))[
+        "our group"
+    ]
 
 
 @follows("alert late")
 def test_restart_on_the_same_host_replaces_a_killed_pump():
     step.enqueue()
-    here = this_process()
+    here = get_process_identity()
     killed = a_pump(
         silent=50,
         **{name: getattr(here, name) for name in ("hostname", "boot_id", "pid_namespace")},
@@ -408,7 +412,7 @@ def test_restart_on_the_same_host_replaces_a_killed_pump():
 def test_alert_about_database_errors_ends_with_the_next_good_heartbeat():
     pump = a_pump(silent=1, health="degraded", problem="database is locked")
     assert "retries automatically" in alert("degraded").remedy
-    beat = Beat(pump_id=pump.pk, leases=(), lease_duration=HOUR)
+    beat = HeartbeatRequest(pump_id=pump.pk, leases=(), lease_duration=HOUR)
     default_store().heartbeat(beat, now=timezone.now())
     assert alerts() == []
 
@@ -418,7 +422,7 @@ def test_alert_about_failing_maintenance_names_the_step_and_ends_when_it_succeed
     pump = a_pump(silent=1, problem="it could not purge old jobs: statement timeout")
     assert "purge old jobs" in alert("maintenance").text
     assert "retries automatically" in alert("maintenance").remedy
-    beat = Beat(pump_id=pump.pk, leases=(), lease_duration=HOUR)
+    beat = HeartbeatRequest(pump_id=pump.pk, leases=(), lease_duration=HOUR)
     default_store().heartbeat(beat, now=timezone.now())
     assert alerts() == []
 
@@ -636,7 +640,12 @@ def test_command_applies_the_missing_migration():
 
 
 def test_every_alert_and_every_reason_with_advice_is_followed():
-    kinds = {"Alert": "alert", "new_alert": "alert", "_found": "alert", "Reason": "reason"}
+    kinds = {
+        "Alert": "alert",
+        "new_alert": "alert",
+        "_alert_if_any_rows": "alert",
+        "Reason": "reason",
+    }
     found, computed = set(), set()
     for path in Path(monitor.__file__).parent.rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
@@ -647,6 +656,8 @@ def test_every_alert_and_every_reason_with_advice_is_followed():
                 else:
                     computed.add((path.name, ast.unparse(code)))
     assert found == FOLLOWED | NOT_FOLLOWED
-    assert {f"alert {code}" for code in FINDINGS} - found == {"alert database"}
-    assert {each for each in found if each.startswith("alert ")} <= {f"alert {c}" for c in FINDINGS}
-    assert {name for name, _code in computed} == {"doctor.py", "findings.py"}
+    assert {f"alert {code}" for code in ALERT_RULES} - found == {"alert database"}
+    assert {each for each in found if each.startswith("alert ")} <= {
+        f"alert {c}" for c in ALERT_RULES
+    }
+    assert {name for name, _code in computed} == {"doctor.py", "alert_rules.py"}

@@ -6,13 +6,13 @@ from django.core.management import call_command
 from django.db import connection
 from django.utils import timezone
 
-from backwave_django.monitor.health.doctor import examine
+from backwave_django.monitor.health.doctor import run_diagnostics
 
 pytestmark = [pytest.mark.vendor("postgresql"), pytest.mark.django_db(transaction=True)]
 
 
 def snapshot_alerts():
-    return [each for each in examine(node_clock=timezone.now()) if each.code == "snapshot"]
+    return [each for each in run_diagnostics(node_clock=timezone.now()) if each.code == "snapshot"]
 
 
 def test_the_doctor_names_a_snapshot_that_many_writes_have_passed(database_url):

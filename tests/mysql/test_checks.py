@@ -10,7 +10,7 @@ from django.core.management import call_command
 from django.core.management.base import SystemCheckError
 from django.db import connection, connections
 
-from backwave_django.checks.databases import check_databases, check_server
+from backwave_django.checks.databases import check_database_server, check_databases
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.store import default_store
 from testproject.devmysql import PROGRAMS, PrivateMySQL
@@ -61,7 +61,9 @@ def test_tidb_is_refused_by_name(monkeypatch, version):
 def test_old_server_is_refused(monkeypatch):
     old = (10, 11, 4) if connection.mysql_is_mariadb else (8, 0, 40)
     monkeypatch.setitem(vars(connections["default"]), "mysql_version", old)
-    assert [message.id for message in check_server(databases=["default"])] == ["backwave.E063"]
+    assert [message.id for message in check_database_server(databases=["default"])] == [
+        "backwave.E063"
+    ]
 
 
 @pytest.mark.parametrize(
@@ -70,7 +72,7 @@ def test_old_server_is_refused(monkeypatch):
 )
 def test_setting_of_the_server_is_refused_and_no_pump_starts(name, wrong, right):
     sql(f"SET {name} = {wrong}")
-    found = check_server(databases=["default"])
+    found = check_database_server(databases=["default"])
     with pytest.raises(SystemCheckError, match="E064"):
         call_command("runpumps", "--drain", skip_checks=False)
     connection.close()
@@ -79,7 +81,7 @@ def test_setting_of_the_server_is_refused_and_no_pump_starts(name, wrong, right)
 
 def test_limit_on_selected_rows_is_warned_of():
     sql("SET sql_select_limit = 1000")
-    found = check_server(databases=["default"])
+    found = check_database_server(databases=["default"])
     connection.close()
     assert [message.id for message in found] == ["backwave.W063"]
 
@@ -104,14 +106,14 @@ def test_several_primaries_are_warned_of(name, value, expected):
         return execute(text, values, *rest)
 
     with connection.execute_wrapper(as_a_cluster):
-        assert [message.id for message in check_server(databases=["default"])] == expected
+        assert [message.id for message in check_database_server(databases=["default"])] == expected
 
 
 def test_mode_that_turns_empty_text_into_null_is_refused():
     if not connection.mysql_is_mariadb:
         pytest.skip("only MariaDB has this mode")
     sql("SET sql_mode = 'STRICT_ALL_TABLES,EMPTY_STRING_IS_NULL'")
-    found = check_server(databases=["default"])
+    found = check_database_server(databases=["default"])
     connection.close()
     hint = "Set sql_mode without EMPTY_STRING_IS_NULL on the server."
     assert hints(found) == [("backwave.E064", hint)]
@@ -135,6 +137,6 @@ def test_old_row_format_is_refused_before_a_table_is_made(need_program):
 
 def test_changed_table_is_refused_until_its_hint_is_followed():
     sql("ALTER TABLE backwave_queue CONVERT TO CHARSET utf8mb4 COLLATE utf8mb4_general_ci")
-    (error,) = check_server(databases=["default"])
+    (error,) = check_database_server(databases=["default"])
     sql(error.hint.removeprefix("Run: "))
-    assert (error.id, check_server(databases=["default"])) == ("backwave.E065", [])
+    assert (error.id, check_database_server(databases=["default"])) == ("backwave.E065", [])

@@ -10,7 +10,7 @@ from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.store import default_store
-from backwave_django.store.backends.mysql.connection import one_at_a_time
+from backwave_django.store.backends.mysql.connection import hold_named_lock
 from tests.mysql.sessions import sql
 from tests.support.builders import new_job
 from tests.torture.races.rivalry import at_once
@@ -44,7 +44,7 @@ def test_transactions_take_one_key_in_turn(policy, commits):
 
 def test_named_lock_is_released_in_a_transaction_that_django_has_doomed():
     def fail():
-        with one_at_a_time(connection, 7), transaction.atomic(savepoint=False):
+        with hold_named_lock(connection, 7), transaction.atomic(savepoint=False):
             sql("no statement")
 
     with transaction.atomic():
@@ -52,5 +52,5 @@ def test_named_lock_is_released_in_a_transaction_that_django_has_doomed():
             fail()
         assert connection.needs_rollback
     assert sql("SELECT RELEASE_ALL_LOCKS()") == [(0,)]
-    with one_at_a_time(connection, 7):
+    with hold_named_lock(connection, 7):
         assert sql("SELECT RELEASE_ALL_LOCKS()") == [(1,)]

@@ -9,10 +9,10 @@ from django.contrib.auth.models import Group
 from django.db import Error, IntegrityError, OperationalError, connection, transaction
 
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.lifecycle.checkpoints import POSITION, Checkpoint
+from backwave_django.core.lifecycle.checkpoints import POSITION_CHECKPOINT, Checkpoint
 from backwave_django.core.lifecycle.job import IfDuplicate
-from backwave_django.core.lifecycle.outcomes import Verdict
-from backwave_django.core.limits.keys import Cap
+from backwave_django.core.lifecycle.outcomes import ReportStatus
+from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.models import Job, Lease, Pump, Schedule
 from backwave_django.monitor import database
 from backwave_django.store import default_store
@@ -83,7 +83,7 @@ def test_open_transaction_with_keys_blocks_no_other_key_and_no_report(store):
         others = [new_job(10 + n, unique_key=key) for n, key in enumerate([*"ace", None])]
         assert all(answer.created for answer in store.enqueue(others))
         (row,) = store.report([succeeded(running)], now=T0).rows
-        assert row.verdict is Verdict.APPLIED
+        assert row.verdict is ReportStatus.APPLIED
 
 
 def test_pump_waits_for_no_row_that_an_open_transaction_has_inserted(store):
@@ -122,7 +122,7 @@ def test_claim_at_the_end_of_its_lane_blocks_no_enqueue(open_store, monkeypatch)
 def test_limit_holds_among_many_claims(open_store):
     stores = [open_store() for _ in range(4)]
     stores[0].enqueue([new_job(number, limit_key="gateway") for number in range(1, 41)])
-    request = claim_request(limit=2, declared=declared({"gateway": Cap(3, None)}))
+    request = claim_request(limit=2, declared=declared({"gateway": LimitSpec(3, None)}))
 
     def work(store):
         counts = []
@@ -131,7 +131,9 @@ def test_limit_holds_among_many_claims(open_store):
             counts.append(Lease.objects.count())
             while jobs:
                 rows = store.report([succeeded(job) for job in jobs], now=T0).rows
-                jobs = [j for j, row in zip(jobs, rows, strict=True) if row.verdict is Verdict.BUSY]
+                jobs = [
+                    j for j, row in zip(jobs, rows, strict=True) if row.verdict is ReportStatus.BUSY
+                ]
         return counts
 
     with ExitStack() as stack:
@@ -142,7 +144,7 @@ def test_limit_holds_among_many_claims(open_store):
 
 def test_limits_work_in_a_copy_of_the_schema_without_data(store):
     store.enqueue([new_job(number, limit_key="gateway") for number in (1, 2)])
-    request = claim_request(declared=declared({"gateway": Cap(1, None)}))
+    request = claim_request(declared=declared({"gateway": LimitSpec(1, None)}))
     with transaction.atomic():
         sql("DELETE FROM backwave_lock")
         assert len(default_store().claim(request, now=T0).jobs) == 1
@@ -225,7 +227,11 @@ def test_savepoint_outlasts_those_inside_it(store):
 
 def save(job, *, max_wait):
     return default_store().save_checkpoint(
-        Checkpoint(POSITION, "1"), lease_id=job.lease_id, setbacks=None, max_wait=max_wait, now=T0
+        Checkpoint(POSITION_CHECKPOINT, "1"),
+        lease_id=job.lease_id,
+        failure_counts=None,
+        max_wait=max_wait,
+        now=T0,
     )
 
 
@@ -268,7 +274,7 @@ def test_job_is_recovered_from_a_process_that_is_frozen_before_its_commit(store,
     def freeze():
         with project_transaction(default_store().executor):
             if step == "report":
-                default_store().report_inside(succeeded(job), max_wait=short, now=T0)
+                default_store().report_in_transaction(succeeded(job), max_wait=short, now=T0)
             else:
                 save(job, max_wait=short)
             until(lambda: store.expire_leases(limit=1, now=T0 + HOUR).count, seconds=20)
@@ -303,7 +309,7 @@ def test_report_does_not_wait_for_the_lease_of_another_job(store):
     other, *ours = store.claim(claim_request(), now=T0).jobs
     with held_row(Lease, id=other.lease_id):
         rows = store.report([succeeded(job) for job in ours], now=T0).rows
-    assert [row.verdict for row in rows] == [Verdict.APPLIED] * 3
+    assert [row.verdict for row in rows] == [ReportStatus.APPLIED] * 3
 
 
 def test_declaring_schedules_waits_for_no_other_schedule(store):

@@ -7,16 +7,16 @@ from django.db.models import F
 
 from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.limits.keys import Cap
+from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.monitor import pagination
-from backwave_django.monitor.jobs.selection import segments_of
+from backwave_django.monitor.jobs.selection import pagination_segments_for_state
 from backwave_django.monitor.queues import queues_in_use
-from backwave_django.monitor.schedules import last_runs
-from backwave_django.monitor.stats.shares import waiting_shares
+from backwave_django.monitor.schedules import read_recent_runs
+from backwave_django.monitor.stats.shares import read_waiting_shares
 from backwave_django.store import default_store
-from backwave_django.store.schedules.runs import overlapping_schedules
+from backwave_django.store.schedules.runs import find_schedules_with_unfinished_jobs
 from tests.failures import worst_failures
 from tests.mysql.sessions import sql
 from tests.support.builders import (
@@ -79,7 +79,7 @@ def count_of(call):
 
 def counts_of_operations():
     store, jobs = default_store(), []
-    limits = declared({"a": Cap(1_000, None)})
+    limits = declared({"a": LimitSpec(1_000, None)})
 
     def claim(*queues, **options):
         request = claim_request(*queues, declared=limits, **options)
@@ -101,9 +101,9 @@ def counts_of_operations():
         "cancel": lambda: store.cancel([last.id], actor=ACTOR, now=T0),
         "requeue": lambda: store.requeue([last.id], actor=ACTOR, now=T0),
         "queues": queues_in_use,
-        "shares": lambda: waiting_shares(["default", "other"], now=T0),
-        "runs": lambda: last_runs(["nightly"]),
-        "overlap": lambda: overlapping_schedules(store, ["nightly"]),
+        "shares": lambda: read_waiting_shares(["default", "other"], now=T0),
+        "runs": lambda: read_recent_runs(["nightly"]),
+        "overlap": lambda: find_schedules_with_unfinished_jobs(store, ["nightly"]),
         "failures": worst_failures,
     }
     counts = {name: count_of(call) for name, call in calls.items()}
@@ -114,7 +114,7 @@ def counts_of_operations():
 def counts_of_pages():
     counts = {}
     for state in (None, *JobState):
-        for number, segment in enumerate(segments_of(state)):
+        for number, segment in enumerate(pagination_segments_for_state(state)):
             rows = Job.objects.filter(segment.condition).order_by(*segment.order(backwards=False))
             # MariaDB may pass the index entries before a page, but never those after it.
             places = rows.values_list(*segment.columns)[40:41]

@@ -110,13 +110,13 @@ def test_largest_output_is_sent_once(store):
 def test_tag_is_found_by_any_name(name, is_escaped):
     default_store().enqueue([new_job(1, tags=json.dumps({name: "groß"}, ensure_ascii=is_escaped))])
     wanted = monitor.JobConditions({"tag": f"{name}=groß"}, T0)
-    assert Job.objects.filter(wanted.narrow_to(None)).count() == 1
+    assert Job.objects.filter(wanted.to_q_for_state(None)).count() == 1
 
 
 def test_tag_with_a_hyphen_is_found_or_refused():
     default_store().enqueue([new_job(1, tags='{"-x": "a"}')])
     with pytest.raises(backwave.InvalidOption) if connection.mysql_is_mariadb else nullcontext():
-        assert Job.objects.filter(monitor.JobConditions({"tag": "-x=a"}, T0).narrow_to(None))
+        assert Job.objects.filter(monitor.JobConditions({"tag": "-x=a"}, T0).to_q_for_state(None))
 
 
 def test_many_keys_do_not_wait_for_an_unrelated_one():
@@ -152,12 +152,13 @@ def test_bytes_are_stored_with_and_without_the_drivers_prefix(monkeypatch, has_p
     connection.close()
     monkeypatch.setitem(connection.settings_dict["OPTIONS"], "binary_prefix", has_prefix)
     try:
-        celery.write("result", b"\xff\0'", is_final=True, keep_for=None)
+        celery.write_value("result", b"\xff\0'", is_final=True, keep_for=None)
         with celery.transaction():
-            celery.add_part(
-                "chord", celery.Part(task="a", position=0, value=b"\xff", has_failed=False)
+            celery.add_chord_part(
+                "chord",
+                celery.ChordPartResult(task="a", position=0, value=b"\xff", has_failed=False),
             )
-        assert celery.read(["result"]) == {"result": b"\xff\0'"}
+        assert celery.read_stored_values(["result"]) == {"result": b"\xff\0'"}
         assert sql("SELECT value FROM backwave_celerypart") == [(b"\xff",)]
     finally:
         connection.close()

@@ -11,7 +11,7 @@ from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
-from backwave_django.monitor.jobs.records import _ancestors
+from backwave_django.monitor.jobs.records import _ancestor_queryset
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
 from tests.mysql.sessions import sql
@@ -31,8 +31,8 @@ def test_texts_equal_only_themselves(store):
     store.pause("AB", until=None, actor=ACTOR, now=T0)
     for job in jobs:
         wanted = monitor.JobConditions({"tag": f"tenant={job.queue}"}, T0)
-        assert [each.pk for each in Job.objects.filter(wanted.narrow_to(None))] == [job.id]
-        assert monitor.lane_counts([job.queue], now=T0)[job.queue].due.number == 1
+        assert [each.pk for each in Job.objects.filter(wanted.to_q_for_state(None))] == [job.id]
+        assert monitor.count_jobs_by_queue([job.queue], now=T0)[job.queue].due.number == 1
         claimed = store.claim(claim_request(job.queue), now=T0).jobs
         assert [each.job_id for each in claimed] == [job.id]
 
@@ -54,7 +54,7 @@ def test_any_sql_mode_of_the_project_works(mode):
 def test_chain_is_followed_past_the_servers_depth_of_recursion(store):
     last = 1_100
     store.enqueue([new_job(1), *(new_job(n, parents=after(n - 1)) for n in range(2, last + 1))])
-    assert _ancestors(uid(last)).count() == last - 1
+    assert _ancestor_queryset(uid(last)).count() == last - 1
     Job.objects.update(state="cancelled", cause="parent", terminal_at=T0)
     Job.objects.filter(pk=uid(1)).update(cause="operator")
     (answer,) = store.requeue([uid(1)], actor=ACTOR, now=T0)

@@ -15,9 +15,9 @@ from hypothesis import strategies as st
 
 import backwave_django as backwave
 from backwave_django import operations
-from backwave_django.core.limits.keys import queue_key, validate_number
+from backwave_django.core.limits.keys import queue_key, validate_concurrency_limit
 from backwave_django.core.limits.rates import Rate
-from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import ScheduleSpec
 from backwave_django.jobs.declare.options import OPTIONS
 from backwave_django.jobs.declare.registry import registry
@@ -79,7 +79,9 @@ ANYTHING: tuple[Any, ...] = (
 
 DECLARED = tuple(OPTIONS)
 RETRIED = tuple(inspect.signature(backwave.Retry).parameters)
-SCHEDULED = tuple({**Rule.__annotations__, **ScheduleSpec.__annotations__}.keys() - {"rule"})
+SCHEDULED = tuple(
+    {**ScheduleRule.__annotations__, **ScheduleSpec.__annotations__}.keys() - {"rule"}
+)
 
 #: What the next attempts of ``any.job`` do, by the number that they are called with.
 TO_DO: dict[int, Callable[[backwave.JobContext], object]] = {}
@@ -166,13 +168,13 @@ def sets(option: str, value: Any) -> None:
 def schedules(option: str, value: Any) -> None:
     rule = {"cron": "* * * * *"} if option != "every_seconds" else {}
     job = {"name": "any", "queue": "default", **RUNNABLE}
-    (rule if option in Rule.__annotations__ else job)[option] = value
-    spec = ScheduleSpec(rule=Rule(**rule), **job)  # type: ignore[arg-type]  # as above
+    (rule if option in ScheduleRule.__annotations__ else job)[option] = value
+    spec = ScheduleSpec(rule=ScheduleRule(**rule), **job)  # type: ignore[arg-type]  # as above
     operations.save_schedule(spec, actor=ME, now=f.T0)
 
 
 def limits(kind: str, value: Any) -> None:
-    read = {"number": validate_number, "rate": Rate.parse}[kind]
+    read = {"number": validate_concurrency_limit, "rate": Rate.parse}[kind]
     change: dict[str, Any] = {kind: read(value)}
     operations.set_limit(queue_key("default"), actor=ME, now=f.T0, **change)
 

@@ -19,12 +19,12 @@ from backwave_django.jobs.payload.codec import encode_call
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner
 from backwave_django.pumps.attempts.runner import AttemptRunner
-from backwave_django.pumps.attempts.scope import Scopes
+from backwave_django.pumps.attempts.scope import AttemptScopes
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.reporting.attempt_log import AttemptObserver
-from backwave_django.pumps.reporting.progress import ProgressBoard
+from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.sessions.connections import AttemptConnections
-from backwave_django.pumps.sessions.pool import Sessions
+from backwave_django.pumps.sessions.pool import SessionPools
 from backwave_django.store import default_store
 
 T0 = datetime(2040, 1, 1, tzinfo=UTC)
@@ -68,15 +68,15 @@ class Bench:
         self,
         *,
         registry: svcs.Registry | None = None,
-        sessions: Sessions | None = None,
+        sessions: SessionPools | None = None,
         middleware: tuple[Any, ...] = (),
         observers: tuple[AttemptObserver, ...] = (),
     ) -> None:
-        self.progress = ProgressBoard()
+        self.progress = ProgressBuffer()
         self.clock = clock = SystemClock()
         self.attempts = AttemptRunner(
             clock=clock,
-            scopes=Scopes(
+            scopes=AttemptScopes(
                 new_container=partial(svcs.Container, registry or svcs.Registry()),
                 connections=AttemptConnections(sessions),
             ),
@@ -87,7 +87,7 @@ class Bench:
             middleware=middleware,
             observers=observers,
         )
-        self.attempts.warm()
+        self.attempts.prepare_worker_thread()
 
     def run(self, body: Any, *args: object, **fields: Any) -> AttemptEnded:
         """Run one attempt and return the event it ends with."""

@@ -8,7 +8,7 @@ from typing import Any, Self
 from django.db import connections
 
 from backwave_django import conf
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.pumps.node.node import Node
 from backwave_django.pumps.plans import plan_node
 from tests.support.waiting import PATIENCE_SECONDS
@@ -22,7 +22,7 @@ class RunningNode:
     def __init__(
         self,
         *,
-        stop: StopRule | None = None,
+        stop: PumpStopConditions | None = None,
         middleware: Sequence[str] = (),
         name: str = "test",
         own_processes: Any = None,

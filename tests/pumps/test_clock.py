@@ -14,8 +14,8 @@ def is_about(clock, instant):
 
 def measured(instant=FAR):
     clock = SystemClock()
-    mark = clock.mark()
-    assert clock.observe(instant, sent_at=mark, received_at=mark)
+    mark = clock.monotonic()
+    assert clock.adjust_to_database_time(instant, sent_at=mark, received_at=mark)
     return clock
 
 
@@ -32,31 +32,31 @@ def test_a_step_of_the_wall_clock_changes_nothing():
 def test_an_answer_that_agrees_within_its_own_delay_leaves_the_clock_alone():
     clock = measured()
     before = clock.now()
-    mark = clock.mark()
+    mark = clock.monotonic()
     # The answer took a minute; its clock was read at some point of that minute.
     answer = clock.now() - 30 * SECOND
-    assert clock.observe(answer, sent_at=mark - 60, received_at=mark)
+    assert clock.adjust_to_database_time(answer, sent_at=mark - 60, received_at=mark)
     assert clock.now() - before < SECOND
 
 
 def test_small_differences_are_followed_immediately():
     clock = measured()
-    mark = clock.mark()
-    assert clock.observe(clock.now() + 0.5 * SECOND, sent_at=mark, received_at=mark)
+    mark = clock.monotonic()
+    assert clock.adjust_to_database_time(clock.now() + 0.5 * SECOND, sent_at=mark, received_at=mark)
     assert clock.now() - FAR > 0.4 * SECOND
 
 
 def test_a_large_difference_is_measured_again_before_it_is_followed():
     clock = measured()
-    mark = clock.mark()
+    mark = clock.monotonic()
     later = FAR + timedelta(hours=8)
-    assert not clock.observe(later, sent_at=mark, received_at=mark)
+    assert not clock.adjust_to_database_time(later, sent_at=mark, received_at=mark)
     assert is_about(clock, FAR)
-    clock.adopt(later, sent_at=mark, received_at=mark)
+    clock.set_to_database_time(later, sent_at=mark, received_at=mark)
     assert is_about(clock, later)
     earlier = FAR - timedelta(hours=1)
-    assert not clock.observe(earlier, sent_at=mark, received_at=mark)
-    clock.adopt(earlier, sent_at=mark, received_at=mark)
+    assert not clock.adjust_to_database_time(earlier, sent_at=mark, received_at=mark)
+    clock.set_to_database_time(earlier, sent_at=mark, received_at=mark)
     assert is_about(clock, earlier)
 
 

@@ -5,11 +5,11 @@ import pytest
 
 from backwave_django import conf
 from backwave_django.core.errors import ConfigurationError
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.jobs.declare.options import OPTIONS
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.ids import new_id
-from backwave_django.pumps.plans import config_with, driver_config, plan_node
+from backwave_django.pumps.plans import driver_config, import_job_type_and_update_config, plan_node
 from tests.jobs.pairs.options import ROWS
 
 GROUPS = {
@@ -68,8 +68,10 @@ def test_newly_imported_type_renews_the_config_if_its_option_changes_it(
     monkeypatch.setattr(registry, "_by_name", {})
     monkeypatch.setattr(registry, "limited", set())
     group, row = config.group("web"), ROWS[option]
-    before = driver_config(group, pump_id=new_id(), stop=StopRule())
+    before = driver_config(group, pump_id=new_id(), stop=PumpStopConditions())
     row.declare()
-    after = driver_config(group, pump_id=before.pump_id, stop=StopRule())
+    after = driver_config(group, pump_id=before.pump_id, stop=PumpStopConditions())
     is_changed = replace(after, job_versions=before.job_versions) != before
-    assert config_with(row.wire_name, before) == (after if is_changed else None)
+    assert import_job_type_and_update_config(row.wire_name, before) == (
+        after if is_changed else None
+    )

@@ -23,10 +23,10 @@ from backwave_django.jobs.schedules import schedules
 from backwave_django.models import Lease, Limit, Outcome, Schedule
 from backwave_django.pumps.node import listeners
 from backwave_django.pumps.node.node import Node
-from backwave_django.pumps.node.notifications import _listener
+from backwave_django.pumps.node.notifications import _create_listener
 from backwave_django.pumps.plans import plan_node
 from backwave_django.pumps.reporting.tracebacks import class_name
-from backwave_django.store.claim.capacity import FIRST_TYPE
+from backwave_django.store.claim.capacity import SELECT_FIRST_JOB_TYPE
 from backwave_django.testing import Harness
 from tests.pumps.attempting import body_of
 from tests.store.conftest import open_store, store  # noqa: F401 - fixtures
@@ -75,7 +75,7 @@ def test_wrong_value_of_an_old_setting_is_refused(given):
 @pytest.mark.vendor("postgresql")
 def test_pumps_listen_on_the_direct_url(configure, database_url):
     config = configure(POOLER="transaction", DIRECT_URL=f"{database_url}?options=-c%20my.way%3D1")
-    listener = _listener(config, is_resting=lambda: False)
+    listener = _create_listener(config, is_backing_off=lambda: False)
     with listener._connect() as listening:
         assert listening.execute("SHOW my.way").fetchone() == ("1",)
     listener.close()
@@ -151,7 +151,7 @@ def test_numbers_of_a_limit_with_a_function_as_its_key_belong_to_its_job_type():
 @pytest.mark.vendor("sqlite")
 @pytest.mark.django_db(transaction=True)
 def test_job_type_of_a_key_is_found_by_an_index(store):  # noqa: F811
-    (step,) = sqlite_steps(store, FIRST_TYPE)
+    (step,) = sqlite_steps(store, SELECT_FIRST_JOB_TYPE)
     assert "INDEX backwave_job_claim_" in step
 
 
@@ -199,9 +199,9 @@ def test_tasks_module_for_another_queue_is_passed_over(tmp_path, monkeypatch, ca
     monkeypatch.syspath_prepend(tmp_path)
     app = SimpleNamespace(name="with_huey", module=__import__("with_huey"))
     with pytest.raises(ModuleNotFoundError):
-        discovery._import_jobs(app)
+        discovery._import_app_job_modules(app)
     monkeypatch.setattr(registry, "uses_django_tasks", False)
-    discovery._import_jobs(app)
+    discovery._import_app_job_modules(app)
     assert "skipped with_huey.tasks" in caplog.text
 
 

@@ -11,7 +11,7 @@ from cryptography.fernet import Fernet
 from django.utils import timezone
 
 import backwave_django as backwave
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job, Lease
 from backwave_django.store import default_store
@@ -51,7 +51,7 @@ def configure(settings, **options):
 
 
 def run_jobs(**group):
-    with RunningNode(stop=StopRule(when_idle=True), **group) as running:
+    with RunningNode(stop=PumpStopConditions(when_idle=True), **group) as running:
         assert running.join() == 0
 
 
@@ -189,7 +189,7 @@ def test_a_lost_job_that_must_not_start_twice_is_one_event(init, inbox):
     with body_of(lambda: gate.wait(60), at_most_once=True) as job, RunningNode():
         handle = job.enqueue()
         lease = until(Lease.objects.first)
-        default_store().dispose(pumps=[lease.pump_id], now=timezone.now())
+        default_store().expire_dead_pump_leases(pumps=[lease.pump_id], now=timezone.now())
         gate.set()
     assert handle.refresh().state == "dead_lettered"
     assert summary(inbox) == [("JobInterrupted", "error", "1")]

@@ -22,7 +22,7 @@ from backwave_django.core import contract  # noqa: F401 - their classes are need
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import Command
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.driver.recorder import describe
+from backwave_django.core.driver.recorder import serialize_for_recording
 from backwave_django.core.schedules import schedule  # noqa: F401 - their classes are needed
 from tests.support.values import replace
 
@@ -63,15 +63,17 @@ def replay(recording: Any) -> Iterator[Step]:
         except Exception as error:
             yield Step(now, event, error, type(error).__name__ == step["decision"])
             return
-        yield Step(now, event, commands, describe(commands) == step["decision"])
+        yield Step(now, event, commands, serialize_for_recording(commands) == step["decision"])
 
 
 def _about_own_commands(event: e.Event, driver: Driver) -> e.Event:
     """Let a fault name the driver's commands: recorded ones lack their private texts."""
     if not isinstance(event, e.StoreFaulted):
         return event
-    own = {str(describe(each)): each for each in driver._in_flight._commands}
-    return replace(event, commands=tuple(own.get(str(describe(c)), c) for c in event.commands))
+    own = {str(serialize_for_recording(each)): each for each in driver._in_flight._commands}
+    return replace(
+        event, commands=tuple(own.get(str(serialize_for_recording(c)), c) for c in event.commands)
+    )
 
 
 def restored(value: Any) -> Any:

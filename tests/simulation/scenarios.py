@@ -2,7 +2,7 @@
 
 from random import Random  # noqa: TID251 - seeded here, and nowhere else in a run
 
-from backwave_django.core.lifecycle.states import TERMINAL
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
 from backwave_django.core.limits.keys import join_keys, queue_key
 from tests.simulation.oracles.deaths import with_deaths
 from tests.simulation.oracles.turns import with_shares
@@ -153,7 +153,7 @@ def with_atomic(rng: Random, plan: Plan) -> Plan:
 
 def with_reactions(rng: Random, plan: Plan) -> Plan:
     """Let somebody observe ends, and some batches be workflows that operators act on."""
-    observed = [state.value for state in sorted(TERMINAL) if rng.random() < 0.6]
+    observed = [state.value for state in sorted(TERMINAL_JOB_STATES) if rng.random() < 0.6]
     batches = sorted({job.batch for job in plan.jobs})
     workflows = [batch for batch in batches if rng.random() < 0.5]
     if rng.random() < 0.5:

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.driver.recorder import Recorder
+from backwave_django.core.driver.recorder import FlightRecorder
 from tests.simulation.cluster.world import run
 from tests.simulation.recordings import replay
 from tests.simulation.scenarios import draw
@@ -18,7 +18,7 @@ def test_recordings_of_simulated_pumps_are_replayed(seeds, monkeypatch):
     class Recorded:
         def __init__(self, config, *, now):
             self.driver = Driver(config, now=now)
-            recorders.append(Recorder(self.driver))
+            recorders.append(FlightRecorder(self.driver))
             self.step = recorders[-1].step
 
         def __getattr__(self, name):

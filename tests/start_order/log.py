@@ -20,7 +20,7 @@ class Claimed(NamedTuple):
 
     at: timedelta
     jobs: tuple[Job, ...]
-    short: bool = False
+    exhausted: bool = False
     queues: tuple[str, ...] = ("default",)
 
 

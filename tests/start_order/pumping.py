@@ -5,11 +5,11 @@ from contextlib import ExitStack, closing
 from datetime import timedelta
 from typing import Any
 
-from backwave_django.core.contract import ClaimAnswer, Store
+from backwave_django.core.contract import ClaimResult, Store
 from backwave_django.core.lifecycle.job import LeasedJob, NewJob
 from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.limits import rates
-from backwave_django.core.limits.keys import Cap, join_keys
+from backwave_django.core.limits.keys import LimitSpec, join_keys
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store import open_pump_store
 from tests.start_order.log import Arrived, Claimed, Ended, Entry
@@ -99,10 +99,10 @@ class Pump:
         for leased in answer.jobs:
             self._running[leased] = now + self._jobs[leased.job_id].runs_for
         started = tuple(self._jobs[leased.job_id] for leased in answer.jobs)
-        self._log.append(Claimed(now, started, answer.short, self._group.queues))
+        self._log.append(Claimed(now, started, answer.exhausted, self._group.queues))
         self._hinted.clear()
         self._collects_until = now + COLLECTS_FOR
-        self._poll_at = now + (POLL_INTERVAL if answer.short else CLAIM_TAKES)
+        self._poll_at = now + (POLL_INTERVAL if answer.exhausted else CLAIM_TAKES)
         if answer.next_due is not None and answer.next_due > T0 + now:
             self._poll_at = min(self._poll_at, answer.next_due - T0)
 
@@ -116,7 +116,7 @@ class Pump:
             self._log.append(Ended(now, job))
         return outcomes
 
-    def _report_and_claim(self, outcomes: list[Outcome], now: timedelta) -> ClaimAnswer:
+    def _report_and_claim(self, outcomes: list[Outcome], now: timedelta) -> ClaimResult:
         request = builders.claim_request(
             *self._group.queues,
             pump_id=self._id,
@@ -125,7 +125,7 @@ class Pump:
             hinted=tuple(self._hinted),
         )
         if outcomes and not self._reports_apart:
-            return self._store.turn(outcomes, request, now=T0 + now)[1]
+            return self._store.report_and_claim(outcomes, request, now=T0 + now)[1]
         if outcomes:
             self._store.report(outcomes, now=T0 + now)
         return self._store.claim(request, now=T0 + now)
@@ -186,5 +186,5 @@ def _change(limit: Limit) -> dict[str, Any]:
     return {**change, "strict": limit.rate.strict} if limit.rate else change
 
 
-def _cap(limit: Limit) -> Cap:
-    return Cap(limit.number, rates.Rate.parse(str(limit.rate)) if limit.rate else None)
+def _cap(limit: Limit) -> LimitSpec:
+    return LimitSpec(limit.number, rates.Rate.parse(str(limit.rate)) if limit.rate else None)

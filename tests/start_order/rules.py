@@ -88,7 +88,7 @@ class NothingLeft(Rule):
             self._empty_claims[claim.queues] = 0
         else:
             self._empty_claims[claim.queues] += 1
-        if left and claim.short:
+        if left and claim.exhausted:
             yield f"{left[0]} could start, but the claim was short"
         elif self._empty_claims[claim.queues] > EMPTY_CLAIMS:
             yield f"{left[0]} could start, but {self._empty_claims[claim.queues]} claims were empty"
@@ -237,7 +237,7 @@ class SharedKeys(Rule):
     def _note_waits(self, review: Review) -> None:
         claim = review.claim
         priorities: dict[tuple[str, str], list[int]] = defaultdict(list)
-        for waiter in review.waiters if claim.short else ():
+        for waiter in review.waiters if claim.exhausted else ():
             match waiter.stopped_by:
                 case [key] if not self.capacity.is_held(key, claim.at):
                     priorities[waiter.job.queue, key].append(waiter.job.priority)

@@ -110,7 +110,7 @@ def test_new_priority_without_a_hint_may_be_overlooked_for_a_second():
 
 def test_short_claim_may_not_leave_a_job_that_a_change_has_freed():
     (job,) = jobs(1, keys=("api",))
-    poll = Claimed(SECOND, (), short=True)
+    poll = Claimed(SECOND, (), exhausted=True)
     raised = LimitSet(SECOND, "api", Limit(1))
     assert broken(*arrive(job), poll, api=Limit(0)) == set()
     assert broken(*arrive(job), raised, poll, api=Limit(0)) == {"nothing left"}
@@ -121,14 +121,14 @@ def test_short_claim_may_not_leave_a_job_that_a_raised_rate_allows(strict):
     first, second = jobs(2, keys=("api",))
     used_up = (*arrive(first, second), *run_in_turn([first]))
     raised = LimitSet(SECOND, "api", Limit(rate=Rate(100, strict=strict)))
-    poll, hourly = Claimed(4 * SECOND, (), short=True), Limit(rate=Rate(1, timedelta(hours=1)))
+    poll, hourly = Claimed(4 * SECOND, (), exhausted=True), Limit(rate=Rate(1, timedelta(hours=1)))
     assert broken(*used_up, poll, api=hourly) == set()
     assert broken(*used_up, raised, poll, api=hourly) == {"nothing left"}
 
 
 def test_short_claim_may_leave_only_one_slot_for_another_queue():
     log = (*arrive(*jobs(1, keys=("api",)), *jobs(1, first=2, queue="web", keys=("api",))),)
-    poll = Claimed(2 * SECOND, (), short=True)
+    poll = Claimed(2 * SECOND, (), exhausted=True)
     assert broken(*log, poll, api=Limit(1)) == set()
     assert broken(*log, poll, api=Limit(2)) == {"nothing left"}
 
@@ -184,7 +184,7 @@ def test_queue_may_not_keep_a_key_for_which_another_queue_waits(priority, allowe
     bulk = jobs(10, keys=("api",), priority=priority)
     log = arrive(*bulk, Job(number=11, queue="web", keys=("api",)))
     for n, job in enumerate(bulk):
-        poll = Claimed(n * SECOND, (), short=True, queues=("web",))
+        poll = Claimed(n * SECOND, (), exhausted=True, queues=("web",))
         log += [Claimed(n * SECOND, (job,)), poll, Ended((n + 1) * SECOND, job)]
         assert broken(*log, api=Limit(1)) == (set() if n < allowed else {"shared keys"})
 

@@ -9,7 +9,7 @@ from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.schedules.schedule import DueQuery
+from backwave_django.core.schedules.schedule import DueSchedulesQuery
 from backwave_django.models import Job, Pump, Queue, Schedule
 from backwave_django.models.environment import Environment
 from tests.pumps.pump.test_pump import note
@@ -46,7 +46,9 @@ def staging(request, open_store):
 
 
 def due_schedules(store):
-    return store.load_due_schedules(DueQuery(limit=10, known=(note.wire_name,)), now=T0).schedules
+    return store.load_due_schedules(
+        DueSchedulesQuery(limit=10, known=(note.wire_name,)), now=T0
+    ).schedules
 
 
 def assert_nothing_starts(store):

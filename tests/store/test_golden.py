@@ -10,25 +10,35 @@ from pathlib import Path
 import pytest
 
 from backwave_django.store.backends import DATABASES
-from backwave_django.store.claim.postgresql import CLAIM, LEASE
-from backwave_django.store.claim.survey import SURVEY
-from backwave_django.store.report.postgresql import REPORT
-from backwave_django.store.upkeep.heartbeat import NEWS, OWNED, RENEW, SEEN
+from backwave_django.store.claim.postgresql import LEASE_JOBS_PER_SUBQUEUE, LEASE_UNLIMITED_JOBS
+from backwave_django.store.claim.survey import SELECT_QUEUE_LEVELS
+from backwave_django.store.maintenance.heartbeat import (
+    RENEW_LEASES,
+    SELECT_DRAIN_REQUEST_AND_PEERS,
+    SELECT_OWNED_LEASES,
+    UPDATE_PUMP_STATUS,
+)
+from backwave_django.store.report.postgresql import APPLY_OUTCOMES
 
 GOLDEN = Path(__file__).parent / "golden"
 HOT = {
-    "claim": (CLAIM,),
-    "claim_under_limits": (LEASE,),
-    "heartbeat": (RENEW, SEEN, OWNED, NEWS),
-    "report": (REPORT,),
-    "survey": (SURVEY,),
+    "claim": (LEASE_UNLIMITED_JOBS,),
+    "claim_under_limits": (LEASE_JOBS_PER_SUBQUEUE,),
+    "heartbeat": (
+        RENEW_LEASES,
+        UPDATE_PUMP_STATUS,
+        SELECT_OWNED_LEASES,
+        SELECT_DRAIN_REQUEST_AND_PEERS,
+    ),
+    "report": (APPLY_OUTCOMES,),
+    "survey": (SELECT_QUEUE_LEVELS,),
 }
 RENEW_COMMAND = "BACKWAVE_GOLDEN=renew python -m pytest tests/store/test_golden.py"
 
 
 @pytest.mark.parametrize("name", HOT)
 def test_statement_is_the_one_that_was_reviewed(name: str) -> None:
-    texts = [statement.on(DATABASES["postgresql"]).named for statement in HOT[name]]
+    texts = [statement.render(DATABASES["postgresql"]).named for statement in HOT[name]]
     sent = "".join(f"{text};\n" for text in texts)
     path = GOLDEN / f"{name}.sql"
     if os.environ.get("BACKWAVE_GOLDEN") == "renew":

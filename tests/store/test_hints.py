@@ -7,10 +7,18 @@ import pytest
 from django.db import connection, transaction
 from pytest_django.fixtures import DjangoCaptureOnCommitCallbacks, Settings
 
-from backwave_django.core.bounds import HINT_WINDOW
+from backwave_django.core.bounds import HINT_THROTTLE_WINDOW
 from backwave_django.models import Lease
 from backwave_django.store import default_store
-from backwave_django.store.hints import ANY, CHANNEL, Hint, Hub, decode, encode, hub
+from backwave_django.store.hints import (
+    ANY_QUEUE_HINT,
+    CHANNEL,
+    Hint,
+    HintHub,
+    decode_hint,
+    encode_hint,
+    hub,
+)
 from backwave_django.store.opening import DjangoExecutor
 from tests.store.conftest import OpenStore
 from tests.support.builders import (
@@ -105,7 +113,7 @@ def test_dependent_that_became_due_is_announced(open_store: OpenStore, heard: li
 
 def test_listener_receives_nothing_once_it_has_unsubscribed() -> None:
     told: list[Hint] = []
-    own = Hub()
+    own = HintHub()
     own.subscribe(told.append)()
     own.publish(Hint("a"))
     assert told == []
@@ -115,7 +123,7 @@ def test_failing_listener_is_logged_and_the_next_one_called(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     told: list[Hint] = []
-    own = Hub()
+    own = HintHub()
     own.subscribe(lambda _hint: 1 / 0)
     own.subscribe(told.append)
     with caplog.at_level(logging.ERROR, "backwave.store"):
@@ -126,40 +134,40 @@ def test_failing_listener_is_logged_and_the_next_one_called(
 
 def test_one_hint_of_a_queue_goes_out_in_a_moment() -> None:
     instant = [0.0]
-    own = Hub(clock=lambda: instant[0])
+    own = HintHub(clock=lambda: instant[0])
     assert own.may_send("default", Hint("a"))
-    own.sent("default", Hint("a"))
+    own.record_sent("default", Hint("a"))
     assert not own.may_send("default", Hint("a", 9))
     assert own.may_send("default", Hint("b"))
     assert own.may_send("other", Hint("a"))
-    instant[0] = HINT_WINDOW.total_seconds()
+    instant[0] = HINT_THROTTLE_WINDOW.total_seconds()
     assert own.may_send("default", Hint("a"))
 
 
 def test_cancellations_are_never_held_back() -> None:
-    own = Hub(clock=lambda: 0.0)
-    own.sent("default", Hint(None, cancel=True))
+    own = HintHub(clock=lambda: 0.0)
+    own.record_sent("default", Hint(None, cancel=True))
     assert own.may_send("default", Hint(None, cancel=True))
 
 
 @pytest.mark.parametrize("hint", [Hint("a", -7), Hint(None, cancel=True), Hint("ü" * 100, 100)])
 def test_payload_says_what_the_hint_said(hint: Hint) -> None:
-    assert decode(encode(hint)) == hint
+    assert decode_hint(encode_hint(hint)) == hint
 
 
 @pytest.mark.parametrize("payload", ["", "nonsense", "[]", "{}", '{"q": 1, "p": 1}', '{"q": "a"}'])
 def test_other_payloads_name_no_queue(payload: str) -> None:
-    assert decode(payload) == ANY
+    assert decode_hint(payload) == ANY_QUEUE_HINT
 
 
 def test_overlong_queue_is_not_named() -> None:
-    assert encode(Hint("q" * 9_000)) == "{}"
+    assert encode_hint(Hint("q" * 9_000)) == "{}"
 
 
 @pytest.mark.vendor("postgresql")
 @pytest.mark.django_db(transaction=True)
 def test_other_processes_receive_the_first_of_a_burst(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hub, "_sent", {})
+    monkeypatch.setattr(hub, "_last_sent_at", {})
     monkeypatch.setattr(hub, "_clock", lambda: 0.0)
     listener = connection.copy("default")
     try:
@@ -169,7 +177,7 @@ def test_other_processes_receive_the_first_of_a_burst(monkeypatch: pytest.Monkey
             default_store().enqueue([new_job(number, priority=number, **NOW)])
         default_store().enqueue([new_job(9, queue="mail", **NOW)])
         told = listener.connection.notifies(timeout=10, stop_after=2)
-        assert [decode(each.payload) for each in told] == [Hint("default", 1), Hint("mail", 0)]
+        assert [decode_hint(each.payload) for each in told] == [Hint("default", 1), Hint("mail", 0)]
     finally:
         listener.close()
 
@@ -179,13 +187,13 @@ def test_other_processes_receive_the_first_of_a_burst(monkeypatch: pytest.Monkey
 def test_failure_to_send_is_logged_and_arms_nothing(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(hub, "_sent", {})
+    monkeypatch.setattr(hub, "_last_sent_at", {})
     monkeypatch.setattr("backwave_django.store.hints.CHANNEL", "")  # the server refuses it
     with caplog.at_level(logging.WARNING, "backwave.store"):
         (answer,) = default_store().enqueue([new_job(1, **NOW)])
     assert answer.created
     assert "could not notify other processes" in caplog.text
-    assert hub._sent == {}
+    assert hub._last_sent_at == {}
 
 
 @pytest.mark.django_db(transaction=True)
@@ -210,11 +218,11 @@ def test_pumps_are_notified_of_jobs_that_the_dead_leave_behind(
 ) -> None:
     store = open_store()
     store.enqueue([new_job(1)])
-    assert store.dispose(pumps=[PUMP], now=T0).count == 0
+    assert store.expire_dead_pump_leases(pumps=[PUMP], now=T0).count == 0
     assert heard == []
     store.claim(claim_request(), now=T0)
-    assert store.dispose(pumps=[PUMP], now=T0).count == 1
-    assert heard == [ANY]
+    assert store.expire_dead_pump_leases(pumps=[PUMP], now=T0).count == 1
+    assert heard == [ANY_QUEUE_HINT]
 
 
 def test_pumps_are_notified_of_jobs_whose_leases_expire_if_they_are_due(
@@ -226,7 +234,7 @@ def test_pumps_are_notified_of_jobs_whose_leases_expire_if_they_are_due(
         claimed_at = T0 + 2 * number * MINUTE
         assert store.claim(claim_request(), now=claimed_at).jobs
         assert store.expire_leases(limit=10, now=claimed_at + 2 * MINUTE).count == 1
-        assert heard == [ANY] * min(number + 1, 3)
+        assert heard == [ANY_QUEUE_HINT] * min(number + 1, 3)
 
 
 def test_pumps_are_notified_of_jobs_that_had_lost_their_leases(
@@ -237,4 +245,4 @@ def test_pumps_are_notified_of_jobs_that_had_lost_their_leases(
     assert store.claim(claim_request(), now=T0).jobs
     Lease.objects.all().delete()
     assert store.expire_leases(limit=10, now=T0).count == 1
-    assert heard == [ANY]
+    assert heard == [ANY_QUEUE_HINT]

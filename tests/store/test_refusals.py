@@ -5,7 +5,7 @@ import json
 import pytest
 from django.db import transaction
 
-from backwave_django.core.lifecycle.outcomes import Failure, Verdict
+from backwave_django.core.lifecycle.outcomes import Failure, ReportStatus
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job, Lease, Outcome
 from backwave_django.store import PumpStore, default_store
@@ -25,7 +25,7 @@ def test_each_refused_output_dead_letters_its_own_job(
         for place, job in enumerate(jobs)
     ]
     rows = store.report(outcomes, now=T0).rows
-    assert [row.verdict for row in rows] == [Verdict.APPLIED] * 8
+    assert [row.verdict for row in rows] == [ReportStatus.APPLIED] * 8
     assert [row.state for row in rows] == [
         JobState.DEAD_LETTERED if place in places else JobState.SUCCEEDED for place in range(8)
     ]
@@ -84,7 +84,7 @@ def test_turn_inside_a_transaction_of_the_caller_isolates_too() -> None:
     jobs = store.claim(claim_request(limit=2), now=T0).jobs
     outcomes = [succeeded(jobs[0], output=HALF), succeeded(jobs[1])]
     with transaction.atomic():
-        reported, claimed = store.turn(outcomes, claim_request(limit=2), now=T0)
+        reported, claimed = store.report_and_claim(outcomes, claim_request(limit=2), now=T0)
     assert [row.state for row in reported.rows] == [JobState.DEAD_LETTERED, JobState.SUCCEEDED]
     assert len(claimed.jobs) == 2
     assert Job.objects.filter(state="leased").count() == 2

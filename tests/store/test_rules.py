@@ -3,13 +3,13 @@
 from itertools import product
 
 from backwave_django.core.lifecycle.outcomes import (
-    ATTEMPTS,
-    Attempt,
+    ATTEMPT_USAGE_BY_KIND,
+    AttemptUsage,
     OutcomeKind,
-    after_request,
+    apply_cancel_request,
     unroutable_since,
 )
-from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
 from backwave_django.models import Job, Lease
 from backwave_django.store import PumpStore
 from tests.support.builders import MINUTE, T0, claim_request, ended, new_job
@@ -37,13 +37,13 @@ def test_outcome_is_applied_as_the_core_says(store: PumpStore) -> None:
         Job.objects.filter(pk=job.job_id).update(unroutable_since=known)
         due_at = T0 + MINUTE if state is JobState.SCHEDULED else None
         outcomes.append(ended(job, kind, state=state, cause=ENDS[state], due_at=due_at))
-        final, cause = after_request(state, ENDS[state], cancel_requested=is_requested)
+        final, cause = apply_cancel_request(state, ENDS[state], cancel_requested=is_requested)
         expected[job.job_id] = (
             final,
             cause,
-            int(ATTEMPTS[kind] is Attempt.USED),
+            int(ATTEMPT_USAGE_BY_KIND[kind] is AttemptUsage.USED),
             unroutable_since(kind, known, now=T0),
-            T0 if final in TERMINAL else None,
+            T0 if final in TERMINAL_JOB_STATES else None,
         )
     store.report(outcomes, now=T0)
     columns = ("state", "cause", "spent", "unroutable_since", "terminal_at")

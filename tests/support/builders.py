@@ -12,12 +12,12 @@ from backwave_django.core.actions import Actor
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.checkpoints import Checkpoint
 from backwave_django.core.lifecycle.job import EdgeMode, LeasedJob, NewJob
-from backwave_django.core.lifecycle.leases import Beat, PumpInfo
-from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind, Unroutable
-from backwave_django.core.lifecycle.retries import Retry, RetryTable
+from backwave_django.core.lifecycle.leases import HeartbeatRequest, PumpInfo
+from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind, UnroutableReason
+from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.core.limits.keys import Cap, Declared, Limits
-from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.limits.keys import DeclaredLimits, LimitSpec, LimitTable
+from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import ScheduleRow, ScheduleSpec
 
 T0 = datetime(2040, 1, 1, tzinfo=UTC)
@@ -57,7 +57,7 @@ def schedule_spec(name: str = "nightly", **options: Any) -> ScheduleSpec:
     """An hourly schedule of ``shop.pack`` in queue ``default``."""
     values: dict[str, Any] = {
         "name": name,
-        "rule": Rule(cron="0 * * * *"),
+        "rule": ScheduleRule(cron="0 * * * *"),
         "wire_name": "shop.pack",
         "queue": "default",
         "payload": '{"args":[1]}',
@@ -85,14 +85,16 @@ def claim_request(*queues: str, **options: Any) -> ClaimRequest:
         "queues": queues or ("default",),
         "limit": 10,
         "lease_duration": MINUTE,
-        "retries": RetryTable(default=options.pop("retry", RETRY)),
+        "retries": RetryPolicies(default=options.pop("retry", RETRY)),
     }
     return ClaimRequest(**(values | options))
 
 
-def declared(caps: Mapping[str, Cap], windows: Mapping[str, str] | None = None) -> Declared:
+def declared(
+    caps: Mapping[str, LimitSpec], windows: Mapping[str, str] | None = None
+) -> DeclaredLimits:
     """What a pump's code and settings say of keys, and of queues' windows."""
-    return Declared(Limits(caps), windows or {})
+    return DeclaredLimits(LimitTable(caps), windows or {})
 
 
 def pump_info(pump_id: UUID = PUMP, **options: Any) -> PumpInfo:
@@ -115,10 +117,10 @@ def pump_info(pump_id: UUID = PUMP, **options: Any) -> PumpInfo:
     return PumpInfo(**(values | options))
 
 
-def beat(*leases: UUID, **options: Any) -> Beat:
+def beat(*leases: UUID, **options: Any) -> HeartbeatRequest:
     """A heartbeat of ``PUMP`` for a minute."""
     values: dict[str, Any] = {"pump_id": PUMP, "leases": leases, "lease_duration": MINUTE}
-    return Beat(**(values | options))
+    return HeartbeatRequest(**(values | options))
 
 
 def ended(
@@ -199,7 +201,7 @@ def unroutable(
     job: LeasedJob,
     *,
     at: datetime = T0,
-    why: Unroutable = Unroutable.UNKNOWN_TYPE,
+    why: UnroutableReason = UnroutableReason.UNKNOWN_TYPE,
     **options: Any,
 ) -> Outcome:
     """The worker did not know how to begin; the job rests for ten seconds."""

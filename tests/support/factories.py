@@ -12,8 +12,8 @@ from factory.declarations import LazyAttribute, LazyFunction, SelfAttribute, Seq
 from factory.django import DjangoModelFactory
 
 from backwave_django import models
-from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, PERIOD
-from backwave_django.core.limits.keys import NO_LIMIT, source_of
+from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, COUNT_PERIOD
+from backwave_django.core.limits.keys import NO_LIMIT_KEY, limit_source_for_key
 
 #: Long ago, so that what is due at ``T0`` is due by any real clock too.
 T0 = datetime(2025, 6, 2, 12, 0, tzinfo=UTC)
@@ -38,7 +38,7 @@ def uuid7(number: int, *, at: datetime = T0) -> UUID:
 def current_period() -> datetime:
     """Return when the period began in which pumps count now."""
     now = timezone.now()
-    return now - (now - ALL_TIME) % PERIOD
+    return now - (now - ALL_TIME) % COUNT_PERIOD
 
 
 class JobFactory(DjangoModelFactory[models.Job]):
@@ -51,7 +51,7 @@ class JobFactory(DjangoModelFactory[models.Job]):
     state = "scheduled"
     due_at = T0 - MINUTE
     payload = '{"args": [42], "kwargs": {}}'
-    limit_key = LazyAttribute(lambda job: NO_LIMIT if getattr(job, "share", "") else None)
+    limit_key = LazyAttribute(lambda job: NO_LIMIT_KEY if getattr(job, "share", "") else None)
     created_at = T0 - timedelta(hours=1)
     unique_live = LazyAttribute(
         lambda job: None if job.state in CAUSES else getattr(job, "unique_key", None)
@@ -155,7 +155,7 @@ class LimitFactory(DjangoModelFactory[models.Limit]):
 
     key = Sequence(lambda n: f"limit-{n}")
     limit = 5
-    source = LazyAttribute(lambda row: source_of(row.key))
+    source = LazyAttribute(lambda row: limit_source_for_key(row.key))
 
 
 class BucketFactory(DjangoModelFactory[models.Bucket]):

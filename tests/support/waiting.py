@@ -17,8 +17,8 @@ def until(
 ) -> T:
     """Look until ``fact`` is true and return it; fail when it does not become so in time."""
     clock, pause = SystemClock(), threading.Event()
-    deadline = clock.mark() + seconds
+    deadline = clock.monotonic() + seconds
     while not (found := fact()):
-        assert clock.mark() < deadline, f"not within {seconds:g} s: {what or fact}"
+        assert clock.monotonic() < deadline, f"not within {seconds:g} s: {what or fact}"
         pause.wait(_LOOK_SECONDS)
     return found

@@ -4,14 +4,14 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.testing import Harness
 from tests.pumps.running import RunningNode
 
 
 def run_with_a_pump() -> None:
     """Run all that is due on threads of a pump, as in production."""
-    with RunningNode(stop=StopRule(when_idle=True), QUEUES=["default", "mail"]) as node:
+    with RunningNode(stop=PumpStopConditions(when_idle=True), QUEUES=["default", "mail"]) as node:
         node.join()
 
 

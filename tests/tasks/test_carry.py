@@ -11,8 +11,8 @@ from django.db.models import F
 from django.utils import timezone, translation
 
 import backwave_django as backwave
-from backwave_django.checks.settings import check_paths
-from backwave_django.core.schedules.rules import Rule
+from backwave_django.checks.settings import check_dotted_paths
+from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.jobs.observers import observers
 from backwave_django.models import Job, Outcome
 from tests.tasks.framework import task
@@ -136,7 +136,7 @@ def test_steps_and_observers_have_the_values_but_schedules_do_not(run, monkeypat
     backwave.on_outcome("succeeded", jobs=child)(observer)
     with swiss("ada") as values:
         backwave.chain(child.s("first"), child.s("second")).enqueue()
-        spec = child.s("x").schedule_spec(None, rule=Rule, catch_up=None, no_overlap=False)
+        spec = child.s("x").schedule_spec(None, rule=ScheduleRule, catch_up=None, no_overlap=False)
     run()
     assert (seen, spec.tags) == (dict.fromkeys(("first", "second", "carry.child"), values), "{}")
 
@@ -172,4 +172,4 @@ def test_bad_values_and_the_reserved_prefix_are_refused(db):
 
 def test_check_reports_a_function_that_does_not_exist(set_carry):
     set_carry({"user": (CARRY["user"][0], "nowhere.apply")})
-    assert [each.id for each in check_paths()] == ["backwave.E051"]
+    assert [each.id for each in check_dotted_paths()] == ["backwave.E051"]

@@ -13,8 +13,8 @@ from backwave_django.jobs.declare.job_type import Declaration
 from backwave_django.jobs.declare.options import OPTIONS, TaskOptions
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.observers import observers
-from backwave_django.jobs.schedules import schedules, spec_for_user
-from backwave_django.jobs.tasks.adapter import task_at
+from backwave_django.jobs.schedules import build_operator_schedule_spec, schedules
+from backwave_django.jobs.tasks.adapter import find_task_job_by_path
 from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.tasks import declared
@@ -112,7 +112,9 @@ def test_schedules_take_tasks():
         "adding": "tests.tasks.declared.add",
         "nothing": "tests.tasks.declared.anything_async",
     }
-    spec = spec_for_user(name="mine", wire_name="tasks.charge", arguments=[42], every=HOUR)
+    spec = build_operator_schedule_spec(
+        name="mine", wire_name="tasks.charge", arguments=[42], every=HOUR
+    )
     assert spec.wire_name == "tasks.charge"
 
 
@@ -163,9 +165,11 @@ def test_a_task_of_another_backend_has_a_job_type_too(harness):
 
 
 def test_a_task_is_found_by_its_dotted_path_and_nothing_else_is():
-    assert task_at("tests.tasks.declared.add") is registry.find("tests.tasks.declared.add")
+    assert find_task_job_by_path("tests.tasks.declared.add") is registry.find(
+        "tests.tasks.declared.add"
+    )
     for path in ("add", "tests.tasks.declared.Refused", "tests.tasks.nowhere.add", "os.remove"):
-        assert task_at(path) is None
+        assert find_task_job_by_path(path) is None
     with pytest.raises(UnknownJobType):
         registry.get("os.remove")
 

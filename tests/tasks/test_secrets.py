@@ -10,7 +10,7 @@ from django.urls import reverse
 import backwave_django as backwave
 from backwave_django import conf, monitor
 from backwave_django.checks.settings import check_secrets
-from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job, Outcome
 from tests.tasks.framework import task
@@ -78,7 +78,7 @@ def test_rotation_keeps_old_jobs_and_preflight_says_when_a_key_may_go(sync, set_
     set_keys(f"{NEW}, {OLD}\n")
     sync.enqueue(2, "new")
     set_keys([NEW])
-    (stranded,) = monitor.find_stranded()[0].elements()
+    (stranded,) = monitor.find_unrunnable_work()[0].elements()
     assert "no key in" in stranded.problem
     set_keys([NEW, OLD])
     run()
@@ -137,7 +137,7 @@ def test_declaration_that_would_not_hide_the_value_is_refused(options):
 
 def test_schedules_and_observers_are_refused(sync):
     with pytest.raises(backwave.InvalidOption, match="schedule cannot have secret"):
-        sync.s(1, VALUE).schedule_spec(None, rule=Rule, catch_up=None, no_overlap=False)
+        sync.s(1, VALUE).schedule_spec(None, rule=ScheduleRule, catch_up=None, no_overlap=False)
     with pytest.raises(backwave.InvalidDeclaration, match="remove secret="):
         backwave.on_outcome("succeeded")(
             backwave.job("secrets.x", secret=["event"])(lambda event: event)

@@ -4,7 +4,7 @@ import textwrap
 
 import pytest
 
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.ids import new_id
@@ -29,7 +29,7 @@ def run(tmp_path, monkeypatch):
     monkeypatch.setattr(registry, "_by_name", dict(registry._by_name))
     module = f"billing_{new_id().hex}"
 
-    def run(code, *, jobs=1, stop=StopRule(when_idle=True), **fields):  # noqa: B008
+    def run(code, *, jobs=1, stop=PumpStopConditions(when_idle=True), **fields):  # noqa: B008
         (tmp_path / f"{module}.py").write_text(HEAD + textwrap.dedent(code))
         job = {"wire_name": f"{module}.charge", "queue": "default", **fields}
         payload = '{"args": [], "kwargs": {}}'
@@ -42,7 +42,7 @@ def run(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("name", ["", '"billing.renamed", '])
-@pytest.mark.parametrize("stop", [StopRule(once=True), StopRule(max_jobs=1)])
+@pytest.mark.parametrize("stop", [PumpStopConditions(once=True), PumpStopConditions(max_jobs=1)])
 def test_job_is_marked_at_most_once_before_it_begins(run, stop, name):
     code = f"""
         @task(takes_context=True)

@@ -12,7 +12,7 @@ from django.db.models.functions import RowNumber
 
 import backwave_django as backwave
 from backwave_django.models import Checkpoint, Outcome
-from backwave_django.monitor.jobs.checkpoints import saved_steps
+from backwave_django.monitor.jobs.checkpoints import read_saved_steps
 from backwave_django.testing import Harness
 from testproject.bench.models import Row
 from tests.pumps.attempting import body_of
@@ -57,7 +57,7 @@ def test_each_loop_gets_all_its_rows_wherever_the_job_stops(harness, stop_after)
 
     seen, last = run(harness, loops, stop_after=stop_after)
     assert (seen, last.kind, last.run) == (TEN * 3, "succeeded", 2)
-    assert saved_steps(last.job, clock=last.finished_at).steps == []
+    assert read_saved_steps(last.job, clock=last.finished_at).steps == []
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,8 @@ from django.utils import timezone
 from freezegun import freeze_time
 
 import backwave_django as backwave
-from backwave_django.core.lifecycle.checkpoints import SavedValue
-from backwave_django.store.sql.values import TextValues, row_maker
+from backwave_django.core.lifecycle.checkpoints import StoredCheckpoint
+from backwave_django.store.sql.values import StringValueConverter, build_row_factory
 from backwave_django.testing import Harness
 
 pytestmark = pytest.mark.django_db
@@ -35,8 +35,8 @@ def test_frozen_dates_are_arguments_answers_and_outputs():
 def test_frozen_test_leaves_no_reader_of_rows_that_drops_time_zones(frozen):
     """The store keeps both for the whole process, so later tests use them too."""
     with freeze_time("2027-01-05") if frozen == "converters" else nullcontext():
-        converters = TextValues().converters
+        converters = StringValueConverter().converters
     with freeze_time("2027-01-05") if frozen == "first row" else nullcontext():
-        read = row_maker(SavedValue, SavedValue._fields, converters)
+        read = build_row_factory(StoredCheckpoint, StoredCheckpoint._fields, converters)
     row = read((1, "accept", "1", 1, 1, 1, 0, "2027-01-05 12:00:00"))
     assert row.saved_at == datetime(2027, 1, 5, 12, tzinfo=UTC)

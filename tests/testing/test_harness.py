@@ -165,7 +165,7 @@ def test_a_broken_transaction_of_a_job_function_does_not_break_the_test(harness)
 
 
 def test_jobs_that_enqueue_themselves_without_end_raise_an_error(harness, monkeypatch):
-    monkeypatch.setattr("backwave_django.testing.turns.MAX_ATTEMPTS_AT_ONCE", 50)
+    monkeypatch.setattr("backwave_django.testing.inline_pump.MAX_ATTEMPTS_PER_INSTANT", 50)
     again.enqueue()
     with pytest.raises(RuntimeError, match="a job enqueues itself"):
         harness.run_until_idle()

@@ -95,7 +95,7 @@ WAYS = {
     "operations": lambda ids, now, repeat: operations.requeue(
         ids, actor=ADA, now=now, repeat_succeeded=repeat or None
     ),
-    "trial": lambda ids, now, repeat: trials.begin(
+    "trial": lambda ids, now, repeat: trials.start_trial_requeue(
         ids, chosen={}, actor=ADA, now=now, repeat_succeeded=repeat
     ),
     "handles": lambda ids, _now, repeat: [
@@ -158,7 +158,7 @@ def test_two_dead_letters_of_one_key_run_once_however_often_they_are_requeued(ha
 
 @pytest.mark.parametrize("repeat", [False, True])
 def test_rest_of_a_trial_looks_at_the_keys_when_its_turn_comes(harness, repeat):
-    orders = [*range(monitor.TRIAL), 0]
+    orders = [*range(monitor.TRIAL_REQUEUE_SIZE), 0]
     ids = [failed(harness, charge.enqueue, order).id for order in orders]
     WAYS["trial"](ids, harness.now, repeat)
     harness.run_until_idle()
@@ -329,7 +329,7 @@ def test_newest_debounced_job_runs_although_older_ones_fill_the_first_batch(
 ):
     ids = failed_versions(harness, 3)
     monkeypatch.setattr(bounds, "MAX_BATCH", 2)
-    monkeypatch.setattr(monitor, "TRIAL", 2, raising=False)
+    monkeypatch.setattr(monitor, "TRIAL_REQUEUE_SIZE", 2, raising=False)
     WAYS[way](ids, harness.now, repeat=True)
     harness.run_until_idle()
     assert charged == [3]

@@ -12,10 +12,10 @@ from django.db import connection, connections
 
 from backwave_django import operations
 from backwave_django.core.actions import Actor
-from backwave_django.core.lifecycle.crashes import PROMPT_LOSSES
-from backwave_django.core.lifecycle.states import TERMINAL
+from backwave_django.core.lifecycle.crashes import MAX_LOSSES_WITHOUT_BACKOFF
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
 from backwave_django.core.limits.keys import queue_key
-from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import ScheduleSpec
 from backwave_django.models import Job, Lease, Outcome, SettleQueue
 from backwave_django.monitor import database_clock
@@ -116,7 +116,7 @@ class Run:
         minted = jobs.tick.s().new_job()
         spec = ScheduleSpec(
             name=SCHEDULE,
-            rule=Rule(every_seconds=1),
+            rule=ScheduleRule(every_seconds=1),
             wire_name=minted.wire_name,
             queue=minted.queue,
             payload=minted.payload,
@@ -127,9 +127,9 @@ class Run:
         connections.close_all()  # nobody may inherit one
 
     def _torment(self) -> None:
-        began = self._clock.mark()
+        began = self._clock.monotonic()
         next_at = 1.0
-        while (at := self._clock.mark() - began) < self._plan.seconds:
+        while (at := self._clock.monotonic() - began) < self._plan.seconds:
             self._crew.tend(at=at)
             if self._plan.torment and at >= next_at:
                 self._tormentor.act(at=at)
@@ -148,7 +148,7 @@ class Run:
             self._journal.write("operator.broke", error=waits)
         for place in crew.pumps():
             place.due_at = None
-        crew.tend(at=self._clock.mark())
+        crew.tend(at=self._clock.monotonic())
         rested = self._freed() and self._comes_to_rest()
         if rested:
             crew.stop(crew.places)
@@ -158,28 +158,28 @@ class Run:
         return rested
 
     def _freed(self) -> bool:
-        ends_at = self._clock.mark() + self._plan.max_wait_seconds / 3
+        ends_at = self._clock.monotonic() + self._plan.max_wait_seconds / 3
         while tried(self._free) is None:
-            if self._clock.mark() > ends_at:
+            if self._clock.monotonic() > ends_at:
                 return False
             self._stop.pause(0.2)
         return True
 
     def _comes_to_rest(self) -> bool:
         """Wait until nothing is left to do, as long as something is being done."""
-        began = progress_at = self._clock.mark()
+        began = progress_at = self._clock.monotonic()
         written = 0
-        while self._clock.mark() - progress_at < self._plan.max_wait_seconds:
-            if self._clock.mark() - began > LONGEST_REST_SECONDS:
+        while self._clock.monotonic() - progress_at < self._plan.max_wait_seconds:
+            if self._clock.monotonic() - began > LONGEST_REST_SECONDS:
                 return False
-            self._crew.tend(at=self._clock.mark())
+            self._crew.tend(at=self._clock.monotonic())
             if tried(_is_at_rest):
                 return True
             seen = tried(Outcome.objects.count) or written
             backs_off = tried(_backs_off)
             connections.close_all()
             if seen != written or backs_off:
-                written, progress_at = seen, self._clock.mark()
+                written, progress_at = seen, self._clock.monotonic()
             self._stop.pause(0.3)
         return False
 
@@ -246,13 +246,13 @@ def _actor(reason: str) -> Actor:
 
 def _backs_off() -> bool:
     """Tell whether a job is not due yet because it was lost many times. That can take minutes."""
-    lost = Job.objects.filter(state="scheduled", lost__gt=PROMPT_LOSSES)
+    lost = Job.objects.filter(state="scheduled", lost__gt=MAX_LOSSES_WITHOUT_BACKOFF)
     return lost.filter(due_at__gt=database_clock()).exists()
 
 
 def _is_at_rest() -> bool:
     return not (
-        Job.objects.exclude(state__in=TERMINAL).exists()
+        Job.objects.exclude(state__in=TERMINAL_JOB_STATES).exists()
         or Lease.objects.exists()
         or SettleQueue.objects.exists()
     )

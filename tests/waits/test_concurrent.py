@@ -137,7 +137,7 @@ def test_gather_races_a_sleep_and_the_loser_holds_nothing_up(start, harness, hou
 
 
 def test_call_that_a_shared_timeout_has_cancelled_is_not_made_in_a_replay(start, monkeypatch):
-    monkeypatch.setattr(concurrency, "BACKGROUND_SECONDS", 0.1)
+    monkeypatch.setattr(concurrency, "BACKGROUND_TASK_AFTER_SECONDS", 0.1)
     calls = []
 
     async def body():
@@ -196,7 +196,7 @@ def test_timeout_of_asyncio_around_a_wait_is_refused(start, body):
 
 
 def test_ticker_does_not_keep_a_job_from_sleeping(start, monkeypatch, caplog):
-    monkeypatch.setattr(concurrency, "BACKGROUND_SECONDS", 0.05)
+    monkeypatch.setattr(concurrency, "BACKGROUND_TASK_AFTER_SECONDS", 0.05)
 
     async def body():
         ticker = asyncio.create_task(asyncio.sleep(3600))
@@ -208,8 +208,8 @@ def test_ticker_does_not_keep_a_job_from_sleeping(start, monkeypatch, caplog):
 
 
 def test_plain_sleep_that_races_a_wait_is_named(start, monkeypatch):
-    monkeypatch.setattr(concurrency, "BACKGROUND_SECONDS", 0.05)
-    monkeypatch.setattr(concurrency, "HELD_UP_SECONDS", 0.1)
+    monkeypatch.setattr(concurrency, "BACKGROUND_TASK_AFTER_SECONDS", 0.05)
+    monkeypatch.setattr(concurrency, "MAX_BLOCKED_WAIT_SECONDS", 0.1)
 
     async def body():
         await first_of(event=ctx().await_for("approval", timeout=DAY), limit=asyncio.sleep(3600))

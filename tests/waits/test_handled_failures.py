@@ -8,7 +8,7 @@ from asgiref.sync import sync_to_async
 
 from backwave_django.core.signals import CancelReason
 from backwave_django.models import Job
-from backwave_django.monitor.jobs.checkpoints import saved_steps
+from backwave_django.monitor.jobs.checkpoints import read_saved_steps
 from tests.waits.conftest import DAY, ctx, last_error
 from tests.waits.jobs import part
 from tests.waits.test_replays import failing_once
@@ -178,7 +178,7 @@ def test_cancelled_job_names_the_step_that_will_not_run(
             await ctx().aremember("release", int)
 
     start(abody if is_async else body).cancel(actor="ada")
-    (warning,) = saved_steps(Job.objects.get(state="cancelled"), clock=harness.now).warnings
+    (warning,) = read_saved_steps(Job.objects.get(state="cancelled"), clock=harness.now).warnings
     assert "“release” will not run" in warning
     assert caplog.text.count("step 'release' will not run") == 1
 

@@ -450,14 +450,14 @@ def test_wake_costs_a_statement_more_for_each_thousand_steps(start, harness):
 
 
 def test_large_answers_are_read_a_few_at_a_time(start, harness, monkeypatch):
-    monkeypatch.setattr(saved, "_MOST_CHARS", 10_000)
+    monkeypatch.setattr(saved, "_MAX_CHARS_PER_READ", 10_000)
     held = []
 
     def body():
         for number in range(30):
             assert len(ctx().remember(f"page {number}", lambda: "x" * 3000)) == 3000
             held.append(
-                sum(row.size for row in ctx().begun_steps.checkpoints.saved._ahead.values())
+                sum(row.size for row in ctx().started_steps.checkpoints.saved._prefetched.values())
             )
         ctx().snooze("night", DAY)
 

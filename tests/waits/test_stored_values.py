@@ -27,7 +27,7 @@ from hypothesis import strategies as st
 import backwave_django as backwave
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.payload.exceptions import decode_exception, encode_exception
-from backwave_django.jobs.payload.extended_types import NotedInt
+from backwave_django.jobs.payload.extended_types import IntWithMetadata
 from backwave_django.jobs.runtime.saved_codec import decode_saved, encode_saved
 from tests.released import archives
 from tests.waits.conftest import DAY, ctx, last_error
@@ -224,7 +224,12 @@ print(*codec.decode(value), *(type(exceptions.decode_exception(e)).__name__ for 
 @pytest.mark.ci
 def test_earlier_release_reads_what_is_saved(tmp_path):
     code, job_id = archives.unpack("ab0cb6a", directory=tmp_path), UUID(int=7)
-    value = [MIDNIGHT, SafeString("<b>"), backwave.JobHandle(job_id), NotedInt(7, {"rows": 1})]
+    value = [
+        MIDNIGHT,
+        SafeString("<b>"),
+        backwave.JobHandle(job_id),
+        IntWithMetadata(7, {"rows": 1}),
+    ]
     texts = json.dumps([saved(value), [encode_exception(error) for error, _ in ERRORS]])
     environ = {name: text for name, text in os.environ.items() if "DJANGO" not in name}
     command = [sys.executable, "-c", OLD_READER, str(code)]

@@ -1,7 +1,7 @@
 """Operator actions: how one is declared, confirmed, run and reported.
 
-``ActingAdmin`` checks the permission, shows a confirmation page, acts only on a confirmed POST, and
-reports the result. It rolls the action back if another user acted on the same row after the
+``RowActionsAdmin`` checks the permission, shows a confirmation page, acts only on a confirmed POST,
+and reports the result. It rolls the action back if another user acted on the same row after the
 confirmation page was shown.
 """
 
@@ -28,7 +28,7 @@ from msgspec import Struct
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.pages import ReadOnlyAdmin
-from backwave_django.admin.base.permissions import APP, has_perm
+from backwave_django.admin.base.permissions import APP_LABEL, has_perm
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.actions import ActionResult, Actor
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 Target = TypeVar("Target")
 #: Returns the translated text for a number. ``ngettext_lazy`` would define two classes at import.
-Plural: TypeAlias = "Callable[[int], str]"
+PluralText: TypeAlias = "Callable[[int], str]"
 
 
 class ActionMessage(Struct, frozen=True):
@@ -55,24 +55,24 @@ class ActionMessage(Struct, frozen=True):
     key: str = ""
 
 
-def unchanged(reason: object) -> ActionMessage:
+def unchanged_message(reason: object) -> ActionMessage:
     """Return the message for an admin action that changed nothing, with the reason ``reason``."""
     return ActionMessage(_("Nothing was changed: %(why)s.") % {"why": reason}, changed=False)
 
 
-class About(Struct, frozen=True):
+class ConfirmationDetails(Struct, frozen=True):
     """The description of an action's target on the confirmation page.
 
     ``row`` is the target's row, or ``None`` for several rows, of which ``samples`` lists some.
-    ``hidden`` holds the form's hidden fields. ``back`` is the URL to return to. If it is empty, the
-    user returns to the row's page.
+    ``hidden`` holds the form's hidden fields. ``back_url`` is the URL to return to. If it is empty,
+    the user returns to the row's page.
     """
 
     row: Model | None = None
     facts: Sequence[object] = ()
     samples: Sequence[object] = ()
     hidden: Sequence[tuple[str, object]] = ()
-    back: str = ""
+    back_url: str = ""
 
 
 class ActionForm(forms.Form):
@@ -88,20 +88,20 @@ class ActionForm(forms.Form):
     )
 
     def __init__(self, data: Any, *, target: Any, request: HttpRequest) -> None:
-        super().__init__(data, initial=self.values_of(target))
+        super().__init__(data, initial=self.get_initial_values(target))
         self.order_fields([name for name in self.fields if name != "reason"])  # the reason is last
 
-    def values_of(self, target: Any) -> dict[str, Any]:
+    def get_initial_values(self, target: Any) -> dict[str, Any]:
         """Return the initial values of the fields."""
         return {}
 
-    def field_of(self, error: UsageError) -> str:
+    def field_name_for_error(self, error: UsageError) -> str:
         """Return the name of the field that an error is about, or an empty string."""
         return error.option if isinstance(error, InvalidOption) else ""
 
-    def refuse(self, error: UsageError) -> None:
+    def add_usage_error(self, error: UsageError) -> None:
         """Add the error to the field that it is about."""
-        field = self.field_of(error)
+        field = self.field_name_for_error(error)
         text = error.hint if isinstance(error, InvalidOption) else str(error)
         self.add_error(field if field in self.fields else None, f"{capfirst(text)}.")
 
@@ -141,24 +141,24 @@ class Button(Struct, frozen=True):
 
 #: The form field with the ID that the audit log had reached when the confirmation page was
 #: shown. A POST without this field only shows that page.
-SEEN: Final = "seen"
+NEWEST_LOG_ID_FIELD: Final = "seen"
 _RESULTS_THAT_CHANGED: Final = [result for result in ActionResult if result.changed]
 
 
-def _log(**conditions: Any) -> QuerySet[OperatorAction]:
+def _filter_audit_log(**conditions: Any) -> QuerySet[OperatorAction]:
     log = OperatorAction.objects.using(get_config().database)
     return log.filter(**conditions).order_by("-pk")
 
 
-def newest_entry(**field_values: str) -> int:
+def newest_audit_log_id(**field_values: str) -> int:
     """Return the ID of the newest audit log entry with these field values.
 
     Returns 0 if there is no such entry.
     """
-    return _log(**field_values).values_list("pk", flat=True).first() or 0
+    return _filter_audit_log(**field_values).values_list("pk", flat=True).first() or 0
 
 
-class ActingAdmin(ReadOnlyAdmin):
+class RowActionsAdmin(ReadOnlyAdmin):
     """A read-only ``ModelAdmin`` with action buttons on its rows.
 
     Each action has a confirmation page.
@@ -167,9 +167,9 @@ class ActingAdmin(ReadOnlyAdmin):
     #: The actions on one row, in the order of its buttons.
     row_actions: tuple[Action[Any], ...] = ()
     #: The action that adds a row, if users can add one.
-    adds: Action[None] | None = None
+    add_action: Action[None] | None = None
     #: The ``target_kind`` of these rows in the audit log.
-    kind: str
+    audit_target_kind: str
 
     def get_target(self, request: HttpRequest, key: str, *, clock: datetime) -> Any:
         """Return the object that the page and the actions of the row ``key`` work on.
@@ -178,23 +178,25 @@ class ActingAdmin(ReadOnlyAdmin):
         """
         raise NotImplementedError("Subclasses must implement get_target().")
 
-    def about(self, target: Any, *, clock: datetime) -> About:
+    def describe_target(self, target: Any, *, clock: datetime) -> ConfirmationDetails:
         """Return the description of a target for the confirmation page."""
-        raise NotImplementedError("Subclasses must implement about().")
+        raise NotImplementedError("Subclasses must implement describe_target().")
 
-    def details(self, request: HttpRequest, target: Any, *, clock: datetime) -> dict[str, Any]:
+    def get_detail_context(
+        self, request: HttpRequest, target: Any, *, clock: datetime
+    ) -> dict[str, Any]:
         """Return the template context of the detail page for ``target``."""
-        raise NotImplementedError("Subclasses must implement details().")
+        raise NotImplementedError("Subclasses must implement get_detail_context().")
 
     def get_urls(self) -> list[URLPattern]:
         """Return a URL pattern for each action, followed by Django's own."""
-        view = self.admin_site.admin_view(self.act_view)
+        view = self.admin_site.admin_view(self.row_action_view)
         action_urls = [
             path(
                 f"<path:object_id>/{action.name}/",
                 view,
                 {"action": action},
-                name=f"{APP}_{self.opts.model_name}_{action.name}",
+                name=f"{APP_LABEL}_{self.opts.model_name}_{action.name}",
             )
             for action in self.row_actions
         ]
@@ -206,7 +208,7 @@ class ActingAdmin(ReadOnlyAdmin):
 
     def has_add_permission(self, request: HttpRequest) -> bool:
         """Return whether the user may add a row."""
-        return self.adds is not None and self.has_action_permission(request, self.adds)
+        return self.add_action is not None and self.has_action_permission(request, self.add_action)
 
     def buttons(self, request: HttpRequest, target: Any, row: Model) -> list[Button]:
         """Return the action buttons for a row.
@@ -219,19 +221,23 @@ class ActingAdmin(ReadOnlyAdmin):
             if action.applies_to(target) and self.has_action_permission(request, action)
         ]
 
-    def act_view(self, request: HttpRequest, object_id: str, action: Action[Any]) -> HttpResponse:
+    def row_action_view(
+        self, request: HttpRequest, object_id: str, action: Action[Any]
+    ) -> HttpResponse:
         """Show the confirmation page of an action on one row, or run the confirmed action."""
         if not self.has_action_permission(request, action):
             raise PermissionDenied
         key = unquote(object_id)
         newest_log_id, clock = (
-            newest_entry(target_kind=self.kind, target=key),
+            newest_audit_log_id(target_kind=self.audit_target_kind, target=key),
             monitor.database_clock(),
         )
         target = self.get_target(request, key, clock=clock)
         if target is None:
-            return self.missing(request, key)
-        return self.ask(request, action, target, newest=newest_log_id, now=clock)
+            return self.redirect_for_missing_row(request, key)
+        return self.confirm_or_run_action(
+            request, action, target, newest_audit_id=newest_log_id, now=clock
+        )
 
     def change_view(
         self,
@@ -246,11 +252,11 @@ class ActingAdmin(ReadOnlyAdmin):
         clock = monitor.database_clock()
         target = self.get_target(request, unquote(object_id), clock=clock)
         if target is None:
-            return self.missing(request, unquote(object_id))
+            return self.redirect_for_missing_row(request, unquote(object_id))
         history_url = self.url("history", unquote(object_id))
         context = {
             "history_url": history_url if has_perm(request, "view_operatoraction") else "",
-            **self.details(request, target, clock=clock),
+            **self.get_detail_context(request, target, clock=clock),
             **(extra_context or {}),
         }
         return self.page(request, f"{self.opts.model_name}/detail", context)
@@ -262,11 +268,15 @@ class ActingAdmin(ReadOnlyAdmin):
         extra_context: dict[str, Any] | None = None,
     ) -> HttpResponse:
         """Show the form for a new row, or add the row after the confirmation."""
-        if self.adds is None or not self.has_action_permission(request, self.adds):
+        if self.add_action is None or not self.has_action_permission(request, self.add_action):
             raise PermissionDenied
-        newest_log_id = newest_entry()
-        return self.ask(
-            request, self.adds, None, newest=newest_log_id, now=monitor.database_clock()
+        newest_log_id = newest_audit_log_id()
+        return self.confirm_or_run_action(
+            request,
+            self.add_action,
+            None,
+            newest_audit_id=newest_log_id,
+            now=monitor.database_clock(),
         )
 
     def history_view(
@@ -281,29 +291,31 @@ class ActingAdmin(ReadOnlyAdmin):
         log_url = self.url("changelist", model="operatoraction")
         return HttpResponseRedirect(f"{log_url}?{urlencode({'q': unquote(object_id)})}")
 
-    def missing(self, request: HttpRequest, key: str) -> HttpResponse:
+    def redirect_for_missing_row(self, request: HttpRequest, key: str) -> HttpResponse:
         """Report that the row does not exist, and redirect to the list."""
         text = _("The %(name)s %(key)s does not exist: deleted, rolled back or never saved.")
         params = {"name": self.opts.verbose_name, "key": key}
         self.message_user(request, text % params, messages.WARNING)
         return HttpResponseRedirect(self.url("changelist"))
 
-    def ask(
+    def confirm_or_run_action(
         self,
         request: HttpRequest,
         action: Action[Any],
         target: Any,
         *,
-        newest: int,
+        newest_audit_id: int,
         now: datetime,
     ) -> HttpResponse:
         """Show the confirmation page, or run the confirmed action and report the result.
 
-        An action without a target adds a row. ``newest`` is the ID of the audit log's newest
-        entry from before the target was read.
+        An action without a target adds a row. ``newest_audit_id`` is the ID of the audit log's
+        newest entry from before the target was read.
         """
-        description = About() if target is None else self.about(target, clock=now)
-        is_confirmed = request.POST.get(SEEN, "").isdecimal()
+        description = (
+            ConfirmationDetails() if target is None else self.describe_target(target, clock=now)
+        )
+        is_confirmed = request.POST.get(NEWEST_LOG_ID_FIELD, "").isdecimal()
         form = action.form(request.POST if is_confirmed else None, target=target, request=request)
         form.fields["reason"].required = action.reason_required
         if form.is_valid():
@@ -317,9 +329,9 @@ class ActingAdmin(ReadOnlyAdmin):
                         request, run, description.row, actor=actor, now=now
                     )
             except UsageError as error:
-                form.refuse(error)
+                form.add_usage_error(error)
             else:
-                return self._report(request, action, message, description)
+                return self._report_and_redirect(request, action, message, description)
         row = description.row
         is_bulk_action = target is not None and row is None
         label = action.plural if is_bulk_action else action.label
@@ -333,9 +345,9 @@ class ActingAdmin(ReadOnlyAdmin):
             "command": action.command(target),
             "form": form,
             "media": self.media + form.media,
-            "seen": newest,
+            "seen": newest_audit_id,
             "list_url": self.url("changelist"),
-            "back": description.back
+            "back": description.back_url
             or (self.url("changelist") if row is None else self.row_url(row.pk)),
         }
         return self.page(request, "ask", context)
@@ -358,7 +370,11 @@ class ActingAdmin(ReadOnlyAdmin):
             message = run()
             key = message.key if row is None else str(row.pk)
             # The row is locked by now, so an earlier action has committed and is in the log.
-            later_entries = _log(target_kind=self.kind, target=key, pk__gt=int(request.POST[SEEN]))
+            later_entries = _filter_audit_log(
+                target_kind=self.audit_target_kind,
+                target=key,
+                pk__gt=int(request.POST[NEWEST_LOG_ID_FIELD]),
+            )
             changes = later_entries.filter(result__in=_RESULTS_THAT_CHANGED).exclude(
                 at=now, actor_name=actor.name
             )
@@ -376,17 +392,23 @@ class ActingAdmin(ReadOnlyAdmin):
         text = _("%(who)s was faster (%(action)s, %(span)s ago). You changed nothing.")
         return ActionMessage(text % params, changed=False)
 
-    def _report(
-        self, request: HttpRequest, action: Action[Any], message: ActionMessage, description: About
+    def _report_and_redirect(
+        self,
+        request: HttpRequest,
+        action: Action[Any],
+        message: ActionMessage,
+        description: ConfirmationDetails,
     ) -> HttpResponse:
         level = messages.SUCCESS if message.changed else messages.WARNING
         self.message_user(request, message.text, level)
         key = message.key if description.row is None else str(description.row.pk)
         if message.changed and key:
             self.log_change(request, description.row or self.model(pk=key), str(action.label))
-        return HttpResponseRedirect(description.back or self.url_after(request, message.key or key))
+        return HttpResponseRedirect(
+            description.back_url or self.url_after_action(request, message.key or key)
+        )
 
-    def url_after(self, request: HttpRequest, key: str) -> str:
+    def url_after_action(self, request: HttpRequest, key: str) -> str:
         """Return the URL to redirect to after an action.
 
         That is the page of the row ``key``, or the list if the row was deleted.

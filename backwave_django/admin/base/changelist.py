@@ -21,13 +21,13 @@ from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.pagination import Cursor, Page, Segment, read_page
 from backwave_django.store.sql.time_limits import StatementTimeout
 
-AFTER: Final = "after"
-BEFORE: Final = "before"
-SIZE: Final = "per"
+AFTER_PARAM: Final = "after"
+BEFORE_PARAM: Final = "before"
+PAGE_SIZE_PARAM: Final = "per"
 #: The ID of a log entry about many jobs. The log then lists the entry of each job.
-PART_OF: Final = "part_of"
+PART_OF_PARAM: Final = "part_of"
 _HEADER_CELL_START: Final = re.compile("^<th")
-SIZES: Final = (50, 100, 200)
+PAGE_SIZES: Final = (50, 100, 200)
 
 
 def _mark_row_header(cell: str) -> SafeString:
@@ -46,7 +46,7 @@ class KeysetChangeList(ChangeList):
     """
 
     #: The query parameters that this list handles itself. They are not lookups.
-    own_params: tuple[str, ...] = (AFTER, BEFORE, SIZE)
+    non_lookup_params: tuple[str, ...] = (AFTER_PARAM, BEFORE_PARAM, PAGE_SIZE_PARAM)
     timed_out = False
     page: Page
 
@@ -57,14 +57,16 @@ class KeysetChangeList(ChangeList):
         """
         return (Segment(columns=("id",), descending=True),)
 
-    def read(self, **cursors: Cursor | None) -> Page:
+    def read_current_page(self, **cursors: Cursor | None) -> Page:
         """Return the page ``after`` or ``before`` a cursor, or the first page."""
         return read_page(self.queryset, self.segments(), size=self.page_size, **cursors)
 
     def get_filters_params(self, params: Any = None) -> dict[str, Any]:
         """Return the query parameters, except those that this list handles itself."""
         all_params: dict[str, Any] = super().get_filters_params(params)
-        return {key: value for key, value in all_params.items() if key not in self.own_params}
+        return {
+            key: value for key, value in all_params.items() if key not in self.non_lookup_params
+        }
 
     def get_ordering(self, request: HttpRequest, queryset: QuerySet[Any]) -> list[str | Combinable]:
         """Return no ordering for Django, because ``segments()`` decides the order."""
@@ -75,7 +77,9 @@ class KeysetChangeList(ChangeList):
         self.page_size = self._read_page_size()
         try:
             with statement_timeout():
-                self.page = self.read(after=self._cursor(AFTER), before=self._cursor(BEFORE))
+                self.page = self.read_current_page(
+                    after=self._read_cursor(AFTER_PARAM), before=self._read_cursor(BEFORE_PARAM)
+                )
         except StatementTimeout:
             self.timed_out = True
             self.page = Page([], None, None)
@@ -93,7 +97,9 @@ class KeysetChangeList(ChangeList):
 
         Without a new cursor, it shows the first page.
         """
-        query_string: str = super().get_query_string(new_params, [*(remove or ()), AFTER, BEFORE])
+        query_string: str = super().get_query_string(
+            new_params, [*(remove or ()), AFTER_PARAM, BEFORE_PARAM]
+        )
         return query_string
 
     @property
@@ -109,38 +115,39 @@ class KeysetChangeList(ChangeList):
     @property
     def newer_link(self) -> str | None:
         """The URL of the previous page, if there is one."""
-        return self.page.newer and self.get_query_string({BEFORE: self.page.newer})
+        return self.page.newer and self.get_query_string({BEFORE_PARAM: self.page.newer})
 
     @property
     def older_link(self) -> str | None:
         """The URL of the next page, if there is one."""
-        return self.page.older and self.get_query_string({AFTER: self.page.older})
+        return self.page.older and self.get_query_string({AFTER_PARAM: self.page.older})
 
     @property
     def size_links(self) -> list[tuple[int, str, bool]]:
         """Each page size with its URL, and whether it is the current size."""
         return [
-            (size, self.get_query_string({SIZE: size}), size == self.page_size) for size in SIZES
+            (size, self.get_query_string({PAGE_SIZE_PARAM: size}), size == self.page_size)
+            for size in PAGE_SIZES
         ]
 
     def _read_page_size(self) -> int:
-        requested = self.params.get(SIZE, "")
-        return int(requested) if requested in map(str, SIZES) else self.list_per_page
+        requested = self.params.get(PAGE_SIZE_PARAM, "")
+        return int(requested) if requested in map(str, PAGE_SIZES) else self.list_per_page
 
-    def _cursor(self, parameter: str) -> Cursor | None:
+    def _read_cursor(self, parameter: str) -> Cursor | None:
         encoded = self.params.get(parameter)
         if not encoded:
             return None
         return Cursor.decode(encoded, model=self.model, segments=self.segments())
 
 
-class LogChangeList(KeysetChangeList):
+class AuditLogChangeList(KeysetChangeList):
     """The audit log, newest first.
 
     An action on many jobs appears as one summary entry.
     """
 
-    own_params = (*KeysetChangeList.own_params, PART_OF)
+    non_lookup_params = (*KeysetChangeList.non_lookup_params, PART_OF_PARAM)
 
     def get_queryset(
         self, request: HttpRequest, exclude_parameters: list[str | None] | None = None
@@ -150,7 +157,7 @@ class LogChangeList(KeysetChangeList):
         The per-job entries of a bulk action appear only in a search or with ``?part_of=``.
         """
         rows: QuerySet[OperatorAction] = super().get_queryset(request, exclude_parameters)
-        bulk_entry_id = self.params.get(PART_OF, "")
+        bulk_entry_id = self.params.get(PART_OF_PARAM, "")
         if bulk_entry_id:
             return (
                 rows.filter(part_of=int(bulk_entry_id))
@@ -166,6 +173,6 @@ class WorkflowChangeList(KeysetChangeList):
     def get_results(self, request: HttpRequest) -> None:
         """Read one page, and count the jobs of its workflows by state in one query."""
         super().get_results(request)
-        counts = monitor.member_counts([row.pk for row in self.page.rows])
+        counts = monitor.count_workflow_jobs_by_state([row.pk for row in self.page.rows])
         for row in self.page.rows:
             row.counts = counts.get(row.pk, {})

@@ -21,7 +21,7 @@ from django.urls import URLPattern, reverse
 from django.utils.text import capfirst
 
 from backwave_django import monitor
-from backwave_django.admin.base.permissions import APP, is_in_tenant
+from backwave_django.admin.base.permissions import APP_LABEL, is_in_tenant
 from backwave_django.conf import get_config
 
 
@@ -137,7 +137,7 @@ class ReadOnlyAdmin(admin.ModelAdmin):
 
         The page belongs to this model, unless ``model`` names another.
         """
-        name = f"admin:{APP}_{model or self.opts.model_name}_{page}"
+        name = f"admin:{APP_LABEL}_{model or self.opts.model_name}_{page}"
         # No URL pattern accepts an empty key. With a space instead, the page reports "not found".
         args = [quote(str(key)) or " " for key in keys]
         return reverse(name, args=args, current_app=self.admin_site.name)
@@ -147,7 +147,7 @@ class ReadOnlyAdmin(admin.ModelAdmin):
         return self.url("change", key)
 
 
-class OnePageAdmin(ReadOnlyAdmin):
+class SinglePageListAdmin(ReadOnlyAdmin):
     """An admin whose list is a single custom page that shows all rows, without pagination."""
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
@@ -170,7 +170,7 @@ class OnePageAdmin(ReadOnlyAdmin):
         return self.page(request, f"{self.opts.model_name}/list", context)
 
 
-class RowlessAdmin(ReadOnlyAdmin):
+class ListOnlyAdmin(ReadOnlyAdmin):
     """An admin that has a list, but no page for each row."""
 
     def row_url(self, key: object) -> str:

@@ -12,10 +12,10 @@ from django.utils.translation import gettext_lazy
 from backwave_django.admin.base.actions import ActionForm
 from backwave_django.core.errors import InvalidOption
 
-UNTIL_TIME: Final = "time"
+UNTIL_TIME_CHOICE: Final = "time"
 _DATE_LABEL: Final = gettext_lazy("Date")
 _TIME_LABEL: Final = gettext_lazy("Time")
-SPANS: Final = {
+PAUSE_DURATIONS: Final = {
     "30": timedelta(minutes=30),
     "60": timedelta(hours=1),
     "240": timedelta(hours=4),
@@ -44,7 +44,7 @@ class PauseForm(ActionForm):
             ("60", gettext_lazy("for 1 hour")),
             ("240", gettext_lazy("for 4 hours")),
             ("1440", gettext_lazy("for 1 day")),
-            (UNTIL_TIME, gettext_lazy("until a time")),
+            (UNTIL_TIME_CHOICE, gettext_lazy("until a time")),
         ],
     )
     until = forms.SplitDateTimeField(
@@ -55,17 +55,17 @@ class PauseForm(ActionForm):
     )
 
 
-def end_of_pause(values: Mapping[str, Any], *, now: datetime) -> datetime | None:
+def resolve_pause_end(values: Mapping[str, Any], *, now: datetime) -> datetime | None:
     """Return the end that a ``PauseForm`` asks for, or ``None``.
 
     Raises ``InvalidOption``.
     """
     length = values["length"]
     until: datetime | None = values["until"]
-    if length in SPANS:
+    if length in PAUSE_DURATIONS:
         if until is not None:
             raise InvalidOption("until", until, _("choose a length or enter a time, not both"))
-        return now + SPANS[length]
-    if length == UNTIL_TIME and until is None:
+        return now + PAUSE_DURATIONS[length]
+    if length == UNTIL_TIME_CHOICE and until is None:
         raise InvalidOption("until", until, _("enter a date and a time"))
     return until

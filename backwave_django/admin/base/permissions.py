@@ -7,7 +7,7 @@ from django.http import HttpRequest
 
 from backwave_django.conf import get_config
 
-APP: Final = "backwave"
+APP_LABEL: Final = "backwave"
 
 
 def is_in_tenant() -> bool:
@@ -24,9 +24,9 @@ def is_in_tenant() -> bool:
 
 def has_perm(request: HttpRequest, permission: str) -> bool:
     """Return whether the user has a permission, ``cancel_job`` for example."""
-    return not is_in_tenant() and request.user.has_perm(f"{APP}.{permission}")
+    return not is_in_tenant() and request.user.has_perm(f"{APP_LABEL}.{permission}")
 
 
-def sees_sensitive(request: HttpRequest) -> bool:
+def can_view_sensitive_data(request: HttpRequest) -> bool:
     """Return whether the user may see payloads, outputs, messages and tracebacks."""
     return get_config().expose_sensitive and has_perm(request, "view_job_sensitive")

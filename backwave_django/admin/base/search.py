@@ -18,14 +18,14 @@ from django.utils.translation import gettext as _
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.checkpoints import WaitKind
-from backwave_django.core.texts import is_storable, trim
+from backwave_django.core.strings import is_storable, strip_invisible
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.enqueue.about import read_about
-from backwave_django.jobs.ids import as_id
+from backwave_django.jobs.enqueue.about import normalize_about_query
+from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import Checkpoint, Job
 
 #: A shorter prefix of an id matches too many jobs to be useful.
-SHORTEST_ID: Final = 6
+MIN_ID_PREFIX_CHARS: Final = 6
 _ID_DIGITS: Final = 32
 #: The end of an ID as the list shortens it: ``01a2c06f…9c89``.
 _SHORT_ID_SUFFIX: Final = re.compile(r"(?i)(?:…|\.{3})([0-9a-f]{0,12})$")
@@ -36,7 +36,7 @@ _SAVED_TERM_PREFIX: Final = "backwave-search-"
 _MAX_SAVED_TERMS: Final = 10
 
 
-def keep_term(request: HttpRequest, term: str) -> str:
+def save_search_term(request: HttpRequest, term: str) -> str:
     """Keep a search term in the session, and return the key that replaces it in URLs.
 
     The term may be an argument of a job, and servers write URLs to their logs.
@@ -49,7 +49,7 @@ def keep_term(request: HttpRequest, term: str) -> str:
     return key
 
 
-def term_of(request: HttpRequest) -> str:
+def get_search_term(request: HttpRequest) -> str:
     """Return the search term that ``?q=`` contains or refers to.
 
     Raises ``InvalidOption`` if it refers to a saved term that has expired.
@@ -63,26 +63,26 @@ def term_of(request: HttpRequest) -> str:
     return saved_terms[query]
 
 
-def start_of_id(term: str) -> str:
+def parse_job_id_prefix(term: str) -> str:
     """Return the hex digits of a search term that could be a job ID prefix.
 
     Returns ``""`` for any other term.
     """
-    digits = _SHORT_ID_SUFFIX.sub("", trim(term)).lower().replace("-", "")
-    is_id_prefix = SHORTEST_ID <= len(digits) < _ID_DIGITS and set(digits) <= set(
+    digits = _SHORT_ID_SUFFIX.sub("", strip_invisible(term)).lower().replace("-", "")
+    is_id_prefix = MIN_ID_PREFIX_CHARS <= len(digits) < _ID_DIGITS and set(digits) <= set(
         "0123456789abcdef"
     )
     return digits if is_id_prefix else ""
 
 
-def condition_in(term: str) -> str:
+def guess_filter_for_term(term: str) -> str:
     """Return the name of the filter that a search term looks like.
 
     That is ``"tag"``, ``"about"``, or ``""`` for neither.
     """
-    label, colon, _key = read_about(term).partition(":")
+    label, colon, _key = normalize_about_query(term).partition(":")
     is_row = colon and label in {model._meta.label_lower for model in apps.get_models()}  # noqa: SLF001 - documented
-    is_about = is_row and registry.declared(trim(term)) is None
+    is_about = is_row and registry.declared(strip_invisible(term)) is None
     condition = "tag" if "=" in term else "about" if is_about else ""
     return "" if not condition or _job_ids_by_unique_key_or_wait(term).exists() else condition
 
@@ -97,26 +97,31 @@ def search(term: str) -> Q:
     # A list of IDs lets the database use the primary key. A scan soon finds more frequent jobs.
     ids = list(named_ids[: _MAX_INLINED_IDS + 1])
     by_name = Q(pk__in=ids if len(ids) <= _MAX_INLINED_IDS else named_ids)
-    if digits := start_of_id(term):
+    if digits := parse_job_id_prefix(term):
         first = UUID(hex=digits.ljust(_ID_DIGITS, "0"))
         last = UUID(hex=digits.ljust(_ID_DIGITS, "f"))
-        suffix = _SHORT_ID_SUFFIX.search(trim(term))
+        suffix = _SHORT_ID_SUFFIX.search(strip_invisible(term))
         has_suffix = Q(id__endswith=suffix[1].lower()) if suffix else Q()
         return (Q(pk__gte=first, pk__lte=last) & has_suffix) | by_name
-    words = trim(term).lower().split()
+    words = strip_invisible(term).lower().split()
     names = {name for name, _version in registry.known()}
     matching_types = {
         name for name in names if all(word.strip("*") in name.lower() for word in words)
     }
-    type_conditions = [Q(wire_name=name) for name in sorted(matching_types | {trim(term)})]
-    if as_id(term):  # The job of a Celery task is about the task's ID.
-        by_name |= Q(about=trim(term))
+    type_conditions = [
+        Q(wire_name=name) for name in sorted(matching_types | {strip_invisible(term)})
+    ]
+    if parse_id_or_none(term):  # The job of a Celery task is about the task's ID.
+        by_name |= Q(about=strip_invisible(term))
     return reduce(or_, type_conditions[:MAX_CHOICES]) | by_name
 
 
 def _job_ids_by_unique_key_or_wait(term: str) -> QuerySet[Job, UUID]:
     """Return the IDs of the jobs that have this unique key, or a wait of this name."""
-    names, using = {term, trim(term)} if is_storable(term) else set(), get_config().database
+    names, using = (
+        {term, strip_invisible(term)} if is_storable(term) else set(),
+        get_config().database,
+    )
     keys = [kind.key(name) for kind in WaitKind for name in names]
     waiting = Checkpoint.objects.using(using).filter(name__in=keys).values_list("job_id", flat=True)
     keyed = Job.objects.using(using).filter(unique_key__in=names).values_list("pk", flat=True)

@@ -15,7 +15,7 @@ from backwave_django import monitor
 from backwave_django.core.bounds import UNTIL_RESUMED
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
-from backwave_django.monitor.formats import format_distance, format_duration
+from backwave_django.monitor.formats import format_approximate_duration, format_duration
 
 _RETRYING: Final = "retrying"
 #: An icon for each state, so that colour is not the only cue.
@@ -30,7 +30,7 @@ STATE_ICONS: Final[dict[str, str]] = {
     JobState.EXPIRED: "⧖",
     JobState.CANCELLED: "⊘",
 }
-PULSE_ICONS: Final[dict[str, str]] = {
+PUMP_STATUS_ICONS: Final[dict[str, str]] = {
     "live": "●",
     "late": "◐",
     "degraded": "◑",
@@ -39,7 +39,7 @@ PULSE_ICONS: Final[dict[str, str]] = {
     "stopped": "■",
     "gone": "○",
 }
-NOTHING: Final = "-"
+EMPTY_CELL: Final = "-"
 
 
 def badge(kind: str, icon: str, label: object) -> SafeString:
@@ -71,31 +71,33 @@ def job_badge(job: Job, *, now: datetime | None = None, waiting: str = "") -> Sa
     return state_badge(job.state, waiting)
 
 
-def pulse_badge(view: monitor.PumpView) -> SafeString:
+def pump_status_badge(view: monitor.PumpView) -> SafeString:
     """Return the HTML badge of a pump's state, such as "running" or "halted"."""
-    return badge(f"pulse-{view.pulse}", PULSE_ICONS[view.pulse], view.label)
+    return badge(f"pulse-{view.liveness}", PUMP_STATUS_ICONS[view.liveness], view.label)
 
 
-def instant(at: datetime | None, *, now: datetime | None = None) -> SafeString | str:
+def relative_time_html(moment: datetime | None, *, now: datetime | None = None) -> SafeString | str:
     """Return a ``<time>`` element with a relative time, such as "3 min ago".
 
     Its tooltip is the exact time.
     """
-    if at is None:
-        return NOTHING
-    if at == UNTIL_RESUMED:
+    if moment is None:
+        return EMPTY_CELL
+    if moment == UNTIL_RESUMED:
         return _("when its type is resumed")
     reference_time = now or timezone.now()
-    distance = format_distance(abs(at - reference_time))
-    text = _("in %(span)s") if at > reference_time else _("%(span)s ago")
+    distance = format_approximate_duration(abs(moment - reference_time))
+    text = _("in %(span)s") if moment > reference_time else _("%(span)s ago")
     html = '<time datetime="{}" title="{}">{}</time>'
-    return format_html(html, at.isoformat(), exact(at), text % {"span": distance})
+    return format_html(
+        html, moment.isoformat(), format_exact_time(moment), text % {"span": distance}
+    )
 
 
-def duration(length: timedelta | None) -> str:
+def format_short_duration(length: timedelta | None) -> str:
     """Return a duration, rounded for display."""
     if length is None:
-        return NOTHING
+        return EMPTY_CELL
     if length >= timedelta(seconds=1):
         return format_duration(length)
     return _("%(count)s ms") % {
@@ -103,9 +105,9 @@ def duration(length: timedelta | None) -> str:
     }
 
 
-def share(part: int, total: int) -> str:
+def format_percentage(part: int, total: int) -> str:
     """Return ``part`` as a percentage of ``total``."""
-    return f"{_format_two_significant_digits(100 * part / total)} %" if total else NOTHING
+    return f"{_format_two_significant_digits(100 * part / total)} %" if total else EMPTY_CELL
 
 
 def _format_two_significant_digits(number: float) -> str:
@@ -113,22 +115,22 @@ def _format_two_significant_digits(number: float) -> str:
     return number_format(f"{float(f'{number:.2g}'):g}")
 
 
-def exact(at: datetime) -> str:
+def format_exact_time(moment: datetime) -> str:
     """Format a time to the second, in the user's time zone.
 
     The time in UTC is appended if it differs.
     """
-    local = monitor.local(at)
-    text = date_format(local, "Y-m-d H:i:s T")
-    if not local.utcoffset():
+    to_local_time = monitor.to_local_time(moment)
+    text = date_format(to_local_time, "Y-m-d H:i:s T")
+    if not to_local_time.utcoffset():
         return text
-    return f"{text}, {at:%Y-%m-%d %H:%M:%S} UTC"
+    return f"{text}, {moment:%Y-%m-%d %H:%M:%S} UTC"
 
 
 def attempt(job: Job) -> str:
     """Return a job's current attempt and its maximum, such as ``2/5``."""
     if not job.run:
-        return NOTHING
+        return EMPTY_CELL
     ended_without_success = job.terminal_at is not None and job.state != JobState.SUCCEEDED
     number = job.spent if ended_without_success else job.spent + 1
     return f"{number}/{job.max_attempts}" if job.max_attempts else str(number)

@@ -19,21 +19,21 @@ from msgspec.structs import replace
 from backwave_django import monitor
 from backwave_django.admin.display import cells
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.lifecycle.workflows import FAILURES
-from backwave_django.monitor import History, Run, Runs, ScheduleView
+from backwave_django.core.lifecycle.workflows import FAILED_STATES
+from backwave_django.monitor import AttemptHistory, AttemptStats, ScheduledRun, ScheduleView
 from backwave_django.monitor.formats import format_number
-from backwave_django.monitor.health.overview import Mark
+from backwave_django.monitor.health.overview import ChartMarker
 
 #: A bar and the gap after it.
-STEP: Final = 10
-GAP: Final = 2
-HEIGHT: Final = 100
+BAR_PITCH: Final = 10
+BAR_GAP: Final = 2
+CHART_HEIGHT: Final = 100
 #: The minimum height of a bar, so that every number above zero is visible.
-LEAST: Final = 3
+MIN_BAR_HEIGHT: Final = 3
 #: The largest ratio between the two sides of the zero line, so that their labels do not overlap.
-MAX_RATIO: Final = 6
+MAX_AXIS_RATIO: Final = 6
 #: The maximum number of names in a title.
-MAX_NAMED: Final = 10
+MAX_NAMES_IN_TITLE: Final = 10
 
 
 class Bar(Struct, frozen=True):
@@ -63,46 +63,50 @@ class Chart(Struct, frozen=True):
     levels: tuple[tuple[str, str], ...] = ()
 
 
-def bar(position: tuple[float, float], size: tuple[float, float], kind: str, title: str) -> Bar:
+def make_bar(
+    position: tuple[float, float], size: tuple[float, float], kind: str, title: str
+) -> Bar:
     """Return a bar whose upper left corner is at ``position``."""
     x, y, width, height = (f"{number:g}" for number in (*position, *size))
     return Bar(x, y, width, height, kind, title)
 
 
-def clock_time(moment: datetime) -> str:
+def format_time_of_day(moment: datetime) -> str:
     """Return a time of day in the user's zone."""
-    return date_format(monitor.local(moment), "TIME_FORMAT")
+    return date_format(monitor.to_local_time(moment), "TIME_FORMAT")
 
 
-def time_in(history: History, moment: datetime) -> str:
+def format_period_time(history: AttemptHistory, moment: datetime) -> str:
     """Return a time of day, with the day if ``history`` covers more than 24 hours."""
     if history.span.steps * history.span.step <= timedelta(days=1):
-        return clock_time(moment)
-    return f"{date_format(monitor.local(moment), 'D j')}, {clock_time(moment)}"
+        return format_time_of_day(moment)
+    return f"{date_format(monitor.to_local_time(moment), 'D j')}, {format_time_of_day(moment)}"
 
 
-def activity_chart(history: History, marks: Sequence[Mark]) -> Chart:
+def activity_chart(history: AttemptHistory, marks: Sequence[ChartMarker]) -> Chart:
     """Return the chart of attempts: successes above the zero line, failures below it."""
     max_succeeded = max(runs.succeeded for runs in history.periods)
     max_failed = max(runs.failed for runs in history.periods)
     above, below = (
-        peak and max(peak, max(max_succeeded, max_failed) // MAX_RATIO + 1)
+        peak and max(peak, max(max_succeeded, max_failed) // MAX_AXIS_RATIO + 1)
         for peak in (max_succeeded, max_failed)
     )
-    scale = (HEIGHT - 2 * LEAST) / (above + below or 1)
-    zero_line = HEIGHT - LEAST - below * scale if below else HEIGHT
+    scale = (CHART_HEIGHT - 2 * MIN_BAR_HEIGHT) / (above + below or 1)
+    zero_line = CHART_HEIGHT - MIN_BAR_HEIGHT - below * scale if below else CHART_HEIGHT
     bars = []
     for index, runs in enumerate(reversed(history.periods)):
-        title = f"{time_in(history, runs.at)}: {_format_success_and_failure_counts(runs)}"
+        title = (
+            f"{format_period_time(history, runs.at)}: {_format_success_and_failure_counts(runs)}"
+        )
         for kind, number in (("good", runs.succeeded), ("bad", runs.failed)):
             if number:
-                height = max(number * scale, LEAST)
+                height = max(number * scale, MIN_BAR_HEIGHT)
                 y = zero_line - height if kind == "good" else zero_line
-                bars.append(bar((index * STEP, y), (STEP - 1, height), kind, title))
-    notes = tuple(f"{time_in(history, mark.at)} {mark.text}" for mark in marks)
+                bars.append(make_bar((index * BAR_PITCH, y), (BAR_PITCH - 1, height), kind, title))
+    notes = tuple(f"{format_period_time(history, mark.at)} {mark.text}" for mark in marks)
     for mark, note in zip(marks, notes, strict=True):
-        x = (mark.at - history.total.at) / history.span.step * STEP
-        bars.append(bar((x, 0), (history.span.steps / 50, HEIGHT), "mark", note))
+        x = (mark.at - history.total.at) / history.span.step * BAR_PITCH
+        bars.append(make_bar((x, 0), (history.span.steps / 50, CHART_HEIGHT), "mark", note))
     # A side that was enlarged has no label, because readers would take the label for a count.
     sides = ((max_succeeded, above, -scale), (max_failed, below, scale))
     levels = {
@@ -118,43 +122,54 @@ def activity_chart(history: History, marks: Sequence[Mark]) -> Chart:
     )
 
 
-def lengths_chart(history: History, length: Callable[[Runs, float], timedelta | None]) -> Chart:
+def duration_percentiles_chart(
+    history: AttemptHistory, length: Callable[[AttemptStats, float], timedelta | None]
+) -> Chart:
     """Return a chart of the median and 95th percentile of a duration in each period.
 
     ``length`` selects the duration: wait time or run time.
     """
 
-    def describe(runs: Runs) -> str:
-        return f"p50 {cells.duration(length(runs, 0.5))}, p95 {cells.duration(length(runs, 0.95))}"
+    def describe(runs: AttemptStats) -> str:
+        p50, p95 = (cells.format_short_duration(length(runs, part)) for part in (0.5, 0.95))
+        return f"p50 {p50}, p95 {p95}"
 
     longest = max(length(runs, 0.95) or timedelta.resolution for runs in history.periods)
     bars = []
     for index, runs in enumerate(reversed(history.periods)):
-        title = f"{time_in(history, runs.at)}: {describe(runs)}"
+        title = f"{format_period_time(history, runs.at)}: {describe(runs)}"
         for kind, quantile in (("tail", 0.95), ("plan", 0.5)):
             if period_length := length(runs, quantile):
-                height = max(HEIGHT * period_length / longest, 1)
-                bars.append(bar((index * STEP, HEIGHT - height), (STEP - 1, height), kind, title))
-    levels = {0.0: cells.duration(longest), HEIGHT: "0"}
+                height = max(CHART_HEIGHT * period_length / longest, 1)
+                bars.append(
+                    make_bar(
+                        (index * BAR_PITCH, CHART_HEIGHT - height),
+                        (BAR_PITCH - 1, height),
+                        kind,
+                        title,
+                    )
+                )
+    levels = {0.0: cells.format_short_duration(longest), CHART_HEIGHT: "0"}
     return _build_time_series_chart(history, describe(history.total), bars, levels)
 
 
 def _build_time_series_chart(
-    history: History, label: str, bars: list[Bar], levels: dict[float, str]
+    history: AttemptHistory, label: str, bars: list[Bar], levels: dict[float, str]
 ) -> Chart:
     return Chart(
-        width=f"{history.span.steps * STEP}",
-        height=f"{HEIGHT}",
+        width=f"{history.span.steps * BAR_PITCH}",
+        height=f"{CHART_HEIGHT}",
         label=label,
         bars=tuple(bars),
         ticks=tuple(
-            time_in(history, period.at) for period in history.periods[:: -history.span.steps // 4]
+            format_period_time(history, period.at)
+            for period in history.periods[:: -history.span.steps // 4]
         ),
         levels=tuple((f"{y:g}%", text) for y, text in levels.items()),
     )
 
 
-def _format_success_and_failure_counts(runs: Runs) -> str:
+def _format_success_and_failure_counts(runs: AttemptStats) -> str:
     params = {"succeeded": format_number(runs.succeeded), "failed": format_number(runs.failed)}
     return _("%(succeeded)s succeeded, %(failed)s failed") % params
 
@@ -163,7 +178,7 @@ def _format_success_and_failure_counts(runs: Runs) -> str:
 _RUN_BAR_HEIGHTS: Final = {"good": 10, "bad": 18, "open": 6}
 
 
-def runs_chart(runs: Sequence[Run]) -> Chart | None:
+def recent_runs_chart(runs: Sequence[ScheduledRun]) -> Chart | None:
     """Return the chart of a schedule's last runs, oldest first.
 
     Returns ``None`` if there are no runs.
@@ -172,20 +187,22 @@ def runs_chart(runs: Sequence[Run]) -> Chart | None:
         return None
     bars = []
     for index, run in enumerate(reversed(runs)):
-        kind = _kind(run.state)
-        title = f"{monitor.local(run.scheduled_for):%Y-%m-%d %H:%M}: {run.label}"
+        kind = _css_class_for_state(run.state)
+        title = f"{monitor.to_local_time(run.scheduled_for):%Y-%m-%d %H:%M}: {run.label}"
         bars.append(
-            bar((index * 8, 18 - _RUN_BAR_HEIGHTS[kind]), (6, _RUN_BAR_HEIGHTS[kind]), kind, title)
+            make_bar(
+                (index * 8, 18 - _RUN_BAR_HEIGHTS[kind]), (6, _RUN_BAR_HEIGHTS[kind]), kind, title
+            )
         )
     states = Counter(run.label for run in runs)
     label = ", ".join(f"{number} {state}" for state, number in states.most_common())
     return Chart(f"{len(runs) * 8}", "18", label, tuple(bars))
 
 
-def _kind(state: JobState) -> str:
+def _css_class_for_state(state: JobState) -> str:
     if state is JobState.SUCCEEDED:
         return "good"
-    return "bad" if state in FAILURES else "open"
+    return "bad" if state in FAILED_STATES else "open"
 
 
 #: The height of the attempts chart, which fits a table row, and the minimum height of its failures.
@@ -193,7 +210,7 @@ _SPARKLINE_HEIGHT: Final = 24
 _MIN_FAILED_HEIGHT: Final = 1.5
 
 
-def attempts_chart(history: History) -> Chart | None:
+def attempts_sparkline(history: AttemptHistory) -> Chart | None:
     """Return a sparkline of the attempts and failures in each period.
 
     Returns ``None`` if there were no attempts.
@@ -204,17 +221,21 @@ def attempts_chart(history: History) -> Chart | None:
         return None
     bars = []
     for index, runs in enumerate(reversed(periods)):
-        total_height = max(_SPARKLINE_HEIGHT * runs.number / maximum, LEAST) if runs.number else 0
+        total_height = (
+            max(_SPARKLINE_HEIGHT * runs.number / maximum, MIN_BAR_HEIGHT) if runs.number else 0
+        )
         failure_ratio = runs.failed / runs.number if runs.number else 0
         failed = (
             min(max(total_height * failure_ratio, _MIN_FAILED_HEIGHT), total_height)
             if failure_ratio
             else 0
         )
-        title = f"{time_in(history, runs.at)}: {_format_run_count(runs.number, runs.failed)}"
+        title = (
+            f"{format_period_time(history, runs.at)}: {_format_run_count(runs.number, runs.failed)}"
+        )
         if total_height > failed:
             bars.append(
-                bar(
+                make_bar(
                     (index * 6, _SPARKLINE_HEIGHT - total_height),
                     (5, total_height - failed),
                     "good",
@@ -222,7 +243,9 @@ def attempts_chart(history: History) -> Chart | None:
                 )
             )
         if failed:
-            bars.append(bar((index * 6, _SPARKLINE_HEIGHT - failed), (5, failed), "bad", title))
+            bars.append(
+                make_bar((index * 6, _SPARKLINE_HEIGHT - failed), (5, failed), "bad", title)
+            )
     label = _format_run_count(history.total.number, history.total.failed)
     return Chart(f"{len(periods) * 6}", f"{_SPARKLINE_HEIGHT}", label, tuple(bars))
 
@@ -239,42 +262,51 @@ def _format_run_count(number: int, failed: int) -> str:
 
 
 #: The strip of a day has a bar for each quarter of an hour.
-QUARTER: Final = timedelta(minutes=15)
-QUARTERS: Final = 96
-HOURS: Final = 24
-STRIP: Final = 40
+QUARTER_HOUR: Final = timedelta(minutes=15)
+QUARTER_HOURS_PER_DAY: Final = 96
+HOURS_PER_DAY: Final = 24
+DAY_CHART_HEIGHT: Final = 40
 
 
-def day_chart(schedules: Iterable[ScheduleView], *, clock: datetime) -> Chart | None:
+def upcoming_runs_chart(schedules: Iterable[ScheduleView], *, clock: datetime) -> Chart | None:
     """Return the chart of scheduled runs in the next 24 hours; ``None`` without any.
 
     Schedules that run at least every hour are only counted, because their bars would hide all
     others.
     """
     begin = clock.replace(minute=clock.minute // 15 * 15, second=0, microsecond=0)
-    end = begin + QUARTERS * QUARTER
+    end = begin + QUARTER_HOURS_PER_DAY * QUARTER_HOUR
     names: dict[int, list[str]] = {}
     frequent_count = 0
     for view in schedules:
-        runs = monitor.next_runs(view, clock=clock, count=HOURS, until=end)
-        if len(runs) == HOURS:
+        runs = monitor.next_runs(view, clock=clock, count=HOURS_PER_DAY, until=end)
+        if len(runs) == HOURS_PER_DAY:
             frequent_count += 1
             continue
         for run in runs:
-            names.setdefault(min(int((run - begin) / QUARTER), QUARTERS - 1), []).append(
-                view.schedule.name
-            )
+            names.setdefault(
+                min(int((run - begin) / QUARTER_HOUR), QUARTER_HOURS_PER_DAY - 1), []
+            ).append(view.schedule.name)
     if not names:
         return None
     busiest_index = max(names, key=lambda index: len(names[index]))
     bars = []
     for index, schedule_names in sorted(names.items()):
-        height = max(STRIP * len(schedule_names) / len(names[busiest_index]), LEAST)
-        title = f"{clock_time(begin + index * QUARTER)}: {_join_names(schedule_names)}"
-        bars.append(bar((index * STEP, STRIP - height), (STEP - GAP, height), "plan", title))
+        height = max(
+            DAY_CHART_HEIGHT * len(schedule_names) / len(names[busiest_index]), MIN_BAR_HEIGHT
+        )
+        title = f"{format_time_of_day(begin + index * QUARTER_HOUR)}: {_join_names(schedule_names)}"
+        bars.append(
+            make_bar(
+                (index * BAR_PITCH, DAY_CHART_HEIGHT - height),
+                (BAR_PITCH - BAR_GAP, height),
+                "plan",
+                title,
+            )
+        )
     params = {
         "count": len(names[busiest_index]),
-        "time": clock_time(begin + busiest_index * QUARTER),
+        "time": format_time_of_day(begin + busiest_index * QUARTER_HOUR),
     }
     text = ngettext(
         "At most %(count)d run begins within 15 minutes.",
@@ -290,15 +322,22 @@ def day_chart(schedules: Iterable[ScheduleView], *, clock: datetime) -> Chart | 
         )
         notes.append(text % {"count": frequent_count})
     return Chart(
-        width=f"{QUARTERS * STEP}",
-        height=f"{STRIP}",
+        width=f"{QUARTER_HOURS_PER_DAY * BAR_PITCH}",
+        height=f"{DAY_CHART_HEIGHT}",
         label=notes[0],
         bars=tuple(bars),
-        ticks=tuple(clock_time(begin + hours * 4 * QUARTER) for hours in range(0, HOURS, 6)),
+        ticks=tuple(
+            format_time_of_day(begin + hours * 4 * QUARTER_HOUR)
+            for hours in range(0, HOURS_PER_DAY, 6)
+        ),
         notes=tuple(notes),
     )
 
 
 def _join_names(names: Sequence[str]) -> str:
-    joined = ", ".join(names[:MAX_NAMED])
-    return f"{joined} +{len(names) - MAX_NAMED}" if len(names) > MAX_NAMED else joined
+    joined = ", ".join(names[:MAX_NAMES_IN_TITLE])
+    return (
+        f"{joined} +{len(names) - MAX_NAMES_IN_TITLE}"
+        if len(names) > MAX_NAMES_IN_TITLE
+        else joined
+    )

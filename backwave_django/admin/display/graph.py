@@ -17,7 +17,7 @@ from msgspec import Struct
 from backwave_django import monitor
 from backwave_django.admin.display.cells import STATE_ICONS
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.lifecycle.workflows import FAILURES
+from backwave_django.core.lifecycle.workflows import FAILED_STATES
 from backwave_django.monitor import GraphNode, WorkflowGraph
 from backwave_django.monitor.formats import format_number
 
@@ -25,15 +25,15 @@ from backwave_django.monitor.formats import format_number
 MAX_ROWS: Final = 12
 MAX_COLUMNS: Final = 24
 #: The maximum number of failures in a crowded column that get their own box.
-MAX_ALONE: Final = 3
-LONGEST: Final = 24
+MAX_UNGROUPED_FAILURES: Final = 3
+MAX_LABEL_CHARS: Final = 24
 
-ROW: Final = 36
-BOX: Final = 26
-BETWEEN: Final = 20
+ROW_HEIGHT: Final = 36
+BOX_HEIGHT: Final = 26
+COLUMN_GAP: Final = 20
 #: The approximate width of a letter, and of the icon with the margins.
-LETTER: Final = 6.6
-MARGINS: Final = 34
+CHAR_WIDTH: Final = 6.6
+BOX_PADDING_WIDTH: Final = 34
 
 
 class NodeGroup(Struct, frozen=True):
@@ -51,14 +51,14 @@ class NodeGroup(Struct, frozen=True):
         """The text in the box: one job's name, or the job type and the number of jobs."""
         if len(self.nodes) == 1:
             name = self.nodes[0].name
-            return name if len(name) <= LONGEST else f"{name[: LONGEST - 1]}…"
+            return name if len(name) <= MAX_LABEL_CHARS else f"{name[: MAX_LABEL_CHARS - 1]}…"
         name = self.nodes[0].wire_name
         number = f" \N{MULTIPLICATION SIGN} {format_number(len(self.nodes))}"
-        max_name_chars = LONGEST - len(number)
+        max_name_chars = MAX_LABEL_CHARS - len(number)
         return (name if len(name) <= max_name_chars else f"{name[: max_name_chars - 1]}…") + number
 
 
-class Box(Struct, frozen=True):
+class DiagramBox(Struct, frozen=True):
     """A labelled box in a diagram.
 
     Coordinates are strings, as templates would localize numbers.
@@ -76,7 +76,7 @@ class Box(Struct, frozen=True):
     url: str
 
 
-class Picture(Struct, frozen=True):
+class Diagram(Struct, frozen=True):
     """A diagram of boxes and lines, which a template draws as SVG.
 
     Each line is an SVG path and a CSS class. ``texts`` are labels with their positions. ``cut`` is
@@ -85,15 +85,15 @@ class Picture(Struct, frozen=True):
 
     width: str
     height: str
-    boxes: tuple[Box, ...]
+    boxes: tuple[DiagramBox, ...]
     lines: tuple[tuple[str, str], ...]
     texts: tuple[tuple[str, str, str], ...] = ()
     cut: bool = False
 
 
-def draw(
+def draw_workflow_diagram(
     graph: WorkflowGraph, *, url: Callable[[NodeGroup], str], state: Callable[[str], str]
-) -> Picture:
+) -> Diagram:
     """Lay out a workflow's diagram.
 
     ``url`` gives a box's link, and ``state`` a state's label.
@@ -110,20 +110,20 @@ def draw(
     rows = max((len(column) for column in grouped), default=0)
     boxes, positions, x = [], {}, 1.0
     for column in grouped:
-        width = max(len(group.label) for group in column) * LETTER + MARGINS
-        top = (rows - len(column)) * ROW / 2 + (ROW - BOX) / 2
+        width = max(len(group.label) for group in column) * CHAR_WIDTH + BOX_PADDING_WIDTH
+        top = (rows - len(column)) * ROW_HEIGHT / 2 + (ROW_HEIGHT - BOX_HEIGHT) / 2
         for number, node_group in enumerate(column):
-            y = top + number * ROW
+            y = top + number * ROW_HEIGHT
             names = ", ".join(node.name for node in node_group.nodes[:MAX_ROWS])
             title, kind = f"{names}: {state(node_group.state)}", node_group.state.replace("_", "-")
             labels = (STATE_ICONS[node_group.state], node_group.label, title)
-            boxes.append(box((x, y, width), kind, labels, url=url(node_group)))
+            boxes.append(make_box((x, y, width), kind, labels, url=url(node_group)))
             for node in node_group.nodes:
-                positions[node.id] = (x, y + BOX / 2, width, node_group.state)
-        x += width + BETWEEN
-    return Picture(
-        width=f"{x - BETWEEN + 1:g}",
-        height=f"{rows * ROW:g}",
+                positions[node.id] = (x, y + BOX_HEIGHT / 2, width, node_group.state)
+        x += width + COLUMN_GAP
+    return Diagram(
+        width=f"{x - COLUMN_GAP + 1:g}",
+        height=f"{rows * ROW_HEIGHT:g}",
         boxes=tuple(boxes),
         lines=tuple(_draw_edges(graph.edges, positions)),
         cut=len(visible_columns) < len(columns) or len(graph.nodes) == monitor.MAX_NODES,
@@ -161,7 +161,7 @@ def _select_visible_columns(
     failed = (
         index
         for index, column_states in enumerate(states)
-        if not column_states.isdisjoint(FAILURES)
+        if not column_states.isdisjoint(FAILED_STATES)
     )
     unfinished = (
         index for index, column_states in enumerate(states) if column_states - {JobState.SUCCEEDED}
@@ -174,7 +174,7 @@ def _select_visible_columns(
 def _group_nodes(column: Sequence[GraphNode]) -> list[NodeGroup]:
     if len(column) <= MAX_ROWS:
         return [NodeGroup((node,)) for node in column]
-    ungrouped = [node for node in column if node.state in FAILURES][:MAX_ALONE]
+    ungrouped = [node for node in column if node.state in FAILED_STATES][:MAX_UNGROUPED_FAILURES]
     groups: defaultdict[tuple[str, JobState], list[GraphNode]] = defaultdict(list)
     for node in column:
         if node not in ungrouped:
@@ -209,15 +209,17 @@ def _sort_by_parents(
     return ordered
 
 
-def box(
+def make_box(
     position: tuple[float, float, float], kind: str, labels: tuple[str, str, str], *, url: str = ""
-) -> Box:
+) -> DiagramBox:
     """Return a box.
 
     ``position`` is its x, y and width, and ``labels`` its icon, label and title.
     """
     x, y, width = position
-    return Box(f"{x:g}", f"{y:g}", f"{width:g}", f"{x + 9:g}", f"{y + 17:g}", kind, *labels, url)
+    return DiagramBox(
+        f"{x:g}", f"{y:g}", f"{width:g}", f"{x + 9:g}", f"{y + 17:g}", kind, *labels, url
+    )
 
 
 def _draw_edges(

@@ -12,10 +12,10 @@ from backwave_django import monitor
 from backwave_django.admin.display import cells, charts
 from backwave_django.conf import get_config
 from backwave_django.monitor.formats import format_number
-from backwave_django.monitor.health.overview import Mark
+from backwave_django.monitor.health.overview import ChartMarker
 
 
-class Figures(Struct, frozen=True):
+class FormattedAttemptStats(Struct, frozen=True):
     """The statistics of a period as strings.
 
     Each pair is the median and the 95th percentile.
@@ -28,23 +28,29 @@ class Figures(Struct, frozen=True):
     ran: tuple[str, str]
 
 
-def figures(runs: monitor.Runs) -> Figures:
+def format_attempt_stats(runs: monitor.AttemptStats) -> FormattedAttemptStats:
     """Return the statistics of the attempts in one period, formatted for display."""
-    return Figures(
+    return FormattedAttemptStats(
         number=format_number(runs.number),
-        failed=cells.share(runs.failed, runs.number),
+        failed=cells.format_percentage(runs.failed, runs.number),
         bad=runs.failed > 0,
-        waited=(cells.duration(runs.waited(0.5)), cells.duration(runs.waited(0.95))),
-        ran=(cells.duration(runs.ran(0.5)), cells.duration(runs.ran(0.95))),
+        waited=(
+            cells.format_short_duration(runs.waited(0.5)),
+            cells.format_short_duration(runs.waited(0.95)),
+        ),
+        ran=(
+            cells.format_short_duration(runs.ran(0.5)),
+            cells.format_short_duration(runs.ran(0.95)),
+        ),
     )
 
 
-def chosen_span(request: HttpRequest, *, default: str = "24h") -> monitor.Span:
+def get_requested_span(request: HttpRequest, *, default: str = "24h") -> monitor.TimeSpan:
     """Return the time span of the charts, from the query parameter ``span`` or the default."""
     return monitor.SPANS.get(request.GET.get("span", ""), monitor.SPANS[default])
 
 
-def span_context(span: monitor.Span) -> dict[str, Any]:
+def span_context(span: monitor.TimeSpan) -> dict[str, Any]:
     """Return the template context for the time span links.
 
     It includes the retention period if that is shorter than the span.
@@ -52,18 +58,25 @@ def span_context(span: monitor.Span) -> dict[str, Any]:
     retention = get_config().retention.attempt_counts
     is_truncated = retention is not None and retention < span.steps * span.step
     spans = monitor.SPANS.values()
-    return {"span": span, "spans": spans, "kept": cells.duration(retention) if is_truncated else ""}
+    return {
+        "span": span,
+        "spans": spans,
+        "kept": cells.format_short_duration(retention) if is_truncated else "",
+    }
 
 
-def context(history: monitor.History, marks: Sequence[Mark] = ()) -> dict[str, Any]:
+def context(history: monitor.AttemptHistory, marks: Sequence[ChartMarker] = ()) -> dict[str, Any]:
     """Return the context of the ``history.html`` template, in the figures folder."""
     periods = [runs for runs in history.periods if runs.number]
     return {
         **span_context(history.span),
-        "step": cells.duration(history.span.step),
+        "step": cells.format_short_duration(history.span.step),
         "chart": charts.activity_chart(history, marks),
-        "waits": charts.lengths_chart(history, monitor.Runs.waited),
-        "durations": charts.lengths_chart(history, monitor.Runs.ran),
-        "total": figures(history.total),
-        "periods": [(charts.time_in(history, runs.at), figures(runs)) for runs in periods],
+        "waits": charts.duration_percentiles_chart(history, monitor.AttemptStats.waited),
+        "durations": charts.duration_percentiles_chart(history, monitor.AttemptStats.ran),
+        "total": format_attempt_stats(history.total),
+        "periods": [
+            (charts.format_period_time(history, runs.at), format_attempt_stats(runs))
+            for runs in periods
+        ],
     }

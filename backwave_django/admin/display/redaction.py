@@ -15,9 +15,9 @@ from uuid import UUID
 from django.utils.translation import gettext as _
 
 from backwave_django.core.errors import UndecodablePayload
-from backwave_django.jobs.payload.codec import BESIDE_CALL, decode
-from backwave_django.jobs.payload.encryption import NoKey, decrypt
-from backwave_django.monitor.masks import is_secret, kwargsrepr_of, mask_secrets
+from backwave_django.jobs.payload.codec import EXTRA_PAYLOAD_KEYS, decode
+from backwave_django.jobs.payload.encryption import NoDecryptionKey, decrypt
+from backwave_django.monitor.masks import get_celery_kwargsrepr, is_secret, mask_secrets
 
 #: The maximum number of characters of a value that a page shows.
 MAX_CHARS: Final = 16_000
@@ -29,12 +29,12 @@ _JSON_KEY: Final = re.compile(r'"([^"]*)":')
 _ENCODER: Final = json.JSONEncoder(indent=2, ensure_ascii=False, default=str)
 
 
-def shape_of(encoded: str | None) -> str:
+def render_value_shape(encoded: str | None) -> str:
     """Return the keys, types and sizes of an encoded value, and none of its values."""
     return _render_encoded_value(encoded, _describe_shape, shows_values=False)
 
 
-def values_of(text: str | None, *, is_whole: bool = False) -> str:
+def render_masked_values(text: str | None, *, is_whole: bool = False) -> str:
     """Render an encoded value with its secrets masked.
 
     The result is truncated to ``MAX_CHARS``, unless ``is_whole`` is true.
@@ -42,20 +42,20 @@ def values_of(text: str | None, *, is_whole: bool = False) -> str:
     return _render_encoded_value(text, mask_secrets, is_whole=is_whole)
 
 
-def replies_of(encoded: str | None, *, is_whole: bool = False) -> str:
+def render_mail_replies(encoded: str | None, *, is_whole: bool = False) -> str:
     """Return the output of a job that sent mail, decrypted if this process has the key."""
     try:
         return _render_encoded_value(encoded, decrypt, is_whole=is_whole)
-    except NoKey:
-        return values_of(encoded, is_whole=is_whole)
+    except NoDecryptionKey:
+        return render_masked_values(encoded, is_whole=is_whole)
 
 
-def is_cut(rendered: str) -> bool:
+def is_truncated_value(rendered: str) -> bool:
     """Return whether a value that this module has rendered for a page is incomplete."""
     return len(rendered) > MAX_CHARS
 
 
-def start_of(prefix: str) -> str:
+def render_masked_prefix(prefix: str) -> str:
     """Render the prefix of an encoded value, up to its first secret.
 
     A prefix cannot be decoded, so it is shown as it is stored.
@@ -64,7 +64,7 @@ def start_of(prefix: str) -> str:
     return f"{mask_secrets(prefix[: next(secret_offsets, None)])}…"
 
 
-def preview_of(payload: str | None) -> str:
+def render_arguments_preview(payload: str | None) -> str:
     """Return a one-line preview of a job's arguments, or "…" if ``payload`` is ``None``.
 
     Arguments without a name are left out, because only a name can show that a value is a secret.
@@ -79,7 +79,7 @@ def preview_of(payload: str | None) -> str:
     ):
         return "…"
     parts = [
-        f"{name}={json.dumps(value, ensure_ascii=False, default=_kind)}"
+        f"{name}={json.dumps(value, ensure_ascii=False, default=_format_non_json_value)}"
         for name, value in named_arguments.items()
     ]
     line = _describe_undecoded_celery_call(call) or ", ".join(
@@ -93,7 +93,7 @@ def _describe_undecoded_celery_call(call: object, *, shows_values: bool = True) 
 
     Returns ``""`` for any other call.
     """
-    named_arguments = kwargsrepr_of(call)
+    named_arguments = get_celery_kwargsrepr(call)
     if named_arguments is None:
         return ""
     if not (shows_values and named_arguments):
@@ -101,7 +101,7 @@ def _describe_undecoded_celery_call(call: object, *, shows_values: bool = True) 
     return _("not decoded, kwargsrepr: %(text)s") % {"text": named_arguments}
 
 
-def _kind(value: object) -> str:
+def _format_non_json_value(value: object) -> str:
     """Format a value that JSON cannot represent.
 
     A simple value becomes a string. Of a value that could hold secrets, only the type is shown.
@@ -110,7 +110,7 @@ def _kind(value: object) -> str:
     return str(value) if simple else f"<{type(value).__name__}>"
 
 
-def size_of(encoded: str | None) -> int:
+def utf8_size(encoded: str | None) -> int:
     """Return the size of ``encoded`` in UTF-8 bytes, or 0 for ``None``."""
     return len((encoded or "").encode())
 
@@ -146,7 +146,7 @@ def _render_encoded_value(
 def _truncate_with_notice(rendered: str) -> str:
     return (
         f"{rendered[:MAX_CHARS]}\n{_('… more characters are not shown')}"
-        if is_cut(rendered)
+        if is_truncated_value(rendered)
         else rendered
     )
 
@@ -156,7 +156,7 @@ def _extract_call_arguments(value: object) -> object:
 
     If ``args`` is empty, this returns just ``kwargs``.
     """
-    if isinstance(value, dict) and value.keys() - BESIDE_CALL == {"args", "kwargs"}:
+    if isinstance(value, dict) and value.keys() - EXTRA_PAYLOAD_KEYS == {"args", "kwargs"}:
         args, kwargs = value["args"], value["kwargs"]
         return {"args": args, "kwargs": kwargs} if args else kwargs
     return value

@@ -12,21 +12,27 @@ from msgspec import Struct
 
 from backwave_django import monitor
 from backwave_django.admin.display.cells import STATE_ICONS
-from backwave_django.admin.display.graph import BOX, LETTER, MARGINS, Picture, box
-from backwave_django.core.lifecycle.outcomes import SPENDING, OutcomeKind
+from backwave_django.admin.display.graph import (
+    BOX_HEIGHT,
+    BOX_PADDING_WIDTH,
+    CHAR_WIDTH,
+    Diagram,
+    make_box,
+)
+from backwave_django.core.lifecycle.outcomes import ATTEMPT_USING_KINDS, OutcomeKind
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Outcome
 
 #: The maximum number of attempts in a diagram.
-MOST: Final = 8
+MAX_ATTEMPTS_SHOWN: Final = 8
 #: Lines grow with the length of a wait: by this much for a wait ten times as long.
-GROWTH: Final = 16
+LINE_LENGTH_PER_TENFOLD_WAIT: Final = 16
 #: The vertical positions of the labels above a line, and of the boxes below them.
-WORDS: Final = 12
-TOP: Final = 6
+LABEL_HEIGHT: Final = 12
+TOP_MARGIN: Final = 6
 
 
-class Stretch(Struct, frozen=True):
+class AttemptSegment(Struct, frozen=True):
     """One attempt in the diagram: how long the job waited before it, and how long it ran."""
 
     waited: timedelta
@@ -35,7 +41,7 @@ class Stretch(Struct, frozen=True):
     title: str
 
 
-def timeline(detail: monitor.JobDetail, *, clock: datetime) -> Picture | None:
+def timeline(detail: monitor.JobDetail, *, clock: datetime) -> Diagram | None:
     """Return the timeline of a job's last attempts.
 
     Returns ``None`` if the job has no attempts, or has durable waits.
@@ -44,37 +50,43 @@ def timeline(detail: monitor.JobDetail, *, clock: datetime) -> Picture | None:
     if not segments or any(step.is_wait for step in detail.saved.steps):
         return None
     boxes, lines, texts, x = [], [], [], 1.0
-    for segment in segments[-MOST:]:
+    for segment in segments[-MAX_ATTEMPTS_SHOWN:]:
         waited, ran = monitor.format_duration(segment.waited), monitor.format_duration(segment.ran)
-        length = max(len(waited) * LETTER, GROWTH * log10(1 + segment.waited.total_seconds())) + 16
-        width = len(ran) * LETTER + MARGINS
-        middle = TOP + WORDS + BOX / 2
+        length = (
+            max(
+                len(waited) * CHAR_WIDTH,
+                LINE_LENGTH_PER_TENFOLD_WAIT * log10(1 + segment.waited.total_seconds()),
+            )
+            + 16
+        )
+        width = len(ran) * CHAR_WIDTH + BOX_PADDING_WIDTH
+        middle = TOP_MARGIN + LABEL_HEIGHT + BOX_HEIGHT / 2
         lines.append((f"M{x:g} {middle:g}H{x + length:g}", "done"))
         texts.append((f"{x + length / 2:g}", f"{middle - 6:g}", waited))
         labels = (STATE_ICONS[segment.state], ran, segment.title)
         kind = segment.state.replace("_", "-")
-        boxes.append(box((x + length, TOP + WORDS, width), kind, labels))
+        boxes.append(make_box((x + length, TOP_MARGIN + LABEL_HEIGHT, width), kind, labels))
         x += length + width
-    return Picture(
+    return Diagram(
         width=f"{x + 2:g}",
-        height=f"{TOP + WORDS + BOX + 2}",
+        height=f"{TOP_MARGIN + LABEL_HEIGHT + BOX_HEIGHT + 2}",
         boxes=tuple(boxes),
         lines=tuple(lines),
         texts=tuple(texts),
-        cut=len(segments) > MOST,
+        cut=len(segments) > MAX_ATTEMPTS_SHOWN,
     )
 
 
-def _iter_attempt_segments(detail: monitor.JobDetail, clock: datetime) -> Iterator[Stretch]:
+def _iter_attempt_segments(detail: monitor.JobDetail, clock: datetime) -> Iterator[AttemptSegment]:
     waiting_since = detail.job.created_at
     for attempt in reversed(detail.attempts):
         outcome, ran = attempt.outcome, attempt.ran_for
         if ran is None or outcome.started_at is None:
             continue  # the job ended without running
-        yield Stretch(
+        yield AttemptSegment(
             waited=max(outcome.started_at - waiting_since, ran * 0),
             ran=ran,
-            state=_state(outcome),
+            state=_display_state_for_outcome(outcome),
             title=_("Attempt %(number)d: %(result)s")
             % {"number": outcome.attempt, "result": monitor.outcome_label(outcome)},
         )
@@ -82,7 +94,7 @@ def _iter_attempt_segments(detail: monitor.JobDetail, clock: datetime) -> Iterat
     if detail.lease is not None:
         started_at = detail.lease.acquired_at
         title = monitor.state_label(JobState.LEASED)
-        yield Stretch(
+        yield AttemptSegment(
             max(started_at - waiting_since, clock - clock),
             clock - started_at,
             JobState.LEASED,
@@ -90,9 +102,9 @@ def _iter_attempt_segments(detail: monitor.JobDetail, clock: datetime) -> Iterat
         )
 
 
-def _state(outcome: Outcome) -> JobState:
+def _display_state_for_outcome(outcome: Outcome) -> JobState:
     """Return the job state whose colour and icon the timeline uses for this attempt."""
     if outcome.kind == OutcomeKind.SUCCEEDED:
         return JobState.SUCCEEDED
-    failed = outcome.kind in SPENDING or outcome.state == JobState.DEAD_LETTERED
+    failed = outcome.kind in ATTEMPT_USING_KINDS or outcome.state == JobState.DEAD_LETTERED
     return JobState.DEAD_LETTERED if failed else JobState.SCHEDULED

@@ -13,19 +13,25 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from backwave_django import monitor, operations, trials
-from backwave_django.admin.base.actions import Action, ActionForm, ActionMessage, Plural, unchanged
+from backwave_django.admin.base.actions import (
+    Action,
+    ActionForm,
+    ActionMessage,
+    PluralText,
+    unchanged_message,
+)
 from backwave_django.admin.jobs.selection import (
-    MAX_AT_ONCE,
+    MAX_JOBS_PER_ACTION,
     MAX_LISTED,
     MAX_NAMED,
-    SEARCH,
+    SEARCH_FILTER_KEY,
     JobSelection,
 )
 from backwave_django.admin.jobs.waits import END_WAIT, SEND_EVENT
 from backwave_django.core.actions import ActionAnswer, ActionResult
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.lifecycle.states import TERMINAL, JobState
-from backwave_django.core.texts import shell_word
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
+from backwave_django.core.strings import quote_for_shell
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.formats import format_number
 from backwave_django.store.sql.time_limits import StatementTimeout
@@ -34,7 +40,7 @@ from backwave_django.store.sql.time_limits import StatementTimeout
 _OPERATION_FIELDS: Final = frozenset(
     {"queue", "priority", "from_beginning", "from_step", "repeat_succeeded"}
 )
-_DEPENDENT_RESULT_MESSAGES: Final[dict[ActionResult, Plural]] = {
+_DEPENDENT_RESULT_MESSAGES: Final[dict[ActionResult, PluralText]] = {
     ActionResult.DONE: lambda number: ngettext(
         "%(count)s dependent job is waiting again.",
         "%(count)s dependent jobs are waiting again.",
@@ -46,7 +52,7 @@ _DEPENDENT_RESULT_MESSAGES: Final[dict[ActionResult, Plural]] = {
         number,
     ),
 }
-_RESULT_MESSAGES: Final[dict[ActionResult, Plural]] = {
+_RESULT_MESSAGES: Final[dict[ActionResult, PluralText]] = {
     ActionResult.REQUESTED: lambda number: ngettext(
         "Asked %(count)s running job to stop.", "Asked %(count)s running jobs to stop.", number
     ),
@@ -76,7 +82,7 @@ class MoveForm(ActionForm):
 
     def __init__(self, data: Any, **kwargs: Any) -> None:
         super().__init__(data, **kwargs)
-        pumps = monitor.pump_views(clock=monitor.database_clock(), gone=False)
+        pumps = monitor.read_pump_views(clock=monitor.database_clock(), gone=False)
         names = [(name, name) for name in sorted(monitor.known_queues(pumps))]
         queue = self.fields["queue"]
         assert isinstance(queue, forms.ChoiceField)
@@ -115,10 +121,12 @@ class RequeueForm(ActionForm):
             del self.fields["repeat_succeeded"]
         field = self.fields["number"]
         assert isinstance(field, forms.ChoiceField)
-        trial_label = _("%(count)d first, continue if they succeed") % {"count": monitor.TRIAL}
-        field.choices = [("", _("all that match")), (str(monitor.TRIAL), trial_label)]
+        trial_label = _("%(count)d first, continue if they succeed") % {
+            "count": monitor.TRIAL_REQUEUE_SIZE
+        }
+        field.choices = [("", _("all that match")), (str(monitor.TRIAL_REQUEUE_SIZE), trial_label)]
         field.help_text = _("The first jobs are those with the commonest error message.")
-        if target.selection is None or target.total <= monitor.TRIAL:
+        if target.selection is None or target.total <= monitor.TRIAL_REQUEUE_SIZE:
             del self.fields["number"]
         if not _has_saved_progress(target):
             del self.fields["from_beginning"]
@@ -126,7 +134,7 @@ class RequeueForm(ActionForm):
             target.selection is None and target.total == 1 and "from_beginning" in self.fields
         )
         clock = monitor.database_clock() if is_single_job else None
-        steps = monitor.saved_steps(target.jobs[0], clock=clock).steps if clock else ()
+        steps = monitor.read_saved_steps(target.jobs[0], clock=clock).steps if clock else ()
         start = self.fields["from_step"]
         assert isinstance(start, forms.ChoiceField)
         names = dict.fromkeys(step.name for step in steps)
@@ -139,7 +147,7 @@ def _may_skip_succeeded_duplicates(target: JobSelection) -> bool:
     """Return whether a requeue may skip a job or a dependent because its key has succeeded."""
     if target.selection is None and target.total == 1:
         return False
-    if target.repeats:
+    if target.succeeded_duplicate_count:
         return True
     if target.selection is None:
         return bool(operations.count_dependents(target.ids()))
@@ -148,7 +156,7 @@ def _may_skip_succeeded_duplicates(target: JobSelection) -> bool:
 
 def _has_saved_progress(target: JobSelection) -> bool:
     if target.selection is None:
-        return monitor.have_saved(job.pk for job in target.jobs)
+        return monitor.has_any_saved_progress(job.pk for job in target.jobs)
     return any(kind.has_saved for kind in target.kinds)
 
 
@@ -182,17 +190,17 @@ class DeleteForm(ActionForm):
 
     def __init__(self, data: Any, *, target: JobSelection, **kwargs: Any) -> None:
         super().__init__(data, target=target, **kwargs)
-        self._number = min(target.among(TERMINAL), MAX_AT_ONCE)
+        self._expected_count = min(target.count_in_states(TERMINAL_JOB_STATES), MAX_JOBS_PER_ACTION)
         text = _("Type %(number)d to confirm how many jobs you delete.")
-        self.fields["number"].help_text = text % {"number": self._number}
-        if self._number == 1:
+        self.fields["number"].help_text = text % {"number": self._expected_count}
+        if self._expected_count == 1:
             del self.fields["number"]
 
     def clean_number(self) -> None:
         """Raise ``ValidationError`` unless the user typed the number of jobs to be deleted."""
-        if self.cleaned_data["number"] != self._number:
+        if self.cleaned_data["number"] != self._expected_count:
             text = _("The action would delete %(number)d jobs.")
-            raise forms.ValidationError(text % {"number": self._number})
+            raise forms.ValidationError(text % {"number": self._expected_count})
 
 
 def _format_count(text: str, number: int) -> str:
@@ -200,16 +208,16 @@ def _format_count(text: str, number: int) -> str:
 
 
 def _describe_results(
-    success_text: Plural, results: Sequence[ActionAnswer], *, has_more: bool, waiting: int = 0
+    success_text: PluralText, results: Sequence[ActionAnswer], *, has_more: bool, waiting: int = 0
 ) -> ActionMessage:
     """Return the message that counts an action's results.
 
     ``waiting`` is the number of jobs that follow if a trial requeue succeeds.
     """
     if len(results) == 1 and results[0].detail and not results[0].result.changed:
-        return unchanged(results[0].detail)
+        return unchanged_message(results[0].detail)
     if not results:
-        return unchanged(_("no matching job needs this change"))
+        return unchanged_message(_("no matching job needs this change"))
     counts = operations.tally(results)
     changed = counts.pop(ActionResult.DONE, 0)
     dependents = operations.tally(operations.dependents_of(results))
@@ -260,12 +268,12 @@ def _warn_paused_or_unserved(target: JobSelection) -> Iterator[str]:
     names = {kind.wire_name for kind in target.kinds}
     for name, pause in monitor.paused_types(clock=clock).items():
         if name in names:
-            yield monitor.paused_text(pause, clock=clock, details=target.sees_queues)
+            yield monitor.describe_pause(pause, clock=clock, details=target.sees_queues)
     pauses = monitor.queue_pauses(target.queues(), clock=clock)
-    pumps = monitor.pump_views(clock=clock, gone=False)
+    pumps = monitor.read_pump_views(clock=clock, gone=False)
     for queue in target.queues():
         if queue in pauses:
-            yield monitor.paused_text(pauses[queue], clock=clock, details=target.sees_queues)
+            yield monitor.describe_pause(pauses[queue], clock=clock, details=target.sees_queues)
         elif not any(pump.serves(queue) for pump in pumps):
             yield _("No running pump serves queue %(queue)s.") % {"queue": queue}
 
@@ -279,7 +287,7 @@ def _warn_mixed_error_messages(target: JobSelection) -> Iterator[str]:
 def _warn_cancelled_jobs_excluded(target: JobSelection) -> Iterator[str]:
     """Yield a note that requeueing all matches skips cancelled jobs, if that applies."""
     # Cancelled jobs do not belong to any failure, so a fingerprint needs no such note.
-    if target.selection is not None and not {"state", "fingerprint"} & {*target.by}:
+    if target.selection is not None and not {"state", "fingerprint"} & {*target.filter_values}:
         yield _("Cancelled jobs are not included. To requeue them, choose their tab first.")
 
 
@@ -303,7 +311,7 @@ def _warn_dependents_requeued(target: JobSelection) -> Iterator[str]:
 
 def _warn_unique_key_already_succeeded(target: JobSelection) -> Iterator[str]:
     """Yield a warning about the jobs whose unique key has succeeded in another job since."""
-    number = target.repeats
+    number = target.succeeded_duplicate_count
     if number and target.selection is None and target.total == 1:
         yield _("Another job with this unique key has succeeded since. A requeue repeats its work.")
     elif number:
@@ -335,13 +343,15 @@ def _warn_schedule_overlap(target: JobSelection) -> Iterator[str]:
 
 
 def _warn_unfinished_jobs_excluded(target: JobSelection) -> Iterator[str]:
-    if target.selection is not None and "state" not in target.by:
+    if target.selection is not None and "state" not in target.filter_values:
         yield _("Jobs that have not ended are not included. To delete them, cancel them first.")
 
 
 def _warn_matching_schedules(target: JobSelection) -> Iterator[str]:
     """Yield a warning about the schedules that would bring a customer's deleted data back."""
-    names = [] if target.selection is None else monitor.schedules_about(target.selection.wanted)
+    names = (
+        [] if target.selection is None else monitor.find_matching_schedules(target.selection.wanted)
+    )
     if not names:
         return
     text = ngettext(
@@ -355,7 +365,7 @@ def _warn_matching_schedules(target: JobSelection) -> Iterator[str]:
 
 
 def _warn_running_jobs(target: JobSelection) -> Iterator[str]:
-    running = target.among(frozenset({JobState.LEASED}))
+    running = target.count_in_states(frozenset({JobState.LEASED}))
     if running:
         text = ngettext("%(count)d job is running.", "%(count)d jobs are running.", running)
         yield text % {"count": running}
@@ -365,10 +375,16 @@ def _warn_steps_skipped_by_cancel(target: JobSelection) -> Iterator[str]:
     """Yield a warning about the steps that the chosen jobs will skip if they are cancelled."""
     ids = [job.pk for job in target.jobs]
     if names := sorted(
-        {name for step_names in monitor.held_back(ids).values() for name in step_names}
+        {
+            name
+            for step_names in monitor.read_steps_skipped_on_cancel(ids).values()
+            for name in step_names
+        }
     ):
-        yield monitor.held_back_text(names[:MAX_LISTED])
-    elif target.among(frozenset({JobState.LEASED})) and monitor.have_saved(ids):
+        yield monitor.describe_skipped_steps(names[:MAX_LISTED])
+    elif target.count_in_states(frozenset({JobState.LEASED})) and monitor.has_any_saved_progress(
+        ids
+    ):
         yield _("A cancelled job takes no more steps, not even those in a finally block.")
 
 
@@ -377,20 +393,27 @@ def _can_run_now(target: JobSelection) -> bool:
 
     At least one must be scheduled. It is not offered for a single job that is in a durable wait.
     """
-    is_waiting = target.total == 1 and target.selection is None and monitor.waits_of(target.jobs[0])
-    return bool(target.among(operations.STATES["run_now"])) and not is_waiting
+    is_waiting = (
+        target.total == 1 and target.selection is None and monitor.get_open_waits(target.jobs[0])
+    )
+    return bool(target.count_in_states(operations.STATES["run_now"])) and not is_waiting
 
 
-def _command(name: str, target: JobSelection, *extra_args: str) -> str:
+def _equivalent_management_command(name: str, target: JobSelection, *extra_args: str) -> str:
     """Return the management command that is equivalent to an admin action.
 
     Returns ``""`` if there is no short one.
     """
     ids = [str(job.pk) for job in target.jobs] if target.selection is None else []
-    if len(ids) > MAX_LISTED or SEARCH in target.by or not (ids or target.by):
+    if (
+        len(ids) > MAX_LISTED
+        or SEARCH_FILTER_KEY in target.filter_values
+        or not (ids or target.filter_values)
+    ):
         return ""
     options = (
-        f"--{option.replace('_', '-')}={shell_word(text)}" for option, text in target.by.items()
+        f"--{option.replace('_', '-')}={quote_for_shell(text)}"
+        for option, text in target.filter_values.items()
     )
     return " ".join([name, *ids, *options, *extra_args])
 
@@ -416,7 +439,7 @@ def _cancel_gathered_jobs(
 
 def _make_job_action(
     name: str,
-    success_text: Plural,
+    success_text: PluralText,
     *warnings: Callable[[JobSelection], Iterator[str]],
     **action_fields: Any,
 ) -> Action[JobSelection]:
@@ -430,13 +453,13 @@ def _make_job_action(
         options: Any = {
             key: None if values[key] == "" else values[key] for key in _OPERATION_FIELDS & {*values}
         }
-        conditions = None if target.selection is None else target.by
+        conditions = None if target.selection is None else target.filter_values
         job_ids = target.ids(
             without=_already_applied_condition(name, target, options, actor_and_now["now"])
         )
         if name == "requeue" and values.get("number"):
-            trial_results, waiting = trials.begin(
-                list(job_ids), chosen=target.by, **options, **actor_and_now
+            trial_results, waiting = trials.start_trial_requeue(
+                list(job_ids), chosen=target.filter_values, **options, **actor_and_now
             )
             return _describe_results(
                 success_text, trial_results, has_more=job_ids.has_more, waiting=waiting
@@ -456,7 +479,7 @@ def _make_job_action(
         )
 
     def all_warnings(target: JobSelection) -> Iterator[str]:
-        inapplicable_count = target.total - target.among(states)
+        inapplicable_count = target.total - target.count_in_states(states)
         if 0 < inapplicable_count < target.total:
             text = ngettext(
                 "The action does not apply to %(count)d of the jobs.",
@@ -466,7 +489,7 @@ def _make_job_action(
             yield text % {"count": inapplicable_count}
         yield from chain.from_iterable(warning(target) for warning in warnings)
 
-    action_fields.setdefault("applies_to", lambda target: bool(target.among(states)))
+    action_fields.setdefault("applies_to", lambda target: bool(target.count_in_states(states)))
     return Action(name=name, run=run, warnings=all_warnings, **action_fields)
 
 
@@ -487,7 +510,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         label=gettext_lazy("Requeue job"),
         plural=gettext_lazy("Requeue jobs"),
         effect=gettext_lazy("Requeued jobs run again with all attempts available."),
-        command=lambda chosen: _command("backwave_requeue", chosen),
+        command=lambda chosen: _equivalent_management_command("backwave_requeue", chosen),
         form=RequeueForm,
     ),
     _make_job_action(
@@ -501,7 +524,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         effect=gettext_lazy(
             "Waiting jobs never start. Running jobs get a stop request but may still finish."
         ),
-        command=lambda chosen: _command("backwave_cancel", chosen),
+        command=lambda chosen: _equivalent_management_command("backwave_cancel", chosen),
         form=CancelForm,
         destructive=True,
     ),
@@ -542,7 +565,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
             "You cannot undo this. The jobs are deleted with their arguments, outputs, attempts "
             "and log lines. The operator log keeps who deleted them, when and why."
         ),
-        command=lambda chosen: _command(
+        command=lambda chosen: _equivalent_management_command(
             "backwave_delete", chosen, *([f"--number={chosen.total}"] if chosen.selection else [])
         ),
         form=DeleteForm,

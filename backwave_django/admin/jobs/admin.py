@@ -20,17 +20,32 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from backwave_django import monitor, operations
-from backwave_django.admin.base.actions import About, ActingAdmin, newest_entry, unchanged
-from backwave_django.admin.base.permissions import APP, has_perm, sees_sensitive
-from backwave_django.admin.base.search import condition_in, keep_term, search, term_of
+from backwave_django.admin.base.actions import (
+    ConfirmationDetails,
+    RowActionsAdmin,
+    newest_audit_log_id,
+    unchanged_message,
+)
+from backwave_django.admin.base.permissions import APP_LABEL, can_view_sensitive_data, has_perm
+from backwave_django.admin.base.search import (
+    get_search_term,
+    guess_filter_for_term,
+    save_search_term,
+    search,
+)
 from backwave_django.admin.display import cells
 from backwave_django.admin.jobs.actions import ACTIONS
-from backwave_django.admin.jobs.selection import MAX_AT_ONCE, MAX_LISTED, SEARCH, JobSelection
+from backwave_django.admin.jobs.selection import (
+    MAX_JOBS_PER_ACTION,
+    MAX_LISTED,
+    SEARCH_FILTER_KEY,
+    JobSelection,
+)
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.jobs.ids import as_id
+from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import Job
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.store.sql.time_limits import StatementTimeout
@@ -39,7 +54,7 @@ if TYPE_CHECKING:
     from backwave_django.admin.base.changelist import KeysetChangeList
 
 #: The columns that the list reads. Payloads and outputs stay in the database.
-LISTED: Final = (
+LIST_COLUMNS: Final = (
     "id",
     "wire_name",
     "queue",
@@ -58,17 +73,17 @@ LISTED: Final = (
 )
 _BULK_ACTIONS: Final = tuple(action for action in ACTIONS if action.plural)
 #: The form fields that select all matching jobs, and the time at which they were selected.
-EVERYTHING: Final = "everything"
-AS_OF: Final = "as_of"
+SELECT_ALL_FIELD: Final = "everything"
+AS_OF_FIELD: Final = "as_of"
 #: The Failures page sends this field, so that the action redirects back there.
-FROM_FAILURES: Final = "from_failures"
+FROM_FAILURES_FIELD: Final = "from_failures"
 
 
-class JobAdmin(ActingAdmin):
+class JobAdmin(RowActionsAdmin):
     """The admin of jobs."""
 
     row_actions = ACTIONS
-    kind = "job"
+    audit_target_kind = "job"
     change_list_template = "admin/backwave/job/change_list.html"
     list_display = (
         "short_id",
@@ -86,7 +101,7 @@ class JobAdmin(ActingAdmin):
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Job]:
         """Read only the listed columns, and nothing that may be large or secret."""
-        return super().get_queryset(request).only(*LISTED)
+        return super().get_queryset(request).only(*LIST_COLUMNS)
 
     def get_urls(self) -> list[URLPattern]:
         """Return the URL patterns of the downloads, followed by all others."""
@@ -96,7 +111,7 @@ class JobAdmin(ActingAdmin):
                 f"<path:object_id>/download/{name}/",
                 view,
                 {"name": name},
-                name=f"{APP}_job_download_{name}",
+                name=f"{APP_LABEL}_job_download_{name}",
             )
             for name in ("payload", "output")
         ]
@@ -104,17 +119,22 @@ class JobAdmin(ActingAdmin):
 
     def download_view(self, request: HttpRequest, object_id: str, name: str) -> HttpResponse:
         """Send a job's whole ``payload`` or ``output`` as a file, masked as on the job's page."""
-        if not (self.has_view_permission(request) and sees_sensitive(request)):
+        if not (self.has_view_permission(request) and can_view_sensitive_data(request)):
             raise PermissionDenied
-        job_id, rows = as_id(object_id), self.get_queryset(request).only("wire_name", name)
+        job_id, rows = (
+            parse_id_or_none(object_id),
+            self.get_queryset(request).only("wire_name", name),
+        )
         job = None if job_id is None else rows.filter(pk=job_id).first()
         if job is None:
-            return self.missing(request, object_id)
+            return self.redirect_for_missing_row(request, object_id)
         if getattr(job, name) is None:  # A requeue has discarded the output.
             return HttpResponseRedirect(self.row_url(job.pk))
-        from backwave_django.admin.jobs.detail import show_value  # noqa: PLC0415
+        from backwave_django.admin.jobs.detail import render_sensitive_value  # noqa: PLC0415
 
-        response = HttpResponse(show_value(job, name, is_whole=True), "application/json")
+        response = HttpResponse(
+            render_sensitive_value(job, name, is_whole=True), "application/json"
+        )
         response["Content-Disposition"] = f'attachment; filename="{job.pk}-{name}.json"'
         return response
 
@@ -123,7 +143,9 @@ class JobAdmin(ActingAdmin):
 
         Users who may see arguments get them beside the job type.
         """
-        replacements: dict[Any, str] = {"wire_name": "call"} if sees_sensitive(request) else {}
+        replacements: dict[Any, str] = (
+            {"wire_name": "call"} if can_view_sensitive_data(request) else {}
+        )
         return [replacements.get(column, column) for column in super().get_list_display(request)]
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[KeysetChangeList]:
@@ -163,19 +185,23 @@ class JobAdmin(ActingAdmin):
         query = (request.POST if is_search_post else request.GET).copy()
         query.pop("csrfmiddlewaretoken", None)
         term = query.get("q", "").replace("\0", "")
-        job_id = as_id(term)
+        job_id = parse_id_or_none(term)
         if job_id is not None and self.get_queryset(request).filter(pk=job_id).exists():
             return HttpResponseRedirect(self.row_url(job_id))
-        name = condition_in(term)
+        name = guess_filter_for_term(term)
         # To those who search arguments, ``a=b`` is an argument as well as a tag.
-        if name and not query.get(name) and not (name == "tag" and sees_sensitive(request)):
+        if (
+            name
+            and not query.get(name)
+            and not (name == "tag" and can_view_sensitive_data(request))
+        ):
             query[name] = term
             del query["q"]
         elif not is_search_post:
             context = {"horizon": _retention_note(), **(extra_context or {})}
             return super().changelist_view(request, context)
         elif term.strip():
-            query["q"] = keep_term(request, term)
+            query["q"] = save_search_term(request, term)
         return HttpResponseRedirect(f"{request.path}?{query.urlencode()}")
 
     def _act_on_selection(self, request: HttpRequest) -> HttpResponse:
@@ -187,9 +213,9 @@ class JobAdmin(ActingAdmin):
             raise PermissionDenied
         problem = _("choose an action")
         if action is not None:
-            newest_log_id, now = newest_entry(), monitor.database_clock()
+            newest_log_id, now = newest_audit_log_id(), monitor.database_clock()
             try:
-                selects_all = EVERYTHING in request.POST
+                selects_all = SELECT_ALL_FIELD in request.POST
                 target = (
                     self._select_all_matching(request, name, now)
                     if selects_all
@@ -198,8 +224,10 @@ class JobAdmin(ActingAdmin):
             except (UsageError, StatementTimeout) as error:
                 problem = str(error)
             else:
-                return self.ask(request, action, target, newest=newest_log_id, now=now)
-        self.message_user(request, unchanged(problem).text, messages.WARNING)
+                return self.confirm_or_run_action(
+                    request, action, target, newest_audit_id=newest_log_id, now=now
+                )
+        self.message_user(request, unchanged_message(problem).text, messages.WARNING)
         return HttpResponseRedirect(request.get_full_path())
 
     def _select_checked_jobs(self, request: HttpRequest) -> JobSelection:
@@ -207,7 +235,7 @@ class JobAdmin(ActingAdmin):
 
         Raises ``UsageError`` for none or too many.
         """
-        ids = {as_id(text) for text in request.POST.getlist(ACTION_CHECKBOX_NAME)}
+        ids = {parse_id_or_none(text) for text in request.POST.getlist(ACTION_CHECKBOX_NAME)}
         rows = self.get_queryset(request).filter(
             pk__in=[job_id for job_id in ids if job_id is not None]
         )
@@ -215,8 +243,10 @@ class JobAdmin(ActingAdmin):
         if not 1 <= len(jobs) <= bounds.MAX_BATCH:
             raise UsageError(_("choose 1 to %(most)d jobs") % {"most": bounds.MAX_BATCH})
         hidden_fields = tuple((ACTION_CHECKBOX_NAME, str(job.pk)) for job in jobs)
-        back = request.get_full_path()
-        return JobSelection.of(jobs, back=back, hidden=hidden_fields, **_view_permissions(request))
+        back_url = request.get_full_path()
+        return JobSelection.from_jobs(
+            jobs, back_url=back_url, hidden=hidden_fields, **_view_permissions(request)
+        )
 
     def _select_all_matching(self, request: HttpRequest, name: str, now: datetime) -> JobSelection:
         """Return all jobs that the list shows and the action applies to.
@@ -224,51 +254,66 @@ class JobAdmin(ActingAdmin):
         The selection is as of the time when the action was chosen, which the form carries. Raises
         ``UsageError`` for a condition that cannot be read, and ``StatementTimeout``.
         """
-        text = request.POST.get(AS_OF, "")
-        as_of = min(now, monitor.read_instant(text, option=AS_OF, now=now)) if text else now
-        from backwave_django.admin.jobs.changelist import job_filter  # noqa: PLC0415
+        text = request.POST.get(AS_OF_FIELD, "")
+        as_of = (
+            min(now, monitor.parse_datetime_or_age(text, option=AS_OF_FIELD, now=now))
+            if text
+            else now
+        )
+        from backwave_django.admin.jobs.changelist import parse_job_conditions  # noqa: PLC0415
 
-        conditions = job_filter(request, now=as_of)
+        conditions = parse_job_conditions(request, now=as_of)
         filters = dict(conditions.texts)
         rows = self.get_queryset(request)
-        if conditions.named is None and (term := term_of(request).strip()):
-            rows, filters[SEARCH] = rows.filter(search(term)), term
+        if conditions.named is None and (term := get_search_term(request).strip()):
+            rows, filters[SEARCH_FILTER_KEY] = rows.filter(search(term)), term
         states = operations.target_states(name, conditions.state)
         matching = monitor.Selection(conditions, states=states, jobs=rows)
-        reads_messages = name == "requeue" and "fingerprint" in filters and sees_sensitive(request)
+        reads_messages = (
+            name == "requeue" and "fingerprint" in filters and can_view_sensitive_data(request)
+        )
         with statement_timeout():
             kinds, jobs = matching.survey(
-                count=MAX_AT_ONCE + 1, samples=MAX_LISTED, is_timed=True, messages=reads_messages
+                count=MAX_JOBS_PER_ACTION + 1,
+                samples=MAX_LISTED,
+                is_timed=True,
+                messages=reads_messages,
             )
-        hidden_fields = [(EVERYTHING, "1"), (AS_OF, as_of.isoformat())]
-        back = request.get_full_path()
-        if FROM_FAILURES in request.POST and has_perm(request, "view_failuregroup"):
-            hidden_fields.append((FROM_FAILURES, "1"))
-            back = self.url("changelist", model="failuregroup")
+        hidden_fields = [(SELECT_ALL_FIELD, "1"), (AS_OF_FIELD, as_of.isoformat())]
+        back_url = request.get_full_path()
+        if FROM_FAILURES_FIELD in request.POST and has_perm(request, "view_failuregroup"):
+            hidden_fields.append((FROM_FAILURES_FIELD, "1"))
+            back_url = self.url("changelist", model="failuregroup")
         return JobSelection(
-            jobs, kinds, back, hidden_fields, matching, filters, **_view_permissions(request)
+            jobs, kinds, back_url, hidden_fields, matching, filters, **_view_permissions(request)
         )
 
     def get_target(self, request: HttpRequest, key: str, *, clock: datetime) -> JobSelection | None:
         """Return a selection of the one job with this ID, or ``None``."""
-        job_id = as_id(key)
+        job_id = parse_id_or_none(key)
         jobs = [] if job_id is None else list(self.get_queryset(request).filter(pk=job_id))
-        return JobSelection.of(jobs, sees_queues=has_perm(request, "view_queue")) if jobs else None
+        return (
+            JobSelection.from_jobs(jobs, sees_queues=has_perm(request, "view_queue"))
+            if jobs
+            else None
+        )
 
-    def about(self, target: JobSelection, *, clock: datetime) -> About:
+    def describe_target(self, target: JobSelection, *, clock: datetime) -> ConfirmationDetails:
         """Return the number of selected jobs and the first few, for the confirmation page."""
         row = target.jobs[0] if target.total == 1 else None
         samples = target.samples() if row is None or target.selection is not None else []
-        return About(row, list(target.facts()), samples, target.hidden, target.back)
+        return ConfirmationDetails(
+            row, list(target.facts()), samples, target.hidden, target.back_url
+        )
 
-    def details(
+    def get_detail_context(
         self, request: HttpRequest, target: JobSelection, *, clock: datetime
     ) -> dict[str, Any]:
         """Return the context of a job's page, without the data that the user may not see."""
         detail = monitor.read_job(
             target.jobs[0].pk,
             clock=clock,
-            failures=sees_sensitive(request),
+            failures=can_view_sensitive_data(request),
             values=True,
             pauses=target.sees_queues,
         )
@@ -307,12 +352,12 @@ class JobAdmin(ActingAdmin):
     @admin.display(description=gettext_lazy("due"))
     def due(self, job: Job) -> SafeString | str:
         """Return when the job is due, if it is scheduled."""
-        return cells.instant(job.due_at if job.state == JobState.SCHEDULED else None)
+        return cells.relative_time_html(job.due_at if job.state == JobState.SCHEDULED else None)
 
     @admin.display(description=gettext_lazy("ended"))
     def ended(self, job: Job) -> SafeString | str:
         """Return when the job ended."""
-        return cells.instant(job.terminal_at)
+        return cells.relative_time_html(job.terminal_at)
 
     @admin.display(description=gettext_lazy("cause"))
     def why(self, job: Job) -> str:
@@ -323,14 +368,14 @@ class JobAdmin(ActingAdmin):
                 error.rpartition(".")[2], getattr(job, "message", None) or ""
             )
         if job.cause is None or job.state == JobState.SUCCEEDED:
-            return cells.NOTHING
+            return cells.EMPTY_CELL
         return monitor.cause_label(job.cause)
 
 
 def _view_permissions(request: HttpRequest) -> dict[str, bool]:
     return {
         "sees_queues": has_perm(request, "view_queue"),
-        "sees_arguments": sees_sensitive(request),
+        "sees_arguments": can_view_sensitive_data(request),
         "sees_schedules": has_perm(request, "view_schedule"),
     }
 

@@ -20,28 +20,33 @@ from msgspec.structs import replace
 
 from backwave_django import monitor
 from backwave_django.admin.base.changelist import KeysetChangeList
-from backwave_django.admin.base.permissions import sees_sensitive
-from backwave_django.admin.base.search import MAX_CHOICES, search, start_of_id, term_of
+from backwave_django.admin.base.permissions import can_view_sensitive_data
+from backwave_django.admin.base.search import (
+    MAX_CHOICES,
+    get_search_term,
+    parse_job_id_prefix,
+    search,
+)
 from backwave_django.admin.display import cells
-from backwave_django.admin.display.redaction import preview_of
+from backwave_django.admin.display.redaction import render_arguments_preview
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.states import TERMINAL, JobState
-from backwave_django.core.texts import trim
-from backwave_django.jobs.ids import instant_of
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
+from backwave_django.core.strings import strip_invisible
+from backwave_django.jobs.ids import get_id_timestamp
 from backwave_django.models import Job
 from backwave_django.models.choices import STATE_CHOICES
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.formats import format_number
 from backwave_django.monitor.jobs import selection
-from backwave_django.monitor.jobs.details import previews
+from backwave_django.monitor.jobs.details import read_payload_and_error_previews
 from backwave_django.monitor.jobs.matches import count_matches
-from backwave_django.monitor.jobs.search import Sieve, skipped_text
+from backwave_django.monitor.jobs.search import SearchFilter, describe_skipped_masked_arguments
 from backwave_django.monitor.pagination import Cursor, Page, Segment, read_page, search_page
-from backwave_django.monitor.stats.counts import timing_counts
+from backwave_django.monitor.stats.counts import count_scheduled_jobs_by_timing
 from backwave_django.store.sql.time_limits import StatementTimeout
 
 _TAB_PARAMS: Final = (selection.STATE, selection.TIMING)
-FILTERED_BY: Final = tuple(name for name in selection.CONDITIONS if name not in _TAB_PARAMS)
+FILTER_PARAMS: Final = tuple(name for name in selection.CONDITIONS if name not in _TAB_PARAMS)
 _TIMING_LABELS: Final = {
     "due": gettext_lazy("due"),
     "delayed": gettext_lazy("delayed"),
@@ -72,26 +77,26 @@ class Tab(Struct, frozen=True):
 
     label: str
     link: str
-    number: monitor.Capped | None
+    number: monitor.CappedCount | None
     chosen: bool
 
 
 class JobChangeList(KeysetChangeList):
     """The admin's list of jobs, filtered by the URL and ordered along a database index."""
 
-    own_params = (*KeysetChangeList.own_params, *selection.CONDITIONS)
+    non_lookup_params = (*KeysetChangeList.non_lookup_params, *selection.CONDITIONS)
     wanted: monitor.JobConditions
     #: The error in a condition. The list is then empty, because it must not show other jobs.
     problem = ""
     #: The text of the search box, and whether the user may search arguments and errors with it.
     term = ""
-    finds_texts = False
+    can_search_arguments = False
     #: The note on the masked arguments that the search has skipped.
     skipped_note = ""
     #: The note on the tenants whose jobs the ``about`` filter has found.
     tenants_note = ""
     #: The jobs that the search box names, for users who may not search arguments and errors.
-    _named = Q()
+    _name_search_condition = Q()
 
     def get_queryset(
         self, request: HttpRequest, exclude_parameters: list[str | None] | None = None
@@ -102,17 +107,17 @@ class JobChangeList(KeysetChangeList):
         """
         rows: QuerySet[Job] = super().get_queryset(request, exclude_parameters)
         now = monitor.database_clock()
-        self.finds_texts = sees_sensitive(request)
+        self.can_search_arguments = can_view_sensitive_data(request)
         try:
-            self.term = term_of(request) or request.GET.get(selection.SEARCH, "")
-            self.wanted = job_filter(request, now=now)
+            self.term = get_search_term(request) or request.GET.get(selection.SEARCH, "")
+            self.wanted = parse_job_conditions(request, now=now)
         except InvalidOption as error:
             self.problem = f"{error.option}={error.value}: {error.hint}"
             self.wanted = monitor.JobConditions({}, now)
             return rows.none()
         if self.term.strip() and selection.SEARCH not in self.wanted.texts:
-            self._named = search(self.term)
-        return rows.filter(self._named, self.wanted.narrow_to(self.state))
+            self._name_search_condition = search(self.term)
+        return rows.filter(self._name_search_condition, self.wanted.to_q_for_state(self.state))
 
     @property
     def state(self) -> JobState | None:
@@ -120,8 +125,8 @@ class JobChangeList(KeysetChangeList):
         return self.wanted.state
 
     @cached_property
-    def _counts_by_state(self) -> Mapping[JobState, monitor.Capped]:
-        return monitor.job_counts()
+    def _counts_by_state(self) -> Mapping[JobState, monitor.CappedCount]:
+        return monitor.count_jobs_by_state()
 
     @property
     def _sortable_column(self) -> str:
@@ -131,7 +136,7 @@ class JobChangeList(KeysetChangeList):
         """
         if self.state is JobState.SCHEDULED:
             return "due"
-        return "ended" if self.state in TERMINAL else "short_id"
+        return "ended" if self.state in TERMINAL_JOB_STATES else "short_id"
 
     @property
     def order(self) -> str:
@@ -152,7 +157,7 @@ class JobChangeList(KeysetChangeList):
 
     def segments(self) -> Sequence[Segment]:
         """Return the order of the list: by due time, or by the index of the tab's state."""
-        segments = selection.segments_of(self.state)
+        segments = selection.pagination_segments_for_state(self.state)
         if self._is_sorted_by_due_time:
             # SQLite uses an index for each side of an OR only if the side names its first column.
             plain, keyed = (segment.condition & Q(queue__gte="") for segment in segments)
@@ -183,40 +188,40 @@ class JobChangeList(KeysetChangeList):
                 column for column in self.list_display if column not in empty_columns
             ]
         super().get_results(request)
-        errors, now = monitor.errors_of(self.page.rows), self.wanted.now
-        waiting = monitor.label_waits(self.page.rows, clock=now)
+        errors, now = monitor.read_error_classes(self.page.rows), self.wanted.now
+        waiting = monitor.read_wait_labels(self.page.rows, clock=now)
         for job in self.page.rows:
             job.error = errors.get(job.pk, "")
             job.badge = cells.job_badge(job, now=now, waiting=waiting.get(job.pk, ""))
         if "call" in self.list_display:
-            previews_by_id = previews([job.pk for job in self.page.rows])
+            previews_by_id = read_payload_and_error_previews([job.pk for job in self.page.rows])
             for job in self.page.rows:
                 payload, job.message = previews_by_id.get(job.pk, (None, None))
-                job.preview = preview_of(payload)
+                job.preview = render_arguments_preview(payload)
 
-    def read(self, **cursors: Cursor | None) -> Page:
+    def read_current_page(self, **cursors: Cursor | None) -> Page:
         """Return one page.
 
         If no index serves the conditions, scan a limited number of jobs.
         """
-        self.tenants_note = selection.tenants_text(self.wanted.tenants())
-        scan_condition = self.wanted.searched(by_name=bool(self.term.strip()))
-        if scan_condition is not None and (search_filter := self.wanted.sieve()):
+        self.tenants_note = selection.describe_subject_tenants(self.wanted.tenants())
+        scan_condition = self.wanted.scan_range_condition(by_name=bool(self.term.strip()))
+        if scan_condition is not None and (search_filter := self.wanted.search_filter()):
             return self._read_text_search_page(search_filter, scan_condition, cursors)
-        if scan_condition is None or self.problem or start_of_id(self.term):
-            return super().read(**cursors)
+        if scan_condition is None or self.problem or parse_job_id_prefix(self.term):
+            return super().read_current_page(**cursors)
         return search_page(
             self.queryset.filter(scan_condition),
             self.segments(),
             among=self.root_queryset.filter(scan_condition),
-            reach=selection.REACH,
+            reach=selection.MAX_JOBS_SCANNED_PER_PAGE,
             size=self.page_size,
             after=cursors.get("after"),
             before=cursors.get("before"),
         )
 
     def _read_text_search_page(
-        self, search_filter: Sieve, scan_condition: Q, cursors: Mapping[str, Cursor | None]
+        self, search_filter: SearchFilter, scan_condition: Q, cursors: Mapping[str, Cursor | None]
     ) -> Page:
         """Return the page of a text or message search.
 
@@ -226,13 +231,13 @@ class JobChangeList(KeysetChangeList):
             search_filter.candidates(self.queryset.filter(scan_condition)),
             self.segments(),
             among=self.root_queryset.filter(scan_condition),
-            reach=selection.SEARCH_STEP,
+            reach=selection.SEARCH_BATCH_SIZE,
             size=self.page_size,
             accepts=search_filter.accepts,
             seconds=selection.SEARCH_SECONDS,
             **cursors,
         )
-        self.skipped_note = skipped_text(search_filter.skipped)
+        self.skipped_note = describe_skipped_masked_arguments(search_filter.skipped)
         # Indexes find the jobs of a unique key or a type however old they are.
         if page.stopped and self.wanted.named and {*self.wanted.texts} <= {"search", "state"}:
             rows, free_rows = (
@@ -245,17 +250,17 @@ class JobChangeList(KeysetChangeList):
         return page
 
     @property
-    def stopped_note(self) -> str:
+    def partial_search_note(self) -> str:
         """Return a note on how far an unfinished search got."""
-        if not (self.page.stopped and self.wanted.sieve()):
+        if not (self.page.stopped and self.wanted.search_filter()):
             text = _("The search stopped after %(count)s jobs. More jobs may match.")
-            return text % {"count": format_number(selection.REACH)}
+            return text % {"count": format_number(selection.MAX_JOBS_SCANNED_PER_PAGE)}
         values = self.page.stopped.values
         stopped_at = next((value for value in values if isinstance(value, datetime)), None)
         text = _("The search got as far as the jobs of %(time)s. More jobs may match.")
-        return text % {"time": cells.exact(stopped_at or instant_of(values[-1]))}
+        return text % {"time": cells.format_exact_time(stopped_at or get_id_timestamp(values[-1]))}
 
-    def _tab_counts(self) -> Mapping[str, monitor.Capped]:
+    def _tab_counts(self) -> Mapping[str, monitor.CappedCount]:
         """Return the number of matching jobs by state and timing, where it can be counted."""
         counts = (
             {}
@@ -264,9 +269,11 @@ class JobChangeList(KeysetChangeList):
         )
         with suppress(StatementTimeout), statement_timeout():
             if not self.narrowed:
-                counts |= timing_counts(now=self.wanted.now)
-            elif not (self.problem or self.wanted.sieve()):
-                counts = count_matches(self.root_queryset, self.wanted, named=self._named)
+                counts |= count_scheduled_jobs_by_timing(now=self.wanted.now)
+            elif not (self.problem or self.wanted.search_filter()):
+                counts = count_matches(
+                    self.root_queryset, self.wanted, named=self._name_search_condition
+                )
         return counts
 
     @property
@@ -305,7 +312,7 @@ class JobChangeList(KeysetChangeList):
     @property
     def choices(self) -> list[tuple[str, Promise, str, list[str]]]:
         """The drop-down filters, each as its parameter, label, chosen value and all values."""
-        pumps = monitor.pump_views(clock=self.wanted.now, gone=False)
+        pumps = monitor.read_pump_views(clock=self.wanted.now, gone=False)
         filters = (
             ("queue", gettext_lazy("Queue"), monitor.known_queues(pumps)),
             ("type", gettext_lazy("Type"), monitor.known_wire_names(pumps)),
@@ -326,12 +333,12 @@ class JobChangeList(KeysetChangeList):
     @property
     def narrowed(self) -> bool:
         """Whether a search or any filter other than the tab is active."""
-        return bool(self.query) or any(map(self.params.get, FILTERED_BY))
+        return bool(self.query) or any(map(self.params.get, FILTER_PARAMS))
 
     @property
-    def cleared_link(self) -> str:
+    def clear_filters_link(self) -> str:
         """Return the URL of the same tab without conditions."""
-        return self.get_query_string(remove=["q", *FILTERED_BY])
+        return self.get_query_string(remove=["q", *FILTER_PARAMS])
 
     @property
     def order_note(self) -> str:
@@ -345,7 +352,7 @@ class JobChangeList(KeysetChangeList):
     def _build_tab(
         self,
         label: object,
-        number: monitor.Capped | None,
+        number: monitor.CappedCount | None,
         state: str | None = None,
         timing: str | None = None,
     ) -> Tab:
@@ -355,7 +362,7 @@ class JobChangeList(KeysetChangeList):
         return Tab(str(label), link, number, (self.state, self.timing) == (state, timing))
 
 
-def job_filter(request: HttpRequest, *, now: datetime) -> monitor.JobConditions:
+def parse_job_conditions(request: HttpRequest, *, now: datetime) -> monitor.JobConditions:
     """Return the conditions in a URL, with times in the zone that the admin shows.
 
     The list's form also sends its empty fields, which are not conditions. Raises ``InvalidOption``.
@@ -365,16 +372,16 @@ def job_filter(request: HttpRequest, *, now: datetime) -> monitor.JobConditions:
         for text in filter(None, request.GET.getlist(name)):
             if conditions.setdefault(name, text) != text:
                 raise InvalidOption(name, text, _("use each condition once"))
-    term, name_condition = trim(term_of(request)), None
-    if not sees_sensitive(request):
+    term, name_condition = strip_invisible(get_search_term(request)), None
+    if not can_view_sensitive_data(request):
         for name in conditions.keys() & {selection.SEARCH, selection.MESSAGE}:
             raise InvalidOption(name, "...", _("your account lacks “Can view sensitive job data”"))
     elif term:
         if conditions.setdefault(selection.SEARCH, term) != term:
             raise InvalidOption(selection.SEARCH, "...", _("use each condition once"))
-        name_condition = search(term_of(request))
+        name_condition = search(get_search_term(request))
         with suppress(InvalidOption):  # Most terms are not tags.
             name_condition |= monitor.JobConditions(
                 {"tag": term} if "=" in term else {}, now
-            ).narrow_to(None)
+            ).to_q_for_state(None)
     return monitor.JobConditions(conditions, now, timezone.get_current_timezone(), name_condition)

@@ -25,17 +25,19 @@ from backwave_django.models import Job
 from backwave_django.monitor.formats import format_number
 
 #: The limits of one request, because a web server aborts a request that takes much longer.
-MAX_AT_ONCE: Final = bounds.MAX_COUNTED
-LONGEST: Final = timedelta(seconds=15)
+MAX_JOBS_PER_ACTION: Final = bounds.MAX_ROWS_COUNTED_PER_PAGE
+ACTION_TIME_LIMIT: Final = timedelta(seconds=15)
 #: The key of the search term, beside the conditions that commands also accept.
-SEARCH: Final = "search"
+SEARCH_FILTER_KEY: Final = "search"
 #: The maximum number of jobs that a page lists, and of types and queues that it names.
 MAX_LISTED: Final = 20
 MAX_NAMED: Final = 5
 
 
-class Portion:
-    """The job IDs that one request acts on: at most ``MAX_AT_ONCE``, for at most ``LONGEST``.
+class BoundedJobIds:
+    """The job IDs that one request acts on.
+
+    It yields at most ``MAX_JOBS_PER_ACTION``, for at most ``ACTION_TIME_LIMIT``.
 
     After an iteration, ``has_more`` tells whether one of these limits has ended it.
     """
@@ -45,10 +47,10 @@ class Portion:
         self.has_more = False
 
     def __iter__(self) -> Iterator[UUID]:
-        deadline = monotonic() + LONGEST.total_seconds()
+        deadline = monotonic() + ACTION_TIME_LIMIT.total_seconds()
         for number, job_id in enumerate(self._ids):
             ends_batch = number and not number % bounds.MAX_BATCH
-            if number == MAX_AT_ONCE or (ends_batch and monotonic() >= deadline):
+            if number == MAX_JOBS_PER_ACTION or (ends_batch and monotonic() >= deadline):
                 self.has_more = True
                 return
             yield job_id
@@ -57,28 +59,28 @@ class Portion:
 class JobSelection(Struct, frozen=True, dict=True):
     """The jobs chosen for an admin action. ``kinds`` counts them; ``jobs`` has the first ones.
 
-    ``selection`` is set if the user chose all jobs that match the conditions ``by``. These are
-    counted up to ``MAX_AT_ONCE + 1``. ``back`` is the URL of the list that the jobs were chosen
-    from, and ``hidden`` holds the form fields that select them again. ``sees_queues`` is true if
-    the user may see who paused a queue, and why. ``sees_arguments`` and ``sees_schedules`` say
-    whether they may see those.
+    ``selection`` is set if the user chose all jobs that match the conditions ``filter_values``.
+    These are counted up to ``MAX_JOBS_PER_ACTION + 1``. ``back_url`` is the URL of the list that
+    the jobs were chosen from, and ``hidden`` holds the form fields that select them again.
+    ``sees_queues`` is true if the user may see who paused a queue, and why. ``sees_arguments`` and
+    ``sees_schedules`` say whether they may see those.
     """
 
     jobs: Sequence[Job]
-    kinds: Counter[monitor.Kind]
-    back: str = ""
+    kinds: Counter[monitor.JobCategory]
+    back_url: str = ""
     hidden: Sequence[tuple[str, str]] = ()
     selection: monitor.Selection | None = None
-    by: Mapping[str, str] = field(default_factory=dict)
+    filter_values: Mapping[str, str] = field(default_factory=dict)
     sees_queues: bool = False
     sees_arguments: bool = False
     sees_schedules: bool = False
 
     @classmethod
-    def of(cls, jobs: Sequence[Job], **options: Any) -> JobSelection:
+    def from_jobs(cls, jobs: Sequence[Job], **options: Any) -> JobSelection:
         """Return a selection of these jobs."""
         kinds = Counter(
-            monitor.Kind(
+            monitor.JobCategory(
                 job.wire_name,
                 job.queue,
                 job.state,
@@ -91,43 +93,45 @@ class JobSelection(Struct, frozen=True, dict=True):
 
     @property
     def total(self) -> int:
-        """The number of jobs, counted up to ``MAX_AT_ONCE + 1``."""
+        """The number of jobs, counted up to ``MAX_JOBS_PER_ACTION + 1``."""
         return self.kinds.total()
 
     @cached_property
-    def repeats(self) -> int:
+    def succeeded_duplicate_count(self) -> int:
         """The number of jobs whose unique key has succeeded in another job since."""
         has_keys = any(kind.has_key for kind in self.kinds)
         return len(operations.find_repeats(self.ids())) if has_keys else 0
 
-    def among(self, states: frozenset[JobState]) -> int:
+    def count_in_states(self, states: frozenset[JobState]) -> int:
         """Return how many of the jobs are in one of ``states``."""
         return sum(number for kind, number in self.kinds.items() if kind.state in states)
 
-    def ids(self, *, without: Q | None = None) -> Portion:
+    def ids(self, *, without: Q | None = None) -> BoundedJobIds:
         """Return the jobs' IDs for this request, except for the jobs that match ``without``."""
         if self.selection is not None:
-            return Portion(self.selection.ids(without=without))
+            return BoundedJobIds(self.selection.ids(without=without))
         ids = [job.pk for job in self.jobs]
         if without:
             rows = Job.objects.using(get_config().database).filter(without, pk__in=ids)
             skipped = set(rows.values_list("pk", flat=True))
             ids = [job_id for job_id in ids if job_id not in skipped]
-        return Portion(ids)
+        return BoundedJobIds(ids)
 
     def facts(self) -> Iterator[object]:
         """Yield lines for the confirmation page: the search, and a summary of the jobs."""
-        if SEARCH in self.by:
-            yield format_html("{} <code>{}</code>", _("Search:"), self.by[SEARCH])
+        if SEARCH_FILTER_KEY in self.filter_values:
+            yield format_html(
+                "{} <code>{}</code>", _("Search:"), self.filter_values[SEARCH_FILTER_KEY]
+            )
         if self.selection is not None and self.selection.tenant_note:
             yield self.selection.tenant_note
         if self.selection is not None and self.selection.skipped:
-            yield monitor.skipped_text(self.selection.skipped)
+            yield monitor.describe_skipped_masked_arguments(self.selection.skipped)
         if self.total == 1:
             yield cells.state_badge(self.jobs[0].state)
-        elif self.total > MAX_AT_ONCE:
+        elif self.total > MAX_JOBS_PER_ACTION:
             text = _("More than %(most)s jobs match. The action takes the first %(most)s of them.")
-            yield text % {"most": format_number(MAX_AT_ONCE)}
+            yield text % {"most": format_number(MAX_JOBS_PER_ACTION)}
         elif self.total:
             text = ngettext("%(count)s job", "%(count)s jobs", self.total)
             yield text % {"count": format_number(self.total)}
@@ -140,18 +144,22 @@ class JobSelection(Struct, frozen=True, dict=True):
     def samples(self) -> list[object]:
         """Return the ID, type, state and visible arguments of the first jobs, as HTML."""
         # Every process imports this module, and only pages need these two.
-        from backwave_django.admin.display.redaction import preview_of  # noqa: PLC0415
-        from backwave_django.monitor.jobs.details import previews  # noqa: PLC0415
+        from backwave_django.admin.display.redaction import render_arguments_preview  # noqa: PLC0415
+        from backwave_django.monitor.jobs.details import read_payload_and_error_previews  # noqa: PLC0415
 
         jobs = self.jobs[:MAX_LISTED]
-        previews_by_id = previews([job.pk for job in jobs]) if self.sees_arguments else {}
+        previews_by_id = (
+            read_payload_and_error_previews([job.pk for job in jobs]) if self.sees_arguments else {}
+        )
         return [
             format_html(
                 "<code>{}</code> {} ({}) {}",
                 job.pk,
                 job.wire_name,
                 job.get_state_display(),
-                preview_of(previews_by_id[job.pk][0]) if job.pk in previews_by_id else "",
+                render_arguments_preview(previews_by_id[job.pk][0])
+                if job.pk in previews_by_id
+                else "",
             )
             for job in jobs
         ]

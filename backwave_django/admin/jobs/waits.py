@@ -8,16 +8,16 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from backwave_django import monitor, operations
-from backwave_django.admin.base.actions import Action, ActionForm, ActionMessage, unchanged
+from backwave_django.admin.base.actions import Action, ActionForm, ActionMessage, unchanged_message
 from backwave_django.admin.jobs.selection import JobSelection
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.checkpoints import WaitKind
-from backwave_django.core.texts import trim
+from backwave_django.core.strings import strip_invisible
 from backwave_django.jobs.payload.documents import read_json
 
 
 def _pending_wait_names(target: JobSelection, *kinds: WaitKind) -> list[str]:
-    return [wait.name for wait in monitor.waits_of(target.jobs[0]) if wait.kind in kinds]
+    return [wait.name for wait in monitor.get_open_waits(target.jobs[0]) if wait.kind in kinds]
 
 
 def _find_pending_wait(target: JobSelection, typed_name: str, *kinds: WaitKind) -> str:
@@ -26,7 +26,7 @@ def _find_pending_wait(target: JobSelection, typed_name: str, *kinds: WaitKind) 
     Raises ``InvalidOption`` if the job has no such wait.
     """
     names = _pending_wait_names(target, *kinds)
-    for name in (typed_name, trim(typed_name)):
+    for name in (typed_name, strip_invisible(typed_name)):
         if name in names:
             return name
     text = _("the job does not wait for “%(name)s” now") % {"name": typed_name}
@@ -51,7 +51,7 @@ class EventForm(ActionForm):
         if len(names := _pending_wait_names(target, WaitKind.EVENT)) > 1:
             self.fields["name"].widget = forms.Select(choices=[(name, name) for name in names])
 
-    def values_of(self, target: JobSelection) -> dict[str, Any]:
+    def get_initial_values(self, target: JobSelection) -> dict[str, Any]:
         """Return the first event that the job is waiting for, as the initial name."""
         return {"name": next(iter(_pending_wait_names(target, WaitKind.EVENT)), "")}
 
@@ -74,7 +74,7 @@ def _send_event(
     value = read_json(values["value"], option="value") if values["value"] else None
     job_result = operations.send_event(target.jobs[0].pk, name, value, **actor_and_now)
     if not job_result.result.changed:
-        return unchanged(job_result.detail or _("the job no longer exists"))
+        return unchanged_message(job_result.detail or _("the job no longer exists"))
     return ActionMessage(_("Sent the event “%(name)s”.") % {"name": name})
 
 
@@ -84,7 +84,7 @@ def _end_wait(
     name = _find_pending_wait(target, values["name"], WaitKind.SNOOZE, WaitKind.EVENT)
     job_result = operations.end_wait(target.jobs[0].pk, name, **actor_and_now)
     if not job_result.result.changed:
-        return unchanged(job_result.detail or _("the job no longer exists"))
+        return unchanged_message(job_result.detail or _("the job no longer exists"))
     return ActionMessage(_("Ended the wait “%(name)s”. The job is due now.") % {"name": name})
 
 

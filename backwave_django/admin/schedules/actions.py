@@ -10,24 +10,30 @@ from django.utils.translation import gettext_lazy
 from msgspec.structs import replace
 
 from backwave_django import monitor, operations
-from backwave_django.admin.base.actions import Action, ActionMessage, unchanged
-from backwave_django.admin.schedules.forms import ScheduleForm, arguments_of, schedulable_types
-from backwave_django.core.actions import ActionResult, ScheduleAnswer
+from backwave_django.admin.base.actions import Action, ActionMessage, unchanged_message
+from backwave_django.admin.schedules.forms import (
+    ScheduleForm,
+    decode_schedule_arguments,
+    schedulable_types,
+)
+from backwave_django.core.actions import ActionResult, ScheduleActionResult
 from backwave_django.core.errors import InvalidOption
-from backwave_django.jobs.schedules import spec_for_user
+from backwave_django.jobs.schedules import build_operator_schedule_spec
 
 if TYPE_CHECKING:
     from django_stubs_ext import StrPromise
 
 
-def _describe_result(response: ScheduleAnswer, success_text: StrPromise | str) -> ActionMessage:
+def _describe_result(
+    response: ScheduleActionResult, success_text: StrPromise | str
+) -> ActionMessage:
     if response.result is ActionResult.DONE:
         return ActionMessage(success_text % {"schedule": response.name}, key=response.name)
-    return unchanged(response.detail or response.result)
+    return unchanged_message(response.detail or response.result)
 
 
 def _make_action_handler(
-    operation: Callable[..., ScheduleAnswer], success_text: StrPromise
+    operation: Callable[..., ScheduleActionResult], success_text: StrPromise
 ) -> Callable[..., ActionMessage]:
     """Wrap a schedule operation as the handler of an admin action.
 
@@ -51,12 +57,12 @@ def _save_schedule(
     """
     row = None if view is None else view.schedule
     every = values["every"].strip()
-    spec = spec_for_user(
+    spec = build_operator_schedule_spec(
         name=values["name"],
         wire_name=values["wire_name"],
         arguments=values["arguments"]
         if row is None
-        else values.get("arguments", arguments_of(row)),
+        else values.get("arguments", decode_schedule_arguments(row)),
         cron=values["cron"].strip() or None,
         every=monitor.parse_duration(every, option="every") if every else None,
         timezone=values["timezone"].strip(),
@@ -65,7 +71,10 @@ def _save_schedule(
         catch_up=values["catch_up"],
         no_overlap=values["no_overlap"],
     )
-    if row is None and monitor.schedule_view(spec.name, clock=actor_and_now["now"]) is not None:
+    if (
+        row is None
+        and monitor.read_schedule_view(spec.name, clock=actor_and_now["now"]) is not None
+    ):
         raise InvalidOption("name", spec.name, _("a schedule with this name exists"))
     if row is not None and "arguments" not in values:
         spec = replace(spec, payload=row.payload, payload_version=row.payload_version)
@@ -80,7 +89,7 @@ def _warn_if_none_schedulable(_view: monitor.ScheduleView | None) -> list[str]:
     return [_("No job type allows this. Declare one with @backwave.job(..., schedulable=True).")]
 
 
-ADD: Final[Action[None]] = Action(
+ADD_SCHEDULE_ACTION: Final[Action[None]] = Action(
     name="add",
     permission="add_schedule",
     label=gettext_lazy("Add schedule"),
@@ -123,7 +132,7 @@ ACTIONS: Final[tuple[Action[monitor.ScheduleView], ...]] = (
         permission="trigger_schedule",
         label=gettext_lazy("Run schedule now"),
         effect=gettext_lazy("The schedule enqueues one job now. Its next runs stay as planned."),
-        applies_to=lambda view: view.standing is not monitor.ScheduleStatus.RETIRED,
+        applies_to=lambda view: view.status is not monitor.ScheduleStatus.RETIRED,
         run=_make_action_handler(
             operations.trigger_schedule,
             gettext_lazy("Enqueued a job of schedule %(schedule)s."),
@@ -145,7 +154,7 @@ ACTIONS: Final[tuple[Action[monitor.ScheduleView], ...]] = (
         permission="change_schedule",
         label=gettext_lazy("Change schedule"),
         effect=gettext_lazy("The change applies to the next run."),
-        applies_to=lambda view: not view.of_code,
+        applies_to=lambda view: not view.is_defined_in_code,
         warnings=_warn_if_none_schedulable,
         form=ScheduleForm,
         run=_save_schedule,
@@ -156,9 +165,9 @@ ACTIONS: Final[tuple[Action[monitor.ScheduleView], ...]] = (
         label=gettext_lazy("Delete schedule"),
         effect=gettext_lazy("You cannot undo this. Jobs that the schedule has enqueued remain."),
         applies_to=lambda view: (
-            not view.of_code
+            not view.is_defined_in_code
             or bool(view.schedule.shape)
-            or view.standing is monitor.ScheduleStatus.RETIRED
+            or view.status is monitor.ScheduleStatus.RETIRED
         ),
         run=_make_action_handler(
             operations.delete_schedule, gettext_lazy("Deleted schedule %(schedule)s.")

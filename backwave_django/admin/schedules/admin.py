@@ -10,59 +10,66 @@ from django.utils.html import format_html
 from django.utils.translation import gettext_lazy
 
 from backwave_django import monitor
-from backwave_django.admin.base.actions import About, ActingAdmin
-from backwave_django.admin.base.pages import OnePageAdmin
-from backwave_django.admin.base.permissions import has_perm, sees_sensitive
+from backwave_django.admin.base.actions import ConfirmationDetails, RowActionsAdmin
+from backwave_django.admin.base.pages import SinglePageListAdmin
+from backwave_django.admin.base.permissions import can_view_sensitive_data, has_perm
 from backwave_django.admin.display import cells
-from backwave_django.admin.schedules.actions import ACTIONS, ADD
+from backwave_django.admin.schedules.actions import ACTIONS, ADD_SCHEDULE_ACTION
 
-IN_CODE: Final = gettext_lazy("This schedule is defined in code. Change it there.")
+DEFINED_IN_CODE_NOTE: Final = gettext_lazy("This schedule is defined in code. Change it there.")
 
 
-class ScheduleAdmin(OnePageAdmin, ActingAdmin):
+class ScheduleAdmin(SinglePageListAdmin, RowActionsAdmin):
     """A list of schedules, and a page for each."""
 
     row_actions = ACTIONS
-    adds = ADD
-    kind = "schedule"
+    add_action = ADD_SCHEDULE_ACTION
+    audit_target_kind = "schedule"
 
     def get_target(
         self, request: HttpRequest, key: str, *, clock: datetime
     ) -> monitor.ScheduleView | None:
         """Return a schedule, paused and retired ones included."""
-        return monitor.schedule_view(key, clock=clock)
+        return monitor.read_schedule_view(key, clock=clock)
 
-    def about(self, target: monitor.ScheduleView, *, clock: datetime) -> About:
+    def describe_target(
+        self, target: monitor.ScheduleView, *, clock: datetime
+    ) -> ConfirmationDetails:
         """Describe a schedule for the confirmation page: its status and when it runs."""
-        from backwave_django.admin.schedules.pages import row_of  # noqa: PLC0415
+        from backwave_django.admin.schedules.pages import build_schedule_row  # noqa: PLC0415
 
-        row = row_of(target, clock=clock)
-        code_note = [IN_CODE] if target.of_code else []
-        return About(target.schedule, [row.badge, f"{row.rule or '-'} · {row.raw}", *code_note])
+        row = build_schedule_row(target, clock=clock)
+        code_note = [DEFINED_IN_CODE_NOTE] if target.is_defined_in_code else []
+        return ConfirmationDetails(
+            target.schedule, [row.badge, f"{row.rule or '-'} · {row.raw}", *code_note]
+        )
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return the template context, with a row for each schedule.
 
         If there are too many schedules, it has only some of them.
         """
-        from backwave_django.admin.display.charts import day_chart  # noqa: PLC0415
-        from backwave_django.admin.schedules.pages import row_of  # noqa: PLC0415
-        from backwave_django.monitor.schedules import MAX_FURTHER  # noqa: PLC0415
+        from backwave_django.admin.display.charts import upcoming_runs_chart  # noqa: PLC0415
+        from backwave_django.admin.schedules.pages import build_schedule_row  # noqa: PLC0415
+        from backwave_django.monitor.schedules import MAX_EXTRA_SCHEDULES  # noqa: PLC0415
 
         first_name = request.GET.get("from", "").strip()
-        views = monitor.schedule_views(clock=clock, begin=first_name)
+        views = monitor.read_schedule_views(clock=clock, begin=first_name)
         is_partial_list = bool(first_name) or (
-            len(views) >= MAX_FURTHER and self.get_queryset(request)[len(views) :].exists()
+            len(views) >= MAX_EXTRA_SCHEDULES and self.get_queryset(request)[len(views) :].exists()
         )
         return {
             "begin": first_name,
             "is_part": is_partial_list,
-            "rows": [(row_of(view, clock=clock), self.row_url(view.schedule.pk)) for view in views],
-            "chart": None if is_partial_list else day_chart(views, clock=clock),
+            "rows": [
+                (build_schedule_row(view, clock=clock), self.row_url(view.schedule.pk))
+                for view in views
+            ],
+            "chart": None if is_partial_list else upcoming_runs_chart(views, clock=clock),
             "may_add": self.has_add_permission(request),
         }
 
-    def details(
+    def get_detail_context(
         self, request: HttpRequest, target: monitor.ScheduleView, *, clock: datetime
     ) -> dict[str, Any]:
         """Return the context of a schedule's page, with its next and its last runs."""
@@ -70,16 +77,22 @@ class ScheduleAdmin(OnePageAdmin, ActingAdmin):
 
         name = target.schedule.name
         return {
-            **page_context(target, clock=clock, sees_arguments=sees_sensitive(request)),
+            **page_context(target, clock=clock, sees_arguments=can_view_sensitive_data(request)),
             "title": name,
-            "runs": [self._run(run, clock) for run in target.runs],
-            "in_code": IN_CODE if target.of_code else "",
+            "runs": [self._build_run_row(run, clock) for run in target.runs],
+            "in_code": DEFINED_IN_CODE_NOTE if target.is_defined_in_code else "",
             "buttons": self.buttons(request, target, target.schedule),
             "back": self.url("changelist"),
             "sees_jobs": has_perm(request, "view_job"),
         }
 
-    def _run(self, run: monitor.Run, clock: datetime) -> tuple[object, object, object]:
+    def _build_run_row(
+        self, run: monitor.ScheduledRun, clock: datetime
+    ) -> tuple[object, object, object]:
         url = self.url("change", run.id, model="job")
-        link = format_html('<a href="{}">{}</a>', url, cells.exact(run.scheduled_for))
-        return link, cells.state_badge(run.state), cells.instant(run.terminal_at, now=clock)
+        link = format_html('<a href="{}">{}</a>', url, cells.format_exact_time(run.scheduled_for))
+        return (
+            link,
+            cells.state_badge(run.state),
+            cells.relative_time_html(run.terminal_at, now=clock),
+        )

@@ -13,12 +13,12 @@ from django.utils.translation import gettext_lazy
 
 from backwave_django import monitor
 from backwave_django.admin.base.actions import ActionForm
-from backwave_django.admin.base.permissions import sees_sensitive
-from backwave_django.admin.run_form import JsonField, typed_arguments
+from backwave_django.admin.base.permissions import can_view_sensitive_data
+from backwave_django.admin.run_form import JsonField, coerce_json_arguments
 from backwave_django.core import bounds
 from backwave_django.core.cron import MAX_EXPRESSION_CHARS
 from backwave_django.core.errors import UnknownJobType, UsageError
-from backwave_django.core.texts import same_word
+from backwave_django.core.strings import match_ignoring_case
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.payload.codec import decode_call
 from backwave_django.models import Schedule
@@ -100,11 +100,11 @@ class ScheduleForm(ActionForm):
         choice.choices = [(name, name) for name in schedulable_types()]
         if target is not None:
             self.fields["name"].disabled = True
-            if not sees_sensitive(request):
+            if not can_view_sensitive_data(request):
                 # Users who may not see the arguments leave them as they are.
                 del self.fields["arguments"]
 
-    def values_of(self, target: monitor.ScheduleView | None) -> dict[str, Any]:
+    def get_initial_values(self, target: monitor.ScheduleView | None) -> dict[str, Any]:
         """Return the schedule's values as the initial values of the fields."""
         if target is None:
             return {"timezone": settings.TIME_ZONE}
@@ -113,7 +113,9 @@ class ScheduleForm(ActionForm):
         return {
             "name": row.name,
             "wire_name": row.wire_name,
-            "arguments": json.dumps(arguments_of(row), ensure_ascii=False, default=str),
+            "arguments": json.dumps(
+                decode_schedule_arguments(row), ensure_ascii=False, default=str
+            ),
             "cron": row.cron or "",
             "every": "" if every is None else f"{every:.6f}".rstrip("0").rstrip("."),
             "timezone": row.timezone,
@@ -123,21 +125,21 @@ class ScheduleForm(ActionForm):
             "priority": row.priority,
         }
 
-    def field_of(self, error: UsageError) -> str:
+    def field_name_for_error(self, error: UsageError) -> str:
         """Return the name of the field that an error is about.
 
         The default is ``arguments``.
         """
         if isinstance(error, UnknownJobType):
             return "wire_name"
-        option = super().field_of(error)
+        option = super().field_name_for_error(error)
         return _FIELD_BY_OPTION.get(option, option)
 
     def clean_arguments(self) -> object:
         """Return the arguments with the types that the job function declares."""
         job_type = registry.find(self.cleaned_data.get("wire_name", ""))
         arguments = self.cleaned_data["arguments"]
-        return arguments if job_type is None else typed_arguments(job_type, arguments)
+        return arguments if job_type is None else coerce_json_arguments(job_type, arguments)
 
     def clean_queue(self) -> str:
         """Refuse a queue that nothing uses, unless the schedule has it already."""
@@ -145,7 +147,7 @@ class ScheduleForm(ActionForm):
         if queue in {"", self.initial.get("queue")}:
             return queue
         in_use = monitor.queues_in_use()
-        if known_queue := same_word(queue, in_use):
+        if known_queue := match_ignoring_case(queue, in_use):
             return known_queue
         message = _("No group serves this queue. Use one of: %(queues)s.")
         raise forms.ValidationError(message, params={"queues": ", ".join(sorted(in_use)[:20])})
@@ -156,7 +158,7 @@ def schedulable_types() -> list[str]:
     return [job_type.wire_name for job_type in registry.all() if job_type.schedulable]
 
 
-def arguments_of(row: Schedule) -> object:
+def decode_schedule_arguments(row: Schedule) -> object:
     """Return a schedule's arguments for the form.
 
     Positional arguments are returned as a list, and keyword arguments as a dict.

@@ -12,10 +12,10 @@ from msgspec import Struct
 
 from backwave_django import monitor
 from backwave_django.admin.display import cells, redaction
-from backwave_django.admin.display.charts import Chart, runs_chart
-from backwave_django.core.cron import zone_of
+from backwave_django.admin.display.charts import Chart, recent_runs_chart
+from backwave_django.core.cron import load_timezone
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.keys import own_keys
+from backwave_django.core.limits.keys import job_limit_keys
 from backwave_django.core.schedules.schedule import SkipReason
 from backwave_django.monitor import ScheduleView, remedies
 from backwave_django.monitor.formats import format_number
@@ -51,7 +51,7 @@ class ScheduleListRow(Struct, frozen=True):
     skipped: str
 
 
-def row_of(view: ScheduleView, *, clock: datetime) -> ScheduleListRow:
+def build_schedule_row(view: ScheduleView, *, clock: datetime) -> ScheduleListRow:
     """Return the list row of a schedule."""
     row = view.schedule
     return ScheduleListRow(
@@ -60,19 +60,19 @@ def row_of(view: ScheduleView, *, clock: datetime) -> ScheduleListRow:
         queue=row.queue,
         rule=view.rule,
         raw=f"{view.raw} {row.timezone}" if row.cron else view.raw,
-        badge=cells.badge(*_STATUS_BADGES[view.standing], view.label),
+        badge=cells.badge(*_STATUS_BADGES[view.status], view.label),
         notes=tuple(_status_notes(view)),
         next_at=_format_next_run(view.next_at, row.timezone, clock=clock),
-        runs=runs_chart(view.runs),
-        last=cells.state_badge(view.runs[0].state) if view.runs else cells.NOTHING,
-        skipped=_skipped(view),
+        runs=recent_runs_chart(view.runs),
+        last=cells.state_badge(view.runs[0].state) if view.runs else cells.EMPTY_CELL,
+        skipped=_describe_skipped_runs(view),
     )
 
 
 def page_context(view: ScheduleView, *, clock: datetime, sees_arguments: bool) -> dict[str, Any]:
     """Return the template context of a schedule's page."""
-    row, list_row = view.schedule, row_of(view, clock=clock)
-    render = redaction.values_of if sees_arguments else redaction.shape_of
+    row, list_row = view.schedule, build_schedule_row(view, clock=clock)
+    render = redaction.render_masked_values if sees_arguments else redaction.render_value_shape
     return {
         "row": list_row,
         "view": view,
@@ -80,7 +80,7 @@ def page_context(view: ScheduleView, *, clock: datetime, sees_arguments: bool) -
         "facts": tuple(_schedule_facts(view, clock)),
         "next_runs": [
             (
-                cells.instant(run_at, now=clock),
+                cells.relative_time_html(run_at, now=clock),
                 *_format_in_schedule_and_user_zones(run_at, row.timezone),
             )
             for run_at in monitor.next_runs(view, clock=clock)
@@ -93,15 +93,15 @@ def page_context(view: ScheduleView, *, clock: datetime, sees_arguments: bool) -
 def _status_notes(view: ScheduleView) -> Iterator[str]:
     if view.problem:
         yield view.problem
-    if view.standing is monitor.ScheduleStatus.PAUSED and view.schedule.enabled:
+    if view.status is monitor.ScheduleStatus.PAUSED and view.schedule.enabled:
         text = _("All queues and schedules are paused. To resume them, run: %(command)s")
         yield text % {"command": remedies.command("backwave_resume") + " --all"}
-    if view.standing is monitor.ScheduleStatus.OVERDUE:
+    if view.status is monitor.ScheduleStatus.OVERDUE:
         yield _("The last run did not start. Start a pump that knows this job type.")
-    if view.standing is monitor.ScheduleStatus.FAILING:
+    if view.status is monitor.ScheduleStatus.FAILING:
         yield _("The last runs failed.")
     if view.missed_at is not None:
-        yield _("The run of %(at)s was skipped.") % {"at": cells.exact(view.missed_at)}
+        yield _("The run of %(at)s was skipped.") % {"at": cells.format_exact_time(view.missed_at)}
     if view.drift:
         text = _("Differs from the code (%(what)s). Run migrate to update the schedule.")
         yield text % {"what": ", ".join(view.drift)}
@@ -117,13 +117,13 @@ def _schedule_facts(view: ScheduleView, clock: datetime) -> Iterator[tuple[str, 
     yield _("Missed runs"), row.get_catch_up_display()
     overlap = _("skip if still running")
     yield _("Overlap"), overlap if row.no_overlap else _("allowed")
-    yield _("Skipped"), _skipped(view)
-    if view.of_code:
+    yield _("Skipped"), _describe_skipped_runs(view)
+    if view.is_defined_in_code:
         yield _("Saved by") if row.shape else _("Declared in code by"), row.owner
-    yield _("Created"), cells.instant(row.created_at, now=clock)
+    yield _("Created"), cells.relative_time_html(row.created_at, now=clock)
     if row.retired_at is not None:
-        yield _("Retired"), cells.instant(row.retired_at, now=clock)
-    for limit_key in own_keys(row.limit_key):
+        yield _("Retired"), cells.relative_time_html(row.retired_at, now=clock)
+    for limit_key in job_limit_keys(row.limit_key):
         yield _("Limit key"), limit_key
     if row.share:
         yield _("Share"), row.share
@@ -131,15 +131,15 @@ def _schedule_facts(view: ScheduleView, clock: datetime) -> Iterator[tuple[str, 
         yield _("About"), row.about
 
 
-def _skipped(view: ScheduleView) -> str:
+def _describe_skipped_runs(view: ScheduleView) -> str:
     row = view.schedule
     if not row.skipped or row.last_skipped_at is None:
-        return cells.NOTHING
+        return cells.EMPTY_CELL
     text = ngettext("%(count)s run", "%(count)s runs", row.skipped)
     reason = _SKIP_REASON_LABELS.get(row.last_skip_reason or "", "")
     params = {
         "count": format_number(row.skipped),
-        "at": cells.exact(row.last_skipped_at),
+        "at": cells.format_exact_time(row.last_skipped_at),
         "why": reason,
     }
     return (text + _(" (last: %(at)s, %(why)s)")) % params
@@ -147,17 +147,19 @@ def _skipped(view: ScheduleView) -> str:
 
 def _format_next_run(moment: datetime | None, zone: str, *, clock: datetime) -> object:
     if moment is None:
-        return cells.NOTHING
+        return cells.EMPTY_CELL
     in_schedule_zone, _in_user_zone = _format_in_schedule_and_user_zones(moment, zone)
     return format_html(
-        '{}<div class="bw-note">{}</div>', cells.instant(moment, now=clock), in_schedule_zone
+        '{}<div class="bw-note">{}</div>',
+        cells.relative_time_html(moment, now=clock),
+        in_schedule_zone,
     )
 
 
 def _format_in_schedule_and_user_zones(moment: datetime, zone: str) -> tuple[str, str]:
     """Return an instant in the schedule's time zone, and in the user's."""
     try:
-        in_schedule_zone = moment.astimezone(zone_of(zone))
+        in_schedule_zone = moment.astimezone(load_timezone(zone))
     except (InvalidOption, OverflowError):  # a zone, or a date in it, that this machine lacks
         in_schedule_zone = moment
-    return f"{in_schedule_zone:%Y-%m-%d %H:%M:%S %Z}", cells.exact(moment)
+    return f"{in_schedule_zone:%Y-%m-%d %H:%M:%S %Z}", cells.format_exact_time(moment)

@@ -12,34 +12,34 @@ from heapq import heappop, heappush
 from itertools import count
 from operator import itemgetter
 
-from backwave_django.core.claim.turns import Head, TurnOrder
+from backwave_django.core.claim.turns import SubqueueHead, TurnOrder
 from backwave_django.core.limits.capacity import Capacity
-from backwave_django.core.limits.keys import own_keys
-from backwave_django.core.limits.subqueues import Position, Subqueue
+from backwave_django.core.limits.keys import job_limit_keys
+from backwave_django.core.limits.subqueues import JobPosition, Subqueue
 
 
-class Backlog:
+class LevelBacklog:
     """The subqueues of one level that have due jobs, as far as one pump knows."""
 
     def __init__(self) -> None:
         self._turn_counter = count()
-        self.heads: dict[Subqueue, Head] = {}
+        self.heads: dict[Subqueue, SubqueueHead] = {}
         self.ready = TurnOrder(self._turn_counter)
         #: The subqueues that wait for each key.
         self.blocked: dict[str, TurnOrder] = {}
-        self.openings = Openings()
+        self.openings = BlockingKeyTimers()
         #: The shares in which a subqueue owes a turn.
-        self.owed: set[str] = set()
+        self.shares_owing_turn: set[str] = set()
         #: The subqueues that have waited for several keys since their last start, longest first.
         self.starving: dict[Subqueue, None] = {}
         #: The subqueues with several keys for which a slot is reserved.
         self.reserving: set[Subqueue] = set()
 
-    def order_of(self, head: Head) -> TurnOrder:
+    def turn_order_containing(self, head: SubqueueHead) -> TurnOrder:
         """Return the set of subqueues that ``head`` is in."""
         return self.ready if head.blocked_by is None else self.blocked[head.blocked_by]
 
-    def add(self, first_positions: Mapping[Subqueue, Position]) -> None:
+    def add(self, first_positions: Mapping[Subqueue, JobPosition]) -> None:
         """Learn of subqueues, each with one of its due jobs.
 
         A new subqueue joins those that already wait for one of its keys. It would otherwise take
@@ -48,27 +48,29 @@ class Backlog:
         for subqueue, first in sorted(first_positions.items(), key=itemgetter(1)):
             head = self.heads.get(subqueue)
             if head is None:
-                keys = own_keys(subqueue.key)
-                head = self.heads[subqueue] = Head(subqueue, keys, first, next(self._turn_counter))
+                keys = job_limit_keys(subqueue.key)
+                head = self.heads[subqueue] = SubqueueHead(
+                    subqueue, keys, first, next(self._turn_counter)
+                )
                 if self.blocked:
                     head.blocked_by = next((key for key in keys if key in self.blocked), None)
-                self.order_of(head).add(head)
+                self.turn_order_containing(head).add(head)
             elif first < head.first:
-                self.order_of(head).set_first(head, first)
+                self.turn_order_containing(head).set_oldest_job_position(head, first)
 
     def remove(self, subqueue: Subqueue) -> None:
         """Forget a subqueue that has no due jobs, if it is known."""
         if head := self.heads.pop(subqueue, None):
             self._remove_from_turn_order(head)
-            self.end_wait(head)
+            self.clear_wait_history(head)
 
-    def end_wait(self, head: Head) -> None:
+    def clear_wait_history(self, head: SubqueueHead) -> None:
         """Forget what a subqueue has waited for, because it has started a job."""
         head.waited_for = frozenset()
         self.starving.pop(head.subqueue, None)
         self.reserving.discard(head.subqueue)
 
-    def block(self, head: Head, full_keys: Mapping[str, Capacity]) -> str:
+    def block(self, head: SubqueueHead, full_keys: Mapping[str, Capacity]) -> str:
         """Block a subqueue behind the one of its ``full_keys`` keys that opens last.
 
         Return that key.
@@ -82,7 +84,7 @@ class Backlog:
             head.blocked_by = key
             if key not in self.blocked:
                 self.blocked[key] = TurnOrder(self._turn_counter)
-                self.openings.note(key, full_keys[key])
+                self.openings.record_capacity(key, full_keys[key])
             self.blocked[key].add(head)
         return key
 
@@ -93,15 +95,15 @@ class Backlog:
             head.blocked_by = None
             self.ready.add(head)
 
-    def _remove_from_turn_order(self, head: Head) -> None:
-        order = self.order_of(head)
+    def _remove_from_turn_order(self, head: SubqueueHead) -> None:
+        order = self.turn_order_containing(head)
         order.remove(head)
         if head.blocked_by is not None and not order:
             del self.blocked[head.blocked_by]
             self.openings.forget(head.blocked_by)
 
 
-class Openings:
+class BlockingKeyTimers:
     """When each key that blocks subqueues may have capacity again."""
 
     def __init__(self) -> None:
@@ -114,11 +116,11 @@ class Openings:
         self._heap: list[tuple[datetime, str]] = []
 
     @property
-    def has_untimed(self) -> bool:
+    def has_keys_without_open_time(self) -> bool:
         """Whether a key blocks jobs until a time that nobody knows."""
         return bool(self._keys_to_recheck or self._zero_limit_keys)
 
-    def note(self, key: str, capacity: Capacity) -> None:
+    def record_capacity(self, key: str, capacity: Capacity) -> None:
         """Record what has just been measured about a key."""
         opens_at, previous_opens_at = capacity.opens_at(), self._opens_at_by_key.get(key)
         self.forget(key)
@@ -137,15 +139,15 @@ class Openings:
         self._zero_limit_keys.discard(key)
         self._opens_at_by_key.pop(key, None)
 
-    def next_time(self) -> datetime | None:
+    def next_open_time(self) -> datetime | None:
         """Return when the next rate or hold lets a job start."""
         while self._heap and self._opens_at_by_key.get(self._heap[0][1]) != self._heap[0][0]:
             heappop(self._heap)
         return self._heap[0][0] if self._heap else None
 
-    def due(self, *, now: datetime) -> Collection[str]:
+    def keys_to_recheck(self, *, now: datetime) -> Collection[str]:
         """Return the keys that may have capacity ``now``, unless an operator has acted."""
-        while (opens_at := self.next_time()) is not None and opens_at <= now:
+        while (opens_at := self.next_open_time()) is not None and opens_at <= now:
             key = heappop(self._heap)[1]
             del self._opens_at_by_key[key]
             self._keys_to_recheck[key] = None

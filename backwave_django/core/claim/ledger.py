@@ -12,10 +12,10 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from backwave_django.core.bounds import MAX_CAP
+from backwave_django.core.bounds import MAX_CONCURRENCY_LIMIT
 from backwave_django.core.claim.tables import ClaimTables
-from backwave_django.core.limits.capacity import Capacity, Waiter
-from backwave_django.core.limits.keys import UNLIMITED, own_keys
+from backwave_django.core.limits.capacity import BlockedSubqueue, Capacity
+from backwave_django.core.limits.keys import UNLIMITED, job_limit_keys
 from backwave_django.core.limits.rates import is_strict
 from backwave_django.core.limits.reservations import plan_reservations
 from backwave_django.core.limits.subqueues import QueueAndKey, Subqueue
@@ -23,7 +23,7 @@ from backwave_django.core.limits.subqueues import QueueAndKey, Subqueue
 _KEYS_PER_STATEMENT: Final = 500
 
 
-class Ledger:
+class CapacityLedger:
     """The capacities that one claim has measured, by limit key.
 
     ``busy`` has the keys that other claims had locked.
@@ -42,27 +42,30 @@ class Ledger:
         """Measure the keys that this claim has not measured yet. See ``ClaimTables.measure``."""
         missing = {key: subqueue for key, subqueue in keys.items() if key not in self.capacities}
         self._subqueue_by_key |= missing
-        self._read(missing)
+        self._read_capacities(missing)
 
-    def _read(self, keys: Iterable[str]) -> None:
+    def _read_capacities(self, keys: Iterable[str]) -> None:
         remaining = iter(keys)
         while batch := {
             key: self._subqueue_by_key[key] for key in islice(remaining, _KEYS_PER_STATEMENT)
         }:
             measured = self._tables.measure(batch)
             needs_clock = any(capacity.needs_clock() for capacity in measured.values())
-            clock = self._clock() if needs_clock else self._now
+            clock = self._current_time() if needs_clock else self._now
             for capacity in measured.values():
                 capacity.evaluate(clock=clock)
             self.capacities |= measured
 
-    def _clock(self) -> datetime:
+    def _current_time(self) -> datetime:
         """Return the present, which is after ``now`` if this claim was slow or had to wait."""
         return max(self._now, self._tables.clock())
 
-    def free_for(self, subqueue: Subqueue, keys: Iterable[str]) -> int:
+    def free_slots_for(self, subqueue: Subqueue, keys: Iterable[str]) -> int:
         """Return how many jobs of ``subqueue`` may start under the measured ``keys``."""
-        return min((self.capacities[key].free_for(subqueue) for key in keys), default=MAX_CAP)
+        return min(
+            (self.capacities[key].free_slots_for(subqueue) for key in keys),
+            default=MAX_CONCURRENCY_LIMIT,
+        )
 
     def full_keys(self, subqueue: Subqueue, keys: Iterable[str]) -> dict[str, Capacity]:
         """Return those of ``keys`` that are known to have no capacity for ``subqueue``."""
@@ -70,7 +73,7 @@ class Ledger:
         return {
             key: capacities[key]
             for key in keys
-            if key in capacities and not capacities[key].free_for(subqueue)
+            if key in capacities and not capacities[key].free_slots_for(subqueue)
         }
 
     @contextmanager
@@ -108,7 +111,7 @@ class Ledger:
         )
         wait_for = self._key_to_wait_for if self._key_to_wait_for in starts_by_key else shared_key
         busy_keys = self._lock_and_recount(starts_by_key, wait_for=wait_for)
-        self._read(key for key in busy_keys if key not in self.capacities)
+        self._read_capacities(key for key in busy_keys if key not in self.capacities)
         for key in busy_keys:
             self.busy.add(key)
             self.capacities[key].free = 0
@@ -118,7 +121,7 @@ class Ledger:
         to_lock = sorted(set(keys) - self._locked_keys)
         acquired = self._tables.lock(to_lock, wait_for=wait_for) if to_lock else set()
         self._locked_keys |= acquired
-        self._read(key for key in to_lock if key in acquired)
+        self._read_capacities(key for key in to_lock if key in acquired)
         return [key for key in to_lock if key not in acquired]
 
     def retry_busy_keys(self) -> None:
@@ -141,14 +144,14 @@ class Ledger:
                     ended_reservations[key] = self.capacities[key].reservation = None
                     reserved_starts |= {(subqueue.queue, key), (subqueue.queue, subqueue.key or "")}
         strict_keys = {key for key, _queue in counts if is_strict(self.capacities[key].cap.rate)}
-        clock = self._clock() if strict_keys else self._now
+        clock = self._current_time() if strict_keys else self._now
         for (key, queue), count in counts.items():
             self.capacities[key].charge(
                 count, queue=queue, at=clock if key in strict_keys else self._now
             )
         if reserved_starts:
             self._tables.save_reservations(ended_reservations)
-            self._tables.note_reserved_starts(reserved_starts)
+            self._tables.record_reserved_starts(reserved_starts)
 
     def reserve(
         self, due_since: Mapping[Subqueue, datetime], *, next_claim_within: timedelta
@@ -158,14 +161,14 @@ class Ledger:
         Return whether a slot has changed hands; a renewal does not count. All keys of the subqueues
         must be measured.
         """
-        waiters = [Waiter(subqueue, due_at) for subqueue, due_at in due_since.items()]
-        keys = {key for subqueue in due_since for key in own_keys(subqueue.key)}
+        waiters = [BlockedSubqueue(subqueue, due_at) for subqueue, due_at in due_since.items()]
+        keys = {key for subqueue in due_since for key in job_limit_keys(subqueue.key)}
         rivals = [existing.waiter for key in keys if (existing := self.capacities[key].reservation)]
         last_reserved_starts = self._tables.last_reserved_starts(
             {
                 (subqueue.queue, key)
                 for subqueue, _since in (*waiters, *rivals)
-                for key in (subqueue.key or "", *own_keys(subqueue.key))
+                for key in (subqueue.key or "", *job_limit_keys(subqueue.key))
             }
         )
         plan = partial(

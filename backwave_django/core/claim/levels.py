@@ -7,15 +7,15 @@ from datetime import datetime, timedelta
 from itertools import islice
 from typing import Final
 
-from backwave_django.core.claim.backlog import Backlog
-from backwave_django.core.claim.discovery import Discovery
-from backwave_django.core.claim.ledger import Ledger
-from backwave_django.core.claim.planning import Budget, Start, plan_starts
+from backwave_django.core.claim.backlog import LevelBacklog
+from backwave_django.core.claim.discovery import SubqueueDiscovery
+from backwave_django.core.claim.ledger import CapacityLedger
+from backwave_django.core.claim.planning import CapacityBudget, PlannedStart, plan_starts
 from backwave_django.core.claim.tables import ClaimTables, Level
-from backwave_django.core.claim.turns import Head
+from backwave_django.core.claim.turns import SubqueueHead
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.limits.subqueues import START, Position, Subqueue
+from backwave_django.core.limits.subqueues import FIRST_POSITION, JobPosition, Subqueue
 
 #: A claim that needs more steps in one level returns, so that its pump can send heartbeats.
 _MAX_SEARCH_STEPS: Final = 16
@@ -35,17 +35,17 @@ _FIRST_CONTESTED_RETRY_DELAY: Final = timedelta(milliseconds=50)
 
 
 @dataclass(slots=True)
-class LevelMemory:
+class LevelCache:
     """What a pump remembers about one level between claims."""
 
-    backlog: Backlog
-    discovery: Discovery
+    backlog: LevelBacklog
+    discovery: SubqueueDiscovery
     #: How many subqueues to inspect beyond those needed. It grows while many turn out to be empty
     #: or blocked, as they do when other pumps serve the same level.
     lookahead: int = 0
     #: The operators' last action and the declared limits when all blocking keys were measured.
     limits_version: object = None
-    measure_all_at: datetime = START.due_at
+    measure_all_at: datetime = FIRST_POSITION.due_at
     #: Since when other queues have kept a key full, and when to try for it again.
     contested_since: datetime | None = None
     retry_at: datetime | None = None
@@ -62,10 +62,10 @@ class LevelSearch:
     """
 
     tables: ClaimTables
-    ledger: Ledger
+    ledger: CapacityLedger
     request: ClaimRequest
     level: Level
-    memory: LevelMemory
+    memory: LevelCache
     queue_keys: tuple[str, ...]
     exact: bool
     has_scanned: bool
@@ -74,18 +74,18 @@ class LevelSearch:
     #: Whether the level's jobs have changed since the survey, as far as this search has noticed.
     has_changed: bool = False
     #: The first jobs of the inspected subqueues.
-    _first_jobs: dict[Subqueue, Sequence[Position]] = field(default_factory=dict)
+    _first_jobs: dict[Subqueue, Sequence[JobPosition]] = field(default_factory=dict)
     #: Those of them that may have more due jobs.
     _truncated: set[Subqueue] = field(default_factory=set)
     #: The subqueues whose jobs other transactions have locked.
-    _locked_heads: set[Head] = field(default_factory=set)
+    _locked_heads: set[SubqueueHead] = field(default_factory=set)
     #: The blocking keys that this search has measured.
     blockers: dict[str, None] = field(default_factory=dict)
     _inspections: int = 0
     _has_reserved: bool = False
 
     @property
-    def _backlog(self) -> Backlog:
+    def _backlog(self) -> LevelBacklog:
         return self.memory.backlog
 
     def run(self, size: int) -> bool:
@@ -94,7 +94,7 @@ class LevelSearch:
         Return false if the search had to stop before it was done.
         """
         if self.level.has_plain:
-            self._backlog.add({self.level.plain: START})
+            self._backlog.add({self.level.plain: FIRST_POSITION})
         else:
             self._backlog.remove(self.level.plain)
         self.memory.lookahead //= 2
@@ -102,13 +102,13 @@ class LevelSearch:
         steps, is_done = 0, False
         while not is_done and (self.exact or steps < _MAX_SEARCH_STEPS):
             steps += 1
-            queue_free = self.ledger.free_for(self.level.plain, self.queue_keys)
+            queue_free = self.ledger.free_slots_for(self.level.plain, self.queue_keys)
             job_count = min(size - len(self.leased), queue_free)
-            is_done = not (job_count and self._step(job_count))
+            is_done = not (job_count and self._advance_search(job_count))
         if not self._has_reserved:
             self._reserve_slots_for_starving()
         for key in self.blockers.keys() & self._backlog.blocked.keys():
-            self._backlog.openings.note(key, self.ledger.capacities[key])
+            self._backlog.openings.record_capacity(key, self.ledger.capacities[key])
         self._schedule_contested_key_retry()
         self.memory.searched_at = self.now
         return is_done
@@ -121,7 +121,7 @@ class LevelSearch:
         memory, queue, now = self.memory, self.level.queue, self.now
         blocking_capacities = (self.ledger.capacities[key] for key in self.blockers)
         if not any(
-            capacity.is_contested(queue) and capacity.opens_at() <= now
+            capacity.is_used_by_other_queue(queue) and capacity.opens_at() <= now
             for capacity in blocking_capacities
         ):
             memory.contested_since = memory.retry_at = None
@@ -130,7 +130,7 @@ class LevelSearch:
             memory.contested_since = now
         memory.retry_at = now + max(now - memory.contested_since, _FIRST_CONTESTED_RETRY_DELAY)
 
-    def _step(self, job_count: int) -> bool:
+    def _advance_search(self, job_count: int) -> bool:
         """Take the next step that may lead to a start.
 
         Return false if nothing is left to do.
@@ -156,15 +156,15 @@ class LevelSearch:
             )
         elif inspected:
             self._inspections = 0
-            self._start(inspected, job_count)
+            self._lock_keys_and_lease_jobs(inspected, job_count)
         else:
             return self._find_more_candidates()
         return True
 
     def _find_more_candidates(self) -> bool:
         discovery = self.memory.discovery
-        if not discovery.is_current:
-            discovery.catch_up(self.tables, self.level, now=self.now)
+        if not discovery.is_caught_up:
+            discovery.read_newly_due_jobs(self.tables, self.level, now=self.now)
         elif self.exact and not self.has_scanned:
             self.has_scanned = True
             discovery.begin_scan(self.tables, self.level, now=self.now)
@@ -182,11 +182,11 @@ class LevelSearch:
         keys = (
             list(blocked)
             if self._should_measure_all_blocking_keys()
-            else self._backlog.openings.due(now=self.now)
+            else self._backlog.openings.keys_to_recheck(now=self.now)
         )
         self.ledger.measure({key: blocked[key].next.subqueue for key in keys})
         self.blockers = dict.fromkeys(keys)
-        free = {key: self.ledger.free_for(blocked[key].next.subqueue, [key]) for key in keys}
+        free = {key: self.ledger.free_slots_for(blocked[key].next.subqueue, [key]) for key in keys}
         opened = sorted(filter(free.get, keys), key=lambda key: -len(blocked[key]))
         # Subqueues stay behind a key that is too small for them all, to keep their order there.
         still_blocking = set(
@@ -202,13 +202,13 @@ class LevelSearch:
         if len(self._backlog.blocked) <= _MAX_KEYS_ALWAYS_MEASURED:
             return True
         memory = self.memory
-        version = (self.tables.last_operator_action(), self.request.declared)
+        version = (self.tables.operator_action_version(), self.request.declared)
         if version == memory.limits_version and self.now < memory.measure_all_at:
             return False
         memory.limits_version, memory.measure_all_at = version, self.now + _MEASURE_ALL_EVERY
         return True
 
-    def _block_if_full(self, head: Head) -> bool:
+    def _block_if_full(self, head: SubqueueHead) -> bool:
         """Block a subqueue if one of its keys is known to be full, and return whether one is."""
         full_keys = self.ledger.full_keys(head.subqueue, head.keys)
         if full_keys:
@@ -217,7 +217,7 @@ class LevelSearch:
 
     # Choosing and starting jobs
 
-    def _select_candidate_subqueues(self, job_count: int) -> list[Head]:
+    def _select_candidate_subqueues(self, job_count: int) -> list[SubqueueHead]:
         """Return the subqueues that may start the next ``job_count`` jobs, as far as is known."""
         heads = self._next_subqueues_in_turn(job_count)
         while sum(map(self._block_if_full, heads)):
@@ -231,22 +231,28 @@ class LevelSearch:
         heads += [head for head in reserving if not self._block_if_full(head)]
         return list(dict.fromkeys(heads))
 
-    def _next_subqueues_in_turn(self, job_count: int, extra: int = 0) -> list[Head]:
+    def _next_subqueues_in_turn(self, job_count: int, extra: int = 0) -> list[SubqueueHead]:
         """Return the first of the ready subqueues, and of those behind each key that is open."""
         backlog, skip = self._backlog, self._locked_heads
-        heads = backlog.ready.front(job_count + extra, skip=skip, owed=backlog.owed)
+        heads = backlog.ready.next_candidates(
+            job_count + extra, skip=skip, shares_owing_turn=backlog.shares_owing_turn
+        )
         for key in self._blocking_keys_with_capacity():
             order = backlog.blocked[key]
             count = min(job_count, self.ledger.capacities[key].free) + extra
-            front = order.front(count, skip=skip, owed=backlog.owed)
-            heads += [head for head in front if self.ledger.free_for(head.subqueue, [key])]
+            next_candidates = order.next_candidates(
+                count, skip=skip, shares_owing_turn=backlog.shares_owing_turn
+            )
+            heads += [
+                head for head in next_candidates if self.ledger.free_slots_for(head.subqueue, [key])
+            ]
         return heads
 
     def _blocking_keys_with_capacity(self) -> list[str]:
         blocked, capacities = self._backlog.blocked, self.ledger.capacities
         return [key for key in self.blockers if key in blocked and capacities[key].free]
 
-    def _read_first_jobs(self, heads: Iterable[Head], *, measure: bool) -> None:
+    def _read_first_jobs(self, heads: Iterable[SubqueueHead], *, measure: bool) -> None:
         """Read the first jobs of subqueues, and forget those without jobs."""
         backlog = self._backlog
         unread = [head for head in heads if head.subqueue not in self._first_jobs]
@@ -256,7 +262,7 @@ class LevelSearch:
         for head in unread:
             if jobs := jobs_by_subqueue.get(head.subqueue):
                 self._first_jobs[head.subqueue] = jobs
-                backlog.order_of(head).set_first(head, jobs[0])
+                backlog.turn_order_containing(head).set_oldest_job_position(head, jobs[0])
                 head.has_more = len(jobs) > 1
                 if len(jobs) == limit:
                     self._truncated.add(head.subqueue)
@@ -268,18 +274,22 @@ class LevelSearch:
                 [head for head in unread if head.subqueue in self._first_jobs]
             )
 
-    def _measure_keys_and_block(self, heads: Sequence[Head]) -> None:
+    def _measure_keys_and_block(self, heads: Sequence[SubqueueHead]) -> None:
         self.ledger.measure({key: head.subqueue for head in heads for key in head.keys})
         for head in heads:
             self._block_if_full(head)
 
-    def _start(self, heads: list[Head], job_count: int) -> None:
+    def _lock_keys_and_lease_jobs(self, heads: list[SubqueueHead], job_count: int) -> None:
         """Plan starts, lock their keys, and lease the jobs for which capacity is still there."""
         ledger, queue_keys = self.ledger, self.queue_keys
         plan = list(islice(plan_starts(self._backlog, heads, self._first_jobs, ledger), job_count))
         ledger.lock([(start.subqueue, (*queue_keys, *start.keys)) for start in plan])
-        budget = Budget(ledger)
-        plan = [start for start in plan if budget.take(start.subqueue, (*queue_keys, *start.keys))]
+        budget = CapacityBudget(ledger)
+        plan = [
+            start
+            for start in plan
+            if budget.try_consume(start.subqueue, (*queue_keys, *start.keys))
+        ]
         counts = Counter(start.subqueue for start in plan)
         leased = self.tables.lease(counts, limit=len(plan)) if plan else {}
         jobs = {subqueue: iter(leased.get(subqueue, ())) for subqueue in counts}
@@ -295,7 +305,7 @@ class LevelSearch:
         self._block_unserved_subqueues(heads, served={start.subqueue for start in started})
         self.has_changed = True
 
-    def _update_backlog_after_starts(self, started: list[Start]) -> None:
+    def _update_backlog_after_starts(self, started: list[PlannedStart]) -> None:
         """Bring the backlog up to date with these starts."""
         backlog = self._backlog
         # A share that spent its turn elsewhere must not keep a key's free slot from the others.
@@ -305,20 +315,24 @@ class LevelSearch:
         ]
         for subqueue, _keys, owes_turn in started:
             head = backlog.heads[subqueue]
-            order = backlog.order_of(head)
-            order.note_start(head)
+            order = backlog.turn_order_containing(head)
+            order.record_start(head)
             for other in orders:
                 other.end_turn(subqueue.share)
-            (backlog.owed.add if owes_turn else backlog.owed.discard)(subqueue.share)
-            backlog.end_wait(head)
+            (backlog.shares_owing_turn.add if owes_turn else backlog.shares_owing_turn.discard)(
+                subqueue.share
+            )
+            backlog.clear_wait_history(head)
             if remaining_jobs := self._first_jobs.pop(subqueue)[1:]:
                 self._first_jobs[subqueue] = remaining_jobs
-                order.set_first(head, remaining_jobs[0])
+                order.set_oldest_job_position(head, remaining_jobs[0])
                 head.has_more = len(remaining_jobs) > 1 or subqueue in self._truncated
             elif subqueue not in self._truncated:
                 backlog.remove(subqueue)
 
-    def _block_unserved_subqueues(self, heads: list[Head], *, served: set[Subqueue]) -> None:
+    def _block_unserved_subqueues(
+        self, heads: list[SubqueueHead], *, served: set[Subqueue]
+    ) -> None:
         """Put the subqueues that competed for a key's last slot in line for its next one.
 
         Among the ready subqueues, a loser's turn would pass while the key is full, every time.
@@ -331,7 +345,7 @@ class LevelSearch:
 
     # Reservations
 
-    def _subqueues_with_reservations(self) -> list[Head]:
+    def _subqueues_with_reservations(self) -> list[SubqueueHead]:
         """Return the subqueues of this level for which a slot is known to be reserved."""
         reservations = (self.ledger.capacities[key].reservation for key in self.blockers)
         owners = [each.waiter.subqueue for each in reservations if each]
@@ -355,8 +369,10 @@ class LevelSearch:
         for key in self.blockers:
             if key in backlog.blocked and key not in self.ledger.busy:
                 head, capacity = backlog.blocked[key].next, capacities[key]
-                is_contested = capacity.reservation or capacity.is_contested(self.level.queue)
-                heads += [head] if is_contested or len(head.waited_for) > 1 else []
+                is_used_by_other_queue = capacity.reservation or capacity.is_used_by_other_queue(
+                    self.level.queue
+                )
+                heads += [head] if is_used_by_other_queue or len(head.waited_for) > 1 else []
         if any(head.subqueue not in self._first_jobs for head in heads):
             self._read_first_jobs(dict.fromkeys(heads), measure=False)
         heads = [head for head in heads if head.subqueue in self._first_jobs]

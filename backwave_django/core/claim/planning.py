@@ -5,13 +5,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import count
 from typing import NamedTuple
 
-from backwave_django.core.claim.backlog import Backlog
-from backwave_django.core.claim.ledger import Ledger
-from backwave_django.core.claim.turns import Head, TurnOrder
-from backwave_django.core.limits.subqueues import START, Position, Subqueue
+from backwave_django.core.claim.backlog import LevelBacklog
+from backwave_django.core.claim.ledger import CapacityLedger
+from backwave_django.core.claim.turns import SubqueueHead, TurnOrder
+from backwave_django.core.limits.subqueues import FIRST_POSITION, JobPosition, Subqueue
 
 
-class Start(NamedTuple):
+class PlannedStart(NamedTuple):
     """The planned start of one job of a subqueue.
 
     ``owes_turn`` says whether the subqueue owes a turn afterwards.
@@ -22,21 +22,21 @@ class Start(NamedTuple):
     owes_turn: bool
 
 
-class Budget:
+class CapacityBudget:
     """Counts planned starts against the capacities of a ledger, without changing these.
 
     A key that the ledger has not measured yet is assumed to have capacity.
     """
 
-    def __init__(self, ledger: Ledger) -> None:
+    def __init__(self, ledger: CapacityLedger) -> None:
         self._capacities = ledger.capacities
         self._planned_starts: Counter[str] = Counter()
 
-    def take(self, subqueue: Subqueue, keys: Sequence[str]) -> bool:
+    def try_consume(self, subqueue: Subqueue, keys: Sequence[str]) -> bool:
         """Count one start if all of ``keys`` have capacity for it, and return whether they do."""
         for key in keys:
             capacity = self._capacities.get(key)
-            if capacity and capacity.free_for(subqueue) <= self._planned_starts[key]:
+            if capacity and capacity.free_slots_for(subqueue) <= self._planned_starts[key]:
                 return False
         for key in keys:
             self._planned_starts[key] += 1
@@ -44,59 +44,67 @@ class Budget:
 
 
 def plan_starts(
-    backlog: Backlog,
-    heads: Iterable[Head],
-    jobs: Mapping[Subqueue, Sequence[Position]],
-    ledger: Ledger,
-) -> Iterator[Start]:
+    backlog: LevelBacklog,
+    heads: Iterable[SubqueueHead],
+    jobs: Mapping[Subqueue, Sequence[JobPosition]],
+    ledger: CapacityLedger,
+) -> Iterator[PlannedStart]:
     """Yield, in order, the starts that ``heads`` can make from their known ``jobs``.
 
     This plays the turns through on copies, so the backlog does not change.
     """
-    order, budget = _build_merged_turn_order(backlog, list(heads), ledger), Budget(ledger)
+    order, budget = _build_merged_turn_order(backlog, list(heads), ledger), CapacityBudget(ledger)
     started: Counter[Subqueue] = Counter()
     while order:
         head = order.next
         subqueue = head.subqueue
-        if not budget.take(subqueue, head.keys):
+        if not budget.try_consume(subqueue, head.keys):
             order.remove(head)
             continue
         started[subqueue] += 1
-        yield Start(subqueue, head.keys, owes_turn=order.note_start(head))
+        yield PlannedStart(subqueue, head.keys, owes_turn=order.record_start(head))
         if remaining_jobs := jobs[subqueue][started[subqueue] :]:
-            order.set_first(head, remaining_jobs[0])
+            order.set_oldest_job_position(head, remaining_jobs[0])
             head.has_more = len(remaining_jobs) > 1
         else:
             order.remove(head)
 
 
-def _build_merged_turn_order(backlog: Backlog, heads: list[Head], ledger: Ledger) -> TurnOrder:
+def _build_merged_turn_order(
+    backlog: LevelBacklog, heads: list[SubqueueHead], ledger: CapacityLedger
+) -> TurnOrder:
     """Put copies of ready and blocked subqueues into one order."""
     share_turns: Counter[str] = Counter()
     key_turns: Counter[tuple[str, str | None]] = Counter()
-    shares = {head: backlog.order_of(head).shares[head.subqueue.share] for head in heads}
+    shares = {
+        head: backlog.turn_order_containing(head).shares[head.subqueue.share] for head in heads
+    }
     for head, share in shares.items():
         share_name, key = head.subqueue.share, head.first_key
         share_turns[share_name] = max(share_turns[share_name], share.turn)
         key_turns[share_name, key] = max(key_turns[share_name, key], share.by_turn[key].turn)
 
-    def last_turns(head: Head) -> tuple[int, int, int]:
+    def last_turns(head: SubqueueHead) -> tuple[int, int, int]:
         share_name = head.subqueue.share
         return share_turns[share_name], key_turns[share_name, head.first_key], head.turn
 
     order = TurnOrder(count())
     for head in sorted(heads, key=last_turns):
         if _has_reserved_or_owed_slot(backlog, head, ledger):
-            order.add(Head(head.subqueue, head.keys, START, head.turn))
+            order.add(SubqueueHead(head.subqueue, head.keys, FIRST_POSITION, head.turn))
         else:
-            is_backlog = shares[head].is_backlog(head)
-            order.add(Head(head.subqueue, head.keys, head.first, head.turn, is_backlog))
-    for share_name in backlog.owed & order.shares.keys():
+            has_limited_backlog = shares[head].has_limited_backlog(head)
+            order.add(
+                SubqueueHead(head.subqueue, head.keys, head.first, head.turn, has_limited_backlog)
+            )
+    for share_name in backlog.shares_owing_turn & order.shares.keys():
         order.shares[share_name].is_turn_owed = True
     return order
 
 
-def _has_reserved_or_owed_slot(backlog: Backlog, head: Head, ledger: Ledger) -> bool:
+def _has_reserved_or_owed_slot(
+    backlog: LevelBacklog, head: SubqueueHead, ledger: CapacityLedger
+) -> bool:
     """Return whether a subqueue is entitled to the next slot.
 
     The slot is either reserved for it, or owed to it by the other subqueues that wait for its key.
@@ -107,5 +115,5 @@ def _has_reserved_or_owed_slot(backlog: Backlog, head: Head, ledger: Ledger) -> 
             return True
     if head.blocked_by is None:
         return False
-    share = backlog.order_of(head).shares[head.subqueue.share]
+    share = backlog.turn_order_containing(head).shares[head.subqueue.share]
     return share.is_turn_owed and share.next is head and share.by_age[0] is not head

@@ -6,29 +6,29 @@ from itertools import groupby
 from typing import Final
 from uuid import UUID
 
-from backwave_django.core.claim.backlog import Backlog
-from backwave_django.core.claim.discovery import Discovery
-from backwave_django.core.claim.ledger import Ledger
-from backwave_django.core.claim.levels import LevelMemory, LevelSearch
+from backwave_django.core.claim.backlog import LevelBacklog
+from backwave_django.core.claim.discovery import SubqueueDiscovery
+from backwave_django.core.claim.ledger import CapacityLedger
+from backwave_django.core.claim.levels import LevelCache, LevelSearch
 from backwave_django.core.claim.tables import ClaimTables, Level, Survey
-from backwave_django.core.contract import ClaimAnswer, ClaimRequest
+from backwave_django.core.contract import ClaimRequest, ClaimResult
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.limits.keys import keys_of, queue_key
+from backwave_django.core.limits.keys import queue_and_limit_keys, queue_key
 from backwave_django.core.limits.rates import is_strict
-from backwave_django.core.limits.subqueues import START, Subqueue
+from backwave_django.core.limits.subqueues import FIRST_POSITION, Subqueue
 
 #: A clock that goes back by more than this has been set, and remembered times are wrong.
 _MAX_CLOCK_JITTER: Final = timedelta(seconds=1)
 
 
-class ClaimMemory:
+class ClaimCache:
     """What the pumps of one connection remember about their levels with keyed jobs."""
 
     def __init__(self) -> None:
-        self.levels: dict[tuple[UUID, str, int], LevelMemory] = {}
-        self._last_claim_at = START.due_at
+        self.levels: dict[tuple[UUID, str, int], LevelCache] = {}
+        self._last_claim_at = FIRST_POSITION.due_at
 
-    def keep_only(self, request: ClaimRequest, survey: Survey, *, now: datetime) -> None:
+    def evict_idle_levels(self, request: ClaimRequest, survey: Survey, *, now: datetime) -> None:
         """Forget the levels of the requested queues in which no keyed job is due."""
         if now + _MAX_CLOCK_JITTER < self._last_claim_at:
             self.levels.clear()
@@ -40,7 +40,7 @@ class ClaimMemory:
                 del self.levels[pump_id, queue, priority]
 
 
-class Search:
+class ClaimSearch:
     """Carries out one claim on a store's tables; see ``Store.claim``.
 
     With ``exact``, an exhausted result never relies on what an earlier claim has seen.
@@ -49,7 +49,7 @@ class Search:
     def __init__(
         self,
         tables: ClaimTables,
-        memory: ClaimMemory,
+        memory: ClaimCache,
         request: ClaimRequest,
         *,
         exact: bool,
@@ -60,7 +60,7 @@ class Search:
         self._request = request
         self._exact = exact
         self._now = now
-        self._ledger = Ledger(tables, now=now)
+        self._ledger = CapacityLedger(tables, now=now)
         self._jobs: list[LeasedJob] = []
         self._blocking_keys: set[str] = set()
         self._is_complete = True
@@ -70,7 +70,7 @@ class Search:
     def _jobs_still_needed(self) -> int:
         return self._request.size - len(self._jobs) if self._is_complete else 0
 
-    def run(self, leased: Sequence[LeasedJob] = ()) -> ClaimAnswer:
+    def run(self, leased: Sequence[LeasedJob] = ()) -> ClaimResult:
         """Lease jobs in addition to those already ``leased``, and return the claim's result."""
         self._jobs += leased
         survey = self._read_survey()
@@ -82,18 +82,18 @@ class Search:
         # Jobs that a notification announced run while the next claim checks the rest.
         is_urgent = self._jobs and self._request.hinted and not self._exact
         if not self._jobs_still_needed or is_urgent or self._is_scanning:
-            return ClaimAnswer(
+            return ClaimResult(
                 jobs=tuple(self._jobs),
-                short=False,
+                exhausted=False,
                 next_due=self._now,
                 clock=survey.clock,
-                prompt=self._leases_to_start_immediately(),
+                start_immediately=self._leases_to_start_immediately(),
             )
         return self._build_exhausted_result(
             self._read_survey() if self._is_survey_outdated else survey
         )
 
-    def freed_reservations(self) -> list[Subqueue]:
+    def subqueues_with_freed_slots(self) -> list[Subqueue]:
         """Return the subqueues of other pumps for which this claim has left a free slot."""
         reservations = (
             capacity.reservation for capacity in self._ledger.capacities.values() if capacity.free
@@ -103,7 +103,7 @@ class Search:
 
     def _read_survey(self) -> Survey:
         survey = self._tables.survey()
-        self._memory.keep_only(self._request, survey, now=self._now)
+        self._memory.evict_idle_levels(self._request, survey, now=self._now)
         return survey
 
     def _lease_from_levels(self, survey: Survey) -> None:
@@ -131,7 +131,9 @@ class Search:
     def _lease_from_queue(self, levels: list[Level], queue_keys: tuple[str, ...]) -> None:
         self._ledger.measure(dict.fromkeys(queue_keys, levels[0].plain))
         for level in levels:
-            if not (self._jobs_still_needed and self._ledger.free_for(level.plain, queue_keys)):
+            if not (
+                self._jobs_still_needed and self._ledger.free_slots_for(level.plain, queue_keys)
+            ):
                 return
             if (
                 not (level.keyed_until and self._lease_keyed_jobs(level, queue_keys))
@@ -141,7 +143,7 @@ class Search:
 
     def _lease_plain_jobs(self, subqueue: Subqueue, queue_keys: tuple[str, ...]) -> None:
         self._ledger.lock([(subqueue, queue_keys)])
-        if count := min(self._jobs_still_needed, self._ledger.free_for(subqueue, queue_keys)):
+        if count := min(self._jobs_still_needed, self._ledger.free_slots_for(subqueue, queue_keys)):
             jobs = self._tables.lease({subqueue: count}, limit=count).get(subqueue, ())
             self._ledger.charge([(subqueue, queue_keys)] * len(jobs))
             self._jobs += jobs
@@ -152,16 +154,16 @@ class Search:
         memory_key = (self._request.pump_id, level.queue, level.priority)
         is_new = memory_key not in self._memory.levels
         if is_new:
-            backlog = Backlog()
-            self._memory.levels[memory_key] = LevelMemory(backlog, Discovery(backlog))
+            backlog = LevelBacklog()
+            self._memory.levels[memory_key] = LevelCache(backlog, SubqueueDiscovery(backlog))
         memory = self._memory.levels[memory_key]
         has_scanned = memory.discovery.update(self._tables, level, now=self._now)
         if has_scanned and memory.backlog.heads.keys() <= {level.plain}:
             del self._memory.levels[memory_key]
             self._is_survey_outdated = True
             return False
-        if is_new and self._request.first_turn and not self._exact:
-            memory.backlog.ready.skip_turns(self._request.first_turn)
+        if is_new and self._request.turn_offset and not self._exact:
+            memory.backlog.ready.offset_rotations(self._request.turn_offset)
         search = LevelSearch(
             tables=self._tables,
             ledger=self._ledger,
@@ -180,7 +182,7 @@ class Search:
         self._is_survey_outdated |= search.has_changed
         return True
 
-    def _build_exhausted_result(self, survey: Survey) -> ClaimAnswer:
+    def _build_exhausted_result(self, survey: Survey) -> ClaimResult:
         now = self._now
         times = [
             start_at
@@ -189,13 +191,13 @@ class Search:
             if start_at is not None
         ]
         times += [survey.opens_at] if survey.opens_at else []
-        return ClaimAnswer(
+        return ClaimResult(
             jobs=tuple(self._jobs),
-            short=True,
+            exhausted=True,
             next_due=max(min(times), now) if times else None,
             next_opening=min((start_at for start_at in times if start_at > now), default=None),
             clock=survey.clock,
-            prompt=self._leases_to_start_immediately(),
+            start_immediately=self._leases_to_start_immediately(),
         )
 
     def _leases_to_start_immediately(self) -> frozenset[UUID]:
@@ -206,7 +208,9 @@ class Search:
         }
         jobs = self._jobs if keys else ()
         return frozenset(
-            job.lease_id for job in jobs if not keys.isdisjoint(keys_of(job.queue, job.limit_key))
+            job.lease_id
+            for job in jobs
+            if not keys.isdisjoint(queue_and_limit_keys(job.queue, job.limit_key))
         )
 
     def _iter_possible_start_times(self, level: Level) -> Iterator[datetime | None]:
@@ -222,7 +226,7 @@ class Search:
             yield earliest
         if memory and backlog:
             yield memory.retry_at
-            yield memory.discovery.owed_scan_at
-            yield earliest if backlog.openings.has_untimed else None
-            opens_at = backlog.openings.next_time()
+            yield memory.discovery.rescan_at
+            yield earliest if backlog.openings.has_keys_without_open_time else None
+            opens_at = backlog.openings.next_open_time()
             yield opens_at and max(opens_at, earliest)

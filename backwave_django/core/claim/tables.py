@@ -6,9 +6,9 @@ from datetime import datetime
 from typing import NamedTuple, Protocol
 
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.limits.buckets import Bucket
+from backwave_django.core.limits.buckets import RateBucket
 from backwave_django.core.limits.capacity import Capacity, Reservation
-from backwave_django.core.limits.subqueues import Position, QueueAndKey, Subqueue
+from backwave_django.core.limits.subqueues import JobPosition, QueueAndKey, Subqueue
 
 
 class Level(NamedTuple):
@@ -48,15 +48,15 @@ class Survey(NamedTuple):
     opens_at: datetime | None = None
 
 
-class Page(NamedTuple):
+class DueJobsPage(NamedTuple):
     """The subqueues among ``size`` consecutive due jobs, the last of which is at ``end``.
 
     ``firsts`` has the position of each subqueue's first job in the page.
     """
 
-    firsts: Mapping[Subqueue, Position]
+    firsts: Mapping[Subqueue, JobPosition]
     size: int
-    end: Position
+    end: JobPosition
 
 
 class ClaimTables(Protocol):
@@ -69,15 +69,15 @@ class ClaimTables(Protocol):
     def survey(self) -> Survey:
         """Return the levels that have scheduled jobs."""
 
-    def read_page(self, level: Level, *, after: Position, size: int) -> Page:
+    def read_page(self, level: Level, *, after: JobPosition, size: int) -> DueJobsPage:
         """Read the next ``size`` due keyed jobs of a level. Plain jobs may count in the size."""
 
-    def list_subqueues(self, queue: str, *, limit: int) -> Mapping[Subqueue, Position]:
+    def list_subqueues(self, queue: str, *, limit: int) -> Mapping[Subqueue, JobPosition]:
         """Return up to ``limit`` keyed subqueues, due or not, each with its first job."""
 
     def read_jobs(
         self, subqueues: Sequence[Subqueue], *, limit: int
-    ) -> Mapping[Subqueue, Sequence[Position]]:
+    ) -> Mapping[Subqueue, Sequence[JobPosition]]:
         """Return the first ``limit`` claimable jobs of those ``subqueues`` that have any.
 
         All of the subqueues belong to one level.
@@ -89,7 +89,7 @@ class ClaimTables(Protocol):
         ``keys`` maps each key to a subqueue that has jobs with that key.
         """
 
-    def last_operator_action(self) -> int:
+    def operator_action_version(self) -> int:
         """Return a number that changes whenever an operator does something."""
 
     def last_reserved_starts(self, keys: Collection[QueueAndKey]) -> Mapping[QueueAndKey, datetime]:
@@ -118,11 +118,11 @@ class ClaimTables(Protocol):
     def lease_unlimited(self, subqueues: Sequence[Subqueue], *, limit: int) -> Sequence[LeasedJob]:
         """Lease up to ``limit`` jobs from plain subqueues whose queues have no limit, in order."""
 
-    def save_buckets(self, buckets: Mapping[str, Bucket]) -> None:
+    def save_buckets(self, buckets: Mapping[str, RateBucket]) -> None:
         """Store the buckets of locked keys."""
 
     def save_reservations(self, changes: Mapping[str, Reservation | None]) -> None:
         """Store the reservations of locked keys. ``None`` ends one."""
 
-    def note_reserved_starts(self, keys: Collection[QueueAndKey]) -> None:
+    def record_reserved_starts(self, keys: Collection[QueueAndKey]) -> None:
         """Record that jobs of these queues and limit keys have started in a reserved slot."""

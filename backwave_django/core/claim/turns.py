@@ -18,13 +18,13 @@ from itertools import islice
 from operator import attrgetter
 from typing import Any, Final
 
-from backwave_django.core.limits.subqueues import Position, Subqueue
+from backwave_django.core.limits.subqueues import JobPosition, Subqueue
 
 _BY_OLDEST_JOB: Final = attrgetter("first")
 
 
 @dataclass(slots=True, eq=False)
-class Head:
+class SubqueueHead:
     """What a pump knows about a subqueue that has due jobs.
 
     ``keys`` are its separate limit keys. ``first`` is the position of its oldest job, and
@@ -35,7 +35,7 @@ class Head:
 
     subqueue: Subqueue
     keys: tuple[str, ...]
-    first: Position
+    first: JobPosition
     turn: int
     has_more: bool = False
     blocked_by: str | None = None
@@ -48,61 +48,67 @@ class Head:
 
 
 @dataclass(slots=True)
-class KeyTurn:
+class KeyRotation:
     """The subqueues that have the same first key, in round-robin order.
 
     ``turn`` is the sequence number of the key's last turn.
     """
 
     turn: int
-    heads: OrderedDict[Subqueue, Head] = field(default_factory=OrderedDict)
+    heads: OrderedDict[Subqueue, SubqueueHead] = field(default_factory=OrderedDict)
 
     @property
-    def next(self) -> Head:
+    def next(self) -> SubqueueHead:
         """The subqueue that takes this key's next turn."""
         return next(iter(self.heads.values()))
 
 
 @dataclass(slots=True)
-class Share:
+class ShareRotation:
     """The subqueues of one share, ordered by age and by turn.
 
     ``turn`` is the sequence number of the share's last start.
     """
 
     turn: int
-    by_age: list[Head] = field(default_factory=list)
-    by_turn: OrderedDict[str | None, KeyTurn] = field(default_factory=OrderedDict)
+    by_age: list[SubqueueHead] = field(default_factory=list)
+    by_turn: OrderedDict[str | None, KeyRotation] = field(default_factory=OrderedDict)
     is_turn_owed: bool = False
 
     @property
-    def next(self) -> Head:
+    def next(self) -> SubqueueHead:
         """The subqueue that starts this share's next job."""
         return next(iter(self.by_turn.values())).next if self.is_turn_owed else self.by_age[0]
 
-    def is_backlog(self, head: Head) -> bool:
+    def has_limited_backlog(self, head: SubqueueHead) -> bool:
         """Return whether a subqueue owes a turn after a start that it gets for its age."""
         return bool(head.keys) and (head.has_more or len(self.by_turn[head.first_key].heads) > 1)
 
-    def front(self, count: int, *, skip: Container[Head], with_turns: bool) -> list[Head]:
+    def next_candidates(
+        self, count: int, *, skip: Container[SubqueueHead], with_turns: bool
+    ) -> list[SubqueueHead]:
         """Return the subqueues that may start this share's next ``count`` jobs."""
-        oldest = _first(self.by_age, count, skip=skip)
-        if not (with_turns or self.is_turn_owed or any(map(self.is_backlog, oldest))):
+        oldest = _take_unskipped(self.by_age, count, skip=skip)
+        if not (with_turns or self.is_turn_owed or any(map(self.has_limited_backlog, oldest))):
             return oldest
         keys = list(islice(self.by_turn.values(), count))
         heads_per_key = -(-count // len(keys))
         in_turn = (
-            head for key in keys for head in _first(key.heads.values(), heads_per_key, skip=skip)
+            head
+            for key in keys
+            for head in _take_unskipped(key.heads.values(), heads_per_key, skip=skip)
         )
         return list(dict.fromkeys((*oldest, *in_turn)))
 
-    def unsort(self, head: Head) -> None:
+    def remove_from_age_order(self, head: SubqueueHead) -> None:
         """Take ``head`` out of the order by age."""
         start = bisect_left(self.by_age, head.first, key=_BY_OLDEST_JOB)
         del self.by_age[self.by_age.index(head, start)]
 
 
-def _first(heads: Iterable[Head], count: int, *, skip: Container[Head]) -> list[Head]:
+def _take_unskipped(
+    heads: Iterable[SubqueueHead], count: int, *, skip: Container[SubqueueHead]
+) -> list[SubqueueHead]:
     return list(islice((head for head in heads if head not in skip), count))
 
 
@@ -119,36 +125,36 @@ class TurnOrder:
     def __init__(self, turns: Iterator[int]) -> None:
         self._turn_counter = turns
         self._size = 0
-        self.shares: OrderedDict[str, Share] = OrderedDict()
+        self.shares: OrderedDict[str, ShareRotation] = OrderedDict()
 
     def __len__(self) -> int:
         return self._size
 
-    def __iter__(self) -> Iterator[Head]:
+    def __iter__(self) -> Iterator[SubqueueHead]:
         keys = (key for share in self.shares.values() for key in share.by_turn.values())
         return (head for key in keys for head in key.heads.values())
 
     @property
-    def next(self) -> Head:
+    def next(self) -> SubqueueHead:
         """The subqueue that starts the next job. There must be one."""
         return next(iter(self.shares.values())).next
 
-    def add(self, head: Head) -> None:
+    def add(self, head: SubqueueHead) -> None:
         """Add a subqueue, whose turn comes after those of the others."""
         share = self.shares.get(head.subqueue.share)
         if share is None:
-            share = self.shares[head.subqueue.share] = Share(next(self._turn_counter))
+            share = self.shares[head.subqueue.share] = ShareRotation(next(self._turn_counter))
         key = share.by_turn.get(head.first_key)
         if key is None:
-            key = share.by_turn[head.first_key] = KeyTurn(next(self._turn_counter))
+            key = share.by_turn[head.first_key] = KeyRotation(next(self._turn_counter))
         key.heads[head.subqueue] = head
         insort(share.by_age, head, key=_BY_OLDEST_JOB)
         self._size += 1
 
-    def remove(self, head: Head) -> None:
+    def remove(self, head: SubqueueHead) -> None:
         """Remove a subqueue."""
         share = self.shares[head.subqueue.share]
-        share.unsort(head)
+        share.remove_from_age_order(head)
         key = share.by_turn[head.first_key]
         del key.heads[head.subqueue]
         if not key.heads:
@@ -157,21 +163,21 @@ class TurnOrder:
         if not share.by_turn:
             del self.shares[head.subqueue.share]
 
-    def set_first(self, head: Head, first: Position) -> None:
+    def set_oldest_job_position(self, head: SubqueueHead, first: JobPosition) -> None:
         """Record the position of a subqueue's oldest job."""
         if first != head.first:
             share = self.shares[head.subqueue.share]
-            share.unsort(head)
+            share.remove_from_age_order(head)
             head.first = first
             insort(share.by_age, head, key=_BY_OLDEST_JOB)
 
-    def note_start(self, head: Head) -> bool:
+    def record_start(self, head: SubqueueHead) -> bool:
         """End the turn of a subqueue and of its share.
 
         Return whether the subqueue now owes a turn.
         """
         share = self.shares[head.subqueue.share]
-        share.is_turn_owed = head is share.by_age[0] and share.is_backlog(head)
+        share.is_turn_owed = head is share.by_age[0] and share.has_limited_backlog(head)
         key = share.by_turn[head.first_key]
         # An old backlog must not use up the turns of the key's other subqueues.
         if head is key.next:
@@ -188,7 +194,7 @@ class TurnOrder:
             self.shares.move_to_end(share)
             self.shares[share].turn = next(self._turn_counter)
 
-    def skip_turns(self, fraction: float) -> None:
+    def offset_rotations(self, fraction: float) -> None:
         """Begin the rotations of shares and of keys at this fraction of a round."""
         _rotate_by_fraction(self.shares, fraction)
         for share in self.shares.values():
@@ -200,10 +206,12 @@ class TurnOrder:
                 for head in key.heads.values():
                     head.turn = next(self._turn_counter)
 
-    def front(self, count: int, *, skip: Container[Head], owed: Container[str]) -> list[Head]:
+    def next_candidates(
+        self, count: int, *, skip: Container[SubqueueHead], shares_owing_turn: Container[str]
+    ) -> list[SubqueueHead]:
         """Return the subqueues that may start the next ``count`` jobs, apart from ``skip``.
 
-        In the ``owed`` shares, a subqueue that is not in this set owes a turn.
+        In the ``shares_owing_turn`` shares, a subqueue that is not in this set owes a turn.
         """
         usable = (
             (name, share)
@@ -214,5 +222,7 @@ class TurnOrder:
         return [
             head
             for name, share in shares
-            for head in share.front(-(-count // len(shares)), skip=skip, with_turns=name in owed)
+            for head in share.next_candidates(
+                -(-count // len(shares)), skip=skip, with_turns=name in shares_owing_turn
+            )
         ]

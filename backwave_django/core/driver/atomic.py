@@ -9,14 +9,14 @@ from datetime import datetime
 from uuid import UUID
 
 from backwave_django.core.driver import events as e
-from backwave_django.core.driver.verdicts import judge
+from backwave_django.core.driver.verdicts import decide_outcome
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.outcomes import Outcome, Reported, Verdict
+from backwave_django.core.lifecycle.outcomes import Outcome, ReportedOutcome, ReportStatus
 
 
-def after_function(
-    ended: e.AttemptReported, *, job: LeasedJob, counts: bool, now: datetime
-) -> Outcome | e.AttemptReported:
+def decide_commit_or_rollback(
+    ended: e.ReportableAttemptEnd, *, job: LeasedJob, counts: bool, now: datetime
+) -> Outcome | e.ReportableAttemptEnd:
     """Return an atomic job's success to commit, or the event to report after a rollback.
 
     ``counts`` is false if the pump has given up on the attempt, as after a timeout or a lost lease.
@@ -25,23 +25,25 @@ def after_function(
         return ended
     if not counts:
         return e.AttemptReleased(lease_id=ended.lease_id, started_at=ended.started_at, ran=True)
-    return judge(ended, job=job, signalled=None, now=now)
+    return decide_outcome(ended, job=job, signalled=None, now=now)
 
 
-def after_fence(outcome: Outcome, row: Reported) -> e.AttemptReleased | None:
+def release_event_if_not_applied(
+    outcome: Outcome, row: ReportedOutcome
+) -> e.AttemptReleased | None:
     """Return ``None`` if an atomic job's success was recorded, otherwise a release event.
 
     The pump reports that event after the rollback. If the lease is gone, the store refuses it.
     """
-    return None if row.verdict is Verdict.APPLIED else after_fault(outcome)
+    return None if row.verdict is ReportStatus.APPLIED else release_event_for_outcome(outcome)
 
 
-def after_fault(outcome: Outcome) -> e.AttemptReleased:
+def release_event_for_outcome(outcome: Outcome) -> e.AttemptReleased:
     """Return the event that releases an atomic job whose success could not be recorded."""
     return e.AttemptReleased(lease_id=outcome.lease_id, started_at=outcome.started_at, ran=True)
 
 
-def after_unanswered_commit(
+def resolve_unconfirmed_commit(
     lease_id: UUID, *, started_at: datetime, recorded: bool
 ) -> e.AttemptCommitted | e.AttemptReleased:
     """Return how an atomic job ended whose commit got no response.

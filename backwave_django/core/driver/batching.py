@@ -14,12 +14,12 @@ from uuid import UUID
 from backwave_django.core.lifecycle.job import LeasedJob
 
 #: How long outcomes wait after a claim.
-GATHER: Final = timedelta(milliseconds=50)
+OUTCOME_BATCH_WINDOW: Final = timedelta(milliseconds=50)
 #: The number of waiting jobs that keeps one thread busy during a round trip.
-RESERVE: Final = 3
+QUEUED_JOBS_PER_THREAD: Final = 3
 
 
-class Batching:
+class ShortJobBatcher:
     """Tracks a pump's short jobs that queue for a few threads, to record their outcomes together.
 
     ``threads`` maps each job type to the number of its threads that keep one CPU core busy.
@@ -34,11 +34,11 @@ class Batching:
         self._at_most_once: set[UUID] = set()
         self._refill_threshold = 0
 
-    def note_started(self, jobs: tuple[LeasedJob, ...]) -> None:
+    def track_at_most_once_jobs(self, jobs: tuple[LeasedJob, ...]) -> None:
         """Remember the started ``at_most_once`` jobs, whose outcomes must be recorded promptly."""
         self._at_most_once.update([job.lease_id for job in jobs if job.at_most_once])
 
-    def hold_back(self, jobs: list[LeasedJob], *, now: datetime) -> dict[UUID, int]:
+    def choose_jobs_to_queue(self, jobs: list[LeasedJob], *, now: datetime) -> dict[UUID, int]:
         """Choose the short jobs that may queue for a thread. Return thread limits by lease ID.
 
         The process may die while a job waits. So ``at_most_once`` jobs, and jobs that were lost
@@ -56,14 +56,14 @@ class Batching:
             threads = max(thread_limits.values())
             # One thread finishes its short jobs faster than a round trip, so no jobs need to queue.
             self._refill_threshold = 0 if threads == 1 else self._compute_refill_threshold(threads)
-            self.until = self.until or now + GATHER
+            self.until = self.until or now + OUTCOME_BATCH_WINDOW
         return thread_limits
 
     def _compute_refill_threshold(self, threads: int) -> int:
         """Return how many jobs should still be queued for ``threads`` when the pump claims more."""
-        return max(threads, min(RESERVE * threads, self._pool_size // 3))
+        return max(threads, min(QUEUED_JOBS_PER_THREAD * threads, self._pool_size // 3))
 
-    def awaited(self) -> int:
+    def count_attempts_to_await(self) -> int:
         """Return how many more short jobs should end before the pump records their outcomes."""
         return len(self._held_back) - self._refill_threshold if self.until else 0
 
@@ -78,7 +78,7 @@ class Batching:
             self._at_most_once.intersection_update(running)
         if self._held_back:
             self._held_back.intersection_update(running)
-        if self.until and (now >= self.until or self.awaited() <= 0):
+        if self.until and (now >= self.until or self.count_attempts_to_await() <= 0):
             self.until = None
             if (
                 not self._refill_threshold

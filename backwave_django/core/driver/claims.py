@@ -11,10 +11,10 @@ from datetime import datetime
 from typing import NamedTuple
 from zlib import crc32
 
-from backwave_django.core.contract import ClaimAnswer, ClaimRequest
+from backwave_django.core.contract import ClaimRequest, ClaimResult
 from backwave_django.core.driver.commands import Claim
 from backwave_django.core.driver.config import DriverConfig
-from backwave_django.core.driver.events import DueHinted
+from backwave_django.core.driver.events import JobsDueHinted
 
 
 class QueueQuota(NamedTuple):
@@ -24,7 +24,7 @@ class QueueQuota(NamedTuple):
     limit: int
 
 
-class RoundRobin:
+class WeightedRoundRobin:
     """Smooth weighted round robin among queues."""
 
     def __init__(self, weights: Mapping[str, int]) -> None:
@@ -41,44 +41,44 @@ class RoundRobin:
         return order
 
 
-class Dispatcher:
+class QueueSlotAllocator:
     """Splits a pump's free slots between its queues by weight, even if a queue is empty."""
 
     def __init__(self, *, queues: tuple[str, ...], weights: Mapping[str, int] | None) -> None:
         self._queues = queues
         queue_weights = {name: weights[name] for name in queues} if weights else {}
         self._is_weighted = len(queue_weights) > 1
-        self._slots = RoundRobin(queue_weights)
+        self._slot_order = WeightedRoundRobin(queue_weights)
         #: Which queue claims first, and so gets the free slots of a limit key that queues share.
-        self._first = RoundRobin(queue_weights)
+        self._claim_order = WeightedRoundRobin(queue_weights)
         #: Which queue gets the slots that each queue cannot fill.
-        self._heirs = {
-            name: RoundRobin(
+        self._fallback_order = {
+            name: WeightedRoundRobin(
                 {other: queue_weights[other] for other in queue_weights if other != name}
             )
             for name in queue_weights
         }
 
-    def shares(self, free: int) -> tuple[QueueQuota, ...]:
+    def allocate_slots(self, free: int) -> tuple[QueueQuota, ...]:
         """Divide ``free`` slots among the queues by weight.
 
         Other queues may fill the slots that a queue does not use.
         """
         if not self._is_weighted:
             return (QueueQuota(self._queues, free),)
-        slots = Counter(self._slots.take()[0] for _ in range(free))
+        slots = Counter(self._slot_order.take()[0] for _ in range(free))
         return tuple(
-            QueueQuota((name, *self._heirs[name].take(slots[name])), slots[name])
-            for name in self._first.take()
+            QueueQuota((name, *self._fallback_order[name].take(slots[name])), slots[name])
+            for name in self._claim_order.take()
             if slots[name]
         )
 
 
 #: The most hinted queues that are kept between claims. With more, a claim searches them all anyway.
-MAX_HINTED_LANES = 64
+MAX_HINTED_QUEUES = 64
 
 
-class Claiming:
+class ClaimBuilder:
     """Builds a pump's claim requests, and decides when it stops claiming.
 
     ``open`` is false once it has stopped.
@@ -88,38 +88,38 @@ class Claiming:
         self._config = config
         is_short_lived = config.stop.once or config.stop.max_jobs is not None
         self._first_turn = crc32(config.pump_id.bytes) / 2**32 if is_short_lived else 0.0
-        self._dispatcher = Dispatcher(queues=tuple(config.queues), weights=config.weights)
+        self._dispatcher = QueueSlotAllocator(queues=tuple(config.queues), weights=config.weights)
         self._hinted: dict[tuple[str, int], None] = {}
         self._jobs_claimed = 0
         self._stops_when_idle = config.stop.when_idle
         self._is_finished = False
         self.open = True
 
-    def note_hints(self, hints: Sequence[DueHinted]) -> None:
+    def record_hints(self, hints: Sequence[JobsDueHinted]) -> None:
         """Remember the queues and priorities of wake-up notifications, to search them first."""
-        for hint in hints[: MAX_HINTED_LANES - len(self._hinted)]:
+        for hint in hints[: MAX_HINTED_QUEUES - len(self._hinted)]:
             self._hinted[(hint.queue, hint.priority)] = None
 
-    def take_back(self, config: DriverConfig, *, reopen: bool) -> None:
+    def reconfigure_after_release(self, config: DriverConfig, *, reopen: bool) -> None:
         """Switch to ``config``, and stop counting one job that was released before it started."""
         self._config = config
         self._jobs_claimed -= 1
         self.open = reopen and not self._is_finished
 
-    def finish(self, *, when_idle: bool) -> None:
+    def stop_claiming(self, *, when_idle: bool) -> None:
         """Stop claiming now, or once the pump is idle. Options like ``max_jobs`` still apply."""
         self._stops_when_idle = True
         if not when_idle:
             self._is_finished, self.open = True, False
 
-    def size(self, free: int) -> int:
+    def claimable_count(self, free: int) -> int:
         """Return how many of ``free`` slots the next claims may fill."""
         size = min(free, self._config.max_claim_batch) if self.open else 0
         if self._config.stop.max_jobs is not None:
             size = min(size, self._config.stop.max_jobs - self._jobs_claimed)
         return max(0, size)
 
-    def claims(self, size: int) -> tuple[Claim, ...]:
+    def build_claims(self, size: int) -> tuple[Claim, ...]:
         """Return the claims that fill ``size`` slots."""
         hinted, self._hinted = tuple(self._hinted), {}
         return tuple(
@@ -132,13 +132,13 @@ class Claiming:
                     retries=self._config.retries,
                     declared=self._config.declared,
                     hinted=hinted,
-                    first_turn=self._first_turn,
+                    turn_offset=self._first_turn,
                 )
             )
-            for quota in self._dispatcher.shares(size)
+            for quota in self._dispatcher.allocate_slots(size)
         )
 
-    def note_answer(self, answer: ClaimAnswer, *, idle: bool, now: datetime) -> None:
+    def record_result(self, answer: ClaimResult, *, idle: bool, now: datetime) -> None:
         """Count the claimed jobs, and stop claiming if the pump is done.
 
         ``idle`` is true if the pump holds no jobs.
@@ -146,7 +146,7 @@ class Claiming:
         self._jobs_claimed += len(answer.jobs)
         stop = self._config.stop
         nothing_due = answer.next_due is None or answer.next_due > now
-        is_out_of_work = idle and answer.short and not answer.jobs and nothing_due
+        is_out_of_work = idle and answer.exhausted and not answer.jobs and nothing_due
         has_reached_max_jobs = stop.max_jobs is not None and self._jobs_claimed >= stop.max_jobs
         if stop.once or has_reached_max_jobs or (self._stops_when_idle and is_out_of_work):
             self.open = False

@@ -17,7 +17,7 @@ from msgspec import Struct
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
-from backwave_django.core.schedules.schedule import Decision, DueQuery
+from backwave_django.core.schedules.schedule import DueSchedulesQuery, ScheduleDecision
 from backwave_django.core.signals import CancelReason as CancelReason  # noqa: PLC0414 - part of the commands
 
 
@@ -55,7 +55,7 @@ class Heartbeat(Struct, frozen=True, kw_only=True):
     renews: bool = True
 
 
-class Recover(Struct, frozen=True, kw_only=True):
+class ReleaseUnknownLeases(Struct, frozen=True, kw_only=True):
     """A command to release the pump's leases that are not in ``held``.
 
     The ``Swept`` event answers it.
@@ -64,7 +64,7 @@ class Recover(Struct, frozen=True, kw_only=True):
     held: tuple[UUID, ...]
 
 
-class Dispose(Struct, frozen=True, kw_only=True):
+class ExpireDeadPumpLeases(Struct, frozen=True, kw_only=True):
     """A command to expire the leases of dead pumps early. The ``Swept`` event answers it."""
 
     pumps: tuple[UUID, ...]
@@ -76,7 +76,7 @@ class ExpireLeases(Struct, frozen=True, kw_only=True):
     limit: int
 
 
-class Settle(Struct, frozen=True, kw_only=True):
+class SettleJobs(Struct, frozen=True, kw_only=True):
     """A command to update the jobs whose parents have ended or whose deadlines have passed.
 
     The ``Swept`` event answers it.
@@ -104,13 +104,13 @@ class LoadSchedules(Struct, frozen=True, kw_only=True):
 class LoadDueSchedules(Struct, frozen=True, kw_only=True):
     """A command to read the schedules whose runs are due. ``SchedulesLoaded`` answers it."""
 
-    query: DueQuery
+    query: DueSchedulesQuery
 
 
 class EnqueueRuns(Struct, frozen=True, kw_only=True):
     """A command to enqueue or skip the due runs of schedules. ``RunsEnqueued`` answers it."""
 
-    decisions: tuple[Decision, ...]
+    decisions: tuple[ScheduleDecision, ...]
 
 
 class Execute(Struct, frozen=True, kw_only=True):
@@ -145,7 +145,7 @@ class SignalCancel(Struct, frozen=True, kw_only=True):
     reason: CancelReason
 
 
-class Abandon(Struct, frozen=True, kw_only=True):
+class AbandonAttempt(Struct, frozen=True, kw_only=True):
     """Abandon a running job function whose lease is lost. Its result will be discarded."""
 
     lease_id: UUID
@@ -174,11 +174,15 @@ class Exit(Struct, frozen=True, kw_only=True):
     unrecorded: int
 
 
-Sweep: TypeAlias = Recover | Dispose | ExpireLeases | Settle | Purge
+Sweep: TypeAlias = ReleaseUnknownLeases | ExpireDeadPumpLeases | ExpireLeases | SettleJobs | Purge
 ScheduleCommand: TypeAlias = LoadSchedules | LoadDueSchedules | EnqueueRuns
-UpkeepCommand: TypeAlias = Dispose | ExpireLeases | Settle | Purge | ScheduleCommand
-StoreCommand: TypeAlias = Claim | Report | Release | Heartbeat | Recover | UpkeepCommand
+MaintenanceCommand: TypeAlias = (
+    ExpireDeadPumpLeases | ExpireLeases | SettleJobs | Purge | ScheduleCommand
+)
+StoreCommand: TypeAlias = (
+    Claim | Report | Release | Heartbeat | ReleaseUnknownLeases | MaintenanceCommand
+)
 LocalCommand: TypeAlias = (
-    Execute | SignalStopping | SignalCancel | Abandon | ReplaceSlot | Halt | Exit
+    Execute | SignalStopping | SignalCancel | AbandonAttempt | ReplaceSlot | Halt | Exit
 )
 Command: TypeAlias = StoreCommand | LocalCommand

@@ -5,11 +5,11 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from uuid import UUID
 
-from backwave_django.core.durations import stored_duration
-from backwave_django.core.groups import GroupSettings, StopRule
+from backwave_django.core.durations import clamp_seconds_to_duration
+from backwave_django.core.groups import GroupSettings, PumpStopConditions
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.retries import RetryTable
-from backwave_django.core.limits.keys import Declared
+from backwave_django.core.lifecycle.retries import RetryPolicies
+from backwave_django.core.limits.keys import DeclaredLimits
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -18,33 +18,33 @@ class DriverConfig(GroupSettings):
 
     - ``declared``: the limits and windows from code and settings.
     - ``retries``, ``timeouts``: those of the job types, by wire name.
-    - ``final_timeouts``: the job types that are not retried after a timeout.
+    - ``no_retry_on_timeout``: the job types that are not retried after a timeout.
     - ``own_process``, ``on_loop``: the job types that get a process for each attempt, and the async
       ones.
     - ``job_versions``: the newest payload version of each job type whose scheduled runs this pump
       enqueues. With ``None``, it enqueues none.
     - ``purges``: false if everything is kept forever.
-    - ``news_interval``: how often the pump stores progress and asks for cancellations, once a job
-      has run that long. With ``None``, it does so only when it renews leases.
+    - ``progress_interval``: how often the pump stores progress and asks for cancellations, once a
+      job has run that long. With ``None``, it does so only when it renews leases.
     """
 
     pump_id: UUID
-    retries: RetryTable = field(default_factory=RetryTable)
-    declared: Declared = field(default_factory=Declared)
+    retries: RetryPolicies = field(default_factory=RetryPolicies)
+    declared: DeclaredLimits = field(default_factory=DeclaredLimits)
     timeouts: Mapping[str, timedelta] = field(default_factory=dict)
-    final_timeouts: frozenset[str] = frozenset()
+    no_retry_on_timeout: frozenset[str] = frozenset()
     own_process: frozenset[str] = frozenset()
     on_loop: frozenset[str] = frozenset()
     job_versions: Mapping[str, int] | None = None
     purges: bool = True
-    news_interval: timedelta | None = None
-    stop: StopRule = field(default_factory=StopRule)
+    progress_interval: timedelta | None = None
+    stop: PumpStopConditions = field(default_factory=PumpStopConditions)
 
-    def timeout_of(self, job: LeasedJob) -> timedelta | None:
+    def resolve_timeout(self, job: LeasedJob) -> timedelta | None:
         """Return the timeout of an attempt.
 
         The job's own timeout takes precedence over its type's, and that over the group's.
         """
         if job.own_timeout_seconds is not None:
-            return stored_duration(job.own_timeout_seconds)
+            return clamp_seconds_to_duration(job.own_timeout_seconds)
         return self.timeouts.get(job.wire_name, self.timeout)

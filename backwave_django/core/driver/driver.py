@@ -10,20 +10,24 @@ from typing import get_args
 from uuid import UUID
 from zlib import crc32
 
-from backwave_django.core.bounds import DRAIN_NOTICE, EXIT_GRACE
-from backwave_django.core.contract import ClaimAnswer, ReportAnswer, SweepAnswer
+from backwave_django.core.bounds import DRAIN_CANCEL_LEAD_TIME, EXIT_GRACE
+from backwave_django.core.contract import ClaimResult, ReportResult, SweepResult
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver import verdicts
-from backwave_django.core.driver.claims import Claiming
+from backwave_django.core.driver.claims import ClaimBuilder
 from backwave_django.core.driver.config import DriverConfig
-from backwave_django.core.driver.in_flight import InFlight
-from backwave_django.core.driver.pacing import BusyRetry, Pacing
+from backwave_django.core.driver.in_flight import InFlightCommands
+from backwave_django.core.driver.maintenance import (
+    HeartbeatScheduler,
+    MaintenanceQueue,
+    SweepsBeforeIdleStop,
+)
+from backwave_django.core.driver.pacing import LockedOutcomeRetry, PollScheduler
 from backwave_django.core.driver.slots import HeldLeases, RunningAttempt, Slots
-from backwave_django.core.driver.upkeep import OwedSweeps, StoreContact, Upkeep
-from backwave_django.core.lifecycle.leases import BeatAnswer, LeaseHealth
-from backwave_django.core.lifecycle.outcomes import Verdict
-from backwave_django.core.schedules.schedule import RunsAnswer, SchedulesAnswer
+from backwave_django.core.lifecycle.leases import HeartbeatResult, RenewalStatus
+from backwave_django.core.lifecycle.outcomes import ReportStatus
+from backwave_django.core.schedules.schedule import EnqueueRunsResult, SchedulePage
 
 
 class Driver:
@@ -42,20 +46,20 @@ class Driver:
     def __init__(self, config: DriverConfig, *, now: datetime) -> None:
         self._config = config
         self._now = now
-        self._pacing = Pacing(
+        self._pacing = PollScheduler(
             interval=config.poll_interval,
             ceiling=config.max_poll_interval,
-            place=crc32(config.pump_id.bytes) / 2**32,
+            phase=crc32(config.pump_id.bytes) / 2**32,
             now=now,
         )
-        self._claiming = Claiming(config)
+        self._claiming = ClaimBuilder(config)
         self._held = HeldLeases(pool_size=config.pool_size)
         self._slots = Slots(holdings=self._held, config=config)
-        self._contact = StoreContact(config=config, now=now)
-        self._maintenance = Upkeep(config=config, now=now)
-        self._pending_sweeps = OwedSweeps(config=config)
-        self._in_flight = InFlight()
-        self._busy_retry = BusyRetry(ceiling=config.poll_interval)
+        self._contact = HeartbeatScheduler(config=config, now=now)
+        self._maintenance = MaintenanceQueue(config=config, now=now)
+        self._pending_sweeps = SweepsBeforeIdleStop(config=config)
+        self._in_flight = InFlightCommands()
+        self._busy_retry = LockedOutcomeRetry(ceiling=config.poll_interval)
         self._drain_ends_at: datetime | None = None
         self._has_released = False
         self._has_stopped = False
@@ -66,7 +70,7 @@ class Driver:
         return self._config
 
     @property
-    def over(self) -> bool:
+    def has_stopped(self) -> bool:
         """Whether the driver has told the pump to stop.
 
         It does so with ``Exit`` after a graceful shutdown, and with ``Halt`` after an error.
@@ -84,24 +88,24 @@ class Driver:
         return not (self._claiming.open or self.draining)
 
     @property
-    def resting(self) -> bool:
+    def is_backing_off(self) -> bool:
         """Whether this idle pump backs off, to leave new jobs to other pumps first."""
-        return bool(self._pacing.resting)
+        return bool(self._pacing.contention_backoff)
 
     @property
-    def unrecorded(self) -> tuple[UUID, ...]:
+    def unrecorded_job_ids(self) -> tuple[UUID, ...]:
         """The IDs of the jobs whose outcomes the store has not confirmed yet."""
         return tuple(outcome.job_id for outcome in self._held.outcomes())
 
     @property
     def timeout_at(self) -> datetime | None:
         """A time no later than the next timeout of a running job, or ``None`` without one."""
-        return self._slots.look_at
+        return self._slots.next_check_at
 
     @property
-    def awaited_ends(self) -> int:
+    def attempts_to_await(self) -> int:
         """How many more short jobs should end before the pump wakes to record their outcomes."""
-        return 0 if self.draining else self._slots.batching.awaited()
+        return 0 if self.draining else self._slots.batching.count_attempts_to_await()
 
     @property
     def wake_at(self) -> datetime | None:
@@ -114,7 +118,11 @@ class Driver:
         if now < self._now:
             self._shift_deadlines(now - self._now)
         self._now = now
-        commands = (*self._handle_event(event), *self._handle_deadlines(), *self._next(event))
+        commands = (
+            *self._handle_event(event),
+            *self._handle_deadlines(),
+            *self._issue_store_commands(event),
+        )
         assert len(self._held.running) + self._in_flight.reserved <= self._config.pool_size, (
             "more bodies than slots"
         )
@@ -132,13 +140,13 @@ class Driver:
                 self._on_report_returned(event.answer)
             case e.Ticked() | e.InboxEmpty():
                 pass  # These only bring the time, because every step checks the deadlines.
-            case e.DueHinted() | e.LanesHinted():
+            case e.JobsDueHinted() | e.HintsReceived():
                 self._on_jobs_hinted(event)
             case e.CancelHinted():
-                self._contact.note_hint(now=self._now)
+                self._contact.record_hint(now=self._now)
             case e.HeartbeatReturned():
                 return self._on_heartbeat_returned(event.answer)
-            case e.Swept():
+            case e.SweepReturned():
                 self._on_swept(event.answer)
             case e.SchedulesLoaded():
                 self._on_schedules_loaded(event.answer)
@@ -147,23 +155,23 @@ class Driver:
             case e.StoreFaulted():
                 return self._on_store_faulted(event)
             case e.AttemptBegan(lease_id=lease_id, at=at):
-                self._slots.start_timeout_of(lease_id, at=min(at or self._now, self._now))
+                self._slots.start_timeout(lease_id, at=min(at or self._now, self._now))
             case e.JobTypesMeasured(threads=threads):
                 self._slots.batching.threads = threads
-            case e.ProgressSaved(lease_id=lease_id, setbacks=setbacks):
-                self._slots.recount(lease_id, setbacks=setbacks)
+            case e.ProgressSaved(lease_id=lease_id, failure_counts=failure_counts):
+                self._slots.update_failure_counts(lease_id, failure_counts=failure_counts)
             case e.DeadPumpsFound(pumps=pumps):
-                self._maintenance.first(c.Dispose(pumps=pumps))
+                self._maintenance.queue_command_first(c.ExpireDeadPumpLeases(pumps=pumps))
             case e.LostJobsFound():
-                self._pending_sweeps.note_lost_jobs()
+                self._pending_sweeps.record_lost_jobs()
             case e.Registered(reachable_since=since, purges=purges):
-                self._contact.inherit(since, now=self._now)
+                self._contact.inherit_contact_since(since, now=self._now)
                 self._maintenance.start(purges=purges, now=self._now)
             case e.DrainRequested():
                 return self._on_drain_requested()
             case e.FinishRequested(when_idle=when_idle):
-                self._claiming.finish(when_idle=when_idle)
-                self._pacing.ask(now=self._now)
+                self._claiming.stop_claiming(when_idle=when_idle)
+                self._pacing.request_poll(now=self._now)
             case _:
                 self._on_attempts_ended(event)  # The type checker proves that nothing else is left.
         return ()
@@ -174,192 +182,201 @@ class Driver:
                 self._reconfigure(event.config)
             if isinstance(event, e.AttemptCommitted):
                 self._slots.forget_committed(event.lease_id)
-                self._pacing.ask(now=self._now)
+                self._pacing.request_poll(now=self._now)
             elif attempt := self._held.pop_running(event.lease_id):
                 self._record_attempt_end(event, attempt)
 
-    def _record_attempt_end(self, event: e.AttemptReported, attempt: RunningAttempt) -> None:
-        if attempt.void:
-            self._pacing.ask(now=self._now)
+    def _record_attempt_end(self, event: e.ReportableAttemptEnd, attempt: RunningAttempt) -> None:
+        if attempt.discarded:
+            self._pacing.request_poll(now=self._now)
             return
         signalled = attempt.signalled
         if signalled is None and self.draining:
             signalled = c.CancelReason.DRAIN
         self._slots.record_outcome(event, attempt.job, signalled=signalled, now=self._now)
 
-    def _on_claimed(self, result: ClaimAnswer) -> tuple[c.Command, ...]:
+    def _on_claimed(self, result: ClaimResult) -> tuple[c.Command, ...]:
         request = self._in_flight.pop_answered(c.Claim).request
-        self._contact.note_answer(now=self._now)
-        self._pacing.note_claim(result, limit=request.limit, now=self._now)
+        self._contact.record_result(now=self._now)
+        self._pacing.record_claim_result(result, limit=request.limit, now=self._now)
         if self.draining:
             # The drain began while the claim was in flight, so its jobs are released without
             # starting.
             for job in result.jobs:
-                self._held.buffered[job.lease_id] = verdicts.judge_release(
+                self._held.buffered[job.lease_id] = verdicts.outcome_for_release(
                     job, started_at=self._now, ran=False, now=self._now
                 )
             return ()
         # The jobs of this host's dead pumps are about to be recovered, so they count as due.
-        is_expiring_dead_pumps = self._in_flight.holds(c.Dispose) or self._maintenance.disposes()
+        is_expiring_dead_pumps = (
+            self._in_flight.has_pending(c.ExpireDeadPumpLeases)
+            or self._maintenance.has_dead_pump_expiry_queued()
+        )
         idle = (
-            self._held.empty()
+            self._held.is_empty()
             and not is_expiring_dead_pumps
             and not self._maintenance.has_more_runs
         )
         if result.jobs:
-            self._pending_sweeps.note_work()
+            self._pending_sweeps.record_jobs_ran()
         elif idle:
             idle = not self._pending_sweeps
             for sweep in self._pending_sweeps.take():
-                self._maintenance.again(sweep)
-        self._claiming.note_answer(result, idle=idle, now=self._now)
-        return self._slots.begin(result.jobs, prompt=result.prompt, now=self._now)
+                self._maintenance.queue_command(sweep)
+        self._claiming.record_result(result, idle=idle, now=self._now)
+        return self._slots.start_attempts(
+            result.jobs, start_immediately=result.start_immediately, now=self._now
+        )
 
-    def _on_report_returned(self, result: ReportAnswer) -> None:
+    def _on_report_returned(self, result: ReportResult) -> None:
         self._in_flight.pop_answered(c.Report, c.Release)
-        self._contact.note_answer(now=self._now)
+        self._contact.record_result(now=self._now)
         buffered, busy = self._held.buffered, self._held.busy
-        locked_leases = [row.lease_id for row in result.rows if row.verdict is Verdict.BUSY]
+        locked_leases = [row.lease_id for row in result.rows if row.verdict is ReportStatus.BUSY]
         if locked_leases:
-            self._busy_retry.note_busy(again=busy.keys() >= set(locked_leases), now=self._now)
+            self._busy_retry.record_locked_rows(
+                is_repeat=busy.keys() >= set(locked_leases), now=self._now
+            )
         applied = False
         for row in result.rows:
             outcome = buffered.pop(row.lease_id, None) or busy.pop(row.lease_id, None)
-            if row.verdict is Verdict.BUSY and outcome is not None:
+            if row.verdict is ReportStatus.BUSY and outcome is not None:
                 busy[row.lease_id] = outcome
-            applied = applied or row.verdict is Verdict.APPLIED
+            applied = applied or row.verdict is ReportStatus.APPLIED
         if applied and not self._in_flight.reserved:
-            self._pacing.ask(now=self._now)
+            self._pacing.request_poll(now=self._now)
 
-    def _on_heartbeat_returned(self, result: BeatAnswer) -> tuple[c.Command, ...]:
+    def _on_heartbeat_returned(self, result: HeartbeatResult) -> tuple[c.Command, ...]:
         heartbeat = self._in_flight.pop_answered(c.Heartbeat)
-        self._contact.note_answer(now=self._now)
+        self._contact.record_result(now=self._now)
         if heartbeat.renews:
-            self._contact.note_heartbeat(clock=result.clock, now=self._now)
-            self._pacing.resting.peers = result.peers
+            self._contact.record_heartbeat_result(clock=result.clock, now=self._now)
+            self._pacing.contention_backoff.peers = result.peers
         self._contact.recover = self._contact.recover or bool(result.unlisted)
         commands: tuple[c.Command, ...] = ()
         for renewal in result.renewals:
-            if renewal.health is LeaseHealth.LOST:
-                commands += self._slots.lose(renewal.lease_id)
+            if renewal.health is RenewalStatus.LOST:
+                commands += self._slots.handle_lost_lease(renewal.lease_id)
             elif renewal.cancel_requested:
-                commands += self._slots.signal(renewal.lease_id, c.CancelReason.OPERATOR)
+                commands += self._slots.request_cancel(renewal.lease_id, c.CancelReason.OPERATOR)
         return commands + self._on_drain_requested() if result.drain_requested else commands
 
-    def _on_swept(self, result: SweepAnswer) -> None:
+    def _on_swept(self, result: SweepResult) -> None:
         command = self._in_flight.pop_answered(*get_args(c.Sweep))
-        self._maintenance.failing.note_answer(command)
-        self._contact.note_answer(now=self._now)
-        if isinstance(command, c.Recover):
+        self._maintenance.failing.record_result(command)
+        self._contact.record_result(now=self._now)
+        if isinstance(command, c.ReleaseUnknownLeases):
             self._contact.recover = False
         elif result.full:
-            self._maintenance.repeat(command)
-        was_pending = self._pending_sweeps.note_sweep(command, result, idle=self._held.empty())
+            self._maintenance.defer_unfinished_command(command)
+        was_pending = self._pending_sweeps.record_sweep_result(
+            command, result, idle=self._held.is_empty()
+        )
         if was_pending or (result.count and not isinstance(command, c.Purge)):
-            self._pacing.ask(now=self._now)  # swept jobs may be due
+            self._pacing.request_poll(now=self._now)  # swept jobs may be due
 
-    def _on_schedules_loaded(self, result: SchedulesAnswer) -> None:
-        self._contact.note_answer(now=self._now)
+    def _on_schedules_loaded(self, result: SchedulePage) -> None:
+        self._contact.record_result(now=self._now)
         command = self._in_flight.pop_answered(c.LoadSchedules, c.LoadDueSchedules)
         assert isinstance(command, c.LoadSchedules | c.LoadDueSchedules)
-        self._maintenance.failing.note_answer(command)
-        self._maintenance.note_schedules(command, result, now=self._now)
+        self._maintenance.failing.record_result(command)
+        self._maintenance.handle_loaded_schedules(command, result, now=self._now)
 
-    def _on_runs_enqueued(self, result: RunsAnswer) -> None:
-        self._contact.note_answer(now=self._now)
-        self._maintenance.failing.note_answer(self._in_flight.pop_answered(c.EnqueueRuns))
+    def _on_runs_enqueued(self, result: EnqueueRunsResult) -> None:
+        self._contact.record_result(now=self._now)
+        self._maintenance.failing.record_result(self._in_flight.pop_answered(c.EnqueueRuns))
         if any(row.job_id is not None for row in result.rows):
-            self._pacing.ask(now=self._now)
+            self._pacing.request_poll(now=self._now)
 
-    def _on_jobs_hinted(self, event: e.DueHinted | e.LanesHinted) -> None:
-        hints = event.hints if isinstance(event, e.LanesHinted) else (event,)
+    def _on_jobs_hinted(self, event: e.JobsDueHinted | e.HintsReceived) -> None:
+        hints = event.hints if isinstance(event, e.HintsReceived) else (event,)
         served = [hint for hint in hints if hint.queue in self._config.queues]
         if not served:
             return
-        if self._pacing.resting.leaves(sum(hint.jobs for hint in served)):
-            self._pacing.leave_hint(now=self._now)
+        if self._pacing.contention_backoff.should_leave_to_peers(sum(hint.jobs for hint in served)):
+            self._pacing.defer_hint_to_peers(now=self._now)
         else:
-            self._claiming.note_hints(served)
-            self._pacing.note_hint(now=self._now)
+            self._claiming.record_hints(served)
+            self._pacing.record_hint(now=self._now)
 
     def _reconfigure(self, config: DriverConfig) -> None:
         self._config = config
         self._slots.configure(config)
-        self._claiming.take_back(config, reopen=not self.draining)
+        self._claiming.reconfigure_after_release(config, reopen=not self.draining)
 
     def _on_drain_requested(self) -> tuple[c.Command, ...]:
         if self.draining:
             return ()
         self._drain_ends_at = self._now + self._config.shutdown_timeout
         self._claiming.open = False
-        max_wait = max(self._config.shutdown_timeout - DRAIN_NOTICE, timedelta(0))
+        max_wait = max(self._config.shutdown_timeout - DRAIN_CANCEL_LEAD_TIME, timedelta(0))
         return (c.SignalStopping(max_wait=max_wait),)
 
     def _on_store_faulted(self, event: e.StoreFaulted) -> tuple[c.Command, ...]:
         self._maintenance.is_starting = False
         for failed in event.commands[:1]:  # The others were never sent.
-            if isinstance(failed, c.UpkeepCommand):
-                self._maintenance.failing.note_fault(failed, now=self._now)
+            if isinstance(failed, c.MaintenanceCommand):
+                self._maintenance.failing.record_store_error(failed, now=self._now)
         for command in event.commands:
-            self._in_flight.pop_faulted(command)
+            self._in_flight.pop_failed(command)
             if isinstance(command, c.Claim):
-                self._pacing.ask(now=self._now)
+                self._pacing.request_poll(now=self._now)
             elif isinstance(command, c.Report | c.Release):
                 self._has_released = False
                 self._busy_retry.at = self._now if self._held.busy else None
-            elif isinstance(command, c.UpkeepCommand):
-                self._maintenance.note_fault(command)
-        self._contact.note_fault(now=self._now)  # This asks for a heartbeat and a recovery.
+            elif isinstance(command, c.MaintenanceCommand):
+                self._maintenance.record_store_error(command)
+        self._contact.record_store_error(now=self._now)  # This asks for a heartbeat and a recovery.
         return self._halt_with_error(event.problem) if event.fatal else ()
 
     def _halt_with_error(self, reason: str) -> tuple[c.Command, ...]:
         self._has_stopped = True
-        return (*self._slots.signal_all(c.CancelReason.HALT), c.Halt(reason=reason))
+        return (*self._slots.request_cancel_all(c.CancelReason.HALT), c.Halt(reason=reason))
 
     # Deadlines
 
     def _handle_deadlines(self) -> tuple[c.Command, ...]:
         if self._has_stopped:
             return ()
-        self._maintenance.tick(now=self._now)
+        self._maintenance.queue_due_commands(now=self._now)
         self._slots.batching.update(self._held.running, now=self._now)
         if not self._in_flight.reserved:
-            self._pacing.echo(now=self._now, free=self._can_claim())
-        commands = self._slots.overdue(now=self._now)
+            self._pacing.start_follow_up_poll(now=self._now, free=self._can_claim())
+        commands = self._slots.enforce_timeouts(now=self._now)
         if commands:
-            self._pacing.ask(now=self._now)  # a replaced slot is a free slot
+            self._pacing.request_poll(now=self._now)  # a replaced slot is a free slot
         if len(self._held.replaced) > self._config.pool_size:
             return commands + self._halt_with_error(
                 "more jobs ignored their timeout than there are workers"
             )
         if self._drain_ends_at is not None:
-            commands += self._overdue_drain(self._drain_ends_at)
+            commands += self._advance_drain(self._drain_ends_at)
         return commands
 
-    def _overdue_drain(self, ends_at: datetime) -> tuple[c.Command, ...]:
-        is_drained = self._held.empty() and not self._in_flight
+    def _advance_drain(self, ends_at: datetime) -> tuple[c.Command, ...]:
+        is_drained = self._held.is_empty() and not self._in_flight
         # A process that was suspended across the grace has not had its chance to release yet.
         may_release = not (self._has_released or self._in_flight or self._contact.retry_at)
         if is_drained or (self._now >= ends_at + EXIT_GRACE and not may_release):
-            return self._exit()
+            return self._exit_gracefully()
         commands: tuple[c.Command, ...] = ()
-        if self._now >= ends_at - DRAIN_NOTICE:
-            commands += self._slots.signal_all(c.CancelReason.DRAIN)
-        may_send = not self._in_flight and not self._contact.waiting(now=self._now)
+        if self._now >= ends_at - DRAIN_CANCEL_LEAD_TIME:
+            commands += self._slots.request_cancel_all(c.CancelReason.DRAIN)
+        may_send = not self._in_flight and not self._contact.is_waiting_to_retry(now=self._now)
         if self._now >= ends_at and may_send and not self._has_released:
             self._has_released = True
-            self._slots.release(now=self._now)
+            self._slots.release_running_attempts(now=self._now)
             commands += self._in_flight.issue((c.Release(outcomes=self._held.outcomes()),))
         return commands
 
-    def _exit(self) -> tuple[c.Command, ...]:
+    def _exit_gracefully(self) -> tuple[c.Command, ...]:
         self._has_stopped = True
         abandoned = len(self._held.running) + len(self._held.replaced)
-        return (c.Exit(abandoned=abandoned, unrecorded=len(self.unrecorded)),)
+        return (c.Exit(abandoned=abandoned, unrecorded=len(self.unrecorded_job_ids)),)
 
     def _iter_deadlines(self) -> Iterator[datetime]:
-        if self._slots.look_at is not None:
-            yield self._slots.look_at
+        if self._slots.next_check_at is not None:
+            yield self._slots.next_check_at
         if self._slots.batching.until is not None:
             yield self._slots.batching.until
         if self._drain_ends_at is not None:
@@ -371,20 +388,20 @@ class Driver:
             return
         yield (
             self._now
-            if self._contact.recover or self._maintenance.pending()
-            else self._maintenance.look_at
+            if self._contact.recover or self._maintenance.has_due_commands()
+            else self._maintenance.next_check_at
         )
-        yield self._contact.beat_at
-        yield from filter(None, (self._slots.news_at, self._busy_retry.at))
+        yield self._contact.next_heartbeat_at
+        yield from filter(None, (self._slots.next_progress_at, self._busy_retry.at))
         if self._can_claim():
             yield self._pacing.poll_at
-            if self._pacing.echo_at is not None:
-                yield self._pacing.echo_at
+            if self._pacing.follow_up_poll_at is not None:
+                yield self._pacing.follow_up_poll_at
 
     def _iter_drain_deadlines(self, ends_at: datetime) -> Iterator[datetime]:
         reasons = {c.CancelReason.DRAIN, c.CancelReason.OPERATOR}
-        if any(attempt.signalled not in reasons for attempt in self._held.live()):
-            yield ends_at - DRAIN_NOTICE
+        if any(attempt.signalled not in reasons for attempt in self._held.iter_active_attempts()):
+            yield ends_at - DRAIN_CANCEL_LEAD_TIME
         if not self._has_released and not self._in_flight and self._now < ends_at:
             yield ends_at
         yield ends_at + EXIT_GRACE
@@ -394,11 +411,11 @@ class Driver:
 
         Each wait keeps its length.
         """
-        self._pacing.shift(delta)
-        self._contact.shift(delta)
-        self._maintenance.shift(delta)
-        self._slots.shift(delta)
-        self._busy_retry.shift(delta)
+        self._pacing.shift_deadlines(delta)
+        self._contact.shift_deadlines(delta)
+        self._maintenance.shift_deadlines(delta)
+        self._slots.shift_deadlines(delta)
+        self._busy_retry.shift_deadlines(delta)
         self._drain_ends_at = self._drain_ends_at and self._drain_ends_at + delta
 
     # The next store commands
@@ -407,43 +424,49 @@ class Driver:
         return self._held.free(leaving=leaving, reserved=self._in_flight.reserved)
 
     def _can_claim(self) -> bool:
-        return self._claiming.size(self._count_free_slots()) > 0
+        return self._claiming.claimable_count(self._count_free_slots()) > 0
 
-    def _next(self, event: e.Event) -> tuple[c.Command, ...]:
-        must_wait = self._in_flight or self._contact.waiting(now=self._now) or self._has_released
+    def _issue_store_commands(self, event: e.Event) -> tuple[c.Command, ...]:
+        must_wait = (
+            self._in_flight
+            or self._contact.is_waiting_to_retry(now=self._now)
+            or self._has_released
+        )
         if self._has_stopped or must_wait:
             return ()
-        if self.finishing and self._held.empty() and not self._maintenance.is_starting:
-            return self._exit()
-        if self._contact.beat_at <= self._now:
+        if self.finishing and self._held.is_empty() and not self._maintenance.is_starting:
+            return self._exit_gracefully()
+        if self._contact.next_heartbeat_at <= self._now:
             # After a fault leases are renewed before any other command is sent.
-            report = () if self._contact.recover else self._report(flush=True)
-            self._contact.note_heartbeat_sent(now=self._now)
+            report = () if self._contact.recover else self._build_report_command(flush=True)
+            self._contact.record_heartbeat_sent(now=self._now)
             return self._in_flight.issue((*report, c.Heartbeat(leases=self._held.leases())))
         if self._contact.recover:
-            return self._in_flight.issue((c.Recover(held=self._held.held()),))
-        report = self._report(flush=self._flush_due(event))
-        if not isinstance(event, e.StoreAnswer) and not self._maintenance.is_starting:
-            self._maintenance.resume()
-        maintenance = self._maintenance.take(may_expire=self._contact.may_expire(now=self._now))
-        progress_heartbeat = self._slots.news(now=self._now)
+            return self._in_flight.issue((c.ReleaseUnknownLeases(held=self._held.held()),))
+        report = self._build_report_command(flush=self._should_flush_outcomes(event))
+        if not isinstance(event, e.StoreResultEvent) and not self._maintenance.is_starting:
+            self._maintenance.requeue_deferred_commands()
+        maintenance = self._maintenance.take(
+            can_expire_leases=self._contact.can_expire_leases(now=self._now)
+        )
+        progress_heartbeat = self._slots.progress_heartbeat_if_due(now=self._now)
         return self._in_flight.issue(
             (*report, *self._build_claim_commands(report), *maintenance, *progress_heartbeat)
         )
 
-    def _flush_due(self, event: e.Event) -> bool:
+    def _should_flush_outcomes(self, event: e.Event) -> bool:
         """Return whether to report the buffered outcomes now, instead of waiting for more."""
         buffered = len(self._held.buffered)
         return buffered > 0 and (
-            (isinstance(event, e.InboxEmpty) and not self.awaited_ends)
+            (isinstance(event, e.InboxEmpty) and not self.attempts_to_await)
             or buffered >= self._config.max_outcome_batch
             or (self._pacing.poll_at <= self._now and self._can_claim())
             or not self._held.running
             or self.draining
         )
 
-    def _report(self, *, flush: bool) -> tuple[c.Report, ...]:
-        outcomes = self._held.batch(self._config.max_outcome_batch) if flush else ()
+    def _build_report_command(self, *, flush: bool) -> tuple[c.Report, ...]:
+        outcomes = self._held.oldest_outcomes(self._config.max_outcome_batch) if flush else ()
         if self._busy_retry.due(now=self._now):
             outcomes = (*outcomes, *self._held.busy.values())
         return (c.Report(outcomes=outcomes),) if outcomes else ()
@@ -455,8 +478,8 @@ class Driver:
             for command in report
             for outcome in command.outcomes
         )
-        size = self._claiming.size(self._count_free_slots(leaving=leaving))
+        size = self._claiming.claimable_count(self._count_free_slots(leaving=leaving))
         if not size or not (leaving or self._pacing.poll_at <= self._now):
             return ()
-        self._pacing.note_poll(now=self._now, leaving=leaving > 0)
-        return self._claiming.claims(size)
+        self._pacing.record_poll(now=self._now, leaving=leaving > 0)
+        return self._claiming.build_claims(size)

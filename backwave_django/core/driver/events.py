@@ -12,13 +12,13 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from backwave_django.core.contract import ClaimAnswer, ReportAnswer, SweepAnswer
+from backwave_django.core.contract import ClaimResult, ReportResult, SweepResult
 from backwave_django.core.driver.commands import Command
 from backwave_django.core.driver.config import DriverConfig
-from backwave_django.core.lifecycle.checkpoints import Setbacks
-from backwave_django.core.lifecycle.leases import BeatAnswer
-from backwave_django.core.lifecycle.outcomes import Failure, Unroutable
-from backwave_django.core.schedules.schedule import RunsAnswer, SchedulesAnswer
+from backwave_django.core.lifecycle.checkpoints import FailureCounts
+from backwave_django.core.lifecycle.leases import HeartbeatResult
+from backwave_django.core.lifecycle.outcomes import Failure, UnroutableReason
+from backwave_django.core.schedules.schedule import EnqueueRunsResult, SchedulePage
 
 
 class Ticked(Struct, frozen=True, kw_only=True):
@@ -29,7 +29,7 @@ class InboxEmpty(Struct, frozen=True, kw_only=True):
     """An event that says a pump has no other event waiting, and no unanswered database call."""
 
 
-class DueHinted(Struct, frozen=True, kw_only=True):
+class JobsDueHinted(Struct, frozen=True, kw_only=True):
     """A wake-up notification: ``jobs`` jobs may be due in ``queue``. It may be wrong."""
 
     queue: str
@@ -37,10 +37,10 @@ class DueHinted(Struct, frozen=True, kw_only=True):
     jobs: int = 1
 
 
-class LanesHinted(Struct, frozen=True, kw_only=True):
+class HintsReceived(Struct, frozen=True, kw_only=True):
     """Several wake-up notifications that arrived together, without duplicates."""
 
-    hints: tuple[DueHinted, ...]
+    hints: tuple[JobsDueHinted, ...]
 
 
 class CancelHinted(Struct, frozen=True, kw_only=True):
@@ -50,7 +50,7 @@ class CancelHinted(Struct, frozen=True, kw_only=True):
 class Claimed(Struct, frozen=True, kw_only=True):
     """An event with the database's result for a pump's claim: the leased jobs, if any."""
 
-    answer: ClaimAnswer
+    answer: ClaimResult
 
 
 class AttemptSucceeded(Struct, frozen=True):
@@ -114,7 +114,7 @@ class AttemptUnroutable(Struct, frozen=True, kw_only=True):
 
     lease_id: UUID
     started_at: datetime
-    reason: Unroutable
+    reason: UnroutableReason
     failure: Failure
 
 
@@ -184,7 +184,7 @@ class ProgressSaved(Struct, frozen=True, kw_only=True):
     """A running job saved progress, which changed its counts of failed and lost attempts."""
 
     lease_id: UUID
-    setbacks: Setbacks
+    failure_counts: FailureCounts
 
 
 class AttemptsEnded(Struct, frozen=True):
@@ -196,31 +196,31 @@ class AttemptsEnded(Struct, frozen=True):
 class ReportReturned(Struct, frozen=True, kw_only=True):
     """An event with the result of a report: whether each of a pump's outcomes was recorded."""
 
-    answer: ReportAnswer
+    answer: ReportResult
 
 
 class HeartbeatReturned(Struct, frozen=True, kw_only=True):
     """The store answered a heartbeat."""
 
-    answer: BeatAnswer
+    answer: HeartbeatResult
 
 
-class Swept(Struct, frozen=True, kw_only=True):
+class SweepReturned(Struct, frozen=True, kw_only=True):
     """An event with the database's result for one maintenance command, such as a purge."""
 
-    answer: SweepAnswer
+    answer: SweepResult
 
 
 class SchedulesLoaded(Struct, frozen=True, kw_only=True):
     """An event with a page of schedules that the pump has read from the database."""
 
-    answer: SchedulesAnswer
+    answer: SchedulePage
 
 
 class RunsEnqueued(Struct, frozen=True, kw_only=True):
     """An event that says which scheduled runs the store has enqueued or skipped."""
 
-    answer: RunsAnswer
+    answer: EnqueueRunsResult
 
 
 class StoreFaulted(Struct, frozen=True, kw_only=True):
@@ -266,7 +266,7 @@ class FinishRequested(Struct, frozen=True, kw_only=True):
 
 
 #: Ends whose outcome the driver must report.
-AttemptReported: TypeAlias = (
+ReportableAttemptEnd: TypeAlias = (
     AttemptSucceeded
     | AttemptFailed
     | AttemptOutputRefused
@@ -279,13 +279,13 @@ AttemptReported: TypeAlias = (
     | AttemptLost
 )
 #: For ``isinstance``, which would otherwise build a union for each attempt.
-SUCCESSES: Final = (AttemptSucceeded, AttemptCommitted)
-AttemptEnded: TypeAlias = AttemptReported | AttemptCommitted
-StoreAnswer: TypeAlias = (
+SUCCESS_EVENTS: Final = (AttemptSucceeded, AttemptCommitted)
+AttemptEnded: TypeAlias = ReportableAttemptEnd | AttemptCommitted
+StoreResultEvent: TypeAlias = (
     Claimed
     | ReportReturned
     | HeartbeatReturned
-    | Swept
+    | SweepReturned
     | SchedulesLoaded
     | RunsEnqueued
     | StoreFaulted
@@ -293,12 +293,12 @@ StoreAnswer: TypeAlias = (
 Event: TypeAlias = (
     AttemptEnded
     | AttemptsEnded
-    | StoreAnswer
+    | StoreResultEvent
     | AttemptBegan
     | JobTypesMeasured
     | ProgressSaved
-    | DueHinted
-    | LanesHinted
+    | JobsDueHinted
+    | HintsReceived
     | CancelHinted
     | DeadPumpsFound
     | LostJobsFound
@@ -319,10 +319,10 @@ def merge_events(events: Iterable[Event]) -> list[Event]:
     """
     progress: list[Event] = []
     ends: list[AttemptEnded] = []
-    hints: dict[DueHinted, None] = {}
+    hints: dict[JobsDueHinted, None] = {}
     other_events: list[Event] = []
     for event in events:
-        if isinstance(event, DueHinted):
+        if isinstance(event, JobsDueHinted):
             hints[event] = None
         elif isinstance(event, AttemptEnded):
             ends.append(event)
@@ -331,5 +331,5 @@ def merge_events(events: Iterable[Event]) -> list[Event]:
         elif event not in other_events:
             other_events.append(event)
     if hints:
-        other_events.append(LanesHinted(hints=tuple(hints)))
+        other_events.append(HintsReceived(hints=tuple(hints)))
     return [*progress, *([AttemptsEnded(tuple(ends))] if ends else ()), *other_events]

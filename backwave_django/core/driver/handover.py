@@ -20,7 +20,7 @@ from backwave_django.core.driver.events import Registered
 _PURGE_PERIOD_SECONDS: Final = 10
 
 
-class Predecessor(NamedTuple):
+class EarlierPump(NamedTuple):
     """The times in another pump's row."""
 
     started_at: datetime
@@ -28,13 +28,13 @@ class Predecessor(NamedTuple):
     stopped_at: datetime | None
 
 
-def look_back(heartbeat_interval: timedelta) -> timedelta:
-    """Return how recently a pump must have been seen to matter to ``take_over``."""
+def handover_lookback(heartbeat_interval: timedelta) -> timedelta:
+    """Return how recently a pump must have been seen to matter to one that is starting."""
     return 4 * heartbeat_interval
 
 
-def take_over(
-    others: Sequence[Predecessor],
+def inherit_from_earlier_pumps(
+    others: Sequence[EarlierPump],
     *,
     started_at: datetime,
     heartbeat_interval: timedelta,

@@ -8,7 +8,7 @@ from backwave_django.core.driver.commands import Claim, Command, StoreCommand
 _C = TypeVar("_C", bound="StoreCommand")
 
 
-class InFlight:
+class InFlightCommands:
     """A pump's database commands that still await a result.
 
     ``reserved`` counts the slots that the claims among them may fill.
@@ -29,7 +29,7 @@ class InFlight:
         )
         return tuple(commands)
 
-    def holds(self, kind: type[StoreCommand]) -> bool:
+    def has_pending(self, kind: type[StoreCommand]) -> bool:
         """Return whether a command of this kind still awaits the database's result."""
         return any(isinstance(command, kind) for command in self._commands)
 
@@ -44,7 +44,7 @@ class InFlight:
                 return command
         raise AssertionError(f"an answer to {kinds}, none of which is in flight")
 
-    def pop_faulted(self, command: Command) -> None:
+    def pop_failed(self, command: Command) -> None:
         """Remove a pending database command that failed or was skipped."""
         assert command in self._commands, "a fault of a command that is not in flight"
         self._remove(command)

@@ -3,17 +3,17 @@
 from datetime import datetime, timedelta
 
 from backwave_django.core.bounds import (
-    BUSY_RETRY,
-    FUNCTIONS_FIRST,
-    HINT_WINDOW,
-    TURN_GAP,
-    VAIN_HINTS_REST,
-    VAIN_POLLS,
+    CLAIM_COOLDOWN,
+    EMPTY_HINT_BACKOFF_FACTOR,
+    EMPTY_POLLS_BEFORE_BACKOFF,
+    HINT_THROTTLE_WINDOW,
+    IDLE_POLL_STAGGER,
+    LOCKED_ROW_RETRY_DELAY,
 )
-from backwave_django.core.contract import ClaimAnswer
+from backwave_django.core.contract import ClaimResult
 
 
-class Resting:
+class ContentionBackoff:
     """Keeps idle pumps of the same queues from all polling for each new job.
 
     A pump with such peers backs off after several polls that found nothing, until it finds a job.
@@ -23,45 +23,45 @@ class Resting:
     the usual polls.
     """
 
-    def __init__(self, *, interval: timedelta, place: float) -> None:
+    def __init__(self, *, interval: timedelta, phase: float) -> None:
         self._interval = interval
         #: Where in each round this pump has its turn, from 0 to 1.
-        self._place = place
+        self._phase = phase
         self._empty_polls = 0
         #: How many other pumps serve the same queues.
         self.peers = 0
 
     def __bool__(self) -> bool:
-        return self.peers > 0 and self._empty_polls >= VAIN_POLLS
+        return self.peers > 0 and self._empty_polls >= EMPTY_POLLS_BEFORE_BACKOFF
 
-    def note_poll(self, *, was_prompted: bool) -> None:
+    def record_poll(self, *, was_prompted: bool) -> None:
         """Count a poll as empty if a notification or a due time prompted it.
 
         The count is reset when a claim finds jobs.
         """
         self._empty_polls += was_prompted
 
-    def note_win(self) -> None:
+    def record_successful_claim(self) -> None:
         """Reset the count of empty polls, because a claim has found jobs."""
         self._empty_polls = 0
 
-    def leaves(self, jobs: int) -> bool:
+    def should_leave_to_peers(self, jobs: int) -> bool:
         """Return whether to leave a notification of ``jobs`` new jobs to other idle pumps."""
-        return bool(self) and self._place * self.peers >= jobs - 1
+        return bool(self) and self._phase * self.peers >= jobs - 1
 
-    def turn(self, at: datetime) -> datetime:
+    def staggered_poll_time(self, at: datetime) -> datetime:
         """Return when to poll for a job that is due at ``at``.
 
         The poll is delayed if other pumps keep being faster.
         """
         if not self:
             return at
-        round_length = min(TURN_GAP * (self.peers + 1), self._interval)
+        round_length = min(IDLE_POLL_STAGGER * (self.peers + 1), self._interval)
         midnight = at.replace(hour=0, minute=0, second=0, microsecond=0)
-        return at + (round_length * self._place - (at - midnight)) % round_length
+        return at + (round_length * self._phase - (at - midnight)) % round_length
 
 
-class Pacing:
+class PollScheduler:
     """Decides when a pump next polls for jobs.
 
     If ``ceiling`` is above ``interval``, an idle pump sleeps until the next job is due, but at
@@ -74,97 +74,101 @@ class Pacing:
     """
 
     def __init__(
-        self, *, interval: timedelta, ceiling: timedelta | None, place: float, now: datetime
+        self, *, interval: timedelta, ceiling: timedelta | None, phase: float, now: datetime
     ) -> None:
-        self.resting = Resting(interval=interval, place=place)
+        self.contention_backoff = ContentionBackoff(interval=interval, phase=phase)
         self._interval = interval
         self._max_delay = max(ceiling or interval, interval)
-        self._jitter = HINT_WINDOW * place
+        self._jitter = HINT_THROTTLE_WINDOW * phase
         self._delay = interval
-        self._waited = interval
-        self._found = False
+        self._delay_at_last_poll = interval
+        self._has_found_jobs = False
         #: Another poll is wanted after the one under way: for a good reason, or because of a hint.
-        self._asked = self._has_hint = self._has_deferred_hint = False
+        self._is_poll_requested = self._has_hint = self._has_deferred_hint = False
         self._is_polling_for_hint = self._is_polling_for_due_time = False
         self._empty_claims = 0
         self._issued_at = self._hints_throttled_until = self.poll_at = now
-        self.echo_at: datetime | None = None
+        self.follow_up_poll_at: datetime | None = None
 
-    def ask(self, *, now: datetime) -> None:
+    def request_poll(self, *, now: datetime) -> None:
         """Make the next poll due now.
 
         If a claim is in flight, the pump polls again after its result arrives.
         """
         self.poll_at = min(self.poll_at, now)
-        self._asked = True
+        self._is_poll_requested = True
 
-    def note_poll(self, *, now: datetime, leaving: bool = False) -> None:
+    def record_poll(self, *, now: datetime, leaving: bool = False) -> None:
         """Record that a poll was sent.
 
         ``leaving`` is true if it was sent together with outcomes that free slots.
         """
-        self._is_polling_for_hint = self._has_hint and not self._asked and not leaving
+        self._is_polling_for_hint = self._has_hint and not self._is_poll_requested and not leaving
         self._empty_claims += self._is_polling_for_hint
-        self.resting.note_poll(
+        self.contention_backoff.record_poll(
             was_prompted=self._is_polling_for_hint or self._is_polling_for_due_time
         )
-        self._waited, self._issued_at = self._delay, now
-        self._found = self._asked = self._has_hint = self._has_deferred_hint = False
+        self._delay_at_last_poll, self._issued_at = self._delay, now
+        self._has_found_jobs = self._is_poll_requested = self._has_hint = (
+            self._has_deferred_hint
+        ) = False
         self._is_polling_for_due_time = False
 
-    def note_hint(self, *, now: datetime) -> None:
+    def record_hint(self, *, now: datetime) -> None:
         """Poll soon for a wake-up notification.
 
         A follow-up poll covers any notifications that the sender suppresses.
         """
         self._schedule_poll_for_hint(now=now)
-        if self.echo_at is None:
-            self.echo_at = now + HINT_WINDOW + self._jitter
+        if self.follow_up_poll_at is None:
+            self.follow_up_poll_at = now + HINT_THROTTLE_WINDOW + self._jitter
 
-    def leave_hint(self, *, now: datetime) -> None:
+    def defer_hint_to_peers(self, *, now: datetime) -> None:
         """Leave a notified job to other pumps, but poll a little later in case none takes it."""
         self._has_deferred_hint = True
-        self.poll_at = min(self.poll_at, self.resting.turn(now + HINT_WINDOW))
+        self.poll_at = min(
+            self.poll_at, self.contention_backoff.staggered_poll_time(now + HINT_THROTTLE_WINDOW)
+        )
 
     def _schedule_poll_for_hint(self, *, now: datetime) -> None:
         self.poll_at = min(self.poll_at, max(now, self._hints_throttled_until))
         self._has_hint = True
 
-    def echo(self, *, now: datetime, free: bool) -> None:
+    def start_follow_up_poll(self, *, now: datetime, free: bool) -> None:
         """Start the follow-up poll after a notification if it is due and a slot is ``free``."""
-        if self.echo_at is not None and self.echo_at <= now:
-            self.echo_at = None
+        if self.follow_up_poll_at is not None and self.follow_up_poll_at <= now:
+            self.follow_up_poll_at = None
             if free:
                 self._schedule_poll_for_hint(now=now)
 
-    def note_claim(self, result: ClaimAnswer, *, limit: int, now: datetime) -> None:
+    def record_claim_result(self, result: ClaimResult, *, limit: int, now: datetime) -> None:
         """Set the time of the next poll from the result of a claim for ``limit`` jobs.
 
         A claim may return fewer jobs than it could, so that these start sooner. The next poll then
-        waits for ``FUNCTIONS_FIRST``.
+        waits for ``CLAIM_COOLDOWN``.
         """
         has_jobs, next_due = bool(result.jobs), result.next_due
-        self._found = self._found or has_jobs
+        self._has_found_jobs = self._has_found_jobs or has_jobs
         if has_jobs:
-            self.resting.note_win()
+            self.contention_backoff.record_successful_claim()
         self._throttle_hints(now=now)
         withheld = next_due is not None and next_due <= now
-        busy = self._found or withheld or not result.short
+        busy = self._has_found_jobs or withheld or not result.exhausted
         if busy:
             self._delay = self._interval
         elif next_due is None:
-            self._delay = min(self._waited * 2, self._max_delay)
-        if self._asked or not result.short:
+            self._delay = min(self._delay_at_last_poll * 2, self._max_delay)
+        if self._is_poll_requested or not result.exhausted:
             returned_early = has_jobs and len(result.jobs) < limit
-            self.poll_at = now + FUNCTIONS_FIRST if returned_early else now
+            self.poll_at = now + CLAIM_COOLDOWN if returned_early else now
             return
-        self.poll_at = now + (self._interval if busy else self._waited)
+        self.poll_at = now + (self._interval if busy else self._delay_at_last_poll)
         # Jobs that wait for a free slot must not delay those that wait for a known time.
         next_due = result.next_opening if withheld else next_due
         if next_due is not None:
             sleeps_until_due = self._max_delay > self._interval and not busy
             self._is_polling_for_due_time = next_due < self.poll_at
-            staggered_at = self.resting.turn(next_due)
+            staggered_at = self.contention_backoff.staggered_poll_time(next_due)
             self.poll_at = (
                 min(max(staggered_at, now + self._interval), now + self._max_delay)
                 if sleeps_until_due
@@ -173,7 +177,7 @@ class Pacing:
         if self._has_hint:
             self._schedule_poll_for_hint(now=now)
         elif self._has_deferred_hint:
-            self.leave_hint(now=now)
+            self.defer_hint_to_peers(now=now)
 
     def _throttle_hints(self, *, now: datetime) -> None:
         """Delay polls for notifications if they keep finding nothing.
@@ -182,22 +186,22 @@ class Pacing:
         """
         if not self._is_polling_for_hint:
             return
-        if self._found:
+        if self._has_found_jobs:
             self._empty_claims, self._hints_throttled_until = 0, now
         elif self._empty_claims > 1:
-            delay = VAIN_HINTS_REST * (now - self._issued_at)
+            delay = EMPTY_HINT_BACKOFF_FACTOR * (now - self._issued_at)
             self._hints_throttled_until = now + min(delay, self._interval)
 
-    def shift(self, delta: timedelta) -> None:
+    def shift_deadlines(self, delta: timedelta) -> None:
         """Shift the stored times after the clock was set back."""
         self.poll_at += delta
         self._issued_at += delta
         self._hints_throttled_until += delta
-        if self.echo_at is not None:
-            self.echo_at += delta
+        if self.follow_up_poll_at is not None:
+            self.follow_up_poll_at += delta
 
 
-class BusyRetry:
+class LockedOutcomeRetry:
     """Decides when a pump tries again to record outcomes whose rows were locked.
 
     Mostly the lock belongs to a claim that came too late for the job, and commits in a moment. If
@@ -210,12 +214,12 @@ class BusyRetry:
         self._delay = ceiling
         self.at: datetime | None = None
 
-    def note_busy(self, *, again: bool, now: datetime) -> None:
+    def record_locked_rows(self, *, is_repeat: bool, now: datetime) -> None:
         """Plan a retry for outcomes whose rows were locked.
 
-        ``again`` is true if all of these rows were locked the last time too.
+        ``is_repeat`` is true if all of these rows were locked the last time too.
         """
-        self._delay = min(self._delay * 2 if again else BUSY_RETRY, self._max_delay)
+        self._delay = min(self._delay * 2 if is_repeat else LOCKED_ROW_RETRY_DELAY, self._max_delay)
         self.at = now + self._delay
 
     def due(self, *, now: datetime) -> bool:
@@ -228,7 +232,7 @@ class BusyRetry:
         self.at = None
         return True
 
-    def shift(self, delta: timedelta) -> None:
+    def shift_deadlines(self, delta: timedelta) -> None:
         """Shift the stored times after the clock was set back."""
         if self.at is not None:
             self.at += delta

@@ -19,8 +19,8 @@ from backwave_django.core.driver.commands import Command
 from backwave_django.core.driver.driver import Driver
 
 #: A segment is full with this many steps, or if its payloads and outputs have this many characters.
-MAX_STEPS: Final = 100
-MAX_CHARS: Final = 1_000_000
+MAX_SEGMENT_STEPS: Final = 100
+MAX_SEGMENT_CHARS: Final = 1_000_000
 #: Strings that may contain a customer's data. The driver only passes them on.
 _PRIVATE: Final = frozenset(
     {"payload", "output", "tags", "about", "log", "message", "traceback", "trace", "waits"}
@@ -35,7 +35,7 @@ class _RecordingSegment(NamedTuple):
     steps: list[tuple[datetime, e.Event, tuple[Command, ...] | str]]
 
 
-class Recorder:
+class FlightRecorder:
     """Wraps a pump's ``Driver``, and keeps its recent steps for bug reports."""
 
     def __init__(self, driver: Driver) -> None:
@@ -45,7 +45,10 @@ class Recorder:
 
     def step(self, event: e.Event, *, now: datetime) -> tuple[Command, ...]:
         """Pass ``event`` to the pump's ``Driver``, record the step, and return its commands."""
-        if len(self._segments[-1].steps) >= MAX_STEPS or self._segment_chars >= MAX_CHARS:
+        if (
+            len(self._segments[-1].steps) >= MAX_SEGMENT_STEPS
+            or self._segment_chars >= MAX_SEGMENT_CHARS
+        ):
             self._begin_segment()
         steps = self._segments[-1].steps
         try:
@@ -60,11 +63,15 @@ class Recorder:
     def recording(self) -> dict[str, Any]:
         """Return a snapshot of the pump's ``Driver`` and all its later steps, as JSON values."""
         steps = [
-            {"now": describe(now), "event": describe(event), "decision": describe(decision)}
+            {
+                "now": serialize_for_recording(now),
+                "event": serialize_for_recording(event),
+                "decision": serialize_for_recording(decision),
+            }
             for segment in self._segments
             for now, event, decision in segment.steps
         ]
-        return {"driver": describe(self._segments[0].driver), "steps": steps}
+        return {"driver": serialize_for_recording(self._segments[0].driver), "steps": steps}
 
     def _begin_segment(self) -> None:
         self._segments.append(_RecordingSegment(_copy_mutable(self._driver), []))
@@ -79,31 +86,34 @@ def _count_payload_chars(event: e.Event) -> int:
     return 0
 
 
-def describe(value: Any) -> Any:
+def serialize_for_recording(value: Any) -> Any:
     """Convert a pump's event, command or ``Driver`` to JSON values, without customer data."""
     if value is None or type(value) in {bool, int, float, str}:
         return value
     kind = type(value)
-    return {f"{kind.__module__}.{kind.__name__}": _content(value)}
+    return {f"{kind.__module__}.{kind.__name__}": _serialize_content(value)}
 
 
-def _content(value: Any) -> Any:
+def _serialize_content(value: Any) -> Any:
     if isinstance(value, Enum):
         return value.name
     if _is_core_type(value):
         return {
-            name: describe(_redact_field(name, field_value))
-            for name, field_value in _parts(value).items()
+            name: serialize_for_recording(_redact_field(name, field_value))
+            for name, field_value in _fields_as_dict(value).items()
         }
     if isinstance(value, Mapping):
-        return [[describe(key), describe(item)] for key, item in value.items()]
+        return [
+            [serialize_for_recording(key), serialize_for_recording(item)]
+            for key, item in value.items()
+        ]
     if isinstance(value, tuple | list | deque | set | frozenset):
         ordered = sorted(value) if isinstance(value, set | frozenset) else value
-        return [describe(item) for item in ordered]
+        return [serialize_for_recording(item) for item in ordered]
     return value // timedelta.resolution if isinstance(value, timedelta) else str(value)
 
 
-def without_rows(problem: str) -> str:
+def strip_row_values_from_error(problem: str) -> str:
     """Cut off the part of a database's error that quotes values."""
     return problem.partition("DETAIL:")[0].partition("CONTEXT:")[0].rstrip()
 
@@ -114,7 +124,7 @@ def _redact_field(name: str, value: object) -> object:
     A redacted value becomes ``"{}"``, which is also valid as tags.
     """
     if name.lstrip("_") in {"problem", "reason"} and type(value) is str:
-        return without_rows(value)
+        return strip_row_values_from_error(value)
     return "{}" if name.lstrip("_") in _PRIVATE and value else value
 
 
@@ -130,7 +140,7 @@ def _copy_mutable(value: Any) -> Any:
     if isinstance(value, Struct):
         return kind(**_copy_mutable(structs.asdict(value)))
     copy = object.__new__(kind)
-    for name, field_value in _parts(value).items():
+    for name, field_value in _fields_as_dict(value).items():
         setattr(copy, name, _copy_mutable(field_value))
     return copy
 
@@ -145,7 +155,7 @@ def _is_frozen(value: Any) -> bool:
     return hasattr(value, "__dataclass_params__") and value.__dataclass_params__.frozen
 
 
-def _parts(value: Any) -> dict[str, Any]:
+def _fields_as_dict(value: Any) -> dict[str, Any]:
     if isinstance(value, Struct):
         return structs.asdict(value)
     if is_dataclass(value):

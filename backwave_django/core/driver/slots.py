@@ -7,15 +7,15 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from backwave_django.core.bounds import SLOT_GRACE
+from backwave_django.core.bounds import TIMEOUT_GRACE_PERIOD
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver import verdicts
-from backwave_django.core.driver.batching import Batching
+from backwave_django.core.driver.batching import ShortJobBatcher
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.driver.config import DriverConfig
-from backwave_django.core.lifecycle.checkpoints import Setbacks
-from backwave_django.core.lifecycle.crashes import SuspectTracker
+from backwave_django.core.lifecycle.checkpoints import FailureCounts
+from backwave_django.core.lifecycle.crashes import CrashSuspectTracker
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind
 
@@ -23,7 +23,7 @@ from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind
 class RunningAttempt(Struct):
     """A job function that occupies a slot.
 
-    ``void`` means that its result will be discarded, because its lease is lost or the pump has
+    ``discarded`` means that its result will be discarded, because its lease is lost or the pump has
     already decided its outcome, as after a timeout. Such an attempt keeps its slot until it ends,
     or until a new worker takes the slot.
     """
@@ -32,7 +32,7 @@ class RunningAttempt(Struct):
     started_at: datetime
     timeout_at: datetime | None = None
     signalled: CancelReason | None = None
-    void: bool = False
+    discarded: bool = False
     replace_at: datetime | None = None
     #: The timeout of a held-back job, until its start is known.
     unstarted_timeout: timedelta | None = None
@@ -73,7 +73,7 @@ class HeldLeases:
 
     def leases(self) -> tuple[UUID, ...]:
         """Return the leases to renew: those of running attempts and of unconfirmed outcomes."""
-        active = [lease_id for lease_id, attempt in self.running.items() if not attempt.void]
+        active = [lease_id for lease_id, attempt in self.running.items() if not attempt.discarded]
         return (*active, *self.buffered, *self.busy)
 
     def held(self) -> tuple[UUID, ...]:
@@ -83,11 +83,11 @@ class HeldLeases:
         """
         return tuple(dict.fromkeys((*self.running, *self.buffered, *self.busy)))
 
-    def live(self) -> Iterator[RunningAttempt]:
+    def iter_active_attempts(self) -> Iterator[RunningAttempt]:
         """Iterate over the running attempts whose result will not be discarded."""
-        return (attempt for attempt in self.running.values() if not attempt.void)
+        return (attempt for attempt in self.running.values() if not attempt.discarded)
 
-    def batch(self, size: int) -> tuple[Outcome, ...]:
+    def oldest_outcomes(self, size: int) -> tuple[Outcome, ...]:
         """Return the oldest ``size`` unrecorded outcomes, except those whose rows were locked."""
         return tuple(islice(self.buffered.values(), size))
 
@@ -95,63 +95,65 @@ class HeldLeases:
         """Return every outcome that the store has not confirmed yet."""
         return (*self.buffered.values(), *self.busy.values())
 
-    def empty(self) -> bool:
+    def is_empty(self) -> bool:
         """Return whether the pump has no outcome to report, now or from a running attempt."""
-        return not (self.buffered or self.busy or any(True for _ in self.live()))
+        return not (self.buffered or self.busy or any(True for _ in self.iter_active_attempts()))
 
 
 class Slots:
     """Starts, times out and stops a pump's attempts, by returning commands for the pump.
 
-    ``look_at`` is at or before the next timeout or slot replacement. An early value costs only one
-    check. ``news_at`` is when to store progress and ask for cancellations next.
+    ``next_check_at`` is at or before the next timeout or slot replacement. An early value costs
+    only one check. ``next_progress_at`` is when to store progress and ask for cancellations next.
     """
 
     def __init__(self, *, holdings: HeldLeases, config: DriverConfig) -> None:
         self._held = holdings
         self._config = config
-        self._suspect_tracker = SuspectTracker(config.own_process, on_loop=config.on_loop)
-        self.look_at: datetime | None = None
-        self.news_at: datetime | None = None
-        self.batching = Batching(pool_size=config.pool_size)
+        self._suspect_tracker = CrashSuspectTracker(config.own_process, on_loop=config.on_loop)
+        self.next_check_at: datetime | None = None
+        self.next_progress_at: datetime | None = None
+        self.batching = ShortJobBatcher(pool_size=config.pool_size)
 
     def configure(self, config: DriverConfig) -> None:
         """Use the job types of ``config`` from now on."""
         self._config = config
         self._suspect_tracker.configure(config.own_process, on_loop=config.on_loop)
 
-    def begin(
-        self, jobs: tuple[LeasedJob, ...], *, prompt: frozenset[UUID], now: datetime
+    def start_attempts(
+        self, jobs: tuple[LeasedJob, ...], *, start_immediately: frozenset[UUID], now: datetime
     ) -> tuple[c.Execute, ...]:
         """Give each job a slot, and return the command that starts these jobs.
 
-        The jobs whose leases are in ``prompt`` are never held back.
+        The jobs whose leases are in ``start_immediately`` are never held back.
         """
         if not jobs:
             return ()
-        if self.news_at is None and self._config.news_interval is not None:
-            self.news_at = now + self._config.news_interval
+        if self.next_progress_at is None and self._config.progress_interval is not None:
+            self.next_progress_at = now + self._config.progress_interval
         own_process: list[UUID] = []
         in_process: list[LeasedJob] = []
         for job in jobs:
             self._held.running[job.lease_id] = RunningAttempt(job, now)
-            if self._suspect_tracker.is_suspect(job, now=now):
+            if self._suspect_tracker.needs_own_process(job, now=now):
                 own_process.append(job.lease_id)
             else:
                 in_process.append(job)
-        self.batching.note_started(jobs)
+        self.batching.track_at_most_once_jobs(jobs)
         may_wait = (
-            [job for job in in_process if job.lease_id not in prompt] if prompt else in_process
+            [job for job in in_process if job.lease_id not in start_immediately]
+            if start_immediately
+            else in_process
         )
-        held_back = self.batching.hold_back(may_wait, now=now)
-        timed = self._watch_timeouts(in_process, held_back=held_back, now=now)
+        held_back = self.batching.choose_jobs_to_queue(may_wait, now=now)
+        timed = self._start_timeouts(in_process, held_back=held_back, now=now)
         return (
             c.Execute(
                 jobs=jobs, own_process=frozenset(own_process), held_back=held_back, timed=timed
             ),
         )
 
-    def _watch_timeouts(
+    def _start_timeouts(
         self, jobs: list[LeasedJob], *, held_back: Mapping[UUID, int], now: datetime
     ) -> tuple[UUID, ...]:
         """Start the timeouts of the jobs that are not ``held_back``.
@@ -160,7 +162,7 @@ class Slots:
         """
         not_started = []
         for job in jobs:
-            if (timeout := self._config.timeout_of(job)) is None:
+            if (timeout := self._config.resolve_timeout(job)) is None:
                 continue
             attempt = self._held.running[job.lease_id]
             if job.lease_id in held_back:
@@ -171,54 +173,57 @@ class Slots:
             self._schedule_timeout_check(now + timeout)
         return tuple(not_started)
 
-    def start_timeout_of(self, lease_id: UUID, *, at: datetime) -> None:
+    def start_timeout(self, lease_id: UUID, *, at: datetime) -> None:
         """Start the timeout of a job function that began at ``at``."""
         attempt = self._held.running.get(lease_id)
-        if attempt is not None and (timeout := self._config.timeout_of(attempt.job)) is not None:
+        if (
+            attempt is not None
+            and (timeout := self._config.resolve_timeout(attempt.job)) is not None
+        ):
             attempt.unstarted_timeout, attempt.timeout_at = None, at + timeout
             self._schedule_timeout_check(attempt.timeout_at)
 
     def record_outcome(
         self,
-        event: e.AttemptReported,
+        event: e.ReportableAttemptEnd,
         job: LeasedJob,
         *,
         signalled: c.CancelReason | None,
         now: datetime,
     ) -> None:
         """Decide the outcome of an ended attempt, and buffer it for the next report."""
-        outcome = verdicts.judge(event, job=job, signalled=signalled, now=now)
+        outcome = verdicts.decide_outcome(event, job=job, signalled=signalled, now=now)
         if outcome.kind is OutcomeKind.CRASHED:
-            self._suspect_tracker.suspect_type(job.wire_name, now=now)
+            self._suspect_tracker.mark_type_as_suspect(job.wire_name, now=now)
         self._held.buffered[event.lease_id] = outcome
 
-    def signal(self, lease_id: UUID, reason: c.CancelReason) -> tuple[c.Command, ...]:
+    def request_cancel(self, lease_id: UUID, reason: c.CancelReason) -> tuple[c.Command, ...]:
         """Return the command that asks a job to stop, if one is needed.
 
         An operator's cancellation takes precedence over a shutdown.
         """
         attempt = self._held.running.get(lease_id)
-        if attempt is None or attempt.void or attempt.signalled is reason:
+        if attempt is None or attempt.discarded or attempt.signalled is reason:
             return ()
         if attempt.signalled is c.CancelReason.OPERATOR and reason is c.CancelReason.DRAIN:
             return ()
         attempt.signalled = reason
         return (c.SignalCancel(lease_id=lease_id, reason=reason),)
 
-    def signal_all(self, reason: c.CancelReason) -> tuple[c.Command, ...]:
+    def request_cancel_all(self, reason: c.CancelReason) -> tuple[c.Command, ...]:
         """Return commands that ask all jobs to stop, except those whose result is discarded."""
-        leases = [attempt.job.lease_id for attempt in self._held.live()]
-        return tuple(command for lease in leases for command in self.signal(lease, reason))
+        leases = [attempt.job.lease_id for attempt in self._held.iter_active_attempts()]
+        return tuple(command for lease in leases for command in self.request_cancel(lease, reason))
 
-    def lose(self, lease_id: UUID) -> tuple[c.Command, ...]:
+    def handle_lost_lease(self, lease_id: UUID) -> tuple[c.Command, ...]:
         """Drop any outcome of a lost lease, and return the commands that stop its job."""
         self._held.buffered.pop(lease_id, None)
         self._held.busy.pop(lease_id, None)
-        commands = self.signal(lease_id, c.CancelReason.LEASE_LOST)
+        commands = self.request_cancel(lease_id, c.CancelReason.LEASE_LOST)
         if not commands:
             return ()
-        self._held.running[lease_id].void = True
-        return (*commands, c.Abandon(lease_id=lease_id))
+        self._held.running[lease_id].discarded = True
+        return (*commands, c.AbandonAttempt(lease_id=lease_id))
 
     def forget_committed(self, lease_id: UUID) -> None:
         """Forget an atomic job that has committed its success, and any other outcome for it."""
@@ -227,89 +232,89 @@ class Slots:
             by_lease.pop(lease_id, None)
         holdings.replaced.discard(lease_id)
 
-    def recount(self, lease_id: UUID, *, setbacks: Setbacks) -> None:
+    def update_failure_counts(self, lease_id: UUID, *, failure_counts: FailureCounts) -> None:
         """Update a running job's counts of used, lost and crashed attempts."""
         attempt = self._held.running.get(lease_id)
         if attempt is not None:
-            attempt.job = attempt.job._replace(**setbacks._asdict())
+            attempt.job = attempt.job._replace(**failure_counts._asdict())
 
-    def release(self, *, now: datetime) -> None:
+    def release_running_attempts(self, *, now: datetime) -> None:
         """Release the leases of all running attempts, and discard their later results."""
-        for attempt in tuple(self._held.live()):
-            attempt.void = True
-            self._held.buffered[attempt.job.lease_id] = verdicts.judge_release(
+        for attempt in tuple(self._held.iter_active_attempts()):
+            attempt.discarded = True
+            self._held.buffered[attempt.job.lease_id] = verdicts.outcome_for_release(
                 attempt.job, started_at=attempt.started_at, ran=True, now=now
             )
 
-    def overdue(self, *, now: datetime) -> tuple[c.Command, ...]:
+    def enforce_timeouts(self, *, now: datetime) -> tuple[c.Command, ...]:
         """Return the commands that time out overdue jobs.
 
         They also free the slots of jobs that keep running after their timeout.
         """
-        if self.look_at is None or now < self.look_at:
+        if self.next_check_at is None or now < self.next_check_at:
             return ()
-        self.look_at = None
+        self.next_check_at = None
         commands: list[c.Command] = []
         for lease_id, attempt in tuple(self._held.running.items()):
             if attempt.replace_at is not None and attempt.replace_at <= now:
                 del self._held.running[lease_id]
                 self._held.replaced.add(lease_id)
                 # The next job of this type gets its own process, which can be killed.
-                self._suspect_tracker.suspect_type(attempt.job.wire_name, now=now)
+                self._suspect_tracker.mark_type_as_suspect(attempt.job.wire_name, now=now)
                 commands.append(c.ReplaceSlot(lease_id=lease_id))
                 continue
             if attempt.timeout_at is not None and attempt.timeout_at <= now:
-                commands += self._time_out(attempt, now=now)
+                commands += self._time_out_attempt(attempt, now=now)
             self._schedule_timeout_check(attempt.timeout_at)
             self._schedule_timeout_check(attempt.replace_at)
             if attempt.unstarted_timeout is not None:
                 self._schedule_timeout_check(now + attempt.unstarted_timeout)
         return tuple(commands)
 
-    def news(self, *, now: datetime) -> tuple[c.Heartbeat, ...]:
+    def progress_heartbeat_if_due(self, *, now: datetime) -> tuple[c.Heartbeat, ...]:
         """Return a heartbeat that stores progress and reads cancellations, if one is due."""
-        interval = self._config.news_interval
-        if interval is None or self.news_at is None or now < self.news_at:
+        interval = self._config.progress_interval
+        if interval is None or self.next_progress_at is None or now < self.next_progress_at:
             return ()
-        oldest = next(self._held.live(), None)
+        oldest = next(self._held.iter_active_attempts(), None)
         if oldest is None:
-            self.news_at = None
+            self.next_progress_at = None
             return ()
         # A start in the future means that the clock was set back.
         if oldest.started_at <= now < oldest.started_at + interval:
-            self.news_at = oldest.started_at + interval
+            self.next_progress_at = oldest.started_at + interval
             return ()
-        self.news_at = now + interval
-        leases = tuple(attempt.job.lease_id for attempt in self._held.live())
+        self.next_progress_at = now + interval
+        leases = tuple(attempt.job.lease_id for attempt in self._held.iter_active_attempts())
         return (c.Heartbeat(leases=leases, renews=False),)
 
-    def shift(self, delta: timedelta) -> None:
+    def shift_deadlines(self, delta: timedelta) -> None:
         """Shift the stored times after the clock was set back."""
-        self.look_at = self.look_at and self.look_at + delta
-        self.news_at = self.news_at and self.news_at + delta
+        self.next_check_at = self.next_check_at and self.next_check_at + delta
+        self.next_progress_at = self.next_progress_at and self.next_progress_at + delta
         self.batching.until = None
         for attempt in self._held.running.values():
             attempt.timeout_at = attempt.timeout_at and attempt.timeout_at + delta
             attempt.replace_at = attempt.replace_at and attempt.replace_at + delta
 
-    def _time_out(self, attempt: RunningAttempt, *, now: datetime) -> tuple[c.Command, ...]:
+    def _time_out_attempt(self, attempt: RunningAttempt, *, now: datetime) -> tuple[c.Command, ...]:
         job = attempt.job
         attempt.timeout_at = None
-        attempt.replace_at = now + SLOT_GRACE
-        commands = self.signal(job.lease_id, c.CancelReason.TIMEOUT)
-        timeout = self._config.timeout_of(job)
+        attempt.replace_at = now + TIMEOUT_GRACE_PERIOD
+        commands = self.request_cancel(job.lease_id, c.CancelReason.TIMEOUT)
+        timeout = self._config.resolve_timeout(job)
         assert timeout is not None, "without a timeout there is no time for it"
         if commands:
-            attempt.void = True
-            self._held.buffered[job.lease_id] = verdicts.judge_timeout(
+            attempt.discarded = True
+            self._held.buffered[job.lease_id] = verdicts.outcome_for_timeout(
                 job,
                 after=timeout,
-                final=job.at_most_once or job.wire_name in self._config.final_timeouts,
+                final=job.at_most_once or job.wire_name in self._config.no_retry_on_timeout,
                 started_at=attempt.started_at,
                 now=now,
             )
         return commands
 
     def _schedule_timeout_check(self, deadline: datetime | None) -> None:
-        if deadline is not None and (self.look_at is None or deadline < self.look_at):
-            self.look_at = deadline
+        if deadline is not None and (self.next_check_at is None or deadline < self.next_check_at):
+            self.next_check_at = deadline

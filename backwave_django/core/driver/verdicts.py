@@ -6,10 +6,15 @@ from typing import TypeAlias
 from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY, MIN_SNOOZE, MIN_UNROUTABLE_DELAY
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.lifecycle.crashes import Loss, NextState, after_crash, after_loss
+from backwave_django.core.lifecycle.crashes import (
+    LostAttempt,
+    NextState,
+    next_state_after_crash,
+    next_state_after_loss,
+)
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind
-from backwave_django.core.lifecycle.retries import Retry, due_after
+from backwave_django.core.lifecycle.retries import Retry, next_retry_at
 from backwave_django.core.lifecycle.states import Cause, JobState
 
 _EarlyEndEvent: TypeAlias = (
@@ -17,8 +22,8 @@ _EarlyEndEvent: TypeAlias = (
 )
 
 
-def judge(
-    event: e.AttemptReported, *, job: LeasedJob, signalled: CancelReason | None, now: datetime
+def decide_outcome(
+    event: e.ReportableAttemptEnd, *, job: LeasedJob, signalled: CancelReason | None, now: datetime
 ) -> Outcome:
     """Return the outcome to record for an attempt.
 
@@ -47,9 +52,9 @@ def judge(
                 failure=event.failure
             )
         case e.AttemptCrashed() | e.AttemptLost():
-            return judge_death(event, job=job, now=now)
+            return outcome_for_process_death(event, job=job, now=now)
         case e.AttemptUnroutable():
-            return judge_unroutable(event, job=job, now=now)
+            return outcome_for_unroutable(event, job=job, now=now)
         case e.AttemptUndecodable():
             next_state = NextState(JobState.QUARANTINED, cause=Cause.UNDECODABLE)
             outcome = _build_outcome_finishing_now(
@@ -65,23 +70,23 @@ def _outcome_for_early_end(
 ) -> Outcome:
     match event:
         case e.AttemptFailed():
-            return judge_failure(event, job=job, now=now)
+            return outcome_for_failure(event, job=job, now=now)
         case e.AttemptSnoozed():
             due_at = now + max(event.delay, MIN_SNOOZE)
             outcome = _build_outcome(event, job, OutcomeKind.SNOOZED, due_at=due_at)
             return outcome._replace(holds=event.holds)
         case e.AttemptReleased():
-            released = judge_release(job, started_at=event.started_at, ran=event.ran, now=now)
+            released = outcome_for_release(job, started_at=event.started_at, ran=event.ran, now=now)
             return released._replace(tags=event.tags, log=event.log)
         case _:
             if signalled in {CancelReason.DRAIN, CancelReason.HALT}:
-                released = judge_release(job, started_at=event.started_at, ran=True, now=now)
+                released = outcome_for_release(job, started_at=event.started_at, ran=True, now=now)
                 return released._replace(output=event.output, tags=event.tags, log=event.log)
             cause = Cause.OPERATOR if signalled is CancelReason.OPERATOR else Cause.JOB
             return _build_outcome(event, job, OutcomeKind.CANCELLED, cancelled_by=cause)
 
 
-def judge_failure(event: e.AttemptFailed, *, job: LeasedJob, now: datetime) -> Outcome:
+def outcome_for_failure(event: e.AttemptFailed, *, job: LeasedJob, now: datetime) -> Outcome:
     """Return the outcome of a failed attempt.
 
     The job gives up, is retried as it or its policy asks, or is dead-lettered.
@@ -89,21 +94,21 @@ def judge_failure(event: e.AttemptFailed, *, job: LeasedJob, now: datetime) -> O
     if event.gave_up:
         outcome = _build_outcome(event, job, OutcomeKind.GAVE_UP)
         return outcome._replace(failure=event.failure, holds=event.holds)
-    due_at = due_after(Retry.decode(job.retry), job_id=job.job_id, attempt=job.attempt, now=now)
+    due_at = next_retry_at(Retry.decode(job.retry), job_id=job.job_id, attempt=job.attempt, now=now)
     if due_at is not None and event.retry_after is not None:
         due_at = now + max(event.retry_after, timedelta(0))
     outcome = _build_outcome(event, job, OutcomeKind.FAILED, due_at=due_at)
     return outcome._replace(failure=event.failure, holds=event.holds)
 
 
-def judge_timeout(
+def outcome_for_timeout(
     job: LeasedJob, *, after: timedelta, final: bool, started_at: datetime, now: datetime
 ) -> Outcome:
     """Return the outcome of a timeout. The attempt fails even if its function returns later.
 
     If ``final`` is true, the job is dead-lettered even if it has attempts left.
     """
-    due_at = due_after(Retry.decode(job.retry), job_id=job.job_id, attempt=job.attempt, now=now)
+    due_at = next_retry_at(Retry.decode(job.retry), job_id=job.job_id, attempt=job.attempt, now=now)
     next_state = NextState(JobState.SCHEDULED, due_at)
     if final or due_at is None:
         next_state = NextState(JobState.DEAD_LETTERED, cause=Cause.TIMED_OUT)
@@ -114,7 +119,7 @@ def judge_timeout(
     return outcome._replace(failure=Failure("backwave_django.JobTimedOut", message))
 
 
-def judge_death(
+def outcome_for_process_death(
     event: e.AttemptCrashed | e.AttemptLost, *, job: LeasedJob, now: datetime
 ) -> Outcome:
     """Return the outcome of an attempt whose process died.
@@ -122,16 +127,22 @@ def judge_death(
     It is a crash if the job ran alone in that process, and otherwise a loss.
     """
     if isinstance(event, e.AttemptCrashed):
-        kind, next_state, failure = OutcomeKind.CRASHED, after_crash(job, now=now), event.failure
+        kind, next_state, failure = (
+            OutcomeKind.CRASHED,
+            next_state_after_crash(job, now=now),
+            event.failure,
+        )
     else:
-        loss = Loss(job.job_id, job.due_at, job.lost, job.at_most_once, job.retry)
-        kind, next_state, failure = OutcomeKind.LAPSED, after_loss(loss, now=now), None
+        loss = LostAttempt(job.job_id, job.due_at, job.lost, job.at_most_once, job.retry)
+        kind, next_state, failure = OutcomeKind.LAPSED, next_state_after_loss(loss, now=now), None
     return _build_outcome_finishing_now(
         job, next_state, event.started_at, kind=kind, now=now
     )._replace(failure=failure)
 
 
-def judge_release(job: LeasedJob, *, started_at: datetime, ran: bool, now: datetime) -> Outcome:
+def outcome_for_release(
+    job: LeasedJob, *, started_at: datetime, ran: bool, now: datetime
+) -> Outcome:
     """Return the outcome of a release, which uses no attempt.
 
     The job keeps its position in the queue. ``ran`` means that the job function may have begun. An
@@ -145,7 +156,7 @@ def judge_release(job: LeasedJob, *, started_at: datetime, ran: bool, now: datet
     )
 
 
-def judge_unroutable(event: e.AttemptUnroutable, *, job: LeasedJob, now: datetime) -> Outcome:
+def outcome_for_unroutable(event: e.AttemptUnroutable, *, job: LeasedJob, now: datetime) -> Outcome:
     """Return the outcome that postpones a job which this pump cannot run.
 
     The delay grows each time.

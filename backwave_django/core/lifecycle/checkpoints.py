@@ -15,10 +15,10 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from backwave_django.core.bounds import MAX_ANSWER_NAME_CHARS
+from backwave_django.core.bounds import MAX_CHECKPOINT_NAME_CHARS
 
 #: The name under which a position is saved. Remembered calls have names of their own.
-POSITION: Final = ""
+POSITION_CHECKPOINT: Final = ""
 #: The names of the positions of further ``ctx.chunks()`` loops begin with this.
 LOOP_PREFIX: Final = "ctx.chunks "
 #: The names of the parts of an input that is too large for a payload begin with this.
@@ -26,18 +26,18 @@ INPUT_PREFIX: Final = "backwave.input "
 #: A checkpoint named by this and a job's ID keeps that job from the purge, for a saved handle.
 HANDLE_PREFIX: Final = INPUT_PREFIX + "handle "
 #: The name under which an attempt saves the ``Wait`` that ends it.
-WAITING: Final = "ctx.waiting"
+WAITING_CHECKPOINT: Final = "ctx.waiting"
 #: The name under which an attempt also saves all its waits, if it has several.
-ALL_WAITS: Final = "ctx.waiting for several"
+ALL_WAITS_CHECKPOINT: Final = "ctx.waiting for several"
 #: The name under which a waiting attempt lists the calls that it skipped, as in a ``finally``
 #: block. If the job is cancelled, these calls never run.
-HELD_BACK: Final = "ctx.waiting holds back"
+SKIPPED_STEPS_CHECKPOINT: Final = "ctx.waiting holds back"
 #: What warnings about such calls advise.
 CLEANUP_ADVICE: Final = 'enqueue cleanup as a job with after=ctx.job_id and after_mode="on_any"'
 #: The value of an event that did not come in time. No encoded value is empty.
-TIMED_OUT: Final = ""
+EVENT_TIMED_OUT: Final = ""
 #: The value of an exception that does not count any more.
-FORGOTTEN: Final = ""
+CLEARED_EXCEPTION: Final = ""
 #: The names of events begin with this.
 EVENT_PREFIX: Final = "ctx.event "
 
@@ -55,18 +55,18 @@ class WaitKind(StrEnum):
 
 
 def event_key(name: str) -> str:
-    """Return the name of the checkpoint that stores an event's value, or ``TIMED_OUT``."""
+    """Return the name of the checkpoint that stores an event's value, or ``EVENT_TIMED_OUT``."""
     return EVENT_PREFIX + name
 
 
-class Mark(StrEnum):
+class ReplayMarker(StrEnum):
     """A kind of checkpoint that a replay of the job needs, besides the results of its steps.
 
     A mark is saved together with the next step. If the attempt ends before that, the next attempt
     may observe something else.
     """
 
-    #: The exception of a remembered call, or ``FORGOTTEN`` if the call is to be made again.
+    #: The exception of a remembered call, or ``CLEARED_EXCEPTION`` if the call is to be made again.
     RAISED = "ctx.raised"
     #: A piece of the string that says how gathered jobs had ended.
     PARTS = "ctx.parts"
@@ -80,16 +80,23 @@ class Mark(StrEnum):
     def key(self, name: str, number: int = 1) -> str:
         """Return the checkpoint name of the ``number``-th mark of this kind on step ``name``."""
         key = f"{self} {number} {name}"
-        if len(key) <= MAX_ANSWER_NAME_CHARS:
+        if len(key) <= MAX_CHECKPOINT_NAME_CHARS:
             return key
         digest = sha256(key.encode()).hexdigest()[:16]
-        return key[: MAX_ANSWER_NAME_CHARS - len(digest)] + digest
+        return key[: MAX_CHECKPOINT_NAME_CHARS - len(digest)] + digest
 
 
-MARK_PREFIXES: Final = tuple(f"{mark} " for mark in Mark)
+REPLAY_MARKER_PREFIXES: Final = tuple(f"{mark} " for mark in ReplayMarker)
 WAIT_PREFIXES: Final = tuple(kind.key("") for kind in WaitKind)
 #: The names of remembered calls must not begin with these.
-RESERVED: Final = (WAITING, LOOP_PREFIX, INPUT_PREFIX, EVENT_PREFIX, *MARK_PREFIXES, *WAIT_PREFIXES)
+RESERVED_NAME_PREFIXES: Final = (
+    WAITING_CHECKPOINT,
+    LOOP_PREFIX,
+    INPUT_PREFIX,
+    EVENT_PREFIX,
+    *REPLAY_MARKER_PREFIXES,
+    *WAIT_PREFIXES,
+)
 
 
 class Wait(Struct, frozen=True):
@@ -104,7 +111,7 @@ class Wait(Struct, frozen=True):
     part: UUID | None = None
 
     def encode(self) -> str:
-        """Return the wait as the JSON string that the job's ``WAITING`` checkpoint stores."""
+        """Return the wait as the JSON string that the job's ``WAITING_CHECKPOINT`` stores."""
         return json.dumps([self.kind, self.name, self.until and self.until.isoformat()])
 
     @classmethod
@@ -122,16 +129,19 @@ def encode_waits(waits: Sequence[Wait]) -> dict[str, str]:
     # Releases that know only one wait read this row, and should wake the job for an event.
     primary_wait = min(waits, key=lambda wait: wait.kind is not WaitKind.EVENT)
     if len(waits) == 1:
-        return {WAITING: primary_wait.encode()}
-    return {WAITING: primary_wait.encode(), ALL_WAITS: msgspec.json.encode(waits).decode()}
+        return {WAITING_CHECKPOINT: primary_wait.encode()}
+    return {
+        WAITING_CHECKPOINT: primary_wait.encode(),
+        ALL_WAITS_CHECKPOINT: msgspec.json.encode(waits).decode(),
+    }
 
 
 def decode_waits(values: Mapping[str, str]) -> tuple[Wait, ...]:
     """Return the waits stored in one run's checkpoints, or none if these are damaged."""
-    if ALL_WAITS not in values:
-        return tuple(filter(None, [Wait.decode(values.get(WAITING, ""))]))
+    if ALL_WAITS_CHECKPOINT not in values:
+        return tuple(filter(None, [Wait.decode(values.get(WAITING_CHECKPOINT, ""))]))
     try:
-        return msgspec.json.decode(values[ALL_WAITS], type=tuple[Wait, ...])
+        return msgspec.json.decode(values[ALL_WAITS_CHECKPOINT], type=tuple[Wait, ...])
     except msgspec.DecodeError:
         return ()
 
@@ -141,50 +151,59 @@ def is_only_gathering(waits: Sequence[Wait]) -> bool:
     return [wait.kind for wait in waits] == [WaitKind.GATHER]
 
 
-def keys_of_step(name: str) -> list[str]:
+def checkpoint_names_for_step(name: str) -> list[str]:
     """Return the names that the first checkpoint of the step ``name`` can have."""
-    return [name, Mark.RAISED.key(name), *(kind.key(name) for kind in WaitKind)]
+    return [name, ReplayMarker.RAISED.key(name), *(kind.key(name) for kind in WaitKind)]
 
 
-def forgotten_from(name: str, saved: Sequence[SavedValue]) -> tuple[int, list[str]]:
+def checkpoints_to_delete_from_step(
+    name: str, saved: Sequence[StoredCheckpoint]
+) -> tuple[int, list[str]]:
     """Return which checkpoints a requeue from step ``name`` deletes: from an ID on, and by name.
 
     If the step is a wait that timed out, the ID is that of the timeout. Calls, sleeps and gathers
     that began during the wait stay, because they do not depend on that timeout.
     """
     id_by_name = {row.name: row.id for row in saved if row.run}
-    first_id = min(id_by_name.get(key, maxsize) for key in keys_of_step(name))
+    first_id = min(id_by_name.get(key, maxsize) for key in checkpoint_names_for_step(name))
     event_wait_prefix = WaitKind.EVENT.key("")
     names = [
         key
         for key, checkpoint_id in id_by_name.items()
         if checkpoint_id >= first_id and key.startswith(event_wait_prefix)
     ]
-    names += [WAITING, ALL_WAITS, event_key(name), Mark.OVER.key(name)]
+    names += [
+        WAITING_CHECKPOINT,
+        ALL_WAITS_CHECKPOINT,
+        event_key(name),
+        ReplayMarker.OVER.key(name),
+    ]
     return max(first_id, id_by_name.get(event_key(name), first_id)), names
 
 
-def describe_start(*, from_beginning: bool, from_step: str | None) -> dict[str, object]:
+def requeue_start_audit_fields(*, from_beginning: bool, from_step: str | None) -> dict[str, object]:
     """Return the audit log's fields for the point at which a requeued job starts."""
     if from_beginning:
         return {"from_beginning": True}
     return {} if from_step is None else {"from_step": from_step}
 
 
-def why_not_from_step(name: str, saved: Sequence[SavedValue]) -> str | None:
+def check_can_requeue_from_step(name: str, saved: Sequence[StoredCheckpoint]) -> str | None:
     """Return why a job with these checkpoints cannot restart at step ``name``, or ``None``."""
-    step = next((row for row in saved if row.run and row.name in keys_of_step(name)), None)
+    step = next(
+        (row for row in saved if row.run and row.name in checkpoint_names_for_step(name)), None
+    )
     if step is None:
         return f"the job has saved no step {name!r}"
     # A position is overwritten, so the one from before the step is gone.
     for row in saved:
         is_later = (row.run, row.saved_at) > (step.run, step.saved_at)
-        if row.name == POSITION and row.id < step.id and is_later:
+        if row.name == POSITION_CHECKPOINT and row.id < step.id and is_later:
             return f"the job's position has moved on since {name!r}: start from the beginning"
     return None
 
 
-def read_end(text: str) -> datetime | None:
+def decode_wait_deadline(text: str) -> datetime | None:
     """Decode the end time that a snooze or a wait for an event has saved.
 
     Return ``None`` if the stored value is corrupt.
@@ -195,12 +214,12 @@ def read_end(text: str) -> datetime | None:
         return None
 
 
-def encode_end(until: datetime) -> str:
+def encode_wait_deadline(until: datetime) -> str:
     """Return the end time of a wait as it is stored."""
     return json.dumps(until.isoformat())
 
 
-def choose_wait(waits: Sequence[Wait], name: str | None) -> Wait | str:
+def choose_wait_to_end(waits: Sequence[Wait], name: str | None) -> Wait | str:
     """Return the sleep or event wait that an operator wants to end, or an error message."""
     timed_waits = {wait.name: wait for wait in waits if wait.kind is not WaitKind.GATHER}
     if not timed_waits:
@@ -212,7 +231,7 @@ def choose_wait(waits: Sequence[Wait], name: str | None) -> Wait | str:
     )
 
 
-class SavedValue(NamedTuple):
+class StoredCheckpoint(NamedTuple):
     """A checkpoint as it is stored. Of two checkpoints, the one saved first has the lower ``id``.
 
     ``size`` is the length of the value. A list of all checkpoints leaves ``value`` empty.
@@ -248,22 +267,22 @@ class Checkpoint(NamedTuple):
         return f"{type(self).__name__}(name={self.name!r}, saves={self.saves})"
 
 
-class Setbacks(NamedTuple):
+class FailureCounts(NamedTuple):
     """A job's counts of used attempts, and of lost and crashed attempts in a row."""
 
     spent: int = 0
     lost: int = 0
     crashed: int = 0
 
-    def after_progress(self) -> Setbacks:
+    def reset_after_progress(self) -> FailureCounts:
         """Return the failure counts after the job has saved progress.
 
         They are reset to zero, except that one earlier loss still counts.
         """
-        return Setbacks(lost=min(self.lost, 1))
+        return FailureCounts(lost=min(self.lost, 1))
 
 
-class SetbackCount(Struct, frozen=True):
+class FailureCountTracker(Struct, frozen=True):
     """Tracks whether a running attempt has made progress, which resets the job's failure counts.
 
     ``before`` counts the used, lost and crashed attempts so far. An attempt has made progress if a
@@ -271,10 +290,10 @@ class SetbackCount(Struct, frozen=True):
     saves the same one in each attempt, still runs out of attempts.
     """
 
-    before: Setbacks
+    before: FailureCounts
     changed: frozenset[str] = frozenset()
 
-    def after(self, name: str, *, differs: bool) -> SetbackCount:
+    def after(self, name: str, *, differs: bool) -> FailureCountTracker:
         """Return the updated tracker after the checkpoint ``name`` was saved.
 
         ``differs`` is true if its value has changed since the attempt began. Only that counts as
@@ -283,11 +302,11 @@ class SetbackCount(Struct, frozen=True):
         names = {name}
         return replace(self, changed=self.changed | names if differs else self.changed - names)
 
-    def correction(self, written: SetbackCount) -> Setbacks | None:
+    def counts_to_store(self, written: FailureCountTracker) -> FailureCounts | None:
         """Return the failure counts to store for the job.
 
         Return ``None`` if they have not changed since ``written``.
         """
         if bool(self.changed) == bool(written.changed):
             return None
-        return self.before.after_progress() if self.changed else self.before
+        return self.before.reset_after_progress() if self.changed else self.before

@@ -15,17 +15,17 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.retries import Retry, due_after
+from backwave_django.core.lifecycle.retries import Retry, next_retry_at
 from backwave_django.core.lifecycle.states import Cause, JobState
 
 #: Losses in a row after which a job is due immediately, because restarts and deploys hit any job.
-PROMPT_LOSSES: Final = 3
+MAX_LOSSES_WITHOUT_BACKOFF: Final = 3
 #: Losses in a row that end a job. It may kill its pump even from a process of its own.
 MAX_LOSSES: Final = 10
 #: Crashes in a row that end a job, however many attempts are left.
 MAX_CRASHES: Final = 3
 #: How long a job type is under suspicion after one of its jobs crashed or ignored its timeout.
-SUSPECTED_FOR: Final = timedelta(hours=1)
+SUSPECT_ISOLATION_PERIOD: Final = timedelta(hours=1)
 
 
 class NextState(NamedTuple):
@@ -36,7 +36,7 @@ class NextState(NamedTuple):
     cause: Cause | None = None
 
 
-class Loss(NamedTuple):
+class LostAttempt(NamedTuple):
     """A job whose attempt was lost. ``lost`` counts the losses in a row before this one."""
 
     job_id: UUID
@@ -46,7 +46,7 @@ class Loss(NamedTuple):
     retry: str
 
 
-def after_loss(loss: Loss, *, now: datetime) -> NextState:
+def next_state_after_loss(loss: LostAttempt, *, now: datetime) -> NextState:
     """Return a job's next state after its lease ended without an outcome, as its pump died.
 
     The job keeps its position in the queue the first few times.
@@ -56,21 +56,23 @@ def after_loss(loss: Loss, *, now: datetime) -> NextState:
         return NextState(JobState.DEAD_LETTERED, cause=Cause.INTERRUPTED)
     if lost >= MAX_LOSSES:
         return NextState(JobState.DEAD_LETTERED, cause=Cause.LAPSED)
-    if lost <= PROMPT_LOSSES:
+    if lost <= MAX_LOSSES_WITHOUT_BACKOFF:
         return NextState(JobState.SCHEDULED, due_at=loss.due_at)
-    wait = Retry.decode(loss.retry).delay(job_id=loss.job_id, attempt=lost - PROMPT_LOSSES)
+    wait = Retry.decode(loss.retry).delay(
+        job_id=loss.job_id, attempt=lost - MAX_LOSSES_WITHOUT_BACKOFF
+    )
     return NextState(JobState.SCHEDULED, due_at=now + wait)
 
 
-def after_crash(job: LeasedJob, *, now: datetime) -> NextState:
+def next_state_after_crash(job: LeasedJob, *, now: datetime) -> NextState:
     """Return the job's state after an attempt killed its own process."""
-    due_at = due_after(Retry.decode(job.retry), job_id=job.job_id, attempt=job.attempt, now=now)
+    due_at = next_retry_at(Retry.decode(job.retry), job_id=job.job_id, attempt=job.attempt, now=now)
     if job.at_most_once or job.crashed + 1 >= MAX_CRASHES or due_at is None:
         return NextState(JobState.DEAD_LETTERED, cause=Cause.CRASHED)
     return NextState(JobState.SCHEDULED, due_at=due_at)
 
 
-class SuspectTracker:
+class CrashSuspectTracker:
     """Decides which jobs of a pump run in a process of their own.
 
     Jobs of the types in ``declared`` always do. ``on_loop`` names the async types.
@@ -82,19 +84,19 @@ class SuspectTracker:
 
     def configure(self, declared: frozenset[str], *, on_loop: frozenset[str]) -> None:
         """Replace the job types that always get their own process, and the async types."""
-        self._declared = declared
+        self._own_process_types = declared
         self._async_types = on_loop
 
-    def suspect_type(self, wire_name: str, *, now: datetime) -> None:
+    def mark_type_as_suspect(self, wire_name: str, *, now: datetime) -> None:
         """Run each job of this type in its own process for the next hour.
 
         This is called after one of its jobs has crashed or ignored its timeout.
         """
-        self._suspected_until[wire_name] = now + SUSPECTED_FOR
+        self._suspected_until[wire_name] = now + SUSPECT_ISOLATION_PERIOD
 
-    def is_suspect(self, job: LeasedJob, *, now: datetime) -> bool:
+    def needs_own_process(self, job: LeasedJob, *, now: datetime) -> bool:
         """Return whether the next attempt at ``job`` must not share a process with others."""
-        if job.wire_name in self._declared:
+        if job.wire_name in self._own_process_types:
             return True
         if job.wire_name in self._async_types:
             return job.lost > 1 or job.crashed > 0

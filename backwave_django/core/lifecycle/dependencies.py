@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import EdgeMode, NewJob
-from backwave_django.core.lifecycle.states import TERMINAL, JobState
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 
 
 class InitialState(Struct, frozen=True, kw_only=True):
@@ -23,24 +23,28 @@ class InitialState(Struct, frozen=True, kw_only=True):
     pending: int
 
 
-def is_over(parent: JobState | None) -> bool:
+def has_parent_ended(parent: JobState | None) -> bool:
     """Return whether a parent in this state no longer blocks its children."""
-    return parent is None or parent in TERMINAL
+    return parent is None or parent in TERMINAL_JOB_STATES
 
 
-def is_dead(mode: EdgeMode, parent: JobState | None) -> bool:
+def is_dependency_failed(mode: EdgeMode, parent: JobState | None) -> bool:
     """Return whether a dependency can no longer be met.
 
     That is the case if it needs its parent to succeed, and the parent has ended otherwise.
     """
-    return mode is EdgeMode.ON_SUCCESS and is_over(parent) and parent is not JobState.SUCCEEDED
+    return (
+        mode is EdgeMode.ON_SUCCESS
+        and has_parent_ended(parent)
+        and parent is not JobState.SUCCEEDED
+    )
 
 
-def initial_state_of(edges: Iterable[tuple[EdgeMode, JobState | None]]) -> InitialState:
+def initial_state_from_parents(edges: Iterable[tuple[EdgeMode, JobState | None]]) -> InitialState:
     """Return a new job's state, given each parent's dependency mode and current state."""
     parents = tuple(edges)
-    pending = sum(not is_over(parent) for _, parent in parents)
-    if any(is_dead(mode, parent) for mode, parent in parents):
+    pending = sum(not has_parent_ended(parent) for _, parent in parents)
+    if any(is_dependency_failed(mode, parent) for mode, parent in parents):
         return InitialState(state=JobState.CANCELLED, pending=pending)
     state = JobState.AWAITING if pending else JobState.SCHEDULED
     return InitialState(state=state, pending=pending)
@@ -82,18 +86,18 @@ def _deduplicate_parents(job: NewJob) -> dict[UUID, EdgeMode]:
     return edges
 
 
-def due_after_release(due_at: datetime, *, now: datetime) -> datetime:
+def due_at_after_parents_end(due_at: datetime, *, now: datetime) -> datetime:
     """Return the due time of a job whose parents have ended: ``due_at``, or ``now`` if later."""
     return max(due_at, now)
 
 
-def circle_error(job_id: UUID) -> InvalidOption:
+def gather_cycle_error(job_id: UUID) -> InvalidOption:
     """Return the error for a ``ctx.gather()`` that would make a job wait for itself."""
     hint = "must not have this job's unique key, or wait for this job: neither would ever end"
     return InvalidOption("calls", f"of job {job_id}", hint)
 
 
-def parents_first(
+def sort_parents_first(
     ids: Sequence[UUID], *, parents: Mapping[UUID, Collection[UUID]]
 ) -> tuple[UUID, ...]:
     """Return ``ids`` with every parent before its children.

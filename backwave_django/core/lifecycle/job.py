@@ -11,9 +11,9 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import force_setattr
 
-from backwave_django.core.lifecycle.checkpoints import Setbacks
+from backwave_django.core.lifecycle.checkpoints import FailureCounts
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.limits.keys import NO_LIMIT
+from backwave_django.core.limits.keys import NO_LIMIT_KEY
 
 
 class IfDuplicate(StrEnum):
@@ -101,13 +101,13 @@ class NewJob(Struct, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         if self.share and self.limit_key is None:
-            force_setattr(self, "limit_key", NO_LIMIT)
+            force_setattr(self, "limit_key", NO_LIMIT_KEY)
 
     def __repr__(self) -> str:
         return f"NewJob(id={self.id!s}, wire_name={self.wire_name!r}, queue={self.queue!r})"
 
 
-class Enqueued(NamedTuple):
+class EnqueueResult(NamedTuple):
     """The store's result for one new job, in the order of the request.
 
     If ``created`` is false, the job was a duplicate: ``id`` is the job that has its unique key, and
@@ -171,6 +171,6 @@ class LeasedJob(NamedTuple):
         return self.spent + 1
 
     @property
-    def setbacks(self) -> Setbacks:
+    def failure_counts(self) -> FailureCounts:
         """The job's counts of used, lost and crashed attempts before this one."""
-        return Setbacks(self.spent, self.lost, self.crashed)
+        return FailureCounts(self.spent, self.lost, self.crashed)

@@ -10,14 +10,14 @@ from uuid import UUID
 from msgspec import Struct, field
 
 #: The problem of a pump whose process another one has found dead.
-DIED: Final = "its process has died"
+PUMP_DIED_MESSAGE: Final = "its process has died"
 #: The problem of a pump that waits for its last jobs. Unlike in a shutdown, that can take hours.
-FINISHING: Final = "it takes no more jobs, and ends after the running ones"
+PUMP_FINISHING_MESSAGE: Final = "it takes no more jobs, and ends after the running ones"
 #: How the problem of a pump begins if it can run jobs, but a step of its maintenance fails.
-MAINTENANCE_FAILS: Final = "it could not "
+MAINTENANCE_FAILURE_PREFIX: Final = "it could not "
 
 
-class LeaseHealth(StrEnum):
+class RenewalStatus(StrEnum):
     """Whether a heartbeat renewed a lease, found it lost, or found its row locked."""
 
     RENEWED = "renewed"
@@ -26,11 +26,11 @@ class LeaseHealth(StrEnum):
     BUSY = "busy"
 
 
-class Renewal(NamedTuple):
+class LeaseRenewal(NamedTuple):
     """A heartbeat's result for one lease."""
 
     lease_id: UUID
-    health: LeaseHealth
+    health: RenewalStatus
     cancel_requested: bool = False
 
 
@@ -59,7 +59,7 @@ class PumpInfo(Struct, frozen=True, kw_only=True):
     settings: Mapping[str, str] = field(default_factory=dict)
 
 
-def is_running(
+def is_pump_running(
     *, seen_at: datetime, lease_duration: timedelta, stopped_at: datetime | None, now: datetime
 ) -> bool:
     """Return whether a pump was seen within its lease duration and has not stopped."""
@@ -114,7 +114,7 @@ class Progress(Struct, frozen=True, kw_only=True):
         return json.dumps([self.done, self.total, self.message])
 
 
-class Beat(Struct, frozen=True, kw_only=True):
+class HeartbeatRequest(Struct, frozen=True, kw_only=True):
     """One heartbeat: the leases to renew, with the pump's status, progress and logs."""
 
     pump_id: UUID
@@ -127,7 +127,7 @@ class Beat(Struct, frozen=True, kw_only=True):
     renews: bool = True
 
 
-class BeatAnswer(Struct, frozen=True, kw_only=True):
+class HeartbeatResult(Struct, frozen=True, kw_only=True):
     """The store's result for a heartbeat, with one renewal for each listed lease, in order.
 
     ``unlisted`` are leases that this pump owns in the database but did not list. ``registered`` is
@@ -135,7 +135,7 @@ class BeatAnswer(Struct, frozen=True, kw_only=True):
     progress and the log lines have to be sent again.
     """
 
-    renewals: tuple[Renewal, ...]
+    renewals: tuple[LeaseRenewal, ...]
     unlisted: tuple[UUID, ...]
     drain_requested: bool
     registered: bool

@@ -13,8 +13,8 @@ from uuid import UUID
 from msgspec import Struct
 
 from backwave_django.core.lifecycle.job import NewJob
-from backwave_django.core.lifecycle.outcomes import Outcome, Unroutable
-from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.outcomes import Outcome, UnroutableReason
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,7 +46,7 @@ class OutcomeEvent:
     tags: Mapping[str, object] = field(default_factory=dict)
 
 
-class Ended(Struct, frozen=True):
+class EndedJob(Struct, frozen=True):
     """The facts about an ended job from which its observers' jobs are built.
 
     ``tags`` is a JSON string.
@@ -76,7 +76,7 @@ class Observers(Protocol):
     def states(self) -> frozenset[JobState]:
         """The final job states for which at least one observer is declared."""
 
-    def jobs(self, ended: Ended) -> tuple[NewJob, ...]:
+    def jobs(self, ended: EndedJob) -> tuple[NewJob, ...]:
         """Return a new job, without unique key or parents, for each observer of ``ended``.
 
         If ``ended`` is itself an observer's job, the result is empty.
@@ -88,16 +88,16 @@ class NoObservers:
 
     states: frozenset[JobState] = frozenset()
 
-    def jobs(self, ended: Ended) -> tuple[NewJob, ...]:
+    def jobs(self, ended: EndedJob) -> tuple[NewJob, ...]:
         """Return no observer jobs for the ``ended`` job."""
-        assert ended.state in TERMINAL, f"{ended.state} is no end"
+        assert ended.state in TERMINAL_JOB_STATES, f"{ended.state} is no end"
         return ()
 
 
-NOBODY = NoObservers()
+NO_OBSERVERS = NoObservers()
 
 
-def may_concern(outcome: Outcome, states: frozenset[JobState]) -> bool:
+def may_end_in_states(outcome: Outcome, states: frozenset[JobState]) -> bool:
     """Return whether the job may end in one of ``states`` when the store applies ``outcome``.
 
     The store may choose another state than the outcome's: see ``Store.report``.
@@ -109,5 +109,5 @@ def may_concern(outcome: Outcome, states: frozenset[JobState]) -> bool:
         return False
     if JobState.CANCELLED in states:
         return True
-    is_unroutable = isinstance(outcome.unroutable, Unroutable)
+    is_unroutable = isinstance(outcome.unroutable, UnroutableReason)
     return is_unroutable and JobState.QUARANTINED in states

@@ -34,7 +34,7 @@ class OutcomeKind(StrEnum):
     EXPIRED = "expired"
 
 
-class Attempt(Enum):
+class AttemptUsage(Enum):
     """The effect of an outcome on the attempt that it ends."""
 
     #: It counts against the attempts that the job has.
@@ -42,31 +42,33 @@ class Attempt(Enum):
     #: A job function ran, or may have, and no attempt is used.
     RETURNED = auto()
     #: No job function ever began.
-    UNBEGUN = auto()
+    NEVER_STARTED = auto()
 
 
 #: Every kind has a line here, whatever state follows. All stores go by the two sets below.
-ATTEMPTS: Final[dict[OutcomeKind, Attempt]] = {
-    OutcomeKind.SUCCEEDED: Attempt.RETURNED,
-    OutcomeKind.FAILED: Attempt.USED,
-    OutcomeKind.TIMED_OUT: Attempt.USED,
-    OutcomeKind.GAVE_UP: Attempt.USED,
-    OutcomeKind.LAPSED: Attempt.RETURNED,
-    OutcomeKind.CRASHED: Attempt.USED,
-    OutcomeKind.OUTPUT_REFUSED: Attempt.USED,
-    OutcomeKind.CANCELLED: Attempt.RETURNED,
-    OutcomeKind.SNOOZED: Attempt.RETURNED,
-    OutcomeKind.RELEASED: Attempt.RETURNED,
-    OutcomeKind.UNROUTABLE: Attempt.UNBEGUN,
-    OutcomeKind.UNDECODABLE: Attempt.UNBEGUN,
-    OutcomeKind.EXPIRED: Attempt.UNBEGUN,
+ATTEMPT_USAGE_BY_KIND: Final[dict[OutcomeKind, AttemptUsage]] = {
+    OutcomeKind.SUCCEEDED: AttemptUsage.RETURNED,
+    OutcomeKind.FAILED: AttemptUsage.USED,
+    OutcomeKind.TIMED_OUT: AttemptUsage.USED,
+    OutcomeKind.GAVE_UP: AttemptUsage.USED,
+    OutcomeKind.LAPSED: AttemptUsage.RETURNED,
+    OutcomeKind.CRASHED: AttemptUsage.USED,
+    OutcomeKind.OUTPUT_REFUSED: AttemptUsage.USED,
+    OutcomeKind.CANCELLED: AttemptUsage.RETURNED,
+    OutcomeKind.SNOOZED: AttemptUsage.RETURNED,
+    OutcomeKind.RELEASED: AttemptUsage.RETURNED,
+    OutcomeKind.UNROUTABLE: AttemptUsage.NEVER_STARTED,
+    OutcomeKind.UNDECODABLE: AttemptUsage.NEVER_STARTED,
+    OutcomeKind.EXPIRED: AttemptUsage.NEVER_STARTED,
 }
 
 #: Kinds that use up an attempt.
-SPENDING = frozenset(kind for kind in OutcomeKind if ATTEMPTS[kind] is Attempt.USED)
+ATTEMPT_USING_KINDS = frozenset(
+    kind for kind in OutcomeKind if ATTEMPT_USAGE_BY_KIND[kind] is AttemptUsage.USED
+)
 
 #: Kinds whose job function came to an end of its own, and so did not harm its process.
-SURVIVED = frozenset(
+PROCESS_SURVIVED_KINDS = frozenset(
     {
         OutcomeKind.SUCCEEDED,
         OutcomeKind.FAILED,
@@ -78,18 +80,20 @@ SURVIVED = frozenset(
 )
 
 #: Kinds whose attempt never began a job function.
-NOT_STARTED = frozenset(kind for kind in OutcomeKind if ATTEMPTS[kind] is Attempt.UNBEGUN)
+NOT_STARTED_KINDS = frozenset(
+    kind for kind in OutcomeKind if ATTEMPT_USAGE_BY_KIND[kind] is AttemptUsage.NEVER_STARTED
+)
 
 
 #: Kinds that people have to look into. A release is not one, because it leaves the job unchanged.
-FAILING = SPENDING | {
+FAILURE_KINDS = ATTEMPT_USING_KINDS | {
     OutcomeKind.LAPSED,
     OutcomeKind.UNROUTABLE,
     OutcomeKind.UNDECODABLE,
 }
 
 
-class Unroutable(StrEnum):
+class UnroutableReason(StrEnum):
     """Why a worker could not begin a job function."""
 
     UNKNOWN_TYPE = "unknown_type"
@@ -107,7 +111,7 @@ class Failure(NamedTuple):
 
 
 #: The failure of an attempt whose process died. It is never raised.
-LOST: Final = Failure(
+LOST_ATTEMPT_FAILURE: Final = Failure(
     "backwave_django.JobLost", "the attempt ended with its process", fingerprint="lost"
 )
 
@@ -131,7 +135,7 @@ class Outcome(NamedTuple):
     output: str | None = None
     tags: str | None = None
     failure: Failure | None = None
-    unroutable: Unroutable | None = None
+    unroutable: UnroutableReason | None = None
     log: str | None = None
     #: The last progress of the attempt, encoded. It replaces the job's.
     progress: str | None = None
@@ -145,12 +149,12 @@ class Outcome(NamedTuple):
         )
 
     @property
-    def spends(self) -> bool:
+    def uses_attempt(self) -> bool:
         """Whether this end uses up an attempt."""
-        return self.kind in SPENDING
+        return self.kind in ATTEMPT_USING_KINDS
 
 
-def after_request(
+def apply_cancel_request(
     state: JobState, cause: Cause | None, *, cancel_requested: bool
 ) -> tuple[JobState, Cause | None]:
     """Return a job's final state and cause.
@@ -172,21 +176,21 @@ def unroutable_since(
     """
     if kind is OutcomeKind.UNROUTABLE:
         return previous or now
-    return previous if kind in NOT_STARTED else None
+    return previous if kind in NOT_STARTED_KINDS else None
 
 
 def should_quarantine(
-    reason: Unroutable, *, since: datetime, grace: timedelta, is_known: bool, now: datetime
+    reason: UnroutableReason, *, since: datetime, grace: timedelta, is_known: bool, now: datetime
 ) -> bool:
     """Return whether to quarantine a job that no pump has been able to run ``since`` then.
 
     The grace period must be over. Then a job whose arguments do not fit is always quarantined. Any
     other job is quarantined unless a running pump of its queue knows its type (``is_known``).
     """
-    return now - since >= grace and (reason is Unroutable.ARGUMENTS or not is_known)
+    return now - since >= grace and (reason is UnroutableReason.ARGUMENTS or not is_known)
 
 
-class Verdict(StrEnum):
+class ReportStatus(StrEnum):
     """What the store did with a reported outcome.
 
     It recorded the outcome, refused it because its lease is gone, or found its row locked.
@@ -197,12 +201,12 @@ class Verdict(StrEnum):
     BUSY = "busy"
 
 
-class Reported(Struct, frozen=True):
+class ReportedOutcome(Struct, frozen=True):
     """The store's result for one outcome.
 
     ``state`` is the job's new state, if the outcome was recorded.
     """
 
     lease_id: UUID
-    verdict: Verdict
+    verdict: ReportStatus
     state: JobState | None = None

@@ -7,16 +7,16 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final, Self
 
-from backwave_django.core.settings.fields import Section, setting, settings_of
-from backwave_django.core.settings.validators import duration, optional
+from backwave_django.core.settings.fields import SettingsSection, get_declared_settings, setting
+from backwave_django.core.settings.validators import allow_none, duration_validator
 
 WEEK: Final = timedelta(days=7)
 MONTH: Final = timedelta(days=30)
-_validate_max_age: Final = optional(duration())
+_validate_max_age: Final = allow_none(duration_validator())
 
 
 @dataclass(frozen=True, kw_only=True)
-class JobRetention(Section):
+class JobRetention(SettingsSection):
     """Ages at which a purge may delete ended jobs. ``None`` keeps them forever."""
 
     succeeded: timedelta | None = setting(_validate_max_age, WEEK, meaning="Jobs that succeeded.")
@@ -37,14 +37,14 @@ class JobRetention(Section):
         """
         if value is not None:
             return super().standing_for(value)
-        return cls(**{declaration.attribute: None for declaration in settings_of(cls)})
+        return cls(**{declaration.attribute: None for declaration in get_declared_settings(cls)})
 
     @property
-    def deletes(self) -> bool:
+    def deletes_anything(self) -> bool:
         """Whether anything is ever deleted."""
         return any(age is not None for age in self.values().values())
 
-    def or_longer(self, other: JobRetention) -> JobRetention:
+    def merge_keeping_longest(self, other: JobRetention) -> JobRetention:
         """Return the retention that keeps each job for the longer of both times."""
         ages = self.values(JobRetention)
         return JobRetention(
@@ -82,9 +82,11 @@ class Retention(JobRetention):
     by_queue: tuple[tuple[str, JobRetention], ...] = ()
 
     @property
-    def deletes(self) -> bool:
+    def deletes_anything(self) -> bool:
         """Whether anything is ever deleted."""
-        return super().deletes or any(retention.deletes for _, retention in self.by_queue)
+        return super().deletes_anything or any(
+            retention.deletes_anything for _, retention in self.by_queue
+        )
 
     def with_groups(self, groups: Iterable[tuple[Iterable[str], JobRetention]]) -> Retention:
         """Return a copy that uses each worker group's retention for that group's queues.
@@ -94,7 +96,7 @@ class Retention(JobRetention):
         retention_by_queue: dict[str, JobRetention] = {}
         for queues, retention in groups:
             for queue in queues:
-                retention_by_queue[queue] = retention.or_longer(
+                retention_by_queue[queue] = retention.merge_keeping_longest(
                     retention_by_queue.get(queue, retention)
                 )
         default = JobRetention(**self.values(JobRetention))
@@ -102,7 +104,7 @@ class Retention(JobRetention):
             self, by_queue=tuple(item for item in retention_by_queue.items() if item[1] != default)
         )
 
-    def horizon(self, kind: str, *, queue: str = "", now: datetime) -> datetime | None:
+    def purge_cutoff(self, kind: str, *, queue: str = "", now: datetime) -> datetime | None:
         """Return the time before which rows of ``kind`` are deleted, or ``None`` to keep all.
 
         ``kind`` names a setting of this class: an ended state of the jobs in ``queue``, or a kind

@@ -17,11 +17,15 @@ from zlib import crc32
 
 from msgspec import Struct, field
 
-from backwave_django.core import habits
-from backwave_django.core.durations import in_words
+from backwave_django.core import api_suggestions
+from backwave_django.core.durations import format_exact_duration
 from backwave_django.core.errors import InvalidOption, InvalidOptionType
-from backwave_django.core.settings.fields import Section, setting
-from backwave_django.core.settings.validators import duration, number, whole
+from backwave_django.core.settings.fields import SettingsSection, setting
+from backwave_django.core.settings.validators import (
+    duration_validator,
+    integer_validator,
+    number_validator,
+)
 
 #: The count is kept in a small integer column.
 MAX_ATTEMPTS = 32_000
@@ -30,11 +34,11 @@ MAX_ATTEMPTS = 32_000
 def _check_maximum_covers_initial(retry: Retry) -> str:
     if retry.maximum >= retry.initial:
         return ""
-    return f"the initial wait ({in_words(retry.initial)}) or more"
+    return f"the initial wait ({format_exact_duration(retry.initial)}) or more"
 
 
 @dataclass(frozen=True)
-class Retry(Section):
+class Retry(SettingsSection):
     """How often a failed job is tried again, and how long it waits in between.
 
     * ``max_attempts`` is the number of attempts, including the first one.
@@ -51,22 +55,24 @@ class Retry(Section):
     """
 
     max_attempts: int = setting(
-        whole(maximum=MAX_ATTEMPTS), 8, meaning="Most attempts, the first included."
+        integer_validator(maximum=MAX_ATTEMPTS), 8, meaning="Most attempts, the first included."
     )
     initial: timedelta = setting(
-        duration(), timedelta(seconds=10), meaning="The wait after the first failure."
+        duration_validator(), timedelta(seconds=10), meaning="The wait after the first failure."
     )
     multiplier: float = setting(
-        number(minimum=1), 3.0, meaning="How much longer each further wait is than the one before."
+        number_validator(minimum=1),
+        3.0,
+        meaning="How much longer each further wait is than the one before.",
     )
     maximum: timedelta = setting(
-        duration(),
+        duration_validator(),
         timedelta(hours=1),
         rule=_check_maximum_covers_initial,
         meaning="The longest wait.",
     )
     jitter: float = setting(
-        number(minimum=0, maximum=1),
+        number_validator(minimum=0, maximum=1),
         0.1,
         meaning="By what share of itself a wait may be longer or shorter, from 0 to 1.",
     )
@@ -87,7 +93,9 @@ class Retry(Section):
         def __new__(cls, *_args: object, **options: object) -> Retry:
             """Refuse an unknown option with advice, which the generated ``__init__`` lacks."""
             for name in options.keys() - cls.__dataclass_fields__.keys():
-                hint = habits.not_an_option(name, cls.__dataclass_fields__, habits.RETRY)
+                hint = api_suggestions.unknown_option_hint(
+                    name, cls.__dataclass_fields__, api_suggestions.RETRY_OPTION_SUGGESTIONS
+                )
                 raise InvalidOptionType(name, options[name], hint)
             return super().__new__(cls)
 
@@ -110,7 +118,7 @@ class Retry(Section):
         # By logarithms, since the power itself may be more than a float or a timedelta holds.
         elif exponent * log(self.multiplier) < log(seconds / initial_seconds):
             seconds = initial_seconds * self.multiplier**exponent
-        jitter_factor = 2 * _share(job_id, attempt) - 1
+        jitter_factor = 2 * _jitter_fraction(job_id, attempt) - 1
         jittered = seconds * (1 + self.jitter * jitter_factor)
         return min(timedelta(seconds=jittered), self.maximum)
 
@@ -151,7 +159,7 @@ def _encode_policy_cached(policy: Retry) -> str:
     )
 
 
-class RetryTable(Struct, frozen=True):
+class RetryPolicies(Struct, frozen=True):
     """A pump's retry policies: ``own`` by wire name, and the group's ``default`` for the rest.
 
     ``at_most_once`` names the job types whose functions must not start a second time by themselves.
@@ -161,7 +169,7 @@ class RetryTable(Struct, frozen=True):
     own: Mapping[str, Retry] = field(default_factory=dict)
     at_most_once: frozenset[str] = frozenset()
 
-    def of(
+    def policy_for(
         self, wire_name: str, *, own_retry: str | None = None, own_attempts: int | None = None
     ) -> Retry:
         """Return the policy for a job of the type ``wire_name``.
@@ -177,13 +185,13 @@ class RetryTable(Struct, frozen=True):
         return replace(policy, max_attempts=own_attempts)
 
 
-def due_after(policy: Retry, *, job_id: UUID, attempt: int, now: datetime) -> datetime | None:
+def next_retry_at(policy: Retry, *, job_id: UUID, attempt: int, now: datetime) -> datetime | None:
     """Return when to try again after ``attempt`` failed, or ``None`` if it was the last one."""
     if attempt >= policy.max_attempts:
         return None
     return now + policy.delay(job_id=job_id, attempt=attempt)
 
 
-def _share(job_id: UUID, attempt: int) -> float:
+def _jitter_fraction(job_id: UUID, attempt: int) -> float:
     """Return a number from 0 to 1 that is always the same for this job and attempt."""
     return crc32(job_id.bytes + attempt.to_bytes(4, "big")) / 2**32

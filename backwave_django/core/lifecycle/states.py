@@ -132,7 +132,7 @@ class Cause(StrEnum):
     __hash__ = str.__hash__
 
 
-TERMINAL = frozenset(
+TERMINAL_JOB_STATES = frozenset(
     {
         JobState.SUCCEEDED,
         JobState.DEAD_LETTERED,
@@ -143,7 +143,7 @@ TERMINAL = frozenset(
 )
 
 #: Terminal states that an operator may requeue. A success is run again as a new job.
-REQUEUEABLE = TERMINAL - {JobState.SUCCEEDED}
+REQUEUEABLE_STATES = TERMINAL_JOB_STATES - {JobState.SUCCEEDED}
 
 #: States from which an operator may cancel without waiting for a job function.
-CANCELLABLE = frozenset({JobState.SCHEDULED, JobState.AWAITING})
+CANCELLABLE_STATES = frozenset({JobState.SCHEDULED, JobState.AWAITING})

@@ -11,14 +11,14 @@ from uuid import UUID
 
 from msgspec import Struct, field
 
-from backwave_django.core.lifecycle.dependencies import is_dead, parents_first
+from backwave_django.core.lifecycle.dependencies import is_dependency_failed, sort_parents_first
 from backwave_django.core.lifecycle.job import EdgeMode
-from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
 
 #: The job type that requeues the rest of a trial. If a failure cancels it, no requeue revives it.
-TRIAL_TYPE: Final = "backwave.requeue_rest"
+REQUEUE_REST_JOB_TYPE: Final = "backwave.requeue_rest"
 #: The job type that publishes the task of an entry in Celery's ``beat_schedule``.
-BEAT_TYPE: Final = "backwave.celery_beat"
+CELERY_BEAT_JOB_TYPE: Final = "backwave.celery_beat"
 
 
 class NewWorkflow(Struct, frozen=True, kw_only=True):
@@ -51,10 +51,10 @@ class WorkflowStatus(StrEnum):
 
 
 #: Ends that somebody has to look at.
-FAILURES = frozenset({JobState.DEAD_LETTERED, JobState.QUARANTINED, JobState.EXPIRED})
+FAILED_STATES = frozenset({JobState.DEAD_LETTERED, JobState.QUARANTINED, JobState.EXPIRED})
 
 
-def status_of(counts: Mapping[JobState, int]) -> WorkflowStatus | None:
+def workflow_status_from_counts(counts: Mapping[JobState, int]) -> WorkflowStatus | None:
     """Return a workflow's status, given its number of jobs in each state.
 
     Return ``None`` if it has no jobs.
@@ -62,8 +62,8 @@ def status_of(counts: Mapping[JobState, int]) -> WorkflowStatus | None:
     present = {state for state, count in counts.items() if count}
     if not present:
         return None
-    failed, cancelled = bool(present & FAILURES), JobState.CANCELLED in present
-    if not present <= TERMINAL:
+    failed, cancelled = bool(present & FAILED_STATES), JobState.CANCELLED in present
+    if not present <= TERMINAL_JOB_STATES:
         return WorkflowStatus.FAILING if failed or cancelled else WorkflowStatus.RUNNING
     if failed:
         return WorkflowStatus.FAILED
@@ -86,7 +86,7 @@ class RetryScope(StrEnum):
     FAILED_AND_BELOW = "failed_and_below"
 
 
-class Standing(Struct, frozen=True):
+class StateAndCause(Struct, frozen=True):
     """The state of a workflow's job, and its cause if the job has ended."""
 
     state: JobState
@@ -101,8 +101,8 @@ class Edge(NamedTuple):
     mode: EdgeMode
 
 
-def to_retry(
-    members: Mapping[UUID, Standing],
+def select_jobs_to_retry(
+    members: Mapping[UUID, StateAndCause],
     edges: Sequence[Edge],
     outside: Mapping[UUID, JobState],
     *,
@@ -116,7 +116,7 @@ def to_retry(
     edges_by_child: dict[UUID, list[Edge]] = {}
     for edge in edges:
         edges_by_child.setdefault(edge.child, []).append(edge)
-    ordered = parents_first(
+    ordered = sort_parents_first(
         sorted(members),
         parents={
             child: [parent_edge.parent for parent_edge in parent_edges]
@@ -127,7 +127,9 @@ def to_retry(
     for job_id in ordered:
         parent_edges = edges_by_child.get(job_id, ())
         has_failed_parent = any(
-            is_dead(parent_edge.mode, _state(parent_edge.parent, members, outside))
+            is_dependency_failed(
+                parent_edge.mode, _look_up_job_state(parent_edge.parent, members, outside)
+            )
             for parent_edge in parent_edges
             if parent_edge.parent not in retried
         )
@@ -139,14 +141,16 @@ def to_retry(
     return tuple(job_id for job_id in ordered if job_id in retried)
 
 
-def _should_retry_member(member: Standing, *, has_retried_parent: bool, scope: RetryScope) -> bool:
-    if member.state in FAILURES or member.cause is Cause.PARENT:
+def _should_retry_member(
+    member: StateAndCause, *, has_retried_parent: bool, scope: RetryScope
+) -> bool:
+    if member.state in FAILED_STATES or member.cause is Cause.PARENT:
         return True
-    has_ended = member.state in TERMINAL and member.cause is not Cause.SUPERSEDED
+    has_ended = member.state in TERMINAL_JOB_STATES and member.cause is not Cause.SUPERSEDED
     return has_ended and has_retried_parent and scope is RetryScope.FAILED_AND_BELOW
 
 
-def requeued_parent(
+def find_requeued_parent(
     edges: Sequence[Edge], states: Mapping[UUID, JobState | None], *, requeued: Container[UUID]
 ) -> UUID | None:
     """Return the requeued parent that brings a cancelled child back with it, or ``None``.
@@ -154,20 +158,20 @@ def requeued_parent(
     ``edges`` are the child's dependencies. It stays cancelled if another required parent has
     failed.
     """
-    if any(is_dead(edge.mode, states.get(edge.parent)) for edge in edges):
+    if any(is_dependency_failed(edge.mode, states.get(edge.parent)) for edge in edges):
         return None
     required_parents = (edge.parent for edge in edges if edge.mode is EdgeMode.ON_SUCCESS)
     return next((parent for parent in required_parents if parent in requeued), None)
 
 
-def _state(
-    job_id: UUID, members: Mapping[UUID, Standing], outside: Mapping[UUID, JobState]
+def _look_up_job_state(
+    job_id: UUID, members: Mapping[UUID, StateAndCause], outside: Mapping[UUID, JobState]
 ) -> JobState | None:
     member = members.get(job_id)
     return outside.get(job_id) if member is None else member.state
 
 
-def tally(states: Iterable[JobState]) -> dict[JobState, int]:
+def count_by_state(states: Iterable[JobState]) -> dict[JobState, int]:
     """Count how often each state occurs, in the order of ``JobState``."""
     counts = dict.fromkeys(JobState, 0)
     for state in states:
@@ -178,20 +182,20 @@ def tally(states: Iterable[JobState]) -> dict[JobState, int]:
 #: Messages for an action that had nothing to do, or could not be done.
 NOTHING_TO_CANCEL = "all jobs of the workflow have ended"
 NOTHING_TO_RETRY = "no job of the workflow has failed"
-STILL_ALIVE = "the workflow has not ended: cancel its remaining jobs first"
+WORKFLOW_NOT_ENDED = "the workflow has not ended: cancel its remaining jobs first"
 
 
-def partly_purged(count: int, size: int) -> str:
+def partly_purged_message(count: int, size: int) -> str:
     """Return the message for a workflow that was partly purged."""
     return f"{count:,} of its {size:,} jobs were purged after their retention"
 
 
-def key_is_held(job_id: UUID, holder: UUID | str) -> str:
+def unique_key_conflict_message(job_id: UUID, holder: UUID | str) -> str:
     """Return the message for a unique key that another job holds."""
     return f"job {holder} holds the unique key of job {job_id}"
 
 
-def shared_key(keys: Iterable[tuple[UUID, str | None]]) -> tuple[UUID, UUID] | None:
+def find_duplicate_unique_key(keys: Iterable[tuple[UUID, str | None]]) -> tuple[UUID, UUID] | None:
     """Return the first job that repeats a unique key, and the earlier job with that key.
 
     Return ``None`` if no key is repeated.
@@ -203,9 +207,9 @@ def shared_key(keys: Iterable[tuple[UUID, str | None]]) -> tuple[UUID, UUID] | N
     return None
 
 
-def to_start_over(
+def select_jobs_losing_checkpoints(
     retried_ids: Iterable[UUID],
-    members: Mapping[UUID, Standing],
+    members: Mapping[UUID, StateAndCause],
     edges: Iterable[Edge],
     *,
     scope: RetryScope,

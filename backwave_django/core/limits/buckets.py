@@ -14,24 +14,24 @@ start, so that their pumps find the bucket empty for as long as any counter is l
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
 
-from backwave_django.core.bounds import MAX_RATE_SKEW
-from backwave_django.core.limits.rates import Rate, UnreadableRate, is_strict, stored_rate
+from backwave_django.core.bounds import MAX_RATE_CLOCK_SKEW
+from backwave_django.core.limits.rates import Rate, UnreadableRate, is_strict, parse_stored_rate
 
 _COUNTERS_PER_PERIOD: Final = 100
-_MARGIN: Final = 0.03
+_WINDOW_MARGIN_FRACTION: Final = 0.03
 _MAX_WINDOW_MARGIN: Final = timedelta(minutes=1)
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
 
 
-class Starts(NamedTuple):
+class StartCounter(NamedTuple):
     """One counter of a strict rate: ``number`` jobs started, the last of them ``at``."""
 
     at: datetime
     number: int
 
 
-class Bucket(NamedTuple):
+class RateBucket(NamedTuple):
     """The used part of one key's rate. Nothing is used from ``full_at`` on.
 
     The last start was at ``taken_at``, in ``queue``, and under ``rate``. These are ``None`` in a
@@ -42,23 +42,25 @@ class Bucket(NamedTuple):
     rate: str | None = None
     taken_at: datetime | None = None
     queue: str | None = None
-    starts: tuple[Starts, ...] = ()
+    starts: tuple[StartCounter, ...] = ()
 
 
-def allowed_starts(rate: Rate | UnreadableRate, bucket: Bucket | None, *, now: datetime) -> int:
+def allowed_starts(rate: Rate | UnreadableRate, bucket: RateBucket | None, *, now: datetime) -> int:
     """Return how many jobs may start ``now``. The bucket must be adapted to the rate."""
     if is_strict(rate):
         return max(
             0,
             rate.number - sum(counter.number for counter in _unexpired_counters(rate, bucket, now)),
         )
-    return rate.tokens(bucket and bucket.full_at, now=now)
+    return rate.available_tokens(bucket and bucket.full_at, now=now)
 
 
-def next_start(rate: Rate | UnreadableRate, bucket: Bucket | None, *, now: datetime) -> datetime:
+def next_allowed_start(
+    rate: Rate | UnreadableRate, bucket: RateBucket | None, *, now: datetime
+) -> datetime:
     """Return when the rate allows the next start, at the earliest ``now``."""
     if not is_strict(rate):
-        return rate.next_token(bucket and bucket.full_at, now=now)
+        return rate.next_token_at(bucket and bucket.full_at, now=now)
     count = 0
     for counter in reversed(_unexpired_counters(rate, bucket, now)):
         count += counter.number
@@ -67,16 +69,27 @@ def next_start(rate: Rate | UnreadableRate, bucket: Bucket | None, *, now: datet
     return now
 
 
-def charge(rate: Rate, bucket: Bucket | None, count: int, *, queue: str, now: datetime) -> Bucket:
+def consume_tokens(
+    rate: Rate, bucket: RateBucket | None, count: int, *, queue: str, now: datetime
+) -> RateBucket:
     """Return the bucket after ``count`` jobs of ``queue`` have started ``now``."""
     if not rate.strict:
-        return Bucket(rate.taken(bucket and bucket.full_at, count, now=now), str(rate), now, queue)
+        return RateBucket(
+            rate.full_at_after_starts(bucket and bucket.full_at, count, now=now),
+            str(rate),
+            now,
+            queue,
+        )
     return _build_sliding_window_bucket(
-        rate, _add(rate, _unexpired_counters(rate, bucket, now), Starts(now, count)), queue
+        rate,
+        _add_to_counters(rate, _unexpired_counters(rate, bucket, now), StartCounter(now, count)),
+        queue,
     )
 
 
-def refund(rate: Rate, bucket: Bucket, *, claimed_at: datetime, now: datetime) -> Bucket:
+def refund_token(
+    rate: Rate, bucket: RateBucket, *, claimed_at: datetime, now: datetime
+) -> RateBucket:
     """Return the bucket without the start of a job that was claimed but will not run."""
     if not rate.strict:
         # The bucket has been refilling since the claim, and that part must not count twice.
@@ -85,12 +98,14 @@ def refund(rate: Rate, bucket: Bucket, *, claimed_at: datetime, now: datetime) -
     starts = list(bucket.starts)
     for index, (at, number) in enumerate(starts):
         if at >= claimed_at and number:
-            starts[index] = Starts(at, number - 1)
+            starts[index] = StartCounter(at, number - 1)
             break
     return bucket._replace(starts=tuple(starts))
 
 
-def adapt(rate: Rate, bucket: Bucket | None, *, now: datetime) -> tuple[Bucket | None, bool]:
+def adapt_bucket_to_rate(
+    rate: Rate, bucket: RateBucket | None, *, now: datetime
+) -> tuple[RateBucket | None, bool]:
     """Express a stored bucket in terms of ``rate``, which may have changed since it was written.
 
     Starts that the bucket still counts also count under the new rate.
@@ -100,7 +115,7 @@ def adapt(rate: Rate, bucket: Bucket | None, *, now: datetime) -> tuple[Bucket |
     """
     if bucket is None or bucket.full_at <= now:
         return None, False
-    stored = rate if bucket.rate == str(rate) else stored_rate(bucket.rate)
+    stored = rate if bucket.rate == str(rate) else parse_stored_rate(bucket.rate)
     previous = stored if isinstance(stored, Rate) else rate
     # If the two do not match, a pump of an earlier release has written the row since.
     if bucket.starts and bucket.full_at != bucket.starts[-1].at + 2 * _window_length(previous):
@@ -110,13 +125,13 @@ def adapt(rate: Rate, bucket: Bucket | None, *, now: datetime) -> tuple[Bucket |
     full_at = bucket.full_at
     if previous != rate and bucket.taken_at is not None:
         full_at = min(full_at, bucket.taken_at + _refill_time(rate, previous, bucket))
-    latest_full_at = now + rate.number * rate.interval + MAX_RATE_SKEW
+    latest_full_at = now + rate.number * rate.interval + MAX_RATE_CLOCK_SKEW
     if full_at > latest_full_at:
-        return Bucket(latest_full_at, str(rate), now, bucket.queue), True
-    return Bucket(full_at, str(rate), bucket.taken_at, bucket.queue), False
+        return RateBucket(latest_full_at, str(rate), now, bucket.queue), True
+    return RateBucket(full_at, str(rate), bucket.taken_at, bucket.queue), False
 
 
-def _refill_time(rate: Rate, previous: Rate, bucket: Bucket) -> timedelta:
+def _refill_time(rate: Rate, previous: Rate, bucket: RateBucket) -> timedelta:
     """Return how long ``rate`` takes to give back what was used under the ``previous`` rate."""
     assert bucket.taken_at is not None
     if bucket.starts:
@@ -127,17 +142,17 @@ def _refill_time(rate: Rate, previous: Rate, bucket: Bucket) -> timedelta:
 
 
 def _adapt_to_strict_rate(
-    rate: Rate, previous: Rate, bucket: Bucket, now: datetime
-) -> tuple[Bucket, bool]:
+    rate: Rate, previous: Rate, bucket: RateBucket, now: datetime
+) -> tuple[RateBucket, bool]:
     if not bucket.starts:
         # A token bucket does not know when its tokens were taken.
-        used = previous.number - previous.tokens(bucket.full_at, now=now)
-        return _build_sliding_window_bucket(rate, (Starts(now, used),), bucket.queue), True
-    if bucket.starts[-1].at > now + MAX_RATE_SKEW:
+        used = previous.number - previous.available_tokens(bucket.full_at, now=now)
+        return _build_sliding_window_bucket(rate, (StartCounter(now, used),), bucket.queue), True
+    if bucket.starts[-1].at > now + MAX_RATE_CLOCK_SKEW:
         future_starts = sum(counter.number for counter in bucket.starts if counter.at >= now)
         past = tuple(counter for counter in bucket.starts if counter.at < now)
         return _build_sliding_window_bucket(
-            rate, (*past, Starts(now, future_starts)), bucket.queue
+            rate, (*past, StartCounter(now, future_starts)), bucket.queue
         ), True
     # A longer period must also keep the row for longer.
     return _build_sliding_window_bucket(
@@ -146,41 +161,45 @@ def _adapt_to_strict_rate(
 
 
 def _build_sliding_window_bucket(
-    rate: Rate, starts: tuple[Starts, ...], queue: str | None
-) -> Bucket:
+    rate: Rate, starts: tuple[StartCounter, ...], queue: str | None
+) -> RateBucket:
     last = starts[-1].at
-    return Bucket(last + 2 * _window_length(rate), str(rate), last, queue, starts)
+    return RateBucket(last + 2 * _window_length(rate), str(rate), last, queue, starts)
 
 
 def _window_length(rate: Rate) -> timedelta:
     """Return how long a start counts under a strict rate."""
-    return rate.period + min(rate.period * _MARGIN, _MAX_WINDOW_MARGIN)
+    return rate.period + min(rate.period * _WINDOW_MARGIN_FRACTION, _MAX_WINDOW_MARGIN)
 
 
-def _unexpired_counters(rate: Rate, bucket: Bucket | None, now: datetime) -> tuple[Starts, ...]:
+def _unexpired_counters(
+    rate: Rate, bucket: RateBucket | None, now: datetime
+) -> tuple[StartCounter, ...]:
     cutoff = now - _window_length(rate)
     return tuple(counter for counter in bucket.starts if counter.at > cutoff) if bucket else ()
 
 
-def _add(rate: Rate, starts: tuple[Starts, ...], new: Starts) -> tuple[Starts, ...]:
+def _add_to_counters(
+    rate: Rate, starts: tuple[StartCounter, ...], new: StartCounter
+) -> tuple[StartCounter, ...]:
     width = rate.period / _COUNTERS_PER_PERIOD
     if starts and (new.at - _EPOCH) // width <= (starts[-1].at - _EPOCH) // width:
         *earlier, last = starts
-        return (*earlier, Starts(max(last.at, new.at), last.number + new.number))
+        return (*earlier, StartCounter(max(last.at, new.at), last.number + new.number))
     return (*starts, new)
 
 
-def encode_starts(starts: tuple[Starts, ...]) -> str | None:
+def encode_starts(starts: tuple[StartCounter, ...]) -> str | None:
     """Return counters as the string to store: ``MICROSECONDS:NUMBER``, separated by spaces."""
     return " ".join(f"{(at - _EPOCH) // _MICROSECOND}:{number}" for at, number in starts) or None
 
 
-def decode_starts(text: str | None) -> tuple[Starts, ...]:
+def decode_starts(text: str | None) -> tuple[StartCounter, ...]:
     """Decode stored counters. Return none if the string is corrupt, as after a manual edit."""
     pairs = (item.split(":") for item in (text or "").split())
     try:
         return tuple(
-            Starts(_EPOCH + int(microseconds) * _MICROSECOND, int(number))
+            StartCounter(_EPOCH + int(microseconds) * _MICROSECOND, int(number))
             for microseconds, number in pairs
         )
     except (ValueError, OverflowError):

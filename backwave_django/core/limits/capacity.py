@@ -5,15 +5,15 @@ from typing import NamedTuple
 
 from msgspec import Struct, field
 
-from backwave_django.core.bounds import MAX_CAP, STARVING_AFTER
+from backwave_django.core.bounds import MAX_CONCURRENCY_LIMIT, STARVING_AFTER
 from backwave_django.core.limits import buckets
-from backwave_django.core.limits.buckets import Bucket
-from backwave_django.core.limits.keys import Cap
+from backwave_django.core.limits.buckets import RateBucket
+from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.subqueues import Subqueue
 
 
-class Waiter(NamedTuple):
+class BlockedSubqueue(NamedTuple):
     """A subqueue whose jobs a limit has blocked ``since`` then."""
 
     subqueue: Subqueue
@@ -27,7 +27,7 @@ class Waiter(NamedTuple):
 class Reservation(NamedTuple):
     """The next free slot under a limit key, which is kept for ``waiter`` until ``until``."""
 
-    waiter: Waiter
+    waiter: BlockedSubqueue
     until: datetime
 
     def is_for(self, subqueue: Subqueue) -> bool:
@@ -50,11 +50,11 @@ class Capacity(Struct):
     differs from the stored one. Call ``evaluate`` once the fields are set.
     """
 
-    cap: Cap
+    cap: LimitSpec
     now: datetime
     running: int = 0
     queues: set[str] = field(default_factory=set)
-    bucket: Bucket | None = None
+    bucket: RateBucket | None = None
     held_until: datetime | None = None
     reservation: Reservation | None = None
     #: How many more jobs may start, including one in a reserved slot.
@@ -64,19 +64,24 @@ class Capacity(Struct):
     def needs_clock(self) -> bool:
         """Return whether ``evaluate`` will date the bucket, and so needs an up-to-date time."""
         rate = self.cap.rate
-        return isinstance(rate, Rate) and buckets.adapt(rate, self.bucket, now=self.now)[1]
+        return (
+            isinstance(rate, Rate)
+            and buckets.adapt_bucket_to_rate(rate, self.bucket, now=self.now)[1]
+        )
 
     def evaluate(self, *, clock: datetime) -> None:
         """Work out ``free`` from the running jobs, the rate and any hold."""
         number, rate = self.cap
         if isinstance(rate, Rate):
-            self.bucket, self.is_unsaved = buckets.adapt(rate, self.bucket, now=clock)
-        slots = MAX_CAP if number is None else max(0, number - self.running)
+            self.bucket, self.is_unsaved = buckets.adapt_bucket_to_rate(
+                rate, self.bucket, now=clock
+            )
+        slots = MAX_CONCURRENCY_LIMIT if number is None else max(0, number - self.running)
         if rate is not None:
             slots = min(slots, buckets.allowed_starts(rate, self.bucket, now=self.now))
         self.free = 0 if self.held_until else slots
 
-    def free_for(self, subqueue: Subqueue) -> int:
+    def free_slots_for(self, subqueue: Subqueue) -> int:
         """Return how many jobs of ``subqueue`` may start, less a slot reserved for others."""
         reservation = self.reservation
         if (
@@ -87,7 +92,7 @@ class Capacity(Struct):
             return self.free
         return max(0, self.free - 1)
 
-    def is_contested(self, queue: str) -> bool:
+    def is_used_by_other_queue(self, queue: str) -> bool:
         """Return whether another queue has this key's running jobs, last start or next slot."""
         last_start_queue = self.bucket and self.bucket.queue
         reserved_queue = self.reservation and self.reservation.waiter.subqueue.queue
@@ -96,7 +101,7 @@ class Capacity(Struct):
     def opens_at(self) -> datetime:
         """Return when the rate and any hold allow the next start, at the earliest ``now``."""
         rate, now = self.cap.rate, self.now
-        start_at = now if rate is None else buckets.next_start(rate, self.bucket, now=now)
+        start_at = now if rate is None else buckets.next_allowed_start(rate, self.bucket, now=now)
         return max(start_at, self.held_until or now)
 
     def charge(self, count: int, *, queue: str, at: datetime) -> None:
@@ -104,5 +109,7 @@ class Capacity(Struct):
         self.free -= count
         self.queues.add(queue)
         if isinstance(self.cap.rate, Rate):
-            self.bucket = buckets.charge(self.cap.rate, self.bucket, count, queue=queue, now=at)
+            self.bucket = buckets.consume_tokens(
+                self.cap.rate, self.bucket, count, queue=queue, now=at
+            )
             self.is_unsaved = True

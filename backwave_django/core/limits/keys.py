@@ -29,37 +29,37 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from backwave_django.core.bounds import MAX_CAP
+from backwave_django.core.bounds import MAX_CONCURRENCY_LIMIT
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.rates import Rate, UnreadableRate, is_strict
 
 _QUEUE_KEY_PREFIX: Final = "queue:"
 #: The limit key of jobs that have a share and no limit. It looks like a queue's, so that no limit
 #: applies to it. It also keeps these jobs apart from plain jobs, whose claims never meet them.
-NO_LIMIT: Final = _QUEUE_KEY_PREFIX
+NO_LIMIT_KEY: Final = _QUEUE_KEY_PREFIX
 
-_MARK: Final = "backwave.keys|"
+_JOINED_KEYS_PREFIX: Final = "backwave.keys|"
 #: In each collation, all joined keys lie between these two strings.
-JOINED_RANGE: Final = ("backwave.keys", "backwave.keyt")
+JOINED_KEYS_RANGE: Final = ("backwave.keys", "backwave.keyt")
 #: A migration limits this pattern to 0, so that pumps which cannot split keys leave these jobs.
-OLD_PUMPS_PATTERN: Final = f"{_MARK}*"
+OLD_PUMPS_PATTERN: Final = f"{_JOINED_KEYS_PREFIX}*"
 
 #: The scope of a row: one key, or all keys that match a pattern.
-OPERATOR: Final = "operator"
-PATTERN: Final = "pattern"
+OPERATOR_SOURCE: Final = "operator"
+PATTERN_SOURCE: Final = "pattern"
 
 
-class Cap(NamedTuple):
+class LimitSpec(NamedTuple):
     """A concurrency limit (``number``) and a rate limit. ``None`` means no limit."""
 
     number: int | None = None
     rate: Rate | UnreadableRate | None = None
 
 
-UNLIMITED: Final = Cap()
+UNLIMITED: Final = LimitSpec()
 
 
-class CapChange(TypedDict, total=False):
+class LimitChange(TypedDict, total=False):
     """An operator's change to a limit. Missing values stay as they are.
 
     So a new ``rate`` that replaces a strict one is strict too, unless ``strict`` is false.
@@ -70,21 +70,21 @@ class CapChange(TypedDict, total=False):
     strict: bool
 
 
-def changed_cap(before: Cap, change: CapChange) -> Cap:
+def apply_limit_change(before: LimitSpec, change: LimitChange) -> LimitSpec:
     """Return an operator's limit after ``change``. Raises ``InvalidOption``."""
-    number = validate_number(change.get("number", before.number))
+    number = validate_concurrency_limit(change.get("number", before.number))
     new_rate, strict = change.get("rate", before.rate), change.get("strict")
     if new_rate is None or isinstance(new_rate, UnreadableRate):
         if strict is not None:
             raise InvalidOption("strict", strict, "applies only to a rate: set a rate too")
-        return Cap(number, new_rate)
+        return LimitSpec(number, new_rate)
     rate = Rate.parse(str(new_rate), strict=is_strict(before.rate) if strict is None else strict)
     if strict is False and rate.strict and "rate" in change:
         raise InvalidOption("strict", strict, f'contradicts the rate "{rate}"')
-    return Cap(number, replace(rate, strict=False) if strict is False else rate)
+    return LimitSpec(number, replace(rate, strict=False) if strict is False else rate)
 
 
-class Origin(Struct, frozen=True):
+class LimitOrigin(Struct, frozen=True):
     """The key or pattern from which a concurrency or rate limit comes, and who set it."""
 
     key: str
@@ -94,59 +94,61 @@ class Origin(Struct, frozen=True):
 class EffectiveLimit(NamedTuple):
     """The concurrency and rate limits that apply to a key, and where each one was set."""
 
-    cap: Cap
-    number_from: Origin | None
-    rate_from: Origin | None
+    cap: LimitSpec
+    number_from: LimitOrigin | None
+    rate_from: LimitOrigin | None
 
 
-class Limits(Struct, frozen=True, dict=True):
+class LimitTable(Struct, frozen=True, dict=True):
     """The limits that either operators or the code give to keys and patterns."""
 
-    caps: Mapping[str, Cap] = {}
+    caps: Mapping[str, LimitSpec] = {}
 
     @cached_property
     def _patterns_longest_first(self) -> list[str]:
         return sorted(filter(is_pattern, self.caps.keys() - {OLD_PUMPS_PATTERN}), key=len)[::-1]
 
-    def concerning(self, key: str) -> Iterator[str]:
+    def iter_matching_keys(self, key: str) -> Iterator[str]:
         """Yield ``key`` if it has a limit, and then the matching patterns, longest first."""
         if key in self.caps:
             yield key
-        if queue_of(key) is None:
+        if parse_queue_key(key) is None:
             for pattern in self._patterns_longest_first:
                 if pattern != key and key.startswith(pattern[:-1]):
                     yield pattern
 
 
-class Declared(Struct, frozen=True):
+class DeclaredLimits(Struct, frozen=True):
     """The limits, and windows by queue, from the code and settings of one process.
 
     ``by_job_type`` are the limits of job types whose keys no pattern describes, by wire name.
     """
 
-    limits: Limits = msgspec.field(default_factory=Limits)
+    limits: LimitTable = msgspec.field(default_factory=LimitTable)
     windows: Mapping[str, str] = {}
-    by_job_type: Mapping[str, Cap] = {}
+    by_job_type: Mapping[str, LimitSpec] = {}
 
-    def limits_of(self, job_types: Mapping[str, str]) -> Limits:
+    def with_job_type_limits(self, job_types: Mapping[str, str]) -> LimitTable:
         """Return the declared limits, plus those of ``job_types`` (wire names by limit key)."""
         job_type_limits = {key: self.by_job_type[name] for key, name in job_types.items()}
-        return Limits({**job_type_limits, **self.limits.caps}) if job_type_limits else self.limits
+        return (
+            LimitTable({**job_type_limits, **self.limits.caps}) if job_type_limits else self.limits
+        )
 
 
-def resolve_limit(key: str, *, chosen: Limits, declared: Limits) -> EffectiveLimit:
+def resolve_limit(key: str, *, chosen: LimitTable, declared: LimitTable) -> EffectiveLimit:
     """Return the limit that applies to ``key``, from the operators' and the declared limits."""
     number = rate = number_from = rate_from = None
     for limits, by_operator in ((chosen, True), (declared, False)):
-        for name in limits.concerning(key):
+        for name in limits.iter_matching_keys(key):
             cap = limits.caps[name]
             if number_from is None and cap.number is not None:
-                number, number_from = cap.number, Origin(name, by_operator)
+                number, number_from = cap.number, LimitOrigin(name, by_operator)
             if rate_from is None and cap.rate is not None:
-                rate, rate_from = cap.rate, Origin(name, by_operator)
+                rate, rate_from = cap.rate, LimitOrigin(name, by_operator)
             elif is_strict(cap.rate) and isinstance(rate, Rate):
                 rate = replace(rate, strict=True)
-    return EffectiveLimit(Cap(number, rate), number_from, rate_from)
+    return EffectiveLimit(LimitSpec(number, rate), number_from, rate_from)
 
 
 def queue_key(queue: str) -> str:
@@ -154,48 +156,48 @@ def queue_key(queue: str) -> str:
     return f"{_QUEUE_KEY_PREFIX}{queue}"
 
 
-def queue_of(key: str) -> str | None:
+def parse_queue_key(key: str) -> str | None:
     """Return ``NAME`` if ``key`` is ``queue:NAME``, otherwise ``None``."""
     return key[len(_QUEUE_KEY_PREFIX) :] if key.startswith(_QUEUE_KEY_PREFIX) else None
 
 
-def own_key(limit_key: str | None) -> str | None:
+def non_queue_limit_key(limit_key: str | None) -> str | None:
     """Return a job's limit key, or ``None`` if no limit can apply to that key.
 
     A key like ``queue:NAME`` is ignored, because a queue's limit counts only that queue's jobs.
     """
-    return None if limit_key is None or queue_of(limit_key) is not None else limit_key
+    return None if limit_key is None or parse_queue_key(limit_key) is not None else limit_key
 
 
-def own_keys(limit_key: str | None) -> tuple[str, ...]:
+def job_limit_keys(limit_key: str | None) -> tuple[str, ...]:
     """Return the separate limit keys in a job's stored ``limit_key``."""
-    stored = own_key(limit_key)
+    stored = non_queue_limit_key(limit_key)
     return () if stored is None else split_keys(stored)
 
 
-def keys_of(queue: str, limit_key: str | None) -> tuple[str, ...]:
+def queue_and_limit_keys(queue: str, limit_key: str | None) -> tuple[str, ...]:
     """Return the keys whose limits apply to a job: its queue's key, and its limit keys."""
-    return (queue_key(queue), *own_keys(limit_key))
+    return (queue_key(queue), *job_limit_keys(limit_key))
 
 
 def join_keys(keys: Sequence[str], *, common: int = 1) -> str | None:
     """Join a job's limit keys into one string, which sorts by the first ``common`` of them."""
     keys = tuple(dict.fromkeys(keys))
-    if len(keys) < 2 and not any(map(is_joined, keys)):  # noqa: PLR2004 - One key stays as it is.
+    if len(keys) < 2 and not any(map(is_joined_key, keys)):  # noqa: PLR2004 - One key stays as it is.
         return keys[0] if keys else None
     checksum = crc32("\0".join(keys[:common]).encode())
-    return f"{_MARK}{checksum:010}|{'|'.join(map(escape_key, keys))}|"
+    return f"{_JOINED_KEYS_PREFIX}{checksum:010}|{'|'.join(map(escape_key, keys))}|"
 
 
-def is_joined(stored: str) -> bool:
+def is_joined_key(stored: str) -> bool:
     """Return whether a job's stored ``limit_key`` holds several keys, joined into one string."""
-    return stored.startswith(_MARK)
+    return stored.startswith(_JOINED_KEYS_PREFIX)
 
 
 @lru_cache(maxsize=4_096)
 def split_keys(stored: str) -> tuple[str, ...]:
     """Return the separate limit keys in a stored string, which may join several of them."""
-    return tuple(map(unquote, stored.split("|")[2:-1])) if is_joined(stored) else (stored,)
+    return tuple(map(unquote, stored.split("|")[2:-1])) if is_joined_key(stored) else (stored,)
 
 
 def escape_key(key: str) -> str:
@@ -203,24 +205,24 @@ def escape_key(key: str) -> str:
     return key.replace("%", "%25").replace("|", "%7C")
 
 
-def validate_number(number: int | None) -> int | None:
+def validate_concurrency_limit(number: int | None) -> int | None:
     """Return the concurrency limit. Raises ``InvalidOption`` if it is out of range."""
-    if number is not None and not 0 <= number <= MAX_CAP:
-        hint = f"must be a whole number from 0 to {MAX_CAP:,}, or None for no limit"
+    if number is not None and not 0 <= number <= MAX_CONCURRENCY_LIMIT:
+        hint = f"must be a whole number from 0 to {MAX_CONCURRENCY_LIMIT:,}, or None for no limit"
         raise InvalidOption("limit", number, hint)
     return number
 
 
 def is_pattern(key: str) -> bool:
     """Return whether ``key`` ends with ``*``, and so matches all limit keys with its prefix."""
-    return key.endswith("*") and queue_of(key) is None
+    return key.endswith("*") and parse_queue_key(key) is None
 
 
-def source_of(key: str) -> str:
+def limit_source_for_key(key: str) -> str:
     """Return the ``source`` column of an operator's limit: ``pattern`` or ``operator``."""
-    return PATTERN if is_pattern(key) else OPERATOR
+    return PATTERN_SOURCE if is_pattern(key) else OPERATOR_SOURCE
 
 
-def cap_view(cap: Cap) -> dict[str, object]:
+def limit_to_audit_values(cap: LimitSpec) -> dict[str, object]:
     """Return a limit as the audit log shows it."""
     return {"limit": cap.number, "rate": None if cap.rate is None else str(cap.rate)}

@@ -22,14 +22,14 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from backwave_django.core.bounds import (
+    INVALID_LIMIT_RECHECK_INTERVAL,
     MAX_RATE,
+    MAX_RATE_CLOCK_SKEW,
     MAX_RATE_PERIOD,
-    MAX_RATE_SKEW,
-    UNREADABLE_FOR,
 )
-from backwave_django.core.durations import DIGITS, ZERO, unit_of
+from backwave_django.core.durations import GROUPED_DIGITS_PATTERN, ZERO, parse_time_unit
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.texts import trim
+from backwave_django.core.strings import strip_invisible
 
 _UNIT_LENGTHS: Final = {
     "second": timedelta(seconds=1),
@@ -38,7 +38,7 @@ _UNIT_LENGTHS: Final = {
     "day": timedelta(days=1),
 }
 _UNIT_NAME_BY_LENGTH: Final = {length: name for name, length in _UNIT_LENGTHS.items()}
-_NUMBER_PATTERN: Final = rf"{DIGITS}(?:\.\d{{1,18}})?|\.\d{{1,18}}"
+_NUMBER_PATTERN: Final = rf"{GROUPED_DIGITS_PATTERN}(?:\.\d{{1,18}})?|\.\d{{1,18}}"
 # Only known nouns may follow the number, so that "10k/day" is not read as 10 per day.
 _RATE_PATTERN: Final = rf"""(?aix)
     (?P<number>{_NUMBER_PATTERN}) \s*
@@ -53,7 +53,9 @@ _RATE_PATTERN: Final = rf"""(?aix)
 _AMBIGUOUS_NUMBER_PATTERN: Final = r"[1-9]\d{0,2}\.\d{3}"
 #: A fraction is scaled to integers, which may raise the burst by at most this factor.
 _MAX_BURST_FACTOR: Final = 10
-_HINT: Final = 'use starts and a period: "10/second", "100/minute", "500/hour" or "1/30 seconds"'
+_RATE_FORMAT_HINT: Final = (
+    'use starts and a period: "10/second", "100/minute", "500/hour" or "1/30 seconds"'
+)
 _MICROSECOND: Final = timedelta(microseconds=1)
 
 
@@ -86,10 +88,12 @@ class Rate(Struct, frozen=True):
 
         The rate is strict if ``strict`` is true, or if the text says so.
         """
-        match = re.fullmatch(_RATE_PATTERN, trim(text)) if isinstance(text, str) else None
-        unit = None if match is None else unit_of(match["unit"] or match["letter"].lower())
+        match = (
+            re.fullmatch(_RATE_PATTERN, strip_invisible(text)) if isinstance(text, str) else None
+        )
+        unit = None if match is None else parse_time_unit(match["unit"] or match["letter"].lower())
         if match is None or unit is None:
-            raise InvalidOption("rate", text, _HINT)
+            raise InvalidOption("rate", text, _RATE_FORMAT_HINT)
         if re.fullmatch(_AMBIGUOUS_NUMBER_PATTERN, match["number"]):
             hint = "the point is ambiguous: write 10000 or 10,000, or use fewer decimal places"
             raise InvalidOption("rate", text, hint)
@@ -127,28 +131,30 @@ class Rate(Struct, frozen=True):
         """
         return -(-self.period // (self.number * _MICROSECOND)) * _MICROSECOND
 
-    def tokens(self, full_at: datetime | None, *, now: datetime) -> int:
+    def available_tokens(self, full_at: datetime | None, *, now: datetime) -> int:
         """Return how many jobs may start ``now``, if the bucket is full at ``full_at``."""
         return max(0, self.number - -(-self._time_until_full(full_at, now) // self.interval))
 
-    def next_token(self, full_at: datetime | None, *, now: datetime) -> datetime:
+    def next_token_at(self, full_at: datetime | None, *, now: datetime) -> datetime:
         """Return the earliest next start, if the rate's allowance is full at ``full_at``."""
         wait = self._time_until_full(full_at, now) - (self.number - 1) * self.interval
         return now + max(wait, ZERO)
 
-    def taken(self, full_at: datetime | None, count: int, *, now: datetime) -> datetime:
+    def full_at_after_starts(
+        self, full_at: datetime | None, count: int, *, now: datetime
+    ) -> datetime:
         """Return when the rate's allowance is full again if ``count`` jobs start ``now``."""
         return now + self._time_until_full(full_at, now) + count * self.interval
 
     def _time_until_full(self, full_at: datetime | None, now: datetime) -> timedelta:
         """Return how long it takes until the rate's allowance of starts is full again.
 
-        The result is at most the time for a complete refill, plus ``MAX_RATE_SKEW``. Otherwise jobs
-        would wait too long after a clock was set back, or after the rate was raised.
+        The result is at most the time for a complete refill, plus ``MAX_RATE_CLOCK_SKEW``.
+        Otherwise jobs would wait too long after a clock was set back, or after the rate was raised.
         """
         if full_at is None or full_at <= now:
             return ZERO
-        return min(full_at - now, self.number * self.interval + MAX_RATE_SKEW)
+        return min(full_at - now, self.number * self.interval + MAX_RATE_CLOCK_SKEW)
 
 
 def _build_integer_rate(number: Fraction, count: Fraction, unit: timedelta) -> Rate:
@@ -177,13 +183,13 @@ class UnreadableRate(Struct, frozen=True):
     text: str
     problem: str
 
-    def tokens(self, _full_at: datetime | None, *, now: datetime) -> int:  # noqa: ARG002 - Other rates need it.
+    def available_tokens(self, _full_at: datetime | None, *, now: datetime) -> int:  # noqa: ARG002 - Other rates need it.
         """Return 0, because no job may start under an unreadable rate."""
         return 0
 
-    def next_token(self, _full_at: datetime | None, *, now: datetime) -> datetime:
+    def next_token_at(self, _full_at: datetime | None, *, now: datetime) -> datetime:
         """Return when to read the stored string again: somebody may have corrected it."""
-        return now + UNREADABLE_FOR
+        return now + INVALID_LIMIT_RECHECK_INTERVAL
 
     def __str__(self) -> str:
         return self.text
@@ -194,7 +200,7 @@ def is_strict(rate: Rate | UnreadableRate | None) -> TypeGuard[Rate]:
     return isinstance(rate, Rate) and rate.strict
 
 
-def stored_rate(text: str | None) -> Rate | UnreadableRate | None:
+def parse_stored_rate(text: str | None) -> Rate | UnreadableRate | None:
     """Parse a rate from the database. An invalid string gives an ``UnreadableRate``."""
     if text is None:
         return None

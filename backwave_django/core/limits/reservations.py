@@ -15,9 +15,9 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
 from typing import Final
 
-from backwave_django.core.bounds import MAX_CAP, RESERVE_AFTER
-from backwave_django.core.limits.capacity import Capacity, Reservation, Waiter
-from backwave_django.core.limits.keys import keys_of, own_keys
+from backwave_django.core.bounds import MAX_CONCURRENCY_LIMIT, RESERVE_SLOT_AFTER
+from backwave_django.core.limits.capacity import BlockedSubqueue, Capacity, Reservation
+from backwave_django.core.limits.keys import job_limit_keys, queue_and_limit_keys
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.subqueues import QueueAndKey
 
@@ -31,7 +31,7 @@ _EXTEND_RESERVATION_AFTER: Final = timedelta(minutes=1)
 
 
 def plan_reservations(
-    waiters: Iterable[Waiter],
+    waiters: Iterable[BlockedSubqueue],
     capacities: Mapping[str, Capacity],
     last_used: Mapping[QueueAndKey, datetime],
     *,
@@ -54,7 +54,7 @@ def plan_reservations(
             if waiter.since <= now - _EXTEND_RESERVATION_AFTER
             else _RESERVATION_TTL
         )
-        for key in own_keys(waiter.subqueue.key):
+        for key in job_limit_keys(waiter.subqueue.key):
             current = changes.get(key, capacities[key].reservation)
             if current is None or not current.is_for(waiter.subqueue):
                 rival = current and current.waiter
@@ -69,20 +69,25 @@ def plan_reservations(
     return changes
 
 
-def _keys_that_reset_wait_time(waiter: Waiter, capacities: Mapping[str, Capacity]) -> list[str]:
+def _keys_that_reset_wait_time(
+    waiter: BlockedSubqueue, capacities: Mapping[str, Capacity]
+) -> list[str]:
     """Return the keys under which a reserved start in a waiter's queue restarts its wait."""
     queue, stored = waiter.subqueue.queue, waiter.subqueue.key or ""
-    return [stored, *(key for key in own_keys(stored) if capacities[key].is_contested(queue))]
+    return [
+        stored,
+        *(key for key in job_limit_keys(stored) if capacities[key].is_used_by_other_queue(queue)),
+    ]
 
 
 def _reset_wait_time(
-    waiter: Waiter, keys: Iterable[str], last_used: Mapping[QueueAndKey, datetime]
-) -> Waiter:
+    waiter: BlockedSubqueue, keys: Iterable[str], last_used: Mapping[QueueAndKey, datetime]
+) -> BlockedSubqueue:
     starts = (last_used.get((waiter.subqueue.queue, key), waiter.since) for key in keys)
     return waiter._replace(since=max((waiter.since, *starts)))
 
 
-def _outranks(waiter: Waiter, other: Waiter, now: datetime) -> bool:
+def _outranks(waiter: BlockedSubqueue, other: BlockedSubqueue, now: datetime) -> bool:
     """Return whether ``waiter`` takes a reservation over from ``other``."""
     subqueue, other_subqueue = waiter.subqueue, other.subqueue
     is_starving = waiter.is_starving(now=now) or other.is_starving(now=now)
@@ -98,12 +103,16 @@ def _outranks(waiter: Waiter, other: Waiter, now: datetime) -> bool:
 
 
 def _keys_to_reserve(
-    waiter: Waiter, capacities: Mapping[str, Capacity], *, now: datetime
+    waiter: BlockedSubqueue, capacities: Mapping[str, Capacity], *, now: datetime
 ) -> tuple[set[str], datetime]:
     """Return the limit keys that blocked jobs should reserve, and when the jobs could start."""
     subqueue = waiter.subqueue
-    keys = own_keys(subqueue.key)
-    limits = [capacities[key] for key in keys_of(subqueue.queue, subqueue.key) if key in capacities]
+    keys = job_limit_keys(subqueue.key)
+    limits = [
+        capacities[key]
+        for key in queue_and_limit_keys(subqueue.queue, subqueue.key)
+        if key in capacities
+    ]
     start_at = max(capacity.opens_at() for capacity in limits)
     if any(capacity.held_until or capacity.cap.number == 0 for capacity in limits):
         return set(), start_at
@@ -113,7 +122,7 @@ def _keys_to_reserve(
         for key, reservation in reservations.items()
         if reservation and reservation.is_for(subqueue)
     }
-    full = {key for key in keys if not capacities[key].free_for(subqueue)}
+    full = {key for key in keys if not capacities[key].free_slots_for(subqueue)}
     if start_at > now + _MAX_SLOT_IDLE_TIME:
         # Only slow rates stay reserved, because the job would otherwise never get two of them.
         rates = {key: capacities[key].cap.rate for key in reserved | full}
@@ -123,6 +132,8 @@ def _keys_to_reserve(
             if isinstance(rate, Rate) and rate.interval > _MAX_SLOT_IDLE_TIME
         }
         reserved, full = reserved & slow_keys, full & slow_keys
-    if full and not full & reserved and (reserved or waiter.since <= now - RESERVE_AFTER):
-        reserved.add(min(full, key=lambda key: (capacities[key].cap.number or MAX_CAP, key)))
+    if full and not full & reserved and (reserved or waiter.since <= now - RESERVE_SLOT_AFTER):
+        reserved.add(
+            min(full, key=lambda key: (capacities[key].cap.number or MAX_CONCURRENCY_LIMIT, key))
+        )
     return reserved, start_at

@@ -18,7 +18,7 @@ class Subqueue(NamedTuple):
     key: str | None = None
 
 
-class Position(NamedTuple):
+class JobPosition(NamedTuple):
     """A job's position in the order of due times. ``id`` is its UUID as an integer."""
 
     due_at: datetime
@@ -26,4 +26,4 @@ class Position(NamedTuple):
 
 
 #: The position before all jobs.
-START: Final = Position(datetime(1, 1, 1, tzinfo=UTC))
+FIRST_POSITION: Final = JobPosition(datetime(1, 1, 1, tzinfo=UTC))

@@ -20,10 +20,16 @@ from typing import Final
 
 from msgspec import Struct
 
-from backwave_django.core.bounds import MAX_WINDOW_CHARS, UNREADABLE_FOR
-from backwave_django.core.cron import WEEKDAYS, first_shown, read_zone, short_name, zone_of
+from backwave_django.core.bounds import INVALID_LIMIT_RECHECK_INTERVAL, MAX_WINDOW_CHARS
+from backwave_django.core.cron import (
+    WEEKDAYS,
+    abbreviate_name,
+    load_timezone,
+    local_time_to_utc,
+    normalize_timezone_name,
+)
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.texts import trim
+from backwave_django.core.strings import strip_invisible
 
 ALWAYS: Final = "always"
 _DAY_NAMES: Final = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
@@ -46,13 +52,13 @@ class _OpeningHours(Struct, frozen=True):
     begins: int
     ends: int
 
-    def on(self, day: date, zone: tzinfo) -> tuple[datetime, datetime] | None:
+    def period_starting_on(self, day: date, zone: tzinfo) -> tuple[datetime, datetime] | None:
         """Return the start and end of the span that begins on ``day``, or ``None``."""
         if day.weekday() not in self.days:
             return None
         midnight = datetime.combine(day, time())
         begins, ends = (
-            first_shown(midnight + timedelta(minutes=minutes), zone)
+            local_time_to_utc(midnight + timedelta(minutes=minutes), zone)
             for minutes in (self.begins, self.ends)
         )
         return (begins, ends) if begins < ends else None
@@ -62,7 +68,7 @@ class _OpeningHours(Struct, frozen=True):
         days = "" if len(self.days) == len(_DAY_NAMES) else f"{names} "
         # An end past midnight is written as the clock shows it; a day ends at 24:00.
         ends = self.ends if self.ends <= _MINUTES_PER_DAY else self.ends - _MINUTES_PER_DAY
-        return f"{days}{_clock(self.begins)}-{_clock(ends)}"
+        return f"{days}{_format_time_of_day(self.begins)}-{_format_time_of_day(ends)}"
 
 
 class Window(Struct, frozen=True):
@@ -72,7 +78,7 @@ class Window(Struct, frozen=True):
     timezone: str
 
     def __post_init__(self) -> None:
-        zone_of(self.timezone)  # raises if there is no such zone
+        load_timezone(self.timezone)  # raises if there is no such zone
 
     @classmethod
     def parse(cls, text: object) -> Window:
@@ -111,11 +117,11 @@ class Window(Struct, frozen=True):
         self, at: datetime, *, days: int
     ) -> Iterator[tuple[datetime, datetime]]:
         """Yield the open spans from two days before ``at`` until ``days`` after it."""
-        zone = zone_of(self.timezone)
+        zone = load_timezone(self.timezone)
         today = at.astimezone(zone).date()
         for day_offset in range(-2, days + 1):
             for span in self.spans:
-                period = span.on(today + day_offset * _DAY, zone)
+                period = span.period_starting_on(today + day_offset * _DAY, zone)
                 if period is not None:
                     yield period
 
@@ -134,13 +140,13 @@ class UnreadableWindow(Struct, frozen=True):
 
     def opens_at(self, at: datetime) -> datetime:
         """Return when to read the stored string again: somebody may have corrected it."""
-        return at + UNREADABLE_FOR
+        return at + INVALID_LIMIT_RECHECK_INTERVAL
 
     def __str__(self) -> str:
         return self.text
 
 
-def stored_window(text: str) -> Window | UnreadableWindow:
+def parse_stored_window(text: str) -> Window | UnreadableWindow:
     """Parse a window from the database. An invalid string gives an ``UnreadableWindow``."""
     try:
         return Window.parse(text)
@@ -150,7 +156,7 @@ def stored_window(text: str) -> Window | UnreadableWindow:
 
 @lru_cache(maxsize=256)
 def _parse_window_cached(text: str) -> Window:
-    window = _read(text)
+    window = _parse_window(text)
     if len(str(window)) > MAX_WINDOW_CHARS:
         # Days are written out one by one, which can take more space than they did.
         hint = f"use fewer spans: written out, they have more than {MAX_WINDOW_CHARS} characters"
@@ -158,23 +164,23 @@ def _parse_window_cached(text: str) -> Window:
     return window
 
 
-def _read(text: str) -> Window:
+def _parse_window(text: str) -> Window:
     normalized = re.sub(
-        " ?([,-]) ?", r"\1", " ".join(trim(text).replace("\N{EN DASH}", "-").split())
+        " ?([,-]) ?", r"\1", " ".join(strip_invisible(text).replace("\N{EN DASH}", "-").split())
     )
     if normalized.lower() == ALWAYS:
         return Window((), "UTC")
     spans_text, _, zone = normalized.rpartition(" ")
     if not spans_text or ":" in zone or ";" in zone:
         raise InvalidOption("window", text, f"end with a time zone: {_WINDOW_EXAMPLES}")
-    spans = tuple(_span(part.strip(), text) for part in spans_text.split(";"))
+    spans = tuple(_parse_opening_hours(part.strip(), text) for part in spans_text.split(";"))
     try:
-        return Window(spans, read_zone(zone))
+        return Window(spans, normalize_timezone_name(zone))
     except InvalidOption as error:
         raise InvalidOption("window", text, f"time zone {zone!r}: {error.hint}") from None
 
 
-def _span(part: str, window_text: str) -> _OpeningHours:
+def _parse_opening_hours(part: str, window_text: str) -> _OpeningHours:
     match = _SPAN_PATTERN.fullmatch(part)
     if match is None:
         raise InvalidOption(
@@ -208,7 +214,7 @@ def _parse_weekdays(day_list: str, window_text: str) -> frozenset[int]:
     days: set[int] = set()
     for word in day_list.split(","):
         first, dash, last = (
-            short_name(part, WEEKDAYS).title() for part in word.upper().partition("-")
+            abbreviate_name(part, WEEKDAYS).title() for part in word.upper().partition("-")
         )
         if first not in _DAY_NAMES or (dash and last not in _DAY_NAMES):
             hint = f"{word!r} is not a day: use Mon, Tue, Wed, Thu, Fri, Sat, Sun, or Mon-Fri"
@@ -219,5 +225,5 @@ def _parse_weekdays(day_list: str, window_text: str) -> frozenset[int]:
     return frozenset(days)
 
 
-def _clock(minutes: int) -> str:
+def _format_time_of_day(minutes: int) -> str:
     return f"{minutes // 60:02}:{minutes % 60:02}"

@@ -19,16 +19,16 @@ from msgspec.structs import replace
 from backwave_django.core.bounds import MAX_PRIORITY, MIN_PRIORITY
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import NewJob
-from backwave_django.core.schedules.rules import Rule, Timetable
+from backwave_django.core.schedules.rules import ScheduleRule, Timetable
 
 #: A run that is noticed later than this was missed, because no pump was there to notice it.
-LATE = timedelta(minutes=5)
+MISSED_RUN_THRESHOLD = timedelta(minutes=5)
 #: A schedule whose job type no pump has known for this long after a scheduled time is in error.
-UNKNOWN_FOR = timedelta(minutes=1)
+UNKNOWN_JOB_TYPE_GRACE = timedelta(minutes=1)
 #: Missed runs of cron rules are counted up to this number. A higher count would add nothing.
-MAX_COUNTED = 1_000
+MAX_MISSED_RUNS_COUNTED = 1_000
 #: This tag of a saved schedule names the options that its runs take from their job type.
-FOLLOWS = "backwave.follows"
+INHERITED_OPTIONS_TAG = "backwave.follows"
 
 
 class CatchUp(StrEnum):
@@ -58,7 +58,7 @@ class ScheduleSpec(Struct, frozen=True, kw_only=True):
     """
 
     name: str
-    rule: Rule
+    rule: ScheduleRule
     wire_name: str
     queue: str
     payload: str
@@ -73,10 +73,10 @@ class ScheduleSpec(Struct, frozen=True, kw_only=True):
 
     def split_tags(self) -> tuple[str, str]:
         """Return the tags for the schedule's jobs, and which options follow the job type's."""
-        if FOLLOWS not in self.tags:
+        if INHERITED_OPTIONS_TAG not in self.tags:
             return self.tags, ""
         tags = json.loads(self.tags)
-        follows = str(tags.pop(FOLLOWS, ""))
+        follows = str(tags.pop(INHERITED_OPTIONS_TAG, ""))
         return json.dumps(tags, ensure_ascii=False, separators=(",", ":")), follows
 
     def check(self) -> None:
@@ -129,10 +129,10 @@ class ScheduleRow(Struct, frozen=True, kw_only=True):
         """Whether the schedule enqueues jobs at all."""
         return self.enabled and self.retired_at is None
 
-    def job(self, job_id: UUID, *, tick: datetime | None, now: datetime) -> NewJob:
-        """Return the job to enqueue for the scheduled time ``tick``.
+    def job(self, job_id: UUID, *, scheduled_time: datetime | None, now: datetime) -> NewJob:
+        """Return the job to enqueue for the scheduled time ``scheduled_time``.
 
-        For a manual run, ``tick`` is ``None``.
+        For a manual run, ``scheduled_time`` is ``None``.
         """
         spec = self.spec
         return NewJob(
@@ -149,22 +149,24 @@ class ScheduleRow(Struct, frozen=True, kw_only=True):
             share=spec.share,
             about=spec.about,
             schedule=spec.name,
-            scheduled_for=tick,
+            scheduled_for=scheduled_time,
         )
 
 
-class Decision(Struct, frozen=True, kw_only=True):
-    """A change to one schedule. The store applies it only if the row still matches ``seen``.
+class ScheduleDecision(Struct, frozen=True, kw_only=True):
+    """A change to one schedule.
 
-    ``tick`` is the scheduled time to enqueue a job for, if any. ``skipped`` counts the runs that
-    get no job, and ``skipped_at`` is the last of them. ``cursor`` (the last handled time) and
-    ``next_at`` replace those of the row.
+    The store applies it only if the row still matches ``expected_row``.
+
+    ``scheduled_time`` is the scheduled time to enqueue a job for, if any. ``skipped`` counts the
+    runs that get no job, and ``skipped_at`` is the last of them. ``cursor`` (the last handled time)
+    and ``next_at`` replace those of the row.
     """
 
-    seen: ScheduleRow
+    expected_row: ScheduleRow
     cursor: datetime | None
     next_at: datetime | None
-    tick: datetime | None = None
+    scheduled_time: datetime | None = None
     skipped: int = 0
     skipped_at: datetime | None = None
     problem: str = ""
@@ -172,18 +174,18 @@ class Decision(Struct, frozen=True, kw_only=True):
     @property
     def name(self) -> str:
         """The schedule's name."""
-        return self.seen.name
+        return self.expected_row.name
 
 
-def decide(
+def decide_schedule_run(
     schedule: ScheduleRow, *, now: datetime, known: Mapping[str, int] | None = None
-) -> Decision | None:
+) -> ScheduleDecision | None:
     """Return what to do about the schedule; ``None`` when there is nothing to do.
 
     A decision enqueues at most one job, however many runs were missed. ``known`` maps the wire
     names that this process can run to the newest payload version of each. ``None`` allows all. This
     pump leaves other job types to other pumps. It records a problem if none of them has enqueued
-    the run after ``UNKNOWN_FOR``.
+    the run after ``UNKNOWN_JOB_TYPE_GRACE``.
     """
     try:
         schedule.spec.check()
@@ -195,7 +197,7 @@ def decide(
 
 def _decide_for_valid_schedule(
     schedule: ScheduleRow, timetable: Timetable, *, now: datetime, known: Mapping[str, int] | None
-) -> Decision | None:
+) -> ScheduleDecision | None:
     if schedule.cursor is None:
         return _replan_from_cursor(schedule, timetable, cursor=now)
     expected_next_at = timetable.next_after(schedule.cursor)
@@ -216,7 +218,7 @@ def _decide_for_valid_schedule(
             schedule, describe_clock_problem(schedule.cursor, now=now)
         )
     if known is not None and known.get(schedule.spec.wire_name, 0) < schedule.spec.payload_version:
-        is_overdue = now - schedule.next_at > UNKNOWN_FOR
+        is_overdue = now - schedule.next_at > UNKNOWN_JOB_TYPE_GRACE
         return (
             _decision_to_record_problem(schedule, _describe_unknown_job_type(schedule))
             if is_overdue
@@ -227,7 +229,7 @@ def _decide_for_valid_schedule(
 
 def _decide_due_run(
     schedule: ScheduleRow, timetable: Timetable, *, first_due_at: datetime, now: datetime
-) -> Decision:
+) -> ScheduleDecision:
     """Decide to enqueue the latest due run, unless it is too late, and to skip earlier runs."""
     run_at, next_run_at, missed, last_skipped_at = (
         first_due_at,
@@ -236,22 +238,28 @@ def _decide_due_run(
         None,
     )
     if next_run_at is not None and next_run_at <= now:
-        run_at = timetable.last_by(now, since=first_due_at) or first_due_at
+        run_at = timetable.last_time_until(now, since=first_due_at) or first_due_at
         next_run_at = timetable.next_after(run_at)
-        missed = 1 + timetable.count(since=first_due_at, before=run_at, maximum=MAX_COUNTED - 1)
+        missed = 1 + timetable.count(
+            since=first_due_at, before=run_at, maximum=MAX_MISSED_RUNS_COUNTED - 1
+        )
         last_skipped_at = (
-            timetable.last_by(run_at - timedelta(microseconds=1), since=first_due_at)
+            timetable.last_time_until(run_at - timedelta(microseconds=1), since=first_due_at)
             or first_due_at
         )
-    if now - run_at > LATE and schedule.spec.catch_up == CatchUp.SKIP:
-        return Decision(
-            seen=schedule, cursor=run_at, next_at=next_run_at, skipped=missed + 1, skipped_at=run_at
+    if now - run_at > MISSED_RUN_THRESHOLD and schedule.spec.catch_up == CatchUp.SKIP:
+        return ScheduleDecision(
+            expected_row=schedule,
+            cursor=run_at,
+            next_at=next_run_at,
+            skipped=missed + 1,
+            skipped_at=run_at,
         )
-    return Decision(
-        seen=schedule,
+    return ScheduleDecision(
+        expected_row=schedule,
         cursor=run_at,
         next_at=next_run_at,
-        tick=run_at,
+        scheduled_time=run_at,
         skipped=missed,
         skipped_at=last_skipped_at,
     )
@@ -259,29 +267,31 @@ def _decide_due_run(
 
 def _replan_from_cursor(
     schedule: ScheduleRow, timetable: Timetable, *, cursor: datetime
-) -> Decision:
+) -> ScheduleDecision:
     """Return a decision that restarts a new or edited schedule from ``cursor``.
 
     Past runs of an edited rule are not caught up, because nobody asked for them.
     """
-    return Decision(seen=schedule, cursor=cursor, next_at=timetable.next_after(cursor))
+    return ScheduleDecision(
+        expected_row=schedule, cursor=cursor, next_at=timetable.next_after(cursor)
+    )
 
 
-def _decision_to_record_problem(schedule: ScheduleRow, problem: str) -> Decision | None:
+def _decision_to_record_problem(schedule: ScheduleRow, problem: str) -> ScheduleDecision | None:
     """Return a decision that only stores or clears a problem.
 
     Return ``None`` if the problem has not changed.
     """
     if problem == schedule.problem:
         return None
-    return Decision(
-        seen=schedule, cursor=schedule.cursor, next_at=schedule.next_at, problem=problem
+    return ScheduleDecision(
+        expected_row=schedule, cursor=schedule.cursor, next_at=schedule.next_at, problem=problem
     )
 
 
 def describe_clock_problem(cursor: datetime, *, now: datetime) -> str:
     """Return a message if ``now`` is well before a schedule's last handled time, or ``""``."""
-    if cursor - now <= LATE:
+    if cursor - now <= MISSED_RUN_THRESHOLD:
         return ""
     return (
         f"the clock was set back, and runs until {cursor:%Y-%m-%d %H:%M:%S} UTC are already "
@@ -298,7 +308,7 @@ def _describe_unknown_job_type(schedule: ScheduleRow) -> str:
     )
 
 
-class DueQuery(Struct, frozen=True, kw_only=True):
+class DueSchedulesQuery(Struct, frozen=True, kw_only=True):
     """A request for at most ``limit`` due schedules, by a pump that knows these wire names.
 
     A request for a further page has the ``next_at`` and name of the last schedule in ``after``. Its
@@ -311,51 +321,52 @@ class DueQuery(Struct, frozen=True, kw_only=True):
     until: datetime | None = None
 
 
-class SchedulesAnswer(Struct, frozen=True, kw_only=True):
+class SchedulePage(Struct, frozen=True, kw_only=True):
     """A page of active schedules. ``full`` means that another page may follow.
 
     On the last page of due schedules, ``next_at`` is when the next run is due. On the first page,
-    ``has_unsaved`` says whether any active schedule comes from a declaration or an operator.
+    ``has_non_runtime_schedules`` says whether any active schedule comes from a declaration or an
+    operator.
     """
 
     schedules: tuple[ScheduleRow, ...]
     full: bool
     clock: datetime
     next_at: datetime | None = None
-    has_unsaved: bool = False
+    has_non_runtime_schedules: bool = False
 
 
-class RunResult(StrEnum):
+class ScheduledRunStatus(StrEnum):
     """Whether the store enqueued a schedule's run, skipped it, or found the schedule changed."""
 
-    MINTED = "minted"
+    ENQUEUED = "minted"
     #: The run was skipped, because an earlier job of the schedule is not over.
     OVERLAPPED = "overlapped"
     #: There was no run to enqueue. The rest of the decision was applied.
-    NOTED = "noted"
+    NO_RUN = "noted"
     #: The row is not as it was seen, or another transaction holds it: nothing was applied.
     STALE = "stale"
 
 
-class RunRow(Struct, frozen=True):
+class ScheduledRunResult(Struct, frozen=True):
     """The result for one schedule's due run.
 
     ``job_id`` is the enqueued job, if there is one.
     """
 
     name: str
-    result: RunResult
+    result: ScheduledRunStatus
     job_id: UUID | None = None
 
 
-class RunsAnswer(Struct, frozen=True, kw_only=True):
+class EnqueueRunsResult(Struct, frozen=True, kw_only=True):
     """The store's result for ``enqueue_runs``: one row for each decision, in the same order."""
 
-    rows: tuple[RunRow, ...]
+    rows: tuple[ScheduledRunResult, ...]
     clock: datetime
 
 
-class DeclareResult(StrEnum):
+class ScheduleSyncStatus(StrEnum):
     """The effect of a declaration on its stored schedule."""
 
     CREATED = "created"
@@ -368,12 +379,12 @@ class DeclareResult(StrEnum):
     REFUSED = "refused"
 
 
-class DeclareRow(Struct, frozen=True):
+class ScheduleSyncResult(Struct, frozen=True):
     """The result of syncing one declared schedule.
 
     ``detail`` says which fields differ, or why the declaration was refused.
     """
 
     name: str
-    result: DeclareResult
+    result: ScheduleSyncStatus
     detail: str = ""

@@ -10,22 +10,22 @@ from hashlib import sha256
 
 from msgspec.structs import replace
 
-from backwave_django.core.actions import ActionResult, ScheduleAnswer
-from backwave_django.core.schedules.rules import first_plan
+from backwave_django.core.actions import ActionResult, ScheduleActionResult
+from backwave_django.core.schedules.rules import first_run_time
 from backwave_django.core.schedules.schedule import (
-    Decision,
-    DeclareResult,
-    DeclareRow,
-    RunResult,
+    ScheduleDecision,
+    ScheduledRunStatus,
     ScheduleRow,
     ScheduleSpec,
+    ScheduleSyncResult,
+    ScheduleSyncStatus,
     SkipReason,
 )
 
 
 def apply_decision(
-    row: ScheduleRow | None, decision: Decision, *, overlaps: bool, taken: bool
-) -> tuple[ScheduleRow | None, RunResult]:
+    row: ScheduleRow | None, decision: ScheduleDecision, *, overlaps: bool, taken: bool
+) -> tuple[ScheduleRow | None, ScheduledRunStatus]:
     """Apply a pump's ``decision`` to a schedule, and return the new row and the result.
 
     The row is ``None`` if it is unchanged. ``overlaps`` is true if a job of the schedule is
@@ -34,9 +34,9 @@ def apply_decision(
     if (
         row is None
         or not row.is_active
-        or _optimistic_lock_values(row) != _optimistic_lock_values(decision.seen)
+        or _optimistic_lock_values(row) != _optimistic_lock_values(decision.expected_row)
     ):
-        return None, RunResult.STALE
+        return None, ScheduledRunStatus.STALE
     updated = replace(
         row,
         cursor=decision.cursor,
@@ -46,41 +46,47 @@ def apply_decision(
     )
     if decision.skipped_at is not None:
         updated = _with_last_skip(updated, decision.skipped_at, SkipReason.MISSED)
-        if decision.tick is None:
+        if decision.scheduled_time is None:
             updated = replace(updated, missed_at=decision.skipped_at)
-    if decision.tick is None or taken:
-        return updated, RunResult.NOTED
+    if decision.scheduled_time is None or taken:
+        return updated, ScheduledRunStatus.NO_RUN
     if row.spec.no_overlap and overlaps:
         updated = replace(updated, skipped=updated.skipped + 1)
-        return _with_last_skip(updated, decision.tick, SkipReason.OVERLAP), RunResult.OVERLAPPED
-    return replace(updated, missed_at=None), RunResult.MINTED
+        return _with_last_skip(
+            updated, decision.scheduled_time, SkipReason.OVERLAP
+        ), ScheduledRunStatus.OVERLAPPED
+    return replace(updated, missed_at=None), ScheduledRunStatus.ENQUEUED
 
 
 def apply_declaration(
     row: ScheduleRow | None, spec: ScheduleSpec, *, owner: str, now: datetime
-) -> tuple[ScheduleRow | None, DeclareRow]:
+) -> tuple[ScheduleRow | None, ScheduleSyncResult]:
     """Apply a declaration from code to a schedule, and return the new row and the result.
 
     The row is ``None`` if it is unchanged.
     """
     if row is None:
         created = ScheduleRow(spec=spec, owner=owner, created_at=now)
-        return restart(created, now=now), DeclareRow(spec.name, DeclareResult.CREATED)
+        return replan_from_now(created, now=now), ScheduleSyncResult(
+            spec.name, ScheduleSyncStatus.CREATED
+        )
     if row.owner != owner:
-        return None, DeclareRow(spec.name, DeclareResult.REFUSED, whose(row))
-    changed_fields = differences(row, spec)
+        return None, ScheduleSyncResult(spec.name, ScheduleSyncStatus.REFUSED, describe_owner(row))
+    changed_fields = find_changed_fields(row, spec)
     if not changed_fields:
-        return None, DeclareRow(spec.name, DeclareResult.UNCHANGED)
+        return None, ScheduleSyncResult(spec.name, ScheduleSyncStatus.UNCHANGED)
     if row.retired_at is None:
-        updated = _change(row, spec, now=now)
+        updated = _apply_new_spec(row, spec, now=now)
     else:
-        updated = restart(replace(row, spec=spec, retired_at=None, missed_at=None), now=now)
-    return updated, DeclareRow(spec.name, DeclareResult.UPDATED, ", ".join(changed_fields))
+        updated = replan_from_now(replace(row, spec=spec, retired_at=None, missed_at=None), now=now)
+    return updated, ScheduleSyncResult(
+        spec.name, ScheduleSyncStatus.UPDATED, ", ".join(changed_fields)
+    )
 
 
-def apply_save(
+def apply_runtime_save(
     row: ScheduleRow | None, spec: ScheduleSpec, *, owner: str, now: datetime
-) -> tuple[ScheduleRow | None, ScheduleAnswer]:
+) -> tuple[ScheduleRow | None, ScheduleActionResult]:
     """Apply a save at run time to a schedule, and return the new row and the result.
 
     The row is ``None`` if it is unchanged.
@@ -94,29 +100,31 @@ def apply_save(
     )
 
 
-def check_owner(row: ScheduleRow | None, name: str, *, owner: str) -> ScheduleAnswer:
+def check_owner(row: ScheduleRow | None, name: str, *, owner: str) -> ScheduleActionResult:
     """Check that the schedule exists and belongs to ``owner``.
 
     The result is ``done`` only if both are true.
     """
     if row is None:
-        return ScheduleAnswer(name=name, result=ActionResult.GONE)
+        return ScheduleActionResult(name=name, result=ActionResult.GONE)
     if row.owner != owner:
-        return ScheduleAnswer(name=name, result=ActionResult.REFUSED, detail=whose(row))
-    return ScheduleAnswer(name=name, result=ActionResult.DONE)
+        return ScheduleActionResult(
+            name=name, result=ActionResult.REFUSED, detail=describe_owner(row)
+        )
+    return ScheduleActionResult(name=name, result=ActionResult.DONE)
 
 
-def whose(row: ScheduleRow) -> str:
+def describe_owner(row: ScheduleRow) -> str:
     """Return a phrase that says who owns a schedule."""
     return "an operator created it" if row.owner is None else f"it belongs to {row.owner!r}"
 
 
-def renamed(
+def find_renamed_schedules(
     rows: Mapping[str, ScheduleRow],
     changed: Mapping[str, ScheduleRow],
     aliases: Mapping[str, Sequence[str]] | None,
 ) -> dict[str, str]:
-    """Return the new names of the schedules that ``declare`` has renamed, by their old names."""
+    """Map the old name of each schedule that ``sync_declared_schedules`` renames to its new one."""
     return {
         old: name
         for name in changed.keys() - rows.keys()
@@ -125,7 +133,7 @@ def renamed(
     }
 
 
-def declare(
+def sync_declared_schedules(
     rows: Mapping[str, ScheduleRow],
     specs: Sequence[ScheduleSpec],
     *,
@@ -133,7 +141,7 @@ def declare(
     only_missing: bool,
     now: datetime,
     aliases: Mapping[str, Sequence[str]] | None = None,
-) -> tuple[dict[str, ScheduleRow], list[DeclareRow]]:
+) -> tuple[dict[str, ScheduleRow], list[ScheduleSyncResult]]:
     """Compare an owner's schedules with ``specs``. Return the rows to write, and the results.
 
     ``rows`` has the stored schedules that ``specs`` name or ``owner`` owns. With ``only_missing``,
@@ -142,7 +150,7 @@ def declare(
     lost or repeated.
     """
     changed: dict[str, ScheduleRow] = {}
-    results: list[DeclareRow] = []
+    results: list[ScheduleSyncResult] = []
     declared_names = {spec.name for spec in specs}
     undeclared = {
         name: row
@@ -155,19 +163,19 @@ def declare(
         )
         stored = rows.get(spec.name) or next(aliased_rows, None)
         updated, result = apply_declaration(stored, spec, owner=owner, now=now)
-        if only_missing and result.result is DeclareResult.UPDATED:
-            updated, result = None, replace(result, result=DeclareResult.DRIFTED)
+        if only_missing and result.result is ScheduleSyncStatus.UPDATED:
+            updated, result = None, replace(result, result=ScheduleSyncStatus.DRIFTED)
         results.append(result)
         if updated is not None:
             changed[spec.name] = updated
     if not only_missing:
         for name, row in sorted(undeclared.items()):
             changed[name] = replace(row, retired_at=now)
-            results.append(DeclareRow(name, DeclareResult.RETIRED))
+            results.append(ScheduleSyncResult(name, ScheduleSyncStatus.RETIRED))
     return changed, results
 
 
-def differences(row: ScheduleRow, spec: ScheduleSpec) -> list[str]:
+def find_changed_fields(row: ScheduleRow, spec: ScheduleSpec) -> list[str]:
     """Return the names of the fields in which a row and its declaration differ."""
     changed_fields = [
         name
@@ -187,13 +195,13 @@ def apply_edit(
     """
     if row is None:
         created = ScheduleRow(spec=spec, created_at=now)
-        return restart(created, now=now), ActionResult.DONE, ""
+        return replan_from_now(created, now=now), ActionResult.DONE, ""
     if row.owner is not None:
         return None, ActionResult.REFUSED, "the schedule is declared in code: change it there"
-    return _change(row, spec, now=now), ActionResult.DONE, ""
+    return _apply_new_spec(row, spec, now=now), ActionResult.DONE, ""
 
 
-def acknowledge(row: ScheduleRow) -> tuple[ScheduleRow | None, ActionResult, str]:
+def acknowledge_missed_run(row: ScheduleRow) -> tuple[ScheduleRow | None, ActionResult, str]:
     """Clear a schedule's alert about a missed run.
 
     Return the new row, the result and the reason for a refusal. The row is ``None`` if the
@@ -227,10 +235,10 @@ def resume(row: ScheduleRow, *, now: datetime) -> tuple[ScheduleRow | None, Acti
         return None, ActionResult.REFUSED, "the schedule is retired"
     if row.enabled:
         return None, ActionResult.REFUSED, "the schedule is not paused"
-    return restart(replace(row, enabled=True), now=now), ActionResult.DONE, ""
+    return replan_from_now(replace(row, enabled=True), now=now), ActionResult.DONE, ""
 
 
-def triggerable(row: ScheduleRow, *, overlaps: bool) -> tuple[ActionResult, str]:
+def check_can_trigger(row: ScheduleRow, *, overlaps: bool) -> tuple[ActionResult, str]:
     """Return whether an operator may trigger the schedule now, and if not, the reason."""
     if row.retired_at is not None:
         return ActionResult.REFUSED, "the schedule is retired"
@@ -243,7 +251,7 @@ def triggerable(row: ScheduleRow, *, overlaps: bool) -> tuple[ActionResult, str]
     return ActionResult.DONE, ""
 
 
-def deletable(row: ScheduleRow) -> tuple[ActionResult, str]:
+def check_can_delete(row: ScheduleRow) -> tuple[ActionResult, str]:
     """Return whether a schedule may be deleted, and the reason if not.
 
     A schedule cannot be deleted while code still declares it.
@@ -253,19 +261,19 @@ def deletable(row: ScheduleRow) -> tuple[ActionResult, str]:
     return ActionResult.DONE, ""
 
 
-def restart(row: ScheduleRow, *, now: datetime) -> ScheduleRow:
+def replan_from_now(row: ScheduleRow, *, now: datetime) -> ScheduleRow:
     """Return the row with its next run planned from ``now``.
 
     Earlier runs do not count as missed. If the rule is invalid, this sets ``problem``.
     """
     try:
-        next_at = first_plan(row.spec.rule, created_at=row.created_at, now=now)
+        next_at = first_run_time(row.spec.rule, created_at=row.created_at, now=now)
     except (ValueError, OverflowError) as error:
         return replace(row, cursor=now, next_at=None, problem=str(error))
     return replace(row, cursor=now, next_at=next_at, problem="")
 
 
-def view(row: ScheduleRow | None) -> Mapping[str, object]:
+def to_audit_values(row: ScheduleRow | None) -> Mapping[str, object]:
     """Return a schedule's values as the audit log records them.
 
     The result is empty if ``row`` is ``None``.
@@ -286,7 +294,7 @@ def view(row: ScheduleRow | None) -> Mapping[str, object]:
     }
 
 
-def _change(row: ScheduleRow, spec: ScheduleSpec, *, now: datetime) -> ScheduleRow:
+def _apply_new_spec(row: ScheduleRow, spec: ScheduleSpec, *, now: datetime) -> ScheduleRow:
     """Return the schedule's row with the new ``spec``.
 
     If the rule has changed, the schedule restarts from ``now``, and skips a run that is due.
@@ -297,7 +305,7 @@ def _change(row: ScheduleRow, spec: ScheduleSpec, *, now: datetime) -> ScheduleR
     if row.enabled and row.next_at is not None and row.next_at <= now:
         updated = replace(updated, skipped=row.skipped + 1, missed_at=row.next_at)
         updated = _with_last_skip(updated, row.next_at, SkipReason.CHANGED)
-    return restart(updated, now=now)
+    return replan_from_now(updated, now=now)
 
 
 def _hash_call_shape(spec: ScheduleSpec) -> str:

@@ -1,8 +1,8 @@
 """The declaration of a setting: one field of a section, with everything known about it.
 
-A section is a frozen dataclass that extends ``Section``. Each of its fields made by ``setting``
-declares its valid values, its default and its meaning. The settings of the project are read,
-checked, documented and shown by these declarations alone.
+A section is a frozen dataclass that extends ``SettingsSection``. Each of its fields made by
+``setting`` declares its valid values, its default and its meaning. The settings of the project are
+read, checked, documented and shown by these declarations alone.
 """
 
 from __future__ import annotations
@@ -17,16 +17,20 @@ from typing import Any, Final, Generic, Self, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from backwave_django.core.durations import in_words
-from backwave_django.core.settings.validators import Reader, names, refusal
+from backwave_django.core.durations import format_exact_duration
+from backwave_django.core.settings.validators import (
+    Validator,
+    invalid_value_error,
+    validate_dict_keys,
+)
 
 T = TypeVar("T")
-S = TypeVar("S", bound="Section")
+S = TypeVar("S", bound="SettingsSection")
 
 _METADATA_KEY: Final = "setting"
 
 
-class Derived(Struct, frozen=True):
+class DerivedDefault(Struct, frozen=True):
     """A default that depends on other settings: the function ``value``, and its description."""
 
     value: Callable[[Any], object]
@@ -41,7 +45,7 @@ class Setting(Struct, frozen=True, kw_only=True):
     """
 
     attribute: str = ""
-    read: Reader[Any]
+    read: Validator[Any]
     default: object
     meaning: str
     check: str
@@ -52,9 +56,13 @@ class Setting(Struct, frozen=True, kw_only=True):
         """The setting's name in ``settings.BACKWAVE``, in capitals."""
         return self.attribute.upper()
 
-    def default_in(self, section: Section) -> object:
+    def resolve_default(self, section: SettingsSection) -> object:
         """Return the default, which may follow from other settings of ``section``."""
-        return self.default.value(section) if isinstance(self.default, Derived) else self.default
+        return (
+            self.default.value(section)
+            if isinstance(self.default, DerivedDefault)
+            else self.default
+        )
 
     @property
     def is_derived(self) -> bool:
@@ -62,11 +70,11 @@ class Setting(Struct, frozen=True, kw_only=True):
 
         The value ``None`` selects such a default.
         """
-        return isinstance(self.default, Derived)
+        return isinstance(self.default, DerivedDefault)
 
 
 def setting(
-    read: Reader[T],
+    read: Validator[T],
     default: object,
     *,
     meaning: str,
@@ -76,39 +84,42 @@ def setting(
     """Return a dataclass field that declares a setting of its section.
 
     Its key in the settings is the name of the field, in capitals. ``default`` is a value that
-    ``read`` takes, or a ``Derived``. With a ``Derived``, the value ``None`` selects the default.
+    ``read`` takes, or a ``DerivedDefault``. With a ``DerivedDefault``, the value ``None`` selects
+    the default.
     """
     declaration = Setting(read=read, default=default, meaning=meaning, check=check, rule=rule)
     metadata = {_METADATA_KEY: declaration}
-    value = None if isinstance(default, Derived) else default
+    value = None if isinstance(default, DerivedDefault) else default
     if isinstance(value, Mapping):
         return field(default_factory=lambda: value, metadata=metadata)  # type: ignore[return-value]  # as dataclasses want it
     return field(default=value, metadata=metadata)  # type: ignore[return-value]  # A field stands for its value.
 
 
-class Section:
+class SettingsSection:
     """A group of settings. Raises ``InvalidOption`` when made with values that cannot work."""
 
     def __post_init__(self) -> None:
         """Validate and convert each value, so that code may pass the same forms as settings."""
-        declarations = settings_of(type(self))
+        declarations = get_declared_settings(type(self))
         for declaration in declarations:
             value = getattr(self, declaration.attribute)
             if value is None and declaration.is_derived:
-                value = declaration.default_in(self)
+                value = declaration.resolve_default(self)
             object.__setattr__(
                 self, declaration.attribute, declaration.read(value, declaration.attribute)
             )
         for declaration in declarations:
             expected = declaration.rule(self)
             if expected:
-                raise refusal(declaration.attribute, getattr(self, declaration.attribute), expected)
+                raise invalid_value_error(
+                    declaration.attribute, getattr(self, declaration.attribute), expected
+                )
 
-    def values(self, section: type[Section] | None = None) -> dict[str, Any]:
+    def values(self, section: type[SettingsSection] | None = None) -> dict[str, Any]:
         """Return the values by attribute name. With ``section``, return only its settings."""
         return {
             declaration.attribute: getattr(self, declaration.attribute)
-            for declaration in settings_of(section or type(self))
+            for declaration in get_declared_settings(section or type(self))
         }
 
     def by_key(self, *, changed: bool = False) -> dict[str, str]:
@@ -118,8 +129,8 @@ class Section:
         """
         return {
             declaration.key: format_value(value)
-            for declaration in settings_of(type(self))
-            if (value := getattr(self, declaration.attribute)) != declaration.default_in(self)
+            for declaration in get_declared_settings(type(self))
+            if (value := getattr(self, declaration.attribute)) != declaration.resolve_default(self)
             or not changed
         }
 
@@ -129,7 +140,7 @@ class Section:
         return value if isinstance(value, cls) else None
 
 
-class Nested(Generic[S]):
+class NestedSection(Generic[S]):
     """A validator for a setting that is itself a group of settings, such as ``RETRY``."""
 
     def __init__(self, section: type[S]) -> None:
@@ -142,17 +153,17 @@ class Nested(Generic[S]):
         """
         section = self.section.standing_for(value)
         if section is None:
-            raise refusal(name, value, f"a {self.section.__name__}")
+            raise invalid_value_error(name, value, f"a {self.section.__name__}")
         return section
 
 
-class NestedByName(Generic[S]):
+class NestedSectionsByName(Generic[S]):
     """A validator for a setting that maps names to groups of settings, such as ``GROUPS``.
 
     If one of these groups omits a setting, it inherits the value from the enclosing level.
     """
 
-    def __init__(self, section: type[S], *, named: Reader[str], example: str) -> None:
+    def __init__(self, section: type[S], *, named: Validator[str], example: str) -> None:
         self.section = section
         self.named = named
         self.valid = f"a dict with at least one name, such as {example}"
@@ -160,12 +171,12 @@ class NestedByName(Generic[S]):
     def __call__(self, value: object, name: str) -> Mapping[str, S]:
         """Return the dict ``value`` with validated names. Its values are not checked here."""
         if not isinstance(value, Mapping) or not value:
-            raise refusal(name, value, self.valid)
-        keys = names(value, named=self.named, within=name)
+            raise invalid_value_error(name, value, self.valid)
+        keys = validate_dict_keys(value, named=self.named, within=name)
         return MappingProxyType(dict(zip(keys, value.values(), strict=True)))
 
 
-def settings_of(section: type[Section]) -> tuple[Setting, ...]:
+def get_declared_settings(section: type[SettingsSection]) -> tuple[Setting, ...]:
     """Return the declarations of a settings class's fields, in their order."""
     return _collect_settings_cached(section)  # type: ignore[arg-type]  # mypy takes a class for its instance
 
@@ -183,12 +194,12 @@ def format_value(value: object) -> str:
     """Return a value as people write it in their settings, durations in words."""
     match value:
         case timedelta():
-            return in_words(value)
+            return format_exact_duration(value)
         case str():
             return f'"{value}"'
         case tuple():
             return f"[{', '.join(map(format_value, value))}]"
-        case Section():
+        case SettingsSection():
             return _format_dict(value.by_key())
         case Mapping():
             return _format_dict({key: format_value(item) for key, item in value.items()})

@@ -16,14 +16,14 @@ from math import isfinite
 from types import MappingProxyType
 from typing import Final, TypeAlias, TypeVar
 
-from backwave_django.core.durations import DIGITS, ZERO, as_duration
+from backwave_django.core.durations import GROUPED_DIGITS_PATTERN, ZERO, as_duration
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.texts import same_word, trim
+from backwave_django.core.strings import match_ignoring_case, strip_invisible
 
 T = TypeVar("T")
-Reader: TypeAlias = Callable[[object, str], T]
+Validator: TypeAlias = Callable[[object, str], T]
 
-_NUMBER_PATTERN: Final = re.compile(rf"[-+]?{DIGITS}(\.\d+)?")
+_NUMBER_PATTERN: Final = re.compile(rf"[-+]?{GROUPED_DIGITS_PATTERN}(\.\d+)?")
 _TRUE_WORDS: Final = ("true", "yes", "on", "1")
 _FALSE_WORDS: Final = ("false", "no", "off", "0")
 
@@ -34,7 +34,7 @@ class DottedPath(str):
     __slots__ = ()
 
 
-def whole(*, minimum: int = 1, maximum: int | None = None) -> Reader[int]:
+def integer_validator(*, minimum: int = 1, maximum: int | None = None) -> Validator[int]:
     """Return a validator for an integer from ``minimum`` to ``maximum``."""
     bounds = f", {minimum:,} or more" if maximum is None else f" from {minimum:,} to {maximum:,}"
 
@@ -42,12 +42,12 @@ def whole(*, minimum: int = 1, maximum: int | None = None) -> Reader[int]:
         parsed = _parse_numeric_string(value)
         if type(parsed) is int and minimum <= parsed <= (parsed if maximum is None else maximum):
             return parsed
-        raise refusal(name, value, f"a whole number{bounds}")
+        raise invalid_value_error(name, value, f"a whole number{bounds}")
 
     return validate
 
 
-def number(*, minimum: float, maximum: float | None = None) -> Reader[float]:
+def number_validator(*, minimum: float, maximum: float | None = None) -> Validator[float]:
     """Return a validator for a finite number from ``minimum`` to ``maximum``."""
     bounds = f", {minimum:g} or more" if maximum is None else f" from {minimum:g} to {maximum:g}"
 
@@ -60,73 +60,75 @@ def number(*, minimum: float, maximum: float | None = None) -> Reader[float]:
                     as_float if maximum is None else maximum
                 ):
                     return as_float
-        raise refusal(name, value, f"a number{bounds}")
+        raise invalid_value_error(name, value, f"a number{bounds}")
 
     return validate
 
 
 def _parse_numeric_string(value: object) -> object:
     """Convert a string that spells a number. Return any other value unchanged."""
-    match = _NUMBER_PATTERN.fullmatch(trim(value)) if isinstance(value, str) else None
+    match = _NUMBER_PATTERN.fullmatch(strip_invisible(value)) if isinstance(value, str) else None
     if match is None:
         return value
     return (float if match[1] else int)(match[0].replace(",", ""))
 
 
-def duration(*, minimum: timedelta = ZERO) -> Reader[timedelta]:
+def duration_validator(*, minimum: timedelta = ZERO) -> Validator[timedelta]:
     """Return a validator for a timedelta, a number of seconds or a string like ``5 min``."""
     return lambda value, name: as_duration(value, option=name, minimum=minimum)
 
 
-def flag(value: object, name: str) -> bool:
+def validate_bool(value: object, name: str) -> bool:
     """Read ``True`` or ``False``, or a word such as ``"yes"``."""
     if isinstance(value, bool):
         return value
-    if isinstance(value, str) and (word := same_word(value, _TRUE_WORDS + _FALSE_WORDS)):
+    if isinstance(value, str) and (word := match_ignoring_case(value, _TRUE_WORDS + _FALSE_WORDS)):
         return word in _TRUE_WORDS
-    raise refusal(name, value, "True or False")
+    raise invalid_value_error(name, value, "True or False")
 
 
-def one_of(*words: str) -> Reader[str]:
+def choice_validator(*words: str) -> Validator[str]:
     """Return a validator for a setting that is one of ``words``, in any letter case."""
 
     def validate(value: object, name: str) -> str:
-        if isinstance(value, str) and (word := same_word(value, words)) is not None:
+        if isinstance(value, str) and (word := match_ignoring_case(value, words)) is not None:
             return word
-        raise refusal(name, value, format_choices(words))
+        raise invalid_value_error(name, value, format_choices(words))
 
     return validate
 
 
-def text(*, maximum: int) -> Reader[str]:
+def string_validator(*, maximum: int) -> Validator[str]:
     """Return a validator for a string of 1 to ``maximum`` characters.
 
     The validator strips the string first.
     """
 
     def validate(value: object, name: str) -> str:
-        if isinstance(value, str) and 1 <= len(trim(value)) <= maximum:
-            return trim(value)
-        raise refusal(name, value, f"a text of 1 to {maximum} characters")
+        if isinstance(value, str) and 1 <= len(strip_invisible(value)) <= maximum:
+            return strip_invisible(value)
+        raise invalid_value_error(name, value, f"a text of 1 to {maximum} characters")
 
     return validate
 
 
-def dotted_path(value: object, name: str) -> DottedPath:
+def validate_dotted_path(value: object, name: str) -> DottedPath:
     """Read the import path of a function, without importing it."""
-    if isinstance(value, str) and trim(value):
-        return DottedPath(trim(value))
-    raise refusal(name, value, 'a dotted path, such as "shop.services.register"')
+    if isinstance(value, str) and strip_invisible(value):
+        return DottedPath(strip_invisible(value))
+    raise invalid_value_error(name, value, 'a dotted path, such as "shop.services.register"')
 
 
-def dotted_paths(value: object, name: str) -> tuple[DottedPath, ...]:
+def validate_dotted_paths(value: object, name: str) -> tuple[DottedPath, ...]:
     """Read a list of import paths."""
     if isinstance(value, list | tuple):
-        return tuple(dotted_path(path, f"A path in {name}") for path in value)
-    raise refusal(name, value, 'a list of dotted paths, such as ["shop.jobs.middleware"]')
+        return tuple(validate_dotted_path(path, f"A path in {name}") for path in value)
+    raise invalid_value_error(
+        name, value, 'a list of dotted paths, such as ["shop.jobs.middleware"]'
+    )
 
 
-def optional(read: Reader[T]) -> Reader[T | None]:
+def allow_none(read: Validator[T]) -> Validator[T | None]:
     """Return a validator that accepts ``None``, and whatever the validator ``read`` accepts."""
 
     def validate_optional(value: object, name: str) -> T | None:
@@ -135,14 +137,16 @@ def optional(read: Reader[T]) -> Reader[T | None]:
         try:
             return read(value, name)
         except InvalidOption as error:
-            if isinstance(value, str) and same_word(value, ["none"]):
+            if isinstance(value, str) and match_ignoring_case(value, ["none"]):
                 return None
             raise InvalidOption(name, value, f"{error.hint}, or None") from None
 
     return validate_optional
 
 
-def by_name(read: Reader[T], *, named: Reader[str], example: str) -> Reader[Mapping[str, T]]:
+def dict_validator(
+    read: Validator[T], *, named: Validator[str], example: str
+) -> Validator[Mapping[str, T]]:
     """Return a validator for a dict.
 
     It checks the values with ``read``, and the keys with ``named``.
@@ -150,23 +154,25 @@ def by_name(read: Reader[T], *, named: Reader[str], example: str) -> Reader[Mapp
 
     def validate_mapping(value: object, name: str) -> Mapping[str, T]:
         if not isinstance(value, Mapping):
-            raise refusal(name, value, f"a dict, such as {example}")
+            raise invalid_value_error(name, value, f"a dict, such as {example}")
         values = (read(item, f'{name}["{key}"]') for key, item in value.items())
-        keys = names(value, named=named, within=name)
+        keys = validate_dict_keys(value, named=named, within=name)
         return MappingProxyType(dict(zip(keys, values, strict=True)))
 
     return validate_mapping
 
 
-def names(given: Mapping[object, object], *, named: Reader[str], within: str) -> list[str]:
+def validate_dict_keys(
+    mapping: Mapping[object, object], *, named: Validator[str], within: str
+) -> list[str]:
     """Return a dict's keys, validated by ``named``. Raises if two become the same name."""
-    keys = [named(key, f"A name in {within}") for key in given]
+    keys = [named(key, f"A name in {within}") for key in mapping]
     if len(set(keys)) < len(keys):
-        raise refusal(within, list(given), "a dict that has each name once")
+        raise invalid_value_error(within, list(mapping), "a dict that has each name once")
     return keys
 
 
-def refusal(name: str, value: object, valid: str) -> InvalidOption:
+def invalid_value_error(name: str, value: object, valid: str) -> InvalidOption:
     """Return the error for an invalid value. Its message ends with "must be ``valid``"."""
     return InvalidOption(name, value, f"must be {valid}")
 

@@ -12,19 +12,19 @@ from backwave_django.logs import SafeLogger
 logger = SafeLogger("backwave")
 
 
-def import_job_modules(*, besides: AppConfig) -> None:
+def import_job_modules(*, excluded_app: AppConfig) -> None:
     """Import the job modules of every installed app.
 
-    The app ``besides`` is skipped. Import errors propagate.
+    The app ``excluded_app`` is skipped. Import errors propagate.
     """
     for app in apps.get_app_configs():
-        if app is not besides:
-            _import_jobs(app)
+        if app is not excluded_app:
+            _import_app_job_modules(app)
     # Names that could not be derived while Django started are checked now.
     registry.all()
 
 
-def _import_jobs(app: AppConfig) -> None:
+def _import_app_job_modules(app: AppConfig) -> None:
     for name in JOB_MODULES:
         if app.module is not None and module_has_submodule(app.module, name):
             try:

@@ -21,32 +21,32 @@ from typing import (
 
 from msgspec import Struct
 
-from backwave_django.compat.deprecation import old_attribute
-from backwave_django.core import habits
+from backwave_django.compat.deprecation import deprecated_property
+from backwave_django.core import api_suggestions
 from backwave_django.core.durations import Duration
 from backwave_django.core.errors import InvalidDeclaration, WrongArguments
 from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.jobs.enqueue.about import AboutFunction
 from backwave_django.jobs.enqueue.enqueue import BoundOptions
-from backwave_django.jobs.enqueue.limits import Limit, limits_in
+from backwave_django.jobs.enqueue.limits import Limit, limits_as_tuple
 from backwave_django.jobs.enqueue.options import NO_OPTIONS, OptionValues, UniqueRule
 from backwave_django.jobs.enqueue.shares import Share
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.codec import (
-    UNBOUND,
-    UNNAMED,
-    decode_positions,
+    UNBOUND_CALL_MARKER,
+    UNNAMED_ARGS_KEY,
+    decode_call_with_positional_count,
     encode_call,
     encode_output,
 )
-from backwave_django.jobs.payload.encryption import NoKey, decrypt, encrypt
+from backwave_django.jobs.payload.encryption import NoDecryptionKey, decrypt, encrypt
 from backwave_django.jobs.payload.extended_types import SECRET_TAG
 from backwave_django.jobs.runtime import services
 from backwave_django.jobs.runtime.context import JobContext
-from backwave_django.jobs.runtime.direct_call import local_attempt
-from backwave_django.jobs.runtime.function import First, Guard, JobFunction
+from backwave_django.jobs.runtime.direct_call import direct_call_context
+from backwave_django.jobs.runtime.function import FirstArgumentFactory, JobFunction, TimeoutGuard
 from backwave_django.jobs.runtime.parameters import Call, Parameters
 from backwave_django.jobs.tags import TagValue, encode_tags
 from backwave_django.jobs.validators import derive_wire_name
@@ -61,7 +61,7 @@ Upcaster: TypeAlias = Callable[[dict[str, Any]], dict[str, Any]]
 RetryDelay: TypeAlias = "Callable[[int, BaseException], Duration | None]"
 
 
-class Listener(Protocol):
+class AttemptListener(Protocol):
     """Receives the start and result of a job type's attempts, on the thread that runs them.
 
     An outcome is recorded a moment after the listener receives it. The listener does not receive
@@ -120,7 +120,7 @@ class Declaration(Struct, frozen=True, kw_only=True):
     unique: UniqueRule | None = None
 
 
-@habits.explaining(habits.JOB)
+@api_suggestions.suggest_on_attribute_error(api_suggestions.JOB_ATTRIBUTE_SUGGESTIONS)
 class JobType(Generic[P, R]):
     """A function or class that can run as a job. ``@job`` returns one.
 
@@ -134,7 +134,7 @@ class JobType(Generic[P, R]):
     """
 
     #: Receives the start and result of attempts. Only tasks have one.
-    listener: Listener | None = None
+    listener: AttemptListener | None = None
     #: Encodes the function's return value for storage.
     encode_output = staticmethod(encode_output)
     #: Whether each payload says how many arguments came by position, even without a decorator.
@@ -145,12 +145,12 @@ class JobType(Generic[P, R]):
         code: Callable[P, R] | type[Any],
         declaration: Declaration,
         *,
-        first: First | None = None,
+        first: FirstArgumentFactory | None = None,
     ) -> None:
         self._function = JobFunction(code, first=first)
         _validate_declaration(declaration, self._function)
         #: The options of the decorator, without those of the settings.
-        self.in_code: Final = declaration
+        self.code_declaration: Final = declaration
         self.apply_settings(declaration, {})
         self._wire_name = declaration.wire_name
         self._upcasters: dict[int, Upcaster] = {}
@@ -171,24 +171,24 @@ class JobType(Generic[P, R]):
         self._without_options: Final[BoundOptions[P, R]] = BoundOptions(self)
         # For a job class, ``__wrapped__`` must be its ``run`` method. Otherwise, tools that ask for
         # the signature would find the constructor's.
-        functools.update_wrapper(self, self._function.called, updated=())
+        functools.update_wrapper(self, self._function.run_function, updated=())
         self.__name__, self.__qualname__ = code.__name__, code.__qualname__
         self.__doc__ = code.__doc__
 
-    def apply_settings(self, declaration: Declaration, set_by: Mapping[str, str]) -> None:
+    def apply_settings(self, declaration: Declaration, overridden_by: Mapping[str, str]) -> None:
         """Replace the job type's options with those in ``declaration``.
 
-        ``set_by`` maps each overridden option to the ``JOB_OPTIONS`` key that set it.
+        ``overridden_by`` maps each overridden option to the ``JOB_OPTIONS`` key that set it.
         """
         self._declared = declaration
-        self.set_by = set_by
+        self.overridden_by = overridden_by
         self.queue = declaration.queue
         self.priority = declaration.priority
         self.retry = declaration.retry
         self.timeout = declaration.timeout
         self.timeout_mode = declaration.timeout_mode
         self.limit = declaration.limit
-        self.limits = limits_in(declaration.limit)
+        self.limits = limits_as_tuple(declaration.limit)
         self.at_most_once = declaration.at_most_once
         self.own_process = declaration.own_process
         self.memory_limit = declaration.memory_limit
@@ -210,15 +210,15 @@ class JobType(Generic[P, R]):
         filled in. An async function returns a coroutine. Inside ``SERVICES`` and the factory of a
         job class, calling that class returns an instance instead.
         """
-        if self.job_class is not None and services.makes_instances():
+        if self.job_class is not None and services.is_instantiating_job_classes():
             return cast("R", self.job_class(*args, **kwargs))
         if self.is_async:
             return cast("R", self._acall_directly(args, kwargs))
-        with local_attempt(self._wire_name or self.label, queue=self.queue) as ctx:
+        with direct_call_context(self._wire_name or self.label, queue=self.queue) as ctx:
             return cast("R", self._function.call(args, kwargs, ctx))
 
     async def _acall_directly(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
-        with local_attempt(self._wire_name or self.label, queue=self.queue) as ctx:
+        with direct_call_context(self._wire_name or self.label, queue=self.queue) as ctx:
             return await self._function.acall(args, kwargs, ctx)
 
     @property
@@ -226,7 +226,7 @@ class JobType(Generic[P, R]):
         """The class that ``@job`` decorates, or ``None`` if it decorates a function."""
         return self._function.cls
 
-    cls = old_attribute("JobType.cls", "use job_class", attrgetter("job_class"))
+    cls = deprecated_property("JobType.cls", "use job_class", attrgetter("job_class"))
 
     @property
     def is_named(self) -> bool:
@@ -291,7 +291,7 @@ class JobType(Generic[P, R]):
         * ``about``: the row that the job is about, such as an order, or a string
         * ``after``: jobs that must end first. With ``after_mode="on_any"`` they may also fail.
         """
-        return BoundOptions(self, NO_OPTIONS.with_(options, self.unique))
+        return BoundOptions(self, NO_OPTIONS.merged_with(options, self.unique))
 
     def s(self, *args: P.args, **kwargs: P.kwargs) -> Signature[R]:
         """Return a signature: this job type with these arguments.
@@ -385,12 +385,14 @@ class JobType(Generic[P, R]):
         positional_count = len(args) if stores_positional_count else None
         try:
             call = parameters.bind(self.wire_name, args, kwargs)
-            if args and parameters.is_guess and parameters.is_shifted:
+            if args and parameters.is_signature_uncertain and parameters.has_shifted_arguments:
                 raise WrongArguments(self.wire_name, "a decorator shifts its arguments")  # noqa: TRY301 - as bind does
         except WrongArguments as error:
-            if not parameters.is_guess or parameters.injected.keys() & kwargs.keys():
+            if not parameters.is_signature_uncertain or parameters.injected.keys() & kwargs.keys():
                 for name in kwargs.keys() - parameters.signature.parameters.keys():
-                    advice = habits.advice_for(name, habits.ENQUEUE_OPTIONS)
+                    advice = api_suggestions.find_suggestion(
+                        name, api_suggestions.ENQUEUE_OPTION_SUGGESTIONS
+                    )
                     if advice or name in OptionValues.__annotations__:
                         suggestion = advice or f"pass {name}="
                         error.add_note(
@@ -400,7 +402,7 @@ class JobType(Generic[P, R]):
             if self.secret and args:
                 error.add_note("If a decorator changes the call, pass the arguments by name.")
                 raise
-            call, positional_count = Call(args, dict(kwargs)), UNBOUND
+            call, positional_count = Call(args, dict(kwargs)), UNBOUND_CALL_MARKER
         if self.secret:
             call = self._encrypt_secret_arguments(call)
         return encode_call(
@@ -408,7 +410,7 @@ class JobType(Generic[P, R]):
         )
 
     def _encrypt_secret_arguments(self, call: Call) -> Call:
-        return self.parameters.changed(
+        return self.parameters.replace_arguments(
             call, self.secret, lambda name, value: encrypt(value, where=f"argument {name!r}")
         )
 
@@ -417,10 +419,10 @@ class JobType(Generic[P, R]):
     ) -> Call:
         try:
             return Call(tuple(map(decrypt, args)), {key: decrypt(kwargs[key]) for key in kwargs})
-        except NoKey as error:  # Another pump may have the key.
+        except NoDecryptionKey as error:  # Another pump may have the key.
             raise WrongArguments(self.wire_name, str(error)) from None
 
-    def _time_limit(self, payload: Callable[[], str]) -> timedelta | None:  # noqa: ARG002 - for subclasses
+    def _get_job_timeout(self, payload: Callable[[], str]) -> timedelta | None:  # noqa: ARG002 - for subclasses
         """Return the timeout of one job. A subclass may read it from ``payload()``."""
         return self.timeout
 
@@ -430,13 +432,13 @@ class JobType(Generic[P, R]):
         Raises ``UndecodablePayload`` for an invalid payload, and ``WrongArguments`` if the upcast
         arguments do not match the job function's signature.
         """
-        args, kwargs, positional_count = decode_positions(payload)
+        args, kwargs, positional_count = decode_call_with_positional_count(payload)
         if SECRET_TAG in payload:
             args, kwargs = self._decrypt_secret_arguments(args, kwargs)
         if version < self.version and self._upcasters:
             args, kwargs = self._upcast_arguments(args, kwargs, version)
         parameters = self._function.parameters
-        if positional_count == UNBOUND and parameters.is_guess:
+        if positional_count == UNBOUND_CALL_MARKER and parameters.is_signature_uncertain:
             return Call(args, kwargs)
         call = parameters.bind(self.wire_name, args, kwargs)
         return parameters.by_position(call, positional_count) if positional_count > 0 else call
@@ -444,12 +446,12 @@ class JobType(Generic[P, R]):
     def _upcast_arguments(
         self, args: tuple[object, ...], kwargs: dict[str, object], version: int
     ) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        arguments: dict[str, Any] = {UNNAMED: list(args), **kwargs} if args else kwargs
+        arguments: dict[str, Any] = {UNNAMED_ARGS_KEY: list(args), **kwargs} if args else kwargs
         for from_version in range(version, self.version):
             upcaster = self._upcasters.get(from_version)
             if upcaster is not None:
                 arguments = self._run_upcaster(upcaster, arguments, from_version)
-        return tuple(arguments.pop(UNNAMED, ())), arguments
+        return tuple(arguments.pop(UNNAMED_ARGS_KEY, ())), arguments
 
     def _run_upcaster(
         self, upcaster: Upcaster, arguments: dict[str, Any], from_version: int
@@ -462,7 +464,7 @@ class JobType(Generic[P, R]):
                 f"the upcaster from version {from_version} raised {type(error).__name__}: {error}",
             ) from error
 
-    def invoke(self, call: Call, ctx: JobContext, guard: Guard | None = None) -> object:
+    def invoke(self, call: Call, ctx: JobContext, guard: TimeoutGuard | None = None) -> object:
         """Run the job function on this thread. Return its result, or let its exception propagate.
 
         The services of ``ctx`` stay open afterwards, unless the function is async. ``guard`` wraps
@@ -470,7 +472,9 @@ class JobType(Generic[P, R]):
         """
         return self._function.run(call.args, call.kwargs, ctx, guard)
 
-    async def ainvoke(self, call: Call, ctx: JobContext, guard: Guard | None = None) -> object:
+    async def ainvoke(
+        self, call: Call, ctx: JobContext, guard: TimeoutGuard | None = None
+    ) -> object:
         """``invoke`` for async functions, in the event loop of the caller."""
         return await self._function.acall(call.args, call.kwargs, ctx, guard)
 
@@ -483,7 +487,8 @@ def is_reloaded(new: JobType[Any, Any], old: object) -> bool:
     return (
         isinstance(old, JobType)
         and new is not old
-        and (new.label, new.in_code.wire_name) == (old.label, old.in_code.wire_name)
+        and (new.label, new.code_declaration.wire_name)
+        == (old.label, old.code_declaration.wire_name)
     )
 
 
@@ -494,13 +499,13 @@ def _validate_declaration(declaration: Declaration, job_function: JobFunction) -
             "to a thread; use a plain def, and async_to_sync to call async code"
         )
     key_sources = [("share", declaration.share)]
-    key_sources += [("by", limit.by) for limit in limits_in(declaration.limit)]
+    key_sources += [("by", limit.by) for limit in limits_as_tuple(declaration.limit)]
     for name in declaration.secret:
         parameter = job_function.parameters.signature.parameters.get(name)
         if parameter is None or parameter.kind in {parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD}:
             raise InvalidDeclaration(
                 f"{job_function.label}: secret={name!r}: must be a named parameter of "
-                f"{job_function.parameters.shown}"
+                f"{job_function.parameters.display_signature}"
             )
     for option, source in key_sources:
         if isinstance(source, str) and source in declaration.secret:
@@ -508,9 +513,9 @@ def _validate_declaration(declaration: Declaration, job_function: JobFunction) -
                 f"{job_function.label}: {option}={source!r} would store a secret as it is"
             )
         if source is not None:
-            job_function.parameters.check_source(option, source)
+            job_function.parameters.check_key_source(option, source)
     unique_key = declaration.unique and declaration.unique.key
     for callback in filter(
         callable, (unique_key, *(key_source for _, key_source in key_sources), declaration.about)
     ):
-        job_function.parameters.check_function(callback)
+        job_function.parameters.check_callback_signature(callback)

@@ -10,12 +10,12 @@ from collections.abc import Iterable, Iterator, Mapping, Set
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from backwave_django.core.errors import ConfigurationError, InvalidOption
-from backwave_django.core.settings.validators import refusal, whole
+from backwave_django.core.settings.validators import integer_validator, invalid_value_error
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.payload.documents import read_json
 
 #: The entry of one job name: queue, version, aliases and parameters.
-Entry: TypeAlias = "dict[str, Any]"
+ManifestEntry: TypeAlias = "dict[str, Any]"
 
 _HAS_DEFAULT_SUFFIX: Final = " = ..."
 _VARIADIC_PREFIXES: Final[dict[object, str]] = {
@@ -24,18 +24,18 @@ _VARIADIC_PREFIXES: Final[dict[object, str]] = {
 }
 
 
-class Change(NamedTuple):
+class ManifestChange(NamedTuple):
     """One difference between the job types in the code and the committed manifest file.
 
-    ``breaks`` is true if the difference would make waiting jobs fail.
+    ``is_breaking`` is true if the difference would make waiting jobs fail.
     """
 
     wire_name: str
     text: str
-    breaks: bool
+    is_breaking: bool
 
 
-def entries(job_types: Iterable[JobType[Any, Any]]) -> dict[str, Entry]:
+def entries(job_types: Iterable[JobType[Any, Any]]) -> dict[str, ManifestEntry]:
     """Build the manifest of ``job_types``.
 
     It has one entry per job name, sorted by name.
@@ -44,13 +44,13 @@ def entries(job_types: Iterable[JobType[Any, Any]]) -> dict[str, Entry]:
     return dict(sorted(manifest.items()))
 
 
-def render(manifest: Mapping[str, Entry]) -> str:
+def render(manifest: Mapping[str, ManifestEntry]) -> str:
     """Return the contents of the manifest file: JSON with one job name per line."""
     lines = [f"  {json.dumps(name)}: {json.dumps(entry)}" for name, entry in manifest.items()]
     return "{\n" + ",\n".join(lines) + "\n}\n" if lines else "{}\n"
 
 
-def parse(text: str | bytes) -> dict[str, Entry]:
+def parse(text: str | bytes) -> dict[str, ManifestEntry]:
     """Parse the contents of a manifest file.
 
     Raises ``ConfigurationError`` if they are invalid.
@@ -78,37 +78,45 @@ def parse(text: str | bytes) -> dict[str, Entry]:
 
 def _validate_entry_field(key: str, value: object, field_path: str) -> object:
     if key == "version":
-        return whole()(value, field_path)
+        return integer_validator()(value, field_path)
     is_string_list = isinstance(value, list) and all(isinstance(item, str) for item in value)
     if key in {"aliases", "parameters"} and not is_string_list:
-        raise refusal(field_path, value, "a list of texts")
+        raise invalid_value_error(field_path, value, "a list of texts")
     return value
 
 
-def changes(committed: Mapping[str, Entry], now: Mapping[str, Entry]) -> tuple[Change, ...]:
+def changes(
+    committed: Mapping[str, ManifestEntry], current: Mapping[str, ManifestEntry]
+) -> tuple[ManifestChange, ...]:
     """Return how the ``current`` manifest differs from the ``committed`` one.
 
     The changes are sorted by job name.
     """
-    aliases = {alias: name for name, entry in now.items() for alias in entry["aliases"]}
-    differences: list[Change] = []
+    aliases = {alias: name for name, entry in current.items() for alias in entry["aliases"]}
+    differences: list[ManifestChange] = []
     for name, before in committed.items():
-        after = now.get(aliases.get(name, name))
+        after = current.get(aliases.get(name, name))
         if after is None:
             differences.append(
-                Change(name, "removed: waiting jobs need this name as an alias", breaks=True)
+                ManifestChange(
+                    name, "removed: waiting jobs need this name as an alias", is_breaking=True
+                )
             )
         else:
             differences.extend(_iter_entry_changes(name, before, after))
             differences.extend(
-                _iter_alias_changes(name, before, after, current_names=now.keys() | aliases.keys())
+                _iter_alias_changes(
+                    name, before, after, current_names=current.keys() | aliases.keys()
+                )
             )
-    differences.extend(Change(name, "new", breaks=False) for name in now if name not in committed)
+    differences.extend(
+        ManifestChange(name, "new", is_breaking=False) for name in current if name not in committed
+    )
     return tuple(sorted(differences))
 
 
-def _build_entry(job_type: JobType[Any, Any]) -> Entry:
-    entry: Entry = {
+def _build_entry(job_type: JobType[Any, Any]) -> ManifestEntry:
+    entry: ManifestEntry = {
         "queue": job_type.queue,
         "version": job_type.version,
         "aliases": sorted(job_type.aliases),
@@ -128,59 +136,66 @@ def _format_parameter(parameter: inspect.Parameter) -> str:
     return text if parameter.default is inspect.Parameter.empty else text + _HAS_DEFAULT_SUFFIX
 
 
-def _iter_entry_changes(name: str, before: Entry, after: Entry) -> Iterator[Change]:
+def _iter_entry_changes(
+    name: str, before: ManifestEntry, after: ManifestEntry
+) -> Iterator[ManifestChange]:
     for key in ("queue", "unique"):
         if before.get(key) != after.get(key):
             description = f"{key} changed from {before.get(key)} to {after.get(key)}"
-            yield Change(name, description, breaks=False)
+            yield ManifestChange(name, description, is_breaking=False)
     if before.get("version", 1) > after["version"]:
         description = f"version lowered from {before['version']} to {after['version']}"
-        yield Change(name, description, breaks=True)
+        yield ManifestChange(name, description, is_breaking=True)
     if before.get("parameters") != after["parameters"]:
         is_version_raised = after["version"] > before.get("version", 1)
         yield from _iter_parameter_changes(name, before, after, has_new_version=is_version_raised)
 
 
 def _iter_alias_changes(
-    name: str, before: Entry, after: Entry, *, current_names: Set[str]
-) -> Iterator[Change]:
+    name: str, before: ManifestEntry, after: ManifestEntry, *, current_names: Set[str]
+) -> Iterator[ManifestChange]:
     """Yield a change for each added or removed alias.
 
     Removing an alias breaks the jobs that are stored under it.
     """
     for alias in sorted({*before.get("aliases", ())} - current_names):
         description = f"alias {alias} removed: waiting jobs need it"
-        yield Change(name, description, breaks=True)
+        yield ManifestChange(name, description, is_breaking=True)
     for alias in sorted({*after["aliases"]} - {name, *before.get("aliases", ())}):
-        yield Change(name, f"alias {alias} added", breaks=False)
+        yield ManifestChange(name, f"alias {alias} added", is_breaking=False)
 
 
 def _iter_parameter_changes(
-    name: str, before: Entry, after: Entry, *, has_new_version: bool
-) -> Iterator[Change]:
+    name: str, before: ManifestEntry, after: ManifestEntry, *, has_new_version: bool
+) -> Iterator[ManifestChange]:
     """Yield a change for each added, removed or modified parameter.
 
     With a new version, no change counts as breaking, because upcasters can convert old arguments.
     """
-    old, new = _by_name(before.get("parameters", ())), _by_name(after["parameters"])
+    old, new = (
+        _index_parameters_by_name(before.get("parameters", ())),
+        _index_parameters_by_name(after["parameters"]),
+    )
     takes_var_keyword = any(text.startswith("**") for text in new.values())
     for parameter in old.keys() - new.keys():
-        breaks = not (has_new_version or takes_var_keyword or old[parameter].startswith("*"))
-        yield Change(name, f"parameter {old[parameter]} removed", breaks=breaks)
+        is_breaking = not (has_new_version or takes_var_keyword or old[parameter].startswith("*"))
+        yield ManifestChange(name, f"parameter {old[parameter]} removed", is_breaking=is_breaking)
     for parameter in new.keys() - old.keys():
         is_required = not new[parameter].endswith(_HAS_DEFAULT_SUFFIX) and not new[
             parameter
         ].startswith("*")
-        yield Change(
-            name, f"parameter {new[parameter]} added", breaks=is_required and not has_new_version
+        yield ManifestChange(
+            name,
+            f"parameter {new[parameter]} added",
+            is_breaking=is_required and not has_new_version,
         )
     for parameter in old.keys() & new.keys():
         if old[parameter] != new[parameter]:
             text = f"parameter {old[parameter]} changed to {new[parameter]}"
-            yield Change(name, text, breaks=False)
+            yield ManifestChange(name, text, is_breaking=False)
 
 
-def _by_name(parameters: Iterable[str]) -> dict[str, str]:
+def _index_parameters_by_name(parameters: Iterable[str]) -> dict[str, str]:
     return {
         formatted.removesuffix(_HAS_DEFAULT_SUFFIX).partition(":")[0]: formatted
         for formatted in parameters

@@ -10,31 +10,31 @@ from functools import partial
 from pkgutil import resolve_name
 from typing import Any, Final, NamedTuple, TypeAlias, TypedDict
 
-from backwave_django.core import habits
+from backwave_django.core import api_suggestions
 from backwave_django.core.durations import Duration
 from backwave_django.core.errors import InvalidOption, InvalidOptionType
 from backwave_django.core.lifecycle.job import IfDuplicate, IfDuplicateName
 from backwave_django.core.lifecycle.retries import Retry
-from backwave_django.core.settings.fields import settings_of
-from backwave_django.core.settings.validators import flag, optional, whole
-from backwave_django.core.texts import trim
+from backwave_django.core.settings.fields import get_declared_settings
+from backwave_django.core.settings.validators import allow_none, integer_validator, validate_bool
+from backwave_django.core.strings import strip_invisible
 from backwave_django.jobs.declare.job_type import Declaration, JobType, RetryDelay, TimeoutMode
 from backwave_django.jobs.enqueue.about import AboutFunction
 from backwave_django.jobs.enqueue.limits import Limit, check_limits
-from backwave_django.jobs.enqueue.options import check_priority, check_timeout, unique_rule
+from backwave_django.jobs.enqueue.options import build_unique_rule, check_priority, check_timeout
 from backwave_django.jobs.enqueue.shares import Share
 from backwave_django.jobs.tags import TagValue, validate_tags
 from backwave_django.jobs.validators import (
+    check_enum_member,
     check_exceptions,
-    check_member,
     check_queue,
     check_retry,
     check_wire_name,
 )
 
-Exceptions: TypeAlias = type[BaseException] | Sequence[type[BaseException]]
+ExceptionClasses: TypeAlias = type[BaseException] | Sequence[type[BaseException]]
 #: Takes an option's value and name, and returns the validated value for the ``Declaration``.
-Check: TypeAlias = Callable[[Any, str], object]
+OptionValidator: TypeAlias = Callable[[Any, str], object]
 
 
 class TaskOptions(TypedDict, total=False):
@@ -44,8 +44,8 @@ class TaskOptions(TypedDict, total=False):
     """
 
     retry: Retry | None
-    retry_on: Exceptions | None
-    give_up_on: Exceptions
+    retry_on: ExceptionClasses | None
+    give_up_on: ExceptionClasses
     retry_delay: RetryDelay | None
     timeout: Duration | None
     timeout_mode: TimeoutMode | str
@@ -74,26 +74,26 @@ class JobOptions(TaskOptions, total=False):
     priority: int
 
 
-class Option(NamedTuple):
+class OptionSpec(NamedTuple):
     """How to validate one option of ``@job``.
 
-    ``check`` validates a value in code. ``in_settings`` reads a value of ``JOB_OPTIONS``, and is
-    ``None`` if the option is not allowed there. With ``in_claim``, a pump must know the option when
-    it claims a job.
+    ``check`` validates a value in code. ``settings_parser`` reads a value of ``JOB_OPTIONS``, and
+    is ``None`` if the option is not allowed there. With ``is_needed_for_claim``, a pump must know
+    the option when it claims a job.
     """
 
-    check: Check
-    in_settings: Check | None = None
-    in_claim: bool = False
+    check: OptionValidator
+    settings_parser: OptionValidator | None = None
+    is_needed_for_claim: bool = False
 
 
-def _check_unless_none(check: Callable[[Any], object]) -> Check:
+def _check_unless_none(check: Callable[[Any], object]) -> OptionValidator:
     return lambda value, _name: None if value is None else check(value)
 
 
 def _check_from_predicate(
     is_valid: Callable[[Any], bool], hint: str, *, or_none: bool = True
-) -> Check:
+) -> OptionValidator:
     def check(value: object, name: str) -> object:
         if is_valid(value) or (or_none and value is None):
             return value
@@ -118,7 +118,7 @@ def _check_aliases(aliases: object, _name: str) -> tuple[str, ...]:
     )
 
 
-def _secret(names: object, _name: str) -> tuple[str, ...]:
+def _check_secret_names(names: object, _name: str) -> tuple[str, ...]:
     name_list = (names,) if isinstance(names, str) else names
     if isinstance(name_list, list | tuple | set) and all(
         isinstance(name, str) for name in name_list
@@ -135,7 +135,7 @@ def _import_dotted_paths(value: object, name: str) -> object:
     if isinstance(value, list | tuple):
         return [_import_dotted_paths(path, name) for path in value]
     try:
-        return resolve_name(trim(value)) if isinstance(value, str) else value
+        return resolve_name(strip_invisible(value)) if isinstance(value, str) else value
     except (ImportError, AttributeError, ValueError) as error:
         hint = f'must be a dotted path such as "builtins.OSError" ({error})'
         raise InvalidOption(name, value, hint) from None
@@ -145,7 +145,7 @@ def _parse_retry_setting(value: object, name: str) -> object:
     if not isinstance(value, dict):
         return value
     retry_options = {str(key).lower(): item for key, item in value.items()}
-    valid_keys = [item.attribute for item in settings_of(Retry)]
+    valid_keys = [item.attribute for item in get_declared_settings(Retry)]
     if not retry_options.keys() <= set(valid_keys):
         raise InvalidOption(name, value, f"must be a dict of {', '.join(valid_keys)}")
     return Retry(**retry_options)
@@ -158,57 +158,65 @@ _CHECK_BOOLEAN: Final = _check_from_predicate(
 _RETRY_DELAY_HINT: Final = (
     "a function(attempt, error); for a number, pass retry=backwave.Retry(initial=...)"
 )
-OPTIONS: Final[Mapping[str, Option]] = {
-    "queue": Option(lambda value, _name: check_queue(value), _accept_unchecked),
-    "priority": Option(
-        lambda value, _name: check_priority(value), whole(minimum=-100, maximum=100)
+OPTIONS: Final[Mapping[str, OptionSpec]] = {
+    "queue": OptionSpec(lambda value, _name: check_queue(value), _accept_unchecked),
+    "priority": OptionSpec(
+        lambda value, _name: check_priority(value), integer_validator(minimum=-100, maximum=100)
     ),
-    "retry": Option(_check_unless_none(check_retry), _parse_retry_setting, in_claim=True),
-    "retry_on": Option(
+    "retry": OptionSpec(
+        _check_unless_none(check_retry), _parse_retry_setting, is_needed_for_claim=True
+    ),
+    "retry_on": OptionSpec(
         _check_unless_none(lambda value: check_exceptions("retry_on", value)), _import_dotted_paths
     ),
-    "give_up_on": Option(lambda value, name: check_exceptions(name, value), _import_dotted_paths),
-    "retry_delay": Option(_check_from_predicate(callable, _RETRY_DELAY_HINT)),
-    "timeout": Option(_check_unless_none(check_timeout), _accept_unchecked, in_claim=True),
-    "timeout_mode": Option(partial(check_member, TimeoutMode), _accept_unchecked),
-    "limit": Option(check_limits, _accept_unchecked, in_claim=True),
-    "share": Option(_accept_unchecked),
-    "aliases": Option(_check_aliases),
-    "tags": Option(lambda value, _name: validate_tags(value or {})),
-    "version": Option(
+    "give_up_on": OptionSpec(
+        lambda value, name: check_exceptions(name, value), _import_dotted_paths
+    ),
+    "retry_delay": OptionSpec(_check_from_predicate(callable, _RETRY_DELAY_HINT)),
+    "timeout": OptionSpec(
+        _check_unless_none(check_timeout), _accept_unchecked, is_needed_for_claim=True
+    ),
+    "timeout_mode": OptionSpec(partial(check_enum_member, TimeoutMode), _accept_unchecked),
+    "limit": OptionSpec(check_limits, _accept_unchecked, is_needed_for_claim=True),
+    "share": OptionSpec(_accept_unchecked),
+    "aliases": OptionSpec(_check_aliases),
+    "tags": OptionSpec(lambda value, _name: validate_tags(value or {})),
+    "version": OptionSpec(
         _check_from_predicate(
             lambda value: type(value) is int and 1 <= value < 2**31, "a whole number, 1 or more"
         )
     ),
-    "schedulable": Option(_CHECK_BOOLEAN),
-    "atomic": Option(_CHECK_BOOLEAN),
-    "at_most_once": Option(_CHECK_BOOLEAN, flag, in_claim=True),
-    "own_process": Option(_CHECK_BOOLEAN, flag, in_claim=True),
-    "memory_limit": Option(
+    "schedulable": OptionSpec(_CHECK_BOOLEAN),
+    "atomic": OptionSpec(_CHECK_BOOLEAN),
+    "at_most_once": OptionSpec(_CHECK_BOOLEAN, validate_bool, is_needed_for_claim=True),
+    "own_process": OptionSpec(_CHECK_BOOLEAN, validate_bool, is_needed_for_claim=True),
+    "memory_limit": OptionSpec(
         _check_from_predicate(
             lambda value: type(value) is int and 1 <= value < 2**63,
             "a number of bytes, such as 512 * 2**20",
         ),
-        optional(whole()),
+        allow_none(integer_validator()),
     ),
-    "about": Option(
+    "about": OptionSpec(
         _check_from_predicate(
             callable, "a function of the arguments: lambda order_id: Order(pk=order_id)"
         )
     ),
-    "unique": Option(_accept_unchecked),
-    "if_duplicate": Option(_accept_unchecked),
-    "debounce": Option(_accept_unchecked),
-    "max_wait": Option(_accept_unchecked),
-    "secret": Option(_secret),
+    "unique": OptionSpec(_accept_unchecked),
+    "if_duplicate": OptionSpec(_accept_unchecked),
+    "debounce": OptionSpec(_accept_unchecked),
+    "max_wait": OptionSpec(_accept_unchecked),
+    "secret": OptionSpec(_check_secret_names),
 }
-IN_SETTINGS: Final = {name: each.in_settings for name, each in OPTIONS.items() if each.in_settings}
+SETTINGS_PARSERS_BY_OPTION: Final = {
+    name: each.settings_parser for name, each in OPTIONS.items() if each.settings_parser
+}
 
 
 def has_claim_option(job_type: JobType[Any, Any]) -> bool:
     """Return whether ``job_type`` sets an option that a pump needs at claim time."""
     defaults = Declaration()
-    names = (name for name, option in OPTIONS.items() if option.in_claim)
+    names = (name for name, option in OPTIONS.items() if option.is_needed_for_claim)
     return any(job_type.option(name) != getattr(defaults, name) for name in names)
 
 
@@ -218,7 +226,9 @@ def build_declaration(wire_name: str | None, /, **options: object) -> Declaratio
     Raises ``InvalidOption``.
     """
     for name in sorted(options.keys() - OPTIONS.keys()):
-        hint = habits.not_an_option(name, OPTIONS, habits.JOB_OPTIONS)
+        hint = api_suggestions.unknown_option_hint(
+            name, OPTIONS, api_suggestions.JOB_OPTION_SUGGESTIONS
+        )
         raise InvalidOptionType(name, options[name], hint)
     values = {name: OPTIONS[name].check(value, name) for name, value in options.items()}
     checked_name = None if wire_name is None else check_wire_name(wire_name)
@@ -241,4 +251,4 @@ def _combine_dependent_options(values: dict[str, Any]) -> dict[str, Any]:
     unique_options = {
         name: values.pop(name, None) for name in ("if_duplicate", "debounce", "max_wait")
     }
-    return values | {"unique": unique_rule(values.get("unique"), **unique_options)}
+    return values | {"unique": build_unique_rule(values.get("unique"), **unique_options)}

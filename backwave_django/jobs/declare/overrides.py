@@ -11,16 +11,16 @@ from msgspec.structs import replace
 
 from backwave_django.core.errors import ConfigurationError, InvalidOption
 from backwave_django.jobs.declare.job_type import Declaration
-from backwave_django.jobs.declare.options import IN_SETTINGS, build_declaration
+from backwave_django.jobs.declare.options import SETTINGS_PARSERS_BY_OPTION, build_declaration
 from backwave_django.jobs.declare.registry import AnyJobType
 
 
-def matches(pattern: str, names: Iterable[str]) -> bool:
+def matches_any_name(pattern: str, names: Iterable[str]) -> bool:
     """Return whether ``pattern``, a key of ``JOB_OPTIONS``, matches one of ``names``."""
     return any(fnmatchcase(name, pattern) for name in names)
 
 
-class Overrides:
+class JobOptionOverrides:
     """A callable that applies ``JOB_OPTIONS`` to a job type.
 
     Raises ``ConfigurationError`` for an invalid entry.
@@ -31,17 +31,19 @@ class Overrides:
         patterns = sorted(
             entries, key=lambda pattern: ("*" not in pattern, len(pattern.replace("*", "")))
         )
-        self._entries = {pattern: _read(pattern, entries[pattern]) for pattern in patterns}
+        self._entries = {
+            pattern: _parse_override_entry(pattern, entries[pattern]) for pattern in patterns
+        }
 
     def __call__(self, job_type: AnyJobType) -> None:
         """Apply every entry that matches the job type's name or one of its aliases."""
         overrides: dict[str, Any] = {}
         pattern_by_option: dict[str, str] = {}
         for pattern, options in self._entries.items():
-            if matches(pattern, (job_type.wire_name, *job_type.aliases)):
+            if matches_any_name(pattern, (job_type.wire_name, *job_type.aliases)):
                 overrides |= options
                 pattern_by_option |= dict.fromkeys(options, pattern)
-        merged = _merge_overrides(job_type.in_code, overrides)
+        merged = _merge_overrides(job_type.code_declaration, overrides)
         if overrides.get("retry") and merged.at_most_once and not merged.retry_on:
             raise ConfigurationError(
                 f'BACKWAVE["JOB_OPTIONS"]["{pattern_by_option["retry"]}"] sets retry, '
@@ -51,11 +53,16 @@ class Overrides:
         job_type.apply_settings(merged, pattern_by_option)
 
 
-def _read(pattern: str, entry: Mapping[str, object]) -> dict[str, Any]:
+def _parse_override_entry(pattern: str, entry: Mapping[str, object]) -> dict[str, Any]:
     try:
-        for option in entry.keys() - IN_SETTINGS.keys():
-            raise InvalidOption(option, entry[option], f"use one of {', '.join(IN_SETTINGS)}")  # noqa: TRY301
-        options = {option: IN_SETTINGS[option](value, option) for option, value in entry.items()}
+        for option in entry.keys() - SETTINGS_PARSERS_BY_OPTION.keys():
+            raise InvalidOption(  # noqa: TRY301
+                option, entry[option], f"use one of {', '.join(SETTINGS_PARSERS_BY_OPTION)}"
+            )
+        options = {
+            option: SETTINGS_PARSERS_BY_OPTION[option](value, option)
+            for option, value in entry.items()
+        }
         declaration = build_declaration(None, **options)
     except InvalidOption as error:
         raise ConfigurationError(f'BACKWAVE["JOB_OPTIONS"]["{pattern}"] has {error}.') from None

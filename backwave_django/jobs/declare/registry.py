@@ -21,9 +21,9 @@ from backwave_django.core.errors import (
     UnknownJobType,
     WrongArguments,
 )
-from backwave_django.core.lifecycle.outcomes import Unroutable
-from backwave_django.core.lifecycle.retries import Retry, RetryTable
-from backwave_django.core.limits.keys import Cap, Declared, Limits, queue_key
+from backwave_django.core.lifecycle.outcomes import UnroutableReason
+from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
+from backwave_django.core.limits.keys import DeclaredLimits, LimitSpec, LimitTable, queue_key
 from backwave_django.jobs.declare.job_type import JobType, is_reloaded
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.runtime.parameters import Call
@@ -33,14 +33,14 @@ logger = SafeLogger("backwave")
 
 AnyJobType: TypeAlias = JobType[Any, Any]
 #: Looks up a name that is not declared, and may import a module for that.
-Finder: TypeAlias = Callable[[str], AnyJobType | None]
+JobTypeFinder: TypeAlias = Callable[[str], AnyJobType | None]
 #: Announces that a shutdown has begun. Further calls do nothing.
-Notice: TypeAlias = "Callable[[], object]"
+ShutdownNotifier: TypeAlias = "Callable[[], object]"
 #: Backwave's job type for mail, which a process declares when it first needs it.
 MAIL_TYPE: Final = "backwave.send_mail"
 
 
-class Prefork(Struct, frozen=True, kw_only=True):
+class PreforkPoolSettings(Struct, frozen=True, kw_only=True):
     """Celery's pool size, and the jobs or bytes after which a pool process is replaced."""
 
     processes: int
@@ -54,8 +54,10 @@ class _CeleryTaskSource(Protocol):
     def load(self) -> None: ...
     def queues(self) -> set[str]: ...
     def prepare(self) -> None: ...
-    def prefork(self) -> Prefork | None: ...
-    def running(self, *, is_main: bool, runs_tasks: bool) -> AbstractContextManager[Notice]: ...
+    def prefork(self) -> PreforkPoolSettings | None: ...
+    def running(
+        self, *, is_main: bool, runs_tasks: bool
+    ) -> AbstractContextManager[ShutdownNotifier]: ...
 
 
 class Registry:
@@ -69,7 +71,7 @@ class Registry:
         self.built_in: dict[str, AnyJobType] = {}
         #: The finder of each integration that is in use, in the order of the search. Django's tasks
         #: come last, because their finder imports any name that looks like a dotted path.
-        self.finders: dict[Literal["celery", "mail", "tasks"], Finder | None] = {
+        self.finders: dict[Literal["celery", "mail", "tasks"], JobTypeFinder | None] = {
             "celery": None,
             "mail": None,
             "tasks": None,
@@ -89,7 +91,9 @@ class Registry:
         if self.source is not None and apps.ready:
             self.source.load()
 
-    def running(self, *, is_main: bool, runs_tasks: bool = True) -> AbstractContextManager[Notice]:
+    def running(
+        self, *, is_main: bool, runs_tasks: bool = True
+    ) -> AbstractContextManager[ShutdownNotifier]:
         """Return a context manager to wrap this process's work.
 
         It tells Celery when the process starts and stops working.
@@ -109,10 +113,10 @@ class Registry:
             for job_type in job_types:
                 if overrides is not None:
                     overrides(job_type)
-                elif job_type.set_by:
-                    job_type.apply_settings(job_type.in_code, {})
+                elif job_type.overridden_by:
+                    job_type.apply_settings(job_type.code_declaration, {})
             for job_type in job_types:
-                if "limit" in job_type.set_by:
+                if "limit" in job_type.overridden_by:
                     self._reject_conflicting_limits(job_type)
             self.limited.update(
                 name for name, registered in self._by_name.items() if registered.limit
@@ -202,7 +206,7 @@ class Registry:
         """Return each job name and alias with its newest supported payload version."""
         return tuple((name, job_type.version) for name, job_type in self._iter_by_name())
 
-    def names_of(self, wire_name: str) -> list[str]:
+    def get_name_and_aliases(self, wire_name: str) -> list[str]:
         """Return the current name and the aliases of a job type.
 
         ``wire_name`` can be any of them.
@@ -210,7 +214,7 @@ class Registry:
         job_type = self.declared(wire_name)
         return [wire_name] if job_type is None else [job_type.wire_name, *job_type.aliases]
 
-    def retry_table(self, default: Retry) -> RetryTable:
+    def retry_table(self, default: Retry) -> RetryPolicies:
         """Return the retry policy of each job name and alias.
 
         ``default`` applies to job types without a policy of their own.
@@ -223,7 +227,7 @@ class Registry:
         at_most_once = frozenset(
             name for name, job_type in self._iter_by_name() if job_type.at_most_once
         )
-        return RetryTable(default=default, own=policies, at_most_once=at_most_once)
+        return RetryPolicies(default=default, own=policies, at_most_once=at_most_once)
 
     def timeouts(self) -> Mapping[str, timedelta]:
         """Return the timeouts of the job types that have one, by job name and alias."""
@@ -233,7 +237,7 @@ class Registry:
             if job_type.timeout is not None
         }
 
-    def final_timeouts(self) -> frozenset[str]:
+    def no_retry_on_timeout(self) -> frozenset[str]:
         """Return the names and aliases of the job types that do not retry timeouts."""
         return frozenset(
             name for name, job_type in self._iter_by_name() if not job_type.retries(JobTimedOut)
@@ -250,12 +254,12 @@ class Registry:
         """Return the job names and aliases of the job types whose functions are async."""
         return frozenset(name for name, job_type in self._iter_by_name() if job_type.is_async)
 
-    def limits(self) -> Mapping[str, Cap]:
+    def limits(self) -> Mapping[str, LimitSpec]:
         """Return the declared limits by key or pattern."""
         limits = [limit for _, job_type in self._iter_by_name() for limit in job_type.limits]
         return {limit.key: limit.cap for limit in limits if not limit.is_by_job_type}
 
-    def limits_by_job_type(self) -> Mapping[str, Cap]:
+    def limits_by_job_type(self) -> Mapping[str, LimitSpec]:
         """Return the limits that belong to a job type, by job name and alias.
 
         These use the deprecated form of ``Limit``, whose key is a function.
@@ -309,8 +313,9 @@ class Registry:
                 limit = limits_by_key.get(other_limit.key, other_limit)
                 if other_limit.cap != limit.cap and not other_limit.is_by_job_type:
                     raise InvalidDeclaration(
-                        f"limit key {limit.key!r} is declared with {other_limit.numbers} by "
-                        f"{other.label} and with {limit.numbers} by {job_type.label}: use the same"
+                        f"limit key {limit.key!r} is declared with "
+                        f"{other_limit.numbers} by {other.label} and with "
+                        f"{limit.numbers} by {job_type.label}: use the same"
                     )
 
 
@@ -328,15 +333,17 @@ def _is_from_same_factory(new: AnyJobType, old: AnyJobType) -> bool:
 registry: Final = Registry()
 
 
-def declared_limits() -> Declared:
+def declared_limits() -> DeclaredLimits:
     """Return the limits and queue windows from the code and the settings.
 
     Operators can override them.
     """
     config = get_config()
     queue_limits = {queue_key(queue): spec for queue, spec in config.limits.items()}
-    return Declared(
-        Limits({**registry.limits(), **queue_limits}), config.windows, registry.limits_by_job_type()
+    return DeclaredLimits(
+        LimitTable({**registry.limits(), **queue_limits}),
+        config.windows,
+        registry.limits_by_job_type(),
     )
 
 
@@ -363,31 +370,33 @@ async def aenqueue(wire_name: str, /, *args: Any, **kwargs: Any) -> JobHandle:
     return await registry.get(wire_name).aenqueue(*args, **kwargs)
 
 
-class CannotRun(Struct, frozen=True):
+class UnrunnableJob(Struct, frozen=True):
     """Why this process cannot run a job.
 
     ``reason`` is set if a process with different code might be able to run it.
     """
 
-    reason: Unroutable | None
+    reason: UnroutableReason | None
     error: UndecodablePayload | UnknownJobType | WrongArguments
 
 
-def route(wire_name: str, payload: str, version: int) -> tuple[AnyJobType, Call] | CannotRun:
+def resolve_stored_job(
+    wire_name: str, payload: str, version: int
+) -> tuple[AnyJobType, Call] | UnrunnableJob:
     """Return the job type and the decoded arguments of a stored job.
 
-    Returns ``CannotRun`` if this process cannot run the job.
+    Returns ``UnrunnableJob`` if this process cannot run the job.
     """
     job_type = registry.find(wire_name)
     if job_type is None:
-        return CannotRun(Unroutable.UNKNOWN_TYPE, UnknownJobType(wire_name, in_pump=True))
+        return UnrunnableJob(UnroutableReason.UNKNOWN_TYPE, UnknownJobType(wire_name, in_pump=True))
     if version > job_type.version:
         message = f"the payload has version {version}, this process knows {job_type.version}"
         message += f" of {wire_name!r}"
-        return CannotRun(Unroutable.NEWER_VERSION, UndecodablePayload(message))
+        return UnrunnableJob(UnroutableReason.NEWER_VERSION, UndecodablePayload(message))
     try:
         return job_type, job_type.decode(payload, version)
     except UndecodablePayload as error:
-        return CannotRun(None, error)
+        return UnrunnableJob(None, error)
     except WrongArguments as error:
-        return CannotRun(Unroutable.ARGUMENTS, error)
+        return UnrunnableJob(UnroutableReason.ARGUMENTS, error)

@@ -12,16 +12,16 @@ from django.db.models import Model
 
 from backwave_django.core.bounds import MAX_ABOUT_CHARS
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.texts import same_word, trim
+from backwave_django.core.strings import match_ignoring_case, strip_invisible
 from backwave_django.jobs.validators import check_key
 
 #: A row, which needs nothing but its key: ``Order(pk=42)``. Or any other string.
-Subject: TypeAlias = "Model | str"
+AboutSubject: TypeAlias = "Model | str"
 #: Returns the subject of a job from its arguments, or ``None`` if it has none.
-AboutFunction: TypeAlias = "Callable[..., Subject | None]"
+AboutFunction: TypeAlias = "Callable[..., AboutSubject | None]"
 
 
-def about_text(subject: object) -> str:
+def format_about_subject(subject: object) -> str:
     """Return a model instance as a string such as ``shop.order:42``, and a string unchanged.
 
     Raises ``InvalidOption`` for an instance without a primary key, and for any other type.
@@ -41,16 +41,16 @@ def about_text(subject: object) -> str:
     return check_key("about", subject, cap=MAX_ABOUT_CHARS)
 
 
-def read_about(text: str) -> str:
+def normalize_about_query(text: str) -> str:
     """Normalize user input for a search by ``about``.
 
     For example, ``Shop.Order: 42`` becomes ``shop.order:42``.
     """
-    label, _colon, primary_key = map(trim, text.partition(":"))
+    label, _colon, primary_key = map(strip_invisible, text.partition(":"))
     app, _dot, model_name = label.partition(".")
     app_labels = (config.label for config in apps.get_app_configs())
     try:
-        model = apps.get_model(same_word(app, app_labels) or app, model_name)
-        return about_text(model(pk=primary_key)) if primary_key else trim(text)
+        model = apps.get_model(match_ignoring_case(app, app_labels) or app, model_name)
+        return format_about_subject(model(pk=primary_key)) if primary_key else strip_invisible(text)
     except (LookupError, ValidationError, ValueError, TypeError):  # any text may be a subject
-        return trim(text)
+        return strip_invisible(text)

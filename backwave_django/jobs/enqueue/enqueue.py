@@ -16,14 +16,14 @@ from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from msgspec.structs import replace
 
 from backwave_django import telemetry
-from backwave_django.compat.deprecation import old_attribute
+from backwave_django.compat.deprecation import deprecated_property
 from backwave_django.conf import get_config
-from backwave_django.core import habits
+from backwave_django.core import api_suggestions
 from backwave_django.core.errors import InvalidOption, UsageError, WrongArguments
-from backwave_django.core.lifecycle.job import Enqueued, NewJob
+from backwave_django.core.lifecycle.job import EnqueueResult, NewJob
 from backwave_django.jobs import ports
-from backwave_django.jobs.enqueue.about import AboutFunction, about_text
-from backwave_django.jobs.enqueue.limits import Limit, limit_key_of
+from backwave_django.jobs.enqueue.about import AboutFunction, format_about_subject
+from backwave_django.jobs.enqueue.limits import Limit, compute_limit_key
 from backwave_django.jobs.enqueue.options import (
     NO_OPTIONS,
     Options,
@@ -31,12 +31,19 @@ from backwave_django.jobs.enqueue.options import (
     UniqueRule,
     check_unique,
 )
-from backwave_django.jobs.enqueue.shares import Share, share_of
+from backwave_django.jobs.enqueue.shares import Share, compute_share
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle, set_enqueued
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.runtime.parameters import Parameters
-from backwave_django.jobs.tags import CAUSED_BY, Insert, TagValue, carrier, causes, encode_tags
+from backwave_django.jobs.tags import (
+    CAUSING_OBSERVERS_TAG,
+    InsertJobs,
+    TagValue,
+    carry_hooks,
+    causing_observers,
+    encode_tags,
+)
 from backwave_django.logs import warn_once
 
 P = ParamSpec("P")
@@ -82,7 +89,7 @@ class _EnqueueableJobType(Protocol):
     def encode(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str: ...
 
 
-@habits.explaining(habits.JOB)
+@api_suggestions.suggest_on_attribute_error(api_suggestions.JOB_ATTRIBUTE_SUGGESTIONS)
 class BoundOptions(Generic[P, R]):
     """A job type with options for the jobs that you enqueue. ``JobType.options`` returns one.
 
@@ -104,7 +111,7 @@ class BoundOptions(Generic[P, R]):
 
     def options(self, **options: Unpack[OptionValues]) -> BoundOptions[P, R]:
         """Return a copy with more options. A new value replaces an earlier one."""
-        return BoundOptions(self._target, self._options.with_(options, self._target.unique))
+        return BoundOptions(self._target, self._options.merged_with(options, self._target.unique))
 
     @property
     def job_type(self) -> _EnqueueableJobType:
@@ -121,7 +128,7 @@ class BoundOptions(Generic[P, R]):
         """The name that jobs of this type are stored under."""
         return self._target.wire_name
 
-    limit = old_attribute(
+    limit = deprecated_property(
         "BoundOptions.limit", "read the limit of the job type", attrgetter("_target.limit")
     )
 
@@ -141,7 +148,7 @@ class BoundOptions(Generic[P, R]):
 
     def one_off_option(self) -> str | None:
         """Return the name of a given option that schedules do not support, or ``None``."""
-        return "unique" if self._target.unique else self._options.one_off()
+        return "unique" if self._target.unique else self._options.one_off_option()
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
         """Enqueue one job with these arguments, and return its handle.
@@ -153,7 +160,7 @@ class BoundOptions(Generic[P, R]):
         Raises ``WrongArguments``, ``UnserializableValue``, ``PayloadTooLarge``, ``UnknownParent``
         or ``StoreError``. Nothing has been written then.
         """
-        (enqueued,) = _insert([self.new_job(args, kwargs)])
+        (enqueued,) = _insert_jobs([self.new_job(args, kwargs)])
         return set_enqueued(JobHandle(enqueued.id), enqueued)
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
@@ -173,7 +180,7 @@ class BoundOptions(Generic[P, R]):
             self._build_job_for_bulk_call(number, call, now)
             for number, call in enumerate(calls, start=1)
         ]
-        results = _insert(jobs) if jobs else ()
+        results = _insert_jobs(jobs) if jobs else ()
         return [set_enqueued(JobHandle(enqueued.id), enqueued) for enqueued in results]
 
     async def aenqueue_many(
@@ -197,7 +204,7 @@ class BoundOptions(Generic[P, R]):
         handle: JobHandle[R] = JobHandle(job.id)
 
         def insert_now() -> None:
-            (enqueued,) = _insert([replace(job, parents=self._options.parents())])
+            (enqueued,) = _insert_jobs([replace(job, parents=self._options.parents())])
             set_enqueued(handle, enqueued)
 
         call_on_commit(insert_now)
@@ -225,7 +232,7 @@ class BoundOptions(Generic[P, R]):
         kwargs: Mapping[str, Any],
         *,
         now: Callable[[], datetime] | None = None,
-        carries: bool = True,
+        include_carried_values: bool = True,
     ) -> NewJob:
         """Build the job for a call, without storing it. Raises the errors of ``enqueue``.
 
@@ -235,17 +242,17 @@ class BoundOptions(Generic[P, R]):
         wire_name = job_type.wire_name
         payload = job_type.encode(args, kwargs)
         limits = job_type.limits
-        limit_key = limit_key_of(limits, job_type.parameters, args, kwargs) if limits else None
+        limit_key = compute_limit_key(limits, job_type.parameters, args, kwargs) if limits else None
         share_source = job_type.share
         share = (
             ""
             if share_source is None
-            else share_of(share_source, job_type.parameters, args, kwargs)
+            else compute_share(share_source, job_type.parameters, args, kwargs)
         )
         about = options.about or _compute_about(job_type, args, kwargs)
-        has_extra_tags = options.tags or carrier.read is not None or causes.get()
+        has_extra_tags = options.tags or carry_hooks.read is not None or causing_observers.get()
         tags = (
-            _encode_job_tags(job_type, options, carries=carries)
+            _encode_job_tags(job_type, options, include_carried_values=include_carried_values)
             if has_extra_tags
             else job_type.encoded_tags
         )
@@ -283,7 +290,7 @@ class BoundOptions(Generic[P, R]):
             own_timeout_seconds=options.timeout.total_seconds() if options.timeout else None,
             about=about,
             unique_key=options.unique or _compute_unique_key(job_type, args, kwargs),
-            if_duplicate=options.policy(rule),
+            if_duplicate=options.resolve_if_duplicate(rule),
             debounce=None if rule is None else rule.debounce,
             parents=options.parents() if options.after else (),
         )
@@ -294,11 +301,13 @@ def _warn_if_queue_is_unserved(wire_name: str, queue: str | None) -> None:
         warn_once(_UNSERVED_QUEUE_WARNING, wire_name, queue, ", ".join(sorted(get_config().queues)))
 
 
-def _insert(jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+def _insert_jobs(jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
     try:
-        insert: Insert = ports.get_ports().intake.enqueue
-        warn_of_other_transactions(jobs[0].wire_name)
-        return telemetry.send(jobs, insert if carrier.guard is None else carrier.guarded(insert))
+        insert: InsertJobs = ports.get_ports().intake.enqueue
+        warn_if_in_other_database_transaction(jobs[0].wire_name)
+        return telemetry.send(
+            jobs, insert if carry_hooks.guard is None else carry_hooks.with_tenant_key_check(insert)
+        )
     except SynchronousOnlyOperation:
         raise SynchronousOnlyOperation(
             f"enqueueing {jobs[0].wire_name!r} from async code would block the event loop; "
@@ -306,7 +315,7 @@ def _insert(jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         ) from None
 
 
-def warn_of_other_transactions(wire_name: str) -> None:
+def warn_if_in_other_database_transaction(wire_name: str) -> None:
     """Warn if the caller has a transaction open on a database that does not store jobs."""
     jobs_alias = get_config().database
     for alias in connections.settings.keys() - {jobs_alias}:
@@ -331,21 +340,24 @@ def _compute_unique_key(
         return None
     if isinstance(rule.key, str):
         return rule.key
-    call = job_type.parameters.for_function(rule.key, args, kwargs)
+    call = job_type.parameters.select_callback_arguments(rule.key, args, kwargs)
     key = rule.key(*call.args, **call.kwargs)
     if key is None and rule.debounce is not None:
         raise InvalidOption("unique", key, "debounce needs a key: return a text for each call")
     return None if key is None else check_unique(key)
 
 
-def _encode_job_tags(job_type: _EnqueueableJobType, options: Options, *, carries: bool) -> str:
+def _encode_job_tags(
+    job_type: _EnqueueableJobType, options: Options, *, include_carried_values: bool
+) -> str:
     """Return a new job's tags as JSON.
 
-    With ``carries``, they include the ``CARRY`` values and the observers that caused the job.
+    With ``include_carried_values``, they include the ``CARRY`` values and the observers that caused
+    the job.
     """
-    carried = carrier.read() if carrier.read is not None and carries else {}
-    if carries and causes.get():
-        carried[CAUSED_BY] = causes.get()
+    carried = carry_hooks.read() if carry_hooks.read is not None and include_carried_values else {}
+    if include_carried_values and causing_observers.get():
+        carried[CAUSING_OBSERVERS_TAG] = causing_observers.get()
     return encode_tags({**job_type.tags, **options.tags, **carried})
 
 
@@ -354,9 +366,9 @@ def _compute_about(
 ) -> str | None:
     if job_type.about is None:
         return None
-    call = job_type.parameters.for_function(job_type.about, args, kwargs)
+    call = job_type.parameters.select_callback_arguments(job_type.about, args, kwargs)
     subject = job_type.about(*call.args, **call.kwargs)
-    return None if subject is None else about_text(subject)
+    return None if subject is None else format_about_subject(subject)
 
 
 def call_on_commit(callback: Callable[[], object]) -> None:

@@ -5,13 +5,23 @@ from dataclasses import dataclass, field
 from itertools import permutations
 from uuid import UUID
 
-from backwave_django.compat.limits import literal_key, translate_limit
-from backwave_django.core.bounds import MAX_CAP, MAX_LIMIT_KEY_CHARS, MAX_LIMITS_OF_JOB
+from backwave_django.compat.limits import escape_queue_like_key, translate_limit
+from backwave_django.core.bounds import (
+    MAX_CONCURRENCY_LIMIT,
+    MAX_LIMIT_KEY_CHARS,
+    MAX_LIMITS_PER_JOB,
+)
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.keys import Cap, is_pattern, join_keys, own_keys, queue_of
+from backwave_django.core.limits.keys import (
+    LimitSpec,
+    is_pattern,
+    job_limit_keys,
+    join_keys,
+    parse_queue_key,
+)
 from backwave_django.core.limits.rates import Rate, is_strict
 from backwave_django.jobs.runtime.parameters import Parameters
-from backwave_django.jobs.validators import as_name, check_key
+from backwave_django.jobs.validators import check_key, key_value_to_string
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +54,7 @@ class Limit:
     rate: str | None = None
     by: str | Callable[..., str | int | UUID | None] | None = field(default=None, kw_only=True)
     strict: bool = field(default=False, kw_only=True)
-    cap: Cap = field(init=False, repr=False, compare=False)
+    cap: LimitSpec = field(init=False, repr=False, compare=False)
     #: Whether the numbers belong to the job type, whatever its keys are.
     is_by_job_type: bool = field(default=False, init=False, repr=False)
 
@@ -58,9 +68,9 @@ class Limit:
         if self.number is None and self.rate is None:
             raise InvalidOption("limit", self.number, "pass a number, a rate=, or both")
         if self.number is not None and (
-            type(self.number) is not int or not 1 <= self.number <= MAX_CAP
+            type(self.number) is not int or not 1 <= self.number <= MAX_CONCURRENCY_LIMIT
         ):
-            hint = f"must be a whole number from 1 to {MAX_CAP:,}"
+            hint = f"must be a whole number from 1 to {MAX_CONCURRENCY_LIMIT:,}"
             raise InvalidOption("limit", self.number, hint)
         if type(self.strict) is not bool:
             raise InvalidOption("strict", self.strict, "must be True or False")
@@ -68,7 +78,7 @@ class Limit:
             raise InvalidOption("strict", self.strict, "applies only to a rate: pass rate= too")
         rate = None if self.rate is None else Rate.parse(self.rate, strict=self.strict)
         object.__setattr__(self, "strict", is_strict(rate))
-        object.__setattr__(self, "cap", Cap(self.number, rate))
+        object.__setattr__(self, "cap", LimitSpec(self.number, rate))
 
     @property
     def numbers(self) -> str:
@@ -89,9 +99,9 @@ class Limit:
         if self.by is None:
             return self.key
         hint = "the value of by= must be a string, an integer, a UUID or None"
-        name = as_name("limit", parameters.evaluate(self.by, args, kwargs), hint=hint)
+        name = key_value_to_string("limit", parameters.evaluate(self.by, args, kwargs), hint=hint)
         if name is not None and self.is_by_job_type:
-            name = literal_key(name)
+            name = escape_queue_like_key(name)
         return None if name is None else _validate_limit_key(f"{self.key[:-1]}{name}")
 
 
@@ -105,8 +115,8 @@ def check_limits(value: object, name: str) -> Limit | tuple[Limit, ...] | None:
     if not isinstance(value, list | tuple) or not all(isinstance(limit, Limit) for limit in value):
         raise InvalidOption(name, value, "must be a backwave.Limit(key, number), or a list of them")
     keys = [limit.key for limit in value]
-    if len(keys) > MAX_LIMITS_OF_JOB:
-        hint = f"must have at most {MAX_LIMITS_OF_JOB} limits, not {len(keys)}"
+    if len(keys) > MAX_LIMITS_PER_JOB:
+        hint = f"must have at most {MAX_LIMITS_PER_JOB} limits, not {len(keys)}"
         raise InvalidOption(name, keys, hint)
     if len(keys) <= 1:
         return value[0] if value else None
@@ -115,7 +125,7 @@ def check_limits(value: object, name: str) -> Limit | tuple[Limit, ...] | None:
     for inner, outer in permutations(value, 2):
         if conflict := _describe_limit_conflict(inner, outer):
             raise InvalidOption(name, inner.key, conflict)
-    stored_key((limit, limit.key) for limit in value)
+    join_limit_keys((limit, limit.key) for limit in value)
     return tuple(value)
 
 
@@ -131,12 +141,12 @@ def _describe_limit_conflict(inner: Limit, outer: Limit) -> str | None:
     return None
 
 
-def limits_in(option: Limit | tuple[Limit, ...] | None) -> tuple[Limit, ...]:
+def limits_as_tuple(option: Limit | tuple[Limit, ...] | None) -> tuple[Limit, ...]:
     """Return the validated option ``limit`` as a tuple, which may be empty."""
     return (option,) if isinstance(option, Limit) else option or ()
 
 
-def stored_key(keys: Iterable[tuple[Limit, str | None]]) -> str | None:
+def join_limit_keys(keys: Iterable[tuple[Limit, str | None]]) -> str | None:
     """Join a job's limit keys into the one string that is stored.
 
     Raises ``InvalidOption`` if that string is too long.
@@ -155,7 +165,7 @@ def stored_key(keys: Iterable[tuple[Limit, str | None]]) -> str | None:
     return stored
 
 
-def limit_key_of(
+def compute_limit_key(
     limits: Iterable[Limit],
     parameters: Parameters,
     args: tuple[object, ...],
@@ -165,10 +175,10 @@ def limit_key_of(
 
     Raises ``InvalidOption``.
     """
-    return stored_key((limit, limit.key_of(parameters, args, kwargs)) for limit in limits)
+    return join_limit_keys((limit, limit.key_of(parameters, args, kwargs)) for limit in limits)
 
 
-def keys_by_limit(limits: Sequence[Limit], stored: str | None) -> dict[str, str]:
+def match_stored_keys_to_limits(limits: Sequence[Limit], stored: str | None) -> dict[str, str]:
     """Match a job's ``stored`` limit keys to ``limits``.
 
     The result maps each limit's key or pattern to the stored key that belongs to it.
@@ -176,7 +186,7 @@ def keys_by_limit(limits: Sequence[Limit], stored: str | None) -> dict[str, str]
     key_by_pattern: dict[str, str] = {}
     # A key belongs to the limit that matches it most closely and has no key yet.
     most_specific_first = sorted(limits, key=lambda limit: (limit.by is not None, -len(limit.key)))
-    for key in own_keys(stored):
+    for key in job_limit_keys(stored):
         for limit in most_specific_first:
             if limit.key not in key_by_pattern and limit.covers(key):
                 key_by_pattern[limit.key] = key
@@ -186,7 +196,7 @@ def keys_by_limit(limits: Sequence[Limit], stored: str | None) -> dict[str, str]
 
 def _validate_limit_key(key: object) -> str:
     checked_key = check_key("limit", key, cap=MAX_LIMIT_KEY_CHARS)
-    if queue_of(checked_key) is not None:
+    if parse_queue_key(checked_key) is not None:
         hint = 'set BACKWAVE["LIMITS"] to limit a queue, or use another key'
         raise InvalidOption("limit", checked_key, hint)
     return checked_key

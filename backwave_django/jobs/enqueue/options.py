@@ -12,21 +12,21 @@ from uuid import UUID
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from backwave_django.core import habits
+from backwave_django.core import api_suggestions
 from backwave_django.core.bounds import MAX_PRIORITY, MAX_UNIQUE_KEY_CHARS, MIN_PRIORITY
-from backwave_django.core.durations import ABOVE_ZERO, Duration, as_delay, as_duration
+from backwave_django.core.durations import MIN_POSITIVE_DURATION, Duration, as_delay, as_duration
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import Debounce, EdgeMode, IfDuplicate, IfDuplicateName
 from backwave_django.core.lifecycle.retries import Retry
-from backwave_django.core.settings.validators import whole
-from backwave_django.jobs.enqueue.about import Subject, about_text
+from backwave_django.core.settings.validators import integer_validator
+from backwave_django.jobs.enqueue.about import AboutSubject, format_about_subject
 from backwave_django.jobs.handles import JobHandle
-from backwave_django.jobs.ids import as_id
+from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.jobs.tags import TagValue, validate_tags
 from backwave_django.jobs.validators import (
     check_attempts,
+    check_enum_member,
     check_key,
-    check_member,
     check_queue,
     check_retry,
     validate_instant,
@@ -52,7 +52,7 @@ class OptionValues(TypedDict, total=False):
     if_duplicate: IfDuplicate | IfDuplicateName | None
     after: JobHandle | UUID | Sequence[JobHandle | UUID] | None
     after_mode: EdgeMode | str | None
-    about: Subject | None
+    about: AboutSubject | None
 
 
 class UniqueRule(Struct, frozen=True):
@@ -82,14 +82,16 @@ class Options(Struct, frozen=True, kw_only=True):
     after_mode: EdgeMode = EdgeMode.ON_SUCCESS
     about: str | None = None
 
-    def with_(self, options: OptionValues, rule: UniqueRule | None = None) -> Options:
+    def merged_with(self, options: OptionValues, rule: UniqueRule | None = None) -> Options:
         """Return a copy with the ``options`` options added or replaced. Raises ``InvalidOption``.
 
         ``rule`` holds the job type's options for unique keys.
         """
         values = {name: value for name, value in options.items() if value is not None}
         for name in values.keys() - _FIELD_AND_CHECK_BY_OPTION.keys():
-            hint = habits.not_an_option(name, _FIELD_AND_CHECK_BY_OPTION, habits.ENQUEUE_OPTIONS)
+            hint = api_suggestions.unknown_option_hint(
+                name, _FIELD_AND_CHECK_BY_OPTION, api_suggestions.ENQUEUE_OPTION_SUGGESTIONS
+            )
             raise InvalidOption(name, values[name], hint)
         if "delay" in values and "due_at" in values:
             hint = "cannot be combined with delay: pass one of them"
@@ -107,12 +109,12 @@ class Options(Struct, frozen=True, kw_only=True):
         if "tags" in changes:
             merged = replace(merged, tags={**self.tags, **merged.tags})
         _reject_ineffective_options(merged, values, rule)
-        if merged.after and merged.policy(rule) is IfDuplicate.WAIT:
+        if merged.after and merged.resolve_if_duplicate(rule) is IfDuplicate.WAIT:
             hint = "cannot be combined with debounce or if_duplicate='wait': enqueue from that job"
             raise InvalidOption("after", [str(parent) for parent in merged.after], hint)
         return merged
 
-    def policy(self, rule: UniqueRule | None) -> IfDuplicate:
+    def resolve_if_duplicate(self, rule: UniqueRule | None) -> IfDuplicate:
         """Return the ``if_duplicate`` policy that applies.
 
         A policy in these options overrides the job type's.
@@ -131,7 +133,7 @@ class Options(Struct, frozen=True, kw_only=True):
         )
         return tuple((parent, self.after_mode) for parent in dict.fromkeys(ids))
 
-    def one_off(self) -> str | None:
+    def one_off_option(self) -> str | None:
         """Return the name of a given option that schedules do not support, or ``None``."""
         unschedulable_options = {
             "delay": self.due,
@@ -169,7 +171,7 @@ class Options(Struct, frozen=True, kw_only=True):
 
 NO_OPTIONS: Final = Options()
 _DEBOUNCE_CONFLICT_HINT: Final = "cannot be combined with debounce: remove one of them"
-_CHECK_PRIORITY_RANGE: Final = whole(minimum=MIN_PRIORITY, maximum=MAX_PRIORITY)
+_CHECK_PRIORITY_RANGE: Final = integer_validator(minimum=MIN_PRIORITY, maximum=MAX_PRIORITY)
 
 
 def check_priority(value: object) -> int:
@@ -183,12 +185,12 @@ def check_priority(value: object) -> int:
 def _check_deadline(value: object) -> timedelta | datetime:
     if isinstance(value, datetime):
         return validate_instant("deadline", value)
-    return as_delay(value, option="deadline", minimum=ABOVE_ZERO)
+    return as_delay(value, option="deadline", minimum=MIN_POSITIVE_DURATION)
 
 
 def check_timeout(value: object) -> timedelta:
     """Return a valid timeout as a ``timedelta``. Raises ``InvalidOption``."""
-    return as_duration(value, option="timeout", minimum=ABOVE_ZERO)
+    return as_duration(value, option="timeout", minimum=MIN_POSITIVE_DURATION)
 
 
 def _add_duration(option: str, start: datetime, duration: timedelta) -> datetime:
@@ -203,7 +205,7 @@ def check_unique(value: object) -> str:
     return check_key("unique", value, cap=MAX_UNIQUE_KEY_CHARS)
 
 
-def unique_rule(
+def build_unique_rule(
     unique: object, *, if_duplicate: object, debounce: object, max_wait: object
 ) -> UniqueRule | None:
     """Validate a job type's options for unique keys.
@@ -223,10 +225,10 @@ def unique_rule(
     key = unique if callable(unique) else check_unique(unique)
     if debounce is None:
         on_duplicate = IfDuplicate.ALLOW_AFTER_FAILURE if if_duplicate is None else if_duplicate
-        return UniqueRule(key, check_member(IfDuplicate, on_duplicate, "if_duplicate"))
+        return UniqueRule(key, check_enum_member(IfDuplicate, on_duplicate, "if_duplicate"))
     if if_duplicate is not None:
         raise InvalidOption("if_duplicate", if_duplicate, _DEBOUNCE_CONFLICT_HINT)
-    quiet_period = as_duration(debounce, option="debounce", minimum=ABOVE_ZERO)
+    quiet_period = as_duration(debounce, option="debounce", minimum=MIN_POSITIVE_DURATION)
     max_delay = (
         None if max_wait is None else as_duration(max_wait, option="max_wait", minimum=quiet_period)
     )
@@ -240,7 +242,10 @@ def _as_list(value: object) -> Sequence[object]:
 def validate_after(value: object) -> tuple[UUID, ...]:
     """Return the ids of the jobs to wait for, each once. Raises ``InvalidOption``."""
     parents = _as_list(value)
-    ids = [parent.id if isinstance(parent, JobHandle) else as_id(parent) for parent in parents]
+    ids = [
+        parent.id if isinstance(parent, JobHandle) else parse_id_or_none(parent)
+        for parent in parents
+    ]
     if None not in ids:
         return tuple(dict.fromkeys(filter(None, ids)))
     raise InvalidOption("after", value, "must be a list of job handles or job IDs (UUID)")
@@ -257,10 +262,13 @@ _FIELD_AND_CHECK_BY_OPTION: Final[dict[str, tuple[str, Callable[[Any], Any]]]] =
     "max_attempts": ("max_attempts", check_attempts),
     "timeout": ("timeout", check_timeout),
     "unique": ("unique", check_unique),
-    "if_duplicate": ("if_duplicate", partial(check_member, IfDuplicate, option="if_duplicate")),
+    "if_duplicate": (
+        "if_duplicate",
+        partial(check_enum_member, IfDuplicate, option="if_duplicate"),
+    ),
     "after": ("after", validate_after),
-    "after_mode": ("after_mode", partial(check_member, EdgeMode, option="after_mode")),
-    "about": ("about", about_text),
+    "after_mode": ("after_mode", partial(check_enum_member, EdgeMode, option="after_mode")),
+    "about": ("about", format_about_subject),
 }
 
 

@@ -9,13 +9,13 @@ from uuid import UUID
 
 from backwave_django.core.bounds import MAX_SHARE_CHARS
 from backwave_django.jobs.runtime.parameters import Parameters
-from backwave_django.jobs.validators import as_name, check_key
+from backwave_django.jobs.validators import check_key, key_value_to_string
 
 #: A parameter whose value is the share, or a function that returns it.
 Share: TypeAlias = "str | Callable[..., str | int | UUID | None]"
 
 
-def share_of(
+def compute_share(
     share: Share, parameters: Parameters, args: tuple[Any, ...], kwargs: Mapping[str, Any]
 ) -> str:
     """Return the share of a job with these arguments, or ``""`` if it has none.
@@ -23,5 +23,7 @@ def share_of(
     Raises ``InvalidOption``.
     """
     value = parameters.evaluate(share, args, kwargs)
-    name = as_name("share", value, hint="must be a text, a whole number, a UUID or None")
+    name = key_value_to_string(
+        "share", value, hint="must be a text, a whole number, a UUID or None"
+    )
     return check_key("share", name, cap=MAX_SHARE_CHARS) if name else ""

@@ -7,15 +7,15 @@ from dataclasses import dataclass, field
 from inspect import currentframe
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol
 
-from backwave_django.core import habits
+from backwave_django.core import api_suggestions
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import IfDuplicate, NewJob
-from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
 from backwave_django.jobs.handles import JobHandle, R_co
 from backwave_django.jobs.payload.extended_types import SECRET_TAG
-from backwave_django.jobs.runtime.context import runs_event_loop
-from backwave_django.jobs.tags import carrier
+from backwave_django.jobs.runtime.context import is_event_loop_running
+from backwave_django.jobs.tags import carry_hooks
 
 
 class _JobTypeWithOptions(Protocol):
@@ -33,18 +33,22 @@ class _JobTypeWithOptions(Protocol):
     def takes(self, parameter: str) -> bool: ...
     def one_off_option(self) -> str | None: ...
     def new_job(
-        self, args: tuple[Any, ...], kwargs: Mapping[str, Any], *, carries: bool = True
+        self,
+        args: tuple[Any, ...],
+        kwargs: Mapping[str, Any],
+        *,
+        include_carried_values: bool = True,
     ) -> NewJob: ...
     def enqueue(self, *args: Any, **kwargs: Any) -> JobHandle: ...
 
 
-def _owner() -> str | None:
+def _get_owning_tenant() -> str | None:
     """Return the tenant that a new signature belongs to.
 
     That is the current tenant, but ``None`` during an import, because a module belongs to no
     tenant.
     """
-    tenant = carrier.tenant()
+    tenant = carry_hooks.tenant()
     return None if tenant is None or is_importing() else tenant
 
 
@@ -56,7 +60,7 @@ def is_importing() -> bool:
     return frame is not None
 
 
-@habits.explaining(habits.SIGNATURE)
+@api_suggestions.suggest_on_attribute_error(api_suggestions.SIGNATURE_ATTRIBUTE_SUGGESTIONS)
 @dataclass(frozen=True, slots=True)
 class Signature(Generic[R_co]):
     """A job type with arguments, such as ``cleanup.s(30)``, that you can enqueue many times.
@@ -69,7 +73,9 @@ class Signature(Generic[R_co]):
     caller: _JobTypeWithOptions
     args: tuple[Any, ...] = field(repr=False)
     kwargs: Mapping[str, Any] = field(repr=False)
-    _tenant: str | None = field(default_factory=_owner, init=False, repr=False, compare=False)
+    _tenant: str | None = field(
+        default_factory=_get_owning_tenant, init=False, repr=False, compare=False
+    )
 
     def enqueue(self) -> JobHandle[R_co]:
         """Enqueue one job with these arguments. See ``BoundOptions.enqueue``."""
@@ -91,10 +97,10 @@ class Signature(Generic[R_co]):
 
     def _check_same_tenant(self) -> None:
         """Raise ``InvalidOption`` if this signature was created in another tenant."""
-        if self._tenant is None or (current_tenant := carrier.tenant()) == self._tenant:
+        if self._tenant is None or (current_tenant := carry_hooks.tenant()) == self._tenant:
             return
         if (
-            current_tenant is None and runs_event_loop()
+            current_tenant is None and is_event_loop_running()
         ):  # The connections of an event loop have no tenant.
             return
         tenant_label = "the public schema" if current_tenant is None else repr(current_tenant)
@@ -131,20 +137,20 @@ class Signature(Generic[R_co]):
         self,
         name: str | None,
         *,
-        rule: Rule,
+        rule: ScheduleRule,
         catch_up: CatchUp,
         no_overlap: bool,
-        carries: bool = False,
+        include_carried_values: bool = False,
     ) -> ScheduleSpec:
         """Return a schedule that runs this call. Its ``name`` defaults to the job name.
 
-        With ``carries``, its jobs get the current values of ``CARRY``. Raises the errors of
-        ``enqueue`` for arguments that do not fit or cannot be stored.
+        With ``include_carried_values``, its jobs get the current values of ``CARRY``. Raises the
+        errors of ``enqueue`` for arguments that do not fit or cannot be stored.
         """
         job = (
             self.new_job()
-            if carries
-            else self.caller.new_job(self.args, self.kwargs, carries=False)
+            if include_carried_values
+            else self.caller.new_job(self.args, self.kwargs, include_carried_values=False)
         )
         if SECRET_TAG in job.payload:  # Each migrate or save would change its ciphertext.
             hint = "a schedule cannot have secret arguments: let the job function look them up"

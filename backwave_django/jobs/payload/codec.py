@@ -30,9 +30,14 @@ from django.db.models import Choices
 from backwave_django.core.bounds import MAX_OUTPUT_BYTES, MAX_PAYLOAD_BYTES
 from backwave_django.core.errors import PayloadTooLarge, UndecodablePayload
 from backwave_django.core.lifecycle.observers import OutcomeEvent
-from backwave_django.core.texts import flaw
+from backwave_django.core.strings import describe_unstorable_char
 from backwave_django.jobs.payload import extended_types as tags
-from backwave_django.jobs.payload.errors import Overflow, ValueRefused, refusal_of, step_into
+from backwave_django.jobs.payload.errors import (
+    SizeLimitExceeded,
+    ValueRefused,
+    format_key_path_segment,
+    unsupported_type_error,
+)
 
 # Deep enough for any real document. A tuple takes two levels of JSON, so this stays well below
 # the 1,000 levels of the interpreter's stack and of SQLite's JSON functions; it also ends the
@@ -41,17 +46,17 @@ MAX_DEPTH: Final = 200
 
 #: In a dict of arguments by name, the key for those that have no name: ``*args`` and
 #: positional-only arguments.
-UNNAMED: Final = "*"
+UNNAMED_ARGS_KEY: Final = "*"
 _REQUIRED_PAYLOAD_KEYS: Final = {"args", "kwargs"}
 #: How many arguments a caller passed by position. It is stored only on request.
 _POSITIONAL_COUNT_KEY: Final = "positional"
 #: Stored under ``_POSITIONAL_COUNT_KEY`` if the call does not fit the signature, because a
 #: decorator changes it.
-UNBOUND: Final = -1
+UNBOUND_CALL_MARKER: Final = -1
 #: The rest of a Celery message, as one string. No page shows it, because it repeats the arguments.
-MESSAGE: Final = "message"
+CELERY_MESSAGE_KEY: Final = "message"
 #: The keys that a call may have beside its arguments.
-BESIDE_CALL: Final = frozenset({_POSITIONAL_COUNT_KEY, MESSAGE})
+EXTRA_PAYLOAD_KEYS: Final = frozenset({_POSITIONAL_COUNT_KEY, CELERY_MESSAGE_KEY})
 
 _JsonWriter: TypeAlias = Callable[[Any, int, int], str]
 
@@ -71,20 +76,22 @@ def encode(value: object, *, where: str, limit: int = MAX_OUTPUT_BYTES) -> str:
         )
     except ValueRefused as error:
         raise error.error(where) from None
-    except Overflow as overflow:
+    except SizeLimitExceeded as overflow:
         raise PayloadTooLarge(where, limit + overflow.excess, limit) from None
 
 
-def encode_exact(value: object, write_odd: tags.WriteOdd, *, where: str, limit: int) -> str:
+def encode_with_fallback(
+    value: object, fallback_writer: tags.FallbackWriter, *, where: str, limit: int
+) -> str:
     """Encode ``value`` as ``encode`` does, with a fallback encoder.
 
-    ``write_odd`` gets to encode Django's choices and unsupported types.
+    ``fallback_writer`` gets to encode Django's choices and unsupported types.
     """
-    token = tags.write_odd.set(write_odd)
+    token = tags.fallback_writer.set(fallback_writer)
     try:
         return encode(value, where=where, limit=limit)
     finally:
-        tags.write_odd.reset(token)
+        tags.fallback_writer.reset(token)
 
 
 def encode_output(value: object) -> str | None:
@@ -107,26 +114,27 @@ def encode_call(
 
     ``names`` are the parameters' names in order, for the paths in errors; a positional argument
     beyond them goes by its number, from 1. ``positional`` is how many arguments the caller passed
-    by position, for ``call_as_given``. Raises ``UnserializableValue`` and ``PayloadTooLarge``.
+    by position, for ``decode_call_as_passed``. Raises ``UnserializableValue`` and
+    ``PayloadTooLarge``.
     """
     encoded_args: list[str] = []
     bytes_left = MAX_PAYLOAD_BYTES
     extra_fields = "" if positional is None else f',"{_POSITIONAL_COUNT_KEY}":{positional}'
     if message is not None:
-        extra_fields += f',"{MESSAGE}":{_quote_json_string(message)}'
+        extra_fields += f',"{CELERY_MESSAGE_KEY}":{_quote_json_string(message)}'
     try:
         for value in args:
             encoded_args.append(
                 _WRITERS_BY_TYPE.get(type(value), _write_unregistered_type)(value, 0, bytes_left)
             )
             if (bytes_left := bytes_left - len(encoded_args[-1])) < 0:
-                raise Overflow(-bytes_left)  # noqa: TRY301 - as the writers do
+                raise SizeLimitExceeded(-bytes_left)  # noqa: TRY301 - as the writers do
         keywords = _encode_keywords(kwargs, bytes_left) if kwargs else "{}"
         text = f'{{"args":[{",".join(encoded_args)}],"kwargs":{keywords}{extra_fields}}}'
         return _check_byte_limit(text, MAX_PAYLOAD_BYTES)
     except ValueRefused as error:
-        raise error.error(_argument(len(encoded_args), names)) from None
-    except Overflow as overflow:
+        raise error.error(_describe_argument(len(encoded_args), names)) from None
+    except SizeLimitExceeded as overflow:
         size = MAX_PAYLOAD_BYTES + overflow.excess
         raise PayloadTooLarge("the payload", size, MAX_PAYLOAD_BYTES) from None
 
@@ -134,7 +142,7 @@ def encode_call(
 def _check_byte_limit(text: str, limit: int) -> str:
     # A character is at most four bytes, so short strings need no counting.
     if len(text) * 4 > limit and (size := len(text.encode())) > limit:
-        raise Overflow(size - limit)
+        raise SizeLimitExceeded(size - limit)
     return text
 
 
@@ -163,24 +171,26 @@ def decode_call(text: object) -> tuple[tuple[object, ...], dict[str, object]]:
 
     Raises ``UndecodablePayload`` also for JSON that is not the arguments of a call.
     """
-    args, kwargs, _ = decode_positions(text)
+    args, kwargs, _ = decode_call_with_positional_count(text)
     return args, kwargs
 
 
-def call_as_given(text: object) -> tuple[list[object], dict[str, object]]:
+def decode_call_as_passed(text: object) -> tuple[list[object], dict[str, object]]:
     """Return a payload's args and kwargs, split as the caller originally passed them."""
-    args, kwargs, positional_count = decode_positions(text)
+    args, kwargs, positional_count = decode_call_with_positional_count(text)
     names = list(kwargs)[: max(0, positional_count - len(args))]
     return [*args, *(kwargs.pop(name) for name in names)], kwargs
 
 
-def decode_positions(text: object) -> tuple[tuple[object, ...], dict[str, object], int]:
+def decode_call_with_positional_count(
+    text: object,
+) -> tuple[tuple[object, ...], dict[str, object], int]:
     """Decode a payload into its args, its kwargs and a positional count.
 
     The count is how many arguments the caller passed by position.
     """
     payload = decode(text)
-    if isinstance(payload, dict) and payload.keys() - BESIDE_CALL == _REQUIRED_PAYLOAD_KEYS:
+    if isinstance(payload, dict) and payload.keys() - EXTRA_PAYLOAD_KEYS == _REQUIRED_PAYLOAD_KEYS:
         args, kwargs, positional_count = (
             payload["args"],
             payload["kwargs"],
@@ -195,7 +205,7 @@ def decode_positions(text: object) -> tuple[tuple[object, ...], dict[str, object
     raise UndecodablePayload('expected an object of "args" (a list) and "kwargs" (an object)')
 
 
-def _argument(index: int, names: Sequence[str]) -> str:
+def _describe_argument(index: int, names: Sequence[str]) -> str:
     return f"argument {names[index]!r}" if index < len(names) else f"argument {index + 1}"
 
 
@@ -212,7 +222,7 @@ def _encode_keywords(kwargs: Mapping[str, object], bytes_left: int) -> str:
             raise error.error(f"argument {name!r}") from None
         pairs.append(f"{key}:{text}")
         if (bytes_left := bytes_left - len(pairs[-1])) < 0:
-            raise Overflow(-bytes_left)
+            raise SizeLimitExceeded(-bytes_left)
     return _join_json_object(pairs)
 
 
@@ -226,8 +236,8 @@ def _write_bool(value: bool, _depth: int, _bytes_left: int) -> str:  # noqa: FBT
 
 def _write_str(value: str, _depth: int, bytes_left: int) -> str:
     if len(value) > bytes_left:
-        raise Overflow(len(value) - bytes_left)
-    if (problem := flaw(value)) is not None:
+        raise SizeLimitExceeded(len(value) - bytes_left)
+    if (problem := describe_unstorable_char(value)) is not None:
         raise ValueRefused(f"the text has {problem}", "pass text without it, or bytes")
     return _quote_json_string(value)
 
@@ -240,12 +250,12 @@ def _write_sequence(values: list[object] | tuple[object, ...], depth: int, bytes
             write = _WRITERS_BY_TYPE.get(type(value), _write_unregistered_type)
             encoded_items.append(text := write(value, depth + 1, bytes_left))
             if (bytes_left := bytes_left - len(text)) < 0:
-                raise Overflow(-bytes_left)
+                raise SizeLimitExceeded(-bytes_left)
     except ValueRefused as error:
         error.steps.append(f"[{len(encoded_items)}]")
         raise
     array = f"[{','.join(encoded_items)}]"
-    return array if type(values) is list else tags.tagged("tuple", array)
+    return array if type(values) is list else tags.wrap_in_tag("tuple", array)
 
 
 def _write_dict(values: dict[object, object], depth: int, bytes_left: int) -> str:
@@ -258,11 +268,11 @@ def _write_dict(values: dict[object, object], depth: int, bytes_left: int) -> st
                 value, depth + 1, bytes_left
             )
         except ValueRefused as error:
-            error.steps.append(step_into(str.__str__(key)))
+            error.steps.append(format_key_path_segment(str.__str__(key)))
             raise
         pairs.append(f"{encoded_key}:{text}")
         if (bytes_left := bytes_left - len(pairs[-1])) < 0:
-            raise Overflow(-bytes_left)
+            raise SizeLimitExceeded(-bytes_left)
     return _join_json_object(pairs)
 
 
@@ -273,7 +283,7 @@ def _join_json_object(pairs: list[str]) -> str:
 
 
 def _write_event(event: OutcomeEvent, depth: int, bytes_left: int) -> str:
-    return tags.tagged("event", _write_dict(tags.fields_of_event(event), depth, bytes_left))
+    return tags.wrap_in_tag("event", _write_dict(tags.event_to_dict(event), depth, bytes_left))
 
 
 def _write_dict_key(key: Any, bytes_left: int = MAX_PAYLOAD_BYTES) -> str:
@@ -283,8 +293,8 @@ def _write_dict_key(key: Any, bytes_left: int = MAX_PAYLOAD_BYTES) -> str:
         raise ValueRefused(f"a key is of type {type(key).__name__}", "use keys of type str")
     text = str.__str__(key)
     if len(text) > bytes_left:
-        raise Overflow(len(text) - bytes_left)
-    if (problem := flaw(text)) is not None:
+        raise SizeLimitExceeded(len(text) - bytes_left)
+    if (problem := describe_unstorable_char(text)) is not None:
         raise ValueRefused(f"the key {reprlib.repr(text)} has {problem}", "use keys without it")
     return _quote_json_string(text)
 
@@ -295,7 +305,7 @@ _write_argument_name = lru_cache(maxsize=4096, typed=True)(_write_dict_key)
 
 
 def _write_unregistered_type(value: Any, depth: int, bytes_left: int) -> str:
-    if (write := tags.write_odd.get()) and (text := write(value)) is not None:
+    if (write := tags.fallback_writer.get()) and (text := write(value)) is not None:
         return text
     if _is_plain_django_choice(value):
         return _WRITERS_BY_TYPE.get(type(value.value), _write_unregistered_type)(
@@ -307,11 +317,11 @@ def _write_unregistered_type(value: Any, depth: int, bytes_left: int) -> str:
     if type(value).__module__ == "freezegun.api" and isinstance(value, date):
         write_date: _JsonWriter = tags.write_datetime if hasattr(value, "hour") else tags.write_date
         return write_date(value, depth, bytes_left)
-    raise refusal_of(type(value))
+    raise unsupported_type_error(type(value))
 
 
 def _is_plain_django_choice(value: object) -> bool:
-    return issubclass(type(value), Choices) and tags.write_odd.get() is None
+    return issubclass(type(value), Choices) and tags.fallback_writer.get() is None
 
 
 def _is_string_type(value_type: type) -> bool:
@@ -347,15 +357,15 @@ _WRITERS_BY_TYPE: Final[dict[type, _JsonWriter]] = {
     UUID: tags.write_uuid,
     bytes: tags.write_bytes,
     OutcomeEvent: _write_event,
-    tags.NotedInt: tags.write_noted_int,
+    tags.IntWithMetadata: tags.write_int_with_metadata,
     tags.Secret: tags.write_secret,
 }
 
 _PLAIN_DECODER: Final = json.JSONDecoder(
-    parse_constant=_reject_non_finite_constant, parse_float=tags.finite_float
+    parse_constant=_reject_non_finite_constant, parse_float=tags.parse_finite_float
 )
 _TAGGED_DECODER: Final = json.JSONDecoder(
     parse_constant=_reject_non_finite_constant,
-    parse_float=tags.finite_float,
-    object_pairs_hook=tags.restore,
+    parse_float=tags.parse_finite_float,
+    object_pairs_hook=tags.decode_tagged_object,
 )

@@ -7,7 +7,7 @@ from math import isfinite
 from typing import Any
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.texts import trim
+from backwave_django.core.strings import strip_invisible
 
 
 def read_json(document: str | bytes, *, option: str) -> Any:
@@ -18,10 +18,10 @@ def read_json(document: str | bytes, *, option: str) -> Any:
     """
     try:
         text = document if isinstance(document, str) else document.decode(detect_encoding(document))
-        if not trim(text):
+        if not strip_invisible(text):
             raise ValueError("it is empty")  # noqa: TRY301 - a cause like the others
         return json.loads(
-            trim(text),
+            strip_invisible(text),
             object_pairs_hook=_build_dict_without_duplicates,
             parse_float=_parse_finite_float,
             parse_constant=_parse_finite_float,

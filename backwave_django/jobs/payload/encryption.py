@@ -18,11 +18,11 @@ if TYPE_CHECKING:
     from cryptography.fernet import MultiFernet
 
 
-class NoKey(Exception):
+class NoDecryptionKey(Exception):
     """None of this process's ``SECRET_KEYS`` decrypts a value."""
 
 
-def cipher() -> MultiFernet:
+def get_cipher() -> MultiFernet:
     """Return the cipher for ``SECRET_KEYS``.
 
     Raises ``ConfigurationError`` if there are no keys.
@@ -50,24 +50,26 @@ def _build_cipher(keys: tuple[bytes, ...]) -> MultiFernet:
 def encrypt(value: object, *, where: str, limit: int = MAX_PAYLOAD_BYTES) -> Secret:
     """Encode and encrypt ``value``.
 
-    Raises the same errors as ``encode`` and ``cipher``.
+    Raises the same errors as ``encode`` and ``get_cipher``.
     """
     if isinstance(value, Secret):  # an argument of another job
         return value
-    return Secret(cipher().encrypt(encode(value, where=where, limit=limit).encode()).decode())
+    return Secret(get_cipher().encrypt(encode(value, where=where, limit=limit).encode()).decode())
 
 
 def decrypt(value: Any) -> Any:
-    """Return a ``Secret`` decrypted, and any other value unchanged. Raises ``NoKey``."""
+    """Return a ``Secret`` decrypted, and any other value unchanged. Raises ``NoDecryptionKey``."""
     if not isinstance(value, Secret):
         return value
     try:
-        fernet = cipher()
+        fernet = get_cipher()
     except ConfigurationError as error:
-        raise NoKey(str(error)) from None
+        raise NoDecryptionKey(str(error)) from None
     from cryptography.fernet import InvalidToken  # noqa: PLC0415
 
     try:
         return decode(fernet.decrypt(value.token.encode()).decode())
     except InvalidToken:
-        raise NoKey('no key in BACKWAVE["SECRET_KEYS"] decrypts its secret arguments') from None
+        raise NoDecryptionKey(
+            'no key in BACKWAVE["SECRET_KEYS"] decrypts its secret arguments'
+        ) from None

@@ -19,7 +19,7 @@ from django.utils.functional import LazyObject, Promise
 
 from backwave_django.core.errors import UnserializableValue
 
-ACCEPTED: Final = (
+ACCEPTED_TYPES_HINT: Final = (
     "pass None, bool, int, float, str, list, tuple, dict, datetime, date, time, timedelta, "
     "Decimal, UUID or bytes"
 )
@@ -55,10 +55,12 @@ class ValueRefused(Exception):
 
         The path in that error starts with ``where``.
         """
-        return UnserializableValue(_path(where, self.steps[::-1]), self.problem, self.hint)
+        return UnserializableValue(
+            _format_value_path(where, self.steps[::-1]), self.problem, self.hint
+        )
 
 
-class Overflow(Exception):
+class SizeLimitExceeded(Exception):
     """A value that needs at least ``excess`` more bytes than the limit allows."""
 
     def __init__(self, excess: int) -> None:
@@ -66,7 +68,7 @@ class Overflow(Exception):
         self.excess = excess
 
 
-def refusal_of(value_type: type) -> ValueRefused:
+def unsupported_type_error(value_type: type) -> ValueRefused:
     """Return the error for a value of the unsupported type ``value_type``, with a hint."""
     hint = next(
         (hint for matches, hint in _HINTS_BY_TYPE_PREDICATE if matches(value_type)), None
@@ -74,14 +76,14 @@ def refusal_of(value_type: type) -> ValueRefused:
     return ValueRefused(f"a value of type {value_type.__name__} cannot be stored", hint)
 
 
-def step_into(key: str) -> str:
+def format_key_path_segment(key: str) -> str:
     """Return a dict key as a part of an error's path: ``.name`` or ``['some key']``."""
     if key.isidentifier() and len(key) <= _MAX_KEY_CHARS_SHOWN:
         return f".{key}"
     return f"[{reprlib.repr(key)}]"
 
 
-def _path(where: str, segments: Sequence[str]) -> str:
+def _format_value_path(where: str, segments: Sequence[str]) -> str:
     if not segments:
         return where
     if len(segments) > _MAX_PATH_SEGMENTS_SHOWN:
@@ -95,7 +97,7 @@ def _suggest_supported_type(value_type: type) -> str:
         (supported for supported in _SUPPORTED_BASE_TYPES if issubclass(value_type, supported)),
         None,
     )
-    return ACCEPTED if base is None else f"pass a plain {base.__name__}"
+    return ACCEPTED_TYPES_HINT if base is None else f"pass a plain {base.__name__}"
 
 
 def _subclass_predicate(*types: type) -> Callable[[type], bool]:

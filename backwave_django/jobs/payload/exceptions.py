@@ -24,8 +24,8 @@ from django.utils.safestring import SafeString
 
 from backwave_django.core.bounds import MAX_MESSAGE_CHARS
 from backwave_django.core.errors import PayloadTooLarge, UndecodablePayload, UnserializableValue
-from backwave_django.core.texts import make_storable
-from backwave_django.jobs.payload.codec import decode, encode, encode_exact
+from backwave_django.core.strings import make_storable
+from backwave_django.jobs.payload.codec import decode, encode, encode_with_fallback
 
 T = TypeVar("T")
 
@@ -37,9 +37,11 @@ _MAX_NESTED_VALUES: Final = 2_000
 _MAX_NESTING_DEPTH: Final = 12
 #: The attribute that holds the keys under which an exception is saved. A table of the exceptions
 #: themselves would keep their frames alive.
-MARK: Final = "_backwave_mark"
+SAVED_KEYS_ATTRIBUTE: Final = "_backwave_mark"
 #: Attributes that the class makes by itself, or that only serve tracebacks and finalizers.
-_SKIPPED_ATTRIBUTES: Final = frozenset({MARK, "__weakref__", "__suppress_context__"})
+_SKIPPED_ATTRIBUTES: Final = frozenset(
+    {SAVED_KEYS_ATTRIBUTE, "__weakref__", "__suppress_context__"}
+)
 _SKIPPED_HTTP_ERROR_ATTRIBUTES: Final = _SKIPPED_ATTRIBUTES | {"_closer", "file"}
 
 
@@ -64,7 +66,7 @@ def decode_exception(text: str) -> tuple[Exception, list[str]]:
     """
     lost: list[str] = []
     try:
-        return _build(decode(text), lost), lost
+        return _rebuild_exception(decode(text), lost), lost
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         raise UndecodablePayload(f"not an exception: {error!r}") from error
 
@@ -177,7 +179,7 @@ def _deserialize_nested_value(packed: list[Any], owner: Exception, lost: list[st
     if kind == "self":
         return owner
     if kind == "error":
-        return _build(content, lost)
+        return _rebuild_exception(content, lost)
     if kind in {"list", "tuple", "set", "frozenset", "dict", "headers"}:
         content = [_deserialize_nested_value(item, owner, lost) for item in content]
     return _DESERIALIZERS_BY_KIND[kind](content)
@@ -202,7 +204,7 @@ _DESERIALIZERS_BY_KIND: Final[dict[str, Callable[[Any], object]]] = {
 
 def _can_encode(value: object, *, limit: int = _MAX_VALUE_BYTES) -> bool:
     try:
-        encode_exact(value, lambda _unsupported: None, where="exception", limit=limit)
+        encode_with_fallback(value, lambda _unsupported: None, where="exception", limit=limit)
     except (PayloadTooLarge, UnserializableValue):
         return False
     return True
@@ -221,7 +223,7 @@ class _EmptyBody(BytesIO):
         """Stay open, so that the job can still call ``read()``."""
 
 
-def _build(serialized: Any, lost: list[str]) -> Exception:
+def _rebuild_exception(serialized: Any, lost: list[str]) -> Exception:
     error_class, args = (
         _find_subclass_by_name(Exception, serialized["module"], serialized["class"]),
         serialized["args"],
@@ -230,7 +232,7 @@ def _build(serialized: Any, lost: list[str]) -> Exception:
         values = args if isinstance(index_or_name, int) else serialized["attributes"]
         values[index_or_name] = _find_subclass_by_name(Enum, module, name)(value)
     if serialized["members"]:
-        args = [args[0], [_build(member, lost) for member in serialized["members"]]]
+        args = [args[0], [_rebuild_exception(member, lost) for member in serialized["members"]]]
     try:
         error = error_class(*args)
     except Exception:  # Its constructor takes other values than it passes on.

@@ -30,7 +30,7 @@ from zoneinfo import ZoneInfo
 from backwave_django.core.errors import UndecodablePayload
 from backwave_django.core.lifecycle.observers import OutcomeEvent
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.jobs.payload.errors import Overflow, ValueRefused
+from backwave_django.jobs.payload.errors import SizeLimitExceeded, ValueRefused
 
 # 617 digits. The interpreter refuses to convert decimal text of more than 4,300 digits, or of as
 # few as 640 where it is configured so; hexadecimal text has no such limit.
@@ -43,8 +43,10 @@ _SUBSECOND_UTC_OFFSET: Final = re.compile(r"([+-])00:00:00\.(\d{6})$", re.ASCII)
 _DatetimeOrTime = TypeVar("_DatetimeOrTime", datetime, time)
 
 #: Gets each value or zone that the codec would simplify or refuse. It may return the value's text.
-WriteOdd: TypeAlias = Callable[[object], str | None]
-write_odd: Final[ContextVar[WriteOdd | None]] = ContextVar("backwave_write_odd", default=None)
+FallbackWriter: TypeAlias = Callable[[object], str | None]
+fallback_writer: Final[ContextVar[FallbackWriter | None]] = ContextVar(
+    "backwave_write_odd", default=None
+)
 
 #: Pages show ``MASK`` instead of a secret. A payload without ``SECRET_TAG`` has no secret.
 MASK: Final = "********"
@@ -67,7 +69,7 @@ class Secret(str):
         return secret
 
 
-class NotedInt(int):
+class IntWithMetadata(int):
     """An integer that is stored with metadata, its ``note``.
 
     Older releases ignore the metadata.
@@ -85,9 +87,9 @@ class NotedInt(int):
         return instance
 
 
-def write_noted_int(value: NotedInt, _depth: int, _bytes_left: int) -> str:
+def write_int_with_metadata(value: IntWithMetadata, _depth: int, _bytes_left: int) -> str:
     """Return the JSON of an integer together with its extra data (``value.note``)."""
-    return noted("int", f'"{value:#x}"', note=value.note)
+    return wrap_in_tag_with_metadata("int", f'"{value:#x}"', note=value.note)
 
 
 def write_secret(value: Secret, depth: int, _bytes_left: int) -> str:
@@ -97,28 +99,28 @@ def write_secret(value: Secret, depth: int, _bytes_left: int) -> str:
     """
     if depth:
         raise ValueRefused("it is the mask of a secret", "pass it as an argument of its own")
-    return tagged("secret", json.dumps(value.token))
+    return wrap_in_tag("secret", json.dumps(value.token))
 
 
-def tagged(tag: str, json_text: str) -> str:
+def wrap_in_tag(tag: str, json_text: str) -> str:
     """Return ``json_text`` wrapped in an object whose only key is ``$tag``."""
     return f'{{"${tag}":{json_text}}}'
 
 
-def noted(tag: str, json_text: str, *, note: dict[str, Any]) -> str:
+def wrap_in_tag_with_metadata(tag: str, json_text: str, *, note: dict[str, Any]) -> str:
     """Wrap ``json_text`` in a ``$tag`` object, with optional metadata.
 
     The metadata, ``note``, is omitted if it is empty.
     """
     if not note:
-        return tagged(tag, json_text)
+        return wrap_in_tag(tag, json_text)
     return f'{{"${tag}":{json.dumps(note, separators=(",", ":"))},"${tag}":{json_text}}}'
 
 
 def write_int(value: int, _depth: int, _bytes_left: int) -> str:
     """Return the JSON of an integer, exact at any size."""
     if value.bit_length() > PLAIN_INT_BITS:
-        return tagged("int", f'"{value:#x}"')
+        return wrap_in_tag("int", f'"{value:#x}"')
     return str(value)
 
 
@@ -130,7 +132,7 @@ def write_float(value: float, _depth: int, _bytes_left: int) -> str:
         )
     text = repr(value)
     if "e" in text or text == "-0.0":
-        return tagged("float", f'"{text}"')
+        return wrap_in_tag("float", f'"{text}"')
     return text
 
 
@@ -141,42 +143,46 @@ def write_decimal(value: Decimal, _depth: int, _bytes_left: int) -> str:
     """
     if not value.is_finite():
         raise ValueRefused(f"the Decimal {value} is not a number", "pass None, or a finite number")
-    return tagged("decimal", f'"{value}"')
+    return wrap_in_tag("decimal", f'"{value}"')
 
 
 def write_datetime(value: datetime, _depth: int, _bytes_left: int) -> str:
     """Return the JSON of a datetime, with its microseconds, offset and zone."""
-    return noted("datetime", f'"{_iso_with_offset(value)}"', note=_get_zone_metadata(value))
+    return wrap_in_tag_with_metadata(
+        "datetime", f'"{_iso_with_offset(value)}"', note=_get_zone_metadata(value)
+    )
 
 
 def write_time(value: time, _depth: int, _bytes_left: int) -> str:
     """Return the JSON of a time of day, with its microseconds and its offset from UTC."""
-    return noted("time", f'"{_iso_with_offset(value)}"', note=_get_zone_metadata(value))
+    return wrap_in_tag_with_metadata(
+        "time", f'"{_iso_with_offset(value)}"', note=_get_zone_metadata(value)
+    )
 
 
 def write_date(value: date, _depth: int, _bytes_left: int) -> str:
     """Return the JSON of a date."""
-    return tagged("date", f'"{value.isoformat()}"')
+    return wrap_in_tag("date", f'"{value.isoformat()}"')
 
 
 def write_timedelta(value: timedelta, _depth: int, _bytes_left: int) -> str:
     """Return the JSON of a timedelta: its days, seconds and microseconds."""
-    return tagged("timedelta", f"[{value.days},{value.seconds},{value.microseconds}]")
+    return wrap_in_tag("timedelta", f"[{value.days},{value.seconds},{value.microseconds}]")
 
 
 def write_uuid(value: UUID, _depth: int, _bytes_left: int) -> str:
     """Return the JSON of a UUID."""
-    return tagged("uuid", f'"{value}"')
+    return wrap_in_tag("uuid", f'"{value}"')
 
 
 def write_bytes(value: bytes, _depth: int, bytes_left: int) -> str:
     """Return the JSON of bytes, in base64."""
     if len(value) > bytes_left:
-        raise Overflow(len(value) - bytes_left)
-    return tagged("bytes", f'"{base64.b64encode(value).decode("ascii")}"')
+        raise SizeLimitExceeded(len(value) - bytes_left)
+    return wrap_in_tag("bytes", f'"{base64.b64encode(value).decode("ascii")}"')
 
 
-def fields_of_event(event: OutcomeEvent) -> dict[object, object]:
+def event_to_dict(event: OutcomeEvent) -> dict[object, object]:
     """Return the stored fields of an event, with states and causes as plain text."""
     values: dict[object, object] = {name: getattr(event, name) for name in _EVENT_FIELDS}
     return values | {
@@ -186,7 +192,7 @@ def fields_of_event(event: OutcomeEvent) -> dict[object, object]:
     }
 
 
-def finite_float(text: str) -> float:
+def parse_finite_float(text: str) -> float:
     """Return the float that ``text`` spells. Raises ``ValueError`` unless it is finite."""
     value = float(text)
     if not math.isfinite(value):
@@ -194,7 +200,7 @@ def finite_float(text: str) -> float:
     return value
 
 
-def restore(pairs: list[tuple[str, Any]]) -> object:
+def decode_tagged_object(pairs: list[tuple[str, Any]]) -> object:
     """Convert a parsed JSON object: ``{"$uuid": ...}`` and the like to values, others to dicts.
 
     Raises ``UndecodablePayload`` for an unknown tag and for one whose content does not fit.
@@ -234,7 +240,7 @@ def _get_zone_metadata(value: datetime | time) -> dict[str, Any]:
     elif isinstance(zone, timezone):
         if zone.tzname(None) != timezone(zone.utcoffset(None)).tzname(None):
             note["name"] = zone.tzname(None)
-    elif zone is not None and (write := write_odd.get()):
+    elif zone is not None and (write := fallback_writer.get()):
         write(zone)
     return note
 
@@ -319,7 +325,7 @@ _READERS_BY_TAG: Final[dict[str, Callable[[object], object]]] = {
     "datetime": lambda content: _read_datetime_or_time(datetime, content),
     "decimal": _read_decimal,
     "event": _read_event,
-    "float": lambda content: finite_float(_require_string(content)),
+    "float": lambda content: parse_finite_float(_require_string(content)),
     "int": lambda content: int(_require_string(content), 16),
     "secret": lambda content: Secret(_require_string(content)),
     "time": lambda content: _read_datetime_or_time(time, content),

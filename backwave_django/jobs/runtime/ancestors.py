@@ -18,12 +18,12 @@ if TYPE_CHECKING:
 R_co = TypeVar("R_co", covariant=True)
 
 #: The ways in which a job function can name an ancestor.
-Ancestor: TypeAlias = "JobHandle | OfType[Any] | Task[..., Any] | UUID | str"
+Ancestor: TypeAlias = "JobHandle | JobTypeWithOutput[Any] | Task[..., Any] | UUID | str"
 
-_HINT = "only a job that it waits for has surely ended: name it with after=..."
+_NOT_AN_ANCESTOR_HINT = "only a job that it waits for has surely ended: name it with after=..."
 
 
-class OfType(Protocol[R_co]):
+class JobTypeWithOutput(Protocol[R_co]):
     """A job type, as ``ctx.output_of`` takes it.
 
     This protocol tells type checkers the type of the output.
@@ -56,13 +56,15 @@ class JobAncestors:
         records = ports.get_ports().ancestors.parents(self._job.job_id) if self._is_stored else ()
         return tuple(set_record(JobHandle(record.id), record) for record in records)
 
-    def find(self, wanted: Ancestor) -> JobHandle:
+    def find(self, ancestor_ref: Ancestor) -> JobHandle:
         """Read one ancestor. Raises ``NotAnAncestor``, or ``JobGone`` in a direct call."""
         if self._is_stored:
-            record = self._find_ancestor_record(wanted)
+            record = self._find_ancestor_record(ancestor_ref)
             return set_record(JobHandle(record.id), record)
-        if isinstance(wanted, JobHandle | UUID):
-            return JobHandle(wanted.id if isinstance(wanted, JobHandle) else wanted).refresh()
+        if isinstance(ancestor_ref, JobHandle | UUID):
+            return JobHandle(
+                ancestor_ref.id if isinstance(ancestor_ref, JobHandle) else ancestor_ref
+            ).refresh()
         raise NotAnAncestor(
             f"{self._job.wire_name} was called as plain Python and waited for nothing: pass "
             "output_of the handle of a job"
@@ -74,7 +76,7 @@ class JobAncestors:
         if isinstance(ancestor, UUID):
             return self._find_by_job_id(ancestor, f"job {ancestor}")
         if isinstance(ancestor, str):
-            return self._by_name(ancestor)
+            return self._find_by_step_or_job_name(ancestor)
         if is_task(ancestor):
             return self._find_by_job_type(task_names(ancestor))
         return self._find_by_job_type((ancestor.wire_name, *ancestor.aliases))
@@ -84,11 +86,11 @@ class JobAncestors:
         if record is None:
             raise NotAnAncestor(
                 f"{description} is not an ancestor of this {self._job.wire_name} "
-                f"job {self._job.job_id}; {_HINT}"
+                f"job {self._job.job_id}; {_NOT_AN_ANCESTOR_HINT}"
             )
         return record
 
-    def _by_name(self, name: str) -> JobRecord:
+    def _find_by_step_or_job_name(self, name: str) -> JobRecord:
         if self._job.workflow is not None:
             step_job_id = ports.get_ports().ancestors.step(self._job.workflow, name)
             if step_job_id is not None:
@@ -106,5 +108,5 @@ class JobAncestors:
             )
         raise NotAnAncestor(
             f"no ancestor of this {self._job.wire_name} job is a step or a job type "
-            f"{wire_names[0]!r}; {_HINT}"
+            f"{wire_names[0]!r}; {_NOT_AN_ANCESTOR_HINT}"
         )

@@ -18,7 +18,7 @@ from typing import Any, Final, TypeAlias
 
 from msgspec import Struct
 
-from backwave_django.core.bounds import MAX_ANSWER_NAME_CHARS, MAX_OUTPUT_BYTES
+from backwave_django.core.bounds import MAX_CHECKPOINT_NAME_CHARS, MAX_OUTPUT_BYTES
 from backwave_django.core.errors import (
     InvalidOption,
     JobTimedOut,
@@ -28,30 +28,36 @@ from backwave_django.core.errors import (
 )
 from backwave_django.core.lifecycle.checkpoints import (
     CLEANUP_ADVICE,
-    FORGOTTEN,
-    HELD_BACK,
+    CLEARED_EXCEPTION,
     LOOP_PREFIX,
-    POSITION,
-    RESERVED,
-    WAITING,
+    POSITION_CHECKPOINT,
+    RESERVED_NAME_PREFIXES,
+    SKIPPED_STEPS_CHECKPOINT,
+    WAITING_CHECKPOINT,
     Checkpoint,
-    Mark,
-    SavedValue,
+    ReplayMarker,
+    StoredCheckpoint,
 )
 from backwave_django.core.signals import AttemptSignal, GiveUp, Released, Suspended
 from backwave_django.jobs.payload.codec import encode
-from backwave_django.jobs.payload.exceptions import MARK, decode_exception, encode_exception
+from backwave_django.jobs.payload.exceptions import (
+    SAVED_KEYS_ATTRIBUTE,
+    decode_exception,
+    encode_exception,
+)
 from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.saved_codec import decode_saved, encode_saved
 from backwave_django.jobs.validators import check_key
 from backwave_django.logs import warn_in_job as warn
 
 #: The name of the remembered call that the running code belongs to.
-running_call: Final[ContextVar[str | None]] = ContextVar("backwave_running_call", default=None)
+current_remembered_call: Final[ContextVar[str | None]] = ContextVar(
+    "backwave_running_call", default=None
+)
 #: How many names a warning lists.
 _MAX_NAMES_IN_WARNING: Final = 5
 #: Where a call is made: the ID of its asyncio task or 0, and the lines of its stack from the top.
-Site: TypeAlias = tuple[int, ...]
+CallSite: TypeAlias = tuple[int, ...]
 
 
 class CallCancelled(Exception):
@@ -61,30 +67,30 @@ class CallCancelled(Exception):
     """
 
 
-class Call(Struct, frozen=True):
+class RememberedCall(Struct, frozen=True):
     """One call of ``ctx.remember``. ``saved`` is its result or exception from an earlier attempt.
 
-    ``place`` counts the exceptions that remembered calls had raised before this call began.
+    ``errors_before`` counts the exceptions that remembered calls had raised before this call began.
     ``site`` identifies the line of code that makes the call.
     """
 
     name: str
-    saved: SavedValue | None
-    place: int
-    site: Site
+    saved: StoredCheckpoint | None
+    errors_before: int
+    site: CallSite
 
 
 class _RaisedStepError(Struct):
     name: str
-    site: Site
+    site: CallSite
     #: How many calls had started when the exception was raised.
-    begun: int
-    moves: int
-    call_place: int
+    calls_started: int
+    positions_saved: int
+    errors_before_call: int
     is_before_wait: bool
 
 
-class Calls:
+class RememberedCalls:
     """Saves and replays the ``ctx.remember`` calls of one attempt."""
 
     def __init__(self, checkpoints: Checkpoints) -> None:
@@ -94,21 +100,23 @@ class Calls:
         self._errors_before_last_wait = 0
         self._started_names: set[str] = set()
         #: By site, the exceptions that only calls from the same site have followed.
-        self._collected_errors_by_site: dict[Site, set[str]] = {}
-        self._call_sites: list[Site] = []
+        self._collected_errors_by_site: dict[CallSite, set[str]] = {}
+        self._call_sites: list[CallSite] = []
         #: The calls that were skipped because this attempt is ending.
-        self.held_back: Final[list[str]] = []
+        self.skipped_calls: Final[list[str]] = []
 
-    def begin(self, name: str, site: Site) -> Call:
+    def begin(self, name: str, site: CallSite) -> RememberedCall:
         """Start the remembered call ``name``.
 
         The returned call has the result that an earlier attempt saved, if there is one.
         """
         checkpoints = self._checkpoints
-        if check_key("name", name, cap=MAX_ANSWER_NAME_CHARS).startswith(RESERVED):
+        if check_key("name", name, cap=MAX_CHECKPOINT_NAME_CHARS).startswith(
+            RESERVED_NAME_PREFIXES
+        ):
             raise InvalidOption("name", name, "is a name that Backwave uses: choose another")
-        if checkpoints.ending is not None:
-            self.held_back.append(name)
+        if checkpoints.ending_error is not None:
+            self.skipped_calls.append(name)
         checkpoints.begin_step(name)
         self._started_names.add(name)
         self._call_sites.append(site)
@@ -116,18 +124,18 @@ class Calls:
             site[1:]: self._collected_errors_by_site.get(site[1:], set())
         }
         while saved_error := checkpoints.take(
-            Mark.RAISED.key(name, self._failure_counts[name] + 1)
+            ReplayMarker.RAISED.key(name, self._failure_counts[name] + 1)
         ):
             self._failure_counts[name] += 1
-            if saved_error.value != FORGOTTEN:
-                return Call(name, saved_error, len(self._errors_by_key), site)
+            if saved_error.value != CLEARED_EXCEPTION:
+                return RememberedCall(name, saved_error, len(self._errors_by_key), site)
         saved = checkpoints.take(name)
         if saved is None:
             # This call may undo the work of a failed one, and the process may die in it.
-            checkpoints.keep_raised()
-        return Call(name, saved, len(self._errors_by_key), site)
+            checkpoints.commit_queued_step_error()
+        return RememberedCall(name, saved, len(self._errors_by_key), site)
 
-    def replay(self, call: Call) -> Any:
+    def replay(self, call: RememberedCall) -> Any:
         """Return the saved result of a remembered call, or raise its saved exception."""
         assert call.saved is not None, "only a saved call is replayed"
         if call.saved.name == call.name:
@@ -135,11 +143,11 @@ class Calls:
         try:
             error, lost_names = decode_exception(call.saved.value)
         except UndecodablePayload as decode_error:
-            raise self._checkpoints.refuse(
+            raise self._checkpoints.fail_replay(
                 f"cannot raise the exception of {call.name!r} again ({decode_error}): restore its "
                 "class, or requeue the job from that step"
             ) from decode_error
-        waiting = self._checkpoints.saved.rows.get(WAITING)
+        waiting = self._checkpoints.saved.rows.get(WAITING_CHECKPOINT)
         if lost_names and (
             waiting is None or call.saved.run >= waiting.run
         ):  # Not after each wait.
@@ -155,47 +163,47 @@ class Calls:
         raise error
 
     @contextmanager
-    def calling(self, call: Call) -> Iterator[None]:
+    def track_execution(self, call: RememberedCall) -> Iterator[None]:
         """Wrap the actual execution of a remembered call.
 
         This checks for a stop request first, and records any exception that the call raises.
         """
         try:
-            self._checkpoints.check_continues()
-            self._checkpoints.end_if_asked()
+            self._checkpoints.raise_if_cannot_continue()
+            self._checkpoints.raise_if_stop_requested()
         except BaseException:
-            self.held_back.append(call.name)
+            self.skipped_calls.append(call.name)
             raise
-        token = running_call.set(call.name)
+        token = current_remembered_call.set(call.name)
         try:
             yield
         except BaseException as error:
-            self._checkpoints.free(call.name)
+            self._checkpoints.release_step_name(call.name)
             if isinstance(error, Exception) and not isinstance(error, AttemptSignal | JobTimedOut):
                 self._save_step_error(call, error)
             elif isinstance(error, JobTimedOut):
-                warn_of_dropped_answer(call.name)
+                warn_about_unsaved_result(call.name)
             raise
         finally:
-            running_call.reset(token)
+            current_remembered_call.reset(token)
 
-    def cancelled(self, call: Call, *, began_at: float) -> None:
+    def cancelled(self, call: RememberedCall, *, began_at: float) -> None:
         """Record that the job cancelled a remembered call.
 
         A replay then does not make the call.
         """
         self._save_step_error(call, CallCancelled(perf_counter() - began_at))
 
-    def keep(self, name: str, answer: object) -> None:
+    def keep(self, name: str, result: object) -> None:
         """Save the result of a remembered call, so that later attempts skip the call."""
-        if iscoroutine(answer):
-            answer.close()
-            raise self._checkpoints.refuse(
+        if iscoroutine(result):
+            result.close()
+            raise self._checkpoints.fail_replay(
                 f"the call of {name!r} returned a coroutine, which nothing has awaited: "
                 "use `await ctx.aremember(...)`"
             )
         try:
-            encoded = encode_saved(answer, where=f"answer of {name!r}", limit=MAX_OUTPUT_BYTES)
+            encoded = encode_saved(result, where=f"answer of {name!r}", limit=MAX_OUTPUT_BYTES)
         except (PayloadTooLarge, UnserializableValue) as error:
             # Each further attempt would pay for the call again, and end here too.
             refusal = GiveUp(f"the call was made, but its answer cannot be stored: {error}")
@@ -205,33 +213,33 @@ class Calls:
             self._checkpoints.keep(Checkpoint(name, encoded))
             is_saved = True
         except Released:
-            is_saved = self._checkpoints.keep_late(Checkpoint(name, encoded))
+            is_saved = self._checkpoints.save_result_after_lease(Checkpoint(name, encoded))
             raise
         finally:
             if not is_saved:
-                warn_of_dropped_answer(name)
+                warn_about_unsaved_result(name)
 
-    def note_held_back(self, *, is_cancelled: bool) -> None:
+    def save_skipped_call_names(self, *, is_cancelled: bool) -> None:
         """Save the names of the remembered calls that were skipped.
 
         A cancellation or a wait kept these calls from running.
         """
         checkpoints, names = (
             self._checkpoints,
-            list(dict.fromkeys(self.held_back))[:_MAX_NAMES_IN_WARNING],
+            list(dict.fromkeys(self.skipped_calls))[:_MAX_NAMES_IN_WARNING],
         )
         if is_cancelled:
             message = "it was cancelled, so step %s will not run: %s"
             warn(message, ", ".join(map(repr, names)), CLEANUP_ADVICE)
-        if is_cancelled or isinstance(checkpoints.ending, Suspended):
-            existing = checkpoints.saved.rows.get(HELD_BACK)
-            checkpoint = Checkpoint(HELD_BACK, encode(names, where="name"))
-            with checkpoints.saving(with_marks=False):
+        if is_cancelled or isinstance(checkpoints.ending_error, Suspended):
+            existing = checkpoints.saved.rows.get(SKIPPED_STEPS_CHECKPOINT)
+            checkpoint = Checkpoint(SKIPPED_STEPS_CHECKPOINT, encode(names, where="name"))
+            with checkpoints.saving(with_markers=False):
                 checkpoints.try_save(
                     checkpoint._replace(saves=existing.saves if existing else 0), differs=False
                 )
 
-    def reach_wait(self) -> None:
+    def mark_errors_handled_at_wait(self) -> None:
         """Record that the job has reached a wait.
 
         All exceptions that remembered calls have raised so far then count as handled.
@@ -243,31 +251,33 @@ class Calls:
         """Whether a remembered call has raised or replayed an exception in this attempt."""
         return bool(self._errors_by_key)
 
-    def forget_exceptions(self, error: BaseException) -> None:
+    def clear_errors_for_retry(self, error: BaseException) -> None:
         """Erase saved exceptions of remembered calls, so that a retry makes those calls again.
 
         This applies to exceptions that caused ``error``, or that the job has not handled.
         """
         fatal_keys = {key for key in _iter_saved_error_keys(error) if key in self._errors_by_key}
         if not fatal_keys and error.__context__ is not None:  # It was raised without ``from``.
-            fatal_keys = self._checkpoints.unfollowed.intersection(
+            fatal_keys = self._checkpoints.trailing_error_keys.intersection(
                 _iter_saved_error_keys(error.__context__)
             )
         first_fatal_index = min(
-            (self._errors_by_key[key].call_place for key in fatal_keys), default=0
+            (self._errors_by_key[key].errors_before_call for key in fatal_keys), default=0
         )
         recent_errors = list(self._errors_by_key.items())[
             max(first_fatal_index, self._errors_before_last_wait) :
         ]
         undecided_keys = {key for key, raised in recent_errors if not raised.is_before_wait}
         keys = (
-            fatal_keys | self._checkpoints.unfollowed | self._find_unhandled_errors(undecided_keys)
+            fatal_keys
+            | self._checkpoints.trailing_error_keys
+            | self._find_unhandled_errors(undecided_keys)
         )
         rows = self._checkpoints.store.read(sorted(keys)) if keys else ()
         if rows:
-            with self._checkpoints.saving(with_marks=False):
+            with self._checkpoints.saving(with_markers=False):
                 for row in rows:
-                    forgotten = Checkpoint(row.name, FORGOTTEN, saves=row.saves)
+                    forgotten = Checkpoint(row.name, CLEARED_EXCEPTION, saves=row.saves)
                     self._checkpoints.save(forgotten, differs=False)
         self._warn_about_risky_retry(rows, kept=undecided_keys - keys)
 
@@ -287,14 +297,14 @@ class Calls:
         position_runs = [
             position_row.run
             for position_row in saved.values()
-            if position_row.name == POSITION or position_row.name.startswith(LOOP_PREFIX)
+            if position_row.name == POSITION_CHECKPOINT or position_row.name.startswith(LOOP_PREFIX)
         ]
         return {
             key
             for key in keys.intersection(
                 self._find_errors_skipped_by_loop().union(*self._collected_errors_by_site.values())
             )
-            if self._errors_by_key[key].moves == self._checkpoints.moves
+            if self._errors_by_key[key].positions_saved == self._checkpoints.positions_saved
             if key not in saved
             or (
                 saved[key].id > last_unreached_id and saved[key].run > max(position_runs, default=0)
@@ -312,12 +322,14 @@ class Calls:
         return {
             key
             for key, raised in self._errors_by_key.items()
-            for next_site in sites[raised.begun : raised.begun + 1]
+            for next_site in sites[raised.calls_started : raised.calls_started + 1]
             if next_site[0] == raised.site[0] == sites[-1][0]
             if next_site <= raised.site and last_site_first_index <= last_index_by_site[raised.site]
         }
 
-    def _warn_about_risky_retry(self, forgotten: Sequence[SavedValue], *, kept: set[str]) -> None:
+    def _warn_about_risky_retry(
+        self, forgotten: Sequence[StoredCheckpoint], *, kept: set[str]
+    ) -> None:
         """Warn if a retry will behave in a surprising way.
 
         That is the case if it repeats a step although a later step is saved, or skips a failed
@@ -346,26 +358,28 @@ class Calls:
                 name,
             )
 
-    def _save_step_error(self, call: Call, error: Exception) -> None:
+    def _save_step_error(self, call: RememberedCall, error: Exception) -> None:
         self._failure_counts[call.name] += 1
-        key = Mark.RAISED.key(call.name, self._failure_counts[call.name])
-        self._checkpoints.mark_raised(Checkpoint(key, encode_exception(error)))
+        key = ReplayMarker.RAISED.key(call.name, self._failure_counts[call.name])
+        self._checkpoints.queue_step_error(Checkpoint(key, encode_exception(error)))
         self._track_step_error(call, key, error, is_before_wait=False)
 
     def _track_step_error(
-        self, call: Call, key: str, error: Exception, *, is_before_wait: bool
+        self, call: RememberedCall, key: str, error: Exception, *, is_before_wait: bool
     ) -> None:
-        self._checkpoints.free(call.name)
-        calls_started, positions_saved = len(self._call_sites), self._checkpoints.moves
+        self._checkpoints.release_step_name(call.name)
+        calls_started, positions_saved = len(self._call_sites), self._checkpoints.positions_saved
         self._errors_by_key[key] = _RaisedStepError(
-            call.name, call.site, calls_started, positions_saved, call.place, is_before_wait
+            call.name, call.site, calls_started, positions_saved, call.errors_before, is_before_wait
         )
         self._collected_errors_by_site.setdefault(call.site[1:], set()).add(key)
         # An exception passes through several calls if they are nested.
-        vars(error)[MARK] = frozenset({key, *vars(error).get(MARK, ())})
+        vars(error)[SAVED_KEYS_ATTRIBUTE] = frozenset(
+            {key, *vars(error).get(SAVED_KEYS_ATTRIBUTE, ())}
+        )
 
 
-def warn_of_dropped_answer(name: str) -> None:
+def warn_about_unsaved_result(name: str) -> None:
     """Warn that the result of the remembered call ``name`` was not saved.
 
     The call may therefore run again.
@@ -373,8 +387,8 @@ def warn_of_dropped_answer(name: str) -> None:
     warn("step %r outlasted its attempt, so its answer was dropped; it may run again", name)
 
 
-def _is_step_result(row: SavedValue) -> bool:
-    return row.name != POSITION and not row.name.startswith(RESERVED)
+def _is_step_result(row: StoredCheckpoint) -> bool:
+    return row.name != POSITION_CHECKPOINT and not row.name.startswith(RESERVED_NAME_PREFIXES)
 
 
 def _iter_saved_error_keys(error: BaseException) -> Iterator[str]:
@@ -389,7 +403,7 @@ def _iter_saved_error_keys(error: BaseException) -> Iterator[str]:
         if exception is None or id(exception) in visited_ids:
             continue
         visited_ids.add(id(exception))
-        yield from vars(exception).get(MARK, ())
+        yield from vars(exception).get(SAVED_KEYS_ATTRIBUTE, ())
         pending += exception.exceptions if isinstance(exception, BaseExceptionGroup) else ()
         # People raise RetryAfter or Snooze because of the exception that they are handling.
         pending.append(

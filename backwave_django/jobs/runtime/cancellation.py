@@ -18,7 +18,7 @@ T = TypeVar("T")
 _condition_creation_lock: Final = threading.Lock()
 
 
-class Signals:
+class AttemptSignals:
     """The stop requests of a pump to one running job function. The pump's thread sets them.
 
     ``stopping`` is true while the pump shuts down. ``cancel_reason`` is why the function must stop
@@ -59,7 +59,7 @@ class Signals:
         """
         self._shutdown_deadline = time.perf_counter() + max_wait.total_seconds()
         self.stopping = True
-        self._wake()
+        self._wake_sleepers()
 
     @property
     def max_wait(self) -> float:
@@ -70,7 +70,7 @@ class Signals:
         """Ask the job function to stop. Later reasons do not replace the first one."""
         if self.cancel_reason is None:
             self.cancel_reason = reason
-        self._wake()
+        self._wake_sleepers()
         if reason is CancelReason.TIMEOUT:
             self.timed_out = True
         if self.interrupt is not None:
@@ -87,7 +87,7 @@ class Signals:
         # The condition exists before the flags are read, and a setter looks for it after setting
         # its flag. So the second thread always sees the first one's write.
         with changed:
-            return changed.wait_for(lambda: self._end(until), timeout=seconds)
+            return changed.wait_for(lambda: self._get_interrupt_reason(until), timeout=seconds)
 
     async def asleep(self, seconds: float) -> str:
         """``wait`` for async job functions. Other tasks run meanwhile."""
@@ -101,7 +101,7 @@ class Signals:
         # Register before reading the flags, as in ``wait``.
         self._async_wakers = (*self._async_wakers, wake)
         try:
-            while not (reason := self._end(until)) and time.perf_counter() < until:
+            while not (reason := self._get_interrupt_reason(until)) and time.perf_counter() < until:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(until - time.perf_counter()):
                         await changed.wait()
@@ -150,7 +150,7 @@ class Signals:
         if not task.cancelled():
             task.exception()  # The caller raises its own exception, so asyncio need not log this.
 
-    def _end(self, until: float) -> str:
+    def _get_interrupt_reason(self, until: float) -> str:
         """Return why a sleep that lasts until ``until`` must end early.
 
         Returns ``""`` if it can continue.
@@ -161,7 +161,7 @@ class Signals:
             "the pump is shutting down" if self.stopping and until > self._shutdown_deadline else ""
         )
 
-    def _wake(self) -> None:
+    def _wake_sleepers(self) -> None:
         if self._changed is not None:
             with self._changed:
                 self._changed.notify_all()

@@ -20,7 +20,7 @@ from django.utils.module_loading import import_string
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError, InvalidOption
-from backwave_django.jobs.tags import CARRIED, TagValue, validate_tags
+from backwave_django.jobs.tags import CARRY_TAG_PREFIX, TagValue, validate_tags
 from backwave_django.logs import SafeLogger
 
 logger = SafeLogger("backwave.job")
@@ -34,7 +34,7 @@ class NoEntry(ConfigurationError):
     """Raised if a job carries a value that this process's ``CARRY`` has no entry for."""
 
 
-def read_values() -> dict[str, TagValue]:
+def read_carried_tags() -> dict[str, TagValue]:
     """Return the current ``CARRY`` values as job tags.
 
     Raises ``InvalidOption`` for an invalid value.
@@ -46,21 +46,21 @@ def read_values() -> dict[str, TagValue]:
             value = str.__str__(value)
         try:
             if value is not None:
-                tags[CARRIED + name] = validate_tags({name: value})[name]
+                tags[CARRY_TAG_PREFIX + name] = validate_tags({name: value})[name]
         except InvalidOption as error:
             hint = f"{error.hint}, or None: change what {reader_path} returns"
             raise InvalidOption(f'BACKWAVE["CARRY"]["{name}"]', value, hint) from None
     if tenants := load_tenants():
-        tags |= tenants.identity(tags)
+        tags |= tenants.build_tenant_id_tag(tags)
     return tags
 
 
-def read_in_tenant() -> dict[str, TagValue]:
+def read_carried_tags_with_tenants() -> dict[str, TagValue]:
     """Return the current ``CARRY`` values as job tags, with django-tenants."""
     tenants = load_tenants()
     assert tenants is not None, "see wiring"
-    with tenants.as_registered():
-        return read_values()
+    with tenants.in_commit_callback_tenant():
+        return read_carried_tags()
 
 
 def tenant_tags() -> dict[str, TagValue]:
@@ -71,28 +71,28 @@ def tenant_tags() -> dict[str, TagValue]:
     tenants = load_tenants()
     if tenants is None or (schema := tenants.private_schema()) is None:
         return {}
-    values = read_values()
-    with tenants.in_public():
+    values = read_carried_tags()
+    with tenants.in_public_schema():
         tenant_specific = {
-            CARRIED + name: values[CARRIED + name]
+            CARRY_TAG_PREFIX + name: values[CARRY_TAG_PREFIX + name]
             for name, (reader_path, _apply) in get_config().carry.items()
-            if CARRIED + name in values
-            and not _does_reader_return(reader_path, values[CARRIED + name])
+            if CARRY_TAG_PREFIX + name in values
+            and not _does_reader_return(reader_path, values[CARRY_TAG_PREFIX + name])
         }
     # Without the schema's name, jobs may carry the tenant's key or domain.
     schema_tags = {name: value for name, value in tenant_specific.items() if value == schema}
     return (schema_tags or tenant_specific) | {
-        name: values[name] for name in values if not name.startswith(CARRIED)
+        name: values[name] for name in values if not name.startswith(CARRY_TAG_PREFIX)
     }
 
 
-def as_operator() -> Any:
+def switch_to_public_schema() -> Any:
     """Return a context manager that switches to the public schema.
 
     The jobs of all tenants are accessible from there.
     """
     tenants = load_tenants()
-    return tenants.in_public() if tenants and tenants.private_schema() else ExitStack()
+    return tenants.in_public_schema() if tenants and tenants.private_schema() else ExitStack()
 
 
 def _does_reader_return(reader_path: str, value: TagValue) -> bool:
@@ -109,7 +109,7 @@ def private_schema() -> str | None:
     """
     tenants = load_tenants() if apps.apps_ready else None
     with suppress(AttributeError):  # The database's backend is not that of django-tenants.
-        return None if tenants is None else cast("str | None", tenants.enqueuing_schema())
+        return None if tenants is None else cast("str | None", tenants.get_schema_for_new_job())
     return None
 
 
@@ -132,7 +132,7 @@ def require_tenant() -> None:
 
 
 @contextmanager
-def applied(tags: str, *, shares_threads: bool = False) -> Iterator[None]:
+def apply_carried_values(tags: str, *, shares_threads: bool = False) -> Iterator[None]:
     """Activate the ``BACKWAVE["CARRY"]`` values in a job's ``tags`` for the block, in order.
 
     Raises ``NoEntry``, ``GiveUp`` for a deleted tenant, and the errors of the project's functions.
@@ -140,7 +140,9 @@ def applied(tags: str, *, shares_threads: bool = False) -> Iterator[None]:
     """
     stored = json.loads(tags)
     values = {
-        name.removeprefix(CARRIED): stored[name] for name in stored if str(name).startswith(CARRIED)
+        name.removeprefix(CARRY_TAG_PREFIX): stored[name]
+        for name in stored
+        if str(name).startswith(CARRY_TAG_PREFIX)
     }
     entries = get_config().carry
     for name in values.keys() - entries.keys():
@@ -156,9 +158,11 @@ def applied(tags: str, *, shares_threads: bool = False) -> Iterator[None]:
             with _reject_thread_local_state(name, reader_path) if shares_threads else ExitStack():
                 stack.enter_context(import_string(applier_path)(values[name]))
         if tenants := load_tenants():
-            tenants.verify(stored)
-            stack.callback(_tenant_check.reset, _tenant_check.set(tenants.watch()))
-            tenants.separate_content_types()
+            tenants.verify_job_tenant(stored)
+            stack.callback(
+                _tenant_check.reset, _tenant_check.set(tenants.make_tenant_deletion_check())
+            )
+            tenants.install_per_schema_content_type_cache()
         yield
     finally:
         try:
@@ -168,12 +172,12 @@ def applied(tags: str, *, shares_threads: bool = False) -> Iterator[None]:
 
 
 @asynccontextmanager
-async def aapplied(tags: str) -> AsyncIterator[None]:
+async def aapply_carried_values(tags: str) -> AsyncIterator[None]:
     """Activate an async job's ``CARRY`` values for the block.
 
     They apply both to the job's context and to its database connections.
     """
-    manager = applied(tags, shares_threads=True)
+    manager = apply_carried_values(tags, shares_threads=True)
 
     def enter() -> Context:
         # Each synchronous call has another context, and ContextVar.reset needs the same as set.

@@ -16,26 +16,26 @@ from backwave_django.conf import get_config
 from backwave_django.core.bounds import MAX_POSITION_BYTES
 from backwave_django.core.errors import InvalidOption, JobGone, UsageError
 from backwave_django.core.lifecycle.checkpoints import (
-    ALL_WAITS,
-    POSITION,
-    WAITING,
+    ALL_WAITS_CHECKPOINT,
+    POSITION_CHECKPOINT,
+    WAITING_CHECKPOINT,
     Checkpoint,
-    SavedValue,
-    SetbackCount,
-    Setbacks,
+    FailureCounts,
+    FailureCountTracker,
+    StoredCheckpoint,
     decode_waits,
 )
 from backwave_django.core.signals import Cancelled, CannotReplay, Released, SavedByNewerVersion
-from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.runtime.carried import require_tenant
-from backwave_django.jobs.runtime.saved import SavedValues, Source
+from backwave_django.jobs.runtime.saved import CheckpointReader, SavedValues
 from backwave_django.jobs.runtime.saved_codec import decode_saved, encode_saved
 
 T = TypeVar("T")
 E = TypeVar("E", bound=BaseException)
 
 #: The key under which ``chunks`` saves a digest of its source. Job functions never see it.
-DIGEST: Final = "chunks_digest"
+CHUNKS_DIGEST_KEY: Final = "chunks_digest"
 
 
 class NameUsedTwice(InvalidOption, CannotReplay):
@@ -45,7 +45,7 @@ class NameUsedTwice(InvalidOption, CannotReplay):
     """
 
 
-class CheckpointStore(Source, Protocol):
+class CheckpointStore(CheckpointReader, Protocol):
     """The storage for one job's checkpoint positions and step results."""
 
     def refuse_transaction(self) -> None:
@@ -57,13 +57,13 @@ class CheckpointStore(Source, Protocol):
         Raises ``InsideTransaction`` if it would be nested.
         """
 
-    def save(self, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> bool:
+    def save(self, checkpoint: Checkpoint, *, failure_counts: FailureCounts | None) -> bool:
         """Save a value in the open transaction.
 
         Returns false if the caller must roll back.
         """
 
-    def save_late(self, checkpoints: Sequence[Checkpoint]) -> bool:
+    def save_checkpoints_after_lease(self, checkpoints: Sequence[Checkpoint]) -> bool:
         """Save new values after the lease has ended.
 
         Returns false if another attempt has started.
@@ -83,15 +83,15 @@ class NoCheckpointStore:
         """Open a transaction, or a savepoint in the caller's."""
         return transaction.atomic(using=get_config().database)
 
-    def read(self, names: Sequence[str] | None = None) -> Sequence[SavedValue]:  # noqa: ARG002 - as on every store
+    def read(self, names: Sequence[str] | None = None) -> Sequence[StoredCheckpoint]:  # noqa: ARG002 - as on every store
         """Return no values, so that each direct call starts from the beginning."""
         return ()
 
-    def save(self, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> bool:  # noqa: ARG002 - as on every store
+    def save(self, checkpoint: Checkpoint, *, failure_counts: FailureCounts | None) -> bool:  # noqa: ARG002 - as on every store
         """Return true, so that the block's writes are committed."""
         return True
 
-    def save_late(self, checkpoints: Sequence[Checkpoint]) -> bool:  # noqa: ARG002 - as on every store
+    def save_checkpoints_after_lease(self, checkpoints: Sequence[Checkpoint]) -> bool:  # noqa: ARG002 - as on every store
         """Save nothing and return false, because a direct call has no later attempt."""
         return False
 
@@ -112,24 +112,24 @@ class Checkpoints:
     def __init__(
         self,
         store: CheckpointStore,
-        signals: Signals,
+        signals: AttemptSignals,
         *,
-        setbacks: Setbacks | None = None,
+        failure_counts: FailureCounts | None = None,
         version: int = 1,
         upcast: Callable[[Any, int], Any] = lambda position, _version: position,
     ) -> None:
         self.store: Final = store
         self.saved: Final = SavedValues(store)
         #: The exception that ends this attempt. No step starts once it is set.
-        self.ending: BaseException | None = None
+        self.ending_error: BaseException | None = None
         #: Whether a loop of ``chunks`` is running, and whether one was left before its end.
         self.in_loop = self.has_left_loop = False
         #: The keys of the exceptions that no saved step or checkpoint has followed yet.
-        self.unfollowed: Final[set[str]] = set()
+        self.trailing_error_keys: Final[set[str]] = set()
         #: How many positions this attempt has saved.
-        self.moves = 0
+        self.positions_saved = 0
         self._signals = signals
-        self._count = SetbackCount(setbacks or Setbacks())
+        self._failure_counts = FailureCountTracker(failure_counts or FailureCounts())
         self._version = version
         self._upcast = upcast
         self._used_step_names: set[str] = set()
@@ -140,57 +140,64 @@ class Checkpoints:
         self._last_step_error: Checkpoint | None = None
         #: The waits that the job may skip by resuming from its own position.
         self._skippable_waits: set[str] = set()
-        self._unused = False
+        self._has_unentered_checkpoint = False
 
     def position(self) -> Any:
         """Return the position that the job function has saved.
 
         Returns ``None`` if the job must start from the beginning.
         """
-        row, waiting = (self.saved.rows.get(name) for name in (POSITION, WAITING))
-        if row and waiting and row.run <= waiting.run and POSITION not in self._positions:
-            rows = self.store.read([WAITING, ALL_WAITS])
+        row, waiting = (
+            self.saved.rows.get(name) for name in (POSITION_CHECKPOINT, WAITING_CHECKPOINT)
+        )
+        if (
+            row
+            and waiting
+            and row.run <= waiting.run
+            and POSITION_CHECKPOINT not in self._positions
+        ):
+            rows = self.store.read([WAITING_CHECKPOINT, ALL_WAITS_CHECKPOINT])
             waits = decode_waits({row.name: row.value for row in rows if row.run == waiting.run})
             self._skippable_waits = {wait.name for wait in waits}
-        return self.position_and_digest(POSITION)[0]
+        return self.position_and_digest(POSITION_CHECKPOINT)[0]
 
     def position_and_digest(self, name: str) -> tuple[Any, int | None]:
         """Return the position ``name`` and its checksum of the rows. Either may be ``None``.
 
         The checksum is dropped if an older version of the job type saved the position.
         """
-        saved = self._position(name)
+        saved = self._get_saved_position(name)
         if not saved.saves:
             return None, None
         position = decode_saved(saved.value)
-        digest = position.pop(DIGEST, None) if isinstance(position, dict) else None
+        digest = position.pop(CHUNKS_DIGEST_KEY, None) if isinstance(position, dict) else None
         if saved.version < self._version:
             return self._upcast(position, saved.version), None
         return position, digest
 
     def checkpoint(
-        self, position: object, given: T, *, name: str = POSITION
+        self, position: object, block_value: T, *, name: str = POSITION_CHECKPOINT
     ) -> AbstractContextManager[T]:
         """Return a context manager that saves ``position`` when its block ends.
 
         The context manager yields ``block_value``.
         """
-        with self.refusing_misuse():
-            self.check_used()
+        with self.end_attempt_on_usage_error():
+            self.check_last_checkpoint_entered()
             if position is None:
                 hint = 'must not be None, which means the beginning: save a value such as "end"'
                 raise InvalidOption("position", position, hint)
             encoded = encode_saved(position, where="position", limit=MAX_POSITION_BYTES)
-        block = self._checkpoint_transaction(name, encoded, given)
-        self._unused = True
+        block = self._checkpoint_transaction(name, encoded, block_value)
+        self._has_unentered_checkpoint = True
         return block
 
-    def check_used(self) -> None:
+    def check_last_checkpoint_entered(self) -> None:
         """Raise ``UsageError`` if the last ``ctx.checkpoint()`` was never entered.
 
         It only saves its position as part of a ``with`` statement.
         """
-        if self._unused:
+        if self._has_unentered_checkpoint:
             raise UsageError(
                 "the previous checkpoint saved nothing: use `with ctx.checkpoint(position):`, "
                 "or `with chunk as rows:` for a chunk"
@@ -198,11 +205,11 @@ class Checkpoints:
 
     @contextmanager
     def _checkpoint_transaction(self, name: str, encoded: str, block_value: T) -> Iterator[T]:
-        self._unused = False
-        self.check_continues()
-        with self.refusing_misuse():
+        self._has_unentered_checkpoint = False
+        self.raise_if_cannot_continue()
+        with self.end_attempt_on_usage_error():
             self.store.refuse_transaction()
-        previous = self._position(name)
+        previous = self._get_saved_position(name)
         with self.saving():
             yield block_value
             is_progress = encoded != self._initial_positions.get(name)
@@ -210,18 +217,18 @@ class Checkpoints:
         # Update this only after the commit. If the commit gets no response, the attempt saves
         # nothing more, because the database's state is unknown.
         self._positions[name] = Checkpoint(name, encoded, self._version, previous.saves + 1)
-        self.moves += 1
-        self.end_if_asked()
+        self.positions_saved += 1
+        self.raise_if_stop_requested()
 
     def begin_step(self, name: str) -> None:
         """Reserve ``name`` for a remembered call or a wait.
 
         Raises if the name is taken, or if no step is allowed at this point.
         """
-        if self.ending is not None:
-            raise self.ending
+        if self.ending_error is not None:
+            raise self.ending_error
         if self.in_loop:
-            raise self.refuse(
+            raise self.fail_replay(
                 f"step {name!r} is inside a loop of chunks(), where a later attempt would skip it: "
                 "remember the rows' IDs, and use a plain loop over batches of them"
             )
@@ -232,27 +239,27 @@ class Checkpoints:
             raise self.end(NameUsedTwice("name", name, hint))
         self._used_step_names.add(name)
 
-    def free(self, name: str) -> None:
+    def release_step_name(self, name: str) -> None:
         """Let the job function use ``name`` again, because its call has raised."""
         self._used_step_names.discard(name)
 
-    def take(self, key: str) -> SavedValue | None:
+    def take(self, key: str) -> StoredCheckpoint | None:
         """Return the value that an earlier attempt saved under ``key``, or ``None``."""
         saved = self.saved.take(key)
         try:
             check_version(0 if saved is None else saved.version, known=self._version)
         except SavedByNewerVersion as error:
-            self.ending = error
+            self.ending_error = error
             raise
         return saved
 
-    def check_continues(self) -> None:
+    def raise_if_cannot_continue(self) -> None:
         """Raise if the job must not start new work.
 
         That is the case if its attempt is ending, or if it has skipped a wait.
         """
-        if self.ending is not None:
-            raise self.ending
+        if self.ending_error is not None:
+            raise self.ending_error
         self.check_no_wait_is_skipped()
 
     def check_no_wait_is_skipped(self) -> None:
@@ -261,12 +268,12 @@ class Checkpoints:
         This happens if ``ctx.position`` makes it resume after that wait.
         """
         if self._skippable_waits and self._skippable_waits.isdisjoint(self._used_step_names):
-            raise self.refuse(
+            raise self.fail_replay(
                 f"ctx.position has skipped the wait {min(self._skippable_waits)!r} and the code "
                 "after it: in a loop, put the wait before the checkpoint, or raise backwave.Snooze"
             )
 
-    def refuse(self, reason: str) -> CannotReplay:
+    def fail_replay(self, reason: str) -> CannotReplay:
         """Return a ``CannotReplay`` for the caller to raise.
 
         It ends the attempt even if the job function catches it.
@@ -274,7 +281,7 @@ class Checkpoints:
         return self.end(CannotReplay(reason))
 
     @contextmanager
-    def refusing_misuse(self) -> Iterator[None]:
+    def end_attempt_on_usage_error(self) -> Iterator[None]:
         """Make a usage error in the block end the attempt, even if the job function catches it.
 
         Otherwise ``except Exception`` would let the job succeed without the work of that step.
@@ -282,8 +289,8 @@ class Checkpoints:
         try:
             yield
         except (UsageError, SynchronousOnlyOperation) as error:
-            if self.ending is None and not isinstance(error, JobGone):
-                self.refuse(str(error)).__cause__ = error
+            if self.ending_error is None and not isinstance(error, JobGone):
+                self.fail_replay(str(error)).__cause__ = error
             raise
 
     def end(self, error: E) -> E:
@@ -291,10 +298,10 @@ class Checkpoints:
 
         Returns ``error``, so that the caller can raise it.
         """
-        self.ending = error
+        self.ending_error = error
         return error
 
-    def mark(self, marks: Iterable[Checkpoint]) -> None:
+    def queue_markers(self, marks: Iterable[Checkpoint]) -> None:
         """Queue marker rows, which the next save writes.
 
         Markers are bookkeeping for replays. It must be possible to iterate over ``marks`` more than
@@ -302,33 +309,36 @@ class Checkpoints:
         """
         self._queued_markers.append(marks)
 
-    def mark_raised(self, exception: Checkpoint) -> None:
+    def queue_step_error(self, exception: Checkpoint) -> None:
         """Queue the exception of a remembered call.
 
         It is saved before another call is made.
         """
-        self.mark([exception])
-        self.unfollowed.add(exception.name)
+        self.queue_markers([exception])
+        self.trailing_error_keys.add(exception.name)
         self._last_step_error = exception
 
-    def keep_raised(self) -> None:
+    def commit_queued_step_error(self) -> None:
         """Commit the queued marker rows if they include an exception.
 
         This does not count as job progress.
         """
-        last_error, unfollowed = self._last_step_error, set(self.unfollowed)
+        last_error, trailing_error_keys = self._last_step_error, set(self.trailing_error_keys)
         if last_error is not None and [last_error] in self._queued_markers:
             self._commit_with_reconnect(last_error.name, self._save_queued_markers)
-            self.unfollowed.update(unfollowed)
+            self.trailing_error_keys.update(trailing_error_keys)
 
     @contextmanager
-    def saving(self, *, with_marks: bool = True) -> Iterator[None]:
+    def saving(self, *, with_markers: bool = True) -> Iterator[None]:
         """Open a transaction for calls of ``save``.
 
         The first of these calls also writes the queued marker rows.
         """
-        previous_counts, markers = self._count, self._queued_markers[:] if with_marks else []
-        followed_errors = set(self.unfollowed) if with_marks else set()
+        previous_counts, markers = (
+            self._failure_counts,
+            self._queued_markers[:] if with_markers else [],
+        )
+        followed_errors = set(self.trailing_error_keys) if with_markers else set()
         try:
             with self.store.transaction():
                 # Saving locks the lease, so it must wait for the end of a job's own block.
@@ -337,10 +347,10 @@ class Checkpoints:
                 yield
                 require_tenant()
         except BaseException:
-            self._count = previous_counts
+            self._failure_counts = previous_counts
             raise
         del self._queued_markers[: len(markers)]
-        self.unfollowed.difference_update(followed_errors)
+        self.trailing_error_keys.difference_update(followed_errors)
 
     def save(self, checkpoint: Checkpoint, *, differs: bool) -> None:
         """Save a value, or raise ``Released``.
@@ -357,10 +367,12 @@ class Checkpoints:
         ``differs`` says whether the value counts as job progress.
         """
         self._save_queued_markers()
-        counts = self._count.after(checkpoint.name, differs=differs)
+        counts = self._failure_counts.after(checkpoint.name, differs=differs)
         versioned = checkpoint._replace(version=self._version)
-        is_saved = self.store.save(versioned, setbacks=counts.correction(self._count))
-        self._count = counts if is_saved else self._count
+        is_saved = self.store.save(
+            versioned, failure_counts=counts.counts_to_store(self._failure_counts)
+        )
+        self._failure_counts = counts if is_saved else self._failure_counts
         return is_saved
 
     def _save_queued_markers(self) -> None:
@@ -368,20 +380,20 @@ class Checkpoints:
         for marker in chain.from_iterable(markers):
             self.save(marker, differs=False)
 
-    def keep(self, answer: Checkpoint) -> None:
+    def keep(self, result: Checkpoint) -> None:
         """Commit the result of a remembered call.
 
         This reconnects if necessary, so that the result is not lost.
         """
-        self._commit_with_reconnect(answer.name, lambda: self.save(answer, differs=True))
+        self._commit_with_reconnect(result.name, lambda: self.save(result, differs=True))
 
-    def keep_late(self, result: Checkpoint) -> bool:
+    def save_result_after_lease(self, result: Checkpoint) -> bool:
         """Save the result of a remembered call after the lease has ended.
 
         Returns whether that succeeded.
         """
         checkpoints = [*chain.from_iterable(self._queued_markers), result]
-        return self.store.save_late(
+        return self.store.save_checkpoints_after_lease(
             [checkpoint._replace(version=self._version) for checkpoint in checkpoints]
         )
 
@@ -402,19 +414,19 @@ class Checkpoints:
             else:
                 return
 
-    def end_if_asked(self) -> None:
+    def raise_if_stop_requested(self) -> None:
         """Raise ``Cancelled`` after a stop request, or ``Released`` during a shutdown."""
-        self.end_if_cancelled()
+        self.raise_if_cancel_requested()
         if self._signals.stopping:
             raise self.end(Released("the pump is shutting down"))
 
-    def end_if_cancelled(self) -> None:
+    def raise_if_cancel_requested(self) -> None:
         """Raise ``Cancelled`` after a stop request."""
         reason = self._signals.cancel_reason
         if reason is not None:
             raise self.end(Cancelled(f"stop requested: {reason}"))
 
-    def _position(self, name: str) -> Checkpoint:
+    def _get_saved_position(self, name: str) -> Checkpoint:
         """Return the saved position ``name``. Its ``saves`` is 0 if none was saved."""
         if name not in self._positions:
             saved = self.take(name)

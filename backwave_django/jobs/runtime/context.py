@@ -17,33 +17,37 @@ from asgiref.sync import sync_to_async
 from django.core.exceptions import SynchronousOnlyOperation
 
 from backwave_django.compat.deprecation import old_keyword, warn
-from backwave_django.core import habits
+from backwave_django.core import api_suggestions
 from backwave_django.core.durations import Duration, as_timeout
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.signals import Cancelled
-from backwave_django.core.texts import object_in
+from backwave_django.core.strings import dict_or_empty
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.codec import encode_output
-from backwave_django.jobs.runtime.ancestors import Ancestor, JobAncestors, OfType
-from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.jobs.runtime.ancestors import Ancestor, JobAncestors, JobTypeWithOutput
+from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.tags import TagValue, encode_tags, validate_tags
-from backwave_django.logs import running_context
+from backwave_django.logs import current_job_context
 
 if TYPE_CHECKING:
     import svcs
 
     from backwave_django.jobs.framework import Task, TaskResult
     from backwave_django.jobs.runtime.checkpoints import Checkpoints
-    from backwave_django.jobs.runtime.durable.steps import Steps
-    from backwave_django.jobs.runtime.durable.waits import Begun, Call, Waits
+    from backwave_django.jobs.runtime.durable.steps import DurableSteps
+    from backwave_django.jobs.runtime.durable.waits import (
+        DurableWaits,
+        GatherableSignature,
+        PendingWait,
+    )
 
 T = TypeVar("T")
 P = ParamSpec("P")
 Row = TypeVar("Row")
 
 
-@habits.explaining(habits.CONTEXT)
+@api_suggestions.suggest_on_attribute_error(api_suggestions.CONTEXT_ATTRIBUTE_SUGGESTIONS)
 class JobContext:
     """The context of one attempt: information about the job, and actions for its function.
 
@@ -61,7 +65,7 @@ class JobContext:
         job: LeasedJob,
         *,
         max_attempts: int,
-        signals: Signals,
+        signals: AttemptSignals,
         services: Callable[[], svcs.Container],
         progress: Callable[[int, int | None, str], None],
         stored: bool = True,
@@ -83,7 +87,7 @@ class JobContext:
         #: ``output`` as it is stored.
         self.stored_output: str | None = None
         #: The attempt's steps, once it has begun one.
-        self.begun_steps: Steps | None = None
+        self.started_steps: DurableSteps | None = None
         self.max_attempts: Final = max_attempts
         #: The pump that runs the attempt; ``None`` in a function that is called as plain Python.
         self.pump_id: Final = pump_id
@@ -150,7 +154,7 @@ class JobContext:
     @property
     def tags(self) -> Mapping[str, TagValue]:
         """The tags of the job, including those that this attempt has added."""
-        return {**object_in(json.loads(self._job.tags)), **self._added_tags}
+        return {**dict_or_empty(json.loads(self._job.tags)), **self._added_tags}
 
     @property
     def services(self) -> svcs.Container:
@@ -173,7 +177,7 @@ class JobContext:
         return self._job
 
     @property
-    def signals(self) -> Signals:
+    def signals(self) -> AttemptSignals:
         """The pump's stop requests for this attempt."""
         return self._signals
 
@@ -205,7 +209,7 @@ class JobContext:
         using an attempt. In async functions, use ``await ctx.asleep(duration)``.
         """
         seconds = as_timeout(duration, option="duration").total_seconds()
-        if runs_event_loop():
+        if is_event_loop_running():
             warn(
                 "ctx.wait() in an async job, where it blocks all other async jobs,",
                 "use `await ctx.asleep(duration)`",
@@ -293,7 +297,7 @@ class JobContext:
             if not self._has_reported_progress:
                 self._progress(done, total(), track_arguments.get("message") or name or "")
 
-        with self._steps.checkpoints.refusing_misuse():
+        with self._steps.checkpoints.end_attempt_on_usage_error():
             return self._steps.loops.begin(
                 rows, size, name=name, key=key, tracked=track_arguments.get("rows"), report=report
             )
@@ -306,11 +310,14 @@ class JobContext:
         retry makes it again, but a job that continues after a wait gets the same exception.
         """
         calls = self._steps.calls
-        with self._steps.checkpoints.refusing_misuse(), _suggest_async_method("aremember"):
+        with (
+            self._steps.checkpoints.end_attempt_on_usage_error(),
+            _suggest_async_method("aremember"),
+        ):
             remembered = calls.begin(name, _get_call_site())
         if remembered.saved is not None:
             return cast("T", calls.replay(remembered))
-        with calls.calling(remembered):
+        with calls.track_execution(remembered):
             result = call(*args, **kwargs)
         calls.keep(name, result)
         return result
@@ -329,13 +336,13 @@ class JobContext:
             with self.checkpoint(position):
                 pass
 
-        await self._steps.conductor.checkpoint(save)
+        await self._steps.step_scheduler.checkpoint(save)
 
     async def aremember(
         self, name: str, call: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """``remember`` for async job functions and async calls."""
-        scheduler, site = self._steps.conductor, _get_call_site(id(asyncio.current_task()))
+        scheduler, site = self._steps.step_scheduler, _get_call_site(id(asyncio.current_task()))
         return cast("T", await scheduler.remember(name, lambda: call(*args, **kwargs), site))
 
     def snooze(self, name: str, until: Duration | datetime) -> None:
@@ -357,7 +364,7 @@ class JobContext:
             "await_for", lambda waits: waits.begin_wait_for(name, timeout)
         )
 
-    def gather(self, name: str, calls: Iterable[Call[T]]) -> list[JobHandle[T]]:
+    def gather(self, name: str, calls: Iterable[GatherableSignature[T]]) -> list[JobHandle[T]]:
         """Enqueue up to 10,000 ``calls`` once, and return their handles when all have ended.
 
         Until then, the job waits as in ``snooze``. The handles have the order of the calls, and
@@ -376,7 +383,9 @@ class JobContext:
         """``wait_for`` for async job functions."""
         return await self._arun_durable_wait(lambda waits: waits.begin_wait_for(name, timeout))
 
-    async def agather(self, name: str, calls: Iterable[Call[T]]) -> list[JobHandle[T]]:
+    async def agather(
+        self, name: str, calls: Iterable[GatherableSignature[T]]
+    ) -> list[JobHandle[T]]:
         """``gather`` for async job functions."""
         return list(await self._arun_durable_wait(lambda waits: waits.begin_gather(name, calls)))
 
@@ -385,21 +394,26 @@ class JobContext:
         return JobAncestors(self._job, is_stored=self._is_stored)
 
     @property
-    def _steps(self) -> Steps:
-        if self.begun_steps is None:
-            from backwave_django.jobs.runtime.durable.steps import Steps  # noqa: PLC0415
+    def _steps(self) -> DurableSteps:
+        if self.started_steps is None:
+            from backwave_django.jobs.runtime.durable.steps import DurableSteps  # noqa: PLC0415
 
             checkpoints = self._open_checkpoints()
-            self.begun_steps = Steps(checkpoints, self._signals, wire_name=self.wire_name)
-        return self.begun_steps
+            self.started_steps = DurableSteps(checkpoints, self._signals, wire_name=self.wire_name)
+        return self.started_steps
 
-    def _run_durable_wait(self, async_method: str, begin: Callable[[Waits], Begun]) -> Any:
+    def _run_durable_wait(
+        self, async_method: str, begin: Callable[[DurableWaits], PendingWait]
+    ) -> Any:
         waits = self._steps.waits
-        with self._steps.checkpoints.refusing_misuse(), _suggest_async_method(async_method):
+        with (
+            self._steps.checkpoints.end_attempt_on_usage_error(),
+            _suggest_async_method(async_method),
+        ):
             return waits.wait(begin(waits))
 
-    async def _arun_durable_wait(self, begin: Callable[[Waits], Begun]) -> Any:
-        return await self._steps.conductor.wait(lambda: begin(self._steps.waits))
+    async def _arun_durable_wait(self, begin: Callable[[DurableWaits], PendingWait]) -> Any:
+        return await self._steps.step_scheduler.wait(lambda: begin(self._steps.waits))
 
     def add_tags(
         self, tags: Mapping[str, TagValue] | None = None, /, **keyword_tags: TagValue
@@ -436,7 +450,7 @@ class JobContext:
         return self._ancestors.parents()
 
     @overload
-    def output_of(self, job: JobHandle[T] | OfType[T] | Task[..., T]) -> T | None: ...
+    def output_of(self, job: JobHandle[T] | JobTypeWithOutput[T] | Task[..., T]) -> T | None: ...
     @overload
     def output_of(self, job: UUID | str) -> Any: ...
     def output_of(self, job: Ancestor) -> Any:
@@ -461,7 +475,7 @@ class JobContext:
         return (await sync_to_async(self._ancestors.find)(job)).output
 
 
-current_context: Final[ContextVar[JobContext | None]] = running_context
+current_context: Final[ContextVar[JobContext | None]] = current_job_context
 
 
 def current() -> JobContext | None:
@@ -477,7 +491,7 @@ def current() -> JobContext | None:
 
 
 @contextmanager
-def as_current(ctx: JobContext) -> Iterator[None]:
+def set_current_context(ctx: JobContext) -> Iterator[None]:
     """Make ``current()`` return ``ctx`` inside the block."""
     token = current_context.set(ctx)
     try:
@@ -515,7 +529,7 @@ def _get_call_site(task_id: int = 0) -> tuple[int, ...]:
     return task_id, *reversed([line for _frame, line in walk_stack(currentframe())])
 
 
-def runs_event_loop() -> bool:
+def is_event_loop_running() -> bool:
     """Return whether the calling thread is running an event loop.
 
     A blocking call would stall that loop.

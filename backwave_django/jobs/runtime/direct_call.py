@@ -7,9 +7,9 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.jobs.ids import instant_of, new_id
+from backwave_django.jobs.ids import get_id_timestamp, new_id
 from backwave_django.jobs.runtime import services
-from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.runtime.context import JobContext, current
 from backwave_django.jobs.tags import NO_TAGS
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 @contextmanager
-def local_attempt(wire_name: str, *, queue: str) -> Iterator[JobContext]:
+def direct_call_context(wire_name: str, *, queue: str) -> Iterator[JobContext]:
     """Yield a ``JobContext`` for a direct call of a job function, and close its services after.
 
     Inside another job, a stop request to that job also reaches this call.
@@ -32,7 +32,7 @@ def local_attempt(wire_name: str, *, queue: str) -> Iterator[JobContext]:
         return containers[0]
 
     outer_context = current()
-    signals = Signals() if outer_context is None else outer_context.signals
+    signals = AttemptSignals() if outer_context is None else outer_context.signals
     try:
         yield JobContext(
             _make_unstored_job(wire_name, queue=queue),
@@ -50,7 +50,7 @@ def local_attempt(wire_name: str, *, queue: str) -> Iterator[JobContext]:
 
 def _make_unstored_job(wire_name: str, *, queue: str) -> LeasedJob:
     job_id = new_id()
-    now = instant_of(job_id)
+    now = get_id_timestamp(job_id)
     return LeasedJob(
         lease_id=new_id(),
         job_id=job_id,

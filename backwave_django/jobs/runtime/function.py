@@ -12,16 +12,18 @@ from asgiref.sync import async_to_sync
 from backwave_django.core.errors import InvalidDeclaration
 from backwave_django.jobs.runtime import services
 from backwave_django.jobs.runtime.context import JobContext, current_context
-from backwave_django.jobs.runtime.injection import constructor_injections, parameters_of
+from backwave_django.jobs.runtime.injection import constructor_injections, get_function_parameters
 from backwave_django.jobs.runtime.parameters import Parameters
 
 T = TypeVar("T")
 
 #: Makes the first argument of a function out of the attempt and the other arguments.
-First: TypeAlias = "Callable[[JobContext, tuple[Any, ...], Mapping[str, Any]], object]"
+FirstArgumentFactory: TypeAlias = (
+    "Callable[[JobContext, tuple[Any, ...], Mapping[str, Any]], object]"
+)
 
 
-class Guard(Protocol):
+class TimeoutGuard(Protocol):
     """Wraps the call of a job function.
 
     This lets a timeout interrupt that function, and nothing else.
@@ -43,11 +45,11 @@ class JobFunction:
     ``first`` computes the function's first argument, which callers then do not pass.
     """
 
-    def __init__(self, code: Any, *, first: First | None = None) -> None:
+    def __init__(self, code: Any, *, first: FirstArgumentFactory | None = None) -> None:
         run_function = _find_run_function(code)
-        self._first = first
+        self._make_first_argument = first
         self.code: Final = code
-        self.called: Final = run_function
+        self.run_function: Final = run_function
         self.cls: Final[type[Any] | None] = code if inspect.isclass(code) else None
         self.label: Final = f"{code.__module__}.{code.__qualname__}"
         self.is_async: Final = inspect.iscoroutinefunction(run_function)
@@ -62,12 +64,12 @@ class JobFunction:
         args: tuple[Any, ...],
         kwargs: Mapping[str, Any],
         ctx: JobContext,
-        guard: Guard | None = None,
+        guard: TimeoutGuard | None = None,
     ) -> Any:
         """Call the job function, with ``current()`` returning ``ctx`` inside it."""
         token = current_context.set(ctx)
         try:
-            is_plain = self.cls is None and self._first is None
+            is_plain = self.cls is None and self._make_first_argument is None
             function = self.code if is_plain else self._resolve_callable(ctx, args, kwargs)
             injected_kwargs = self.parameters.fill(kwargs, ctx)
             if guard is None:
@@ -81,7 +83,7 @@ class JobFunction:
         args: tuple[Any, ...],
         kwargs: Mapping[str, Any],
         ctx: JobContext,
-        guard: Guard | None = None,
+        guard: TimeoutGuard | None = None,
     ) -> Any:
         """Await an async job function, and then close its services.
 
@@ -103,7 +105,7 @@ class JobFunction:
         args: tuple[Any, ...],
         kwargs: Mapping[str, Any],
         ctx: JobContext,
-        guard: Guard | None = None,
+        guard: TimeoutGuard | None = None,
     ) -> Any:
         """Run the job function to its end on this thread, async or not."""
         if self.is_async:
@@ -120,7 +122,7 @@ class JobFunction:
         if self.cls is None:
             return self._bind_first_argument(ctx, args, kwargs)
         if self.cls in services.registry():
-            with services.making_instances():
+            with services.instantiate_job_classes():
                 return ctx.services.get(self.cls).run
         init_kwargs = {
             name: injection.fill(ctx) for name, injection in self._constructor_injections.items()
@@ -133,7 +135,7 @@ class JobFunction:
         if self.cls is None:
             return self._bind_first_argument(ctx, args, kwargs)
         if self.cls in services.registry():
-            with services.making_instances():
+            with services.instantiate_job_classes():
                 return (await ctx.services.aget(self.cls)).run
         init_kwargs = {
             name: await injection.afill(ctx)
@@ -144,12 +146,12 @@ class JobFunction:
     def _bind_first_argument(
         self, ctx: JobContext, args: tuple[Any, ...], kwargs: Mapping[str, Any]
     ) -> Any:
-        if self._first is None:
+        if self._make_first_argument is None:
             return self.code
-        return partial(self.code, self._first(ctx, args, kwargs))
+        return partial(self.code, self._make_first_argument(ctx, args, kwargs))
 
 
-async def _await_guarded(coroutine: Any, guard: Guard | None) -> Any:
+async def _await_guarded(coroutine: Any, guard: TimeoutGuard | None) -> Any:
     try:
         return await coroutine if guard is None else await guard.arun(lambda: coroutine)
     finally:
@@ -179,7 +181,9 @@ def _find_run_function(code: Any) -> Callable[..., Any]:
 def _reject_instance_method(function: Callable[..., Any]) -> None:
     enclosing_scope = function.__qualname__.rpartition(".")[0]
     is_in_class = enclosing_scope and not enclosing_scope.endswith("<locals>")
-    if is_in_class and [parameter.name for parameter in parameters_of(function)[:1]] == ["self"]:
+    if is_in_class and [parameter.name for parameter in get_function_parameters(function)[:1]] == [
+        "self"
+    ]:
         raise InvalidDeclaration(
             f"{function.__qualname__} is a method and would run without self: "
             "decorate a function, or a class with a method run(self)"

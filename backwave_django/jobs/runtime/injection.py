@@ -15,10 +15,12 @@ T = TypeVar("T")
 
 Parameter = inspect.Parameter
 
-STARRED: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+VARIADIC_KINDS: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 
-def parameters_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> list[Parameter]:
+def get_function_parameters(
+    function: Callable[..., Any], *, follow_wrapped: bool = True
+) -> list[Parameter]:
     """Return the parameters of a function.
 
     This works even if their annotations name undefined types.
@@ -89,7 +91,7 @@ class Injection:
     def __init__(self, find_service_type: Callable[[], Any] | None) -> None:
         # Annotations may name classes that are defined further down: looked up at first use.
         self._find_service_type = find_service_type
-        self._kind: Any = None
+        self._service_type: Any = None
 
     def fill(self, ctx: JobContext) -> Any:
         """Return the service or the context to pass for this parameter."""
@@ -110,12 +112,12 @@ class Injection:
         """
         if self._find_service_type is None:
             return JobContext
-        if self._kind is None:
-            self._kind = self._find_service_type()
-        return self._kind
+        if self._service_type is None:
+            self._service_type = self._find_service_type()
+        return self._service_type
 
 
-def injection_of(
+def build_injection(
     parameter: Parameter, function: Callable[..., Any], *, label: str
 ) -> Injection | None:
     """Return how the attempt fills in ``parameter``.
@@ -141,11 +143,11 @@ def constructor_injections(cls: type[Any], *, label: str) -> dict[str, Injection
     if cls.__init__ is object.__init__:
         return {}
     injections: dict[str, Injection] = {}
-    for parameter in parameters_of(cls.__init__)[1:]:
-        injection = injection_of(parameter, cls.__init__, label=label)
-        if injection is None and wants_context(parameter):
+    for parameter in get_function_parameters(cls.__init__)[1:]:
+        injection = build_injection(parameter, cls.__init__, label=label)
+        if injection is None and is_annotated_as_context(parameter):
             injection = Injection(None)
-        is_required = parameter.default is Parameter.empty and parameter.kind not in STARRED
+        is_required = parameter.default is Parameter.empty and parameter.kind not in VARIADIC_KINDS
         if injection is None and is_required:
             injection = Injection(
                 partial(_resolve_annotated_type, parameter, cls.__init__, label=label)
@@ -155,7 +157,7 @@ def constructor_injections(cls: type[Any], *, label: str) -> dict[str, Injection
     return injections
 
 
-def wants_context(parameter: Parameter) -> bool:
+def is_annotated_as_context(parameter: Parameter) -> bool:
     """Return whether ``parameter`` is annotated as a ``JobContext``."""
     annotation = parameter.annotation
     if isinstance(annotation, typing.ForwardRef):
@@ -165,7 +167,7 @@ def wants_context(parameter: Parameter) -> bool:
     return annotation is JobContext
 
 
-def not_injectable(label: str, parameter: str, problem: str) -> InvalidDeclaration:
+def not_injectable_error(label: str, parameter: str, problem: str) -> InvalidDeclaration:
     """Return the error for a parameter that cannot be given a service or the context."""
     return InvalidDeclaration(f"parameter {parameter!r} of {label}: {problem}")
 
@@ -175,14 +177,16 @@ def _resolve_annotated_type(
 ) -> Any:
     annotation = parameter.annotation
     if annotation is Parameter.empty:
-        raise not_injectable(label, parameter.name, "annotate it with the type of the service")
+        raise not_injectable_error(
+            label, parameter.name, "annotate it with the type of the service"
+        )
     # Only this annotation: another one may name what exists for the type checker alone.
     single_annotation = types.SimpleNamespace(__annotations__={parameter.name: annotation})
     try:
         function_globals = inspect.unwrap(function).__globals__
         return typing.get_type_hints(single_annotation, globalns=function_globals)[parameter.name]
     except NameError as error:
-        raise not_injectable(
+        raise not_injectable_error(
             label,
             parameter.name,
             f"{error}; import the type at run time, or use service(TheType) as its default",

@@ -15,7 +15,7 @@ def is_library_file(path: str) -> bool:
     return "site-packages" in path or "dist-packages" in path or path.startswith(_STANDARD_LIBRARY)
 
 
-def package_of(module: object) -> str:
+def get_top_level_package(module: object) -> str:
     """Return the top-level package of a dotted name.
 
     The name can be that of a module or a logger, for example.

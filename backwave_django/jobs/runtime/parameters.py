@@ -12,13 +12,13 @@ from typing import Any, Final, NamedTuple
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption, WrongArguments
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.jobs.runtime.injection import (
-    STARRED,
-    injection_of,
-    not_injectable,
-    parameters_of,
-    wants_context,
+    VARIADIC_KINDS,
+    build_injection,
+    get_function_parameters,
+    is_annotated_as_context,
+    not_injectable_error,
 )
-from backwave_django.jobs.runtime.wrappers import shifts_arguments, unseen_parameters
+from backwave_django.jobs.runtime.wrappers import iter_hidden_parameters, shifts_arguments
 
 Parameter = inspect.Parameter
 
@@ -46,14 +46,14 @@ def _find_parameters_and_wrappers(
     wrappers: list[Any] = []
     while hasattr(function, "__wrapped__") and not hasattr(function, "__signature__"):
         if type(function) is FunctionType:
-            wrapper_parameters = parameters_of(function, follow_wrapped=False)
-            if not any(parameter.kind in STARRED for parameter in wrapper_parameters):
+            wrapper_parameters = get_function_parameters(function, follow_wrapped=False)
+            if not any(parameter.kind in VARIADIC_KINDS for parameter in wrapper_parameters):
                 return wrapper_parameters, wrappers
         # Wrappers such as ``transaction.atomic`` are known to change nothing.
         if getattr(function, "__globals__", {}).get("__name__") != "contextlib":
             wrappers.append(function)
         function = function.__wrapped__
-    return parameters_of(function), wrappers
+    return get_function_parameters(function), wrappers
 
 
 class Parameters:
@@ -65,11 +65,11 @@ class Parameters:
 
     def __init__(self, function: Callable[..., Any], *, label: str, bound: bool = False) -> None:
         parameters, wrappers = _find_parameters_and_wrappers(function)
-        is_guess = bool(wrappers)
+        is_signature_uncertain = bool(wrappers)
         self._function, self._is_bound = function, bound
         self._wrappers = [wrapper for wrapper in wrappers if type(wrapper) is FunctionType]
         parameters_by_wrapper = [
-            parameters_of(wrapper, follow_wrapped=False) for wrapper in self._wrappers
+            get_function_parameters(wrapper, follow_wrapped=False) for wrapper in self._wrappers
         ]
         #: The names that the outermost wrapper gives to the first arguments.
         self._wrapper_positional_names = tuple(
@@ -79,7 +79,7 @@ class Parameters:
             if p.kind in _POSITIONAL_KINDS
         )[bound:]
         #: The keyword-only parameters of the wrappers, with their defaults.
-        self.of_wrappers: Final = {
+        self.wrapper_keyword_defaults: Final = {
             p.name: p.default
             for wrapper_parameters in parameters_by_wrapper[::-1]
             for p in wrapper_parameters
@@ -88,13 +88,13 @@ class Parameters:
         if bound and parameters and parameters[0].kind in _POSITIONAL_KINDS:
             parameters = parameters[1:]
         #: Whether a decorator may accept calls that do not fit ``signature``.
-        self.is_guess: Final = is_guess
+        self.is_signature_uncertain: Final = is_signature_uncertain
         #: Whether a decorator may act on which arguments come by position.
-        self.is_decorated: Final = is_guess or hasattr(function, "__signature__")
+        self.is_decorated: Final = is_signature_uncertain or hasattr(function, "__signature__")
         self.injected: Final = {
             parameter.name: injection
-            for parameter in (*parameters_of(function), *parameters)
-            if (injection := injection_of(parameter, function, label=label)) is not None
+            for parameter in (*get_function_parameters(function), *parameters)
+            if (injection := build_injection(parameter, function, label=label)) is not None
         }
         _reject_uninjectable_parameters(parameters, self.injected.keys(), label=label)
         caller_parameters = [
@@ -126,14 +126,14 @@ class Parameters:
         )
 
     @cached_property
-    def is_shifted(self) -> bool:
+    def has_shifted_arguments(self) -> bool:
         """Whether a decorator is known to add or remove positional arguments."""
         if not self._wrappers:
             return False
         return any(map(shifts_arguments, self._wrappers))
 
     @cached_property
-    def unseen(self) -> dict[str, tuple[int, Any]]:
+    def hidden_parameters(self) -> dict[str, tuple[int, Any]]:
         """The parameters that decorators hide from ``signature``.
 
         Each name maps to the parameter's position and its default.
@@ -142,7 +142,9 @@ class Parameters:
         has_var_positional = any(p.kind is Parameter.VAR_POSITIONAL for p in parameters)
         if hasattr(self._function, "__signature__") or not (self._wrappers or has_var_positional):
             return {}
-        hidden = [(index - self._is_bound, p) for index, p in unseen_parameters(self._function)]
+        hidden = [
+            (index - self._is_bound, p) for index, p in iter_hidden_parameters(self._function)
+        ]
         return {p.name: (position, p.default) for position, p in reversed(hidden) if position >= 0}
 
     def bind(self, wire_name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Call:
@@ -171,7 +173,7 @@ class Parameters:
         try:
             self._bind_to_signature(args, kwargs)
         except TypeError as error:
-            raise WrongArguments(wire_name, f"{error}; it takes {self.shown}") from None
+            raise WrongArguments(wire_name, f"{error}; it takes {self.display_signature}") from None
         positional_count = (
             len(args) if len(args) > len(self.ordered) else len(self._positional_only_names)
         )
@@ -202,7 +204,7 @@ class Parameters:
 
         The result has them both by position and by name.
         """
-        if args and self.is_shifted:
+        if args and self.has_shifted_arguments:
             return self._resolve_unambiguous_arguments(args, kwargs)
         try:
             bound = self._bind_to_signature(args, kwargs)
@@ -226,14 +228,14 @@ class Parameters:
         leading = dict(zip(self._wrapper_positional_names, args, strict=False))
         return Arguments(args, tuple(leading), {**defaults, **leading, **kwargs}, self)
 
-    def for_function(
+    def select_callback_arguments(
         self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]
     ) -> Call:
         """Select the job arguments to pass to the callback ``function``.
 
         An example of such a callback is the function in ``unique=``.
         """
-        return self.values(args, kwargs).taken_by(function)
+        return self.values(args, kwargs).select_for_callback(function)
 
     def evaluate(
         self, source: str | Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]
@@ -241,28 +243,28 @@ class Parameters:
         """Return the argument that ``source`` names, or its result if it is a function."""
         if isinstance(source, str):
             return self.values(args, kwargs).get(source)
-        call = self.for_function(source, args, kwargs)
+        call = self.select_callback_arguments(source, args, kwargs)
         return source(*call.args, **call.kwargs)
 
-    def check_source(self, option: str, source: object) -> None:
+    def check_key_source(self, option: str, source: object) -> None:
         """Raise ``InvalidOption`` unless ``source`` is a function or a parameter name."""
-        names = [p.name for p in self.signature.parameters.values() if p.kind not in STARRED]
+        names = [p.name for p in self.signature.parameters.values() if p.kind not in VARIADIC_KINDS]
         if not callable(source) and source not in names:
             listed_names = f" ({', '.join(names)})" if names else ""
             hint = f"must be the name of a parameter{listed_names} or a function of the arguments"
             raise InvalidOption(option, source, hint)
 
-    def check_function(self, function: Callable[..., Any]) -> None:
+    def check_callback_signature(self, function: Callable[..., Any]) -> None:
         """Raise ``InvalidDeclaration`` if a callback does not fit the job's parameters.
 
         An example of such a callback is the function in ``unique=``.
         """
         # Otherwise, each call has its own names.
-        if not (self._has_var_keyword or self.is_guess or self.unseen):
+        if not (self._has_var_keyword or self.is_signature_uncertain or self.hidden_parameters):
             names = dict.fromkeys(self.signature.parameters)
-            Arguments(self.ordered, self.ordered, names, self).taken_by(function)
+            Arguments(self.ordered, self.ordered, names, self).select_for_callback(function)
 
-    def changed(
+    def replace_arguments(
         self, call: Call, names: Collection[str], change: Callable[[str, Any], Any]
     ) -> Call:
         """Return ``call`` with the arguments in ``names`` replaced.
@@ -280,7 +282,7 @@ class Parameters:
         return Call(tuple(args), kwargs)
 
     @property
-    def shown(self) -> str:
+    def display_signature(self) -> str:
         """The parameters as text for messages, such as ``(a, b=...)``."""
         unannotated = [
             p.replace(
@@ -310,12 +312,12 @@ class Parameters:
 class Arguments(NamedTuple):
     """The arguments of a call, by position and by name.
 
-    ``places`` has the positional values, and ``order`` has their names. ``named`` has the arguments
-    by name.
+    ``positional_values`` has the positional values, and ``positional_names`` has their names.
+    ``named`` has the arguments by name.
     """
 
-    places: tuple[Any, ...]
-    order: tuple[str, ...]
+    positional_values: tuple[Any, ...]
+    positional_names: tuple[str, ...]
     named: dict[str, Any]
     parameters: Parameters
 
@@ -326,18 +328,20 @@ class Arguments(NamedTuple):
         """
         if name in self.parameters.injected:
             raise InvalidDeclaration(f"an option cannot use {name!r}: only an attempt fills it in")
-        position, default = self.parameters.unseen.get(name, (len(self.places), Parameter.empty))
-        if name not in self.named and position < len(self.places):
-            return self.places[position]
-        value = self.named.get(name, self.parameters.of_wrappers.get(name, default))
+        position, default = self.parameters.hidden_parameters.get(
+            name, (len(self.positional_values), Parameter.empty)
+        )
+        if name not in self.named and position < len(self.positional_values):
+            return self.positional_values[position]
+        value = self.named.get(name, self.parameters.wrapper_keyword_defaults.get(name, default))
         if value is Parameter.empty:
             raise InvalidDeclaration(
                 f"an option needs the argument {name!r}, but a decorator changes this call of "
-                f"{self.parameters.shown}: pass it by name"
+                f"{self.parameters.display_signature}: pass it by name"
             )
         return value
 
-    def taken_by(self, function: Callable[..., Any]) -> Call:
+    def select_for_callback(self, function: Callable[..., Any]) -> Call:
         """Select the job arguments to pass to ``function``, a callback such as ``unique=``.
 
         A parameter that has the name of a job's parameter gets that argument. Any other gets the
@@ -348,51 +352,58 @@ class Arguments(NamedTuple):
         names = [parameter.name for parameter in positional]
         job_names = {*self.named, *self.parameters.signature.parameters, *self.parameters.injected}
         hidden_positions = {
-            name: position for name, (position, _) in self.parameters.unseen.items()
+            name: position for name, (position, _) in self.parameters.hidden_parameters.items()
         }
-        job_names.update(self.parameters.of_wrappers, hidden_positions)
+        job_names.update(self.parameters.wrapper_keyword_defaults, hidden_positions)
         is_in_order = all(
             name not in job_names
-            or self.order[position : position + 1] == (name,)
+            or self.positional_names[position : position + 1] == (name,)
             or hidden_positions.get(name) == position
-            for position, name in enumerate(names[: len(self.places)])
+            for position, name in enumerate(names[: len(self.positional_values)])
         )
         args, used_names = [], {*names, *keyword_only_names}
         used_positions = {hidden_positions[name] for name in used_names & hidden_positions.keys()}
         used_names.update(
-            name for position, name in enumerate(self.order) if position in used_positions
+            name
+            for position, name in enumerate(self.positional_names)
+            if position in used_positions
         )
         for position, parameter in enumerate(positional):
             if parameter.name in job_names:
                 args.append(self.get(parameter.name))
-            elif is_in_order and position < len(self.places):
-                args.append(self.places[position])
-                used_names.update(self.order[position : position + 1])
+            elif is_in_order and position < len(self.positional_values):
+                args.append(self.positional_values[position])
+                used_names.update(self.positional_names[position : position + 1])
             elif parameter.default is not Parameter.empty:
                 args.append(parameter.default)
             elif not is_in_order:  # Otherwise, the call itself says what is missing.
                 raise InvalidDeclaration(
                     f"{getattr(function, '__qualname__', 'a function')} names some arguments of "
-                    f"{self.parameters.shown} in another order, so {parameter.name!r} has no "
+                    f"{self.parameters.display_signature} in another order, "
+                    f"so {parameter.name!r} has no "
                     "position: use only the names of the job"
                 )
         if Parameter.VAR_POSITIONAL in variadic_kinds:
             used_positions.update(range(len(args)) if is_in_order else ())
-            positions_with_names = enumerate(zip_longest(self.places, self.order))
+            positions_with_names = enumerate(
+                zip_longest(self.positional_values, self.positional_names)
+            )
             args += [
                 value
                 for position, (value, name) in positions_with_names
                 if not (name in used_names or position in used_positions)
             ]
-            used_names.update(self.order)
+            used_names.update(self.positional_names)
         available_names = (
-            self.named.keys() | self.parameters.of_wrappers.keys() | hidden_positions.keys()
+            self.named.keys()
+            | self.parameters.wrapper_keyword_defaults.keys()
+            | hidden_positions.keys()
         )
         kwargs = {name: self.get(name) for name in keyword_only_names if name in available_names}
         if Parameter.VAR_KEYWORD in variadic_kinds:
             job_parameters = self.parameters.signature.parameters.values()
             used_names.update(
-                parameter.name for parameter in job_parameters if parameter.kind in STARRED
+                parameter.name for parameter in job_parameters if parameter.kind in VARIADIC_KINDS
             )
             kwargs |= {name: value for name, value in self.named.items() if name not in used_names}
         return Call(tuple(args), kwargs)
@@ -408,7 +419,7 @@ def _inspect_callback_parameters(
     its variadic parameters.
     """
     try:
-        parameters = parameters_of(function)
+        parameters = get_function_parameters(function)
     except ValueError:  # builtins such as ``str`` have no signature
         return [Parameter("_value", Parameter.POSITIONAL_ONLY)], [], set()
     if inspect.isbuiltin(function):  # The author has not chosen its names.
@@ -418,7 +429,7 @@ def _inspect_callback_parameters(
     return (
         [p for p in parameters if p.kind in _POSITIONAL_KINDS],
         [p.name for p in parameters if p.kind is Parameter.KEYWORD_ONLY],
-        {p.kind for p in parameters if p.kind in STARRED},
+        {p.kind for p in parameters if p.kind in VARIADIC_KINDS},
     )
 
 
@@ -438,8 +449,8 @@ def _reject_uninjectable_parameters(
         is_positional = parameter.kind is Parameter.POSITIONAL_ONLY or (
             has_var_positional and parameter.kind is Parameter.POSITIONAL_OR_KEYWORD
         )
-        if parameter.name not in injected and wants_context(parameter):
+        if parameter.name not in injected and is_annotated_as_context(parameter):
             hint = "use backwave.context() as its default"
-            raise not_injectable(label, parameter.name, hint)
+            raise not_injectable_error(label, parameter.name, hint)
         if parameter.name in injected and is_positional:
-            raise not_injectable(label, parameter.name, "make it keyword-only, after '*'")
+            raise not_injectable_error(label, parameter.name, "make it keyword-only, after '*'")

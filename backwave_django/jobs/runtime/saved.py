@@ -8,19 +8,19 @@ from functools import cached_property
 from itertools import islice
 from typing import Final, Protocol
 
-from backwave_django.core.lifecycle.checkpoints import INPUT_PREFIX, SavedValue
+from backwave_django.core.lifecycle.checkpoints import INPUT_PREFIX, StoredCheckpoint
 
 #: One statement reads at most this many values, and stops after this many characters.
 _MAX_VALUES_PER_READ: Final = 1_000
-_MOST_CHARS: Final = 4 * 1024 * 1024
+_MAX_CHARS_PER_READ: Final = 4 * 1024 * 1024
 #: Values that were read ahead, but never asked for, are dropped beyond this size.
-_MAX_PREFETCHED_CHARS: Final = 3 * _MOST_CHARS
+_MAX_PREFETCHED_CHARS: Final = 3 * _MAX_CHARS_PER_READ
 
 
-class Source(Protocol):
+class CheckpointReader(Protocol):
     """Reads the checkpoints of one job."""
 
-    def read(self, names: Sequence[str] | None = None) -> Sequence[SavedValue]:
+    def read(self, names: Sequence[str] | None = None) -> Sequence[StoredCheckpoint]:
         """Return the checkpoints in ``names``, oldest first.
 
         With ``None``, this lists all checkpoints, without their values.
@@ -34,30 +34,30 @@ class SavedValues:
     reads the values that follow, and each value is dropped once it was asked for.
     """
 
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: CheckpointReader) -> None:
         self._source = source
-        self._ahead: dict[str, SavedValue] = {}
-        self._unread: dict[str, SavedValue] = {}
+        self._prefetched: dict[str, StoredCheckpoint] = {}
+        self._unread: dict[str, StoredCheckpoint] = {}
 
     @cached_property
-    def rows(self) -> dict[str, SavedValue]:
+    def rows(self) -> dict[str, StoredCheckpoint]:
         """All checkpoints by name, oldest first, without their values."""
         rows_by_name = {row.name: row for row in self._source.read()}
         self._unread = {name: row for name, row in rows_by_name.items() if row.size}
         return rows_by_name
 
-    def take(self, name: str) -> SavedValue | None:
+    def take(self, name: str) -> StoredCheckpoint | None:
         """Return a checkpoint with its value, or ``None``."""
         row = self.rows.get(name)
         if row is None or not row.size:
             return row
-        if name not in self._ahead:
+        if name not in self._prefetched:
             self._prefetch_from(row)
-        return self._ahead.pop(name, None)
+        return self._prefetched.pop(name, None)
 
-    def _prefetch_from(self, first: SavedValue) -> None:
-        if sum(row.size for row in self._ahead.values()) > _MAX_PREFETCHED_CHARS:
-            self._ahead.clear()
+    def _prefetch_from(self, first: StoredCheckpoint) -> None:
+        if sum(row.size for row in self._prefetched.values()) > _MAX_PREFETCHED_CHARS:
+            self._prefetched.clear()
         later_rows = (
             row
             for row in self._unread.values()
@@ -65,9 +65,9 @@ class SavedValues:
         )
         names, size = [first.name], first.size
         for row in islice(later_rows, _MAX_VALUES_PER_READ):
-            if (size := size + row.size) > _MOST_CHARS:
+            if (size := size + row.size) > _MAX_CHARS_PER_READ:
                 break
             names.append(row.name)
-        self._ahead |= {row.name: row for row in self._source.read(names)}
+        self._prefetched |= {row.name: row for row in self._source.read(names)}
         for name in names:
             self._unread.pop(name, None)

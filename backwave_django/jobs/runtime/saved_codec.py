@@ -18,9 +18,9 @@ from msgspec import convert, to_builtins
 
 from backwave_django.core.actions import ActionAnswer, WorkflowAnswer
 from backwave_django.jobs.handles import JobHandle, WorkflowHandle
-from backwave_django.jobs.ids import as_id
+from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.jobs.payload import extended_types as tags
-from backwave_django.jobs.payload.codec import decode, encode, encode_exact
+from backwave_django.jobs.payload.codec import decode, encode, encode_with_fallback
 from backwave_django.logs import warn_in_job as warn
 
 #: White space before a string that is safe. JSON escapes these characters inside of strings.
@@ -37,24 +37,26 @@ def encode_saved(value: object, *, where: str, limit: int) -> str:
 
     def write_special_value(special_value: Any) -> str | None:
         if type(special_value) is JobHandle:
-            return tags.noted(
+            return tags.wrap_in_tag_with_metadata(
                 "uuid", f'"{special_value.id}"', note={"created": special_value.created}
             )
         if type(special_value) is WorkflowHandle:
-            return tags.noted("uuid", f'"{special_value.id}"', note={"workflow": True})
+            return tags.wrap_in_tag_with_metadata(
+                "uuid", f'"{special_value.id}"', note={"workflow": True}
+            )
         if type(special_value) is ActionAnswer or type(special_value) is WorkflowAnswer:
             subject_id = (
                 special_value.job_id
                 if isinstance(special_value, ActionAnswer)
                 else special_value.workflow_id
             )
-            return tags.noted(
+            return tags.wrap_in_tag_with_metadata(
                 "uuid", f'"{subject_id}"', note={"answer": to_builtins(special_value)}
             )
         if (
             type(special_value).__name__ == "TaskResult"
             and special_value.status == "READY"
-            and as_id(special_value.id)
+            and parse_id_or_none(special_value.id)
         ):
             call = json.dumps(
                 [
@@ -65,7 +67,7 @@ def encode_saved(value: object, *, where: str, limit: int) -> str:
                 ]
             )
             note = {"task": special_value.task.module_path, "call": call}
-            return tags.noted("uuid", f'"{special_value.id}"', note=note)
+            return tags.wrap_in_tag_with_metadata("uuid", f'"{special_value.id}"', note=note)
         if type(special_value) is SafeString:
             return _SAFE_STRING_MARKER + encode(
                 str.__str__(special_value), where=where, limit=limit
@@ -73,7 +75,7 @@ def encode_saved(value: object, *, where: str, limit: int) -> str:
         simplified_types.add(type(special_value).__name__)
         return None
 
-    text = encode_exact(value, write_special_value, where=where, limit=limit)
+    text = encode_with_fallback(value, write_special_value, where=where, limit=limit)
     if simplified_types:
         warn(
             "%s was saved without its %s, so a replay gets plain text or a fixed offset: "
@@ -96,9 +98,9 @@ def _restore_saved_object(pairs: list[tuple[str, Any]]) -> object:
         case [("$uuid", dict(note)), ("$uuid", str(subject_id))]:
             return _restore_from_id_and_metadata(subject_id, note)
         case [("$int", dict(note)), ("$int", str(digits))]:
-            return tags.NotedInt(int(digits, 16), note)
+            return tags.IntWithMetadata(int(digits, 16), note)
         case _:
-            return tags.restore(pairs)
+            return tags.decode_tagged_object(pairs)
 
 
 def _restore_from_id_and_metadata(subject_id: str, note: dict[str, Any]) -> object:
@@ -113,7 +115,7 @@ def _restore_from_id_and_metadata(subject_id: str, note: dict[str, Any]) -> obje
         case {"task": str(path), "call": str(call)}:
             return _rebuild_task_result(import_string(path), subject_id, call)
         case _:
-            return tags.restore([("$uuid", subject_id)])
+            return tags.decode_tagged_object([("$uuid", subject_id)])
 
 
 def _rebuild_task_result(task: Any, job_id: str, call: str) -> object:

@@ -42,7 +42,7 @@ class _RegistryCache:
                 if self._registry is None:
                     self._building_thread_id = threading.get_ident()
                     try:
-                        self._registry = _build()
+                        self._registry = _build_service_registry()
                     finally:
                         self._building_thread_id = None
         return self._registry
@@ -54,7 +54,7 @@ class _RegistryCache:
             registry.close()
 
 
-def _build() -> svcs.Registry:
+def _build_service_registry() -> svcs.Registry:
     import svcs  # noqa: PLC0415
 
     class Registry(svcs.Registry):
@@ -74,7 +74,7 @@ def _build() -> svcs.Registry:
     registry = Registry()
     path = get_config().services
     if path is not None:
-        with making_instances():
+        with instantiate_job_classes():
             try:
                 register = import_string(path)
             except ImportError as error:
@@ -92,7 +92,7 @@ def _unwrap_job_class(value: Any) -> Any:
 
 
 @contextmanager
-def making_instances() -> Iterator[None]:
+def instantiate_job_classes() -> Iterator[None]:
     """Make job classes behave like ordinary classes inside the block.
 
     Calling one then returns an instance instead of running the job.
@@ -104,8 +104,8 @@ def making_instances() -> Iterator[None]:
         _is_instantiating_job_classes.reset(token)
 
 
-def makes_instances() -> bool:
-    """Return whether the caller is inside ``making_instances``."""
+def is_instantiating_job_classes() -> bool:
+    """Return whether the caller is inside ``instantiate_job_classes``."""
     return _is_instantiating_job_classes.get()
 
 

@@ -7,17 +7,17 @@ from collections.abc import Iterator
 from types import FunctionType
 from typing import NamedTuple
 
-from backwave_django.jobs.runtime.injection import parameters_of
+from backwave_django.jobs.runtime.injection import get_function_parameters
 
 
 class _ForwardingCall(NamedTuple):
     """A call in which a wrapper passes its ``*args`` to ``function``.
 
-    ``place`` is the position at which these arguments start.
+    ``start_position`` is the position at which these arguments start.
     """
 
     function: object
-    place: int
+    start_position: int
 
 
 def shifts_arguments(wrapper: FunctionType) -> bool:
@@ -27,12 +27,12 @@ def shifts_arguments(wrapper: FunctionType) -> bool:
     """
     wrapped, positional_count = vars(wrapper)["__wrapped__"], wrapper.__code__.co_argcount
     return any(
-        call.function is wrapped and call.place != positional_count
+        call.function is wrapped and call.start_position != positional_count
         for call in _find_forwarding_calls(wrapper)
     )
 
 
-def unseen_parameters(function: object) -> Iterator[tuple[int, inspect.Parameter]]:
+def iter_hidden_parameters(function: object) -> Iterator[tuple[int, inspect.Parameter]]:
     """Yield the position and ``Parameter`` of each parameter that decorators hide from callers.
 
     These are the parameters of wrappers, and of a function below a wrapper without
@@ -43,7 +43,7 @@ def unseen_parameters(function: object) -> Iterator[tuple[int, inspect.Parameter
         visited.add(function)
         positional_count, wrapped = function.__code__.co_argcount, vars(function).get("__wrapped__")
         if wrapped is not None or is_hidden:
-            parameters = parameters_of(function, follow_wrapped=False)
+            parameters = get_function_parameters(function, follow_wrapped=False)
             yield from (
                 (index, item)
                 for index, item in enumerate(parameters[:positional_count], offset)
@@ -84,13 +84,13 @@ def _find_forwarding_calls(wrapper: FunctionType) -> list[_ForwardingCall]:
     ):
         return []  # The wrapper gives that name another value.
     return [
-        _ForwardingCall(closure_variables[_name(node.func)], position)
+        _ForwardingCall(closure_variables[_get_identifier(node.func)], position)
         for node in nodes
-        if isinstance(node, ast.Call) and _name(node.func) in closure_variables
+        if isinstance(node, ast.Call) and _get_identifier(node.func) in closure_variables
         for position, argument in enumerate(node.args)
-        if isinstance(argument, ast.Starred) and _name(argument.value) == varargs_name
+        if isinstance(argument, ast.Starred) and _get_identifier(argument.value) == varargs_name
     ]
 
 
-def _name(node: ast.AST) -> str:
+def _get_identifier(node: ast.AST) -> str:
     return node.id if isinstance(node, ast.Name) else ""

@@ -16,7 +16,7 @@ from backwave_django.core.errors import InvalidDeclaration, InvalidOption
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.options import TaskOptions, build_declaration
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.validators import DECLARATION, is_task, task_names
+from backwave_django.jobs.validators import DECLARATION_ATTRIBUTE, is_task, task_names
 
 if TYPE_CHECKING:
     from backwave_django.jobs.framework import Task
@@ -52,7 +52,7 @@ def job_options(
     def declare(function: Function) -> Function:
         if is_task(function):
             raise InvalidDeclaration("@job_options goes below @task, on the function")
-        setattr(function, DECLARATION, declaration)
+        setattr(function, DECLARATION_ATTRIBUTE, declaration)
         return function
 
     return declare
@@ -72,10 +72,10 @@ def job_of(task: Task[P, R]) -> JobType[P, R]:
     """
     if not is_task(task):
         raise InvalidDeclaration(f"{task!r} is not a task: decorate a function with @task")
-    job_type = declared_job(task)
+    job_type = get_or_register_task_job(task)
     for option, value, default in (
-        ("queue", task.queue_name, job_type.in_code.queue),
-        ("priority", task.priority, job_type.in_code.priority),
+        ("queue", task.queue_name, job_type.code_declaration.queue),
+        ("priority", task.priority, job_type.code_declaration.priority),
         ("due_at", task.run_after, None),
     ):
         if value != default:
@@ -84,7 +84,7 @@ def job_of(task: Task[P, R]) -> JobType[P, R]:
     return job_type
 
 
-def declared_job(task: Task[P, R]) -> JobType[P, R]:
+def get_or_register_task_job(task: Task[P, R]) -> JobType[P, R]:
     """Return the job type of a Django task, and register it if necessary.
 
     Changes from ``using()`` are ignored.
@@ -98,7 +98,7 @@ def declared_job(task: Task[P, R]) -> JobType[P, R]:
         return registered
     original_task = _find_original_task(task)
     declaration = replace(
-        getattr(task.func, DECLARATION, None) or Declaration(),
+        getattr(task.func, DECLARATION_ATTRIBUTE, None) or Declaration(),
         wire_name=wire_name,
         queue=original_task.queue_name,
         priority=int(original_task.priority),
@@ -120,12 +120,12 @@ def _find_original_task(task: Task[P, R]) -> Task[P, R]:
     return original
 
 
-def as_job(value: Any) -> Any:
+def task_to_job_type(value: Any) -> Any:
     """Return the job type of a Django task, and any other value unchanged."""
     return job_of(value) if is_task(value) else value
 
 
-def task_at(path: str) -> JobType[..., Any] | None:
+def find_task_job_by_path(path: str) -> JobType[..., Any] | None:
     """Return the job type of the task with this dotted path, or ``None`` if there is no task.
 
     Imports the module. Its exceptions propagate, unless the module does not exist.
@@ -140,4 +140,4 @@ def task_at(path: str) -> JobType[..., Any] | None:
             return None
         raise
     module_attribute: object = getattr(module, name, None)
-    return declared_job(module_attribute) if is_task(module_attribute) else None
+    return get_or_register_task_job(module_attribute) if is_task(module_attribute) else None

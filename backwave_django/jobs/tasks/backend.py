@@ -12,7 +12,7 @@ from django.apps import apps
 from django.core import checks
 
 from backwave_django import conf
-from backwave_django.core import habits
+from backwave_django.core import api_suggestions
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.framework import (
@@ -22,18 +22,18 @@ from backwave_django.jobs.framework import (
     TaskResult,
     framework_of_backend,
 )
-from backwave_django.jobs.ids import as_id
+from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.jobs.runtime.parameters import Call
 from backwave_django.jobs.tasks import results
-from backwave_django.jobs.tasks.adapter import declared_job
+from backwave_django.jobs.tasks.adapter import get_or_register_task_job
 from backwave_django.jobs.tasks.job_type import TaskJob
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 
-@habits.explaining(habits.TASK)
+@api_suggestions.suggest_on_attribute_error(api_suggestions.TASK_ATTRIBUTE_SUGGESTIONS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackwaveTask(Task):  # type: ignore[type-arg]  # Django's own is not generic when it runs
     """A Django task whose function is a job type.
@@ -48,7 +48,7 @@ class BackwaveTask(Task):  # type: ignore[type-arg]  # Django's own is not gener
         """Validate the task, and declare its job type."""
         # By its name: a dataclass with slots is another class than the one that super() looks for.
         Task.__post_init__(self)
-        declared_job(self)
+        get_or_register_task_job(self)
 
 
 @cache
@@ -61,7 +61,7 @@ def _get_task_class(base: Any) -> type[Task[..., Any]]:
     class BackportTask(base):  # type: ignore[misc]  # known only now
         def __post_init__(self) -> None:
             base.__post_init__(self)
-            declared_job(self)
+            get_or_register_task_job(self)
 
     return BackportTask
 
@@ -134,21 +134,23 @@ class BackwaveBackend(BaseTaskBackend):
         JSON cannot hold. No receiver of ``task_enqueued`` can undo the insert.
         """
         self.validate_task(task)
-        args, kwargs = results.as_json(list(args)), results.as_json(dict(kwargs))
+        args, kwargs = results.json_round_trip(list(args)), results.json_round_trip(dict(kwargs))
         run_after: object = task.run_after
         due_option = "delay" if isinstance(run_after, timedelta) else "due_at"
-        job_type = declared_job(task)
+        job_type = get_or_register_task_job(task)
         options: Any = {"queue": task.queue_name, "priority": task.priority, due_option: run_after}
-        if job_type.set_by:
+        if job_type.overridden_by:
             # The settings take precedence over @task, but not over using().
             for option in ("queue", "priority"):
-                if options[option] == getattr(job_type.in_code, option):
+                if options[option] == getattr(job_type.code_declaration, option):
                     del options[option]
         handle = job_type.options(**options).enqueue(*args, **kwargs)
         if job_type.secret:
             call = Call(tuple(args), kwargs)
-            args, kwargs = job_type.parameters.changed(call, job_type.secret, lambda *_: MASK)
-        result = results.result_of_enqueue(task, handle, args, kwargs, backend=self.alias)
+            args, kwargs = job_type.parameters.replace_arguments(
+                call, job_type.secret, lambda *_: MASK
+            )
+        result = results.build_enqueued_result(task, handle, args, kwargs, backend=self.alias)
         framework_of_backend(self).signals.task_enqueued.send_robust(type(self), task_result=result)
         return result
 
@@ -157,7 +159,7 @@ class BackwaveBackend(BaseTaskBackend):
 
         Raises ``TaskResultDoesNotExist``, also for a job that is not a task.
         """
-        job_id = as_id(str(result_id))
+        job_id = parse_id_or_none(str(result_id))
         history = None if job_id is None else ports.get_ports().monitor.read_history(job_id)
         job_type = None if history is None else registry.find(history.record.wire_name)
         if history is None or not isinstance(job_type, TaskJob):
@@ -166,9 +168,9 @@ class BackwaveBackend(BaseTaskBackend):
 
     def check(self, **_kwargs: Any) -> list[checks.CheckMessage]:
         """Report invalid values in ``TASKS``."""
-        return list(self._problems())
+        return list(self._iter_check_messages())
 
-    def _problems(self) -> Iterator[checks.CheckMessage]:
+    def _iter_check_messages(self) -> Iterator[checks.CheckMessage]:
         setting_path = f'TASKS["{self.alias}"]'
         if not apps.is_installed("backwave_django"):
             yield checks.Error(

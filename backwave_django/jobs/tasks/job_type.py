@@ -21,15 +21,15 @@ from backwave_django.jobs.framework import (
     TaskResultStatus,
     framework_of_task,
 )
-from backwave_django.jobs.payload.codec import call_as_given, encode_output
+from backwave_django.jobs.payload.codec import decode_call_as_passed, encode_output
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.jobs.tasks.results import (
-    as_json,
-    error_of,
-    finish,
-    keep_return_value,
+    build_attempt_result,
+    failure_to_task_error,
+    json_round_trip,
+    mark_result_finished,
     result_from_history,
-    result_of_attempt,
+    set_return_value,
 )
 
 P = ParamSpec("P")
@@ -45,7 +45,7 @@ class TaskJob(JobType[P, R]):
     _stores_positions = True
 
     def __init__(self, task: Task[P, R], declaration: Declaration) -> None:
-        first_argument = self._context if task.takes_context else None
+        first_argument = self._build_task_context if task.takes_context else None
         super().__init__(task.func, declaration, first=first_argument)
         self.task = task
         self.listener = TaskSignals(task)
@@ -60,14 +60,16 @@ class TaskJob(JobType[P, R]):
             return encode_output(value)
         except UnserializableValue:
             with suppress(TypeError, ValueError, RecursionError):
-                value = as_json(value)
+                value = json_round_trip(value)
         return encode_output(value)
 
-    def _context(
+    def _build_task_context(
         self, ctx: JobContext, args: tuple[Any, ...], kwargs: Mapping[str, Any]
     ) -> TaskContext[..., Any]:
         # No pump has begun a function that is called as plain Python.
-        result = ctx.task_result or result_of_attempt(self.task, ctx, args, kwargs, at=ctx.due_at)
+        result = ctx.task_result or build_attempt_result(
+            self.task, ctx, args, kwargs, at=ctx.due_at
+        )
         context: TaskContext[..., Any] = framework_of_task(self.task).base.TaskContext(
             task_result=result
         )
@@ -86,15 +88,15 @@ class TaskSignals:
 
     def began(self, ctx: JobContext, *, at: datetime) -> None:
         """Send ``task_started``, for each attempt."""
-        ctx.task_result = self._result(ctx, at=at)
-        self._send(self._signals.task_started, ctx.task_result)
+        ctx.task_result = self._build_running_result(ctx, at=at)
+        self._send_signal(self._signals.task_started, ctx.task_result)
 
     def succeeded(self, ctx: JobContext, value: object, *, at: datetime) -> None:
         """Send ``task_finished``."""
         if ctx.task_result is not None:
-            keep_return_value(ctx.task_result, value)
-            finish(ctx.task_result, status=TaskResultStatus.SUCCESSFUL, at=at)
-            self._send(self._signals.task_finished, ctx.task_result)
+            set_return_value(ctx.task_result, value)
+            mark_result_finished(ctx.task_result, status=TaskResultStatus.SUCCESSFUL, at=at)
+            self._send_signal(self._signals.task_finished, ctx.task_result)
 
     def failed(self, ctx: JobContext, failure: Failure, *, at: datetime) -> None:
         """Send ``task_finished`` for a failed task.
@@ -102,19 +104,21 @@ class TaskSignals:
         Receivers find the exception in ``sys.exc_info()``.
         """
         if ctx.task_result is not None:
-            error = asdict(error_of(failure))
+            error = asdict(failure_to_task_error(failure))
             ctx.task_result.errors.append(framework_of_task(self._task).base.TaskError(**error))
-            finish(ctx.task_result, status=TaskResultStatus.FAILED, at=at)
-            self._send(self._signals.task_finished, ctx.task_result)
+            mark_result_finished(ctx.task_result, status=TaskResultStatus.FAILED, at=at)
+            self._send_signal(self._signals.task_finished, ctx.task_result)
 
-    def _result(self, ctx: JobContext, *, at: datetime) -> TaskResult[..., Any]:
+    def _build_running_result(self, ctx: JobContext, *, at: datetime) -> TaskResult[..., Any]:
         # The lease knows all about a first attempt. Only a task that looks at its context can see
         # what came of earlier ones, so others need no connection to the database.
         if self._task.takes_context and ctx.leased.run > 1:
             history = ports.get_ports().monitor.read_history(ctx.job_id)
             if history is not None:
                 return result_from_history(self._task, history, backend=self._task.backend)
-        return result_of_attempt(self._task, ctx, *call_as_given(ctx.leased.payload), at=at)
+        return build_attempt_result(
+            self._task, ctx, *decode_call_as_passed(ctx.leased.payload), at=at
+        )
 
-    def _send(self, signal: Signal, result: TaskResult[..., Any]) -> None:
+    def _send_signal(self, signal: Signal, result: TaskResult[..., Any]) -> None:
         signal.send_robust(type(self._task.get_backend()), task_result=result)

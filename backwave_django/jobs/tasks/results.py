@@ -10,7 +10,7 @@ from datetime import datetime
 from typing import Any, Final, ParamSpec, TypeVar
 
 from backwave_django.core.bounds import UNTIL_RESUMED
-from backwave_django.core.lifecycle.outcomes import SPENDING, Failure, OutcomeKind
+from backwave_django.core.lifecycle.outcomes import ATTEMPT_USING_KINDS, Failure, OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.framework import (
     Task,
@@ -21,7 +21,7 @@ from backwave_django.jobs.framework import (
     normalize_json,
 )
 from backwave_django.jobs.handles import JobHandle
-from backwave_django.jobs.payload.codec import call_as_given, decode
+from backwave_django.jobs.payload.codec import decode, decode_call_as_passed
 from backwave_django.jobs.payload.extended_types import Secret
 from backwave_django.jobs.ports import JobHistory, JobRecord, PastAttempt
 from backwave_django.jobs.runtime.context import JobContext
@@ -37,7 +37,7 @@ _TASK_STATUS_BY_JOB_STATE: Final = {
     JobState.SUCCEEDED: TaskResultStatus.SUCCESSFUL,
 }
 #: The outcomes that count as attempts of the task.
-_COUNTED_OUTCOME_KINDS: Final = SPENDING | {
+_COUNTED_OUTCOME_KINDS: Final = ATTEMPT_USING_KINDS | {
     OutcomeKind.SUCCEEDED,
     OutcomeKind.CANCELLED,
     OutcomeKind.LAPSED,
@@ -67,7 +67,7 @@ _ERRORS_BY_CAUSE: Final = {
 }
 
 
-def result_of_enqueue(
+def build_enqueued_result(
     task: Task[P, R],
     handle: JobHandle,
     args: Sequence[Any],
@@ -76,7 +76,7 @@ def result_of_enqueue(
     backend: str,
 ) -> TaskResult[P, R]:
     """Return the ``TaskResult`` of a task that was just enqueued through ``backend``."""
-    return _result(
+    return _build_task_result(
         task,
         backend=backend,
         id=str(handle.id),
@@ -99,8 +99,8 @@ def result_from_history(
     attempts = [attempt for attempt in history.attempts if attempt.kind in _COUNTED_OUTCOME_KINDS]
     start_times = [attempt.started_at for attempt in attempts]
     start_times += [] if history.leased_at is None else [history.leased_at]
-    args, kwargs = call_as_given(history.payload)
-    result = _result(
+    args, kwargs = decode_call_as_passed(history.payload)
+    result = _build_task_result(
         _copy_task_as_enqueued(task, record, backend=backend),
         backend=backend,
         id=str(record.id),
@@ -111,15 +111,15 @@ def result_from_history(
         finished_at=_get_finish_time(attempts, record),
         args=_coerce_to_json_types(args),
         kwargs=_coerce_to_json_types(kwargs),
-        errors=_errors(attempts, history, status),
+        errors=_list_task_errors(attempts, history, status),
         worker_ids=_list_worker_ids(attempts, history),
     )
     if record.output is not None and status is TaskResultStatus.SUCCESSFUL:
-        keep_return_value(result, decode(record.output))
+        set_return_value(result, decode(record.output))
     return result
 
 
-def result_of_attempt(
+def build_attempt_result(
     task: Task[..., Any],
     ctx: JobContext,
     args: Sequence[Any],
@@ -132,7 +132,7 @@ def result_of_attempt(
     Earlier attempts are counted, but not described: that would need the database.
     """
     job = ctx.leased
-    return _result(
+    return _build_task_result(
         copy_unvalidated(task, queue_name=job.queue, priority=-job.priority),
         backend=task.backend,
         id=str(job.job_id),
@@ -146,14 +146,16 @@ def result_of_attempt(
     )
 
 
-def finish(result: TaskResult[..., Any], *, status: TaskResultStatus, at: datetime) -> None:
+def mark_result_finished(
+    result: TaskResult[..., Any], *, status: TaskResultStatus, at: datetime
+) -> None:
     """Set the status and the end time in the result of an attempt."""
     # Results are frozen for their readers. Django's own backends write them this way.
     object.__setattr__(result, "status", type(result.status)(status))
     object.__setattr__(result, "finished_at", at)
 
 
-def as_json(value: object) -> Any:
+def json_round_trip(value: object) -> Any:
     """Return ``value`` as it would come back from JSON.
 
     Raises the same errors as ``normalize_json``.
@@ -175,17 +177,17 @@ def _to_json_key(key: object) -> str:
     return str.__str__(key) if isinstance(key, str) else json.dumps(key)
 
 
-def keep_return_value(result: TaskResult[..., Any], value: object) -> None:
+def set_return_value(result: TaskResult[..., Any], value: object) -> None:
     """Set the return value of ``result``.
 
     The value is converted to JSON types if possible, and otherwise left unchanged.
     """
     with suppress(TypeError, ValueError):  # of a date, which jobs can keep and JSON cannot
-        value = as_json(value)
+        value = json_round_trip(value)
     object.__setattr__(result, "_return_value", value)
 
 
-def _result(
+def _build_task_result(
     task: Task[P, R], *, status: TaskResultStatus, errors: Sequence[TaskError] = (), **values: Any
 ) -> TaskResult[P, R]:
     """Build a ``TaskResult`` with the classes of the task's framework.
@@ -246,27 +248,27 @@ def _list_worker_ids(attempts: Sequence[PastAttempt], history: JobHistory) -> li
     return [*unknown_ids, *ids, *running_ids]
 
 
-def _errors(
+def _list_task_errors(
     attempts: Sequence[PastAttempt], history: JobHistory, status: TaskResultStatus
 ) -> list[TaskError]:
-    errors = [error for attempt in attempts if (error := _error(attempt)) is not None]
+    errors = [error for attempt in attempts if (error := _get_attempt_error(attempt)) is not None]
     if errors or status is not TaskResultStatus.FAILED:
         return errors
     # Callers read the last error of a task that has failed, so there must be one.
-    last_error = _error(history.attempts[-1]) if history.attempts else None
+    last_error = _get_attempt_error(history.attempts[-1]) if history.attempts else None
     cause = history.record.cause
     assert cause is not None, "terminal-stamped: a job that ended has a cause"
-    return [last_error or _reason(*_ERRORS_BY_CAUSE[cause])]
+    return [last_error or _build_synthetic_error(*_ERRORS_BY_CAUSE[cause])]
 
 
-def _error(attempt: PastAttempt) -> TaskError | None:
+def _get_attempt_error(attempt: PastAttempt) -> TaskError | None:
     if attempt.failure is None:
         name_and_message = _ERRORS_BY_OUTCOME_KIND.get(attempt.kind)
-        return None if name_and_message is None else _reason(*name_and_message)
-    return error_of(attempt.failure)
+        return None if name_and_message is None else _build_synthetic_error(*name_and_message)
+    return failure_to_task_error(attempt.failure)
 
 
-def error_of(failure: Failure) -> TaskError:
+def failure_to_task_error(failure: Failure) -> TaskError:
     """Return the failure of an attempt as an entry of a result's ``errors``."""
     name = failure.error_class
     return TaskError(
@@ -275,7 +277,7 @@ def error_of(failure: Failure) -> TaskError:
     )
 
 
-def _reason(class_name: str, message: str) -> TaskError:
+def _build_synthetic_error(class_name: str, message: str) -> TaskError:
     path = f"backwave_django.{class_name}"
     return TaskError(exception_class_path=path, traceback=f"{path}: {message}")
 

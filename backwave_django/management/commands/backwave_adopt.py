@@ -9,7 +9,7 @@ from django.db import connections
 from backwave_django import monitor, operations
 from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError
-from backwave_django.management.base import DatabaseCommand, actor_from, add_actor_arguments
+from backwave_django.management.base import DatabaseCommand, actor_from_options, add_actor_arguments
 
 
 class Command(DatabaseCommand):
@@ -28,7 +28,9 @@ class Command(DatabaseCommand):
         """Adopt the database, and print the next step."""
         database = _describe_database()
         try:
-            owner = operations.adopt(actor=actor_from(options), now=monitor.database_clock())
+            owner = operations.adopt(
+                actor=actor_from_options(options), now=monitor.database_clock()
+            )
         except ConfigurationError as error:
             reason = " ".join(str(error).split())
             raise CommandError(f"Did not adopt the database {database}. {reason}") from error

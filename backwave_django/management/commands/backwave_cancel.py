@@ -4,7 +4,10 @@ from argparse import ArgumentParser
 from typing import Any
 
 from backwave_django.management.base import DatabaseCommand
-from backwave_django.management.selection import act, add_job_arguments
+from backwave_django.management.selection import (
+    add_job_selection_arguments,
+    run_action_on_selected_jobs,
+)
 
 
 class Command(DatabaseCommand):
@@ -17,8 +20,8 @@ class Command(DatabaseCommand):
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Add the arguments that select jobs by ID or by conditions."""
-        add_job_arguments(parser)
+        add_job_selection_arguments(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Cancel the selected jobs, and print the results."""
-        act(self, "cancel", options)
+        run_action_on_selected_jobs(self, "cancel", options)

@@ -7,7 +7,10 @@ from django.core.management.base import CommandError
 
 from backwave_django.conf import get_config
 from backwave_django.management.base import DatabaseCommand
-from backwave_django.management.selection import act, add_job_arguments
+from backwave_django.management.selection import (
+    add_job_selection_arguments,
+    run_action_on_selected_jobs,
+)
 
 
 class Command(DatabaseCommand):
@@ -21,7 +24,7 @@ class Command(DatabaseCommand):
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Add the arguments that select jobs, and the number that confirms the deletion."""
-        add_job_arguments(parser)
+        add_job_selection_arguments(parser)
         parser.add_argument(
             "--number",
             type=int,
@@ -40,4 +43,4 @@ class Command(DatabaseCommand):
             raise CommandError("--include-waiting needs conditions: cancel single jobs by ID first")
         if options["search"] and get_config().secret_keys:
             self.stderr.write("--search cannot read encrypted mail or arguments: such jobs stay.")
-        act(self, "delete", options)
+        run_action_on_selected_jobs(self, "delete", options)

@@ -20,7 +20,7 @@ class Command(DatabaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Run the checks and print the problems."""
-        alerts = monitor.examine(node_clock=timezone.now())
+        alerts = monitor.run_diagnostics(node_clock=timezone.now())
         print_alerts(self, alerts)
         if not alerts:
             self.stdout.write("No problems found.")

@@ -6,15 +6,15 @@ from typing import Any
 from django.core.management.base import CommandError
 
 from backwave_django.core.errors import InvalidOption, UsageError
-from backwave_django.core.texts import trim
+from backwave_django.core.strings import strip_invisible
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.payload.documents import read_json
-from backwave_django.management.base import DatabaseCommand, span
+from backwave_django.management.base import DatabaseCommand, parse_duration_argument
 
 _ARGUMENTS_FORMAT_HINT = "use '[42]' or '{\"order_id\": 42}'"
 
 
-def arguments(text: str) -> tuple[list[Any], dict[str, Any]]:
+def parse_json_arguments(text: str) -> tuple[list[Any], dict[str, Any]]:
     """Return a JSON list or object as the arguments of a call, for argparse."""
     try:
         value = read_json(text, option="--args")
@@ -40,7 +40,7 @@ class Command(DatabaseCommand):
         parser.add_argument(
             "--args",
             dest="arguments",
-            type=arguments,
+            type=parse_json_arguments,
             default="[]",
             metavar="JSON",
             help='The arguments: a list, or an object with their names. Default: "[]".',
@@ -58,7 +58,7 @@ class Command(DatabaseCommand):
         )
         parser.add_argument(
             "--delay",
-            type=span,
+            type=parse_duration_argument,
             metavar="SPAN",
             help="Wait before the job is due: seconds, or 30m, 4h, 1d.",
         )
@@ -69,7 +69,7 @@ class Command(DatabaseCommand):
         option_names = ("queue", "priority", "unique", "delay")
         overrides = {name: options[name] for name in option_names if options[name] is not None}
         try:
-            job_type = registry.get(trim(options["wire_name"]))
+            job_type = registry.get(strip_invisible(options["wire_name"]))
             handle = job_type.options(**overrides).enqueue(*job_args, **job_kwargs)
         except UsageError as error:
             raise CommandError(str(error)) from error

@@ -23,12 +23,12 @@ class Command(DatabaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         """Print a line for each job type and error. Failures with the most jobs come first."""
         clock = monitor.database_clock()
-        rows = monitor.failure_groups(now=clock)
+        rows = monitor.read_failure_groups(now=clock)
         if not rows:
             self.stdout.write("nothing fails")
             return
         self.stdout.write(f"{'failed':>8}{'retried':>9}  {'last seen':<18}{'fingerprint':<18}type")
-        messages = monitor.failure_messages(rows)
+        messages = monitor.read_failure_messages(rows)
         for row in rows:
             ago = f"{monitor.format_duration(clock - row.last_at)} ago"
             counts = f"{row.dead!s:>8}{row.retrying!s:>9}"
@@ -51,7 +51,8 @@ def _format_message_lines(
         shown
         and (remaining_count := row.total.number - sum(message.number for message in shown)) > 0
     ):
-        yield f"{monitor.Capped(remaining_count, row.total.more)} with other messages, or not read"
+        others = monitor.CappedCount(remaining_count, row.total.more)
+        yield f"{others} with other messages, or not read"
 
 
 def _format_failure_notes(row: monitor.FailureRow, clock: datetime) -> Iterator[str]:

@@ -11,9 +11,9 @@ from backwave_django.conf import get_config
 from backwave_django.core.actions import ActionResult, Actor
 from backwave_django.core.errors import UsageError
 from backwave_django.core.schedules.schedule import ScheduleSpec
-from backwave_django.core.settings.validators import one_of
-from backwave_django.management.base import DatabaseCommand, actor_from, add_actor_arguments
-from backwave_django.management.beat import read_schedules
+from backwave_django.core.settings.validators import choice_validator
+from backwave_django.management.base import DatabaseCommand, actor_from_options, add_actor_arguments
+from backwave_django.management.beat import read_beat_schedules
 
 
 class Command(DatabaseCommand):
@@ -43,14 +43,16 @@ class Command(DatabaseCommand):
         """Import each row that can be imported, and print why the others cannot."""
         if options["enable"] and not options["write"]:
             raise CommandError("--enable needs --write")
-        rows = read_schedules(using=one_of(*connections)(options["database"], "--database"))
+        rows = read_beat_schedules(
+            using=choice_validator(*connections)(options["database"], "--database")
+        )
         if rows is None:
             raise CommandError(
                 f"database {options['database']!r} has no tables of django-celery-beat: "
                 "pass --database"
             )
         options["reason"] = options["reason"] or "import from django-celery-beat"
-        actor, refused_count = actor_from(options), 0
+        actor, refused_count = actor_from_options(options), 0
         for row in rows:
             try:
                 spec = row.spec(now=monitor.database_clock())
@@ -62,7 +64,9 @@ class Command(DatabaseCommand):
                 refused_count += 1
                 self.stdout.write(self.style.ERROR(f"refused   {row.name}: {error}"))
                 continue
-            ignored_note = f", without {', '.join(row.ignored)}" if row.ignored else ""
+            ignored_note = (
+                f", without {', '.join(row.ignored_columns)}" if row.ignored_columns else ""
+            )
             rule = spec.rule.cron or f"every {spec.rule.every_seconds:g} s"
             self.stdout.write(f"ok        {row.name}: {spec.wire_name}, {rule}{ignored_note}")
         self._print_summary(len(rows) - refused_count, refused_count, options)

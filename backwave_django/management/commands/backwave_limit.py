@@ -6,36 +6,38 @@ from typing import Any, Final
 from django.core.management.base import CommandError
 
 from backwave_django import monitor, operations
-from backwave_django.core.bounds import MAX_CAP
+from backwave_django.core.bounds import MAX_CONCURRENCY_LIMIT
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.keys import CapChange, queue_key
+from backwave_django.core.limits.keys import LimitChange, queue_key
 from backwave_django.core.limits.rates import Rate
-from backwave_django.core.settings.validators import optional, whole
-from backwave_django.core.texts import same_word
+from backwave_django.core.settings.validators import allow_none, integer_validator
+from backwave_django.core.strings import match_ignoring_case
 from backwave_django.management.base import (
     DatabaseCommand,
-    actor_from,
+    actor_from_options,
     add_actor_arguments,
-    add_queue_check,
-    queue_from,
+    add_new_queue_argument,
+    resolve_queue_option,
 )
-from backwave_django.monitor.limits import unknown_key_notes
+from backwave_django.monitor.limits import unknown_key_warnings
 
 #: A sentinel for an option that was not passed, so that its value does not change.
-KEEP: Final = object()
+UNCHANGED: Final = object()
 
 
 def parse_limit_argument(text: str) -> int | None:
     """Parse an integer, or the word ``none`` as ``None``, for argparse."""
     try:
-        return optional(whole(minimum=0, maximum=MAX_CAP))(text, "limit")
+        return allow_none(integer_validator(minimum=0, maximum=MAX_CONCURRENCY_LIMIT))(
+            text, "limit"
+        )
     except InvalidOption as error:
         raise ArgumentTypeError(f"{text!r} is not a limit: {error.hint}") from None
 
 
 def parse_rate_argument(text: str) -> str | None:
     """Return a valid rate string, or ``None`` for the word ``none``, for argparse."""
-    if same_word(text, ["none"]):
+    if match_ignoring_case(text, ["none"]):
         return None
     try:
         Rate.parse(text)
@@ -67,14 +69,14 @@ class Command(DatabaseCommand):
             "limit",
             type=parse_limit_argument,
             nargs="?",
-            default=KEEP,
+            default=UNCHANGED,
             metavar="LIMIT",
             help="How many jobs run at the same time: a whole number, or none.",
         )
         parser.add_argument(
             "--rate",
             type=parse_rate_argument,
-            default=KEEP,
+            default=UNCHANGED,
             metavar="RATE",
             help="How many jobs start in a period, retries included: 10/second, 100/5 minutes, or "
             "none.",
@@ -93,14 +95,14 @@ class Command(DatabaseCommand):
         parser.add_argument(
             "--lift-hold", action="store_true", help="End the hold that a job has put on this key."
         )
-        add_queue_check(parser)
+        add_new_queue_argument(parser)
         add_actor_arguments(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Set the given limits or lift a hold, and print the result. Running jobs continue."""
         requested = {"number": options["limit"], "rate": options["rate"]}
-        change: CapChange = {  # type: ignore[assignment]  # argparse made them what they must be
-            name: value for name, value in requested.items() if value is not KEEP
+        change: LimitChange = {  # type: ignore[assignment]  # argparse made them what they must be
+            name: value for name, value in requested.items() if value is not UNCHANGED
         }
         if options["strict"] or options["no_strict"]:
             change["strict"] = options["strict"]
@@ -112,23 +114,23 @@ class Command(DatabaseCommand):
         if not change:
             raise CommandError("Pass a LIMIT, a --rate, or both.")
         undo = all(new_value is None for new_value in change.values())
-        queue = queue_from(self, options, undo=undo) if options["key"] is None else None
+        queue = resolve_queue_option(self, options, undo=undo) if options["key"] is None else None
         key = (
             monitor.read_limit_key(options["key"], undo=undo) if queue is None else queue_key(queue)
         )
         now = monitor.database_clock()
-        operations.set_limit(key, actor=actor_from(options), now=now, **change)
-        view = monitor.limit_views([key], clock=now)[key]
+        operations.set_limit(key, actor=actor_from_options(options), now=now, **change)
+        view = monitor.read_limit_views([key], clock=now)[key]
         subject = f"key {key}" if queue is None else f"queue {queue}"
-        notes = " ".join(monitor.limit_notes(view)) or "No limit applies."
+        notes = " ".join(monitor.describe_limits(view)) or "No limit applies."
         self.stdout.write(f"Changed the limit of {subject}. {notes}")
-        for note in unknown_key_notes(view):
+        for note in unknown_key_warnings(view):
             self.stderr.write(note)
 
     def _lift_hold(self, key: str, options: dict[str, Any]) -> None:
         now = monitor.database_clock()
-        if not operations.lift_hold(key, actor=actor_from(options), now=now):
-            held_keys = [view.key for view in monitor.known_limits(clock=now) if view.hold]
+        if not operations.lift_hold(key, actor=actor_from_options(options), now=now):
+            held_keys = [view.key for view in monitor.list_known_limits(clock=now) if view.hold]
             raise CommandError(
                 f"Key {key} is not on hold. Held keys: {', '.join(held_keys) or 'none'}."
             )

@@ -11,11 +11,15 @@ from django.core.management.base import CommandError
 from backwave_django.compat.deprecation import warn
 from backwave_django.jobs.declare import manifest
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.management.manifests import FILE, print_changes, read_manifest
-from backwave_django.management.terminal import TerminalCommand
+from backwave_django.management.manifests import (
+    DEFAULT_MANIFEST_PATH,
+    print_manifest_changes,
+    read_manifest,
+)
+from backwave_django.management.terminal import EscapedOutputCommand
 
 
-class Command(TerminalCommand):
+class Command(EscapedOutputCommand):
     """Write the job manifest, which lists what waiting jobs rely on."""
 
     help = (
@@ -27,7 +31,10 @@ class Command(TerminalCommand):
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Add the manifest's path, and the option that accepts breaking changes."""
         parser.add_argument(
-            "--file", default=FILE, metavar="PATH", help=f"The manifest. Default: {FILE}."
+            "--file",
+            default=DEFAULT_MANIFEST_PATH,
+            metavar="PATH",
+            help=f"The manifest. Default: {DEFAULT_MANIFEST_PATH}.",
         )
         parser.add_argument(
             "--accept",
@@ -48,8 +55,8 @@ class Command(TerminalCommand):
             return
         current_entries = manifest.entries(registry.all())
         changes = manifest.changes(read_manifest(path) or {}, current_entries)
-        print_changes(self, changes)
-        breaking = sum(change.breaks for change in changes)
+        print_manifest_changes(self, changes)
+        breaking = sum(change.is_breaking for change in changes)
         if breaking and not options["accept"]:
             self.stdout.write(
                 f"{path} was not written. Changes that break waiting jobs: {breaking}. Add the old "

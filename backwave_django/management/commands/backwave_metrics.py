@@ -3,8 +3,8 @@
 from typing import Any
 
 from backwave_django.management.base import DatabaseCommand
-from backwave_django.management.terminal import Verbatim
-from backwave_django.monitor.health.metrics import metrics_text
+from backwave_django.management.terminal import UnescapedString
+from backwave_django.monitor.health.metrics import render_metrics
 
 
 class Command(DatabaseCommand):
@@ -14,4 +14,4 @@ class Command(DatabaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Print the metrics."""
-        self.stdout.write(Verbatim(metrics_text()), ending="")
+        self.stdout.write(UnescapedString(render_metrics()), ending="")

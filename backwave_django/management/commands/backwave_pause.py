@@ -11,15 +11,15 @@ from backwave_django import monitor, operations
 from backwave_django.core.bounds import ALL_QUEUES
 from backwave_django.management.base import (
     DatabaseCommand,
-    actor_from,
+    actor_from_options,
     add_actor_arguments,
-    add_pause_target,
-    add_queue_check,
+    add_new_queue_argument,
+    add_pause_target_arguments,
     assume_utc,
-    instant,
-    job_type_from,
-    queue_from,
-    span,
+    parse_datetime_argument,
+    parse_duration_argument,
+    resolve_job_type_name,
+    resolve_queue_option,
 )
 
 
@@ -33,24 +33,24 @@ class Command(DatabaseCommand):
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Add what to pause, and the optional end of the pause."""
-        add_pause_target(
+        add_pause_target_arguments(
             parser, help_of_all="Pause all queues and schedules, including those that appear later."
         )
         end = parser.add_mutually_exclusive_group()
         end.add_argument(
             "--for",
             dest="length",
-            type=span,
+            type=parse_duration_argument,
             metavar="SPAN",
             help="Length of the pause: seconds, or 30m, 4h, 1d. Default: until you resume it.",
         )
         end.add_argument(
             "--until",
-            type=instant,
+            type=parse_datetime_argument,
             metavar="TIME",
             help="End of the pause: 2027-03-01T14:30, in UTC unless you add an offset or a zone.",
         )
-        add_queue_check(parser)
+        add_new_queue_argument(parser)
         add_actor_arguments(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
@@ -70,34 +70,41 @@ class Command(DatabaseCommand):
     def _pause_job_type(
         self, options: dict[str, Any], *, until: datetime | None, now: datetime
     ) -> str:
-        name = job_type_from(options["type"])
-        if not operations.pause_job_type(name, until=until, actor=actor_from(options), now=now):
-            existing_pause = monitor.paused_text(monitor.paused_types(clock=now)[name], clock=now)
+        name = resolve_job_type_name(options["type"])
+        if not operations.pause_job_type(
+            name, until=until, actor=actor_from_options(options), now=now
+        ):
+            existing_pause = monitor.describe_pause(
+                monitor.paused_types(clock=now)[name], clock=now
+            )
             raise CommandError(
                 f"{existing_pause} To shorten this pause, resume the job type first."
             )
-        pumps = monitor.pump_views(clock=now, gone=False)
-        for warning in (*monitor.old_pump_warnings(pumps), *monitor.pile_up_warnings(name)):
+        pumps = monitor.read_pump_views(clock=now, gone=False)
+        for warning in (
+            *monitor.old_pump_warnings(pumps),
+            *monitor.schedule_backlog_warnings(name),
+        ):
             self.stderr.write(warning)
         return f"job type {name}"
 
     def _pause_queues(
         self, options: dict[str, Any], *, until: datetime | None, now: datetime
     ) -> str:
-        queue = ALL_QUEUES if options["all"] else queue_from(self, options)
+        queue = ALL_QUEUES if options["all"] else resolve_queue_option(self, options)
         if options["all"]:
-            operations.pause_all(until=until, actor=actor_from(options), now=now)
+            operations.pause_all(until=until, actor=actor_from_options(options), now=now)
             self._warn_about_other_pump_versions(now)
         else:
-            operations.pause(queue, until=until, actor=actor_from(options), now=now)
-        view = monitor.queue_view(queue, clock=now)
-        if view.switches is not None and view.switches.paused_until != until:
-            existing_pause = monitor.paused_text(view.switches, clock=now)
+            operations.pause(queue, until=until, actor=actor_from_options(options), now=now)
+        view = monitor.read_queue_view(queue, clock=now)
+        if view.queue_row is not None and view.queue_row.paused_until != until:
+            existing_pause = monitor.describe_pause(view.queue_row, clock=now)
             raise CommandError(f"{existing_pause} To shorten this pause, resume the queue first.")
         return "all queues and schedules" if options["all"] else f"queue {queue}"
 
     def _warn_about_other_pump_versions(self, now: datetime) -> None:
-        for view in monitor.pump_views(clock=now, gone=False):
+        for view in monitor.read_pump_views(clock=now, gone=False):
             if view.pump.version != metadata.version("backwave-django"):
                 self.stderr.write(
                     f"Pump {view.pump} runs Backwave {view.pump.version}. If that version has no "

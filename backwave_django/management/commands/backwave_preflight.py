@@ -11,9 +11,13 @@ from backwave_django import monitor
 from backwave_django.jobs.declare import manifest
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.management.base import DatabaseCommand
-from backwave_django.management.manifests import FILE, print_changes, read_manifest
+from backwave_django.management.manifests import (
+    DEFAULT_MANIFEST_PATH,
+    print_manifest_changes,
+    read_manifest,
+)
 from backwave_django.monitor.health.environment import environment_alerts
-from backwave_django.monitor.health.preflight import limits_that_gain_a_rate
+from backwave_django.monitor.health.preflight import find_limits_inheriting_declared_rate
 
 
 class Command(DatabaseCommand):
@@ -32,9 +36,9 @@ class Command(DatabaseCommand):
         parser.add_argument(
             "--manifest",
             nargs="?",
-            const=FILE,
+            const=DEFAULT_MANIFEST_PATH,
             metavar="PATH",
-            help=f"Compare the code with this file instead. Default: {FILE}.",
+            help=f"Compare the code with this file instead. Default: {DEFAULT_MANIFEST_PATH}.",
         )
 
     def handle(self, *args: Any, **options: Any) -> None:
@@ -47,11 +51,11 @@ class Command(DatabaseCommand):
             return
         for alert in environment_alerts():
             raise CommandError(f"{alert.text} {alert.remedy}")
-        for key in limits_that_gain_a_rate():
+        for key in find_limits_inheriting_declared_rate():
             self.stdout.write(
                 f"An operator's limit of {key} has no rate, so a rate in the code will apply to it."
             )
-        unrunnable, checked_count = monitor.find_stranded()
+        unrunnable, checked_count = monitor.find_unrunnable_work()
         for (wire_name, problem, schedule), count in unrunnable.most_common():
             subject = (
                 f"schedule {schedule} with"
@@ -77,8 +81,8 @@ class Command(DatabaseCommand):
             self.stdout.write(f"{path} matches the code.")
             return
         changes = manifest.changes(committed, current)
-        print_changes(self, changes)
-        breaking = sum(change.breaks for change in changes)
+        print_manifest_changes(self, changes)
+        breaking = sum(change.is_breaking for change in changes)
         advice = (
             f"Changes that break waiting jobs: {breaking}."
             if breaking

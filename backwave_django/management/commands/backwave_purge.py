@@ -4,7 +4,7 @@ from typing import Any
 
 from backwave_django import monitor, operations
 from backwave_django.management.base import DatabaseCommand
-from backwave_django.management.progress import LongWork
+from backwave_django.management.progress import InterruptibleProgress
 from backwave_django.management.results import format_job_count
 
 
@@ -19,13 +19,13 @@ class Command(DatabaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         """Delete old rows in batches until none is left, and print their number."""
         count = 0
-        with LongWork(self) as work:
+        with InterruptibleProgress(self) as work:
             try:
                 for batch_count in work.until_interrupted(
                     operations.purge_steps(now=monitor.database_clock())
                 ):
                     count += batch_count
-                    work.show(f"{format_job_count(count, 'row')} so far")
+                    work.show_progress(f"{format_job_count(count, 'row')} so far")
             finally:
-                work.show("")
+                work.show_progress("")
                 self.stdout.write(f"Deleted {format_job_count(count, 'row')} past their retention.")

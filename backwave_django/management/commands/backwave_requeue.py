@@ -5,7 +5,10 @@ from typing import Any
 
 from backwave_django import monitor
 from backwave_django.management.base import DatabaseCommand
-from backwave_django.management.selection import act, add_job_arguments
+from backwave_django.management.selection import (
+    add_job_selection_arguments,
+    run_action_on_selected_jobs,
+)
 
 
 class Command(DatabaseCommand):
@@ -19,7 +22,7 @@ class Command(DatabaseCommand):
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Add the arguments that select jobs, and the options that say where they start again."""
-        add_job_arguments(parser)
+        add_job_selection_arguments(parser)
         parser.add_argument(
             "--repeat-succeeded",
             action="store_true",
@@ -43,6 +46,8 @@ class Command(DatabaseCommand):
         option_names = ("from_beginning", "from_step", "repeat_succeeded")
         clock = monitor.database_clock()
         for pause in dict.fromkeys(monitor.paused_types(clock=clock).values()):
-            description = monitor.paused_text(pause, clock=clock, details=False)
+            description = monitor.describe_pause(pause, clock=clock, details=False)
             self.stderr.write(f"{description} Its jobs do not start, even if you requeue them.")
-        act(self, "requeue", options, **{name: options[name] for name in option_names})
+        run_action_on_selected_jobs(
+            self, "requeue", options, **{name: options[name] for name in option_names}
+        )

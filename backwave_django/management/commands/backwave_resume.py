@@ -6,11 +6,11 @@ from typing import Any
 from backwave_django import monitor, operations
 from backwave_django.management.base import (
     DatabaseCommand,
-    actor_from,
+    actor_from_options,
     add_actor_arguments,
-    add_pause_target,
-    job_type_from,
-    queue_from,
+    add_pause_target_arguments,
+    resolve_job_type_name,
+    resolve_queue_option,
 )
 
 
@@ -21,7 +21,7 @@ class Command(DatabaseCommand):
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Add what to resume, the actor and the reason."""
-        add_pause_target(
+        add_pause_target_arguments(
             parser,
             help_of_all="End the pause of all queues and schedules. Those that were paused by "
             "name stay paused.",
@@ -32,20 +32,22 @@ class Command(DatabaseCommand):
         """Resume the target, and print a confirmation."""
         now = monitor.database_clock()
         if options["all"]:
-            operations.resume_all(actor=actor_from(options), now=now)
+            operations.resume_all(actor=actor_from_options(options), now=now)
             self.stdout.write("Resumed all queues and schedules, except those paused by name.")
             for pause in dict.fromkeys(monitor.paused_types(clock=now).values()):
                 self.stderr.write(f"Job type {pause.name} is still paused. Resume it with --type.")
             return
         if options["type"] is not None:
-            name = job_type_from(options["type"])
-            was_paused = operations.resume_job_type(name, actor=actor_from(options), now=now)
+            name = resolve_job_type_name(options["type"])
+            was_paused = operations.resume_job_type(
+                name, actor=actor_from_options(options), now=now
+            )
             self.stdout.write(
                 f"Resumed job type {name}." if was_paused else f"Job type {name} is not paused."
             )
             return
-        queue = queue_from(self, options, undo=True)
-        operations.resume(queue, actor=actor_from(options), now=now)
+        queue = resolve_queue_option(self, options, undo=True)
+        operations.resume(queue, actor=actor_from_options(options), now=now)
         self.stdout.write(f"Resumed queue {queue}.")
-        if monitor.queue_view(queue, clock=now).paused:
+        if monitor.read_queue_view(queue, clock=now).paused:
             self.stderr.write("All queues are still paused. Run: manage.py backwave_resume --all")

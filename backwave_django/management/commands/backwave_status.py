@@ -15,21 +15,21 @@ from django.core.management.base import CommandError
 from backwave_django import alerting, monitor
 from backwave_django.conf import get_config
 from backwave_django.management.base import DatabaseCommand, print_alerts
-from backwave_django.management.terminal import Verbatim
-from backwave_django.monitor.database import read_in_time
+from backwave_django.management.terminal import UnescapedString
+from backwave_django.monitor.database import read_with_timeout
 from backwave_django.monitor.health.environment import environment_alerts
-from backwave_django.monitor.limits import hold_text
+from backwave_django.monitor.limits import describe_hold
 from backwave_django.store.sql.time_limits import StatementTimeout
 
 #: The exit code when jobs are not being run.
-NEEDS_ATTENTION = 2
+EXIT_UNHEALTHY = 2
 HOUR = timedelta(hours=1)
 
 
 class Command(DatabaseCommand):
     """Show alerts, queues, pumps and job counts."""
 
-    outage_code = NEEDS_ATTENTION
+    outage_exit_code = EXIT_UNHEALTHY
     help = (
         "Show alerts, queues, pumps and job counts. Exits with 2 if jobs are not being run, "
         "otherwise with 0. Counts stop at 10,000."
@@ -53,27 +53,27 @@ class Command(DatabaseCommand):
         """Print the status."""
         try:
             if options["notify"]:
-                read_in_time(bool)  # An unresponsive server would block the check forever.
+                read_with_timeout(bool)  # An unresponsive server would block the check forever.
                 _send_new_alerts()
-            is_healthy = read_in_time(
+            is_healthy = read_with_timeout(
                 partial(self._print_status, as_json=options["format"] == "json")
             )
         except StatementTimeout as error:
             raise CommandError(
                 "The database did not answer in time. Check its locks and its load.",
-                returncode=NEEDS_ATTENTION,
+                returncode=EXIT_UNHEALTHY,
             ) from error
         if not is_healthy:
-            sys.exit(NEEDS_ATTENTION)
+            sys.exit(EXIT_UNHEALTHY)
 
     def _print_status(self, clock: datetime, *, as_json: bool) -> bool:
         """Print the status, and return whether the health check passes."""
         if as_json:
             status = monitor.status(clock=clock)
-            self.stdout.write(Verbatim(json.dumps(status, indent=2)))
+            self.stdout.write(UnescapedString(json.dumps(status, indent=2)))
             return bool(status["healthy"])
         alerts = (*environment_alerts(), *monitor.alerts(clock=clock))
-        queues, pumps = monitor.queue_views(clock=clock), monitor.pump_views(clock=clock)
+        queues, pumps = monitor.read_queue_views(clock=clock), monitor.read_pump_views(clock=clock)
         print_alerts(self, alerts)
         self.stdout.write(f"{'queue':<24}{'running':>9}{'due':>9}{'later':>9}{'pumps':>7}")
         for queue in queues:
@@ -86,28 +86,30 @@ class Command(DatabaseCommand):
             )
             self.stdout.write(f"{queue.name:<24}{columns}{len(queue.pumps):>7}{restrictions}")
         for hold in [
-            limit_view.hold for limit_view in monitor.known_limits(clock=clock) if limit_view.hold
+            limit_view.hold
+            for limit_view in monitor.list_known_limits(clock=clock)
+            if limit_view.hold
         ][:10]:
-            self.stdout.write(hold_text(hold, clock=clock))
+            self.stdout.write(describe_hold(hold, clock=clock))
         for group, health in monitor.group_health(pumps).items():
             self.stdout.write(f"group {group}: {health}")
         for view in pumps:
             pump = view.pump
             slots = f"{pump.executing}/{pump.pool_size}"
-            silent = monitor.format_duration(view.silent)
+            silent_for = monitor.format_duration(view.silent_for)
             self.stdout.write(
-                f"pump {pump}: {view.label}, {slots} slots in use, heartbeat {silent} ago"
+                f"pump {pump}: {view.label}, {slots} slots in use, heartbeat {silent_for} ago"
             )
             for key, value in sorted((pump.settings or {}).items()):
                 self.stdout.write(f"  {key} = {value}")
-        job_counts_by_state = monitor.job_counts().items()
+        job_counts_by_state = monitor.count_jobs_by_state().items()
         jobs = ", ".join(
             f"{count} {monitor.state_label(state)}" for state, count in job_counts_by_state
         )
         self.stdout.write(f"jobs: {jobs}")
-        attempt_counts = monitor.attempts_since(clock - HOUR).items()
+        attempt_counts = monitor.count_attempts_since(clock - HOUR).items()
         attempts = ", ".join(
-            f"{number:,} {monitor.kind_label(kind)}" for kind, number in attempt_counts
+            f"{number:,} {monitor.outcome_kind_label(kind)}" for kind, number in attempt_counts
         )
         self.stdout.write(f"attempts in the last hour: {attempts or 'none'}")
         return not any(alert.severe for alert in alerts)
@@ -116,7 +118,7 @@ class Command(DatabaseCommand):
 def _send_new_alerts() -> None:
     if get_config().alerts is None:
         raise CommandError('--notify needs BACKWAVE["ALERTS"]. Set it to "admins" or a function.')
-    alerting.check()
+    alerting.check_and_send_alerts()
 
 
 def _describe_queue_restrictions(view: monitor.QueueView) -> Iterator[str]:
@@ -129,7 +131,7 @@ def _describe_queue_restrictions(view: monitor.QueueView) -> Iterator[str]:
         yield f"limit {view.cap.number} ({view.sources['limit']})"
     if view.cap.rate is not None:
         next_start_note = (
-            f", next start in {format_time_until(view.next_token)}" if view.next_token else ""
+            f", next start in {format_time_until(view.next_start_at)}" if view.next_start_at else ""
         )
         yield f"rate {view.cap.rate} ({view.sources['rate']}{next_start_note})"
     if view.window is not None:

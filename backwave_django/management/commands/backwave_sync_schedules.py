@@ -9,7 +9,7 @@ from django.db import transaction
 
 from backwave_django.compat.deprecation import warn
 from backwave_django.core.errors import UsageError
-from backwave_django.core.schedules.schedule import DeclareResult
+from backwave_django.core.schedules.schedule import ScheduleSyncStatus
 from backwave_django.management.base import DatabaseCommand
 from backwave_django.store import default_store
 from backwave_django.store.declared_schedules import sync_schedules
@@ -47,8 +47,8 @@ class Command(DatabaseCommand):
             except UsageError as error:
                 raise CommandError(str(error)) from error
             transaction.set_rollback(is_check, using=store.executor.using)
-        changed = [row for row in rows if row.result is not DeclareResult.UNCHANGED]
-        refused = [row for row in rows if row.result is DeclareResult.REFUSED]
+        changed = [row for row in rows if row.result is not ScheduleSyncStatus.UNCHANGED]
+        refused = [row for row in rows if row.result is ScheduleSyncStatus.REFUSED]
         for row in changed:
             self.stdout.write(f"{row.name}: {row.result}{row.detail and f' ({row.detail})'}")
         self.stdout.write(

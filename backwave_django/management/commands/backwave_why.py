@@ -6,7 +6,7 @@ from typing import Any
 from django.core.management.base import CommandError
 
 from backwave_django import monitor
-from backwave_django.management.base import DatabaseCommand, job_id
+from backwave_django.management.base import DatabaseCommand, parse_job_id_argument
 
 
 class Command(DatabaseCommand):
@@ -16,7 +16,9 @@ class Command(DatabaseCommand):
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Add the job's ID."""
-        parser.add_argument("job", type=job_id, metavar="JOB_ID", help="The ID of a job.")
+        parser.add_argument(
+            "job", type=parse_job_id_argument, metavar="JOB_ID", help="The ID of a job."
+        )
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Print the job's reasons, steps and attempts.
@@ -30,7 +32,7 @@ class Command(DatabaseCommand):
                 f"Job {options['job']} does not exist: purged, rolled back or never saved."
             )
         job = details.job
-        state = monitor.label_waits([job], clock=clock).get(job.pk, job.get_state_display())
+        state = monitor.read_wait_labels([job], clock=clock).get(job.pk, job.get_state_display())
         self.stdout.write(f"{job.wire_name} {job.pk}: {state}, queue {job.queue}")
         for reason in details.reasons:
             self.stdout.write(f"{'*' if reason.blocks else '-'} {reason.text}")

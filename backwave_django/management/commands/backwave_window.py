@@ -6,10 +6,10 @@ from typing import Any
 from backwave_django import monitor, operations
 from backwave_django.management.base import (
     DatabaseCommand,
-    actor_from,
+    actor_from_options,
     add_actor_arguments,
-    add_queue_check,
-    queue_from,
+    add_new_queue_argument,
+    resolve_queue_option,
 )
 
 
@@ -37,16 +37,16 @@ class Command(DatabaseCommand):
             action="store_true",
             help="Remove an operator's window. The window in BACKWAVE, if any, applies again.",
         )
-        add_queue_check(parser)
+        add_new_queue_argument(parser)
         add_actor_arguments(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Set or clear the queue's window, and print whether the queue is open."""
         now = monitor.database_clock()
-        queue = queue_from(self, options, undo=options["clear"])
+        queue = resolve_queue_option(self, options, undo=options["clear"])
         window = None if options["clear"] else options["window"]
-        operations.open_queue(queue, window, actor=actor_from(options), now=now)
-        view = monitor.queue_view(queue, clock=now)
+        operations.open_queue(queue, window, actor=actor_from_options(options), now=now)
+        view = monitor.read_queue_view(queue, clock=now)
         opens_at = view.opens_at
         state = (
             "is open" if opens_at is None else f"opens {monitor.format_instant(opens_at, now=now)}"

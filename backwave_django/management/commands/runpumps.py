@@ -23,15 +23,15 @@ from django.db.utils import Error as DatabaseError
 from msgspec.structs import replace
 
 from backwave_django import telemetry
-from backwave_django.alerting import checking
+from backwave_django.alerting import checking_alerts_in_background
 from backwave_django.compat.deprecation import warn
 from backwave_django.conf import Config, GroupSettings, get_config
-from backwave_django.conf.reference import listing
+from backwave_django.conf.reference import format_settings_help
+from backwave_django.core.api_suggestions import append_flag_suggestions
 from backwave_django.core.errors import ConfigurationError, InvalidOption, StoreError
-from backwave_django.core.groups import StopRule
-from backwave_django.core.habits import with_flag_advice
-from backwave_django.core.settings.validators import whole
-from backwave_django.core.texts import same_word, trim
+from backwave_django.core.groups import PumpStopConditions
+from backwave_django.core.settings.validators import integer_validator
+from backwave_django.core.strings import match_ignoring_case, strip_invisible
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime.durable import steps  # noqa: F401 - A deploy may replace the files.
 from backwave_django.logs import FALLBACK_HANDLER, SafeLogger
@@ -40,25 +40,25 @@ from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.pumps.attempts.setup import import_urls
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.identity import memory_bytes
-from backwave_django.pumps.limitations import IS_LINUX, SERVER_TAG
+from backwave_django.pumps.limitations import IS_LINUX, SERVER_CHECK_TAG
 from backwave_django.pumps.node.connection_limits import warn_of_connection_limit
 from backwave_django.pumps.node.node import Node
-from backwave_django.pumps.node.notifications import listening
+from backwave_django.pumps.node.notifications import listening_for_hints
 from backwave_django.pumps.node.old_pumps import warn_of_old_pumps
-from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED, warn_of_due_jobs
+from backwave_django.pumps.node.shutdown import EXIT_DRAINED, EXIT_JOBS_ABANDONED, warn_of_due_jobs
 from backwave_django.pumps.node.sqlite_guard import refuse_other_pumps
 from backwave_django.pumps.own_process.client import (
     ATTEMPT_OPTION,
     FORKSERVER_OPTION,
-    open_own_processes,
+    create_own_process_runner,
 )
-from backwave_django.pumps.plans import NodePlan, as_prefork, plan_node
-from backwave_django.pumps.pump.dead_pumps import dead_processes, recover_jobs, renew_leases
+from backwave_django.pumps.plans import NodePlan, adapt_plan_to_prefork, plan_node
+from backwave_django.pumps.pump.dead_pumps import find_dead_pump_pids, recover_jobs, renew_leases
 from backwave_django.pumps.pump.main_thread import MainThread
-from backwave_django.pumps.sessions.connections import limit_waits
+from backwave_django.pumps.sessions.connections import set_default_network_timeouts
 from backwave_django.pumps.sessions.memory_databases import memory_databases_in_files
 from backwave_django.pumps.supervisor.children import CHILD_OPTION, ParentProcess
-from backwave_django.pumps.supervisor.forking import Template
+from backwave_django.pumps.supervisor.forking import ForkTemplate
 from backwave_django.pumps.supervisor.reloader import Reloader, watch_files
 from backwave_django.pumps.supervisor.supervisor import Supervisor
 from backwave_django.store.opening import default_store, open_pump_store
@@ -79,17 +79,17 @@ The first SIGTERM or SIGINT shuts down gracefully: no new jobs start, and runnin
 finish within SHUTDOWN_TIMEOUT. Failed jobs do not change the exit code.
 
 settings of a group, in BACKWAVE["GROUPS"]["NAME"]:
-{listing(GroupSettings, around=Config)}
+{format_settings_help(GroupSettings, parent_section=Config)}
 """
 
-IN_A_TEST: Final = (
+INSIDE_TRANSACTION_ERROR: Final = (
     "runpumps cannot run inside a transaction: its pumps use other connections and would not see "
     "the jobs of this one. In a test, use TransactionTestCase (pytest: transactional_db), or "
     "run jobs on the test's own connection with backwave_django.testing.Harness "
     "(pytest: backwave_harness)."
 )
 
-AS_INIT: Final = (
+PID_1_WARNING: Final = (
     "runpumps is process 1, so it misses a SIGTERM while Django starts, and programs that jobs "
     "leave behind become zombies: use docker run --init, or shareProcessNamespace in Kubernetes"
 )
@@ -109,7 +109,9 @@ class Command(BaseCommand):
         kwargs.setdefault("epilog", EPILOG)
         kwargs.setdefault("formatter_class", argparse.RawDescriptionHelpFormatter)
         parser = super().create_parser(prog_name, subcommand, **kwargs)
-        vars(parser)["error"] = lambda text: CommandParser.error(parser, with_flag_advice(text))
+        vars(parser)["error"] = lambda text: CommandParser.error(
+            parser, append_flag_suggestions(text)
+        )
         return parser
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -197,7 +199,7 @@ class Command(BaseCommand):
         This connects first, so that a database outage gives a short error.
         """
         if self._is_run_from_command_line():
-            limit_waits()
+            set_default_network_timeouts()
         # The checks raise their errors, so only their warnings are dropped.
         check = (
             BaseCommand(stderr=StringIO()).check
@@ -208,7 +210,7 @@ class Command(BaseCommand):
             config = get_config()
             _connect_to_jobs_database(config)
             with _outage_as_command_error(config):
-                check(tags=[SERVER_TAG], databases=[config.database])
+                check(tags=[SERVER_CHECK_TAG], databases=[config.database])
         check(*args, **kwargs)
 
     def handle(self, *args: Any, **options: Any) -> None:
@@ -237,8 +239,8 @@ class Command(BaseCommand):
         """
         pool = None if registry.source is None else registry.source.prefork()
         if pool is not None:
-            plan = as_prefork(plan, pool)
-            runs_indefinitely = plan.stop == StopRule() and not options["reload"]
+            plan = adapt_plan_to_prefork(plan, pool)
+            runs_indefinitely = plan.stop == PumpStopConditions() and not options["reload"]
             if runs_indefinitely and os.name == "posix" and self._is_run_from_command_line():
                 options["processes"] = options["processes"] or pool.processes
                 return replace(plan, max_memory=plan.max_memory or pool.max_memory)
@@ -261,9 +263,9 @@ class Command(BaseCommand):
         _check_environment_and_other_pumps(plan, config, processes=options["processes"])
         self._print_plan(plan, config, options)
         if options["dry_run"]:
-            return DRAINED
+            return EXIT_DRAINED
         if os.getpid() == 1:
-            logger.warning(AS_INIT)
+            logger.warning(PID_1_WARNING)
         runner = self._create_runner(plan, config, options)
         with memory_databases_in_files(plan.stop), ExitStack() as stack:
             if options["http_bind"] is not None:
@@ -271,13 +273,17 @@ class Command(BaseCommand):
 
                 pump_count = options["processes"] * sum(group.pumps for group in plan.groups)
                 is_replacing = runner.is_replacing if isinstance(runner, Supervisor) else bool
-                health_probes = probes.Probes(
+                health_probes = probes.HealthProbes(
                     pids=runner.pids, pumps=pump_count, is_replacing=is_replacing
                 )
-                stack.enter_context(probes.serving(health_probes, options["http_bind"]))
+                stack.enter_context(probes.serving_probes(health_probes, options["http_bind"]))
             _start_supervisor_threads(runner, plan, config, stack)
             code = runner.run(ends_process=self._is_run_from_command_line())
-            if plan.stop != StopRule() and code == DRAINED and not runner.is_draining:
+            if (
+                plan.stop != PumpStopConditions()
+                and code == EXIT_DRAINED
+                and not runner.is_draining
+            ):
                 warn_of_due_jobs(plan, using=config.database)
             return code
 
@@ -299,7 +305,7 @@ class Command(BaseCommand):
 
     def _prepare_fork_template(
         self, plan: NodePlan, config: Config, options: dict[str, Any]
-    ) -> Template | None:
+    ) -> ForkTemplate | None:
         """Prepare this process to fork the children of Celery's prefork pool.
 
         Returns ``None`` without such a pool, and outside Linux, where forking is not safe.
@@ -311,7 +317,7 @@ class Command(BaseCommand):
         using, lease = config.database, plan.groups[0].lease_duration
         import_urls()
         registry.source.prepare()
-        for pid in dead_processes(using=using):
+        for pid in find_dead_pump_pids(using=using):
             recover_jobs(pid, using=using)
         # This imports the store's modules, which a deploy could otherwise change between forks.
         store = open_pump_store(
@@ -327,35 +333,35 @@ class Command(BaseCommand):
             finally:
                 telemetry.flush()
 
-        return Template(run)
+        return ForkTemplate(run)
 
     def _run_as_child(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> int:
         parent = ParentProcess(options["child_of"])
         main_thread = None
         if plan.prefork is not None:
-            plan = replace(plan, stop=StopRule(max_jobs=plan.prefork.max_jobs))
+            plan = replace(plan, stop=PumpStopConditions(max_jobs=plan.prefork.max_jobs))
             main_thread = MainThread(exit_now=partial(self._exit_abandoning_job, parent))
         # A supervisor checks for alerts itself, because its children may not live for a minute.
         plan = replace(plan, checks_alerts=options["reload"])
         node = self._create_node(plan, config, manager=parent, main_thread=main_thread)
         if options["reload"]:
             watch_files(parent.report_change)
-        parent.follow(
+        parent.handle_parent_requests(
             drain=node.drain,
             end_when_idle=node.end_when_idle,
             dies_with_parent=plan.prefork is not None,
         )
         code = node.run(ends_process=self._is_run_from_command_line())
-        parent.announce(code, is_done=node.is_done and plan.prefork is None)
+        parent.announce_exit(code, is_done=node.is_done and plan.prefork is None)
         return code
 
     def _exit_abandoning_job(self, parent: ParentProcess) -> None:
         """Exit this child process now, although its main thread is still running a job."""
-        parent.announce(ABANDONED, is_done=False)
-        self._exit_with_code(ABANDONED)
+        parent.announce_exit(EXIT_JOBS_ABANDONED, is_done=False)
+        self._exit_with_code(EXIT_JOBS_ABANDONED)
 
     def _create_node(self, plan: NodePlan, config: Config, **options: Any) -> Node:
-        processes = open_own_processes(by_command_line=self._is_run_from_command_line())
+        processes = create_own_process_runner(by_command_line=self._is_run_from_command_line())
         return Node(plan, config=config, own_processes=processes, **options)
 
     def _is_run_from_command_line(self) -> bool:
@@ -388,7 +394,7 @@ class Command(BaseCommand):
 
     def _exit_with_code(self, code: int) -> None:
         """Exit with ``code``, without waiting for threads that job functions left running."""
-        has_threads = code == ABANDONED or _has_lingering_threads()
+        has_threads = code == EXIT_JOBS_ABANDONED or _has_lingering_threads()
         if has_threads and self._is_run_from_command_line():
             self.stdout.flush()
             self.stderr.flush()
@@ -413,9 +419,9 @@ def _start_supervisor_threads(
     if not isinstance(runner, Supervisor):
         return
     if config.alerts is not None:
-        stack.enter_context(checking())
+        stack.enter_context(checking_alerts_in_background())
     if config.hints and plan.prefork is not None:
-        stack.enter_context(listening(config, runner.wake))
+        stack.enter_context(listening_for_hints(config, runner.wake))
 
 
 def _run_forkserver_or_attempt(descriptor: int, *, attempt: Sequence[int] | None) -> None:
@@ -449,11 +455,11 @@ def _build_plan_from_options(config: Config, options: dict[str, Any]) -> NodePla
     plan = plan_node(
         config,
         groups=[
-            same_word(name, config.groups) or name
+            match_ignoring_case(name, config.groups) or name
             for name in options["group"] or _get_default_group_names(config)
         ],
-        queues=None if queues is None else [*filter(None, map(trim, queues.split(",")))],
-        stop=StopRule(
+        queues=None if queues is None else [*filter(None, map(strip_invisible, queues.split(",")))],
+        stop=PumpStopConditions(
             when_idle=options["drain"], once=options["once"], max_jobs=options["max_jobs"]
         ),
     )
@@ -470,7 +476,7 @@ def _check_database(config: Config) -> None:
     """Refuse to start without a database that has our tables. Leaves no connection open."""
     connection = _connect_to_jobs_database(config)
     if connection.in_atomic_block:
-        raise CommandError(IN_A_TEST)
+        raise CommandError(INSIDE_TRANSACTION_ERROR)
     with _outage_as_command_error(config):
         missing = find_unapplied(connection)
     connection.close()  # a supervisor would hold it until it exits
@@ -547,14 +553,14 @@ def _format_queues(queues: Iterable[str], weights: Any) -> str:
 
 
 def _parse_bind_address(text: str) -> tuple[str, int]:
-    host, _colon, port = trim(text).rpartition(":")
+    host, _colon, port = strip_invisible(text).rpartition(":")
     if not host or not port.isdecimal() or int(port) >= 2**16:
         raise argparse.ArgumentTypeError(f"{text!r} is not valid: use HOST:PORT, 127.0.0.1:9100")
     return host.strip("[]"), int(port)
 
 
 def _parse_memory_size(text: str) -> int:
-    size_match = re.fullmatch(r"(?ai)(\d{1,9}(?:\.\d{1,9})?)\s*([kmg])i?b?", trim(text))
+    size_match = re.fullmatch(r"(?ai)(\d{1,9}(?:\.\d{1,9})?)\s*([kmg])i?b?", strip_invisible(text))
     if size_match is None:
         raise argparse.ArgumentTypeError(f"{text!r} is not a size: use a unit, as in 500MB or 2GB")
     return int(float(size_match[1]) * 1024 ** " kmg".index(size_match[2].lower()))
@@ -562,7 +568,7 @@ def _parse_memory_size(text: str) -> int:
 
 def _parse_positive_int(text: str) -> int:
     try:
-        return whole()(text, "count")
+        return integer_validator()(text, "count")
     except InvalidOption as error:
         raise argparse.ArgumentTypeError(
             f"{text!r} is not valid: use a whole number, 1 or more"

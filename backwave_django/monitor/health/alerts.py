@@ -10,44 +10,48 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
-from backwave_django.core.lifecycle.leases import MAINTENANCE_FAILS
-from backwave_django.core.texts import shell_word
+from backwave_django.core.lifecycle.leases import MAINTENANCE_FAILURE_PREFIX
+from backwave_django.core.strings import quote_for_shell
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.ports import Alert
 from backwave_django.models import Lease
 from backwave_django.models.queue import JobTypePause
 from backwave_django.monitor import remedies
 from backwave_django.monitor.database import is_read_only
-from backwave_django.monitor.failures import FailureRow, failure_groups
-from backwave_django.monitor.formats import format_distance, format_duration, format_instant
-from backwave_django.monitor.health.findings import FINDINGS, new_alert, rank
+from backwave_django.monitor.failures import FailureRow, read_failure_groups
+from backwave_django.monitor.formats import (
+    format_approximate_duration,
+    format_duration,
+    format_instant,
+)
+from backwave_django.monitor.health.alert_rules import ALERT_RULES, alert_sort_key, new_alert
+from backwave_django.monitor.health.stall_detector import StallDetector, get_queue_max_wait
 from backwave_django.monitor.health.stalls import (
-    dying_alerts,
-    name_finishing,
+    append_exiting_pump_note,
+    crash_loop_alerts,
     stall_alerts,
     unroutable_alerts,
 )
-from backwave_django.monitor.health.standstill import Movement, max_wait_of
-from backwave_django.monitor.jobs.explain import held_job_notes, paused_text
-from backwave_django.monitor.limits import find_strict_key, unreadable
+from backwave_django.monitor.jobs.explain import describe_parked_jobs, describe_pause
+from backwave_django.monitor.limits import find_invalid_rates_and_windows, find_strict_key
 from backwave_django.monitor.pumps import (
     GroupHealth,
     PumpLiveness,
     PumpView,
+    find_concurrently_written_servers,
+    find_pumps_older_than_1_1,
+    find_unreplaced_pumps,
     group_health,
-    missed_pumps,
-    pump_views,
-    pumps_before_1_1,
-    rival_servers,
+    read_pump_views,
 )
-from backwave_django.monitor.queues import QueueView, queue_views
-from backwave_django.monitor.schedules import ScheduleStatus, ScheduleView, schedule_views
+from backwave_django.monitor.queues import QueueView, read_queue_views
+from backwave_django.monitor.schedules import ScheduleStatus, ScheduleView, read_schedule_views
 from backwave_django.monitor.type_pauses import old_pump_warnings, paused_types
 
 #: Stop counting expired leases at this number.
 MAX_LEASES = 1_000
 #: An alert says "is failing" if the last failure is this recent, and otherwise "failed".
-JUST_NOW = timedelta(minutes=10)
+RECENT_FAILURE_WINDOW = timedelta(minutes=10)
 #: The maximum number of failures with an alert. The Failures page lists all of them.
 MAX_FAILURES = 5
 #: Up to this number of queues without a pump get an alert each. More share one alert.
@@ -55,9 +59,9 @@ MAX_QUEUES = 3
 #: Up to this number of schedules with the same problem get an alert each. The rest share one.
 MAX_SCHEDULES = 10
 #: How long a queue that has had pumps may wait for the next one, without ``MAX_WAIT``.
-DEPLOY_GAP = timedelta(minutes=1)
+DEPLOY_GRACE_PERIOD = timedelta(minutes=1)
 #: How long a queue may wait for a pump that is shutting down.
-LONG_SHUTDOWN = timedelta(minutes=5)
+SHUTDOWN_GRACE_PERIOD = timedelta(minutes=5)
 
 
 class AlertInputs(NamedTuple):
@@ -69,38 +73,38 @@ class AlertInputs(NamedTuple):
     failing: Sequence[FailureRow]
     paused_types: Mapping[str, JobTypePause]
     #: Whether the reader may see job types. If not, alerts that are about queues leave them out.
-    names_jobs: bool = True
+    show_job_types: bool = True
 
 
 def read_alert_inputs(*, clock: datetime) -> AlertInputs:
     """Read the queues, pumps and schedules, and the job types that fail."""
-    pumps, paused = pump_views(clock=clock), paused_types(clock=clock)
-    queues = queue_views(clock=clock, pumps=pumps, paused=paused)
+    pumps, paused = read_pump_views(clock=clock), paused_types(clock=clock)
+    queues = read_queue_views(clock=clock, pumps=pumps, paused=paused)
     return AlertInputs(
         queues=queues,
         pumps=pumps,
-        schedules=schedule_views(
-            clock=clock, all_paused=any(queue.pause_of_all for queue in queues)
+        schedules=read_schedule_views(
+            clock=clock, all_paused=any(queue.global_pause for queue in queues)
         ),
-        failing=failure_groups(now=clock),
+        failing=read_failure_groups(now=clock),
         paused_types=paused,
     )
 
 
-def alerts(*, clock: datetime, seen: AlertInputs | None = None) -> tuple[Alert, ...]:
+def alerts(*, clock: datetime, inputs: AlertInputs | None = None) -> tuple[Alert, ...]:
     """Return the problems, severe ones first. ``clock`` is the database's time.
 
     The health view, the metrics, the admin's overview, and the status and doctor commands use them.
     """
-    seen = seen or read_alert_inputs(clock=clock)
-    failing = [row for row in seen.failing if not row.is_acknowledged]
+    inputs = inputs or read_alert_inputs(clock=clock)
+    failing = [row for row in inputs.failing if not row.is_acknowledged]
     # The alert about a pause replaces the promise that the type's jobs are being retried.
-    failing = [row for row in failing if row.dead or row.wire_name not in seen.paused_types]
+    failing = [row for row in failing if row.dead or row.wire_name not in inputs.paused_types]
     all_alerts = [
-        *_collect_health_alerts(seen, clock, combine_queues=True),
+        *_collect_health_alerts(inputs, clock, combine_queues=True),
         *_failure_alerts(failing, clock),
     ]
-    return tuple(sorted(all_alerts, key=rank))
+    return tuple(sorted(all_alerts, key=alert_sort_key))
 
 
 def alerts_by_cause(*, clock: datetime) -> dict[str, Alert]:
@@ -108,18 +112,18 @@ def alerts_by_cause(*, clock: datetime) -> dict[str, Alert]:
 
     A key stays the same while its problem lasts. Every failure and every queue has its own alert.
     """
-    seen = read_alert_inputs(clock=clock)
-    group_by_pump = {("pump", str(view.pump.pk)): view.pump.group for view in seen.pumps}
+    inputs = read_alert_inputs(clock=clock)
+    group_by_pump = {("pump", str(view.pump.pk)): view.pump.group for view in inputs.pumps}
     alerts_by_key: dict[str, Alert] = {}
-    for alert in _collect_health_alerts(seen, clock, combine_queues=False):
-        if alert.severe or FINDINGS[alert.code].is_reported:
+    for alert in _collect_health_alerts(inputs, clock, combine_queues=False):
+        if alert.severe or ALERT_RULES[alert.code].is_reported:
             subject = (
                 group_by_pump.get(alert.about, alert.about[1]) if alert.about else alert.remedy
             )
             alerts_by_key[f"{alert.code} {subject}"] = alert
-    for row in seen.failing:
+    for row in inputs.failing:
         for alert in () if row.is_acknowledged else _failure_alerts([row], clock):
-            if FINDINGS[alert.code].is_reported:
+            if ALERT_RULES[alert.code].is_reported:
                 alerts_by_key[
                     f"{alert.code} {row.key} {row.back_at and row.back_at.timestamp()}"
                 ] = alert
@@ -127,46 +131,50 @@ def alerts_by_cause(*, clock: datetime) -> dict[str, Alert]:
 
 
 def _collect_health_alerts(
-    seen: AlertInputs, clock: datetime, *, combine_queues: bool
+    inputs: AlertInputs, clock: datetime, *, combine_queues: bool
 ) -> list[Alert]:
     """Return all alerts except those about failed jobs.
 
     The health check depends on these alerts.
     """
-    queue_batches = [seen.queues] if combine_queues else [[view] for view in seen.queues]
-    movement = Movement(seen.queues, seen.pumps, clock=clock)
+    queue_batches = [inputs.queues] if combine_queues else [[view] for view in inputs.queues]
+    detector = StallDetector(inputs.queues, inputs.pumps, clock=clock)
     # A schedule with no_overlap skips its runs while its type is paused, which is no fault.
     running_schedules = [
-        view for view in seen.schedules if view.schedule.wire_name not in seen.paused_types
+        view for view in inputs.schedules if view.schedule.wire_name not in inputs.paused_types
     ]
     health_alerts = [
-        *dying_alerts(seen.pumps, clock),
-        *_lost_pump_alerts(seen.pumps, clock),
-        *(alert for batch in queue_batches for alert in _queue_alerts(batch, seen.pumps, movement)),
-        *stall_alerts(movement, running_schedules, seen.pumps, clock),
+        *crash_loop_alerts(inputs.pumps, clock),
+        *_lost_pump_alerts(inputs.pumps, clock),
+        *(
+            alert
+            for batch in queue_batches
+            for alert in _queue_alerts(batch, inputs.pumps, detector)
+        ),
+        *stall_alerts(detector, running_schedules, inputs.pumps, clock),
         *unroutable_alerts(clock),
         *_invalid_limit_alerts(),
-        *_outdated_pump_alerts(seen.pumps),
-        *_paused_type_alerts(seen, clock),
-        *_pump_health_alerts(seen.pumps, clock),
+        *_outdated_pump_alerts(inputs.pumps),
+        *_paused_type_alerts(inputs, clock),
+        *_pump_health_alerts(inputs.pumps, clock),
         *_expired_lease_alerts(clock),
-        *_schedule_alerts(seen.schedules, seen.pumps, clock),
+        *_schedule_alerts(inputs.schedules, inputs.pumps, clock),
     ]
     health_alerts = [
-        name_finishing(alert_found, movement, names_jobs=seen.names_jobs)
+        append_exiting_pump_note(alert_found, detector, show_job_types=inputs.show_job_types)
         for alert_found in health_alerts
     ]
-    if pause := next((view.pause_of_all for view in seen.queues), None):
+    if pause := next((view.global_pause for view in inputs.queues), None):
         remedy = _("Resume them when jobs may run again: %(command)s")
         remedy %= {"command": remedies.command("backwave_resume") + " --all"}
         health_alerts = [
             alert for alert in health_alerts if alert.code not in {"overdue", "skipped"}
         ]
-        health_alerts.append(new_alert("paused_all", paused_text(pause, clock=clock), remedy))
+        health_alerts.append(new_alert("paused_all", describe_pause(pause, clock=clock), remedy))
     # This connection may be read-only on purpose, so it counts only while no pump can write.
-    has_live_pump = any(view.pulse is PumpLiveness.LIVE for view in seen.pumps)
+    has_live_pump = any(view.liveness is PumpLiveness.LIVE for view in inputs.pumps)
     unrelated_alerts = [
-        alert for alert in health_alerts if not FINDINGS[alert.code].hides_read_only
+        alert for alert in health_alerts if not ALERT_RULES[alert.code].is_read_only_symptom
     ]
     if not has_live_pump and unrelated_alerts != health_alerts and is_read_only():
         text = _("The database is read-only. Pumps cannot take jobs or record results.")
@@ -176,44 +184,50 @@ def _collect_health_alerts(
 
 
 def _queue_alerts(
-    queues: Iterable[QueueView], pumps: Sequence[PumpView], movement: Movement
+    queues: Iterable[QueueView], pumps: Sequence[PumpView], detector: StallDetector
 ) -> Iterator[Alert]:
     unserved: defaultdict[tuple[str | None, bool], list[QueueView]] = defaultdict(list)
     for view in queues:
         if view.unserved:
-            is_mild = _is_queue_between_pumps(view, pumps, movement) or _may_wait(view, pumps)
-            unserved[remedies.group_for(view.name), is_mild].append(view)
-        elif view.has_own_pause and view.counts.due and view.switches is not None:
+            is_mild = _is_queue_between_pumps(view, pumps, detector) or _is_within_grace_period(
+                view, pumps
+            )
+            unserved[remedies.find_group_for_queue(view.name), is_mild].append(view)
+        elif view.has_own_pause and view.counts.due and view.queue_row is not None:
             text = ngettext(
                 "%(paused)s %(due)s job is due.",
                 "%(paused)s %(due)s jobs are due.",
                 view.counts.due.number,
             )
-            paused = paused_text(view.switches, clock=view.clock)
+            paused = describe_pause(view.queue_row, clock=view.clock)
             text %= {"paused": paused, "due": view.counts.due}
             remedy = _("Resume the queue when it can work again: %(command)s")
             remedy %= {"command": remedies.command("backwave_resume", view.name)}
             yield new_alert("paused", text, remedy, ("queue", view.name))
     for (group, is_mild), views in unserved.items():
-        start_advice = _("Start a pump: %(command)s") % {"command": remedies.start_command(group)}
+        start_advice = _("Start a pump: %(command)s") % {
+            "command": remedies.start_pumps_command(group)
+        }
         remedy = start_advice if group else remedies.no_group_remedy()
         yield from _unserved_queue_alerts(views, remedy, mild=is_mild)
 
 
-def _may_wait(queue: QueueView, pumps: Sequence[PumpView]) -> bool:
+def _is_within_grace_period(queue: QueueView, pumps: Sequence[PumpView]) -> bool:
     """Return whether a queue without pumps is still within its grace period.
 
     The grace period is the queue's ``MAX_WAIT``, or else the time allowed for a deploy.
     """
     has_had_pumps = any(queue.name in view.pump.queues for view in pumps)
-    grace_period = max_wait_of(queue.name) or (DEPLOY_GAP if has_had_pumps else timedelta(0))
+    grace_period = get_queue_max_wait(queue.name) or (
+        DEPLOY_GRACE_PERIOD if has_had_pumps else timedelta(0)
+    )
     return (
         bool(queue.groups) and queue.clock - (queue.counts.oldest_due or queue.clock) < grace_period
     )
 
 
 def _is_queue_between_pumps(
-    queue: QueueView, pumps: Sequence[PumpView], movement: Movement
+    queue: QueueView, pumps: Sequence[PumpView], detector: StallDetector
 ) -> bool:
     """Return whether one of the queue's pumps is shutting down or has just stopped.
 
@@ -221,7 +235,7 @@ def _is_queue_between_pumps(
     """
     return any(
         _is_pump_stopping_for_deploy(view, queue.clock)
-        or (view.pulse is PumpLiveness.DRAINING and _is_drain_recent(queue, view, movement))
+        or (view.liveness is PumpLiveness.DRAINING and _is_drain_recent(queue, view, detector))
         for view in pumps
         if queue.name in view.pump.queues
     )
@@ -232,22 +246,22 @@ def _is_pump_stopping_for_deploy(view: PumpView, clock: datetime) -> bool:
 
     A draining pump will stop soon if its ``SHUTDOWN_TIMEOUT`` is short.
     """
-    if view.pulse is PumpLiveness.DRAINING and not view.is_finishing:
+    if view.liveness is PumpLiveness.DRAINING and not view.is_finishing:
         group = get_config().groups.get(view.pump.group)
-        return group is not None and group.shutdown_timeout <= LONG_SHUTDOWN
-    stopped_at = view.pump.stopped_at if view.pulse is PumpLiveness.STOPPED else None
-    return stopped_at is not None and clock - stopped_at < DEPLOY_GAP
+        return group is not None and group.shutdown_timeout <= SHUTDOWN_GRACE_PERIOD
+    stopped_at = view.pump.stopped_at if view.liveness is PumpLiveness.STOPPED else None
+    return stopped_at is not None and clock - stopped_at < DEPLOY_GRACE_PERIOD
 
 
-def _is_drain_recent(queue: QueueView, view: PumpView, movement: Movement) -> bool:
+def _is_drain_recent(queue: QueueView, view: PumpView, detector: StallDetector) -> bool:
     """Return whether a pump has been draining for only a short time.
 
     This is estimated from the queue's oldest due job and the last job that the pump started.
     """
-    since = queue.clock - LONG_SHUTDOWN
+    since = queue.clock - SHUTDOWN_GRACE_PERIOD
     if (queue.counts.oldest_due or queue.clock) > since:
         return True
-    starts = (job.acquired_at for job in movement.running if job.pump_id == view.pump.pk)
+    starts = (job.acquired_at for job in detector.running if job.pump_id == view.pump.pk)
     return max(starts, default=queue.clock) > since
 
 
@@ -277,24 +291,24 @@ def _unserved_queue_alerts(
 
 
 def _invalid_limit_alerts() -> Iterator[Alert]:
-    for text, command in unreadable():
+    for text, command in find_invalid_rates_and_windows():
         params = {"command": f"python manage.py {command}"}
         yield new_alert("unreadable", text, _("Set a valid value: %(command)s") % params)
 
 
-def _paused_type_alerts(seen: AlertInputs, clock: datetime) -> Iterator[Alert]:
-    for name, pause in seen.paused_types.items():
-        if name != registry.names_of(name)[0]:
+def _paused_type_alerts(inputs: AlertInputs, clock: datetime) -> Iterator[Alert]:
+    for name, pause in inputs.paused_types.items():
+        if name != registry.get_name_and_aliases(name)[0]:
             continue  # an alias
-        notes = (*held_job_notes(name), *old_pump_warnings(seen.pumps))
-        text = " ".join([paused_text(pause, clock=clock), *notes])
-        command = remedies.command("backwave_resume") + f" --type {shell_word(name)}"
+        notes = (*describe_parked_jobs(name), *old_pump_warnings(inputs.pumps))
+        text = " ".join([describe_pause(pause, clock=clock), *notes])
+        command = remedies.command("backwave_resume") + f" --type {quote_for_shell(name)}"
         remedy = _("Resume it when its jobs can run again: %(command)s") % {"command": command}
         yield new_alert("paused_type", text, remedy, ("job_type", name))
 
 
 def _outdated_pump_alerts(pumps: Sequence[PumpView]) -> Iterator[Alert]:
-    if (old_pumps := pumps_before_1_1(pumps)) and (key := find_strict_key()):
+    if (old_pumps := find_pumps_older_than_1_1(pumps)) and (key := find_strict_key()):
         text = ngettext(
             "Pump %(pump)s is too old to enforce strict rates, such as that of %(key)s. "
             "It may exceed them, or start none of their jobs.",
@@ -306,7 +320,7 @@ def _outdated_pump_alerts(pumps: Sequence[PumpView]) -> Iterator[Alert]:
         pump = min(old_pumps, key=lambda old_pump: old_pump.pk)
         text %= {"pump": pump, "count": len(old_pumps), "key": key}
         remedy = _("Stop the old pumps, and start them with the current version: %(command)s")
-        remedy %= {"command": remedies.start_command(pump.group)}
+        remedy %= {"command": remedies.start_pumps_command(pump.group)}
         yield new_alert("outdated", text, remedy, ("pump", str(pump.pk)))
 
 
@@ -320,7 +334,7 @@ def _failure_alerts(failures: Sequence[FailureRow], clock: datetime) -> Iterator
             "quarantined": failure.quarantined,
             "retrying": failure.retrying,
             "first": format_instant(failure.first_at, now=clock),
-            "last": format_distance(clock - failure.last_at),
+            "last": format_approximate_duration(clock - failure.last_at),
         }
         if failure.quarantined:
             text = ngettext(
@@ -328,24 +342,26 @@ def _failure_alerts(failures: Sequence[FailureRow], clock: datetime) -> Iterator
                 "Pumps could not run %(type)s. %(quarantined)s jobs are quarantined.",
                 failure.quarantined.number,
             )
-            about, command = _requeue(failure, "quarantined")
+            about, command = _build_requeue_link_and_command(failure, "quarantined")
             requeue_advice = _("Finally, requeue the jobs: %(command)s") % {"command": command}
             remedy = f"{remedies.unknown_type_remedy(failure.wire_name)} {requeue_advice}"
             yield new_alert("quarantined", text % params, remedy, about)
         text = " ".join(_failure_sentences(failure, dead=dead.number, clock=clock)) % params
         if dead:
-            about, command = _requeue(failure, "dead-lettered")
+            about, command = _build_requeue_link_and_command(failure, "dead-lettered")
             remedy = _("Fix the cause, then requeue the jobs: %(command)s") % {"command": command}
             yield new_alert("failing", text, remedy, about)
         elif failure.retrying:
             remedy = _("Fix the cause. The jobs are retried automatically.")
-            yield new_alert("retrying", text, remedy, _requeue(failure, "scheduled")[0])
+            yield new_alert(
+                "retrying", text, remedy, _build_requeue_link_and_command(failure, "scheduled")[0]
+            )
 
 
 def _failure_sentences(row: FailureRow, *, dead: int, clock: datetime) -> Iterator[str]:
     if not row.error:
         yield _("%(type)s failed.")
-    elif clock - row.last_at < JUST_NOW:
+    elif clock - row.last_at < RECENT_FAILURE_WINDOW:
         yield _("%(type)s is failing with %(error)s.")
     else:
         yield _("%(type)s failed with %(error)s.")
@@ -363,7 +379,7 @@ def _failure_sentences(row: FailureRow, *, dead: int, clock: datetime) -> Iterat
         )
 
 
-def _requeue(row: FailureRow, state: str) -> tuple[tuple[str, str], str]:
+def _build_requeue_link_and_command(row: FailureRow, state: str) -> tuple[tuple[str, str], str]:
     """Return the ``Alert.about`` and the requeue command for a failure's jobs in one state."""
     filters = {"type": row.wire_name, "fingerprint": row.fingerprint, "state": state}
     options = (word for name, value in filters.items() for word in (f"--{name}", value))
@@ -371,35 +387,39 @@ def _requeue(row: FailureRow, state: str) -> tuple[tuple[str, str], str]:
 
 
 def _pump_health_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
-    if servers := ", ".join(rival_servers(pumps)):
+    if servers := ", ".join(find_concurrently_written_servers(pumps)):
         text = _("Pumps are writing to several database servers, so limits do not hold: %(names)s.")
         remedy = _("Send all connections to one server, then restart the pumps.")
         yield new_alert("writers", text % {"names": servers}, remedy)
-    for view in missed_pumps(pumps, PumpLiveness.HALTED):
+    for view in find_unreplaced_pumps(pumps, PumpLiveness.HALTED):
         about = ("pump", str(view.pump.pk))
         text = _("Pump %(pump)s halted: %(problem)s")
         params = {"pump": view.pump, "problem": view.pump.problem or "-"}
         remedy = _("Fix the problem, then restart the pump: %(command)s")
-        remedy %= {"command": remedies.start_command(view.pump.group)}
-        yield new_alert("halted", text % params, remedy, about, mild=not _is_down(view, pumps))
+        remedy %= {"command": remedies.start_pumps_command(view.pump.group)}
+        yield new_alert(
+            "halted", text % params, remedy, about, mild=not _is_worker_group_down(view, pumps)
+        )
     for view in pumps:
         about = ("pump", str(view.pump.pk))
         params = {
             "pump": view.pump,
-            "silent": format_duration(view.silent),
+            "silent": format_duration(view.silent_for),
             "problem": view.pump.problem or "-",
             "end": format_instant(view.expires_at, now=clock),
         }
-        if view.pulse is PumpLiveness.DEGRADED:
+        if view.liveness is PumpLiveness.DEGRADED:
             text = _("Pump %(pump)s is getting database errors: %(problem)s") % params
             remedy = _("Check the database. The pump retries automatically.")
             yield new_alert("degraded", text, remedy, about)
-        elif view.pulse is PumpLiveness.LATE:
+        elif view.liveness is PumpLiveness.LATE:
             text = _("No heartbeat from pump %(pump)s for %(silent)s. The leases expire %(end)s.")
             remedy = _("Check that its process is running. If it has ended, run: %(command)s")
-            remedy %= {"command": remedies.start_command(view.pump.group)}
+            remedy %= {"command": remedies.start_pumps_command(view.pump.group)}
             yield new_alert("late", text % params, remedy, about)
-        elif view.pulse is PumpLiveness.LIVE and view.pump.problem.startswith(MAINTENANCE_FAILS):
+        elif view.liveness is PumpLiveness.LIVE and view.pump.problem.startswith(
+            MAINTENANCE_FAILURE_PREFIX
+        ):
             text = _("The maintenance of pump %(pump)s is failing: %(problem)s") % params
             remedy = _("Look for locks and slow queries. The pump retries automatically.")
             yield new_alert("maintenance", text, remedy, about)
@@ -411,7 +431,7 @@ def _lost_pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Al
     Pumps that have been replaced do not count.
     """
     lost_by_group: defaultdict[str, list[PumpView]] = defaultdict(list)
-    for view in missed_pumps(pumps, PumpLiveness.GONE):
+    for view in find_unreplaced_pumps(pumps, PumpLiveness.GONE):
         lost_by_group[view.pump.group].append(view)
     for group, views in lost_by_group.items():
         text = ngettext(
@@ -423,12 +443,14 @@ def _lost_pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Al
         params = {"pump": last_pump, "count": len(views), "group": group}
         params["seen"] = format_instant(last_pump.seen_at, now=clock)
         remedy = _("Find out why its process ended, then start it again: %(command)s")
-        remedy %= {"command": remedies.start_command(group)}
+        remedy %= {"command": remedies.start_pumps_command(group)}
         about = ("pump", str(last_pump.pk))
-        yield new_alert("gone", text % params, remedy, about, mild=not _is_down(views[0], pumps))
+        yield new_alert(
+            "gone", text % params, remedy, about, mild=not _is_worker_group_down(views[0], pumps)
+        )
 
 
-def _is_down(lost_pump: PumpView, pumps: Sequence[PumpView]) -> bool:
+def _is_worker_group_down(lost_pump: PumpView, pumps: Sequence[PumpView]) -> bool:
     """Return whether the ``lost_pump`` pump's group is halted, rather than just renamed."""
     group, queues = lost_pump.pump.group, lost_pump.pump.queues
     is_served = all(any(view.serves(queue) for view in pumps) for queue in queues)
@@ -446,7 +468,7 @@ def _expired_lease_alerts(clock: datetime) -> Iterator[Alert]:
             count,
         )
         remedy = _("A running pump recovers them. If none is running, start one: %(command)s")
-        remedy %= {"command": remedies.start_command()}
+        remedy %= {"command": remedies.start_pumps_command()}
         yield new_alert("lapsed", text % {"count": count}, remedy)
 
 
@@ -454,7 +476,7 @@ def _schedule_alerts(
     schedules: Iterable[ScheduleView], pumps: Sequence[PumpView], clock: datetime
 ) -> Iterator[Alert]:
     counts: Counter[str] = Counter()
-    for alert in sorted(_individual_schedule_alerts(schedules, pumps, clock), key=rank):
+    for alert in sorted(_individual_schedule_alerts(schedules, pumps, clock), key=alert_sort_key):
         counts[alert.code] += 1
         if counts[alert.code] <= MAX_SCHEDULES:
             yield alert
@@ -469,17 +491,19 @@ def _individual_schedule_alerts(
     for view in schedules:
         about = ("schedule", view.schedule.name)
         params = {"schedule": view.schedule.name, "problem": view.problem}
-        if view.standing is ScheduleStatus.ERROR:
+        if view.status is ScheduleStatus.ERROR:
             text = _("Schedule %(schedule)s has an error: %(problem)s") % params
             remedy = _("Fix the problem. The schedule then continues automatically.")
             yield new_alert("schedule", text, remedy, about)
-        elif view.standing is ScheduleStatus.OVERDUE and view.schedule.next_at is not None:
+        elif view.status is ScheduleStatus.OVERDUE and view.schedule.next_at is not None:
             params["at"] = format_instant(view.schedule.next_at, now=clock)
             text = _("Schedule %(schedule)s is overdue. It was due %(at)s.") % params
             remedy = _("Start a pump that knows job type %(name)s: %(command)s")
-            command = remedies.start_command(remedies.group_for(view.schedule.queue))
+            command = remedies.start_pumps_command(
+                remedies.find_group_for_queue(view.schedule.queue)
+            )
             remedy %= {"name": view.schedule.wire_name, "command": command}
-            max_wait = max_wait_of(view.schedule.queue) or timedelta(0)
+            max_wait = get_queue_max_wait(view.schedule.queue) or timedelta(0)
             is_served = any(pump.serves(view.schedule.queue) for pump in pumps)
             may_wait = not is_served and clock - view.schedule.next_at < max_wait
             yield new_alert("overdue", text, remedy, about, mild=may_wait)

@@ -16,18 +16,18 @@ from backwave_django.models.choices import TERMINAL_STATES
 from backwave_django.monitor.database import (
     connection,
     database_clock,
-    find_oldest_snapshot,
+    find_oldest_transaction,
     has_asynchronous_standby,
 )
 from backwave_django.monitor.formats import format_duration
+from backwave_django.monitor.health.alert_rules import new_alert
 from backwave_django.monitor.health.alerts import alerts
 from backwave_django.monitor.health.environment import environment_alerts
-from backwave_django.monitor.health.findings import new_alert
 from backwave_django.monitor.health.migrations import find_unapplied
-from backwave_django.monitor.health.preflight import find_stranded
+from backwave_django.monitor.health.preflight import find_unrunnable_work
 from backwave_django.monitor.remedies import command
+from backwave_django.store.maintenance.purge import find_purge_targets
 from backwave_django.store.opening import DjangoExecutor
-from backwave_django.store.upkeep.purge import past_retention
 
 #: Clocks may differ by this much before it is worth an alert.
 CLOCK_TOLERANCE = timedelta(seconds=2)
@@ -35,12 +35,12 @@ CLOCK_TOLERANCE = timedelta(seconds=2)
 PURGE_TOLERANCE = timedelta(hours=1)
 #: A transaction is old after this time, or after this many later transactions that have written.
 SNAPSHOT_TOLERANCE = timedelta(minutes=10)
-MOST_LATER_WRITES = 1_000
+MAX_WRITES_SINCE_SNAPSHOT = 1_000
 #: Stop counting inconsistent rows at this number.
-MOST = 100
+MAX_ROWS_COUNTED = 100
 
 
-def examine(*, node_clock: datetime) -> tuple[Alert, ...]:
+def run_diagnostics(*, node_clock: datetime) -> tuple[Alert, ...]:
     """Return all problems found. ``node_clock`` is this machine's time."""
     unmigrated = tuple(_unapplied_migration_alerts())
     if unmigrated:
@@ -90,11 +90,11 @@ def _asynchronous_standby_alerts() -> Iterator[Alert]:
 
 
 def _old_transaction_alerts() -> Iterator[Alert]:
-    snapshot = find_oldest_snapshot()
+    snapshot = find_oldest_transaction()
     if snapshot is None:
         return
     is_old = snapshot.open_for is not None and snapshot.open_for >= SNAPSHOT_TOLERANCE
-    if is_old or snapshot.later_writes >= MOST_LATER_WRITES:
+    if is_old or snapshot.later_writes >= MAX_WRITES_SINCE_SNAPSHOT:
         text = _(
             "Session %(pid)s of role %(role)s (application %(application)r) has an old "
             "transaction open. PostgreSQL cannot remove dead rows until it ends, so jobs get "
@@ -106,7 +106,7 @@ def _old_transaction_alerts() -> Iterator[Alert]:
 
 def _unrunnable_job_alerts() -> Iterator[Alert]:
     try:
-        problem_counts, _checked = find_stranded()
+        problem_counts, _checked = find_unrunnable_work()
     except Exception as error:  # an upcaster is the project's code
         text = _("The waiting jobs could not be checked: %(error)r") % {"error": error}
         yield new_alert("stranded", text, "python manage.py backwave_preflight")
@@ -130,19 +130,19 @@ def _consistency_alerts() -> Iterator[Alert]:
     job_of_lease = Job.objects.filter(pk=OuterRef("job_id"), state=JobState.LEASED.value)
     lease_of_job = Lease.objects.filter(job_id=OuterRef("pk"))
     live_parent = Job.objects.filter(pk=OuterRef("parent_id")).exclude(state__in=TERMINAL_STATES)
-    yield from _found(
+    yield from _alert_if_any_rows(
         "leaseless",
         Job.objects.using(alias).filter(~Exists(lease_of_job), state=JobState.LEASED.value),
         _("Running jobs without a lease: %(count)s."),
         _("Start a pump if none is running. It makes these jobs due again."),
     )
-    yield from _found(
+    yield from _alert_if_any_rows(
         "orphan_lease",
         Lease.objects.using(alias).filter(~Exists(job_of_lease)),
         _("Leases without a running job: %(count)s."),
         _("Start a pump if none is running. It deletes leases whose jobs were deleted."),
     )
-    yield from _found(
+    yield from _alert_if_any_rows(
         "dead_edge",
         Dependency.objects.using(alias).filter(~Exists(live_parent), Q(settled=False)),
         _("Open dependencies on parents that have ended or were deleted: %(count)s."),
@@ -150,17 +150,19 @@ def _consistency_alerts() -> Iterator[Alert]:
     )
 
 
-def _found(code: str, rows: QuerySet[Model], text: str, remedy: str) -> Iterator[Alert]:
-    count = len(rows.values_list("pk")[: MOST + 1])
+def _alert_if_any_rows(code: str, rows: QuerySet[Model], text: str, remedy: str) -> Iterator[Alert]:
+    count = len(rows.values_list("pk")[: MAX_ROWS_COUNTED + 1])
     if count:
-        count_label = f"{MOST}+" if count > MOST else str(count)
+        count_label = f"{MAX_ROWS_COUNTED}+" if count > MAX_ROWS_COUNTED else str(count)
         yield new_alert(code, text % {"count": count_label}, remedy)
 
 
 def _overdue_purge_alerts(clock: datetime) -> Iterator[Alert]:
     config = get_config()
     cutoff = clock - PURGE_TOLERANCE
-    overdue, _clock = past_retention(DjangoExecutor(config.database), config.retention, now=cutoff)
+    overdue, _clock = find_purge_targets(
+        DjangoExecutor(config.database), config.retention, now=cutoff
+    )
     for entry in overdue:
         if entry.queue:
             text = _("Queue %(queue)s has %(state)s jobs older than RETENTION allows.")

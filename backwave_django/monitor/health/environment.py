@@ -9,7 +9,7 @@ from backwave_django.core.errors import ConfigurationError
 from backwave_django.jobs.ports import Alert
 from backwave_django.monitor import remedies
 from backwave_django.monitor.database import connection
-from backwave_django.monitor.health.findings import new_alert
+from backwave_django.monitor.health.alert_rules import new_alert
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.store import default_store
 

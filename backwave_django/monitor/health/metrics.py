@@ -10,20 +10,29 @@ from datetime import datetime
 from typing import Any, Final
 
 from backwave_django.conf import get_config
-from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, STEPS, UNKNOWN_TYPE
-from backwave_django.core.lifecycle.outcomes import NOT_STARTED
+from backwave_django.core.lifecycle.attempt_counts import (
+    ALL_TIME,
+    DURATION_BUCKET_BOUNDS,
+    UNKNOWN_TYPE,
+)
+from backwave_django.core.lifecycle.outcomes import NOT_STARTED_KINDS
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.ports import Alert
 from backwave_django.models import AttemptCount, Pump
-from backwave_django.monitor.database import read_in_time
+from backwave_django.monitor.database import read_with_timeout
 from backwave_django.monitor.health.alerts import alerts, read_alert_inputs
-from backwave_django.monitor.health.openmetrics import Metric, MetricSample, histogram, written
-from backwave_django.monitor.health.standstill import Movement
-from backwave_django.monitor.pumps import ENDED, GroupHealth, PumpView, group_health
+from backwave_django.monitor.health.openmetrics import (
+    Metric,
+    MetricSample,
+    histogram,
+    render_openmetrics,
+)
+from backwave_django.monitor.health.stall_detector import StallDetector
+from backwave_django.monitor.pumps import ENDED_PUMP_STATES, GroupHealth, PumpView, group_health
 from backwave_django.monitor.queues import QueueView
-from backwave_django.monitor.stats.counts import job_counts, type_counts
+from backwave_django.monitor.stats.counts import count_jobs_by_state, count_jobs_by_type
 
-_HISTOGRAM_BUCKET_INDEXES: Final = range(len(STEPS) + 1)
+_HISTOGRAM_BUCKET_INDEXES: Final = range(len(DURATION_BUCKET_BOUNDS) + 1)
 #: These are added up over the running pumps of each group.
 _SUMMED_PUMP_GAUGES: Final[tuple[tuple[str, str, Callable[[Pump], float]], ...]] = (
     ("pumps", "Running pumps.", lambda _pump: 1),
@@ -39,21 +48,23 @@ _SUMMED_PUMP_GAUGES: Final[tuple[tuple[str, str, Callable[[Pump], float]], ...]]
 )
 
 
-def metrics_text() -> str:
+def render_metrics() -> str:
     """Return all metrics as an OpenMetrics document.
 
     Raises ``StatementTimeout`` after 3 seconds.
     """
-    return read_in_time(lambda clock: written(list(_collect_metrics(clock))))
+    return read_with_timeout(lambda clock: render_openmetrics(list(_collect_metrics(clock))))
 
 
 def _collect_metrics(clock: datetime) -> Iterator[Metric]:
-    seen = read_alert_inputs(clock=clock)
-    yield from _health_metrics(alerts(clock=clock, seen=seen))
-    yield from _job_count_metrics(seen.queues, clock)
+    inputs = read_alert_inputs(clock=clock)
+    yield from _health_metrics(alerts(clock=clock, inputs=inputs))
+    yield from _job_count_metrics(inputs.queues, clock)
     yield _jobs_by_type_metric()
-    yield from _pump_metrics(seen.pumps)
-    slots_by_group = slots_wanted(seen.queues, Movement(seen.queues, seen.pumps, clock=clock))
+    yield from _pump_metrics(inputs.pumps)
+    slots_by_group = count_needed_slots_by_group(
+        inputs.queues, StallDetector(inputs.queues, inputs.pumps, clock=clock)
+    )
     help_text = "Slots that the group could use now. Incomplete above 10000 jobs in a queue."
     yield _build_gauge("slots_wanted", help_text, "group", slots_by_group)
     yield from _attempt_metrics()
@@ -75,7 +86,9 @@ def _health_metrics(current_alerts: Sequence[Alert]) -> Iterator[Metric]:
     yield Metric("backwave_alerts", "gauge", "Alerts. Severe ones fail the health check.", samples)
 
 
-def slots_wanted(queues: Sequence[QueueView], movement: Movement) -> dict[str, int]:
+def count_needed_slots_by_group(
+    queues: Sequence[QueueView], detector: StallDetector
+) -> dict[str, int]:
     """Return for each worker group how many slots its queues could use now.
 
     This counts running jobs, and the due jobs that pauses, windows and limits would let start. A
@@ -84,7 +97,7 @@ def slots_wanted(queues: Sequence[QueueView], movement: Movement) -> dict[str, i
     waiting = [
         queue for queue in queues if queue.groups and queue.counts.due and _is_queue_open(queue)
     ]
-    startable_by_queue = dict(movement.startable(waiting))
+    startable_by_queue = dict(detector.count_startable_jobs(waiting))
     slots_by_queue = {
         queue.name: _count_usable_slots(queue, startable_by_queue.get(queue.name, 0))
         for queue in queues
@@ -109,7 +122,7 @@ def _is_queue_open(queue: QueueView) -> bool:
 
 
 def _job_count_metrics(queues: Sequence[QueueView], clock: datetime) -> Iterator[Metric]:
-    states = {state: count.number for state, count in job_counts().items()}
+    states = {state: count.number for state, count in count_jobs_by_state().items()}
     yield _build_gauge("jobs", "Jobs in each state. Stops at 10000.", "state", states)
     queue_samples = [
         MetricSample({"queue": queue.name, "state": state}, getattr(queue.counts, state).number)
@@ -142,7 +155,7 @@ def _pump_metrics(pumps: Iterable[PumpView]) -> Iterator[Metric]:
             for health in GroupHealth
         ],
     )
-    running = [view.pump for view in pumps if view.pulse not in ENDED]
+    running = [view.pump for view in pumps if view.liveness not in ENDED_PUMP_STATES]
     groups = sorted({*get_config().groups, *(pump.group for pump in running)})
     members = {group: [pump for pump in running if pump.group == group] for group in groups}
     for name, help_text, get_value in _SUMMED_PUMP_GAUGES:
@@ -157,7 +170,7 @@ def _pump_metrics(pumps: Iterable[PumpView]) -> Iterator[Metric]:
 
 def _jobs_by_type_metric() -> Metric:
     counts: Counter[tuple[str, str]] = Counter()
-    for state, wire_name, number in type_counts():
+    for state, wire_name, number in count_jobs_by_type():
         counts[wire_name if registry.declared(wire_name) else UNKNOWN_TYPE, state] += number
     samples = [
         MetricSample({"type": name, "state": state}, count)
@@ -191,7 +204,7 @@ def _attempt_metrics() -> Iterator[Metric]:
     for row in counts.order_by("wire_name", "queue"):
         type_and_queue = (row.wire_name, row.queue)
         outcome_counts[*type_and_queue, row.kind] += row.number
-        if row.kind not in NOT_STARTED:
+        if row.kind not in NOT_STARTED_KINDS:
             waits[type_and_queue].add(row.wait_step, row.number, row.wait_seconds)
             runs[type_and_queue].add(row.run_step, row.number, row.run_seconds)
     yield Metric(
@@ -216,4 +229,6 @@ def _histogram_samples(
     for (name, queue), durations in histograms.items():
         bucket_counts = [durations.steps[step] for step in _HISTOGRAM_BUCKET_INDEXES]
         labels = {"type": name, "queue": queue}
-        yield from histogram(labels, steps=STEPS, numbers=bucket_counts, total=durations.seconds)
+        yield from histogram(
+            labels, steps=DURATION_BUCKET_BOUNDS, numbers=bucket_counts, total=durations.seconds
+        )

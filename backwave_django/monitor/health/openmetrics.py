@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from backwave_django.core.texts import printable
+from backwave_django.core.strings import escape_control_chars
 
 CONTENT_TYPE: Final = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 _ESCAPE_TABLE: Final = str.maketrans({"\\": r"\\", '"': r"\""})
@@ -46,7 +46,7 @@ def histogram(
     yield MetricSample(labels, total, "_sum")
 
 
-def written(metrics: Iterable[Metric]) -> str:
+def render_openmetrics(metrics: Iterable[Metric]) -> str:
     """Return the metrics as one OpenMetrics document."""
     return "\n".join([*_render_lines(metrics), "# EOF", ""])
 
@@ -56,7 +56,9 @@ def _escape_string(text: str) -> str:
 
     The format allows no control characters, except for an escaped newline.
     """
-    return r"\n".join(printable(line).translate(_ESCAPE_TABLE) for line in text.split("\n"))
+    return r"\n".join(
+        escape_control_chars(line).translate(_ESCAPE_TABLE) for line in text.split("\n")
+    )
 
 
 def _render_lines(metrics: Iterable[Metric]) -> Iterator[str]:

@@ -16,19 +16,25 @@ from backwave_django.jobs.ports import Alert
 from backwave_django.models import Job, Lease, OperatorAction
 from backwave_django.monitor.failures import FailureRow
 from backwave_django.monitor.health.alerts import alerts, read_alert_inputs
-from backwave_django.monitor.pumps import PumpView, group_health, hide_problems
-from backwave_django.monitor.queues import QueueView, worst_first
+from backwave_django.monitor.pumps import PumpView, group_health, redact_pump_errors
+from backwave_django.monitor.queues import QueueView, sort_queues_by_urgency
 from backwave_django.monitor.schedules import ScheduleView
-from backwave_django.monitor.stats.attempts import HOUR, History, Span, attempts_since, history
-from backwave_django.monitor.stats.counts import Capped, job_counts
+from backwave_django.monitor.stats.attempts import (
+    HOUR,
+    AttemptHistory,
+    TimeSpan,
+    count_attempts_since,
+    history,
+)
+from backwave_django.monitor.stats.counts import CappedCount, count_jobs_by_state
 
 #: The maximum number of rows in each list of the overview.
-MOST: Final = 5
+MAX_ROWS_PER_LIST: Final = 5
 #: The number of recent operator actions that are searched for the chart's marks.
 MAX_ACTIONS: Final = 50
 
 
-class Mark(NamedTuple):
+class ChartMarker(NamedTuple):
     """An event to mark on the admin's activity chart, such as a pause or a pump's start."""
 
     at: datetime
@@ -42,10 +48,10 @@ class Overview(NamedTuple):
 
     clock: datetime
     alerts: tuple[Alert, ...]
-    counts: Mapping[JobState, Capped]
-    activity: History
-    marks: Sequence[Mark]
-    due: Capped
+    counts: Mapping[JobState, CappedCount]
+    activity: AttemptHistory
+    marks: Sequence[ChartMarker]
+    due: CappedCount
     oldest_due: datetime | None
     failures: Sequence[FailureRow]
     queues: Sequence[QueueView]
@@ -56,60 +62,66 @@ class Overview(NamedTuple):
 
 
 def overview(
-    *, clock: datetime, span: Span = HOUR, sensitive: bool = True, names_jobs: bool = True
+    *, clock: datetime, span: TimeSpan = HOUR, sensitive: bool = True, show_job_types: bool = True
 ) -> Overview:
     """Return the state of the whole system at ``clock``, the database's time.
 
-    Without ``sensitive``, the alerts do not quote the errors of pumps. Without ``names_jobs``,
+    Without ``sensitive``, the alerts do not quote the errors of pumps. Without ``show_job_types``,
     alerts about queues name no job types.
     """
     alias = get_config().database
-    seen = read_alert_inputs(clock=clock)._replace(names_jobs=names_jobs)
+    inputs = read_alert_inputs(clock=clock)._replace(show_job_types=show_job_types)
     if not sensitive:
-        hide_problems(seen.pumps)
-    active_schedules = [view for view in seen.schedules if view.next_at is not None]
-    oldest_due_times = (view.counts.oldest_due for view in seen.queues)
+        redact_pump_errors(inputs.pumps)
+    active_schedules = [view for view in inputs.schedules if view.next_at is not None]
+    oldest_due_times = (view.counts.oldest_due for view in inputs.queues)
     audit_log = OperatorAction.objects.using(alias).filter(part_of__isnull=True)
     actions = list(audit_log.order_by("-id")[:MAX_ACTIONS])
     activity = history(span, clock=clock)
-    due = [view.counts.due for view in seen.queues]
-    problems = alerts(clock=clock, seen=seen)
+    due = [view.counts.due for view in inputs.queues]
+    problems = alerts(clock=clock, inputs=inputs)
     return Overview(
         clock=clock,
         alerts=problems,
-        counts=job_counts(),
+        counts=count_jobs_by_state(),
         activity=activity,
-        marks=sorted(_iter_chart_markers(actions, seen.pumps, since=activity.total.at))[-MOST:],
-        due=Capped(sum(count.number for count in due), more=any(count.more for count in due)),
+        marks=sorted(_iter_chart_markers(actions, inputs.pumps, since=activity.total.at))[
+            -MAX_ROWS_PER_LIST:
+        ],
+        due=CappedCount(sum(count.number for count in due), more=any(count.more for count in due)),
         oldest_due=min(filter(None, oldest_due_times), default=None),
-        failures=sorted(seen.failing, key=lambda row: row.is_acknowledged)[:MOST],
-        queues=worst_first(seen.queues)[:MOST],
-        pumps=[view for view in seen.pumps if view.claims],
+        failures=sorted(inputs.failing, key=lambda row: row.is_acknowledged)[:MAX_ROWS_PER_LIST],
+        queues=sort_queues_by_urgency(inputs.queues)[:MAX_ROWS_PER_LIST],
+        pumps=[view for view in inputs.pumps if view.is_claiming],
         running=_read_longest_running_leases(alias),
-        schedules=sorted(active_schedules, key=lambda view: view.next_at or clock)[:MOST],
-        actions=actions[:MOST],
+        schedules=sorted(active_schedules, key=lambda view: view.next_at or clock)[
+            :MAX_ROWS_PER_LIST
+        ],
+        actions=actions[:MAX_ROWS_PER_LIST],
     )
 
 
 def _iter_chart_markers(
     actions: Sequence[OperatorAction], pumps: Sequence[PumpView], *, since: datetime
-) -> Iterator[Mark]:
+) -> Iterator[ChartMarker]:
     """Yield a chart marker for each action on a queue, and for pump starts.
 
     Pump starts usually indicate a deploy.
     """
     for action in actions:
         if action.target_kind == "queue" and action.at >= since:
-            yield Mark(action.at, str(action))
+            yield ChartMarker(action.at, str(action))
     starts = Counter(view.pump.started_at.replace(second=0, microsecond=0) for view in pumps)
     for minute, count in starts.items():
         if minute >= since:
             text = ngettext("%(count)d pump started", "%(count)d pumps started", count)
-            yield Mark(minute, text % {"count": count}, "pump")
+            yield ChartMarker(minute, text % {"count": count}, "pump")
 
 
 def _read_longest_running_leases(alias: str) -> list[Lease]:
-    leases = list(Lease.objects.using(alias).defer("log").order_by("acquired_at")[:MOST])
+    leases = list(
+        Lease.objects.using(alias).defer("log").order_by("acquired_at")[:MAX_ROWS_PER_LIST]
+    )
     jobs = (
         Job.objects.using(alias).only("wire_name", "queue").in_bulk([row.job_id for row in leases])
     )
@@ -120,16 +132,16 @@ def _read_longest_running_leases(alias: str) -> list[Lease]:
 
 def status(*, clock: datetime) -> dict[str, Any]:
     """Return alerts, queues, pumps and job counts, as values that JSON can hold."""
-    seen = read_alert_inputs(clock=clock)
-    problems, pumps = alerts(clock=clock, seen=seen), seen.pumps
+    inputs = read_alert_inputs(clock=clock)
+    problems, pumps = alerts(clock=clock, inputs=inputs), inputs.pumps
     return {
         "healthy": not any(alert.severe for alert in problems),
         "alerts": [alert._asdict() for alert in problems],
-        "queues": [_queue_to_json(view) for view in seen.queues],
+        "queues": [_queue_to_json(view) for view in inputs.queues],
         "groups": group_health(pumps),
-        "pumps": [_pump(view) for view in pumps],
-        "attempts_last_hour": attempts_since(clock - timedelta(hours=1)),
-        "jobs": {state: count._asdict() for state, count in job_counts().items()},
+        "pumps": [_pump_to_json(view) for view in pumps],
+        "attempts_last_hour": count_attempts_since(clock - timedelta(hours=1)),
+        "jobs": {state: count._asdict() for state, count in count_jobs_by_state().items()},
     }
 
 
@@ -140,7 +152,7 @@ def _queue_to_json(view: QueueView) -> dict[str, object]:
         "paused": view.paused,
         "limit": view.cap.number,
         "rate": view.cap.rate and str(view.cap.rate),
-        "next_token": view.next_token and view.next_token.isoformat(),
+        "next_token": view.next_start_at and view.next_start_at.isoformat(),
         "window": view.window,
         "opens_at": view.opens_at and view.opens_at.isoformat(),
         "set_by": dict(view.sources),
@@ -152,7 +164,7 @@ def _queue_to_json(view: QueueView) -> dict[str, object]:
     }
 
 
-def _pump(view: PumpView) -> dict[str, object]:
+def _pump_to_json(view: PumpView) -> dict[str, object]:
     pump = view.pump
     return {
         "id": str(pump.pk),
@@ -161,8 +173,8 @@ def _pump(view: PumpView) -> dict[str, object]:
         "pid": pump.pid,
         "version": pump.version,
         "queues": pump.queues,
-        "pulse": view.pulse,
-        "silent_seconds": view.silent.total_seconds(),
+        "pulse": view.liveness,
+        "silent_seconds": view.silent_for.total_seconds(),
         "executing": pump.executing,
         "slots": pump.pool_size,
         "settings": pump.settings or {},

@@ -8,19 +8,23 @@ from uuid import UUID
 
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
-from backwave_django.core.lifecycle.checkpoints import LOOP_PREFIX, POSITION, TIMED_OUT
+from backwave_django.core.lifecycle.checkpoints import (
+    EVENT_TIMED_OUT,
+    LOOP_PREFIX,
+    POSITION_CHECKPOINT,
+)
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.signals import SavedByNewerVersion
-from backwave_django.jobs.declare.registry import CannotRun, declared_limits, route
+from backwave_django.jobs.declare.registry import UnrunnableJob, declared_limits, resolve_stored_job
 from backwave_django.jobs.payload.codec import decode
 from backwave_django.jobs.runtime.checkpoints import check_version
 from backwave_django.models import Checkpoint, Job, Limit, Schedule
 from backwave_django.monitor.database import connection
 from backwave_django.monitor.health.migrations import find_unapplied
-from backwave_django.monitor.jobs.selection import segments_of
-from backwave_django.monitor.pagination import walk
-from backwave_django.monitor.schedules import saved_samples
-from backwave_django.store.backends import database_of
+from backwave_django.monitor.jobs.selection import pagination_segments_for_state
+from backwave_django.monitor.pagination import iter_row_batches
+from backwave_django.monitor.schedules import iter_sample_saved_schedules
+from backwave_django.store.backends import backend_for_alias
 
 #: The columns of a stored call. The tables may still be those of the release before.
 _CALL_COLUMNS: Final = ("wire_name", "payload", "payload_version")
@@ -28,7 +32,7 @@ _CALL_COLUMNS: Final = ("wire_name", "payload", "payload_version")
 MAX_PROBLEMS: Final = 100
 
 
-class Stranded(NamedTuple):
+class UnrunnableWork(NamedTuple):
     """Waiting jobs, or a schedule, that this code cannot run, and why."""
 
     wire_name: str
@@ -37,13 +41,13 @@ class Stranded(NamedTuple):
     schedule: str = ""
 
 
-def find_stranded() -> tuple[Counter[Stranded], int]:
+def find_unrunnable_work() -> tuple[Counter[UnrunnableWork], int]:
     """Return the jobs and schedules that this code cannot run, and how many jobs were checked.
 
     They are counted by problem. This only reads, in short steps, and works before the migrations of
     this release are applied.
     """
-    problem_counts: Counter[Stranded] = Counter()
+    problem_counts: Counter[UnrunnableWork] = Counter()
     checked_count = 0
     tables = connection().introspection.table_names()
     if Job._meta.db_table not in tables:  # noqa: SLF001 - public in Django
@@ -55,9 +59,9 @@ def find_stranded() -> tuple[Counter[Stranded], int]:
             problem = _explain_why_unrunnable(job, checkpoints.get(job.pk, ()))
             if problem is None:
                 continue
-            unrunnable = Stranded(job.wire_name, problem)
+            unrunnable = UnrunnableWork(job.wire_name, problem)
             if unrunnable not in problem_counts and len(problem_counts) >= MAX_PROBLEMS:
-                unrunnable = Stranded(job.wire_name, "other problems")
+                unrunnable = UnrunnableWork(job.wire_name, "other problems")
             problem_counts[unrunnable] += 1
     with _read_only_transaction():
         # Migrate updates or retires those that code declares.
@@ -65,14 +69,14 @@ def find_stranded() -> tuple[Counter[Stranded], int]:
             owner=None, retired_at=None
         )
         samples = (
-            saved_samples(using=manual_schedules.db)
+            iter_sample_saved_schedules(using=manual_schedules.db)
             if _is_saved_schedules_migration_applied()
             else ()
         )
         for schedule in (*manual_schedules.only("name", *_CALL_COLUMNS), *samples):
             problem = _explain_why_unrunnable(schedule)
             if problem is not None:
-                problem_counts[Stranded(schedule.wire_name, problem, schedule.name)] += 1
+                problem_counts[UnrunnableWork(schedule.wire_name, problem, schedule.name)] += 1
     return problem_counts, checked_count
 
 
@@ -80,7 +84,7 @@ def _is_saved_schedules_migration_applied() -> bool:
     return not any(name.endswith("_saved_schedules") for name in find_unapplied(connection()))
 
 
-def limits_that_gain_a_rate() -> list[str]:
+def find_limits_inheriting_declared_rate() -> list[str]:
     """Return the keys of operators' limits that will inherit the declared rate after ``migrate``.
 
     Before migration 0011, an operator's limit without a rate also removed the declared rate.
@@ -107,9 +111,11 @@ def limits_that_gain_a_rate() -> list[str]:
 
 def _iter_unfinished_job_batches() -> Iterator[list[Job]]:
     for state in (JobState.LEASED, JobState.SCHEDULED, JobState.AWAITING):
-        for segment in segments_of(state):
+        for segment in pagination_segments_for_state(state):
             rows = Job.objects.using(get_config().database).only(*_CALL_COLUMNS, *segment.columns)
-            batches = walk(rows.filter(segment.condition), segment, size=bounds.MAX_BATCH)
+            batches = iter_row_batches(
+                rows.filter(segment.condition), segment, size=bounds.MAX_BATCH
+            )
             while True:
                 with _read_only_transaction():
                     batch = next(batches, None)
@@ -122,7 +128,7 @@ def _read_checkpoints(jobs: list[Job]) -> dict[UUID, list[Checkpoint]]:
     checkpoints_by_job: dict[UUID, list[Checkpoint]] = {}
     rows = Checkpoint.objects.using(get_config().database).filter(job__in=jobs)
     with _read_only_transaction():
-        for row in rows.exclude(value=TIMED_OUT).only("job", "name", "value", "version"):
+        for row in rows.exclude(value=EVENT_TIMED_OUT).only("job", "name", "value", "version"):
             checkpoints_by_job.setdefault(row.job_id, []).append(row)
     return checkpoints_by_job
 
@@ -130,12 +136,14 @@ def _read_checkpoints(jobs: list[Job]) -> dict[UUID, list[Checkpoint]]:
 def _explain_why_unrunnable(
     call: Job | Schedule, checkpoints: Iterable[Checkpoint] = ()
 ) -> str | None:
-    routed = route(call.wire_name, call.payload, call.payload_version)
-    if isinstance(routed, CannotRun):
+    routed = resolve_stored_job(call.wire_name, call.payload, call.payload_version)
+    if isinstance(routed, UnrunnableJob):
         return getattr(routed.error, "problem", "unknown type")
     job_type, _call = routed
     for checkpoint in checkpoints:
-        is_position = checkpoint.name == POSITION or checkpoint.name.startswith(LOOP_PREFIX)
+        is_position = checkpoint.name == POSITION_CHECKPOINT or checkpoint.name.startswith(
+            LOOP_PREFIX
+        )
         try:
             check_version(checkpoint.version, known=job_type.version)
             value = decode(checkpoint.value)
@@ -154,4 +162,4 @@ def _explain_why_unrunnable(
 
 def _read_only_transaction() -> AbstractContextManager[None]:
     db_connection = connection()
-    return database_of(db_connection.alias).reading(db_connection)
+    return backend_for_alias(db_connection.alias).read_only_transaction(db_connection)

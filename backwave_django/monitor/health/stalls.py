@@ -19,18 +19,23 @@ from backwave_django.jobs.ports import Alert
 from backwave_django.models import Job, Outcome
 from backwave_django.monitor import remedies
 from backwave_django.monitor.formats import format_duration, format_instant, format_number
-from backwave_django.monitor.health.findings import new_alert
-from backwave_django.monitor.health.standstill import (
-    PATIENCE,
-    Cause,
-    Movement,
-    Running,
-    Standstill,
-    by_type,
-    max_wait_of,
+from backwave_django.monitor.health.alert_rules import new_alert
+from backwave_django.monitor.health.stall_detector import (
+    DEFAULT_STALL_THRESHOLD,
+    QueueStall,
+    RunningJob,
+    StallCause,
+    StallDetector,
+    get_queue_max_wait,
+    job_names_by_frequency,
 )
-from backwave_django.monitor.pumps import PumpView, dying_pumps
-from backwave_django.monitor.schedules import IN_A_ROW, ScheduleStatus, ScheduleView, rule_of
+from backwave_django.monitor.pumps import PumpView, find_crash_looping_pumps
+from backwave_django.monitor.schedules import (
+    CONSECUTIVE_RUNS_THRESHOLD,
+    ScheduleStatus,
+    ScheduleView,
+    get_schedule_rule,
+)
 
 #: The maximum number of job types that an alert names.
 _MAX_TYPES_IN_ALERT: Final = 3
@@ -41,22 +46,22 @@ _MAX_RELEASED_JOBS_READ: Final = 1_000
 
 
 def stall_alerts(
-    movement: Movement,
+    detector: StallDetector,
     schedules: Sequence[ScheduleView],
     pumps: Sequence[PumpView],
     clock: datetime,
 ) -> Iterator[Alert]:
     """Yield alerts for stalled queues, hung jobs and schedules that keep skipping runs."""
     group_by_pump = {view.pump.pk: view.pump.group for view in pumps}
-    unreported_hung_jobs = set(movement.hung)
-    for standstill in movement.standstills():
-        if standstill.cause is Cause.HUNG:
+    unreported_hung_jobs = set(detector.hung)
+    for standstill in detector.find_stalled_queues():
+        if standstill.cause is StallCause.HUNG:
             unreported_hung_jobs.difference_update(standstill.holders)
         yield _stalled_queue_alert(standstill, clock)
     for view in schedules:
         if not _is_repeatedly_skipped(view):
             continue
-        hung = [job for job in movement.hung if job.schedule == view.schedule.name]
+        hung = [job for job in detector.hung if job.schedule == view.schedule.name]
         unreported_hung_jobs.difference_update(hung)
         if hung:
             text = f"{_describe_skipped_runs(view, clock)} {_describe_hung_jobs(hung, clock)}"
@@ -64,7 +69,7 @@ def stall_alerts(
             yield new_alert("skipped", text, remedy, ("schedule", view.schedule.name))
         else:
             yield from _skipped_schedule_alerts(view, pumps, clock)
-    by_queue: defaultdict[str, list[Running]] = defaultdict(list)
+    by_queue: defaultdict[str, list[RunningJob]] = defaultdict(list)
     for job in sorted(unreported_hung_jobs, key=lambda job: job.queue):
         by_queue[job.queue].append(job)
     for queue, jobs in by_queue.items():
@@ -97,85 +102,96 @@ def unroutable_alerts(clock: datetime) -> Iterator[Alert]:
         text = _("Pumps keep releasing jobs in queue %(queue)s, because they cannot run %(types)s.")
         text %= {"queue": queue, "types": ", ".join(sorted(names)[:_MAX_TYPES_IN_ALERT])}
         remedy = _("Fix the cause that the pumps' log names, then restart them: %(command)s")
-        remedy %= {"command": remedies.start_command(remedies.group_for(queue))}
+        remedy %= {"command": remedies.start_pumps_command(remedies.find_group_for_queue(queue))}
         yield new_alert("unroutable", text, remedy, ("queue", queue))
 
 
-def name_finishing(alert: Alert, movement: Movement, *, names_jobs: bool) -> Alert:
+def append_exiting_pump_note(
+    alert: Alert, detector: StallDetector, *, show_job_types: bool
+) -> Alert:
     """Return ``alert``, with a note if its queue's pumps are finishing their jobs to exit."""
     kind, queue = alert.about or ("", "")
-    jobs = movement.finishing(queue) if kind == "queue" else []
+    jobs = detector.find_jobs_on_exiting_pumps(queue) if kind == "queue" else []
     if not jobs:
         return alert
     text = _(
         "A pump has reached --max-jobs or --max-memory, or runs with --once. It takes no more "
         "jobs, and is waiting for %(types)s to end."
     )
-    types = _named(by_type(jobs)) if names_jobs else _("the running ones")
+    types = (
+        _format_job_names(job_names_by_frequency(jobs)) if show_job_types else _("the running ones")
+    )
     return alert._replace(text=f"{alert.text} {text % {'types': types}}")
 
 
-def _stalled_queue_alert(stall: Standstill, clock: datetime) -> Alert:
+def _stalled_queue_alert(stall: QueueStall, clock: datetime) -> Alert:
     view, group = stall.queue, stall.queue.pumps[0].pump.group
-    about, max_wait = ("queue", view.name), max_wait_of(view.name)
+    about, max_wait = ("queue", view.name), get_queue_max_wait(view.name)
     params = {
         "queue": view.name,
         "waited": format_duration(stall.waited),
         "allowed": max_wait and format_duration(max_wait),
-        "types": _named(by_type(stall.holders)),
-        "command": remedies.start_command(group),
+        "types": _format_job_names(job_names_by_frequency(stall.holders)),
+        "command": remedies.start_pumps_command(group),
         "alone": remedies.command("runpumps", "--group", group, "--queues", view.name),
     }
     wait_sentence = _("Jobs in queue %(queue)s have been due for %(waited)s.") % params
     slot_sentences = [_("The slots are running %(types)s.") % params] if stall.holders else []
     match stall.cause:
-        case Cause.HUNG:
+        case StallCause.HUNG:
             text = (
                 f"{wait_sentence} {_('Hung jobs block them.')} "
                 f"{_describe_hung_jobs(stall.holders, clock)}"
             )
             return new_alert("hung", text, _advice_for_hung_jobs(stall.holders, group), about)
-        case Cause.STARVED:
+        case StallCause.STARVED:
             text = " ".join(
                 [wait_sentence, _("Its pumps are busy with other queues."), *slot_sentences]
             )
             remedy = _("Give the QUEUES weights, or start a pump for this queue: %(alone)s")
             return new_alert("starved", text, remedy % params, about)
-        case Cause.UNCLAIMED:
+        case StallCause.UNCLAIMED:
             text = f"{wait_sentence} {_('Its pumps take none of them.')}"
             remedy = _("End any transaction that locks the jobs, or restart the pumps: %(command)s")
             if all(pump.is_finishing for pump in view.pumps):
                 remedy = _("Start a pump: %(command)s")
             return new_alert("unclaimed", text, remedy % params, about)
-        case Cause.BACKLOG:
+        case StallCause.BACKLOG:
             max_wait_sentences = [_("MAX_WAIT allows %(allowed)s.") % params] if max_wait else []
             remedy = _("Set MAX_WAIT to how long jobs may wait, or start another pump: %(command)s")
             text = " ".join([wait_sentence, *max_wait_sentences, *slot_sentences])
             return new_alert("backlog", text, remedy % params, about, mild=not max_wait)
 
 
-def _named(wire_names: Sequence[str]) -> str:
+def _format_job_names(wire_names: Sequence[str]) -> str:
     return ", ".join(
         [*wire_names[:_MAX_TYPES_IN_ALERT], *["…"] * (len(wire_names) > _MAX_TYPES_IN_ALERT)]
     )
 
 
-def _describe_hung_jobs(jobs: Collection[Running], clock: datetime) -> str:
+def _describe_hung_jobs(jobs: Collection[RunningJob], clock: datetime) -> str:
     text = ngettext(
         "%(count)d job of %(types)s has shown no progress for %(silent)s.",
         "%(count)d jobs of %(types)s have shown no progress for %(silent)s.",
         len(jobs),
     )
     silent = format_duration(clock - max(job.silent_since for job in jobs))
-    return text % {"count": len(jobs), "types": _named(by_type(jobs)), "silent": silent}
+    return text % {
+        "count": len(jobs),
+        "types": _format_job_names(job_names_by_frequency(jobs)),
+        "silent": silent,
+    }
 
 
-def _advice_for_hung_jobs(jobs: Collection[Running], group: str) -> str:
+def _advice_for_hung_jobs(jobs: Collection[RunningJob], group: str) -> str:
     text = _(
         "If the jobs are only slow, let them finish, and call ctx.progress() in their code. "
         "Otherwise, give %(types)s a timeout and restart the pumps: %(command)s"
     )
-    return text % {"types": _named(by_type(jobs)), "command": remedies.start_command(group)}
+    return text % {
+        "types": _format_job_names(job_names_by_frequency(jobs)),
+        "command": remedies.start_pumps_command(group),
+    }
 
 
 def _is_repeatedly_skipped(view: ScheduleView) -> bool:
@@ -184,14 +200,16 @@ def _is_repeatedly_skipped(view: ScheduleView) -> bool:
     It must have skipped several runs in a row, over an unusually long time.
     """
     row, last_skipped_at = view.schedule, view.schedule.last_skipped_at
-    is_active = view.standing in {ScheduleStatus.ACTIVE, ScheduleStatus.FAILING}
-    if not is_active or last_skipped_at is None or row.skipped < IN_A_ROW:
+    is_active = view.status in {ScheduleStatus.ACTIVE, ScheduleStatus.FAILING}
+    if not is_active or last_skipped_at is None or row.skipped < CONSECUTIVE_RUNS_THRESHOLD:
         return False
     run_at: datetime | None = _last_run_at(view)
-    if last_skipped_at - _last_run_at(view) <= max(max_wait_of(row.queue) or PATIENCE, PATIENCE):
+    if last_skipped_at - _last_run_at(view) <= max(
+        get_queue_max_wait(row.queue) or DEFAULT_STALL_THRESHOLD, DEFAULT_STALL_THRESHOLD
+    ):
         return False
-    timetable = rule_of(row).timetable(anchor=row.created_at)
-    for _run in range(IN_A_ROW):
+    timetable = get_schedule_rule(row).timetable(anchor=row.created_at)
+    for _run in range(CONSECUTIVE_RUNS_THRESHOLD):
         run_at = run_at and timetable.next_after(run_at)
     return run_at is not None and run_at <= last_skipped_at
 
@@ -221,16 +239,21 @@ def _skipped_schedule_alerts(
             remedy = _("If that job should not go on, cancel it: %(command)s")
             remedy %= {"command": remedies.command("backwave_cancel", run.id)}
             yield new_alert("skipped", text, remedy, about, mild=True)
-    elif not any(pump.claims and pump.knows(row.wire_name, row.payload_version) for pump in pumps):
+    elif not any(
+        pump.is_claiming and pump.can_run_job_type(row.wire_name, row.payload_version)
+        for pump in pumps
+    ):
         text += " " + _("No pump was running at its times.")
         remedy = _('Pass catch_up="coalesce" to the schedule, or keep a pump running: %(command)s')
-        remedy %= {"command": remedies.start_command(remedies.group_for(row.queue))}
+        remedy %= {
+            "command": remedies.start_pumps_command(remedies.find_group_for_queue(row.queue))
+        }
         yield new_alert("skipped", text, remedy, about)
 
 
-def dying_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
+def crash_loop_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
     """Yield an alert for each worker group whose pumps keep dying or halting."""
-    dying = dying_pumps(pumps, clock=clock)
+    dying = find_crash_looping_pumps(pumps, clock=clock)
     lost = _count_lost_attempts_by_type(
         {view.pump.pk: group for group, views in dying.items() for view in views}
     )
@@ -241,7 +264,7 @@ def dying_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
             "count": len(views),
             "seen": format_instant(last_pump.stopped_at or last_pump.seen_at, now=clock),
             "memory": format_number(max(view.pump.memory_bytes for view in views) // 2**20),
-            "types": _named([name for name, _count in lost[group].most_common()]),
+            "types": _format_job_names([name for name, _count in lost[group].most_common()]),
             "command": remedies.command("runpumps", "--group", group, "--max-memory", "SIZE"),
         }
         text = _(

@@ -16,38 +16,41 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.checkpoints import (
-    ALL_WAITS,
+    ALL_WAITS_CHECKPOINT,
+    CLEARED_EXCEPTION,
     EVENT_PREFIX,
-    FORGOTTEN,
-    HELD_BACK,
+    EVENT_TIMED_OUT,
     INPUT_PREFIX,
     LOOP_PREFIX,
-    POSITION,
-    RESERVED,
-    TIMED_OUT,
+    POSITION_CHECKPOINT,
+    RESERVED_NAME_PREFIXES,
+    SKIPPED_STEPS_CHECKPOINT,
     WAIT_PREFIXES,
-    WAITING,
-    Mark,
+    WAITING_CHECKPOINT,
+    ReplayMarker,
     Wait,
     WaitKind,
+    decode_wait_deadline,
     decode_waits,
     event_key,
-    read_end,
 )
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Checkpoint, Dependency, Job
 from backwave_django.monitor.formats import format_instant, format_number
 
 #: The maximum number of steps that a page reads. A job may have a step for each row of a file.
-MAX_ROWS: Final = 200
+MAX_STEPS_READ: Final = 200
 #: The maximum number of characters of a result that a page reads.
-SHORT_RESULT: Final = 2_000
+MAX_RESULT_PREVIEW_CHARS: Final = 2_000
 #: The length of a job's ID in the list of a gather, with its quotes and its comma.
 _ENCODED_JOB_ID_LENGTH: Final = 35
-_RAISED_PREFIX: Final = f"{Mark.RAISED} "
-_IS_POSITION: Final = Q(name=POSITION) | Q(name__startswith=LOOP_PREFIX)
+_RAISED_PREFIX: Final = f"{ReplayMarker.RAISED} "
+_IS_POSITION: Final = Q(name=POSITION_CHECKPOINT) | Q(name__startswith=LOOP_PREFIX)
 _IS_INPUT: Final = Q(name__startswith=INPUT_PREFIX)
-_HIDDEN_NAME_PREFIXES: Final = (WAITING, *(f"{mark} " for mark in Mark if mark is not Mark.RAISED))
+_HIDDEN_NAME_PREFIXES: Final = (
+    WAITING_CHECKPOINT,
+    *(f"{mark} " for mark in ReplayMarker if mark is not ReplayMarker.RAISED),
+)
 _IS_HIDDEN: Final = reduce(
     or_, (Q(name__startswith=each) for each in _HIDDEN_NAME_PREFIXES), _IS_INPUT
 )
@@ -109,28 +112,28 @@ def _checkpoint_queryset() -> QuerySet[Checkpoint]:
     return Checkpoint.objects.using(get_config().database)
 
 
-def saved_steps(job: Job, *, clock: datetime) -> SavedSteps:
+def read_saved_steps(job: Job, *, clock: datetime) -> SavedSteps:
     """Return a job's saved position and its steps, oldest first."""
     checkpoints = _checkpoint_queryset().filter(job_id=job.pk)
     position = checkpoints.filter(_IS_POSITION).order_by("saved_at").last()
     # The sum keeps the database from walking over the checkpoints of all jobs by their IDs.
     newest = checkpoints.exclude(_IS_POSITION | _IS_HIDDEN).order_by((F("id") + 0).desc())
     preview_rows = newest.values_list(
-        "name", Left("value", SHORT_RESULT), Length("value"), "saved_at"
+        "name", Left("value", MAX_RESULT_PREVIEW_CHARS), Length("value"), "saved_at"
     )
     rows = {
         columns[0]: _CheckpointPreview(*columns)
-        for columns in reversed(list(preview_rows[:MAX_ROWS]))
+        for columns in reversed(list(preview_rows[:MAX_STEPS_READ]))
     }
-    is_cut = len(rows) == MAX_ROWS
-    open_wait_names = {wait.name for wait in waits_of(job)}
+    is_cut = len(rows) == MAX_STEPS_READ
+    open_wait_names = {wait.name for wait in get_open_waits(job)}
     steps = [
         _checkpoint_to_step(row, rows, open_wait_names, clock, is_cut=is_cut)
         for row in rows.values()
     ]
     warnings = [] if job.state == JobState.SUCCEEDED else _repeated_step_warnings(rows)
     if job.state == JobState.CANCELLED:
-        warnings += map(held_back_text, held_back([job.pk]).values())
+        warnings += map(describe_skipped_steps, read_steps_skipped_on_cancel([job.pk]).values())
     return SavedSteps(position, [step for step in steps if step is not None], is_cut, warnings)
 
 
@@ -142,12 +145,12 @@ def _repeated_step_warnings(rows: Mapping[str, _CheckpointPreview]) -> list[str]
     later_step, later_step_by_name = "", {}
     for row in reversed(list(rows.values())):
         name = row.name.split(" ", 2)[-1]
-        if not row.name.startswith(RESERVED):
+        if not row.name.startswith(RESERVED_NAME_PREFIXES):
             later_step = row.name
         elif (
             later_step
             and row.name.startswith(_RAISED_PREFIX)
-            and row.start == FORGOTTEN
+            and row.start == CLEARED_EXCEPTION
             and name not in rows
         ):
             later_step_by_name[name] = later_step
@@ -159,18 +162,18 @@ def _repeated_step_warnings(rows: Mapping[str, _CheckpointPreview]) -> list[str]
     ]
 
 
-def held_back(job_ids: Iterable[UUID]) -> dict[UUID, list[str]]:
+def read_steps_skipped_on_cancel(job_ids: Iterable[UUID]) -> dict[UUID, list[str]]:
     """Return the names of the steps that a cancellation would skip, by job ID.
 
     An example is a step in a ``finally`` block.
     """
     # While a job is running, its last wait is all that is known of it.
     is_last = Q(run=F("job__run")) | Q(job__state=JobState.LEASED, run=F("job__run") - 1)
-    rows = _checkpoint_queryset().filter(is_last, job_id__in=job_ids, name=HELD_BACK)
+    rows = _checkpoint_queryset().filter(is_last, job_id__in=job_ids, name=SKIPPED_STEPS_CHECKPOINT)
     return {job_id: json.loads(value) for job_id, value in rows.values_list("job_id", "value")}
 
 
-def held_back_text(names: Sequence[str]) -> str:
+def describe_skipped_steps(names: Sequence[str]) -> str:
     """Return the warning that the steps ``names`` will not run because the job was cancelled."""
     text = ngettext(
         "Step “%(names)s” will not run, because a cancelled job takes no more steps.",
@@ -201,7 +204,7 @@ def _checkpoint_to_step(
     if row.name.startswith(_RAISED_PREFIX):
         class_match = re.search(r'"class":"(?:[^"]*\.)?(\w+)"', row.start)
         status = _("raised %(error)s") % {"error": class_match[1] if class_match else "?"}
-        status = _("failed, and may be repeated") if row.start == FORGOTTEN else status
+        status = _("failed, and may be repeated") if row.start == CLEARED_EXCEPTION else status
         return Step(name.partition(" ")[2], _("call"), row.saved_at, status)
     return Step(row.name, _("call"), row.saved_at, _("done"), row.start)
 
@@ -231,10 +234,10 @@ def _build_wait_step(
             status=text % {"count": format_number(count)},
             part=first_id_match and UUID(first_id_match[1]),
         )
-    if kind is WaitKind.EVENT and event is not None and event.start != TIMED_OUT:
+    if kind is WaitKind.EVENT and event is not None and event.start != EVENT_TIMED_OUT:
         status = _("received %(time)s") % {"time": format_instant(event.saved_at, now=clock)}
         return step._replace(status=status, result=event.start, is_open=False)
-    until = read_end(row.start) or clock
+    until = decode_wait_deadline(row.start) or clock
     if until <= clock or (kind is WaitKind.EVENT and event is not None):
         text = _("ended %(time)s") if kind is WaitKind.SNOOZE else _("timed out %(time)s")
         step = step._replace(is_open=False)
@@ -247,15 +250,15 @@ def _build_wait_step(
     return step._replace(status=text % {"time": format_instant(until, now=clock)})
 
 
-def waits_of(job: Job) -> Sequence[Wait]:
+def get_open_waits(job: Job) -> Sequence[Wait]:
     """Return the sleeps, events and gathers that a job is waiting for now."""
     if not hasattr(job, "waits"):
-        read_waits([job])
+        prefetch_open_waits([job])
     waits: Sequence[Wait] = vars(job)["waits"]
     return waits
 
 
-def read_waits(jobs: Sequence[Job]) -> None:
+def prefetch_open_waits(jobs: Sequence[Job]) -> None:
     """Load what each job is waiting for, and cache it on the ``Job`` object.
 
     This takes one statement.
@@ -269,7 +272,9 @@ def read_waits(jobs: Sequence[Job]) -> None:
         and job.fingerprint is None
         and getattr(job, "has_saved", True)  # The job's page has read that.
     }
-    rows = _checkpoint_queryset().filter(job_id__in=runs, name__in=[WAITING, ALL_WAITS])
+    rows = _checkpoint_queryset().filter(
+        job_id__in=runs, name__in=[WAITING_CHECKPOINT, ALL_WAITS_CHECKPOINT]
+    )
     for job_id, run, name, value in rows.values_list("job_id", "run", "name", "value"):
         if run == runs[job_id]:
             values.setdefault(job_id, {})[name] = value
@@ -277,15 +282,15 @@ def read_waits(jobs: Sequence[Job]) -> None:
         vars(job)["waits"] = decode_waits(values.get(job.pk, {}))
 
 
-def label_waits(jobs: Sequence[Job], *, clock: datetime) -> dict[UUID, str]:
+def read_wait_labels(jobs: Sequence[Job], *, clock: datetime) -> dict[UUID, str]:
     """Return a label for each job that is in a wait, by job ID.
 
     Examples are "sleeping" and "in line".
     """
-    read_waits([job for job in jobs if not hasattr(job, "waits")])
+    prefetch_open_waits([job for job in jobs if not hasattr(job, "waits")])
     labels = {}
     for job in jobs:
-        kinds = {wait.kind for wait in waits_of(job)}
+        kinds = {wait.kind for wait in get_open_waits(job)}
         if kinds and (job.state == JobState.AWAITING or job.due_at > clock):
             labels[job.pk] = next(
                 str(text) for kind, text in _WAITING_STATE_LABELS.items() if kind in kinds
@@ -296,7 +301,7 @@ def label_waits(jobs: Sequence[Job], *, clock: datetime) -> dict[UUID, str]:
     return dict.fromkeys(in_line, _("in line")) | labels
 
 
-def workflows_of(steps: Iterable[Step]) -> dict[UUID, UUID | None]:
+def read_gather_workflow_ids(steps: Iterable[Step]) -> dict[UUID, UUID | None]:
     """Map the first job of each ``ctx.gather`` in ``steps`` to the ID of its workflow."""
     jobs = Job.objects.using(get_config().database)
     first_job_ids = [step.part for step in steps if step.part is not None]
@@ -309,11 +314,11 @@ def saved_at(job_id: UUID) -> datetime | None:
     return positions.order_by("saved_at").values_list("saved_at", flat=True).last()
 
 
-def saved_progress() -> QuerySet[Checkpoint]:
+def saved_progress_queryset() -> QuerySet[Checkpoint]:
     """Return the positions, steps and waits that jobs have saved."""
     return _checkpoint_queryset().exclude(_IS_INPUT)
 
 
-def have_saved(job_ids: Iterable[UUID]) -> bool:
+def has_any_saved_progress(job_ids: Iterable[UUID]) -> bool:
     """Return whether any of the jobs has saved a position, a step or a wait."""
-    return saved_progress().filter(job_id__in=job_ids).exists()
+    return saved_progress_queryset().filter(job_id__in=job_ids).exists()

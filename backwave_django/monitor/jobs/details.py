@@ -25,16 +25,16 @@ from backwave_django.models import (
     Outcome,
     Pump,
 )
-from backwave_django.monitor.jobs.checkpoints import SavedSteps, saved_steps
+from backwave_django.monitor.jobs.checkpoints import SavedSteps, read_saved_steps
 from backwave_django.monitor.jobs.explain import (
     ClaimContext,
     blocking_limits,
+    explain_job_state,
     headline,
     iter_reasons,
-    why,
 )
-from backwave_django.monitor.jobs.selection import of_tenant
-from backwave_django.monitor.messages import last_error
+from backwave_django.monitor.jobs.selection import filter_by_current_tenant
+from backwave_django.monitor.messages import last_error_expression
 from backwave_django.monitor.pumps import PumpView, view
 from backwave_django.store import load_database
 from backwave_django.store.tenant_jobs import foreign_jobs
@@ -44,12 +44,12 @@ MAX_OUTCOMES = 100
 MAX_ACTIONS = 50
 MAX_EDGES = 50
 #: The maximum number of jobs that are shown about one subject. The list of jobs has all of them.
-MAX_ABOUT = 10
+MAX_JOBS_PER_SUBJECT = 10
 #: The longest payload that the list of jobs reads, in characters.
-SHORT_PAYLOAD = 4_000
+MAX_PAYLOAD_PREVIEW_CHARS = 4_000
 #: Columns that only some users may see.
-SENSITIVE_OUTCOME = ("message", "traceback", "log")
-SENSITIVE_JOB = ("payload", "output")
+SENSITIVE_OUTCOME_COLUMNS = ("message", "traceback", "log")
+SENSITIVE_JOB_COLUMNS = ("payload", "output")
 
 
 class AttemptDetail(NamedTuple):
@@ -66,7 +66,7 @@ class AttemptDetail(NamedTuple):
         return self.outcome.finished_at - self.outcome.started_at
 
 
-class Relative(NamedTuple):
+class RelatedJob(NamedTuple):
     """A parent or child of a job, for the job's page.
 
     ``job`` is ``None`` if it was purged.
@@ -90,8 +90,8 @@ class JobDetail(NamedTuple):
     pump: PumpView | None
     attempts: tuple[AttemptDetail, ...]
     actions: tuple[OperatorAction, ...]
-    parents: tuple[Relative, ...]
-    children: tuple[Relative, ...]
+    parents: tuple[RelatedJob, ...]
+    children: tuple[RelatedJob, ...]
     saved: SavedSteps
     #: The queue and the limit keys whose limits block the job.
     limits: tuple[str, ...]
@@ -134,19 +134,21 @@ def read_job(
         has_children=Exists(Dependency.objects.filter(parent_id=job_id)),
         has_saved=Exists(Checkpoint.objects.filter(job_id=job_id)),
     )
-    job = (jobs if values else jobs.defer(*SENSITIVE_JOB)).filter(pk=job_id).first()
+    job = (jobs if values else jobs.defer(*SENSITIVE_JOB_COLUMNS)).filter(pk=job_id).first()
     if job is None or foreign_jobs(pk=job_id):
         return None
-    lease = _lease(job_id, include_log=failures) if job.state == JobState.LEASED else None
+    lease = _read_lease(job_id, include_log=failures) if job.state == JobState.LEASED else None
     attempts = _read_recent_outcomes(job_id, include_failure_details=failures)
-    pumps = _pumps([lease.pump_id if lease else None, *(outcome.pump_id for outcome in attempts)])
+    pumps = _read_pumps_by_id(
+        [lease.pump_id if lease else None, *(outcome.pump_id for outcome in attempts)]
+    )
     lease_holder = pumps.get(lease.pump_id) if lease is not None else None
-    around = ClaimContext([job], clock=clock, pauses=pauses)
+    context = ClaimContext([job], clock=clock, pauses=pauses)
     return JobDetail(
         job=job,
-        reasons=why(job, clock=clock, around=around)
+        reasons=explain_job_state(job, clock=clock, context=context)
         if job.has_saved
-        else tuple(iter_reasons(job, clock, around)),
+        else tuple(iter_reasons(job, clock, context)),
         lease=lease,
         pump=view(lease_holder, clock=clock) if isinstance(lease_holder, Pump) else None,
         attempts=tuple(AttemptDetail(outcome, pumps.get(outcome.pump_id)) for outcome in attempts),
@@ -157,27 +159,31 @@ def read_job(
         children=_read_related_jobs(job_id, own_column="parent_id", relative_column="child_id")
         if job.has_children
         else (),
-        saved=saved_steps(job, clock=clock) if job.has_saved else SavedSteps(),
-        limits=blocking_limits(job, clock, around),
+        saved=read_saved_steps(job, clock=clock) if job.has_saved else SavedSteps(),
+        limits=blocking_limits(job, clock, context),
     )
 
 
-def previews(job_ids: Sequence[UUID]) -> dict[UUID, tuple[str | None, str | None]]:
+def read_payload_and_error_previews(
+    job_ids: Sequence[UUID],
+) -> dict[UUID, tuple[str | None, str | None]]:
     """Return the payload and the start of the last error message of each job, by job ID.
 
     A payload that is too long is returned as ``None``. Both values are sensitive.
     """
     jobs = Job.objects.using(get_config().database).filter(pk__in=job_ids)
     rows = jobs.values_list(
-        "pk", Left("payload", SHORT_PAYLOAD + 1), Left(last_error("message"), 200)
+        "pk",
+        Left("payload", MAX_PAYLOAD_PREVIEW_CHARS + 1),
+        Left(last_error_expression("message"), 200),
     )
     return {
-        pk: (payload if len(payload) <= SHORT_PAYLOAD else None, message)
+        pk: (payload if len(payload) <= MAX_PAYLOAD_PREVIEW_CHARS else None, message)
         for pk, payload, message in rows
     }
 
 
-def _lease(job_id: UUID, *, include_log: bool) -> Lease | None:
+def _read_lease(job_id: UUID, *, include_log: bool) -> Lease | None:
     leases = Lease.objects.using(get_config().database).filter(job_id=job_id)
     return (leases if include_log else leases.defer("log")).first()
 
@@ -185,11 +191,11 @@ def _lease(job_id: UUID, *, include_log: bool) -> Lease | None:
 def _read_recent_outcomes(job_id: UUID, *, include_failure_details: bool) -> list[Outcome]:
     outcomes = Outcome.objects.using(get_config().database).filter(job_id=job_id)
     if not include_failure_details:
-        outcomes = outcomes.defer(*SENSITIVE_OUTCOME)
+        outcomes = outcomes.defer(*SENSITIVE_OUTCOME_COLUMNS)
     return list(outcomes.order_by("-id")[:MAX_OUTCOMES])
 
 
-def _pumps(ids: Iterable[UUID | None]) -> dict[UUID | None, Pump | FormerPump]:
+def _read_pumps_by_id(ids: Iterable[UUID | None]) -> dict[UUID | None, Pump | FormerPump]:
     pump_ids = {pump_id for pump_id in ids if pump_id is not None}
     alias = get_config().database
     pumps: list[Pump | FormerPump] = [
@@ -201,20 +207,20 @@ def _pumps(ids: Iterable[UUID | None]) -> dict[UUID | None, Pump | FormerPump]:
 
 def _read_related_jobs(
     job_id: UUID, *, own_column: str, relative_column: str
-) -> tuple[Relative, ...]:
+) -> tuple[RelatedJob, ...]:
     alias = get_config().database
     edges = (
         Dependency.objects.using(alias).filter(**{own_column: job_id}).order_by("id")[:MAX_EDGES]
     )
     ids = [getattr(edge, relative_column) for edge in edges]
-    jobs = Job.objects.using(alias).defer(*SENSITIVE_JOB).in_bulk(ids)
+    jobs = Job.objects.using(alias).defer(*SENSITIVE_JOB_COLUMNS).in_bulk(ids)
     return tuple(
-        Relative(relative_id, jobs.get(relative_id), edge.mode, edge.settled)
+        RelatedJob(relative_id, jobs.get(relative_id), edge.mode, edge.settled)
         for relative_id, edge in zip(ids, edges, strict=True)
     )
 
 
-class JobAbout(NamedTuple):
+class JobWithReason(NamedTuple):
     """A job about some object, with the main reason for its state.
 
     ``reason`` is empty if the job succeeded.
@@ -224,26 +230,30 @@ class JobAbout(NamedTuple):
     reason: str
 
 
-def jobs_about(subject: str, *, clock: datetime, pauses: bool = True) -> Sequence[JobAbout]:
+def read_jobs_about_subject(
+    subject: str, *, clock: datetime, pauses: bool = True
+) -> Sequence[JobWithReason]:
     """Return the latest jobs whose ``about`` is ``subject``. Unfinished jobs come first."""
-    jobs = of_tenant(Job.objects.using(get_config().database))
-    jobs = jobs.filter(about=subject).defer(*SENSITIVE_JOB)
+    jobs = filter_by_current_tenant(Job.objects.using(get_config().database))
+    jobs = jobs.filter(about=subject).defer(*SENSITIVE_JOB_COLUMNS)
     if (
         (tenants := load_tenants())
         and not tenants.private_schema()
-        and tenants.has_own_rows(subject)
+        and tenants.is_per_tenant_model(subject)
     ):
         # In a tenant, the same key names another row than in the public schema.
-        jobs = jobs.exclude(tags__has_key=tenants.KEY)
+        jobs = jobs.exclude(tags__has_key=tenants.TENANT_ID_TAG)
     ordered = jobs.order_by("-terminal_at", "-pk")  # the index has this order, also for NULL
     # Some databases sort if the order names a constant column.
     newest = jobs.order_by("-pk") if load_database(jobs.db).is_stepwise else ordered
-    unfinished = list(newest.filter(terminal_at__isnull=True)[:MAX_ABOUT])
+    unfinished = list(newest.filter(terminal_at__isnull=True)[:MAX_JOBS_PER_SUBJECT])
     ended = ordered.filter(terminal_at__isnull=False)
-    listed_jobs = [*unfinished, *ended[: MAX_ABOUT - len(unfinished)]]
-    around = ClaimContext(unfinished, clock=clock, pauses=pauses)
+    listed_jobs = [*unfinished, *ended[: MAX_JOBS_PER_SUBJECT - len(unfinished)]]
+    context = ClaimContext(unfinished, clock=clock, pauses=pauses)
 
     def main_reason(job: Job) -> str:
-        return "" if job.state == JobState.SUCCEEDED else headline(iter_reasons(job, clock, around))
+        return (
+            "" if job.state == JobState.SUCCEEDED else headline(iter_reasons(job, clock, context))
+        )
 
-    return [JobAbout(job, main_reason(job)) for job in listed_jobs]
+    return [JobWithReason(job, main_reason(job)) for job in listed_jobs]

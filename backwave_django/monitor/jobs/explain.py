@@ -17,38 +17,48 @@ from backwave_django.conf import get_config
 from backwave_django.core.bounds import ALL_QUEUES, UNTIL_RESUMED
 from backwave_django.core.lifecycle.checkpoints import Wait, WaitKind
 from backwave_django.core.lifecycle.job import EdgeMode
-from backwave_django.core.lifecycle.states import REQUEUEABLE, TERMINAL, Cause, JobState
-from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
+from backwave_django.core.lifecycle.states import (
+    REQUEUEABLE_STATES,
+    TERMINAL_JOB_STATES,
+    Cause,
+    JobState,
+)
+from backwave_django.core.lifecycle.workflows import REQUEUE_REST_JOB_TYPE
 from backwave_django.core.limits.capacity import Reservation
-from backwave_django.core.limits.keys import keys_of, own_keys, queue_of
+from backwave_django.core.limits.keys import job_limit_keys, parse_queue_key, queue_and_limit_keys
 from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.jobs.ports import Reason
-from backwave_django.jobs.validators import is_found
+from backwave_django.jobs.validators import is_autodiscovered_module
 from backwave_django.models import Dependency, Job, Lease, Outcome, Pump, Queue
 from backwave_django.models.queue import JobTypePause, ParkedJob
 from backwave_django.monitor import remedies
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.formats import format_duration, format_instant, format_number
-from backwave_django.monitor.jobs.checkpoints import saved_at, waits_of
-from backwave_django.monitor.labels import describe_ending
+from backwave_django.monitor.jobs.checkpoints import get_open_waits, saved_at
+from backwave_django.monitor.labels import describe_how_job_ended
 from backwave_django.monitor.limits import (
     LimitView,
-    closed_text,
-    full_text,
+    describe_closed_window,
+    describe_hold,
+    describe_limit_source,
+    describe_reached_concurrency_limit,
+    describe_reached_rate_limit,
     has_key,
-    hold_text,
-    limit_views,
     opens_at,
-    rate_text,
-    set_by,
+    read_limit_views,
 )
-from backwave_django.monitor.pumps import ENDED, PumpView, pump_of, pump_views
+from backwave_django.monitor.pumps import (
+    ENDED_PUMP_STATES,
+    PumpView,
+    read_pump_view,
+    read_pump_views,
+)
 from backwave_django.monitor.queues import is_paused
-from backwave_django.monitor.stats.counts import CAP, Capped
+from backwave_django.monitor.stats.counts import COUNT_LIMIT, CappedCount
 from backwave_django.monitor.type_pauses import paused_types
 from backwave_django.store import default_store
-from backwave_django.store.backends import database_of
+from backwave_django.store.backends import backend_for_alias
 from backwave_django.store.claim.reservations import read_reservations
 from backwave_django.store.tenant_jobs import foreign_jobs
 
@@ -85,8 +95,8 @@ class ClaimContext:
     @cached_property
     def limits(self) -> Mapping[str, LimitView]:
         """The limits of the jobs' queues and keys."""
-        keys = {key for job in self._jobs for key in keys_of(job.queue, job.limit_key)}
-        return limit_views(sorted(keys), clock=self._clock)
+        keys = {key for job in self._jobs for key in queue_and_limit_keys(job.queue, job.limit_key)}
+        return read_limit_views(sorted(keys), clock=self._clock)
 
     @cached_property
     def reservations(self) -> Mapping[str, Reservation]:
@@ -97,7 +107,7 @@ class ClaimContext:
     @cached_property
     def pumps(self) -> Sequence[PumpView]:
         """The pumps that are currently taking jobs."""
-        return pump_views(clock=self._clock, gone=False)
+        return read_pump_views(clock=self._clock, gone=False)
 
     @cached_property
     def running(self) -> Mapping[UUID, int]:
@@ -108,19 +118,21 @@ class ClaimContext:
 
 def _read_jobs_holding_limit(key: str) -> list[UUID]:
     """Return up to ``MAX_HOLDERS + 1`` jobs that are running under the limit of ``key``."""
-    queue, leases = queue_of(key), Lease.objects.using(get_config().database)
+    queue, leases = parse_queue_key(key), Lease.objects.using(get_config().database)
     holding_leases = leases.filter(has_key(key)) if queue is None else leases.filter(queue=queue)
     return list(
         holding_leases.order_by("job_id").values_list("job_id", flat=True)[: MAX_HOLDERS + 1]
     )
 
 
-def why(job: Job, *, clock: datetime, around: ClaimContext | None = None) -> tuple[Reason, ...]:
+def explain_job_state(
+    job: Job, *, clock: datetime, context: ClaimContext | None = None
+) -> tuple[Reason, ...]:
     """Return the reasons for a job's state, the decisive one first.
 
     ``clock`` is the database's time.
     """
-    return (*iter_reasons(job, clock, around), *_explain_saved_position(job, clock))
+    return (*iter_reasons(job, clock, context), *_explain_saved_position(job, clock))
 
 
 def headline(reasons: Iterable[Reason]) -> str:
@@ -133,30 +145,32 @@ def headline(reasons: Iterable[Reason]) -> str:
     return first
 
 
-def iter_reasons(job: Job, clock: datetime, around: ClaimContext | None = None) -> Iterator[Reason]:
+def iter_reasons(
+    job: Job, clock: datetime, context: ClaimContext | None = None
+) -> Iterator[Reason]:
     """Yield the reasons for a job's state.
 
     Each reason is read from the database only when it is needed.
     """
     state = JobState(job.state)
-    if state in TERMINAL:
+    if state in TERMINAL_JOB_STATES:
         yield from _explain_ended(job)
         return
     if state is JobState.AWAITING:
         yield from _explain_waiting_for_parents(
-            job, clock, around or ClaimContext([job], clock=clock)
+            job, clock, context or ClaimContext([job], clock=clock)
         )
         return
     if state is JobState.LEASED:
         yield from _explain_running(job, clock)
     else:
-        around = around or ClaimContext([job], clock=clock)
+        context = context or ClaimContext([job], clock=clock)
         blocked = False
-        for reason in _explain_scheduled(job, clock, around):
+        for reason in _explain_scheduled(job, clock, context):
             blocked = True
             yield reason
         if not blocked:
-            yield _explain_unblocked(job, around)
+            yield _explain_unblocked(job, context)
         yield from _explain_share_rotation(job, clock)
     yield from _explain_lost_processes(job, clock)
 
@@ -166,7 +180,7 @@ def _explain_saved_position(job: Job, clock: datetime) -> Iterator[Reason]:
     position_saved_at = saved_at(job.pk) if job.run and job.state != JobState.SUCCEEDED else None
     if position_saved_at is None:
         return
-    if job.state in REQUEUEABLE:
+    if job.state in REQUEUEABLE_STATES:
         text = _("The job saved its position %(time)s. If you requeue it, it continues from there.")
     else:
         text = _("The job saved its position %(time)s. The next attempt continues from there.")
@@ -179,33 +193,33 @@ def explain(job_id: UUID, *, clock: datetime) -> tuple[Reason, ...]:
     """Return the reasons for the state of the job ``job_id``, or ``()`` if it does not exist."""
     jobs = Job.objects.using(get_config().database).defer("payload", "output")
     job = jobs.filter(pk=job_id).first()
-    return () if job is None or foreign_jobs(pk=job_id) else why(job, clock=clock)
+    return () if job is None or foreign_jobs(pk=job_id) else explain_job_state(job, clock=clock)
 
 
 def blocking_reasons(job_ids: Sequence[UUID], *, pauses: bool) -> list[str]:
     """Return the distinct reasons that keep scheduled jobs from starting now."""
     rows = Job.objects.using(get_config().database).defer("payload", "output")
     jobs, clock = list(rows.filter(pk__in=job_ids, state=JobState.SCHEDULED)), database_clock()
-    around = ClaimContext(jobs, clock=clock, pauses=pauses)
-    reasons = (reason for job in jobs for reason in _explain_scheduled(job, clock, around))
+    context = ClaimContext(jobs, clock=clock, pauses=pauses)
+    reasons = (reason for job in jobs for reason in _explain_scheduled(job, clock, context))
     return list(dict.fromkeys(reason.text for reason in reasons if reason.blocks))
 
 
-def blocking_limits(job: Job, clock: datetime, around: ClaimContext) -> tuple[str, ...]:
+def blocking_limits(job: Job, clock: datetime, context: ClaimContext) -> tuple[str, ...]:
     """Return the names of the queue and the limit keys that block the job.
 
     Each of them blocks it with a concurrency limit, a rate limit or a hold.
     """
-    views = around.limits.items() if job.state == JobState.SCHEDULED else ()
+    views = context.limits.items() if job.state == JobState.SCHEDULED else ()
     return tuple(
-        queue_of(key) or key
+        parse_queue_key(key) or key
         for key, view in views
-        if any(_explain_blocking_limit(view, clock, around))
+        if any(_explain_blocking_limit(view, clock, context))
     )
 
 
 def _explain_ended(job: Job) -> Iterator[Reason]:
-    yield Reason("ended", describe_ending(job, _read_last_outcome(job)), blocks=False)
+    yield Reason("ended", describe_how_job_ended(job, _read_last_outcome(job)), blocks=False)
     if job.cause == Cause.PARENT:
         yield from _explain_cancelled_by_parent(job)
     if job.state == JobState.QUARANTINED:
@@ -235,7 +249,7 @@ def _explain_ended(job: Job) -> Iterator[Reason]:
 def _explain_cancelled_by_parent(job: Job) -> Iterator[Reason]:
     failed = list(_explain_failed_parents(job))
     yield from failed
-    if not failed and job.wire_name != TRIAL_TYPE:
+    if not failed and job.wire_name != REQUEUE_REST_JOB_TYPE:
         text = _("That parent has been requeued since. Requeue this job too: %(command)s")
         yield Reason(
             "stranded",
@@ -247,7 +261,7 @@ def _explain_cancelled_by_parent(job: Job) -> Iterator[Reason]:
 def _explain_failed_parents(job: Job) -> Iterator[Reason]:
     using = get_config().database
     edges = Dependency.objects.using(using).filter(child_id=job.pk, mode=EdgeMode.ON_SUCCESS.value)
-    not_failed = Job.objects.filter(pk=OuterRef("parent_id")).exclude(state__in=REQUEUEABLE)
+    not_failed = Job.objects.filter(pk=OuterRef("parent_id")).exclude(state__in=REQUEUEABLE_STATES)
     failed = edges.filter(~Exists(not_failed)).order_by("id")
     parent_ids = list(failed.values_list("parent_id", flat=True)[:MAX_PARENTS])
     parents_by_id = (
@@ -266,7 +280,7 @@ def _explain_failed_parents(job: Job) -> Iterator[Reason]:
     # A parent that was cancelled because of another one cannot be requeued by itself.
     causes = {parent.cause for parent in parents_by_id.values()}
     can_requeue = len(parents_by_id) == len(parent_ids) < MAX_PARENTS and Cause.PARENT not in causes
-    if parent_ids and can_requeue and job.wire_name != TRIAL_TYPE:
+    if parent_ids and can_requeue and job.wire_name != REQUEUE_REST_JOB_TYPE:
         text = _("To run this job again, requeue its parents: %(command)s")
         command = remedies.command("backwave_requeue", *parent_ids)
         yield Reason("requeue_parents", text % {"command": command}, blocks=False)
@@ -302,23 +316,23 @@ def _read_last_lost_attempt(job: Job) -> Outcome | None:
     return outcomes.only("finished_at").order_by("-id").first()
 
 
-def _explain_scheduled(job: Job, clock: datetime, around: ClaimContext) -> Iterator[Reason]:
+def _explain_scheduled(job: Job, clock: datetime, context: ClaimContext) -> Iterator[Reason]:
     if job.deadline is not None and job.deadline <= clock:
         text = _("The deadline passed %(time)s. The next sweep ends the job.")
         yield Reason("deadline", text % {"time": format_instant(job.deadline, now=clock)})
-    pause = around.paused_types.get(job.wire_name)
-    yield from _explain_paused_types([job], clock, around)
+    pause = context.paused_types.get(job.wire_name)
+    yield from _explain_paused_types([job], clock, context)
     if pause is None and job.due_at == UNTIL_RESUMED:
         text = _("The job's type has been resumed. A pump is about to make the job due again.")
         yield Reason("paused", text)
     if job.due_at > clock and job.due_at not in {UNTIL_RESUMED, pause and pause.paused_until}:
-        waits = [_describe_wait(wait, clock) for wait in waits_of(job)[:MAX_PARENTS]]
+        waits = [_describe_wait(wait, clock) for wait in get_open_waits(job)[:MAX_PARENTS]]
         yield from (Reason("not_due", text) for text in waits or [_describe_not_due(job, clock)])
-    yield from _explain_queue_pause_or_window(job.queue, clock, around)
-    for key in keys_of(job.queue, job.limit_key):
-        yield from _explain_blocking_limit(around.limits[key], clock, around)
-    for key in own_keys(job.limit_key):
-        reservation = around.reservations.get(key)
+    yield from _explain_queue_pause_or_window(job.queue, clock, context)
+    for key in queue_and_limit_keys(job.queue, job.limit_key):
+        yield from _explain_blocking_limit(context.limits[key], clock, context)
+    for key in job_limit_keys(job.limit_key):
+        reservation = context.reservations.get(key)
         if reservation and not reservation.is_for(
             Subqueue(job.queue, job.priority, job.share, job.limit_key)
         ):
@@ -327,9 +341,13 @@ def _explain_scheduled(job: Job, clock: datetime, around: ClaimContext) -> Itera
                 "in queue %(queue)s."
             )
             owner = reservation.waiter.subqueue
-            params = {"name": key, "keys": ", ".join(own_keys(owner.key)), "queue": owner.queue}
+            params = {
+                "name": key,
+                "keys": ", ".join(job_limit_keys(owner.key)),
+                "queue": owner.queue,
+            }
             yield Reason("reserved", text % params, blocks=False)
-    yield from _explain_missing_pump(job, around.pumps)
+    yield from _explain_missing_pump(job, context.pumps)
 
 
 def _describe_not_due(job: Job, clock: datetime) -> str:
@@ -361,22 +379,22 @@ def _describe_wait(wait: Wait, clock: datetime) -> str:
 
 
 def _explain_queue_pause_or_window(
-    name: str, clock: datetime, around: ClaimContext
+    name: str, clock: datetime, context: ClaimContext
 ) -> Iterator[Reason]:
-    queue = around.queues.get(name)
-    for row in (around.queues.get(ALL_QUEUES), queue):
+    queue = context.queues.get(name)
+    for row in (context.queues.get(ALL_QUEUES), queue):
         if row is not None and is_paused(row, now=clock):
-            yield Reason("paused", paused_text(row, clock=clock, details=around.pauses))
+            yield Reason("paused", describe_pause(row, clock=clock, details=context.pauses))
     operator_window = None if queue is None else queue.window
     window = operator_window or declared_limits().windows.get(name)
     opening = opens_at(window, now=clock)
     if window is not None and opening is not None:
-        text = closed_text(name, window, opening, clock=clock)
+        text = describe_closed_window(name, window, opening, clock=clock)
         origin = _("Set in BACKWAVE.") if operator_window is None else _("Set by an operator.")
         yield Reason("window", f"{text} {origin}")
 
 
-def paused_text(pause: Queue | JobTypePause, *, clock: datetime, details: bool = True) -> str:
+def describe_pause(pause: Queue | JobTypePause, *, clock: datetime, details: bool = True) -> str:
     """Describe a pause and when it ends.
 
     With ``details``, the description also says who began the pause, when and why.
@@ -401,34 +419,38 @@ def paused_text(pause: Queue | JobTypePause, *, clock: datetime, details: bool =
     return " ".join(sentences)
 
 
-def held_job_notes(name: str) -> Iterator[str]:
+def describe_parked_jobs(name: str) -> Iterator[str]:
     """Yield a sentence that says how many jobs the pause of the type ``name`` holds back.
 
     These are the jobs that would be due without the pause.
     """
     is_waiting = Exists(Job.objects.filter(pk=OuterRef("pk"), state=JobState.SCHEDULED))
     parked = ParkedJob.objects.using(get_config().database)
-    if number := parked.filter(is_waiting, pause__in=registry.names_of(name))[: CAP + 1].count():
+    if number := parked.filter(is_waiting, pause__in=registry.get_name_and_aliases(name))[
+        : COUNT_LIMIT + 1
+    ].count():
         text = ngettext(
             "%(count)s job is waiting for the pause to end.",
             "%(count)s jobs are waiting for the pause to end.",
             number,
         )
-        yield text % {"count": Capped(min(number, CAP), more=number > CAP)}
+        yield text % {"count": CappedCount(min(number, COUNT_LIMIT), more=number > COUNT_LIMIT)}
 
 
 def _explain_blocking_limit(
-    view: LimitView, clock: datetime, around: ClaimContext
+    view: LimitView, clock: datetime, context: ClaimContext
 ) -> Iterator[Reason]:
-    limit, number_from, rate_from = view.holding
+    limit, number_from, rate_from = view.effective
     if limit.number is not None and number_from is not None and view.running >= limit.number:
-        text = _append_running_job_ids(full_text(view), around.holders(view.key))
-        yield Reason("limit", f"{text} {set_by(view.key, number_from)}")
+        text = _append_running_job_ids(
+            describe_reached_concurrency_limit(view), context.holders(view.key)
+        )
+        yield Reason("limit", f"{text} {describe_limit_source(view.key, number_from)}")
     if rate_from is not None and view.next_start is not None:
-        text = rate_text(view, view.next_start, clock=clock)
-        yield Reason("rate", f"{text} {set_by(view.key, rate_from)}")
+        text = describe_reached_rate_limit(view, view.next_start, clock=clock)
+        yield Reason("rate", f"{text} {describe_limit_source(view.key, rate_from)}")
     if view.hold is not None:
-        yield Reason("hold", hold_text(view.hold, clock=clock))
+        yield Reason("hold", describe_hold(view.hold, clock=clock))
 
 
 def _append_running_job_ids(text: str, job_ids: Sequence[UUID]) -> str:
@@ -442,7 +464,7 @@ def _append_running_job_ids(text: str, job_ids: Sequence[UUID]) -> str:
 
 def _explain_missing_pump(job: Job, pumps: Sequence[PumpView]) -> Iterator[Reason]:
     serving = [pump for pump in pumps if pump.serves(job.queue)]
-    if not serving and remedies.group_for(job.queue) is None:
+    if not serving and remedies.find_group_for_queue(job.queue) is None:
         text = _("No pump serves queue %(queue)s.") % {"queue": job.queue}
         yield Reason("no_pump", f"{text} {remedies.no_group_remedy()}")
     elif not serving:
@@ -450,10 +472,10 @@ def _explain_missing_pump(job: Job, pumps: Sequence[PumpView]) -> Iterator[Reaso
             text = _("No pump serves queue %(queue)s. Start one: %(command)s")
         else:
             text = _("No pump is running. Start one: %(command)s")
-        command = remedies.start_command(remedies.group_for(job.queue))
+        command = remedies.start_pumps_command(remedies.find_group_for_queue(job.queue))
         yield Reason("no_pump", text % {"queue": job.queue, "command": command})
     elif not (
-        any(pump.knows(job.wire_name, job.payload_version) for pump in serving)
+        any(pump.can_run_job_type(job.wire_name, job.payload_version) for pump in serving)
         or _is_imported_on_demand(job.wire_name)
     ):
         text = _("No pump on this queue can run %(type)s version %(version)d.")
@@ -471,7 +493,7 @@ def _is_imported_on_demand(wire_name: str) -> bool:
 
 def _unknown_type_advice(wire_name: str) -> str:
     job_type = registry.declared(wire_name)
-    if job_type is None or is_found(job_type.module):
+    if job_type is None or is_autodiscovered_module(job_type.module):
         return remedies.unknown_type_remedy(wire_name)
     text = _(
         "Pumps do not import %(module)s, which declares it. Import that module in the jobs or "
@@ -480,14 +502,14 @@ def _unknown_type_advice(wire_name: str) -> str:
     return text % {"module": job_type.module}
 
 
-def _explain_unblocked(job: Job, around: ClaimContext) -> Reason:
+def _explain_unblocked(job: Job, context: ClaimContext) -> Reason:
     """Return why a job that nothing else blocks has not started.
 
     Either all slots are busy, or the job is waiting its turn in the queue.
     """
-    serving = [view.pump for view in around.pumps if view.serves(job.queue)]
+    serving = [view.pump for view in context.pumps if view.serves(job.queue)]
     slots = sum(pump.pool_size for pump in serving)
-    running = sum(around.running.get(pump.pk, 0) for pump in serving)
+    running = sum(context.running.get(pump.pk, 0) for pump in serving)
     if 0 < slots <= running:
         text = ngettext(
             "The only slot for queue %(queue)s is busy.",
@@ -497,7 +519,7 @@ def _explain_unblocked(job: Job, around: ClaimContext) -> Reason:
         advice = _("Wait, or start another pump: %(command)s")
         if _is_second_pump_refused(serving[0]):
             advice = _("Wait, or raise POOL_SIZE and restart the pump: %(command)s")
-        command = remedies.start_command(serving[0].group)
+        command = remedies.start_pumps_command(serving[0].group)
         params = {"slots": slots, "queue": job.queue, "command": command}
         return Reason("busy", f"{text} {advice}" % params)
     text = _("Nothing blocks this job. It is waiting its turn in queue %(queue)s.")
@@ -512,7 +534,7 @@ def _is_second_pump_refused(pump: Pump) -> bool:
     runs_atomic_type = (
         job_type.wire_name in pump.wire_names for job_type in registry.all() if job_type.atomic
     )
-    return database_of(get_config().database).has_one_writer and any(runs_atomic_type)
+    return backend_for_alias(get_config().database).has_one_writer and any(runs_atomic_type)
 
 
 def _explain_share_rotation(job: Job, clock: datetime) -> Iterator[Reason]:
@@ -523,7 +545,7 @@ def _explain_share_rotation(job: Job, clock: datetime) -> Iterator[Reason]:
 
 
 def _explain_waiting_for_parents(
-    job: Job, clock: datetime, around: ClaimContext
+    job: Job, clock: datetime, context: ClaimContext
 ) -> Iterator[Reason]:
     edges = Dependency.objects.using(get_config().database).filter(child_id=job.pk, settled=False)
     edges_by_parent = {edge.parent_id: edge for edge in edges[: MAX_PARENTS + 1]}
@@ -531,9 +553,9 @@ def _explain_waiting_for_parents(
     parents_by_id = {parent.pk: parent for parent in parent_rows.only("id", "wire_name", "state")}
     if any(edge.kind == "line" for edge in edges_by_parent.values()):
         yield from _explain_waiting_for_unique_key(job, previous_job_id=next(iter(edges_by_parent)))
-        yield from _explain_paused_types([job, *parents_by_id.values()], clock, around)
+        yield from _explain_paused_types([job, *parents_by_id.values()], clock, context)
         return
-    for wait in waits_of(job) if edges_by_parent else ():
+    for wait in get_open_waits(job) if edges_by_parent else ():
         text = ngettext(
             "The job is waiting at “%(name)s” for %(count)s job that it gathers.",
             "The job is waiting at “%(name)s” for %(count)s jobs that it gathers.",
@@ -551,7 +573,7 @@ def _explain_waiting_for_parents(
             params |= {"type": parent.wire_name, "state": parent.get_state_display()}
             text = _("The job is waiting for parent %(type)s %(parent)s (%(state)s).")
         yield Reason("parent", text % params)
-    yield from _explain_paused_types([job, *parents_by_id.values()], clock, around)
+    yield from _explain_paused_types([job, *parents_by_id.values()], clock, context)
     if len(edges_by_parent) > MAX_PARENTS:
         yield Reason("parent", _("The job has more parents than are listed here."))
     if not edges_by_parent:
@@ -559,12 +581,12 @@ def _explain_waiting_for_parents(
 
 
 def _explain_paused_types(
-    jobs: Iterable[Job], clock: datetime, around: ClaimContext
+    jobs: Iterable[Job], clock: datetime, context: ClaimContext
 ) -> Iterator[Reason]:
     """Yield a reason for each paused type among ``jobs``."""
     for name in dict.fromkeys(job.wire_name for job in jobs):
-        if pause := around.paused_types.get(name):
-            yield Reason("paused", paused_text(pause, clock=clock, details=around.pauses))
+        if pause := context.paused_types.get(name):
+            yield Reason("paused", describe_pause(pause, clock=clock, details=context.pauses))
 
 
 def _explain_waiting_for_unique_key(job: Job, *, previous_job_id: UUID) -> Iterator[Reason]:
@@ -588,7 +610,7 @@ def _explain_running(job: Job, clock: datetime) -> Iterator[Reason]:
     if lease is None:
         yield Reason("no_lease", _("The job has no lease. The next sweep makes it due again."))
         return
-    pump = pump_of(lease.pump_id, clock=clock)
+    pump = read_pump_view(lease.pump_id, clock=clock)
     params = {
         "pump": pump.pump if pump is not None else lease.pump_id,
         "length": format_duration(max(clock - lease.acquired_at, timedelta(0))),
@@ -600,7 +622,7 @@ def _explain_running(job: Job, clock: datetime) -> Iterator[Reason]:
             "Pump %(pump)s's lease on this job expired %(end)s. The next sweep ends the attempt."
         )
         yield Reason("lapsed", text % params)
-    elif pump is None or pump.pulse in ENDED:
+    elif pump is None or pump.liveness in ENDED_PUMP_STATES:
         text = _(
             "Pump %(pump)s has stopped. The lease on this job expires %(end)s, then the attempt "
             "counts as lost."

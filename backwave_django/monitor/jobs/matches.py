@@ -1,7 +1,7 @@
 """The number of jobs in each state that meet a list's conditions.
 
 Most conditions have no index, so counting their matches could read the whole table. Each count
-here tests at most ``REACH + 1`` jobs, in the order of an index.
+here tests at most ``MAX_JOBS_TESTED_PER_COUNT + 1`` jobs, in the order of an index.
 If the index has more, the count is only a minimum.
 """
 
@@ -14,13 +14,18 @@ from django.db.models import Case, F, Q, QuerySet, Value, When
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
 from backwave_django.monitor.database import connection
-from backwave_django.monitor.jobs.selection import STATE, TIMING, JobConditions, segments_of
+from backwave_django.monitor.jobs.selection import (
+    STATE,
+    TIMING,
+    JobConditions,
+    pagination_segments_for_state,
+)
 from backwave_django.monitor.pagination import Segment
-from backwave_django.monitor.stats.counts import Capped
+from backwave_django.monitor.stats.counts import CappedCount
 from backwave_django.store import load_database
 
 #: The number of jobs that a count tests. The list's own search shares the time of the page.
-REACH: Final = 5_000
+MAX_JOBS_TESTED_PER_COUNT: Final = 5_000
 #: The kinds of scheduled jobs. They are counted on their own, and in the total of their state.
 _SCHEDULED_JOB_TABS: Final = ("due", "delayed", "retrying")
 _NO_MATCH_TAB: Final = ""
@@ -28,38 +33,38 @@ _NO_MATCH_TAB: Final = ""
 
 def count_matches(
     jobs: QuerySet[Job], conditions: JobConditions, *, named: Q | None = None
-) -> dict[str, Capped]:
+) -> dict[str, CappedCount]:
     """Count the ``jobs`` that meet ``conditions`` and ``named``, by state and by timing.
 
     The state and the timing in ``conditions`` are ignored. It must not have a text search or
     a message filter, which only Python can decide. This takes one or two statements.
     """
-    assert conditions.sieve() is None
+    assert conditions.search_filter() is None
     texts = {name: text for name, text in conditions.texts.items() if name not in {STATE, TIMING}}
     conditions = JobConditions(texts, conditions.now)
-    matches = conditions.narrow_to(None) & (named or Q())
+    matches = conditions.to_q_for_state(None) & (named or Q())
     timings = [
-        When(JobConditions({TIMING: name}, conditions.now).narrow_to(None), then=Value(name))
+        When(JobConditions({TIMING: name}, conditions.now).to_q_for_state(None), then=Value(name))
         for name in _SCHEDULED_JOB_TABS
     ]
     jobs_with_timing = jobs.annotate(
         tab=_tab_if_matching(matches, Case(*timings, default=F("state")))
     )
-    if index_segment := conditions.own_index():
-        (tab_counts,) = _count([_in_index_order(jobs_with_timing, index_segment)])
-        if tab_counts.total() <= REACH:
+    if index_segment := conditions.dedicated_index_segment():
+        (tab_counts,) = _count_rows_by_tab([_in_index_order(jobs_with_timing, index_segment)])
+        if tab_counts.total() <= MAX_JOBS_TESTED_PER_COUNT:
             return _sum_counts_by_tab(dict.fromkeys(JobState, (tab_counts,)))
     jobs_with_state = jobs.annotate(tab=_tab_if_matching(matches, F("state")))
     states, querysets = [], []
     for state in JobState:
         rows = (jobs_with_timing if state is JobState.SCHEDULED else jobs_with_state).filter(
-            conditions.indexed(state)
+            conditions.indexed_condition(state)
         )
-        for segment in segments_of(state):
+        for segment in pagination_segments_for_state(state):
             states.append(state)
             querysets.append(_in_index_order(rows, segment))
     by_state: dict[JobState, list[Counter[str]]] = {state: [] for state in JobState}
-    for state, tab_counts in zip(states, _count(querysets), strict=True):
+    for state, tab_counts in zip(states, _count_rows_by_tab(querysets), strict=True):
         by_state[state].append(tab_counts)
     return _sum_counts_by_tab(by_state)
 
@@ -79,14 +84,14 @@ def _in_index_order(rows: QuerySet[Any], segment: Segment) -> QuerySet[Any]:
     return rows.filter(segment.condition).order_by(*order)
 
 
-def _count(querysets: Sequence[QuerySet[Any]]) -> list[Counter[str]]:
-    """Count the first ``REACH + 1`` rows of each queryset by their ``tab``.
+def _count_rows_by_tab(querysets: Sequence[QuerySet[Any]]) -> list[Counter[str]]:
+    """Count the first ``MAX_JOBS_TESTED_PER_COUNT + 1`` rows of each queryset by their ``tab``.
 
     This takes one statement.
     """
     selects, params = [], list[Any]()
     for index, queryset in enumerate(querysets):
-        first_rows = queryset.values("tab")[: REACH + 1]
+        first_rows = queryset.values("tab")[: MAX_JOBS_TESTED_PER_COUNT + 1]
         inner_sql, query_params = first_rows.query.get_compiler(queryset.db).as_sql()
         selects.append(f"SELECT {index}, tab, count(*) FROM ({inner_sql}) AS tested GROUP BY tab")  # noqa: S608 - The values are bound.
         params += query_params
@@ -100,12 +105,17 @@ def _count(querysets: Sequence[QuerySet[Any]]) -> list[Counter[str]]:
 
 def _sum_counts_by_tab(
     counts_by_state: Mapping[JobState, Sequence[Counter[str]]],
-) -> dict[str, Capped]:
-    def add_up(state: JobState, *tabs: str) -> Capped:
+) -> dict[str, CappedCount]:
+    def add_up(state: JobState, *tabs: str) -> CappedCount:
         number = sum(counts[tab] for counts in counts_by_state[state] for tab in tabs)
-        is_truncated = any(counts.total() > REACH for counts in counts_by_state[state])
-        return Capped(min(number, REACH), more=is_truncated or number > REACH)
+        is_truncated = any(
+            counts.total() > MAX_JOBS_TESTED_PER_COUNT for counts in counts_by_state[state]
+        )
+        return CappedCount(
+            min(number, MAX_JOBS_TESTED_PER_COUNT),
+            more=is_truncated or number > MAX_JOBS_TESTED_PER_COUNT,
+        )
 
-    totals: dict[str, Capped] = {state: add_up(state, state) for state in JobState}
+    totals: dict[str, CappedCount] = {state: add_up(state, state) for state in JobState}
     totals[JobState.SCHEDULED] = add_up(JobState.SCHEDULED, *_SCHEDULED_JOB_TABS)
     return totals | {name: add_up(JobState.SCHEDULED, name) for name in _SCHEDULED_JOB_TABS}

@@ -28,7 +28,7 @@ def read_record(job_id: UUID, *, using: str | None = None) -> JobRecord | None:
     job = Job.objects.using(using).defer("payload").filter(pk=job_id).first()
     if job is None or foreign_jobs(pk=job_id):
         return None
-    return record_of(job, lease=_read_lease(job, using=using))
+    return to_job_record(job, lease=_read_lease(job, using=using))
 
 
 def read_history(job_id: UUID, *, using: str | None = None) -> JobHistory | None:
@@ -46,9 +46,9 @@ def read_history(job_id: UUID, *, using: str | None = None) -> JobHistory | None
     outcomes = Outcome.objects.using(using).filter(job_id=job_id, run__lte=job.run - is_running)
     lease = _read_lease(job, using=using)
     return JobHistory(
-        record=record_of(job, lease=lease),
+        record=to_job_record(job, lease=lease),
         payload=job.payload,
-        attempts=tuple(map(_attempt, outcomes.order_by("run").defer("log"))),
+        attempts=tuple(map(_outcome_to_past_attempt, outcomes.order_by("run").defer("log"))),
         pump_id=None if lease is None else lease.pump_id,
         leased_at=None if lease is None else lease.acquired_at,
     )
@@ -60,7 +60,7 @@ def _read_lease(job: Job, *, using: str) -> Lease | None:
     return Lease.objects.using(using).filter(job_id=job.pk).first()
 
 
-def _attempt(row: Outcome) -> PastAttempt:
+def _outcome_to_past_attempt(row: Outcome) -> PastAttempt:
     failure = None
     if row.error_class is not None:
         failure = Failure(row.error_class, row.message or "", row.traceback or "")
@@ -73,7 +73,7 @@ def _attempt(row: Outcome) -> PastAttempt:
     )
 
 
-def progress_of(job: Job, *, lease: Lease | None) -> JobProgress | None:
+def get_job_progress(job: Job, *, lease: Lease | None) -> JobProgress | None:
     """Return the progress of the running attempt, or else the final progress of the last one."""
     if lease is not None:
         if lease.progress_done is None:
@@ -85,7 +85,7 @@ def progress_of(job: Job, *, lease: Lease | None) -> JobProgress | None:
         return None
 
 
-def record_of(job: Job, *, lease: Lease | None = None) -> JobRecord:
+def to_job_record(job: Job, *, lease: Lease | None = None) -> JobRecord:
     """Convert a job's row to a ``JobRecord``.
 
     The progress of a running job comes from ``lease``.
@@ -105,7 +105,7 @@ def record_of(job: Job, *, lease: Lease | None = None) -> JobRecord:
         terminal_at=job.terminal_at,
         tags=job.tags,
         output=job.output,
-        progress=progress_of(job, lease=lease),
+        progress=get_job_progress(job, lease=lease),
     )
 
 
@@ -132,20 +132,22 @@ class DatabaseAncestors:
     def records(self, job_ids: Sequence[UUID]) -> tuple[JobRecord, ...]:
         """Return the records of the jobs that still exist, in the order of ``job_ids``."""
         jobs = _jobs_without_payload().in_bulk(job_ids)
-        return tuple(record_of(jobs[job_id]) for job_id in job_ids if job_id in jobs)
+        return tuple(to_job_record(jobs[job_id]) for job_id in job_ids if job_id in jobs)
 
     def ancestor(self, job_id: UUID, wanted: UUID) -> JobRecord | None:
         """Return the job ``wanted`` if it is an ancestor of ``job_id``; otherwise ``None``."""
-        job = _ancestors(job_id).filter(pk=wanted).first()
-        return None if job is None else record_of(job)
+        job = _ancestor_queryset(job_id).filter(pk=wanted).first()
+        return None if job is None else to_job_record(job)
 
     def ancestors_of(self, job_id: UUID, wire_names: Sequence[str]) -> tuple[JobRecord, ...]:
         """Return up to two ancestors of a job type.
 
         Two are enough to tell whether there is exactly one.
         """
-        ancestors = _ancestors(job_id).filter(wire_name__in=wire_names)[:_MAX_ANCESTORS_READ]
-        return tuple(map(record_of, ancestors))
+        ancestors = _ancestor_queryset(job_id).filter(wire_name__in=wire_names)[
+            :_MAX_ANCESTORS_READ
+        ]
+        return tuple(map(to_job_record, ancestors))
 
     def step(self, workflow_id: UUID, name: str) -> UUID | None:
         """Return the ID of the job that is the step ``name`` of a workflow, or ``None``."""
@@ -159,7 +161,7 @@ def _jobs_without_payload() -> QuerySet[Job]:
     return Job.objects.using(get_config().database).defer("payload")
 
 
-def _ancestors(job_id: UUID) -> QuerySet[Job]:
+def _ancestor_queryset(job_id: UUID) -> QuerySet[Job]:
     db_connection = connections[get_config().database]
     if load_database(db_connection.alias).is_stepwise:
         return _jobs_without_payload().filter(pk__in=ancestors_of(default_store(), job_id))

@@ -19,13 +19,24 @@ from django.db.models.lookups import IsNull
 from django.utils.translation import gettext as _
 
 from backwave_django.core.errors import InvalidOption, UndecodablePayload
-from backwave_django.core.texts import is_storable
-from backwave_django.jobs.ids import as_id
+from backwave_django.core.strings import is_storable
+from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.jobs.payload.codec import decode, decode_call
 from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.models import Job
-from backwave_django.monitor.masks import kwargsrepr_of, mask_secrets, masked_names, may_be_masked
-from backwave_django.monitor.messages import code_of, failed_attempts, fold, last_error, raised_in
+from backwave_django.monitor.masks import (
+    build_masked_json_regex,
+    get_celery_kwargsrepr,
+    iter_masked_names,
+    mask_secrets,
+)
+from backwave_django.monitor.messages import (
+    extract_exception_lines,
+    failed_attempts_subquery,
+    hash_error_message,
+    last_error_expression,
+    normalize_error_message,
+)
 
 MAX_CHARS: Final = 500
 _MAX_MASKED_NAMES_SHOWN: Final = 10
@@ -71,11 +82,11 @@ _LENIENT_PUNCTUATION_PATTERNS: Final = {
 }
 
 
-class Sieve:
+class SearchFilter:
     """A filter that finds jobs by a search string, by an error message, or by both.
 
     A job passes if it has all words of ``text``, or matches the condition ``named``. ``message`` is
-    the hash of an error message (``code_of``). Raises ``InvalidOption`` for impossible
+    the hash of an error message (``hash_error_message``). Raises ``InvalidOption`` for impossible
     values.
 
     ``skipped`` collects the names of the masked arguments of the jobs that did not pass.
@@ -89,7 +100,7 @@ class Sieve:
         self.skipped: set[str] = set()
         # A line that was copied from a page may have masks, and "…" for arguments without a name.
         text = text.removeprefix(f"{_TRUNCATION_MARK}, ").replace(f'"{MASK}"', '""')
-        self._text, self._message, self._named = text, message, named
+        self._text, self._message_hash, self._name_condition = text, message, named
         self._pasted_text_regex = _compile_pasted_text_regex(text)
         terms = [
             _strip_quotes(term.rstrip(","))
@@ -111,8 +122,8 @@ class Sieve:
 
         The rows are annotated with the values that ``accepts`` needs.
         """
-        jobs = jobs.annotate(said=last_error("message"))
-        if self._message:
+        jobs = jobs.annotate(said=last_error_expression("message"))
+        if self._message_hash:
             jobs = jobs.filter(fingerprint__isnull=False)
         if not self._text:
             return jobs
@@ -123,24 +134,31 @@ class Sieve:
         words = sorted(re.split(r"""[\s"'\\=:,@…{}[\]\x00-\x1f]+""", self._text), key=len)[-3:]
         has_words = Q()
         for pattern in map(_case_insensitive_sql_pattern, words):
-            errors = failed_attempts().alias(whole=full_error).filter(whole__regex=pattern)
+            errors = failed_attempts_subquery().alias(whole=full_error).filter(whole__regex=pattern)
             has_error = IsNull(Subquery(errors.values("pk")[:1]), rhs=False)
             has_words &= Q(both__regex=pattern) | (Q(fingerprint__isnull=False) & Q(has_error))
         jobs = jobs.annotate(
-            raised=last_error("error_class"),
-            traced=last_error("traceback"),
+            raised=last_error_expression("error_class"),
+            traced=last_error_expression("traceback"),
             start=Left("payload", _MAX_CHARS_SEARCHED_IN_SQL + 1),
             returned=Left("output", _MAX_CHARS_SEARCHED_IN_SQL + 1),
-            is_named=self._named or Value(value=False),
+            is_named=self._name_condition or Value(value=False),
         ).alias(both=Concat("start", "returned", output_field=TextField()))
         is_long = ~Q(start=Left("payload", _MAX_CHARS_SEARCHED_IN_SQL))
         is_long |= Q(output__isnull=False) & ~Q(returned=Left("output", _MAX_CHARS_SEARCHED_IN_SQL))
-        is_masked_or_encoded = Q(both__regex=f"(?i){may_be_masked()}|{_ENCODED_VALUE_PATTERN}")
-        return jobs.filter(is_long | is_masked_or_encoded | has_words | (self._named or Q()))
+        is_masked_or_encoded = Q(
+            both__regex=f"(?i){build_masked_json_regex()}|{_ENCODED_VALUE_PATTERN}"
+        )
+        return jobs.filter(
+            is_long | is_masked_or_encoded | has_words | (self._name_condition or Q())
+        )
 
     def accepts(self, job: Any) -> bool:
         """Return whether a job that the SQL filter (``candidates``) found really matches."""
-        if self._message and code_of(fold(job.said)) != self._message:
+        if (
+            self._message_hash
+            and hash_error_message(normalize_error_message(job.said)) != self._message_hash
+        ):
             return False
         if not self._text or job.is_named:
             return True
@@ -149,14 +167,16 @@ class Sieve:
             _read_full_column(job, "payload", job.start),
             _read_full_column(job, "output", job.returned),
         )
-        return self.finds_in(payload, error, *raised_in(job.traced), output=output)
+        return self.matches_values(
+            payload, error, *extract_exception_lines(job.traced), output=output
+        )
 
-    def finds_in(self, payload: str | None, *errors: str, output: str | None = None) -> bool:
+    def matches_values(self, payload: str | None, *errors: str, output: str | None = None) -> bool:
         """Return whether the stored ``payload`` and ``output``, or ``errors``, have the text."""
-        arguments, masked = _arguments(
+        arguments, masked = _searchable_arguments(
             payload, has_labels=bool(_ARGS_LABEL_PATTERN.search(self._text))
         )
-        result, masked_in_result = _result(output)
+        result, masked_in_result = _searchable_output(output)
         texts = [*errors, arguments, result]
 
         def matches(pattern: re.Pattern[str]) -> bool:
@@ -174,7 +194,7 @@ class Sieve:
         return False
 
 
-def skipped_text(names: Collection[str]) -> str:
+def describe_skipped_masked_arguments(names: Collection[str]) -> str:
     """Return a note that names the masked arguments that a search has skipped.
 
     The note is empty if there are none.
@@ -196,7 +216,12 @@ def _alternative_spellings(text: str) -> set[str]:
 
     For example, Celery stores a UUID without hyphens.
     """
-    return {text, normalize("NFC", text), normalize("NFD", text), getattr(as_id(text), "hex", text)}
+    return {
+        text,
+        normalize("NFC", text),
+        normalize("NFD", text),
+        getattr(parse_id_or_none(text), "hex", text),
+    }
 
 
 def _case_insensitive_sql_pattern(word: str) -> str:
@@ -317,7 +342,7 @@ def _read_full_column(job: Any, column: str, prefix: str | None) -> str | None:
     return rows.values_list(column, flat=True).first()
 
 
-def _arguments(payload: str | None, *, has_labels: bool) -> tuple[str, set[str]]:
+def _searchable_arguments(payload: str | None, *, has_labels: bool) -> tuple[str, set[str]]:
     """Return the arguments as JSON without secret values, and the names of the secrets.
 
     Pass ``has_labels`` only for a search that was pasted from a job's page. Otherwise, the word
@@ -328,13 +353,13 @@ def _arguments(payload: str | None, *, has_labels: bool) -> tuple[str, set[str]]
     except UndecodablePayload:
         return "", set()
     if not (args or kwargs):
-        return kwargsrepr_of(decode(payload)) or "", set()
+        return get_celery_kwargsrepr(decode(payload)) or "", set()
     if args and has_labels:
         return _to_json_without_secrets({"args": args, "kwargs": kwargs})
     return _to_json_without_secrets(*(part for part in (args, kwargs) if part))
 
 
-def _result(output: str | None) -> tuple[str, set[str]]:
+def _searchable_output(output: str | None) -> tuple[str, set[str]]:
     """Return a job's output as JSON without secret values, and the names of the secrets."""
     try:
         value = None if output is None else decode(output)
@@ -346,5 +371,5 @@ def _result(output: str | None) -> tuple[str, set[str]]:
 def _to_json_without_secrets(*values: object) -> tuple[str, set[str]]:
     masked_json = json.dumps(list(map(mask_secrets, values)), ensure_ascii=False, default=str)[1:-1]
     return masked_json.replace(f'"{MASK}"', '""'), {
-        name for value in values for name in masked_names(value)
+        name for value in values for name in iter_masked_names(value)
     }

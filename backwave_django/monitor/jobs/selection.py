@@ -40,27 +40,31 @@ from msgspec.structs import replace
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.states import TERMINAL, JobState
-from backwave_django.core.texts import same_word, trim
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
+from backwave_django.core.strings import match_ignoring_case, strip_invisible
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.enqueue.about import read_about
-from backwave_django.jobs.ids import first_id_at, read_id
+from backwave_django.jobs.enqueue.about import normalize_about_query
+from backwave_django.jobs.ids import min_id_for_time, parse_id
 from backwave_django.jobs.runtime.carried import load_tenants, tenant_tags
-from backwave_django.jobs.tags import CARRIED
+from backwave_django.jobs.tags import CARRY_TAG_PREFIX
 from backwave_django.logs import warn_once
 from backwave_django.models import Dependency, FormerPump, Job, Lease, Outcome, Pump, Schedule
 from backwave_django.models.choices import FAILING_STATES, STATE_CHOICES, TERMINAL_STATES
 from backwave_django.models.queue import ParkedJob
 from backwave_django.monitor.database import TIMEOUT_SECONDS, connection, statement_timeout
-from backwave_django.monitor.formats import read_instant, read_time
-from backwave_django.monitor.jobs.checkpoints import saved_progress
-from backwave_django.monitor.jobs.search import Sieve
+from backwave_django.monitor.formats import parse_datetime_or_age, parse_typed_datetime
+from backwave_django.monitor.jobs.checkpoints import saved_progress_queryset
+from backwave_django.monitor.jobs.search import SearchFilter
 from backwave_django.monitor.limits import has_key
-from backwave_django.monitor.messages import MAX_READ, fold, last_error
-from backwave_django.monitor.pagination import Segment, scan, walk
+from backwave_django.monitor.messages import (
+    MAX_MESSAGE_CHARS_READ,
+    last_error_expression,
+    normalize_error_message,
+)
+from backwave_django.monitor.pagination import Segment, iter_row_batches, scan_in_bounded_ranges
 from backwave_django.store import load_database
 from backwave_django.store.sql.time_limits import StatementTimeout
-from backwave_django.store.tenant_jobs import tenant_in
+from backwave_django.store.tenant_jobs import extract_tenant_tags
 
 _TaggedModel = TypeVar("_TaggedModel", Job, Schedule)
 
@@ -74,7 +78,7 @@ def _state_in_condition(states: Iterable[str]) -> Q:
 
 HAS_ENDED: Final = _state_in_condition(TERMINAL_STATES)
 #: Jobs whose last attempt may have failed, and that no operator has dealt with.
-MAY_FAIL: Final = _state_in_condition(FAILING_STATES)
+MAY_HAVE_FAILURE: Final = _state_in_condition(FAILING_STATES)
 
 
 _CLAIM_INDEX_COLUMNS: Final = ("queue", "priority", "due_at", "id")
@@ -84,17 +88,17 @@ _LOADED_COLUMNS: Final = (*_KEYED_CLAIM_INDEX_COLUMNS, "terminal_at", "wire_name
 _MAX_PID_DIGITS: Final = 10
 _MAX_TENANTS_SHOWN: Final = 10
 #: The maximum number of jobs that one page scans for conditions that no index serves.
-REACH: Final = 20_000
+MAX_JOBS_SCANNED_PER_PAGE: Final = 20_000
 #: How long a list searches for a text or a message, and how many jobs each statement reads.
 SEARCH_SECONDS: Final = 1.8
-SEARCH_STEP: Final = 5_000
+SEARCH_BATCH_SIZE: Final = 5_000
 #: How far the clock that made an ID may be ahead of the database's.
 _MAX_CLOCK_SKEW: Final = timedelta(minutes=1)
 #: Conditions with an index of their own.
 _INDEXED_FILTERS: Final = ("about", "workflow", "schedule", "fingerprint")
 
 
-def segments_of(state: JobState | None) -> Sequence[Segment]:
+def pagination_segments_for_state(state: JobState | None) -> Sequence[Segment]:
     """Return how to page by index through the jobs in ``state``, or all jobs for ``None``.
 
     The conditions repeat those of the partial indexes exactly, because SQLite requires that.
@@ -125,14 +129,14 @@ def _job_type_condition(text: str) -> Q:
     return Q(wire_name=text) if prefix == text else Q(wire_name__startswith=prefix)
 
 
-def _error(class_name: str) -> Q:
+def _error_class_condition(class_name: str) -> Q:
     """Match jobs whose last attempt raised this class, by its full name or its last part."""
     last_outcome = Outcome.objects.filter(job_id=OuterRef("pk"), run=OuterRef("run"))
     is_class = Q(error_class__regex=rf"(?i)(^|\.){re.escape(class_name)}$")
     return ~Q(state=JobState.SUCCEEDED.value) & _has_rows_condition(last_outcome.filter(is_class))
 
 
-def _pump(text: str) -> Q:
+def _ran_on_pump_condition(text: str) -> Q:
     """Match jobs with an attempt on a host (``web-1``), or in one process (``web-1:310``)."""
     host, _colon, pid = text.rpartition(":")
     is_process = host and pid.isdecimal() and len(pid) <= _MAX_PID_DIGITS
@@ -197,7 +201,7 @@ def _timing_condition(timing: str, *, now: datetime) -> Q:
     conditions = {
         "due": Q(due_at__lte=now),
         "delayed": Q(due_at__gt=now, fingerprint__isnull=True),
-        "retrying": MAY_FAIL & Q(due_at__gt=now, fingerprint__isnull=False),
+        "retrying": MAY_HAVE_FAILURE & Q(due_at__gt=now, fingerprint__isnull=False),
         "paused": Q(Exists(ParkedJob.objects.filter(pk=OuterRef("pk")))),
     }
     if timing not in conditions:
@@ -214,13 +218,13 @@ MESSAGE: Final = "message"
 _CONDITION_BUILDERS: Final[dict[str, Callable[[str], Q]]] = {
     "type": _job_type_condition,
     "queue": lambda text: Q(queue=text),
-    "error": _error,
-    "fingerprint": lambda text: MAY_FAIL & Q(fingerprint=text),
+    "error": _error_class_condition,
+    "fingerprint": lambda text: MAY_HAVE_FAILURE & Q(fingerprint=text),
     "about": lambda text: Q(about=text),
     "tag": _tag_condition,
     "schedule": lambda text: Q(schedule=text),
-    "workflow": lambda text: Q(workflow=read_id(text, option="workflow")),
-    "pump": _pump,
+    "workflow": lambda text: Q(workflow=parse_id(text, option="workflow")),
+    "pump": _ran_on_pump_condition,
     "limit_key": has_key,
 }
 #: The names of all conditions, as URL parameters and as options of commands.
@@ -229,13 +233,15 @@ CONDITIONS: Final = (STATE, *_CONDITION_BUILDERS, TIMING, SINCE, UNTIL, SEARCH, 
 
 #: The normalizers of the conditions that need more than the removal of surrounding whitespace.
 _FILTER_NORMALIZERS: Final[dict[str, Callable[[str], str]]] = {
-    "type": lambda text: same_word(text, dict(registry.known())) or text,
-    "queue": lambda text: same_word(text, get_config().queues | registry.queues()) or text,
+    "type": lambda text: match_ignoring_case(text, dict(registry.known())) or text,
+    "queue": lambda text: (
+        match_ignoring_case(text, get_config().queues | registry.queues()) or text
+    ),
     "fingerprint": str.lower,
     TIMING: str.lower,
     MESSAGE: str.lower,
-    "about": read_about,
-    "tag": lambda text: "".join(map(trim, text.partition("="))),
+    "about": normalize_about_query,
+    "tag": lambda text: "".join(map(strip_invisible, text.partition("="))),
 }
 #: Jobs may have any string here, so the typed form may be a valid value that differs from the
 #: normalized one.
@@ -247,9 +253,9 @@ def _normalize_filter_value(name: str, value: str) -> str:
 
     The value stays as it is if some job has it exactly as typed.
     """
-    if not trim(value):
+    if not strip_invisible(value):
         raise InvalidOption(name, value, "is empty: pass a value, or leave the condition out")
-    normalized = _FILTER_NORMALIZERS.get(name, str)(trim(value))
+    normalized = _FILTER_NORMALIZERS.get(name, str)(strip_invisible(value))
     if normalized == value or name not in _FREE_TEXT_FILTERS:
         return normalized
     try:
@@ -260,7 +266,7 @@ def _normalize_filter_value(name: str, value: str) -> str:
         raise InvalidOption(name, value, f"use {normalized!r}") from None
 
 
-def state_of(text: str) -> JobState:
+def parse_job_state(text: str) -> JobState:
     """Return the state that a string names, as it is stored or by its label.
 
     Raises ``InvalidOption`` that lists the states.
@@ -281,7 +287,7 @@ def _indexed_filters_for_state(state: JobState) -> set[str]:
     """Return the conditions that the indexes of a state serve."""
     if state is JobState.SCHEDULED:
         return {STATE, TIMING, "queue", "limit_key"}
-    return {STATE, "queue", SINCE, UNTIL} if state in TERMINAL else {STATE}
+    return {STATE, "queue", SINCE, UNTIL} if state in TERMINAL_JOB_STATES else {STATE}
 
 
 def _to_kebab_case(text: str) -> str:
@@ -308,27 +314,29 @@ class JobConditions:
             raise InvalidOption(name, self.texts[name], f"use one of {', '.join(CONDITIONS)}")
         texts = {name: _normalize_filter_value(name, text) for name, text in self.texts.items()}
         for name in texts.keys() & {SINCE, UNTIL}:
-            instant = read_instant(texts[name], option=name, now=self.now, zone=self.zone)
-            if instant.utcoffset() and read_time(texts[name], option=name):
+            instant = parse_datetime_or_age(texts[name], option=name, now=self.now, zone=self.zone)
+            if instant.utcoffset() and parse_typed_datetime(texts[name], option=name):
                 texts[name] = instant.isoformat()
         object.__setattr__(self, "texts", texts)
-        self.narrow_to(self.state)  # reads each condition once
-        self.sieve()
+        self.to_q_for_state(self.state)  # reads each condition once
+        self.search_filter()
 
-    def sieve(self) -> Sieve | None:
+    def search_filter(self) -> SearchFilter | None:
         """Return the filter for ``search`` and ``message``, or ``None`` if neither is given."""
         text, message = self.texts.get(SEARCH, ""), self.texts.get(MESSAGE, "")
-        return Sieve(text=text, message=message, named=self.named) if text or message else None
+        return (
+            SearchFilter(text=text, message=message, named=self.named) if text or message else None
+        )
 
     @property
     def state(self) -> JobState | None:
         """The state that the conditions select, or ``None`` for all states."""
         text = self.texts.get(STATE)
         if text:
-            return state_of(text)
+            return parse_job_state(text)
         return JobState.SCHEDULED if TIMING in self.texts else None
 
-    def narrow_to(self, state: JobState | None) -> Q:
+    def to_q_for_state(self, state: JobState | None) -> Q:
         """Return these filters as a ``Q`` for the jobs in ``state``.
 
         ``None`` means any state. The text search is not included.
@@ -343,11 +351,11 @@ class JobConditions:
             if instant := self._parse_time_filter(name):
                 ended = Q(**{f"terminal_at__{lookup}": instant})
                 unfinished = Q(terminal_at__isnull=True, **{f"created_at__{lookup}": instant})
-                for_state = ended if state in TERMINAL else unfinished
+                for_state = ended if state in TERMINAL_JOB_STATES else unfinished
                 condition &= ended | unfinished if state is None else for_state
         return condition
 
-    def searched(self, *, by_name: bool = False) -> Q | None:
+    def scan_range_condition(self, *, by_name: bool = False) -> Q | None:
         """Return the indexed part of these filters, if a list must scan its rows for the rest.
 
         Returns ``None`` if an index finds the matches without a scan. ``by_name`` is true if a
@@ -355,7 +363,7 @@ class JobConditions:
         """
         state = self.state
         if self.texts.keys() & _INDEXED_FILTERS or state in {JobState.LEASED, JobState.AWAITING}:
-            return self.narrow_to(state) if self.sieve() else None
+            return self.to_q_for_state(state) if self.search_filter() else None
         exact_type_filter = set() if self.texts.get("type", "").endswith("*") else {"type"}
         indexed_filters = exact_type_filter if state is None else _indexed_filters_for_state(state)
         unindexed_filters = {*self.texts, *(["type"] if by_name else [])} - indexed_filters
@@ -364,14 +372,14 @@ class JobConditions:
             return None
         condition = self._condition_for_filters(indexed_filters, state)
         if state is None and (until := self._parse_time_filter(UNTIL)):
-            condition &= Q(pk__lt=first_id_at(min(until, self.now) + _MAX_CLOCK_SKEW))
+            condition &= Q(pk__lt=min_id_for_time(min(until, self.now) + _MAX_CLOCK_SKEW))
         return condition
 
-    def indexed(self, state: JobState) -> Q:
+    def indexed_condition(self, state: JobState) -> Q:
         """Return the part of these filters that the index of ``state`` serves."""
         return self._condition_for_filters(_indexed_filters_for_state(state), state)
 
-    def own_index(self) -> Segment | None:
+    def dedicated_index_segment(self) -> Segment | None:
         """Return a segment that reads the jobs of one of these filters in all states.
 
         Returns ``None`` unless one of the filters has an index for that.
@@ -387,7 +395,7 @@ class JobConditions:
 
     def _condition_for_filters(self, names: Collection[str], state: JobState | None) -> Q:
         texts = {name: text for name, text in self.texts.items() if name in names}
-        return JobConditions(texts, self.now).narrow_to(state)
+        return JobConditions(texts, self.now).to_q_for_state(state)
 
     def tenants(self) -> list[str]:
         """Return whose jobs ``about`` selects, if it names another row in each tenant.
@@ -396,20 +404,24 @@ class JobConditions:
         tenant, and if the subject is the same for all tenants.
         """
         about, tenants = self.texts.get("about"), load_tenants()
-        if not (about and tenants) or tenants.private_schema() or not tenants.has_own_rows(about):
+        if (
+            not (about and tenants)
+            or tenants.private_schema()
+            or not tenants.is_per_tenant_model(about)
+        ):
             return []
-        jobs = Job.objects.using(get_config().database).filter(self.narrow_to(self.state))
+        jobs = Job.objects.using(get_config().database).filter(self.to_q_for_state(self.state))
         with _stream_rows(jobs.values_list("tags", flat=True).distinct()) as tag_rows:
-            return sorted({_label(tenant_in(tags)) for tags in tag_rows})
+            return sorted({_format_tenant_tags(extract_tenant_tags(tags)) for tags in tag_rows})
 
     def _parse_time_filter(self, name: str) -> datetime | None:
         text = self.texts.get(name)
-        return read_instant(text, option=name, now=self.now) if text else None
+        return parse_datetime_or_age(text, option=name, now=self.now) if text else None
 
 
-def _label(tenant: Mapping[str, object]) -> str:
+def _format_tenant_tags(tenant: Mapping[str, object]) -> str:
     # Jobs of earlier releases have only the carried tag, so the tenant's key is a last resort.
-    names = sorted(name for name in tenant if name.startswith(CARRIED)) or tenant
+    names = sorted(name for name in tenant if name.startswith(CARRY_TAG_PREFIX)) or tenant
     return " ".join(f"{name}={tenant[name]}" for name in names)
 
 
@@ -418,13 +430,13 @@ def _format_tenant_list(tenants: Sequence[str]) -> str:
     return "; ".join([*labels, "…"] if len(tenants) > _MAX_TENANTS_SHOWN else labels)
 
 
-def tenants_text(tenants: Sequence[str]) -> str:
+def describe_subject_tenants(tenants: Sequence[str]) -> str:
     """Return the note that names ``JobConditions.tenants``, or ``""`` if there is no tenant."""
     text = _("Each tenant has its own row with this key. These jobs belong to: %(tenants)s.")
     return text % {"tenants": _format_tenant_list(tenants)} if any(tenants) else ""
 
 
-def ended_by(job_ids: Sequence[UUID], at: datetime) -> Iterator[UUID]:
+def filter_jobs_ended_by(job_ids: Sequence[UUID], at: datetime) -> Iterator[UUID]:
     """Yield the jobs among ``job_ids`` that had ended by ``at``, and were not requeued since."""
     jobs = Job.objects.using(get_config().database).filter(terminal_at__lte=at)
     for start in range(0, len(job_ids), bounds.MAX_BATCH):
@@ -433,7 +445,7 @@ def ended_by(job_ids: Sequence[UUID], at: datetime) -> Iterator[UUID]:
         yield from (job_id for job_id in batch if job_id in ended_ids)
 
 
-class Kind(NamedTuple):
+class JobCategory(NamedTuple):
     """The properties by which selected jobs are grouped and counted for a preview."""
 
     wire_name: str
@@ -481,21 +493,25 @@ class Selection:
             about = wanted.texts["about"]
             raise InvalidOption("about", about, hint % {"tenants": _format_tenant_list(tenants)})
         #: The note that names the jobs' tenant, if the user may have meant another one.
-        self.tenant_note = "" if wanted.texts.get("tag") in tenants else tenants_text(tenants)
+        self.tenant_note = (
+            "" if wanted.texts.get("tag") in tenants else describe_subject_tenants(tenants)
+        )
         if jobs is None:
-            jobs = of_tenant(Job.objects.using(get_config().database).only(*_LOADED_COLUMNS))
+            jobs = filter_by_current_tenant(
+                Job.objects.using(get_config().database).only(*_LOADED_COLUMNS)
+            )
         selected_states = states if wanted.state is None else {wanted.state} & set(states)
         is_not_newer = Q(created_at__lte=wanted.now) & ~Q(terminal_at__gt=wanted.now)
         self.wanted, self.now = wanted, wanted.now
-        self._search_filter = wanted.sieve()
-        self._parts = [
+        self._search_filter = wanted.search_filter()
+        self._querysets_with_segments = [
             (
-                jobs.filter(wanted.narrow_to(state), is_not_newer),
+                jobs.filter(wanted.to_q_for_state(state), is_not_newer),
                 replace(segment, descending=state is JobState.AWAITING),
             )
             for state in _STATES_IN_ORDER
             if state in selected_states
-            for segment in segments_of(state)
+            for segment in pagination_segments_for_state(state)
         ]
 
     @property
@@ -505,27 +521,31 @@ class Selection:
 
     def survey(
         self, *, count: int, samples: int, is_timed: bool = False, messages: bool = False
-    ) -> tuple[Counter[Kind], list[Job]]:
+    ) -> tuple[Counter[JobCategory], list[Job]]:
         """Count up to ``count`` selected jobs by type, queue and state, and return ``samples`` too.
 
         This takes a constant number of statements, except in a text search. With
         ``is_timed``, a slow search raises ``StatementTimeout``. With ``messages``, jobs are also
         counted by their error message.
         """
-        kinds: Counter[Kind] = Counter()
+        kinds: Counter[JobCategory] = Counter()
         jobs: list[Job] = []
         has_child = _has_rows_condition(Dependency.objects.filter(parent_id=OuterRef("pk")))
         annotations: dict[str, Any] = {
             "is_parent": has_child,
             "has_key": Q(unique_key__isnull=False),
         }
-        annotations["message"] = Left(last_error("message"), MAX_READ) if messages else Value("")
+        annotations["message"] = (
+            Left(last_error_expression("message"), MAX_MESSAGE_CHARS_READ)
+            if messages
+            else Value("")
+        )
         annotations["has_saved"] = _has_rows_condition(
-            saved_progress().filter(job_id=OuterRef("pk"))
+            saved_progress_queryset().filter(job_id=OuterRef("pk"))
         )
         annotations["has_schedule"] = Q(schedule__isnull=False)
         deadline = monotonic() + TIMEOUT_SECONDS if is_timed else inf
-        for rows, segment in self._parts:
+        for rows, segment in self._querysets_with_segments:
             remaining = count - kinds.total()
             if remaining <= 0:
                 break
@@ -537,13 +557,13 @@ class Selection:
                     .annotate(**annotations)
                     .order_by(*order)[:remaining]
                 )
-                value_rows = limited_rows.values_list("pk", *Kind._fields)
+                value_rows = limited_rows.values_list("pk", *JobCategory._fields)
             else:
                 matches = islice(
                     self._iter_search_matches(rows, segment, until=deadline, **annotations),
                     remaining,
                 )
-                value_rows = map(attrgetter("pk", *Kind._fields), matches)
+                value_rows = map(attrgetter("pk", *JobCategory._fields), matches)
             for (
                 job_id,
                 name,
@@ -554,8 +574,14 @@ class Selection:
                 message,
                 *other_flags,
             ) in value_rows:
-                kind = Kind(
-                    name, queue, state, is_parent, has_unique_key, fold(message), *other_flags
+                kind = JobCategory(
+                    name,
+                    queue,
+                    state,
+                    is_parent,
+                    has_unique_key,
+                    normalize_error_message(message),
+                    *other_flags,
                 )
                 kinds[kind] += 1
                 if len(jobs) < samples:
@@ -569,17 +595,17 @@ class Selection:
         """
         # A job that has not ended can move ahead in its index, or into that of a later state.
         yielded_ids: set[int] = set()
-        for rows, segment in self._parts:
-            for job in self._read(rows.exclude(without) if without else rows, segment):
+        for rows, segment in self._querysets_with_segments:
+            for job in self._iter_segment_jobs(rows.exclude(without) if without else rows, segment):
                 if job.pk.int not in yielded_ids:
                     yield job.pk
                 if job.terminal_at is None:
                     yielded_ids.add(job.pk.int)
 
-    def _read(self, rows: QuerySet[Job], segment: Segment) -> Iterator[Job]:
+    def _iter_segment_jobs(self, rows: QuerySet[Job], segment: Segment) -> Iterator[Job]:
         if self._search_filter:
             return self._iter_search_matches(rows, segment)
-        return chain.from_iterable(walk(rows, segment, size=bounds.MAX_BATCH))
+        return chain.from_iterable(iter_row_batches(rows, segment, size=bounds.MAX_BATCH))
 
     def _iter_search_matches(
         self, rows: QuerySet[Job], segment: Segment, *, until: float = inf, **annotations: Q
@@ -590,24 +616,28 @@ class Selection:
         """
         assert self._search_filter is not None
         candidates = self._search_filter.candidates(rows).annotate(**annotations)
-        scan_options: Any = {"among": rows, "reach": SEARCH_STEP, "size": bounds.MAX_BATCH}
-        for _cursor, job in scan(candidates, [segment], None, backwards=False, **scan_options):
+        scan_options: Any = {"among": rows, "reach": SEARCH_BATCH_SIZE, "size": bounds.MAX_BATCH}
+        for _cursor, job in scan_in_bounded_ranges(
+            candidates, [segment], None, backwards=False, **scan_options
+        ):
             if monotonic() > until:
                 raise StatementTimeout(TIMEOUT_SECONDS)
             if job is not None and self._search_filter.accepts(job):
                 yield job
 
 
-def of_tenant(jobs: QuerySet[_TaggedModel]) -> QuerySet[_TaggedModel]:
+def filter_by_current_tenant(jobs: QuerySet[_TaggedModel]) -> QuerySet[_TaggedModel]:
     """Return the jobs or schedules of the current tenant. The public schema has all of them."""
     for name, value in tenant_tags().items():
         is_same = _tag_condition(f"{name}={value}")
         # Jobs of earlier releases have only the carried tag.
-        jobs = jobs.filter(is_same if CARRIED in name else is_same | ~Q(tags__has_key=name))
+        jobs = jobs.filter(
+            is_same if CARRY_TAG_PREFIX in name else is_same | ~Q(tags__has_key=name)
+        )
     return jobs
 
 
-def schedules_about(wanted: JobConditions) -> list[str]:
+def find_matching_schedules(wanted: JobConditions) -> list[str]:
     """Return the schedules whose future jobs match ``about``, ``tag`` and ``search``.
 
     These conditions can name a customer, so without them the result is empty. This scans the
@@ -617,12 +647,18 @@ def schedules_about(wanted: JobConditions) -> list[str]:
     if not texts:
         return []
     customer_conditions = JobConditions(texts, wanted.now)
-    rows = of_tenant(
-        Schedule.objects.using(get_config().database).filter(customer_conditions.narrow_to(None))
+    rows = filter_by_current_tenant(
+        Schedule.objects.using(get_config().database).filter(
+            customer_conditions.to_q_for_state(None)
+        )
     )
-    sieve = customer_conditions.sieve()
+    search_filter = customer_conditions.search_filter()
     with _stream_rows(rows.order_by("name").values_list("name", "payload")) as schedule_rows:
-        return [name for name, payload in schedule_rows if sieve is None or sieve.finds_in(payload)]
+        return [
+            name
+            for name, payload in schedule_rows
+            if search_filter is None or search_filter.matches_values(payload)
+        ]
 
 
 @contextmanager

@@ -14,12 +14,16 @@ from django.db.models import Sum
 from django.utils.translation import gettext_lazy
 
 from backwave_django.conf import get_config
-from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, PERIOD, percentile
+from backwave_django.core.lifecycle.attempt_counts import (
+    ALL_TIME,
+    COUNT_PERIOD,
+    estimate_percentile,
+)
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
 from backwave_django.models import AttemptCount, Job
 from backwave_django.models.queue import JobTypePause
-from backwave_django.monitor.formats import local
+from backwave_django.monitor.formats import to_local_time
 from backwave_django.monitor.type_pauses import paused_types
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
@@ -28,7 +32,7 @@ from backwave_django.store.sql.statements import Statement
 MAX_COUNTED: Final = 10**12
 
 
-def attempts_since(at: datetime) -> Mapping[str, int]:
+def count_attempts_since(at: datetime) -> Mapping[str, int]:
     """Count attempts by outcome kind, over the statistics periods that began after ``at``."""
     assert at > ALL_TIME, "totals are no period"
     periods = AttemptCount.objects.using(get_config().database).filter(period__gt=at)
@@ -37,7 +41,7 @@ def attempts_since(at: datetime) -> Mapping[str, int]:
     return dict(counts)
 
 
-class Runs:
+class AttemptStats:
     """The counts and durations of the attempts that ended in one period, which began at ``at``.
 
     ``waits`` and ``runs`` are histograms, with the ranges of ``core.lifecycle.attempt_counts``.
@@ -51,33 +55,33 @@ class Runs:
         self._wait_seconds: defaultdict[int, float] = defaultdict(float)
         self._run_seconds: defaultdict[int, float] = defaultdict(float)
 
-    def add(self, part: _AttemptStatsRow) -> None:
+    def add(self, row: _AttemptStatsRow) -> None:
         """Add one row of attempt statistics from the database to these totals."""
-        self.number += part.number
-        self.succeeded += part.succeeded
-        self.failed += part.failed
-        self.waits[part.wait_step] += part.number
-        self.runs[part.run_step] += part.number
-        self._wait_seconds[part.wait_step] += part.waited
-        self._run_seconds[part.run_step] += part.ran
+        self.number += row.number
+        self.succeeded += row.succeeded
+        self.failed += row.failed
+        self.waits[row.wait_step] += row.number
+        self.runs[row.run_step] += row.number
+        self._wait_seconds[row.wait_step] += row.waited
+        self._run_seconds[row.run_step] += row.ran
 
-    def waited(self, share: float) -> timedelta | None:
+    def waited(self, quantile: float) -> timedelta | None:
         """Return a percentile of the time from a job's due time to its start.
 
         ``quantile`` is 0.5 for the median.
         """
-        return _seconds_to_timedelta(percentile(self.waits, share, self._wait_seconds))
+        return _seconds_to_timedelta(estimate_percentile(self.waits, quantile, self._wait_seconds))
 
-    def ran(self, share: float) -> timedelta | None:
-        """Return a percentile of the run time. ``share`` is 0.5 for the median."""
-        return _seconds_to_timedelta(percentile(self.runs, share, self._run_seconds))
+    def ran(self, quantile: float) -> timedelta | None:
+        """Return a percentile of the run time. ``quantile`` is 0.5 for the median."""
+        return _seconds_to_timedelta(estimate_percentile(self.runs, quantile, self._run_seconds))
 
 
 def _seconds_to_timedelta(seconds: float | None) -> timedelta | None:
     return None if seconds is None else timedelta(seconds=seconds)
 
 
-class Span(NamedTuple):
+class TimeSpan(NamedTuple):
     """A time range that ends now.
 
     It consists of ``steps`` periods, each of the length ``step``. ``key`` names it in URLs.
@@ -89,28 +93,30 @@ class Span(NamedTuple):
     steps: int
 
 
-HOUR: Final = Span("1h", gettext_lazy("Last hour"), PERIOD, 12)
-DAY: Final = Span("24h", gettext_lazy("Last 24 hours"), timedelta(hours=1), 24)
-WEEK: Final = Span("7d", gettext_lazy("Last 7 days"), timedelta(hours=3), 56)
+HOUR: Final = TimeSpan("1h", gettext_lazy("Last hour"), COUNT_PERIOD, 12)
+DAY: Final = TimeSpan("24h", gettext_lazy("Last 24 hours"), timedelta(hours=1), 24)
+WEEK: Final = TimeSpan("7d", gettext_lazy("Last 7 days"), timedelta(hours=3), 56)
 SPANS: Final = {span.key: span for span in (HOUR, DAY, WEEK)}
 
 
-class History(NamedTuple):
+class AttemptHistory(NamedTuple):
     """Attempt statistics for a time span, in total and by period.
 
     The periods are aligned to local time, and the newest comes first.
     """
 
-    span: Span
-    total: Runs
-    periods: tuple[Runs, ...]
+    span: TimeSpan
+    total: AttemptStats
+    periods: tuple[AttemptStats, ...]
 
     @classmethod
-    def empty(cls, span: Span, clock: datetime) -> History:
+    def empty(cls, span: TimeSpan, clock: datetime) -> AttemptHistory:
         """Return statistics with zero attempts in each period of ``span``, up to ``clock``."""
-        latest_start = clock - (local(clock).replace(tzinfo=ALL_TIME.tzinfo) - ALL_TIME) % span.step
-        periods = tuple(Runs(latest_start - age * span.step) for age in range(span.steps))
-        return cls(span, Runs(periods[-1].at), periods)
+        latest_start = (
+            clock - (to_local_time(clock).replace(tzinfo=ALL_TIME.tzinfo) - ALL_TIME) % span.step
+        )
+        periods = tuple(AttemptStats(latest_start - age * span.step) for age in range(span.steps))
+        return cls(span, AttemptStats(periods[-1].at), periods)
 
 
 class _AttemptStatsRow(NamedTuple):
@@ -170,26 +176,37 @@ _SELECT_STATS_GROUPED_BY: Final = {
 _SELECT_COMBINED_STATS: Final = _build_grouped_stats_query("''", "wait_step, run_step")
 
 
-def history(span: Span, *, clock: datetime, queue: str = "", wire_name: str = "") -> History:
+def history(
+    span: TimeSpan, *, clock: datetime, queue: str = "", wire_name: str = ""
+) -> AttemptHistory:
     """Return the attempt statistics of one queue, of one job type, or of all jobs."""
-    return _read(_SELECT_COMBINED_STATS, span, clock, {"queue": queue, "type": wire_name})[""]
+    return _fetch_attempt_histories(
+        _SELECT_COMBINED_STATS, span, clock, {"queue": queue, "type": wire_name}
+    )[""]
 
 
-def histories(
-    span: Span, *, clock: datetime, by: Literal["queue", "wire_name"]
-) -> Mapping[str, History]:
+def read_attempt_histories(
+    span: TimeSpan, *, clock: datetime, by: Literal["queue", "wire_name"]
+) -> Mapping[str, AttemptHistory]:
     """Return the attempt statistics of each queue or job type. Only totals have durations.
 
     The mapping returns an empty history for any other name.
     """
-    return _read(_SELECT_STATS_GROUPED_BY[by], span, clock, {"queue": "", "type": ""})
+    return _fetch_attempt_histories(
+        _SELECT_STATS_GROUPED_BY[by], span, clock, {"queue": "", "type": ""}
+    )
 
 
-def _read(
-    statement: Statement[_AttemptStatsRow], span: Span, clock: datetime, filters: Mapping[str, str]
-) -> Mapping[str, History]:
-    history_by_name: defaultdict[str, History] = defaultdict(lambda: History.empty(span, clock))
-    since = History.empty(span, clock).total.at
+def _fetch_attempt_histories(
+    statement: Statement[_AttemptStatsRow],
+    span: TimeSpan,
+    clock: datetime,
+    filters: Mapping[str, str],
+) -> Mapping[str, AttemptHistory]:
+    history_by_name: defaultdict[str, AttemptHistory] = defaultdict(
+        lambda: AttemptHistory.empty(span, clock)
+    )
+    since = AttemptHistory.empty(span, clock).total.at
     # Just before the end, because the period that begins there is another one.
     now = since + span.steps * span.step - timedelta(seconds=1)
     parameters = {
@@ -205,11 +222,11 @@ def _read(
     return history_by_name
 
 
-class TypeView(NamedTuple):
+class JobTypeView(NamedTuple):
     """A job type's name with the statistics of its attempts, and its pause if it is paused."""
 
     name: str
-    history: History
+    history: AttemptHistory
     pause: JobTypePause | None = None
 
     @property
@@ -226,12 +243,12 @@ class TypeView(NamedTuple):
         return self.declared if self.declared is not None and self.declared.schedulable else None
 
 
-def type_views(*, clock: datetime, span: Span = DAY) -> Sequence[TypeView]:
+def read_job_type_views(*, clock: datetime, span: TimeSpan = DAY) -> Sequence[JobTypeView]:
     """Return the job types that ran in ``span``, are paused, or that this process knows.
 
     Paused types come first, then those with the most failures, then the types that ran most often.
     """
-    history_by_type = histories(span, clock=clock, by="wire_name")
+    history_by_type = read_attempt_histories(span, clock=clock, by="wire_name")
     pauses = paused_types(clock=clock)
     names = sorted(
         {*history_by_type, *pauses, *(job_type.wire_name for job_type in registry.all())}
@@ -243,12 +260,12 @@ def type_views(*, clock: datetime, span: Span = DAY) -> Sequence[TypeView]:
             -history_by_type[name].total.number,
         )
     )
-    return [TypeView(name, history_by_type[name], pauses.get(name)) for name in names]
+    return [JobTypeView(name, history_by_type[name], pauses.get(name)) for name in names]
 
 
-def type_view(name: str, *, clock: datetime, span: Span = DAY) -> TypeView | None:
+def read_job_type_view(name: str, *, clock: datetime, span: TimeSpan = DAY) -> JobTypeView | None:
     """Return a job type's statistics, or ``None`` if nothing knows the name."""
-    view = TypeView(
+    view = JobTypeView(
         name, history(span, clock=clock, wire_name=name), paused_types(clock=clock).get(name)
     )
     is_known = (

@@ -1,24 +1,24 @@
 """Counts of jobs, up to a limit.
 
-Each count walks one index and stops at ``CAP``, so that it costs the same on any table.
+Each count walks one index and stops at ``COUNT_LIMIT``, so that it costs the same on any table.
 """
 
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple
 
-from backwave_django.core.bounds import MAX_COUNTED
+from backwave_django.core.bounds import MAX_ROWS_COUNTED_PER_PAGE
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.monitor.formats import format_number
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import for_each
+from backwave_django.store.sql.steps import select_for_each_item
 
-CAP: Final = MAX_COUNTED
+COUNT_LIMIT: Final = MAX_ROWS_COUNTED_PER_PAGE
 
 
-class Capped(NamedTuple):
-    """A count that stops at ``CAP``, and then prints as "10,000+"."""
+class CappedCount(NamedTuple):
+    """A count that stops at ``COUNT_LIMIT``, and then prints as "10,000+"."""
 
     number: int
     more: bool
@@ -30,20 +30,20 @@ class Capped(NamedTuple):
         return self.number > 0
 
 
-class LaneCounts(NamedTuple):
+class QueueCounts(NamedTuple):
     """The numbers of due, later and running jobs in a queue.
 
     ``oldest_due`` is the earliest due time among the jobs that were counted.
     """
 
-    due: Capped
-    later: Capped
-    running: Capped
+    due: CappedCount
+    later: CappedCount
+    running: CappedCount
     oldest_due: datetime | None
 
 
-ZERO: Final = Capped(0, more=False)
-NOTHING: Final = LaneCounts(ZERO, ZERO, ZERO, None)
+ZERO: Final = CappedCount(0, more=False)
+EMPTY_QUEUE_COUNTS: Final = QueueCounts(ZERO, ZERO, ZERO, None)
 
 
 class _QueueCountsRow(NamedTuple):
@@ -60,8 +60,8 @@ class _QueueCountsRow(NamedTuple):
     oldest_keyed_due: datetime | None
 
 
-def _count(select_sql: str) -> str:
-    return f"(SELECT count(*) FROM ({select_sql} LIMIT {CAP + 1}) AS counted)"  # noqa: S608 - constants
+def _count_sql(select_sql: str) -> str:
+    return f"(SELECT count(*) FROM ({select_sql} LIMIT {COUNT_LIMIT + 1}) AS counted)"  # noqa: S608 - constants
 
 
 # A statement can use a partial index only if it repeats the index's condition. So scheduled jobs
@@ -71,18 +71,18 @@ _LIMIT_KEY_CONDITIONS: Final = ("limit_key IS NULL", "limit_key IS NOT NULL")
 _SELECT_SCHEDULED_PREFIX: Final = "SELECT due_at FROM {job} WHERE state = 'scheduled' AND "
 _COUNT_LIVE_JOBS: Final = {
     JobState.SCHEDULED: " + ".join(
-        _count(_SELECT_SCHEDULED_PREFIX + half) for half in _LIMIT_KEY_CONDITIONS
+        _count_sql(_SELECT_SCHEDULED_PREFIX + half) for half in _LIMIT_KEY_CONDITIONS
     ),
-    JobState.AWAITING: _count(
+    JobState.AWAITING: _count_sql(
         "SELECT DISTINCT e.child_id AS one FROM {dependency} e WHERE {open:e}"
     ),
-    JobState.LEASED: _count("SELECT id FROM {job} WHERE state = 'leased'"),
+    JobState.LEASED: _count_sql("SELECT id FROM {job} WHERE state = 'leased'"),
 }
 _SELECT_ENDED: Final = "SELECT id FROM {{job}} WHERE state = '{state}' AND state IN {{terminal}}"
 _COUNT_JOBS_BY_STATE: Final = Statement(
     "SELECT "
     + ", ".join(
-        f"{_COUNT_LIVE_JOBS.get(state) or _count(_SELECT_ENDED.format(state=state))} AS {state}"
+        f"{_COUNT_LIVE_JOBS.get(state) or _count_sql(_SELECT_ENDED.format(state=state))} AS {state}"
         for state in JobState
     )
 )
@@ -100,16 +100,18 @@ def _select_queue_jobs_sql(condition: str) -> tuple[str, str]:
 def _build_queue_counts_query(due_condition: str) -> Statement[_QueueCountsRow]:
     unkeyed, keyed = _select_queue_jobs_sql(due_condition)
     select = f"""
-SELECT s.value AS name, {_count(unkeyed)} + {_count(keyed)} AS due,
-  {" + ".join(map(_count, _select_queue_jobs_sql("due_at > %(now)s")))} AS later,
-  {_count("SELECT id FROM {lease} WHERE queue = s.value")} AS running,
-  (SELECT min(due_at) FROM ({unkeyed} LIMIT {CAP + 1}) AS due) AS oldest_due,
-  (SELECT min(due_at) FROM ({keyed} LIMIT {CAP + 1}) AS due) AS oldest_keyed_due
+SELECT s.value AS name, {_count_sql(unkeyed)} + {_count_sql(keyed)} AS due,
+  {" + ".join(map(_count_sql, _select_queue_jobs_sql("due_at > %(now)s")))} AS later,
+  {_count_sql("SELECT id FROM {lease} WHERE queue = s.value")} AS running,
+  (SELECT min(due_at) FROM ({unkeyed} LIMIT {COUNT_LIMIT + 1}) AS due) AS oldest_due,
+  (SELECT min(due_at) FROM ({keyed} LIMIT {COUNT_LIMIT + 1}) AS due) AS oldest_keyed_due
 """  # noqa: S608 - constants
     return Statement(
         select + "FROM {texts:queues}",
         _QueueCountsRow,
-        stepwise=for_each("queues", select.replace("s.value", "%(value)s"), _QueueCountsRow),
+        stepwise=select_for_each_item(
+            "queues", select.replace("s.value", "%(value)s"), _QueueCountsRow
+        ),
     )
 
 
@@ -134,7 +136,7 @@ def _count_scheduled_sql(condition: str) -> str:
     # The order is that of an index, which keeps the planner from scanning the table.
     indexes = ("backwave_job_claim", "backwave_job_claim_keyed")
     return " + ".join(
-        _count(
+        _count_sql(
             f"{_select_scheduled_with_index_hint(index)}{key_condition}"
             f" AND {condition} ORDER BY queue"
         )
@@ -146,19 +148,19 @@ _SELECT_RETRYING: Final = (
     _select_scheduled_with_index_hint("backwave_job_failing")
     + "state IN {may_fail} AND fingerprint IS NOT NULL"
 )
-TIMINGS: Final = Statement(
+COUNT_SCHEDULED_BY_TIMING: Final = Statement(
     f"""
 SELECT {_count_scheduled_sql("due_at <= %(now)s")} AS due,
   {_count_scheduled_sql("due_at > %(now)s AND fingerprint IS NULL")} AS {{name:delayed}},
-  {_count(_SELECT_RETRYING + " AND due_at > %(now)s ORDER BY wire_name")} AS retrying
+  {_count_sql(_SELECT_RETRYING + " AND due_at > %(now)s ORDER BY wire_name")} AS retrying
 """,
     _TimingCountsRow,
 )
 
 
-def timing_counts(*, now: datetime) -> dict[str, Capped]:
+def count_scheduled_jobs_by_timing(*, now: datetime) -> dict[str, CappedCount]:
     """Return how many scheduled jobs are due, delayed and retrying, in one statement."""
-    (counts,) = default_store().executor.fetch(TIMINGS, {"now": now})
+    (counts,) = default_store().executor.fetch(COUNT_SCHEDULED_BY_TIMING, {"now": now})
     return {name: _to_capped_count(number) for name, number in counts._asdict().items()}
 
 
@@ -173,7 +175,7 @@ class TypeCount(NamedTuple):
 _COUNT_JOBS_BY_TYPE: Final = Statement(
     " UNION ALL ".join(
         f"SELECT '{state}' AS state, wire_name, count(*) AS number FROM (SELECT wire_name "  # noqa: S608 - constants
-        f"FROM {{job}} WHERE state = '{state}' {index} LIMIT {CAP}) AS counted"
+        f"FROM {{job}} WHERE state = '{state}' {index} LIMIT {COUNT_LIMIT}) AS counted"
         " GROUP BY wire_name"
         # Each order is that of an index, which keeps the planner from scanning the table.
         for state, index in (
@@ -187,7 +189,7 @@ _COUNT_JOBS_BY_TYPE: Final = Statement(
 )
 
 
-def type_counts() -> list[TypeCount]:
+def count_jobs_by_type() -> list[TypeCount]:
     """Count the scheduled, running and dead-lettered jobs by type.
 
     Several rows may have the same state and type. The caller must add them up.
@@ -195,15 +197,15 @@ def type_counts() -> list[TypeCount]:
     return default_store().executor.fetch(_COUNT_JOBS_BY_TYPE, {})
 
 
-def job_counts() -> dict[JobState, Capped]:
+def count_jobs_by_state() -> dict[JobState, CappedCount]:
     """Return how many jobs are in each state, in one statement."""
     (counts,) = default_store().executor.fetch(_COUNT_JOBS_BY_STATE, {})
     return dict(zip(JobState, map(_to_capped_count, counts), strict=True))
 
 
-def lane_counts(
+def count_jobs_by_queue(
     queues: Sequence[str], *, paused_types: Collection[str] = (), now: datetime
-) -> Mapping[str, LaneCounts]:
+) -> Mapping[str, QueueCounts]:
     """Return the counts of due, later and running jobs in each of ``queues``, in one statement.
 
     Jobs of the ``paused_types`` do not count as due.
@@ -215,7 +217,7 @@ def lane_counts(
         _COUNT_UNPAUSED_JOBS_BY_QUEUE if paused_types else _COUNT_JOBS_BY_QUEUE, parameters
     )
     return {
-        row.name: LaneCounts(
+        row.name: QueueCounts(
             _to_capped_count(row.due),
             _to_capped_count(row.later),
             _to_capped_count(row.running),
@@ -225,5 +227,5 @@ def lane_counts(
     }
 
 
-def _to_capped_count(number: int) -> Capped:
-    return Capped(min(number, CAP), more=number > CAP)
+def _to_capped_count(number: int) -> CappedCount:
+    return CappedCount(min(number, COUNT_LIMIT), more=number > COUNT_LIMIT)

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 from backwave_django.store import default_store
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import SkipScan, for_each
+from backwave_django.store.sql.steps import SkipScan, select_for_each_item
 
 #: The maximum number of subqueues that are read in a queue. Each has one share, key and priority.
 _MAX_SUBQUEUES_READ: Final = 200
@@ -39,7 +39,7 @@ _SUBQUEUE_SKIP_SCAN: Final = SkipScan(
     by=("share", "limit_key", "priority"),
     then=("due_at",),
 )
-_SELECT_QUEUES_WITH_SHARES: Final = for_each(
+_SELECT_QUEUES_WITH_SHARES: Final = select_for_each_item(
     "queues",
     "SELECT j.queue FROM {job} j{index:backwave_job_claim_shares}"
     " WHERE j.state = 'scheduled' AND j.queue = %(value)s AND j.share > '' LIMIT 1",
@@ -103,7 +103,7 @@ GROUP BY f.queue, f.share ORDER BY min(f.due_at), f.queue, f.share LIMIT %(most)
 )
 
 
-def waiting_shares(queues: Sequence[str], *, now: datetime) -> Sequence[WaitingShare]:
+def read_waiting_shares(queues: Sequence[str], *, now: datetime) -> Sequence[WaitingShare]:
     """Return the shares of ``queues`` that have due jobs, the longest waiting first.
 
     In a queue with hundreds of shares, only the first ones by name are read.

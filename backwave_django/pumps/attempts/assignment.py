@@ -12,9 +12,9 @@ from msgspec import Struct, field
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
-from backwave_django.core.lifecycle.checkpoints import Setbacks
+from backwave_django.core.lifecycle.checkpoints import FailureCounts
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 
 if TYPE_CHECKING:
@@ -24,18 +24,18 @@ if TYPE_CHECKING:
 class Assignment(Struct, eq=False):
     """A job that a worker runs, with the state that its pump shares with the job function.
 
-    - ``void``: the lease is lost.
+    - ``has_lost_lease``: the lease is lost.
     - ``replaced``: the job function ignored its timeout, and a new worker has its slot.
     - ``thread``, ``began_at``: the worker's thread, and when the attempt began on it.
     - ``committing``: an atomic job is committing its success, which ends its lease.
-    - ``began``: set if the attempt needs its own process. The worker calls it to start the timeout,
+    - ``start_timeout``: set if the attempt needs its own process. The worker calls it
       once that process is ready, or it is clear that there will be none.
-    - ``tell``: sends the pump an event while the job function is running.
+    - ``send_to_pump``: sends the pump an event while the job function is running.
     """
 
     job: LeasedJob
-    signals: Signals = field(default_factory=Signals)
-    void: bool = False
+    signals: AttemptSignals = field(default_factory=AttemptSignals)
+    has_lost_lease: bool = False
     replaced: bool = False
     thread: Thread | None = None
     began_at: datetime | None = None
@@ -43,12 +43,12 @@ class Assignment(Struct, eq=False):
     pump_id: UUID | None = None
     #: When the lease expires, by the pump's clock. ``None`` until a heartbeat renews it.
     renewed_until: datetime | None = None
-    began: Callable[[], object] | None = None
+    start_timeout: Callable[[], object] | None = None
     #: Whether the attempt runs on the event loop.
     is_task: bool = False
     #: Runs the synchronous calls of an attempt on the event loop, once it has begun.
     sync_calls: SyncCallExecutor | None = None
-    tell: Callable[[e.ProgressSaved], object] = lambda _event: None
+    send_to_pump: Callable[[e.ProgressSaved], object] = lambda _event: None
     #: The pump's config at the time of the claim.
     config: DriverConfig | None = None
     #: Reports the attempt, if the project uses Sentry.
@@ -63,29 +63,31 @@ class Assignment(Struct, eq=False):
             self.config.job_versions or ()
         )
 
-    def saved(self, setbacks: Setbacks | None) -> None:
+    def set_failure_counts_if_given(self, failure_counts: FailureCounts | None) -> None:
         """Set the job's counts of used, lost and crashed attempts before a checkpoint commits.
 
         ``None`` leaves the counts unchanged. The pump must receive them before the commit.
         Otherwise a timeout right after the commit could dead-letter the job by its old counts.
         """
-        if setbacks is not None:
-            self.recount(setbacks)
+        if failure_counts is not None:
+            self.set_failure_counts(failure_counts)
 
-    def recount(self, setbacks: Setbacks) -> None:
+    def set_failure_counts(self, failure_counts: FailureCounts) -> None:
         """Set the job's counts of used, lost and crashed attempts, and send them to the pump."""
-        self.job = self.job._replace(**setbacks._asdict())
-        self.tell(e.ProgressSaved(lease_id=self.job.lease_id, setbacks=setbacks))
+        self.job = self.job._replace(**failure_counts._asdict())
+        self.send_to_pump(
+            e.ProgressSaved(lease_id=self.job.lease_id, failure_counts=failure_counts)
+        )
 
     def report_exception(self, error: BaseException, *, is_final: bool) -> None:
         """Send the exception that fails the attempt to Sentry, unless its result is discarded.
 
         Call this before logging the exception, because Sentry keeps only the first event about it.
         """
-        if self.sentry is not None and self.counts:
-            self.sentry.raised(self.job, error, is_final=is_final)
+        if self.sentry is not None and self.is_result_valid:
+            self.sentry.capture_exception(self.job, error, is_final=is_final)
 
     @property
-    def counts(self) -> bool:
+    def is_result_valid(self) -> bool:
         """Whether the result of the job function still decides the job's outcome."""
-        return not (self.void or self.signals.timed_out)
+        return not (self.has_lost_lease or self.signals.timed_out)

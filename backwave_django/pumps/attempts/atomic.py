@@ -25,13 +25,13 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.signals import Cancelled
 from backwave_django.jobs.runtime.carried import require_tenant
-from backwave_django.jobs.tags import CARRIED
+from backwave_django.jobs.tags import CARRY_TAG_PREFIX
 from backwave_django.logs import SafeLogger, warn_once
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.clock import Clock
-from backwave_django.pumps.reporting.progress import ProgressBoard
-from backwave_django.pumps.reporting.tracebacks import describe
-from backwave_django.pumps.reporting.variables import hidden
+from backwave_django.pumps.reporting.progress import ProgressBuffer
+from backwave_django.pumps.reporting.tracebacks import failure_from_exception
+from backwave_django.pumps.reporting.variables import hide_frame_locals
 from backwave_django.store.opening import project_transaction
 from backwave_django.store.sql.faults import is_refused_data, is_transient, sqlstate
 
@@ -49,7 +49,7 @@ _IDLE_IN_TRANSACTION_TIMEOUT, _TRANSACTION_TIMEOUT = "25P03", "25P04"
 class _RollBack(Exception):
     """An exception that rolls an atomic job back. ``ended`` says how the attempt ended."""
 
-    def __init__(self, ended: e.AttemptReported) -> None:
+    def __init__(self, ended: e.ReportableAttemptEnd) -> None:
         super().__init__()
         self.ended = ended
 
@@ -64,14 +64,14 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
     open_store: Callable[[], DatabaseStore]
     clock: Clock
     max_wait: timedelta | None
-    progress: ProgressBoard = field(default_factory=ProgressBoard)
+    progress: ProgressBuffer = field(default_factory=ProgressBuffer)
 
     def run(
         self,
         assignment: Assignment,
-        body: Callable[[], e.AttemptReported],
+        body: Callable[[], e.ReportableAttemptEnd],
         *,
-        failed: Callable[[BaseException], e.AttemptReported],
+        failed: Callable[[BaseException], e.ReportableAttemptEnd],
     ) -> e.AttemptEnded:
         """Call ``body`` in a transaction that commits only on success. Return how it ended.
 
@@ -94,7 +94,7 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         except BaseException as error:
             if not committed:
                 return self._on_transaction_error(store, assignment, error, failed=failed)
-            with hidden(error, assignment.job):
+            with hide_frame_locals(error, assignment.job):
                 logger.exception(
                     "committed job %s, but a step after the commit failed", assignment.job.job_id
                 )
@@ -104,29 +104,29 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         self,
         store: DatabaseStore,
         assignment: Assignment,
-        ended: e.AttemptReported,
+        ended: e.ReportableAttemptEnd,
         *,
-        failed: Callable[[BaseException], e.AttemptReported],
+        failed: Callable[[BaseException], e.ReportableAttemptEnd],
     ) -> None:
         """Record a success in the job's transaction. Raises ``_RollBack`` for any other end."""
         now = self.clock.now()
-        outcome = atomic.after_function(
-            ended, job=assignment.job, counts=assignment.counts, now=now
+        outcome = atomic.decide_commit_or_rollback(
+            ended, job=assignment.job, counts=assignment.is_result_valid, now=now
         )
         if not isinstance(outcome, Outcome):
             raise _RollBack(outcome)
-        if CARRIED in assignment.job.tags:
+        if CARRY_TAG_PREFIX in assignment.job.tags:
             require_tenant()
-        (outcome,) = self.progress.attach([outcome])
+        (outcome,) = self.progress.attach_progress([outcome])
         try:
-            row = store.report_inside(outcome, max_wait=self.max_wait, now=now)
+            row = store.report_in_transaction(outcome, max_wait=self.max_wait, now=now)
         except StoreError as error:
             if self._is_transaction_timeout(error, reporting_for=self.clock.now() - now):
                 raise _RollBack(failed(error.__cause__ or error)) from error
             raise _RollBack(
                 _build_event_for_failed_report(store, outcome, error, failed)
             ) from error
-        release_event = atomic.after_fence(outcome, row)
+        release_event = atomic.release_event_if_not_applied(outcome, row)
         if release_event is not None:
             raise _RollBack(release_event)
         assignment.committing = True
@@ -147,7 +147,7 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         assignment: Assignment,
         error: BaseException,
         *,
-        failed: Callable[[BaseException], e.AttemptReported],
+        failed: Callable[[BaseException], e.ReportableAttemptEnd],
     ) -> e.AttemptEnded:
         """Return the event for an attempt whose transaction could not begin or commit."""
         job, began_at = assignment.job, assignment.began_at
@@ -158,13 +158,15 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         recorded = assignment.committing = self._is_success_committed(store, job)
         if recorded:
             logger.warning("committed job %s, although the database's answer was lost", job.job_id)
-        return atomic.after_unanswered_commit(job.lease_id, started_at=began_at, recorded=recorded)
+        return atomic.resolve_unconfirmed_commit(
+            job.lease_id, started_at=began_at, recorded=recorded
+        )
 
     def _is_success_committed(self, store: DatabaseStore, job: LeasedJob) -> bool:
         """Return whether the job's success was committed, or false if that cannot be read."""
         try:
             connections[store.executor.using].close()
-            return self.open_store().is_recorded(job_id=job.job_id, run=job.run)
+            return self.open_store().has_run_succeeded(job_id=job.job_id, run=job.run)
         except (StoreError, Cancelled) as fault:  # Cancelled ends the wait for a connection
             logger.warning("job %s: could not confirm the commit: %s", job.job_id, fault)
             return False
@@ -174,8 +176,8 @@ def _build_event_for_failed_report(
     store: DatabaseStore,
     outcome: Outcome,
     error: StoreError,
-    failed: Callable[[BaseException], e.AttemptReported],
-) -> e.AttemptReported:
+    failed: Callable[[BaseException], e.ReportableAttemptEnd],
+) -> e.ReportableAttemptEnd:
     """Return the event for an attempt whose outcome the database refused."""
     cause = error.__cause__ or error
     if is_refused_data(error):
@@ -183,11 +185,11 @@ def _build_event_for_failed_report(
             lease_id=outcome.lease_id,
             started_at=outcome.started_at,
             finished_at=outcome.finished_at,
-            failure=describe(cause),
+            failure=failure_from_exception(cause),
         )
     if _is_retryable(error) and not _is_closed_by_job(connections[store.executor.using]):
         logger.warning("rolled back and released job %s: %s", outcome.job_id, error)
-        return atomic.after_fault(outcome)
+        return atomic.release_event_for_outcome(outcome)
     return failed(cause)  # the job function left the transaction unable to write
 
 

@@ -13,10 +13,10 @@ from django.utils.asyncio import async_unsafe
 
 from backwave_django.core.errors import InsideTransaction, StoreError, StoreUnavailable
 from backwave_django.core.lifecycle.checkpoints import (
-    MARK_PREFIXES,
+    REPLAY_MARKER_PREFIXES,
     Checkpoint,
-    SavedValue,
-    Setbacks,
+    FailureCounts,
+    StoredCheckpoint,
 )
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner, warning_of_other_writes
@@ -36,7 +36,7 @@ class LeasedCheckpoints:
         self._clock = transactions.clock
         self._max_wait = transactions.max_wait
         #: The value of the open transaction, and the failure counts that apply after a rollback.
-        self._uncommitted: tuple[Checkpoint, Setbacks] | None = None
+        self._uncommitted: tuple[Checkpoint, FailureCounts] | None = None
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
@@ -55,7 +55,7 @@ class LeasedCheckpoints:
         except BaseException:
             # Without this, a job whose commit always fails would never run out of attempts.
             if self._uncommitted is not None and not self._is_committed(self._uncommitted[0]):
-                self._assignment.recount(self._uncommitted[1])
+                self._assignment.set_failure_counts(self._uncommitted[1])
             raise
         finally:
             self._uncommitted = None
@@ -95,7 +95,7 @@ class LeasedCheckpoints:
         # have closed an idle connection.
         return tries == 1 or not self._assignment.signals.wait(min(0.1 * tries, 1.0))
 
-    def read(self, names: Sequence[str] | None = None) -> Sequence[SavedValue]:
+    def read(self, names: Sequence[str] | None = None) -> Sequence[StoredCheckpoint]:
         """Return the named checkpoints, oldest first.
 
         With ``None``, this lists all checkpoints, but without their values.
@@ -110,7 +110,7 @@ class LeasedCheckpoints:
         """Make the running job wait for exactly the ``gathered`` jobs, in the open transaction."""
         self._store.await_jobs(self._assignment.job.job_id, gathered)
 
-    def save(self, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> bool:
+    def save(self, checkpoint: Checkpoint, *, failure_counts: FailureCounts | None) -> bool:
         """Save ``checkpoint`` if the job still holds its lease.
 
         If this returns false, the caller must roll back.
@@ -118,22 +118,27 @@ class LeasedCheckpoints:
         saved = self._store.save_checkpoint(
             checkpoint,
             lease_id=self._assignment.job.lease_id,
-            setbacks=setbacks,
+            failure_counts=failure_counts,
             max_wait=self._max_wait,
             now=self._clock.now(),
         )
-        if saved and not checkpoint.name.startswith(MARK_PREFIXES):
-            self._uncommitted = self._uncommitted or (checkpoint, self._assignment.job.setbacks)
-            self._assignment.saved(setbacks)
+        if saved and not checkpoint.name.startswith(REPLAY_MARKER_PREFIXES):
+            self._uncommitted = self._uncommitted or (
+                checkpoint,
+                self._assignment.job.failure_counts,
+            )
+            self._assignment.set_failure_counts_if_given(failure_counts)
         return saved
 
-    def save_late(self, checkpoints: Sequence[Checkpoint]) -> bool:
+    def save_checkpoints_after_lease(self, checkpoints: Sequence[Checkpoint]) -> bool:
         """Save checkpoints after the lease has ended.
 
         Returns false if a newer attempt has begun.
         """
         job = self._assignment.job
-        return self._store.save_late(job.job_id, checkpoints, run=job.run, now=self._clock.now())
+        return self._store.save_checkpoints_after_lease(
+            job.job_id, checkpoints, run=job.run, now=self._clock.now()
+        )
 
 
 def _is_in_transaction(wrapper: BaseDatabaseWrapper) -> bool:

@@ -32,7 +32,7 @@ from django.utils import timezone, translation
 from backwave_django.jobs.declare.registry import registry
 
 
-class Environment:
+class InheritedEnvironment:
     """The state that the jobs of a process start with."""
 
     def __init__(self) -> None:

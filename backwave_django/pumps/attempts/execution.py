@@ -11,24 +11,30 @@ from asgiref.sync import sync_to_async
 from msgspec import Struct
 
 from backwave_django.core.driver import events as e
-from backwave_django.core.durations import as_wait
+from backwave_django.core.durations import as_delay_or_zero
 from backwave_django.core.errors import JobTimedOut
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.outcomes import OutcomeKind, Unroutable
-from backwave_django.core.signals import Cancelled, Released, SavedByNewerVersion, Snooze, Suspended
+from backwave_django.core.lifecycle.outcomes import OutcomeKind, UnroutableReason
+from backwave_django.core.signals import (
+    Cancelled,
+    Released,
+    SavedByNewerVersion,
+    Snooze,
+    Suspended,
+)
 from backwave_django.jobs.declare.job_type import TimeoutMode
 from backwave_django.jobs.declare.registry import AnyJobType
-from backwave_django.jobs.runtime.context import JobContext, as_current
+from backwave_django.jobs.runtime.context import JobContext, set_current_context
 from backwave_django.jobs.runtime.parameters import Call
 from backwave_django.jobs.tags import encode_tags
 from backwave_django.pumps.attempts.assignment import Assignment
-from backwave_django.pumps.attempts.interruption import Interruption
+from backwave_django.pumps.attempts.interruption import InterruptGuard
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.joblog import JobLog
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger
-from backwave_django.pumps.reporting.tracebacks import describe
-from backwave_django.pumps.reporting.variables import hidden
-from backwave_django.pumps.retries import RetryDecision, decide, holds_of
+from backwave_django.pumps.reporting.tracebacks import failure_from_exception
+from backwave_django.pumps.reporting.variables import hide_frame_locals
+from backwave_django.pumps.retries import RetryDecision, collect_limit_holds, decide_retry
 
 #: Calls the next middleware or the job function. The result of an async handler is awaited.
 Handler: TypeAlias = "Callable[[JobContext], Any]"
@@ -37,7 +43,7 @@ Middleware: TypeAlias = "Callable[[Handler], Handler]"
 _current_invocation: ContextVar[Handler] = ContextVar("backwave_invocation")
 
 
-class Execution(Struct, kw_only=True, eq=False):
+class JobExecution(Struct, kw_only=True, eq=False):
     """One call of a job function through its middleware (``handler``). No method raises."""
 
     assignment: Assignment
@@ -48,10 +54,10 @@ class Execution(Struct, kw_only=True, eq=False):
     clock: Clock
     started_at: datetime
     log: JobLog
-    activity: AttemptLogger
+    attempt_logger: AttemptLogger
     _return_value: Any = None
 
-    def run(self) -> e.AttemptReported:
+    def run(self) -> e.ReportableAttemptEnd:
         """Run the job function and return how it ended."""
         listener = self.job_type.listener
         try:
@@ -62,7 +68,7 @@ class Execution(Struct, kw_only=True, eq=False):
             return self.on_error(error)
         return self._build_event_for_return()
 
-    async def arun(self) -> e.AttemptReported:
+    async def arun(self) -> e.ReportableAttemptEnd:
         """Run an async job function, tell its listener of a success, and return how it ended.
 
         Listeners, and other code that may use the database, are called on a thread.
@@ -82,17 +88,17 @@ class Execution(Struct, kw_only=True, eq=False):
 
     def _store_return_value(self, value: object) -> None:
         """Store the job's return value. Raises if a step had already ended the attempt."""
-        if self.context.begun_steps is not None:
-            self.context.begun_steps.after_return()
+        if self.context.started_steps is not None:
+            self.context.started_steps.raise_if_attempt_ended()
         self._return_value = value
 
-    def _build_event_and_notify_success(self) -> e.AttemptReported:
+    def _build_event_and_notify_success(self) -> e.ReportableAttemptEnd:
         ended = self._build_event_for_return()
         if isinstance(ended, e.AttemptSucceeded):
             self.notify_success()
         return ended
 
-    def _build_event_for_return(self) -> e.AttemptReported:
+    def _build_event_for_return(self) -> e.ReportableAttemptEnd:
         try:
             output = self.job_type.encode_output(self._return_value)
         except BaseException as error:  # encoding an arbitrary value can raise anything
@@ -106,7 +112,7 @@ class Execution(Struct, kw_only=True, eq=False):
             self.log.text(),
         )
 
-    def on_error(self, error: BaseException) -> e.AttemptReported:
+    def on_error(self, error: BaseException) -> e.ReportableAttemptEnd:
         """Return the event for an attempt that raised.
 
         Call it while handling the exception.
@@ -120,8 +126,8 @@ class Execution(Struct, kw_only=True, eq=False):
                 return e.AttemptUnroutable(
                     lease_id=job.lease_id,
                     started_at=self.started_at,
-                    reason=Unroutable.NEWER_VERSION,
-                    failure=describe(error),
+                    reason=UnroutableReason.NEWER_VERSION,
+                    failure=failure_from_exception(error),
                 )
             case _ if isinstance(error, Released) or self._is_interpreter_exiting(error):
                 return e.AttemptReleased(
@@ -147,13 +153,13 @@ class Execution(Struct, kw_only=True, eq=False):
         self, signal: Snooze | Suspended, *, tags: str | None, now: datetime
     ) -> e.AttemptSnoozed | e.AttemptFailed:
         job = self.assignment.job
-        holds, invalid_hold = holds_of(signal, job=job, now=now)
+        holds, invalid_hold = collect_limit_holds(signal, job=job, now=now)
         if invalid_hold is not None:
             return self._handle_failure(
                 signal, tags=tags
             )  # A snooze has no place to show the mistake.
         if isinstance(signal, Suspended):
-            delay, waits = as_wait(signal.delay, option="delay"), str(signal)
+            delay, waits = as_delay_or_zero(signal.delay, option="delay"), str(signal)
         else:
             delay, waits = signal.wait_from(now), ""
         return e.AttemptSnoozed(
@@ -176,16 +182,20 @@ class Execution(Struct, kw_only=True, eq=False):
     def notify_success(self) -> None:
         """Notify the job type's listener of the success, if the result still counts."""
         listener = self.job_type.listener
-        if listener is not None and self.assignment.counts:
+        if listener is not None and self.assignment.is_result_valid:
             listener.succeeded(self.context, self._return_value, at=self.clock.now())
 
     def _handle_failure(self, error: BaseException, *, tags: str | None) -> e.AttemptFailed:
-        with hidden(error, self.assignment.job):  # Django's tasks log it, as may ``decide``.
-            decision = decide(
+        with hide_frame_locals(
+            error, self.assignment.job
+        ):  # Django's tasks log it, as may ``decide_retry``.
+            decision = decide_retry(
                 error, job=self.assignment.job, job_type=self.job_type, now=self._get_end_time()
             )
             self.assignment.report_exception(error, is_final=decision.final)
-            if decision.final and (self.assignment.counts or isinstance(error, JobTimedOut)):
+            if decision.final and (
+                self.assignment.is_result_valid or isinstance(error, JobTimedOut)
+            ):
                 self._notify_failure(error)
         return make_failure_event(
             error,
@@ -193,7 +203,7 @@ class Execution(Struct, kw_only=True, eq=False):
             decision=decision,
             started_at=self.started_at,
             now=self._get_end_time(),
-            activity=self.activity,
+            attempt_logger=self.attempt_logger,
             tags=tags,
             output=self.context.stored_output,
             log=self.log,
@@ -202,16 +212,18 @@ class Execution(Struct, kw_only=True, eq=False):
 
     def _notify_failure(self, error: BaseException) -> None:
         if self.job_type.listener is not None:
-            self.job_type.listener.failed(self.context, describe(error), at=self.clock.now())
+            self.job_type.listener.failed(
+                self.context, failure_from_exception(error), at=self.clock.now()
+            )
 
     def _handle_unencodable_output(self, error: BaseException) -> e.AttemptOutputRefused:
         self.assignment.report_exception(error, is_final=True)
-        if self.assignment.counts:
+        if self.assignment.is_result_valid:
             self._notify_failure(error)
         log_text = self.log.text()
-        failure, job, now = describe(error), self.assignment.job, self._get_end_time()
+        failure, job, now = failure_from_exception(error), self.assignment.job, self._get_end_time()
         end = AttemptEnd(job, OutcomeKind.OUTPUT_REFUSED, self.started_at, now)
-        self.activity.failed(end, error, failure)
+        self.attempt_logger.failed(end, error, failure)
         return e.AttemptOutputRefused(
             lease_id=job.lease_id,
             started_at=self.started_at,
@@ -230,36 +242,36 @@ class Execution(Struct, kw_only=True, eq=False):
         job_type = self.job_type
         is_interruptible = job_type.is_async or job_type.timeout_mode is TimeoutMode.RAISE
         guard = (
-            Interruption(self.assignment.signals, clock=self.clock) if is_interruptible else None
+            InterruptGuard(self.assignment.signals, clock=self.clock) if is_interruptible else None
         )
         if self.handler is None:
             return self._invoke_job_function(self.context, guard)
         _current_invocation.set(lambda context: self._invoke_job_function(context, guard))
         return self.handler(self.context)
 
-    def _invoke_job_function(self, context: JobContext, guard: Interruption | None) -> object:
+    def _invoke_job_function(self, context: JobContext, guard: InterruptGuard | None) -> object:
         try:
             return self.job_type.invoke(self.call, context, guard)
         except BaseException as error:
-            if self.context.begun_steps is not None:
-                with as_current(self.context):
-                    self.context.begun_steps.after_error(error)
+            if self.context.started_steps is not None:
+                with set_current_context(self.context):
+                    self.context.started_steps.handle_job_error(error)
             raise
 
     async def _acall_through_middleware(self) -> object:
-        guard = Interruption(self.assignment.signals, clock=self.clock)
+        guard = InterruptGuard(self.assignment.signals, clock=self.clock)
         if self.handler is None:
             return await self._ainvoke_job_function(self.context, guard)
         _current_invocation.set(lambda context: self._ainvoke_job_function(context, guard))
         return await self.handler(self.context)
 
-    async def _ainvoke_job_function(self, context: JobContext, guard: Interruption) -> object:
+    async def _ainvoke_job_function(self, context: JobContext, guard: InterruptGuard) -> object:
         try:
             return await self.job_type.ainvoke(self.call, context, guard)
         except BaseException as error:
-            if self.context.begun_steps is not None:
-                with as_current(self.context):
-                    await self.context.begun_steps.aafter_error(error)
+            if self.context.started_steps is not None:
+                with set_current_context(self.context):
+                    await self.context.started_steps.ahandle_job_error(error)
             raise
 
 
@@ -290,7 +302,7 @@ def make_failure_event(
     decision: RetryDecision,
     started_at: datetime,
     now: datetime,
-    activity: AttemptLogger,
+    attempt_logger: AttemptLogger,
     tags: str | None = None,
     output: str | None = None,
     log: JobLog | None = None,
@@ -298,11 +310,11 @@ def make_failure_event(
 ) -> e.AttemptFailed:
     """Return the event for an attempt that ``error`` has ended, and log it."""
     log_text = log.text() if log else None  # before our own line about the failure
-    holds, invalid_hold = holds_of(error, job=job, now=now)
-    failure = describe(invalid_hold or error)
+    holds, invalid_hold = collect_limit_holds(error, job=job, now=now)
+    failure = failure_from_exception(invalid_hold or error)
     end = AttemptEnd(job, OutcomeKind.FAILED, started_at, now)
-    activity.failed(end, invalid_hold or error, failure, decision=decision)
-    activity.forget(error, on_loop=on_loop)
+    attempt_logger.failed(end, invalid_hold or error, failure, decision=decision)
+    attempt_logger.forget(error, on_loop=on_loop)
     return e.AttemptFailed(
         lease_id=job.lease_id,
         started_at=started_at,

@@ -36,10 +36,10 @@ from typing import Final, NoReturn, TypeVar
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.errors import JobTimedOut
 from backwave_django.core.signals import Cancelled
-from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.pumps.clock import Clock, SystemClock
-from backwave_django.pumps.event_loop.task_groups import find_tasks
-from backwave_django.pumps.exception_groups import signal_of
+from backwave_django.pumps.event_loop.task_groups import get_attempt_tasks
+from backwave_django.pumps.exception_groups import find_control_exception
 
 T = TypeVar("T")
 
@@ -49,12 +49,12 @@ _PENDING_EXCEPTION_CHECKS: Final = 20
 _threads_woken_by_signal: Final[set[int]] = set()
 
 
-class Interruption:
+class InterruptGuard:
     """Wraps the call of one job function, so that the pump's thread can interrupt it."""
 
     def __init__(
         self,
-        signals: Signals,
+        signals: AttemptSignals,
         error: type[BaseException] = JobTimedOut,
         *,
         clock: Clock | None = None,
@@ -98,7 +98,7 @@ class Interruption:
         try:
             if self._signals.cancel_reason is not None or self._signals.timed_out:
                 self._raise_timeout_or_cancelled()
-            self._signals.task, self._signals.tasks = task, find_tasks
+            self._signals.task, self._signals.tasks = task, get_attempt_tasks
             try:
                 return await call()
             except BaseException:
@@ -110,7 +110,7 @@ class Interruption:
                 self._raise_timeout_or_cancelled(error)
             raise
         except BaseExceptionGroup as group:
-            control_exception = signal_of(group, now=self._clock.now())
+            control_exception = find_control_exception(group, now=self._clock.now())
             if control_exception is None:
                 raise
             raise control_exception from control_exception.__cause__
@@ -153,7 +153,7 @@ class Interruption:
 
 
 def interrupt_system_calls() -> None:
-    """Let an ``Interruption`` stop a job that blocks the main thread, as in a sleep or a read.
+    """Let an ``InterruptGuard`` stop a job that blocks the main thread, as in a sleep or a read.
 
     This covers timeouts, and also Celery's ``revoke(terminate=True)``. Call it on the main thread.
     A signal then wakes that thread, which raises the interruption's exception in the job.

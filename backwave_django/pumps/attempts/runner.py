@@ -18,40 +18,54 @@ from asgiref.sync import sync_to_async
 from backwave_django import telemetry
 from backwave_django.core.driver import events as e
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.outcomes import OutcomeKind, Unroutable
+from backwave_django.core.lifecycle.outcomes import OutcomeKind, UnroutableReason
 from backwave_django.core.lifecycle.retries import Retry
-from backwave_django.jobs.declare.registry import AnyJobType, CannotRun, registry, route
-from backwave_django.jobs.runtime.carried import NoEntry, aapplied, applied
+from backwave_django.jobs.declare.registry import (
+    AnyJobType,
+    UnrunnableJob,
+    registry,
+    resolve_stored_job,
+)
+from backwave_django.jobs.runtime.carried import (
+    NoEntry,
+    aapply_carried_values,
+    apply_carried_values,
+)
 from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.context import JobContext
-from backwave_django.jobs.tags import CARRIED, OBSERVING, causes, causes_in
+from backwave_django.jobs.tags import (
+    CARRY_TAG_PREFIX,
+    OBSERVER_TAG_PREFIX,
+    causing_observers,
+    get_causing_observers,
+)
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner
 from backwave_django.pumps.attempts.checkpoints import LeasedCheckpoints
 from backwave_django.pumps.attempts.execution import (
-    Execution,
     Handler,
+    JobExecution,
     Middleware,
     apply_middleware,
     make_failure_event,
 )
-from backwave_django.pumps.attempts.refiling import missing_limits, refile
-from backwave_django.pumps.attempts.scope import Scopes, Services
+from backwave_django.pumps.attempts.limit_key_backfill import backfill_limit_keys, missing_limits
+from backwave_django.pumps.attempts.scope import AttemptScopes, AttemptServices
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 from backwave_django.pumps.joblog import JobLog, current_log
-from backwave_django.pumps.plans import config_with
+from backwave_django.pumps.plans import import_job_type_and_update_config
 from backwave_django.pumps.reporting.attempt_log import (
     AttemptEnd,
     AttemptLogger,
     AttemptObserver,
-    failure_fields,
-    kind_of,
+    failure_log_fields,
+    predict_outcome_kind,
 )
-from backwave_django.pumps.reporting.progress import ProgressBoard
-from backwave_django.pumps.reporting.tracebacks import describe
-from backwave_django.pumps.retries import decide, is_last
+from backwave_django.pumps.reporting.progress import ProgressBuffer
+from backwave_django.pumps.reporting.tracebacks import failure_from_exception
+from backwave_django.pumps.retries import decide_retry, is_final_timeout
 from backwave_django.pumps.sessions.backoff import current_signals
 
 logger = SafeLogger("backwave.job")
@@ -68,11 +82,11 @@ class AttemptRunner:
         self,
         *,
         clock: Clock,
-        scopes: Scopes,
-        progress: ProgressBoard,
+        scopes: AttemptScopes,
+        progress: ProgressBuffer,
         transactions: AtomicRunner,
         middleware: Sequence[Middleware] = (),
-        activity: AttemptLogger | None = None,
+        attempt_logger: AttemptLogger | None = None,
         observers: Sequence[AttemptObserver] = (),
         own_process: Callable[[Assignment], e.AttemptEnded | None] | None = None,
         new_sync_calls: Callable[[], SyncCallExecutor] | None = None,
@@ -82,8 +96,8 @@ class AttemptRunner:
         self._progress = progress
         self._atomic_runner = transactions
         self._handler = apply_middleware(middleware)
-        self.activity = activity or AttemptLogger()
-        self._observers: tuple[AttemptObserver, ...] = (self.activity, *observers)
+        self.attempt_logger = attempt_logger or AttemptLogger()
+        self._observers: tuple[AttemptObserver, ...] = (self.attempt_logger, *observers)
         self._own_process_runner = own_process
         # A sync middleware would return before the coroutine inside it has begun.
         is_async_capable = all(getattr(layer, "async_capable", False) for layer in middleware)
@@ -92,9 +106,9 @@ class AttemptRunner:
             apply_middleware(middleware, is_async=True) if is_async_capable else None
         )
 
-    def warm(self) -> None:
+    def prepare_worker_thread(self) -> None:
         """Set up the calling worker thread's connections and caches before its first attempt."""
-        self._scopes.warm()
+        self._scopes.prepare_worker_thread()
 
     def run(self, assignment: Assignment) -> e.AttemptEnded:
         """Run the attempt, notify the observers, and return how it ended. Raises nothing."""
@@ -102,7 +116,9 @@ class AttemptRunner:
             return ended
         job = assignment.job
         if job.wire_name in registry.limited and missing_limits(job.wire_name, job.limit_key):
-            is_backfilled = self._scopes.run(lambda _services: refile(assignment, self._clock))
+            is_backfilled = self._scopes.run(
+                lambda _services: backfill_limit_keys(assignment, self._clock)
+            )
             if is_backfilled:
                 return self._build_release_event(assignment)
         if "sentry_sdk" not in sys.modules:
@@ -113,12 +129,12 @@ class AttemptRunner:
     def _run_and_notify(self, assignment: Assignment) -> e.AttemptEnded:
         event = (
             None
-            if assignment.began is None
-            else self._run_in_own_process(assignment, assignment.began)
+            if assignment.start_timeout is None
+            else self._run_in_own_process(assignment, assignment.start_timeout)
         )
         observers = self._observers
         if event is None:
-            event = self._run(assignment)
+            event = self._run_on_this_thread(assignment)
         else:
             observers = observers[1:]  # the process of the attempt has logged it
         self._notify_ended_or_discarded(observers, assignment, event)
@@ -133,10 +149,12 @@ class AttemptRunner:
         if not telemetry.has_sentry():
             yield
             return
-        from backwave_django.pumps.reporting.sentry import watching  # noqa: PLC0415
+        from backwave_django.pumps.reporting.sentry import sentry_attempt_scope  # noqa: PLC0415
 
         job, now = assignment.job, self._clock.now()
-        with watching(job, now=now, pump_span=assignment.sentry_span) as assignment.sentry:
+        with sentry_attempt_scope(
+            job, now=now, pump_span=assignment.sentry_span
+        ) as assignment.sentry:
             yield
 
     def _load_job_type(self, assignment: Assignment) -> e.AttemptEnded | None:
@@ -150,7 +168,9 @@ class AttemptRunner:
         assert claim_config is not None, "see has_unknown_type"
         started_at = self._clock.now()
         try:
-            config = self._scopes.run(lambda _services: config_with(job.wire_name, claim_config))
+            config = self._scopes.run(
+                lambda _services: import_job_type_and_update_config(job.wire_name, claim_config)
+            )
         except BaseException as error:  # the module is the author's code
             with self._sentry_scope(assignment):
                 failure = self._fail_outside_job_function(assignment, error, started_at=started_at)
@@ -177,12 +197,12 @@ class AttemptRunner:
 
     async def arun(self, assignment: Assignment) -> e.AttemptEnded:
         """Run the attempt on the event loop, notify the observers, and return how it ended."""
-        self._scopes.warm_task()
+        self._scopes.prepare_async_context()
         job = assignment.job
         if job.wire_name in registry.limited and missing_limits(job.wire_name, job.limit_key):
             assert self._new_sync_calls is not None, "see runs_on_loop()"
             sync_calls = assignment.sync_calls = self._new_sync_calls()
-            call = partial(sync_to_async(refile), assignment, self._clock)
+            call = partial(sync_to_async(backfill_limit_keys), assignment, self._clock)
             if await self._scopes.arun(lambda _services: call(), sync_calls):
                 return self._build_release_event(assignment)
         if "sentry_sdk" not in sys.modules:
@@ -199,8 +219,8 @@ class AttemptRunner:
     def _notify_ended_or_discarded(
         self, observers: Sequence[AttemptObserver], assignment: Assignment, event: e.AttemptEnded
     ) -> None:
-        if assignment.counts or assignment.committing:
-            kind = kind_of(event, job=assignment.job, signals=assignment.signals)
+        if assignment.is_result_valid or assignment.committing:
+            kind = predict_outcome_kind(event, job=assignment.job, signals=assignment.signals)
             self._call_observers_ended(observers, assignment, kind, event)
         else:
             for observer in observers:
@@ -208,7 +228,7 @@ class AttemptRunner:
 
     def timed_out(self, assignment: Assignment) -> None:
         """Notify the observers that an attempt timed out, even if its function still runs."""
-        is_last_try = is_last(assignment.job)
+        is_last_try = is_final_timeout(assignment.job)
         # Behind a blocked event loop, an attempt can time out before it has begun.
         with nullcontext() if assignment.sentry else self._sentry_scope(assignment):
             self._call_observers_ended(
@@ -253,13 +273,13 @@ class AttemptRunner:
             start_timeout()
         return event
 
-    def _run(self, assignment: Assignment) -> e.AttemptEnded:
+    def _run_on_this_thread(self, assignment: Assignment) -> e.AttemptEnded:
         job = assignment.job
         started_at = assignment.began_at = self._clock.now()
         signals = assignment.signals
         if signals.stopping or signals.cancel_reason is not None:
             return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at)
-        run = self._run_with_carried_values if CARRIED in job.tags else self._run_in_scope
+        run = self._run_with_carried_values if CARRY_TAG_PREFIX in job.tags else self._run_in_scope
         try:
             return self._scopes.run(partial(run, assignment, started_at=started_at))
         except BaseException as error:
@@ -274,7 +294,9 @@ class AttemptRunner:
         if signals.stopping or signals.cancel_reason is not None:
             return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at)
         sync_calls = assignment.sync_calls = self._new_sync_calls()
-        run = self._arun_with_carried_values if CARRIED in job.tags else self._arun_in_scope
+        run = (
+            self._arun_with_carried_values if CARRY_TAG_PREFIX in job.tags else self._arun_in_scope
+        )
         try:
             return await self._scopes.arun(
                 lambda services: run(assignment, services, started_at=started_at), sync_calls
@@ -291,7 +313,7 @@ class AttemptRunner:
         try:
             failure = self._fail_outside_job_function(assignment, error, started_at=started_at)
             job, message = assignment.job, "job %s: could not set up or clean up its attempt"
-            fields = failure_fields(job, pump=self.activity.pump, is_final=True)
+            fields = failure_log_fields(job, pump=self.attempt_logger.pump, is_final=True)
             logger.error(message, job.job_id, exc_info=error, extra=fields)
         except BaseException:  # inspecting the exception raises another one
             placeholder = RuntimeError("the job function raised an exception that cannot be shown")
@@ -299,23 +321,23 @@ class AttemptRunner:
         return failure
 
     def _run_with_carried_values(
-        self, assignment: Assignment, services: Services, *, started_at: datetime
+        self, assignment: Assignment, services: AttemptServices, *, started_at: datetime
     ) -> e.AttemptEnded:
         """Set the job's ``CARRY`` values, such as its tenant, and run the attempt."""
         with ExitStack() as stack:
             try:
-                stack.enter_context(applied(assignment.job.tags))
+                stack.enter_context(apply_carried_values(assignment.job.tags))
             except Exception as error:
                 return self._handle_carried_values_error(assignment, error, started_at=started_at)
             stack.callback(services.close)
             return self._run_in_scope(assignment, services, started_at=started_at)
 
     async def _arun_with_carried_values(
-        self, assignment: Assignment, services: Services, *, started_at: datetime
+        self, assignment: Assignment, services: AttemptServices, *, started_at: datetime
     ) -> e.AttemptEnded:
         async with AsyncExitStack() as stack:
             try:
-                await stack.enter_async_context(aapplied(assignment.job.tags))
+                await stack.enter_async_context(aapply_carried_values(assignment.job.tags))
             except Exception as error:
                 return self._handle_carried_values_error(assignment, error, started_at=started_at)
             stack.push_async_callback(services.aclose)
@@ -330,28 +352,28 @@ class AttemptRunner:
         return e.AttemptUnroutable(  # Another pump may have the entry.
             lease_id=assignment.job.lease_id,
             started_at=started_at,
-            reason=Unroutable.ARGUMENTS,
-            failure=describe(error),
+            reason=UnroutableReason.ARGUMENTS,
+            failure=failure_from_exception(error),
         )
 
     def _run_in_scope(
-        self, assignment: Assignment, services: Services, *, started_at: datetime
+        self, assignment: Assignment, services: AttemptServices, *, started_at: datetime
     ) -> e.AttemptEnded:
         execution = self._prepare_execution(
             assignment, services, self._handler, started_at=started_at
         )
-        if not isinstance(execution, Execution):
+        if not isinstance(execution, JobExecution):
             return execution
         if execution.job_type.atomic:
             ended = self._atomic_runner.run(assignment, execution.run, failed=execution.on_error)
         else:
             ended = execution.run()
-        if execution.job_type.listener is not None and isinstance(ended, e.SUCCESSES):
+        if execution.job_type.listener is not None and isinstance(ended, e.SUCCESS_EVENTS):
             execution.notify_success()
         return ended
 
     async def _arun_in_scope(
-        self, assignment: Assignment, services: Services, *, started_at: datetime
+        self, assignment: Assignment, services: AttemptServices, *, started_at: datetime
     ) -> e.AttemptEnded:
         job_type = registry.declared(assignment.job.wire_name)
         prepare = partial(
@@ -365,37 +387,37 @@ class AttemptRunner:
             execution = prepare()
         else:
             execution = await sync_to_async(prepare)()  # an upcast may use the database
-        if not isinstance(execution, Execution):
+        if not isinstance(execution, JobExecution):
             return execution
         return await execution.arun()
 
     def _prepare_execution(
         self,
         assignment: Assignment,
-        services: Services,
+        services: AttemptServices,
         handler: Handler | None,
         *,
         started_at: datetime,
-    ) -> Execution | e.AttemptReported:
+    ) -> JobExecution | e.ReportableAttemptEnd:
         """Return the job function's call, ready to run, or an end event if it cannot start."""
         job = assignment.job
         for observer in self._observers:
             observer.began(job)
-        log = JobLog(job, pump=self.activity.pump, board=self._progress)
+        log = JobLog(job, pump=self.attempt_logger.pump, progress_buffer=self._progress)
         current_log.set(log)
         current_signals.set(assignment.signals)
-        if OBSERVING in job.tags:
-            causes.set(causes_in(job.wire_name, job.tags))
+        if OBSERVER_TAG_PREFIX in job.tags:
+            causing_observers.set(get_causing_observers(job.wire_name, job.tags))
         try:
-            resolved = route(job.wire_name, job.payload, job.payload_version)
+            resolved = resolve_stored_job(job.wire_name, job.payload, job.payload_version)
         except BaseException as error:  # an upcast is the author's code
             return self._fail_outside_job_function(
                 assignment, error, started_at=started_at, log=log
             )
-        if isinstance(resolved, CannotRun):
+        if isinstance(resolved, UnrunnableJob):
             return _make_unroutable_event(job, resolved, started_at=started_at)
         job_type, call = resolved
-        return Execution(
+        return JobExecution(
             assignment=assignment,
             job_type=job_type,
             call=call,
@@ -404,11 +426,11 @@ class AttemptRunner:
             clock=self._clock,
             started_at=started_at,
             log=log,
-            activity=self.activity,
+            attempt_logger=self.attempt_logger,
         )
 
     def _build_job_context(
-        self, assignment: Assignment, services: Services, job_type: AnyJobType
+        self, assignment: Assignment, services: AttemptServices, job_type: AnyJobType
     ) -> JobContext:
         job = assignment.job
 
@@ -416,7 +438,7 @@ class AttemptRunner:
             return Checkpoints(
                 LeasedCheckpoints(assignment, self._atomic_runner),
                 assignment.signals,
-                setbacks=job.setbacks,
+                failure_counts=job.failure_counts,
                 version=job_type.version,
                 upcast=job_type.position_from,
             )
@@ -435,7 +457,7 @@ class AttemptRunner:
         )
 
     def _get_remaining_lease_time(self, assignment: Assignment) -> timedelta:
-        if assignment.void:
+        if assignment.has_lost_lease:
             return timedelta(0)
         until = assignment.renewed_until or assignment.job.expires_at
         return max(until - self._clock.now(), timedelta(0))
@@ -450,7 +472,7 @@ class AttemptRunner:
     ) -> e.AttemptFailed:
         """Return the event for an attempt that failed before its job function was called."""
         job, now = assignment.job, max(self._clock.now(), started_at)
-        decision = decide(error, job=job, job_type=None, now=now)
+        decision = decide_retry(error, job=job, job_type=None, now=now)
         assignment.report_exception(error, is_final=decision.final)
         return make_failure_event(
             error,
@@ -458,16 +480,16 @@ class AttemptRunner:
             decision=decision,
             started_at=started_at,
             now=now,
-            activity=self.activity,
+            attempt_logger=self.attempt_logger,
             log=log,
         )
 
 
 def _make_unroutable_event(
-    job: LeasedJob, unrunnable: CannotRun, *, started_at: datetime
+    job: LeasedJob, unrunnable: UnrunnableJob, *, started_at: datetime
 ) -> e.AttemptUnroutable | e.AttemptUndecodable:
     """Return the event for a job whose type, version or payload this process cannot read."""
-    reason, failure = unrunnable.reason, describe(unrunnable.error)
+    reason, failure = unrunnable.reason, failure_from_exception(unrunnable.error)
     if reason is None:
         return e.AttemptUndecodable(lease_id=job.lease_id, started_at=started_at, failure=failure)
     return e.AttemptUnroutable(

@@ -23,10 +23,10 @@ from django.core.cache.backends.redis import RedisCache
 from django.utils.module_loading import import_string
 
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.attempts.environment import Environment
+from backwave_django.pumps.attempts.environment import InheritedEnvironment
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 from backwave_django.pumps.event_loop.task_groups import cancel_leftover_tasks
-from backwave_django.pumps.forks import end_if_forked
+from backwave_django.pumps.forks import exit_if_forked
 from backwave_django.pumps.sessions.connections import AttemptConnections
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ T = TypeVar("T")
 logger = SafeLogger("backwave.job")
 
 
-class Services:
+class AttemptServices:
     """The ``svcs`` container with one attempt's injected services, created at first use."""
 
     def __init__(self, new_container: Callable[[], svcs.Container]) -> None:
@@ -70,7 +70,7 @@ class Services:
             logger.exception("could not close a service")
 
 
-class Scopes:
+class AttemptScopes:
     """Gives each attempt its own context variables, services and database connections.
 
     All workers of a pump share this object. ``new_container`` is called in attempts that use
@@ -82,17 +82,17 @@ class Scopes:
         *,
         new_container: Callable[[], svcs.Container],
         connections: AttemptConnections | None,
-        environment: Environment | None = None,
+        environment: InheritedEnvironment | None = None,
     ) -> None:
-        self._environment = environment or Environment()
+        self._environment = environment or InheritedEnvironment()
         self._new_container = new_container
         self._connections = connections
         self._pid = os.getpid()
         # Most cache backends have nothing to close, and checking takes as long as a short job.
-        self._closes_caches = True
+        self._should_close_caches = True
         self._shared_caches: dict[str, BaseCache] | None = None
 
-    def warm(self) -> None:
+    def prepare_worker_thread(self) -> None:
         """Prepare the calling thread's connections and cache clients for the attempts it runs.
 
         Each attempt starts from a copy of the thread's context variables, which hold the cache
@@ -106,9 +106,9 @@ class Scopes:
                 caches[alias]
             except Exception:  # jobs that do not use this cache must still run
                 logger.warning("could not open cache %r", alias, exc_info=True)
-        self._closes_caches = _has_caches_to_close()
+        self._should_close_caches = _has_caches_to_close()
 
-    def warm_task(self) -> None:
+    def prepare_async_context(self) -> None:
         """Prepare the context of an async attempt, which starts empty."""
         self._environment.enter()
         if self._shared_caches is None:
@@ -116,7 +116,7 @@ class Scopes:
         for alias, client in self._shared_caches.items():
             caches[alias] = client
 
-    def run(self, call: Callable[[Services], T]) -> T:
+    def run(self, call: Callable[[AttemptServices], T]) -> T:
         """Return the result of ``call``, run with its own context variables and services.
 
         The services and database connections are closed when ``call`` returns or raises.
@@ -124,19 +124,19 @@ class Scopes:
         return copy_context().run(self._call_and_clean_up, call)
 
     async def arun(
-        self, call: Callable[[Services], Awaitable[T]], sync_calls: SyncCallExecutor
+        self, call: Callable[[AttemptServices], Awaitable[T]], sync_calls: SyncCallExecutor
     ) -> T:
         """Await ``call`` with its own services, close them, and return the result.
 
         ``sync_calls`` runs the attempt's synchronous calls. Any asyncio tasks that the job function
         leaves behind are cancelled.
         """
-        await sync_calls.serve_task()
-        services = Services(self._new_container)
+        await sync_calls.bind_to_current_task()
+        services = AttemptServices(self._new_container)
         try:
             return await call(services)
         finally:
-            end_if_forked(self._pid)
+            exit_if_forked(self._pid)
             try:
                 await services.aclose()
                 await cancel_leftover_tasks()
@@ -145,19 +145,19 @@ class Scopes:
             finally:
                 await sync_calls.end()
 
-    def _call_and_clean_up(self, call: Callable[[Services], T]) -> T:
+    def _call_and_clean_up(self, call: Callable[[AttemptServices], T]) -> T:
         # The decimal context is mutable, and all copies of the thread's variables would share it.
         decimal.setcontext(decimal.getcontext().copy())
-        services = Services(self._new_container)
+        services = AttemptServices(self._new_container)
         try:
             return call(services)
         finally:
-            end_if_forked(self._pid)
+            exit_if_forked(self._pid)
             # A failure to close does not change the outcome.
             services.close()
             if self._connections is not None:
                 self._connections.end_attempt()
-            if self._closes_caches:
+            if self._should_close_caches:
                 _close_caches()
 
 

@@ -15,30 +15,30 @@ from backwave_django.jobs.runtime import services
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner
-from backwave_django.pumps.attempts.environment import Environment
+from backwave_django.pumps.attempts.environment import InheritedEnvironment
 from backwave_django.pumps.attempts.execution import Middleware
 from backwave_django.pumps.attempts.runner import AttemptRunner
-from backwave_django.pumps.attempts.scope import Scopes
+from backwave_django.pumps.attempts.scope import AttemptScopes
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 from backwave_django.pumps.reporting.attempt_log import AttemptLogger, AttemptObserver
-from backwave_django.pumps.reporting.progress import ProgressBoard
+from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.sessions.connections import AttemptConnections
 from backwave_django.store.opening import default_store
 
 logger = SafeLogger("backwave.pump")
 
 
-def make_attempts(
+def build_attempt_runner(
     group: GroupSettings,
     *,
     config: Config,
     clock: SystemClock,
-    progress: ProgressBoard,
+    progress: ProgressBuffer,
     connections: AttemptConnections,
-    environment: Environment,
+    environment: InheritedEnvironment,
     middleware: Sequence[Middleware],
-    activity: AttemptLogger | None = None,
+    attempt_logger: AttemptLogger | None = None,
     observers: Sequence[AttemptObserver] = (),
     own_process: Callable[[Assignment], AttemptEnded | None] | None = None,
     new_sync_calls: Callable[[], SyncCallExecutor] | None = None,
@@ -46,7 +46,7 @@ def make_attempts(
     """Return the runner for the attempts of a group in this process."""
     return AttemptRunner(
         clock=clock,
-        scopes=Scopes(
+        scopes=AttemptScopes(
             new_container=services.new_container, connections=connections, environment=environment
         ),
         progress=progress,
@@ -57,7 +57,7 @@ def make_attempts(
             max_wait=group.lease_duration / 6,
         ),
         middleware=middleware,
-        activity=activity,
+        attempt_logger=attempt_logger,
         observers=observers,
         own_process=own_process,
         new_sync_calls=new_sync_calls,

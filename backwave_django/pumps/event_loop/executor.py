@@ -21,8 +21,8 @@ from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.event_loop.task_groups import is_in_job_task
-from backwave_django.pumps.forks import end_if_forked
-from backwave_django.store.sql.connecting import log_fallback
+from backwave_django.pumps.forks import exit_if_forked
+from backwave_django.store.sql.connecting import log_changed_interface_once
 
 logger = SafeLogger("backwave.pump")
 P = ParamSpec("P")
@@ -38,15 +38,15 @@ _WARNING_INTERVAL_SECONDS: Final = 60.0
 class _ThreadProvider(Protocol):
     """The methods of ``SyncCallThreads`` that tests replace, to stay on the test's thread."""
 
-    def ask(self, sync_calls: SyncCallExecutor) -> None: ...
+    def request_thread(self, sync_calls: SyncCallExecutor) -> None: ...
     def replace(self, sync_calls: SyncCallExecutor) -> None: ...
 
 
 class _MovableConnections(Protocol):
     """The methods of ``AsyncAttemptConnections`` that tests replace, to keep their connection."""
 
-    def arrive(self) -> None: ...
-    def leave(self) -> bool: ...
+    def attach_to_thread(self) -> None: ...
+    def try_detach_from_thread(self) -> bool: ...
     def end(self) -> None: ...
 
 
@@ -66,7 +66,7 @@ class SyncCallThreads:
         self._started_count = 0
         self._warned_at = -_WARNING_INTERVAL_SECONDS
 
-    def ask(self, sync_calls: SyncCallExecutor) -> None:
+    def request_thread(self, sync_calls: SyncCallExecutor) -> None:
         """Queue an async attempt, so that a thread runs its next synchronous call."""
         with self._condition:
             self._waiting.append((time.perf_counter(), sync_calls))
@@ -100,7 +100,7 @@ class SyncCallThreads:
             sync_calls.run()
             with self._condition:
                 sync_calls.has_thread = False
-                if sync_calls.has_more():
+                if sync_calls.has_queued_calls():
                     self._waiting.append((time.perf_counter(), sync_calls))
                 if sync_calls.is_replaced:
                     sync_calls.is_replaced = False
@@ -156,7 +156,7 @@ class SyncCallExecutor(Executor):
         self.has_thread = False
         self.is_replaced = False
 
-    async def serve_task(self) -> None:
+    async def bind_to_current_task(self) -> None:
         """Route ``sync_to_async`` calls of the running task and its children to this executor.
 
         asgiref looks executors up by a context object, to which it keeps only a weak reference. The
@@ -168,7 +168,9 @@ class SyncCallExecutor(Executor):
             SyncToAsync.thread_sensitive_context.set(context)
         except AttributeError:
             # Only recent releases have this argument. The context ends with the task.
-            log_fallback("asgiref's SyncToAsync", "async jobs use ThreadSensitiveContext(executor)")
+            log_changed_interface_once(
+                "asgiref's SyncToAsync", "async jobs use ThreadSensitiveContext(executor)"
+            )
             await ThreadSensitiveContext(executor=self).__aenter__()  # type: ignore[no-untyped-call]  # asgiref's
 
     def submit(self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
@@ -183,7 +185,7 @@ class SyncCallExecutor(Executor):
             self._calls.put((future, partial(call, *args, **kwargs)))
             was_requested, self._is_thread_requested = self._is_thread_requested, True
         if not was_requested:
-            self._threads.ask(self)
+            self._threads.request_thread(self)
         return future
 
     def replace(self) -> None:
@@ -192,13 +194,13 @@ class SyncCallExecutor(Executor):
 
     def run(self) -> None:
         """Run the next queued call here, and more while a transaction or cursor is open."""
-        self._connections.arrive()
+        self._connections.attach_to_thread()
         while True:
             _run_call_into_future(*self._calls.get(), pid=self._pid)
-            if self._connections.leave():
+            if self._connections.try_detach_from_thread():
                 return
 
-    def has_more(self) -> bool:
+    def has_queued_calls(self) -> bool:
         """Return whether a call is queued.
 
         If none is, the next ``submit`` requests a thread.
@@ -233,7 +235,7 @@ def _run_call_into_future(future: Future[Any], call: Callable[[], Any], *, pid: 
         try:
             result = call()
         finally:
-            end_if_forked(pid)
+            exit_if_forked(pid)
     except BaseException as error:  # every exception goes to the caller
         future.set_exception(error)
         del future  # the exception refers to the future through this frame

@@ -63,7 +63,7 @@ class EventLoop:
 
         ``failed`` gets the error if a task cannot start, raises, or is cancelled before it starts.
         """
-        self._loop.call_soon_threadsafe(self._begin, attempts, failed or _raise)
+        self._loop.call_soon_threadsafe(self._create_attempt_tasks, attempts, failed or _raise)
 
     @property
     def blocked_for(self) -> float:
@@ -96,7 +96,7 @@ class EventLoop:
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join(_CLOSE_TIMEOUT_SECONDS)
 
-    def _begin(
+    def _create_attempt_tasks(
         self, attempts: _AttemptCoroutines, failed: Callable[[BaseException], object]
     ) -> None:
         try:

@@ -9,9 +9,9 @@ from typing import Any, Final
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.runtime.libraries import is_library_file, package_of
+from backwave_django.jobs.runtime.libraries import get_top_level_package, is_library_file
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.reporting.attempt_log import fields_of
+from backwave_django.pumps.reporting.attempt_log import job_log_fields
 
 logger = SafeLogger("backwave.job")
 
@@ -47,7 +47,7 @@ class AttemptTasks:
 
     def log(self, level: int, message: str, *values: object) -> None:
         """Log a line about the job that begins with its ID and wire name."""
-        job, fields = self.job, fields_of(self.job, pump=self._pump)
+        job, fields = self.job, job_log_fields(self.job, pump=self._pump)
         template = f"job %s (%s) {message}"
         logger.log(level, template, job.job_id, job.wire_name, *values, extra=fields)
 
@@ -80,7 +80,7 @@ async def cancel_leftover_tasks() -> None:
         await tasks_of_attempt.end()
 
 
-def find_tasks() -> set[asyncio.Task[Any]]:
+def get_attempt_tasks() -> set[asyncio.Task[Any]]:
     """Return the tasks of the running attempt: all tasks, if it has an event loop to itself."""
     tasks_of_attempt = _attempt_tasks.get()
     return asyncio.all_tasks() if tasks_of_attempt is None else tasks_of_attempt.all()
@@ -119,10 +119,16 @@ def make_task(
 def _is_started_by_library(job: LeasedJob) -> bool:
     """Return whether an installed library, not the job's package, is creating an asyncio task."""
     frame = sys._getframe(2)  # noqa: SLF001 - documented
-    while frame.f_back is not None and package_of(frame.f_globals.get("__name__")) == "asyncio":
+    while (
+        frame.f_back is not None
+        and get_top_level_package(frame.f_globals.get("__name__")) == "asyncio"
+    ):
         frame = frame.f_back
     if not is_library_file(frame.f_code.co_filename):
         return False
     job_type = registry.declared(job.wire_name)
-    non_library_packages = (package_of(__name__), job_type and package_of(job_type.module))
-    return package_of(frame.f_globals.get("__name__")) not in non_library_packages
+    non_library_packages = (
+        get_top_level_package(__name__),
+        job_type and get_top_level_package(job_type.module),
+    )
+    return get_top_level_package(frame.f_globals.get("__name__")) not in non_library_packages

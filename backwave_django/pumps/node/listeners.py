@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from django.db import connections
 
-from backwave_django.core.texts import without_passwords
+from backwave_django.core.strings import mask_passwords
 from backwave_django.jobs.ids import new_id
 from backwave_django.logs import SafeLogger
 from backwave_django.store.backends.postgresql.database import PostgreSQL
-from backwave_django.store.hints import CHANNEL, Hint, decode, is_probe, probe
+from backwave_django.store.hints import CHANNEL, Hint, build_probe_payload, decode_hint, is_probe
 from backwave_django.store.sql.faults import database_errors
 
 if TYPE_CHECKING:
@@ -29,14 +29,14 @@ logger = SafeLogger("backwave.pump")
 
 FIRST_BACKOFF_SECONDS: Final = 0.5
 MAX_BACKOFF_SECONDS: Final = 5.0
-WATCH_SECONDS: Final = 0.05
+FILE_POLL_INTERVAL_SECONDS: Final = 0.05
 #: How long a connection may be silent before the listener checks that it is to the primary.
-SILENCE_SECONDS: Final = 10.0
+PRIMARY_CHECK_AFTER_SECONDS: Final = 10.0
 #: How long a notification from this process to itself may take. It usually takes 1 ms.
-PROBE_SECONDS: Final = 5.0
+PROBE_TIMEOUT_SECONDS: Final = 5.0
 #: How long a process leaves a notification unread while all its pumps back off. Each listener
 #: wakes for each job, and would otherwise take the machine's cores from the pump that claims it.
-REST_SECONDS: Final = 0.01
+BACKOFF_READ_DELAY_SECONDS: Final = 0.01
 #: After a network outage, TCP retries slowly, which delays new notifications. So a listener
 #: reconnects early.
 _FAST_KEEPALIVES: Final = {
@@ -62,10 +62,10 @@ class PostgresListener:
         using: str,
         direct: str | None = None,
         url: str | None = None,
-        is_resting: Callable[[], bool] = lambda: False,
+        is_backing_off: Callable[[], bool] = lambda: False,
     ) -> None:
         self._url = url
-        self._is_backing_off = is_resting
+        self._is_backing_off = is_backing_off
         self._using = using
         #: The alias to listen on: the same database, without a pooler in between.
         self._listen_alias = direct or using
@@ -103,7 +103,7 @@ class PostgresListener:
                 except database_errors() as error:
                     if not is_disconnected:
                         message = "lost the connection for wake-up notifications, reconnecting: %s"
-                        logger.warning(message, without_passwords(str(error)))
+                        logger.warning(message, mask_passwords(str(error)))
                     is_disconnected = True
                     self._closed.wait(backoff)
                     backoff = min(backoff * 2, MAX_BACKOFF_SECONDS)
@@ -129,15 +129,17 @@ class PostgresListener:
             encoding = connection.info.encoding
             while not self._closed.is_set():
                 if not selector.select(
-                    SILENCE_SECONDS if self._is_delivery_checked else PROBE_SECONDS
+                    PRIMARY_CHECK_AFTER_SECONDS
+                    if self._is_delivery_checked
+                    else PROBE_TIMEOUT_SECONDS
                 ):
                     self._on_silence(connection)
                 if self._is_backing_off():
-                    self._closed.wait(REST_SECONDS)
+                    self._closed.wait(BACKOFF_READ_DELAY_SECONDS)
                 for payload in self._read_payloads(connection, encoding):
                     self._is_delivery_checked = True
                     if not is_probe(payload):
-                        on_hint(decode(payload))
+                        on_hint(decode_hint(payload))
 
     def _read_payloads(self, connection: psycopg.Connection[Any], encoding: str) -> Iterator[str]:
         """Yield the payloads of the notifications that have arrived.
@@ -171,13 +173,16 @@ class PostgresListener:
         """
         # This import is late, because a project on SQLite has no psycopg.
         from backwave_django.store.backends.postgresql.connection import (  # noqa: PLC0415
-            ENDS_WHEN_CUT,
+            SERVER_KEEPALIVE_SETTINGS,
             is_behind_pooler,
         )
 
         connection = _connect(self._listen_alias, url=self._url)
         try:
-            parameters = {**ENDS_WHEN_CUT, "application_name": f"backwave:hints:{os.getpid()}"}
+            parameters = {
+                **SERVER_KEEPALIVE_SETTINGS,
+                "application_name": f"backwave:hints:{os.getpid()}",
+            }
             settings = [f"SET {name} = '{value}'" for name, value in parameters.items()]
             if is_behind_pooler(connection):
                 self._require_session_mode(connection)
@@ -194,12 +199,12 @@ class PostgresListener:
 
         Raises ``_SessionSharedByPooler`` otherwise.
         """
-        from backwave_django.store.backends.postgresql.connection import keeps_session  # noqa: PLC0415
+        from backwave_django.store.backends.postgresql.connection import has_dedicated_session  # noqa: PLC0415
 
         if not self._is_configured_as_direct:
             raise _SessionSharedByPooler
         with _connect(self._listen_alias, url=self._url) as other:
-            if not keeps_session(connection, other=other):
+            if not has_dedicated_session(connection, other=other):
                 raise _SessionSharedByPooler
 
     def _send_probe(self) -> bool:
@@ -209,13 +214,15 @@ class PostgresListener:
         """
         try:
             with _connect(self._using) as connection:
-                connection.execute("SELECT pg_notify(%s, %s)", [CHANNEL, probe(new_id().hex)])
+                connection.execute(
+                    "SELECT pg_notify(%s, %s)", [CHANNEL, build_probe_payload(new_id().hex)]
+                )
         except database_errors():  # the pumps will log the same error
             return False
         return True
 
 
-class FileWatch:
+class SqliteFileWatcher:
     """Detects other connections' writes to a SQLite file, by polling ``data_version``."""
 
     def __init__(self, path: Path) -> None:
@@ -223,7 +230,7 @@ class FileWatch:
         self._closed = threading.Event()
 
     @classmethod
-    def of(cls, *, using: str) -> Self | None:
+    def for_database(cls, *, using: str) -> Self | None:
         """Return a watch for the database ``using``, or ``None`` if it is not a file."""
         path = Path(str(connections[using].settings_dict["NAME"]))
         return cls(path) if path.is_file() else None
@@ -237,7 +244,7 @@ class FileWatch:
         connection = sqlite3.connect(self._path, isolation_level=None, timeout=0)
         try:
             last_version = None  # A pump may have polled before the first check.
-            while not self._closed.wait(WATCH_SECONDS):
+            while not self._closed.wait(FILE_POLL_INTERVAL_SECONDS):
                 version = _read_data_version(connection)
                 if version is not None and version != last_version:
                     last_version = version

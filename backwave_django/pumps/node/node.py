@@ -13,28 +13,34 @@ from django.conf import settings
 from django.db import connections
 from django.db.utils import Error as DatabaseError
 
-from backwave_django.alerting import checking
+from backwave_django.alerting import checking_alerts_in_background
 from backwave_django.compat import private_apis
 from backwave_django.compat.health_file import HealthFile
 from backwave_django.conf import Config, GroupSettings, get_config
 from backwave_django.core.driver.events import DeadPumpsFound, LostJobsFound
 from backwave_django.core.errors import ConfigurationError, StoreError
-from backwave_django.jobs.declare.registry import Notice, registry
+from backwave_django.jobs.declare.registry import ShutdownNotifier, registry
 from backwave_django.jobs.runtime import services
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.attempts.environment import Environment
-from backwave_django.pumps.attempts.setup import import_urls, load_middleware, make_attempts
+from backwave_django.pumps.attempts.environment import InheritedEnvironment
+from backwave_django.pumps.attempts.setup import build_attempt_runner, import_urls, load_middleware
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor, SyncCallThreads
 from backwave_django.pumps.event_loop.loops import EventLoops
 from backwave_django.pumps.forks import default_sigterm_in_forks
-from backwave_django.pumps.identity import memory_bytes, this_process
-from backwave_django.pumps.joblog import keep_log_lines
+from backwave_django.pumps.identity import get_process_identity, memory_bytes
+from backwave_django.pumps.joblog import install_job_log_capture
 from backwave_django.pumps.node.notifications import forwarding_hints
-from backwave_django.pumps.node.restarts import Restarts
-from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED, HALTED, Shutdown, StopSignals
-from backwave_django.pumps.node.systemd import Manager, ServiceManager
-from backwave_django.pumps.own_process.client import OwnProcesses
+from backwave_django.pumps.node.restarts import RestartBackoff
+from backwave_django.pumps.node.shutdown import (
+    EXIT_DRAINED,
+    EXIT_HALTED,
+    EXIT_JOBS_ABANDONED,
+    GracefulShutdown,
+    StopSignals,
+)
+from backwave_django.pumps.node.systemd import StatusReporter, SystemdNotifier
+from backwave_django.pumps.own_process.client import OwnProcessRunner
 from backwave_django.pumps.plans import NodePlan, driver_config, pump_info
 from backwave_django.pumps.pump.dead_pumps import dead_pumps, has_lost_jobs
 from backwave_django.pumps.pump.inbox import Inbox
@@ -44,21 +50,21 @@ from backwave_django.pumps.pump.store_client import PumpStore
 from backwave_django.pumps.pump.workers import Workers
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger, AttemptObserver
 from backwave_django.pumps.reporting.counts import AttemptCounter
-from backwave_django.pumps.reporting.progress import ProgressBoard
-from backwave_django.pumps.reporting.tracing import Tracing
+from backwave_django.pumps.reporting.progress import ProgressBuffer
+from backwave_django.pumps.reporting.tracing import TracingObserver
 from backwave_django.pumps.sessions.async_connections import AsyncAttemptConnections
 from backwave_django.pumps.sessions.connections import AttemptConnections
-from backwave_django.pumps.sessions.pool import Sessions
-from backwave_django.pumps.sessions.threads import close_with_threads
+from backwave_django.pumps.sessions.pool import SessionPools
+from backwave_django.pumps.sessions.threads import close_connections_on_thread_exit
 from backwave_django.store import default_store
-from backwave_django.store.declared_schedules import sync_at_start
+from backwave_django.store.declared_schedules import sync_schedules_at_pump_start
 from backwave_django.store.opening import open_pump_store, with_observers
 
 logger = SafeLogger("backwave.pump")
 
 #: How often pumps may halt within a time before their process ends.
 MAX_HALTS: Final = 5
-WINDOW_SECONDS: Final = 600.0
+HALT_WINDOW_SECONDS: Final = 600.0
 #: How often the main thread checks its pumps when nothing happens.
 _POLL_INTERVAL_SECONDS: Final = 1.0
 _JOIN_TIMEOUT_SECONDS: Final = 5.0
@@ -76,8 +82,8 @@ class Node:
         plan: NodePlan,
         *,
         config: Config,
-        own_processes: OwnProcesses | None = None,
-        manager: Manager | None = None,
+        own_processes: OwnProcessRunner | None = None,
+        manager: StatusReporter | None = None,
         main_thread: MainThread | None = None,
     ) -> None:
         import_urls()
@@ -85,11 +91,11 @@ class Node:
         self._config = config
         self._own_processes = own_processes
         self._main_thread = main_thread
-        self._identity = this_process()
+        self._identity = get_process_identity()
         self._ended_pumps: SimpleQueue[Pump] = SimpleQueue()
-        self._sessions = Sessions()
+        self._sessions = SessionPools()
         self._loops = EventLoops()
-        self._environment = Environment()
+        self._environment = InheritedEnvironment()
         self._middleware = load_middleware(config.middleware)
         first_pump = (plan.groups[0], 1)
         self._pump_factories = [
@@ -99,13 +105,15 @@ class Node:
         ]
         #: The current pumps. A restart after a halt puts a new ``Pump`` at the same index.
         self.pumps: list[Pump] = [build() for build in self._pump_factories]
-        self._restart_backoff = Restarts(maximum=MAX_HALTS, window_seconds=WINDOW_SECONDS)
+        self._restart_backoff = RestartBackoff(
+            maximum=MAX_HALTS, window_seconds=HALT_WINDOW_SECONDS
+        )
         self._scheduled_restarts: list[tuple[float, Pump]] = []
         self._has_halted_too_often = self._is_retiring = self._ends_when_idle = False
         self._clock = SystemClock()
         self._health_file = plan.health_file and HealthFile(plan.health_file)
-        self._manager = manager or ServiceManager()
-        self._shutdown = Shutdown(self.pumps, clock=self._clock)
+        self._manager = manager or SystemdNotifier()
+        self._shutdown = GracefulShutdown(self.pumps, clock=self._clock)
         #: Asks all pumps to finish their running jobs and stop. Safe in a signal handler.
         self.drain = self._shutdown.begin
 
@@ -114,19 +122,21 @@ class Node:
 
         With ``ends_process``, later signals are ignored, because the caller exits with this code.
         """
-        private_apis.log_missing()
-        keep_log_lines()
-        close_with_threads()
+        private_apis.log_missing_apis()
+        install_job_log_capture()
+        close_connections_on_thread_exit()
         if self._plan.finds_dead_pumps:
             self._find_dead_pumps()
         worker_context = registry.running(is_main=self._plan.prefork is None)
         on_repeat = None if self._plan.prefork is None else self.drain  # The supervisor decides.
         with default_sigterm_in_forks(), worker_context as announce_shutdown, ExitStack() as stack:
-            signals = StopSignals(first=self.drain, again=on_repeat, ends_process=ends_process)
+            signals = StopSignals(
+                on_first=self.drain, on_repeat=on_repeat, ends_process=ends_process
+            )
             stack.enter_context(signals)
             self._environment.capture()
             self._start_hint_and_alert_threads(stack)
-            self._manager.alive()  # The first job may freeze this process.
+            self._manager.report_alive()  # The first job may freeze this process.
             for pump in self.pumps:
                 pump.start()
             remaining = set(self.pumps)
@@ -146,13 +156,13 @@ class Node:
                 self._own_processes.close()
         return self._exit_code(has_stuck_pumps=bool(remaining))
 
-    def _supervise_pumps(self, remaining: set[Pump], announce_shutdown: Notice) -> None:
+    def _supervise_pumps(self, remaining: set[Pump], announce_shutdown: ShutdownNotifier) -> None:
         """Supervise the pumps in ``remaining`` until they have ended, or a shutdown times out."""
         while (remaining or self._scheduled_restarts) and self._shutdown.should_wait(remaining):
             self._wait_for_pump_exit(remaining)
             remaining.update(self._restart_due_pumps())
             self._stop_if_requested_or_oversized()
-            if self._shutdown.asked:
+            if self._shutdown.is_requested:
                 announce_shutdown()
             self._loops.warn_if_blocked()
             self._report_status()
@@ -173,19 +183,19 @@ class Node:
             listens = self._plan.prefork is None  # A pool's main process listens for it.
             stack.enter_context(forwarding_hints(self._config, self.pumps, listens=listens))
         if self._config.alerts is not None and self._plan.checks_alerts:
-            stack.enter_context(checking())
+            stack.enter_context(checking_alerts_in_background())
 
     @property
     def is_draining(self) -> bool:
         """Whether the pumps were asked to stop."""
-        return self._shutdown.asked
+        return self._shutdown.is_requested
 
     @property
     def is_done(self) -> bool:
         """Whether the pumps ended as planned, as by ``--drain``, and need no new process."""
         # A replacement would count from zero, so the command might never end.
         has_max_jobs = self._plan.stop.max_jobs is not None
-        return not self._shutdown.asked and (has_max_jobs or not self._is_retiring)
+        return not self._shutdown.is_requested and (has_max_jobs or not self._is_retiring)
 
     def end_when_idle(self) -> None:
         """Let each pump stop once it is idle, or has run its ``max_jobs``.
@@ -203,7 +213,7 @@ class Node:
         """
         self._is_retiring = True
         for pump in self.pumps:
-            pump.vitals.draining = True
+            pump.health_tracker.draining = True
             pump.finish(when_idle=False)
 
     def pids(self) -> tuple[int, ...]:
@@ -215,19 +225,19 @@ class Node:
 
         After too many errors, this shuts the process down instead.
         """
-        if self._shutdown.asked or self._is_retiring:
+        if self._shutdown.is_requested or self._is_retiring:
             return
-        if pump.ending is not None and not pump.ending.problem:
+        if pump.exit_result is not None and not pump.exit_result.problem:
             if self._plan.stop.max_jobs is not None:
                 self.end_when_idle()  # Idle pumps would wait for their counts forever.
             return
         if self._main_thread is not None and pump.executing:
             return  # A new pump would have no thread, so the supervisor replaces this process.
-        now = self._clock.mark()
-        delay = self._restart_backoff.wait_after(at=now)
+        now = self._clock.monotonic()
+        delay = self._restart_backoff.record_failure_and_get_delay(at=now)
         if delay is None:
             message = "pumps halted %d times in %d minutes, shutting down this process"
-            logger.error(message, MAX_HALTS, WINDOW_SECONDS // 60)
+            logger.error(message, MAX_HALTS, HALT_WINDOW_SECONDS // 60)
             self._has_halted_too_often = True
             self.drain()
         else:
@@ -236,7 +246,7 @@ class Node:
 
     def _stop_if_requested_or_oversized(self) -> None:
         """End this process if an operator has shut a pump down, or if it has grown too large."""
-        if self._shutdown.asked:
+        if self._shutdown.is_requested:
             return
         if any(pump.driver is not None and pump.driver.draining for pump in self.pumps):
             if problem := _find_environment_problem():
@@ -245,13 +255,15 @@ class Node:
             else:
                 logger.info("an operator has shut down a pump, shutting down this process")
             self.drain()
-        elif any(pump.has_worked for pump in self.pumps):  # A replacement would be just as large.
+        elif any(
+            pump.has_started_any_job for pump in self.pumps
+        ):  # A replacement would be just as large.
             self._retire_if_over_memory_limit()
 
     def _retire_if_over_memory_limit(self) -> None:
         """Retire this process if it is above its memory limit. Safe from any thread."""
         limit = self._plan.max_memory
-        if limit is None or self._is_retiring or self._shutdown.asked:
+        if limit is None or self._is_retiring or self._shutdown.is_requested:
             return
         size = memory_bytes()
         if size > limit:
@@ -260,8 +272,8 @@ class Node:
             logger.warning(message, size // 2**20)
 
     def _restart_due_pumps(self) -> list[Pump]:
-        now = self._clock.mark()
-        if self._shutdown.asked or self._is_retiring:
+        now = self._clock.monotonic()
+        if self._shutdown.is_requested or self._is_retiring:
             self._scheduled_restarts.clear()
         started = []
         for planned in [restart for restart in self._scheduled_restarts if restart[0] <= now]:
@@ -269,7 +281,7 @@ class Node:
             index = self.pumps.index(planned[1])
             pump = self.pumps[index] = self._pump_factories[index]()
             pump.start()
-            if self._shutdown.asked:  # a signal came before the pump was in the list
+            if self._shutdown.is_requested:  # a signal came before the pump was in the list
                 pump.drain()
             elif self._ends_when_idle:
                 pump.finish(when_idle=True)
@@ -281,28 +293,31 @@ class Node:
 
         This also logs how many log lines the rate limit has suppressed.
         """
-        self._manager.alive()
-        if self._shutdown.asked:
+        self._manager.report_alive()
+        if self._shutdown.is_requested:
             self._manager.stopping()
-        elif all(pump.vitals.is_well() for pump in self.pumps):
+        elif all(pump.health_tracker.is_healthy() for pump in self.pumps):
             self._manager.ready()
-        if self._health_file is not None and all(pump.vitals.is_well() for pump in self.pumps):
+        if self._health_file is not None and all(
+            pump.health_tracker.is_healthy() for pump in self.pumps
+        ):
             self._health_file.touch()
         for pump in self.pumps:
-            pump.attempts.activity.catch_up()
+            pump.attempts.attempt_logger.log_suppressed_count()
 
     def _exit_code(self, *, has_stuck_pumps: bool) -> int:
         if self._has_halted_too_often:
-            return HALTED
-        endings = [pump.ending for pump in self.pumps if pump.ending is not None]
+            return EXIT_HALTED
+        endings = [pump.exit_result for pump in self.pumps if pump.exit_result is not None]
         has_unfinished_work = any(
-            ending.problem or ending.abandoned or ending.unrecorded for ending in endings
+            exit_result.problem or exit_result.abandoned or exit_result.unrecorded
+            for exit_result in endings
         )
-        return ABANDONED if has_stuck_pumps or has_unfinished_work else DRAINED
+        return EXIT_JOBS_ABANDONED if has_stuck_pumps or has_unfinished_work else EXIT_DRAINED
 
     def _build_pump(self, group: GroupSettings, number: int, *, is_first: bool) -> Pump:
-        clock, inbox, tally = SystemClock(), Inbox(), AttemptCounter()
-        progress = ProgressBoard(takes_results=True)
+        clock, inbox, attempt_counter = SystemClock(), Inbox(), AttemptCounter()
+        progress = ProgressBuffer(takes_results=True)
         if self._config.services is not None:
             services.registry()  # an invalid registry ends the command, not the first job
         processes, main_thread = self._own_processes, self._main_thread
@@ -316,12 +331,13 @@ class Node:
             group,
             pump_id=info.id,
             stop=self._plan.stop,
-            purges=self._config.retention.deletes and group.name not in self._config.without_purge,
+            purges=self._config.retention.deletes_anything
+            and group.name not in self._config.without_purge,
         )
         if not all(getattr(middleware, "async_capable", False) for middleware in self._middleware):
             config = replace(config, on_loop=frozenset())  # async jobs run on threads then
         threads = SyncCallThreads(name=name, maximum=min(group.async_threads, group.pool_size))
-        observers = [tally, Tracing(group=group.name)]
+        observers = [attempt_counter, TracingObserver(group=group.name)]
         if self._plan.max_memory is not None:
             observers.append(_AfterEachAttempt(self._retire_if_over_memory_limit))
         return Pump(
@@ -330,7 +346,7 @@ class Node:
             info=info,
             open_store=lambda: self._open_pump_store(group),
             clock=clock,
-            attempts=make_attempts(
+            attempts=build_attempt_runner(
                 group,
                 config=self._config,
                 clock=clock,
@@ -341,7 +357,7 @@ class Node:
                     threads, AsyncAttemptConnections(attempt_connections)
                 ),
                 middleware=self._middleware,
-                activity=AttemptLogger(info),
+                attempt_logger=AttemptLogger(info),
                 observers=observers,
                 own_process=None
                 if processes is None
@@ -349,10 +365,10 @@ class Node:
             ),
             inbox=inbox,
             progress=progress,
-            tally=tally,
+            attempt_counter=attempt_counter,
             loops=self._loops,
             ended=self._ended_pumps.put,
-            greeting=_sync_schedules_at_start if is_first else None,
+            on_first_connect=_sync_schedules_at_start if is_first else None,
             new_workers=Workers if main_thread is None else partial(MainThreadWorker, main_thread),
         )
 
@@ -399,7 +415,7 @@ class _AfterEachAttempt(AttemptObserver):
 
 def _sync_schedules_at_start(store: PumpStore, now: datetime) -> None:
     """Create the declared schedules that are missing from the database."""
-    sync_at_start(store, only_missing=not settings.DEBUG, now=now)
+    sync_schedules_at_pump_start(store, only_missing=not settings.DEBUG, now=now)
 
 
 def _find_environment_problem() -> str | None:

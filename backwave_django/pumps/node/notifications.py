@@ -15,11 +15,11 @@ from typing import Final
 from django.db import connections
 
 from backwave_django.conf import Config
-from backwave_django.core.driver.events import CancelHinted, DueHinted
+from backwave_django.core.driver.events import CancelHinted, JobsDueHinted
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.node.listeners import FileWatch, PostgresListener
+from backwave_django.pumps.node.listeners import PostgresListener, SqliteFileWatcher
 from backwave_django.pumps.pump.pump import Pump
-from backwave_django.store.backends import database_of
+from backwave_django.store.backends import backend_for_alias
 from backwave_django.store.hints import Hint, hub
 
 logger = SafeLogger("backwave.pump")
@@ -34,27 +34,27 @@ def forwarding_hints(config: Config, pumps: Sequence[Pump], *, listens: bool) ->
     Without ``listens``, those of other processes must arrive through this process's ``hub``.
     """
 
-    def is_resting() -> bool:
-        return all(pump.driver is not None and pump.driver.resting for pump in pumps)
+    def is_backing_off() -> bool:
+        return all(pump.driver is not None and pump.driver.is_backing_off for pump in pumps)
 
     on_hint = partial(_forward_hint_to_pumps, pumps)
     with ExitStack() as stack:
         if listens:
-            stack.enter_context(listening(config, on_hint, is_resting=is_resting))
+            stack.enter_context(listening_for_hints(config, on_hint, is_backing_off=is_backing_off))
         stack.callback(hub.subscribe(on_hint))
         yield
 
 
 @contextmanager
-def listening(
-    config: Config, on_hint: Callable[[Hint], None], *, is_resting: Callable[[], bool] = bool
+def listening_for_hints(
+    config: Config, on_hint: Callable[[Hint], None], *, is_backing_off: Callable[[], bool] = bool
 ) -> Iterator[None]:
     """Listen for the notifications of other processes while the block runs.
 
     A background thread calls ``on_hint`` with each of them.
     """
     with ExitStack() as stack:
-        if (listener := _listener(config, is_resting=is_resting)) is not None:
+        if (listener := _create_listener(config, is_backing_off=is_backing_off)) is not None:
             thread = Thread(
                 target=_run_listener, args=(listener, on_hint), name="backwave-hints", daemon=True
             )
@@ -70,15 +70,17 @@ def _forward_hint_to_pumps(pumps: Sequence[Pump], hint: Hint) -> None:
         if hint.cancel:
             pump.inbox.put(CancelHinted())
         elif hint.queue is None:
-            pump.inbox.put(DueHinted(queue=next(iter(queues)), priority=0, jobs=hint.jobs))
+            pump.inbox.put(JobsDueHinted(queue=next(iter(queues)), priority=0, jobs=hint.jobs))
         elif hint.queue in queues:
-            pump.inbox.put(DueHinted(queue=hint.queue, priority=hint.priority, jobs=hint.jobs))
+            pump.inbox.put(JobsDueHinted(queue=hint.queue, priority=hint.priority, jobs=hint.jobs))
         else:
             continue
-        pump.vitals.count_hint()
+        pump.health_tracker.count_hint()
 
 
-def _run_listener(listener: FileWatch | PostgresListener, on_hint: Callable[[Hint], None]) -> None:
+def _run_listener(
+    listener: SqliteFileWatcher | PostgresListener, on_hint: Callable[[Hint], None]
+) -> None:
     try:
         listener.run(on_hint)
     except Exception:
@@ -87,17 +89,21 @@ def _run_listener(listener: FileWatch | PostgresListener, on_hint: Callable[[Hin
         connections.close_all()
 
 
-def _listener(
-    config: Config, *, is_resting: Callable[[], bool]
-) -> FileWatch | PostgresListener | None:
-    database = database_of(config.database)
+def _create_listener(
+    config: Config, *, is_backing_off: Callable[[], bool]
+) -> SqliteFileWatcher | PostgresListener | None:
+    database = backend_for_alias(config.database)
     if database.notify is None:
-        return FileWatch.of(using=config.database) if database.has_one_writer else None
+        return (
+            SqliteFileWatcher.for_database(using=config.database)
+            if database.has_one_writer
+            else None
+        )
     if config.is_pooled and not (config.direct_database or config.direct_url):
         return None  # a transaction pooler would run LISTEN in a shared session
     return PostgresListener(
         using=config.database,
         direct=config.direct_database,
         url=None if config.direct_database else config.direct_url,
-        is_resting=is_resting,
+        is_backing_off=is_backing_off,
     )

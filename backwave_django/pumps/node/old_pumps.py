@@ -3,21 +3,25 @@
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.limits import find_strict_key
-from backwave_django.monitor.pumps import process_before_1_0, pump_views, pumps_before_1_1
+from backwave_django.monitor.pumps import (
+    find_process_older_than_1_0,
+    find_pumps_older_than_1_1,
+    read_pump_views,
+)
 
 logger = SafeLogger("backwave.pump")
 
 
 def warn_of_old_pumps() -> None:
     """Log a warning for each kind of limit that another running process may ignore."""
-    views = pump_views(clock=database_clock())
-    if process := process_before_1_0(views):
+    views = read_pump_views(clock=database_clock())
+    if process := find_process_older_than_1_0(views):
         logger.warning(
             "process %s has a version before 1.0, so it may ignore holds, and not count jobs "
             "with several limits: replace all such pumps before you use those features",
             process,
         )
-    if (old_pumps := pumps_before_1_1(views)) and (key := find_strict_key()):
+    if (old_pumps := find_pumps_older_than_1_1(views)) and (key := find_strict_key()):
         logger.warning(
             "process %s is too old to enforce strict rates, such as that of %s, so it may exceed "
             "them or start none of their jobs: replace all such pumps",

@@ -3,7 +3,7 @@
 from collections import deque
 
 
-class Restarts:
+class RestartBackoff:
     """The failures of one pump or process within the last ``window_seconds``."""
 
     def __init__(self, *, maximum: int, window_seconds: float) -> None:
@@ -11,7 +11,7 @@ class Restarts:
         self._window_seconds = window_seconds
         self._failure_times: deque[float] = deque()
 
-    def wait_after(self, *, at: float) -> float | None:
+    def record_failure_and_get_delay(self, *, at: float) -> float | None:
         """Record a failure. Return the seconds until the restart, or ``None`` after too many.
 
         The first restart is immediate. Later ones wait 1, 2, 4, ... seconds, because problems tend

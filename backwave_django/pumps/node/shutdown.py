@@ -18,7 +18,7 @@ from backwave_django.core.bounds import EXIT_GRACE
 from backwave_django.core.errors import StoreError
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.database import database_clock, statement_timeout
-from backwave_django.monitor.stats.counts import lane_counts
+from backwave_django.monitor.stats.counts import count_jobs_by_queue
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.plans import NodePlan
 from backwave_django.pumps.pump.pump import Pump
@@ -27,12 +27,12 @@ from backwave_django.store.sql.time_limits import StatementTimeout
 logger = SafeLogger("backwave.pump")
 
 #: On Windows, a program can only send Ctrl-Break to another: its SIGTERM cannot be caught.
-SIGNALS: Final = (signal.SIGINT, getattr(signal, "SIGBREAK", signal.SIGTERM))
+STOP_SIGNALS: Final = (signal.SIGINT, getattr(signal, "SIGBREAK", signal.SIGTERM))
 
-DRAINED: Final = 0
-HALTED: Final = 3
-ABANDONED: Final = 4
-DYING: Final = 5
+EXIT_DRAINED: Final = 0
+EXIT_HALTED: Final = 3
+EXIT_JOBS_ABANDONED: Final = 4
+EXIT_CHILDREN_KEEP_DYING: Final = 5
 
 #: How often a graceful shutdown logs what it is waiting for.
 _LOG_INTERVAL_SECONDS: Final = 5.0
@@ -40,14 +40,14 @@ _LOG_INTERVAL_SECONDS: Final = 5.0
 _PUMP_STUCK_AFTER: Final = EXIT_GRACE + timedelta(seconds=2)
 
 
-class Shutdown:
+class GracefulShutdown:
     """The graceful shutdown of a process: what it logs, and how long it waits for its pumps."""
 
     def __init__(self, pumps: Collection[Pump], *, clock: Clock) -> None:
         self._pumps = pumps
         self._clock = clock
         #: Whether the pumps were asked to finish.
-        self.asked = False
+        self.is_requested = False
         self._began_at: float | None = None
         self._next_log_at = 0.0
 
@@ -56,7 +56,7 @@ class Shutdown:
 
         Safe in a signal handler, and more than once.
         """
-        self.asked = True
+        self.is_requested = True
         for pump in self._pumps:
             pump.drain()
 
@@ -65,16 +65,19 @@ class Shutdown:
 
         Call it every second.
         """
-        if not self.asked or not remaining:
+        if not self.is_requested or not remaining:
             return True
-        now, max_wait = self._clock.mark(), max(pump.config.shutdown_timeout for pump in remaining)
+        now, max_wait = (
+            self._clock.monotonic(),
+            max(pump.config.shutdown_timeout for pump in remaining),
+        )
         if self._began_at is None:
             self._began_at = now
         elapsed = timedelta(seconds=now - self._began_at)
         if elapsed >= max_wait + _PUMP_STUCK_AFTER:
             logger.error("pumps that did not stop: %d, no longer waiting for them", len(remaining))
             for pump in remaining:
-                pump.log_left()
+                pump.log_unfinished_jobs()
             return False
         running = sum(pump.executing for pump in remaining)
         if running and now >= self._next_log_at:
@@ -89,13 +92,15 @@ class Shutdown:
         return True
 
 
-def code_of(signum: int) -> int:
+def exit_code_for_signal(signum: int) -> int:
     """Return the exit code of a process that a signal ended: 143 for SIGTERM, 130 for SIGINT."""
     return 128 + signum
 
 
 class StopSignals:
-    """A context manager that calls ``first`` on SIGINT or SIGTERM, and ``again`` on later ones.
+    """A context manager that handles SIGINT and SIGTERM.
+
+    It calls ``on_first`` for the first signal, and ``on_repeat`` for later ones.
 
     Both receive the signal's number. They can interrupt the main thread at any point, so they may
     only put something into a queue. Outside the main thread, no signal is caught. With
@@ -108,16 +113,16 @@ class StopSignals:
     def __init__(
         self,
         *,
-        first: Callable[[int], object],
-        again: Callable[[int], object] | None = None,
+        on_first: Callable[[int], object],
+        on_repeat: Callable[[int], object] | None = None,
         ends_process: bool = False,
         on_hangup: bool = False,
     ) -> None:
-        self._signals: tuple[int, ...] = SIGNALS
+        self._signals: tuple[int, ...] = STOP_SIGNALS
         if on_hangup and signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:
             self._signals += (signal.SIGHUP,)
-        self._on_first_signal = first
-        self._on_repeated_signal = again or end_now
+        self._on_first_signal = on_first
+        self._on_repeated_signal = on_repeat or exit_immediately
         self._ends_process = ends_process
         self._was_signalled = False
         self._previous_handlers: dict[
@@ -151,10 +156,10 @@ class StopSignals:
             self._on_first_signal(signum)
 
 
-def end_now(signum: int) -> None:
+def exit_immediately(signum: int) -> None:
     """Exit immediately, even if jobs are running. Their leases expire."""
     os.write(2, b"backwave: second signal, stopping now; running jobs will be recovered\n")
-    os._exit(code_of(signum))
+    os._exit(exit_code_for_signal(signum))
 
 
 def warn_of_due_jobs(plan: NodePlan, *, using: str) -> None:
@@ -166,7 +171,7 @@ def warn_of_due_jobs(plan: NodePlan, *, using: str) -> None:
     queues = sorted({queue for group in plan.groups for queue in group.queues})
     try:
         with statement_timeout():
-            counts_by_queue = lane_counts(queues, now=database_clock())
+            counts_by_queue = count_jobs_by_queue(queues, now=database_clock())
     except (DatabaseError, StoreError, StatementTimeout) as error:
         logger.warning("could not count the jobs that are left for the next run: %s", error)
         return

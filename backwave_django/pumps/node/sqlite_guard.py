@@ -7,11 +7,11 @@ Meanwhile no other pump could renew its leases or record an outcome.
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.monitor.database import database_clock
-from backwave_django.monitor.pumps import pump_views
-from backwave_django.pumps.limitations import ONE_PUMP
+from backwave_django.monitor.pumps import read_pump_views
+from backwave_django.pumps.limitations import SQLITE_ONE_PUMP_HINT
 from backwave_django.pumps.plans import NodePlan
 from backwave_django.pumps.pump.dead_pumps import dead_pumps
-from backwave_django.store.backends import database_of
+from backwave_django.store.backends import backend_for_alias
 
 
 def refuse_other_pumps(plan: NodePlan, *, processes: int, using: str) -> None:
@@ -20,19 +20,19 @@ def refuse_other_pumps(plan: NodePlan, *, processes: int, using: str) -> None:
     An atomic job would block the other pumps. This counts starting pumps and running ones.
     """
     atomic = [job_type.wire_name for job_type in registry.all() if job_type.atomic]
-    if not atomic or not database_of(using).has_one_writer:
+    if not atomic or not backend_for_alias(using).has_one_writer:
         return
     starting = processes * sum(group.pumps for group in plan.groups)
     if starting > 1:
         raise ConfigurationError(
             f"{atomic[0]!r} is atomic, and {starting} pumps would share one SQLite database.",
-            ONE_PUMP,
+            SQLITE_ONE_PUMP_HINT,
         )
     dead = set(dead_pumps(using=using))
-    views = pump_views(clock=database_clock(), gone=False)
+    views = read_pump_views(clock=database_clock(), gone=False)
     living = [view.pump for view in views if view.pump.pk not in dead]
     if living:
         raise ConfigurationError(
             f"{atomic[0]!r} is atomic, and pump {living[0]} already uses this SQLite database.",
-            ONE_PUMP,
+            SQLITE_ONE_PUMP_HINT,
         )

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Protocol
 
 
-class Manager(Protocol):
+class StatusReporter(Protocol):
     """Receives the status of a process's pumps: systemd, or the parent process."""
 
     def ready(self) -> None:
@@ -15,11 +15,11 @@ class Manager(Protocol):
     def stopping(self) -> None:
         """Report that the process is shutting down."""
 
-    def alive(self) -> None:
+    def report_alive(self) -> None:
         """Report, every second, that the process still supervises its pumps."""
 
 
-class ServiceManager:
+class SystemdNotifier:
     """Reports to a service manager that this process is ready, stopping or alive.
 
     Create it in the process that the manager started, before that process starts others, so that
@@ -38,7 +38,7 @@ class ServiceManager:
         """Report that the service is shutting down."""
         self._send_once("STOPPING=1")
 
-    def alive(self) -> None:
+    def report_alive(self) -> None:
         """Reset systemd's watchdog timer. Call it every second."""
         self._send_to_systemd("WATCHDOG=1")
 

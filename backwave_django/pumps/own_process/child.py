@@ -29,16 +29,16 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
-from backwave_django.pumps.attempts.environment import Environment
+from backwave_django.pumps.attempts.environment import InheritedEnvironment
 from backwave_django.pumps.attempts.execution import Handler
-from backwave_django.pumps.attempts.setup import import_urls, load_middleware, make_attempts
+from backwave_django.pumps.attempts.setup import build_attempt_runner, import_urls, load_middleware
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.forks import default_sigterm_in_forks
-from backwave_django.pumps.joblog import keep_log_lines
+from backwave_django.pumps.joblog import install_job_log_capture
 from backwave_django.pumps.limitations import IS_LINUX
 from backwave_django.pumps.own_process.client import database_addresses
-from backwave_django.pumps.own_process.protocol import Channel, event_fields, read_job
-from backwave_django.pumps.reporting.progress import ProgressBoard
+from backwave_django.pumps.own_process.protocol import Channel, decode_leased_job, encode_end_event
+from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.sessions.connections import AttemptConnections
 from backwave_django.telemetry import opentelemetry
 
@@ -52,7 +52,7 @@ def load_project() -> None:
     # SIG_IGN, which the programs that job functions start would inherit.
     for signum in (signal.SIGTERM, signal.SIGINT):
         signal.signal(signum, lambda *_: None)
-    keep_log_lines()
+    install_job_log_capture()
     import_urls()
     with suppress(Exception):  # The pump has reported their results, or was set to skip them.
         checks.run_checks()
@@ -79,7 +79,7 @@ def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
         channel.send(ready=os.getpid(), databases=database_addresses())
         if messages := _wait_for_first_messages(channel):
             with default_sigterm_in_forks(), registry.running(is_main=False):
-                environment = Environment()
+                environment = InheritedEnvironment()
                 environment.capture()
                 # As on a worker thread, the job starts without this thread's context variables.
                 Context().run(_run_requested_attempt, channel, environment, *messages)
@@ -105,22 +105,22 @@ def _wait_for_first_messages(channel: Channel) -> list[dict[str, Any]]:
 
 def _run_requested_attempt(
     channel: Channel,
-    environment: Environment,
+    environment: InheritedEnvironment,
     request: dict[str, Any],
     *later_messages: dict[str, Any],
 ) -> None:
     config = get_config()
-    clock, progress = SystemClock(), ProgressBoard()
-    clock.adopt(
+    clock, progress = SystemClock(), ProgressBuffer()
+    clock.set_to_database_time(
         datetime.fromisoformat(request["now"]), sent_at=request["mark"], received_at=request["mark"]
     )
     assignment = Assignment(
-        read_job(request["job"]),
+        decode_leased_job(request["job"]),
         pump_id=UUID(request["pump_id"]),
-        tell=lambda saved: channel.send(setbacks=saved.setbacks),
+        send_to_pump=lambda saved: channel.send(setbacks=saved.failure_counts),
         sentry_span=request.get("sentry_span"),
     )
-    attempts = make_attempts(
+    attempts = build_attempt_runner(
         config.group(request["group"]),
         config=config,
         clock=clock,
@@ -131,19 +131,19 @@ def _run_requested_attempt(
     )
     with _PumpRelay(channel, assignment, progress) as relay:
         relay.apply(*later_messages)
-        attempts.warm()
-        opentelemetry.follow(request.get("span"))
+        attempts.prepare_worker_thread()
+        opentelemetry.attach_parent_span(request.get("span"))
         _limit_memory(assignment.job.wire_name)
         event = attempts.run(assignment)
     if last_progress := progress.last(assignment.job.lease_id):
         channel.send(progress=(last_progress.done, last_progress.total, last_progress.message))
-    channel.send(event=event_fields(event))
+    channel.send(event=encode_end_event(event))
 
 
 class _PumpRelay:
     """A thread in a job's own process that receives stop requests and sends progress."""
 
-    def __init__(self, channel: Channel, assignment: Assignment, progress: ProgressBoard) -> None:
+    def __init__(self, channel: Channel, assignment: Assignment, progress: ProgressBuffer) -> None:
         self._channel = channel
         self._assignment = assignment
         self._signals = assignment.signals
@@ -165,7 +165,7 @@ class _PumpRelay:
         """Apply the pump's messages to the attempt: lease renewals, shutdown and cancellation."""
         for message in messages:
             if "lease" in message:
-                until, self._assignment.void = message["lease"]
+                until, self._assignment.has_lost_lease = message["lease"]
                 self._assignment.renewed_until = until and datetime.fromisoformat(until)
             if "stop" in message:
                 self._signals.stop(timedelta(seconds=message["stop"]))

@@ -29,19 +29,19 @@ from django.utils.autoreload import get_child_arguments
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.lifecycle.checkpoints import Setbacks
-from backwave_django.core.lifecycle.crashes import after_crash
-from backwave_django.core.lifecycle.outcomes import Failure, Unroutable
+from backwave_django.core.lifecycle.checkpoints import FailureCounts
+from backwave_django.core.lifecycle.crashes import next_state_after_crash
+from backwave_django.core.lifecycle.outcomes import Failure, UnroutableReason
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.clock import Clock
-from backwave_django.pumps.limitations import CAN_ISOLATE
-from backwave_django.pumps.own_process.protocol import Channel, read_event
-from backwave_django.pumps.reporting.attempt_log import failure_fields, fields_of
-from backwave_django.pumps.reporting.progress import ProgressBoard
-from backwave_django.pumps.reporting.tracebacks import crash, cut
-from backwave_django.pumps.retries import is_last
+from backwave_django.pumps.limitations import SUPPORTS_OWN_PROCESS
+from backwave_django.pumps.own_process.protocol import Channel, decode_end_event
+from backwave_django.pumps.reporting.attempt_log import failure_log_fields, job_log_fields
+from backwave_django.pumps.reporting.progress import ProgressBuffer
+from backwave_django.pumps.reporting.tracebacks import failure_from_crash, truncate_middle
+from backwave_django.pumps.retries import is_final_timeout
 from backwave_django.telemetry import opentelemetry
 
 logger = SafeLogger("backwave.job")
@@ -50,11 +50,11 @@ logger = SafeLogger("backwave.job")
 FORKSERVER_OPTION: Final = "--forkserver-of"
 ATTEMPT_OPTION: Final = "--attempt-of"
 #: Requests to the fork server, sent through a child's control socket.
-ABORT, KILL = b"a", b"k"
+ABORT_REQUEST, KILL_REQUEST = b"a", b"k"
 #: Groups for async jobs have more slots than a machine can run processes.
-MAX_ASYNC_SUSPECTS: Final = 20
+MAX_ISOLATED_ASYNC_JOBS: Final = 20
 #: How long a process may take to load the project. The job's timeout begins only after that.
-START_SECONDS: Final = 120.0
+START_TIMEOUT_SECONDS: Final = 120.0
 _POLL_INTERVAL_SECONDS: Final = 0.2
 #: How long a child may continue after a stop request. A shutdown ends 2 s after its request, and a
 #: timeout reassigns the slot after 5 s.
@@ -78,15 +78,15 @@ _NO_PROCESS_FAILURE: Final = Failure(
 )
 
 
-def open_own_processes(*, by_command_line: bool) -> OwnProcesses | None:
+def create_own_process_runner(*, by_command_line: bool) -> OwnProcessRunner | None:
     """Return the runner for jobs that need their own process, or ``None`` if it cannot work.
 
     ``by_command_line`` means that this process was started by ``runpumps``.
     """
     # A new process would lack the test database, and would send real mail.
     is_test = not by_command_line and hasattr(mail, "outbox")
-    if CAN_ISOLATE and not is_test:
-        return OwnProcesses(by_command_line=by_command_line)
+    if SUPPORTS_OWN_PROCESS and not is_test:
+        return OwnProcessRunner(by_command_line=by_command_line)
     if names := sorted(registry.own_process()):
         where = "in a test" if is_test else "on Windows"
         logger.warning("%s, these jobs get no process of their own: %s", where, ", ".join(names))
@@ -107,13 +107,13 @@ def kill_group(pid: int) -> None:
         os.killpg(pid, signal.SIGKILL)
 
 
-class OwnProcesses:
+class OwnProcessRunner:
     """Runs each attempt in a new process. All workers of the calling process share it."""
 
     def __init__(self, *, by_command_line: bool) -> None:
         self._by_command_line = by_command_line
         self._lock = threading.Lock()
-        self._async_process_slots = threading.Semaphore(MAX_ASYNC_SUSPECTS)
+        self._async_process_slots = threading.Semaphore(MAX_ISOLATED_ASYNC_JOBS)
         self._fork_server: subprocess.Popen[bytes] | None = None
         self._request_socket: socket.socket | None = None
         # Read now, because a job may change the working directory.
@@ -122,7 +122,7 @@ class OwnProcesses:
             self._command = _build_launch_command(by_command_line=by_command_line)
 
     def run(
-        self, assignment: Assignment, *, clock: Clock, progress: ProgressBoard
+        self, assignment: Assignment, *, clock: Clock, progress: ProgressBuffer
     ) -> e.AttemptEnded | None:
         """Run an attempt in a new process.
 
@@ -138,12 +138,12 @@ class OwnProcesses:
         return e.AttemptUnroutable(
             lease_id=job.lease_id,
             started_at=clock.now(),
-            reason=Unroutable.UNKNOWN_TYPE,
+            reason=UnroutableReason.UNKNOWN_TYPE,
             failure=_NO_PROCESS_FAILURE,
         )
 
     def _try_run_in_child(
-        self, assignment: Assignment, *, clock: Clock, progress: ProgressBoard
+        self, assignment: Assignment, *, clock: Clock, progress: ProgressBuffer
     ) -> e.AttemptEnded | None:
         config = assignment.config
         assert config is not None, "a pump has claimed the job"
@@ -166,21 +166,21 @@ class OwnProcesses:
             except OSError as error:
                 logger.warning("could not start a process for a job: %s", error)
                 return None
-            assert assignment.began is not None, "it wanted a process"
-            assignment.began()
+            assert assignment.start_timeout is not None, "it wanted a process"
+            assignment.start_timeout()
             if not Channel(job_socket).send(
                 job=assignment.job._asdict(),
                 sentry_span=assignment.sentry and assignment.sentry.trace_context(),
                 group=config.name,
-                span=opentelemetry.current() if opentelemetry.get_tracer() else None,
+                span=opentelemetry.current_traceparent() if opentelemetry.get_tracer() else None,
                 pump_id=assignment.pump_id,
                 now=clock.now(),
-                mark=clock.mark(),
+                mark=clock.monotonic(),
             ):
                 logger.warning("could not send a job to its process")
                 return None
-            child.watch(timeout=config.timeout_of(assignment.job))
-            return child.get_event(clock=clock, trace=trace)
+            child.watch(timeout=config.resolve_timeout(assignment.job))
+            return child.build_end_event(clock=clock, trace=trace)
 
     def close(self) -> None:
         """End the helper process that forks the jobs' processes, and kill those processes."""
@@ -268,7 +268,7 @@ class _AttemptProcess:
         *,
         job_socket: socket.socket,
         control: socket.socket,
-        progress: ProgressBoard,
+        progress: ProgressBuffer,
     ) -> None:
         self._assignment = assignment
         self._job_channel = Channel(job_socket)
@@ -291,7 +291,7 @@ class _AttemptProcess:
         Returns false if it cannot take the job.
         """
         ready, signals = None, self._assignment.signals
-        deadline = time.perf_counter() + START_SECONDS
+        deadline = time.perf_counter() + START_TIMEOUT_SECONDS
         with selectors.DefaultSelector() as selector:
             selector.register(self._job_channel, selectors.EVENT_READ)
             while ready is None:
@@ -303,7 +303,9 @@ class _AttemptProcess:
                     logger.warning("the process for a job ended while it loaded the project")
                     return False
                 if ready is None and time.perf_counter() >= deadline:
-                    logger.warning("the process for a job did not start in %d s", START_SECONDS)
+                    logger.warning(
+                        "the process for a job did not start in %d s", START_TIMEOUT_SECONDS
+                    )
                     return False
         if ready["databases"] != database_addresses():
             logger.error(
@@ -334,7 +336,7 @@ class _AttemptProcess:
                 self._forward_lease_and_stop_requests()
                 self._kill_if_unresponsive()
 
-    def get_event(self, *, clock: Clock, trace: IO[bytes]) -> e.AttemptEnded:
+    def build_end_event(self, *, clock: Clock, trace: IO[bytes]) -> e.AttemptEnded:
         job = self._assignment.job
         if self._event is not None:
             return self._event
@@ -342,16 +344,16 @@ class _AttemptProcess:
         traceback_text = trace.read().decode("utf-8", "replace")
         now = clock.now()
         started_at = min(self._assignment.began_at or now, now)
-        fields = fields_of(job, pump=None)
+        fields = job_log_fields(job, pump=None)
         if self._assignment.signals.timed_out:
-            fields = failure_fields(job, pump=None, is_final=is_last(job))
+            fields = failure_log_fields(job, pump=None, is_final=is_final_timeout(job))
         if self._aborted_at is not None:
             logger.warning(
                 "job %s (%s) did not stop, and its process was ended\n%s",
                 *(
                     job.job_id,
                     job.wire_name,
-                    cut(traceback_text, maximum=_MAX_LOGGED_TRACEBACK_CHARS),
+                    truncate_middle(traceback_text, maximum=_MAX_LOGGED_TRACEBACK_CHARS),
                 ),
                 extra=fields,
             )
@@ -362,14 +364,14 @@ class _AttemptProcess:
             return e.AttemptLost(lease_id=job.lease_id, started_at=started_at)
         exit_description = _describe_exit(self._exit_code)
         message = "job %s (%s) killed its process: %s"
-        is_final = after_crash(job, now=now).due_at is None
-        fields = failure_fields(job, pump=None, is_final=is_final)
+        is_final = next_state_after_crash(job, now=now).due_at is None
+        fields = failure_log_fields(job, pump=None, is_final=is_final)
         level = logging.ERROR if is_final else logging.WARNING
         logger.log(level, message, job.job_id, job.wire_name, exit_description, extra=fields)
         return e.AttemptCrashed(
             lease_id=job.lease_id,
             started_at=started_at,
-            failure=crash(exit_description, traceback_text),
+            failure=failure_from_crash(exit_description, traceback_text),
         )
 
     def _should_report_before_exit(self, timeout: timedelta | None) -> bool:
@@ -399,16 +401,16 @@ class _AttemptProcess:
     def _handle_child_messages(self) -> None:
         for message in self._job_channel.receive():
             if "event" in message:
-                self._event = read_event(message["event"])
+                self._event = decode_end_event(message["event"])
             elif "progress" in message:
                 self._progress.note(self._assignment.job.lease_id, *message["progress"])
             elif "setbacks" in message:
-                self._assignment.saved(Setbacks(*message["setbacks"]))
+                self._assignment.set_failure_counts_if_given(FailureCounts(*message["setbacks"]))
             elif "log" in message:
-                self._progress.note_lines(self._assignment.job.lease_id, [message["log"]])
+                self._progress.set_log_lines(self._assignment.job.lease_id, [message["log"]])
 
     def _forward_lease_and_stop_requests(self) -> None:
-        lease = (self._assignment.renewed_until, self._assignment.void)
+        lease = (self._assignment.renewed_until, self._assignment.has_lost_lease)
         if lease != self._sent_lease:
             self._sent_lease = lease
             self._job_channel.try_send(lease=lease)
@@ -429,10 +431,10 @@ class _AttemptProcess:
         self._stop_requested_at = self._stop_requested_at or now
         if self._aborted_at is not None:
             if now >= self._aborted_at + _TRACEBACK_WAIT_SECONDS:
-                self._send_to_fork_server(KILL)
+                self._send_to_fork_server(KILL_REQUEST)
         elif now >= self._stop_requested_at + _GRACE_SECONDS_BY_REASON[reason]:
             self._aborted_at = now
-            self._send_to_fork_server(ABORT)
+            self._send_to_fork_server(ABORT_REQUEST)
 
     def _send_to_fork_server(self, request: bytes) -> None:
         with suppress(OSError):

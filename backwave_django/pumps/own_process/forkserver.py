@@ -34,9 +34,9 @@ from backwave_django.conf import get_config
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.limitations import IS_LINUX
 from backwave_django.pumps.own_process.child import load_project, run_and_exit
-from backwave_django.pumps.own_process.client import ABORT, ATTEMPT_OPTION, kill_group
+from backwave_django.pumps.own_process.client import ABORT_REQUEST, ATTEMPT_OPTION, kill_group
 from backwave_django.pumps.own_process.protocol import Channel
-from backwave_django.pumps.sessions.connections import limit_waits
+from backwave_django.pumps.sessions.connections import set_default_network_timeouts
 
 logger = SafeLogger("backwave.pump")
 
@@ -51,7 +51,9 @@ def serve(descriptor: int) -> None:
     load_project()
     prepare_for_forks()
     fork_unsafe = (
-        [*_list_fork_unsafe_threads(), *_shared_files(excluded_fd=descriptor)] if IS_LINUX else []
+        [*_list_fork_unsafe_threads(), *_iter_fork_unsafe_files(excluded_fd=descriptor)]
+        if IS_LINUX
+        else []
     )
     if fork_unsafe:
         logger.info(
@@ -71,7 +73,7 @@ def prepare_for_forks() -> None:
 
 
 def _warm_django_caches() -> None:
-    limit_waits()
+    set_default_network_timeouts()
     with suppress(Exception):  # A job that meets the same error will report it.
         using = get_config().database
         with connections[using].cursor() as cursor:
@@ -97,7 +99,7 @@ def _list_fork_unsafe_threads() -> list[str]:
     return [f"thread {name}" for name in names if not name.startswith(_FORK_SAFE_THREAD_PREFIX)]
 
 
-def _shared_files(*, excluded_fd: int) -> Iterator[str]:
+def _iter_fork_unsafe_files(*, excluded_fd: int) -> Iterator[str]:
     """Yield the names of open sockets, and of open files whose position forks would share."""
     for path in tuple(Path("/proc/self/fd").iterdir()):
         descriptor = int(path.name)
@@ -123,19 +125,19 @@ class _ForkServer:
         self._can_fork = may_fork
         self._children: dict[int, socket.socket] = {}
         self._selector = selectors.DefaultSelector()
-        self._wake, self._wakeup_reader = socket.socketpair()
+        self._wakeup_writer, self._wakeup_reader = socket.socketpair()
 
     def serve(self) -> None:
         signal.signal(signal.SIGCHLD, lambda *_: None)
-        self._wake.settimeout(0)
-        signal.set_wakeup_fd(self._wake.fileno())
-        self._selector.register(self._requests, selectors.EVENT_READ, self._on_request)
-        self._selector.register(self._wakeup_reader, selectors.EVENT_READ, self._reap)
+        self._wakeup_writer.settimeout(0)
+        signal.set_wakeup_fd(self._wakeup_writer.fileno())
+        self._selector.register(self._requests, selectors.EVENT_READ, self._handle_start_request)
+        self._selector.register(self._wakeup_reader, selectors.EVENT_READ, self._reap_children)
         while self._requests.fileno() >= 0:
             for key, _ in self._selector.select():
                 key.data()
 
-    def _on_request(self) -> None:
+    def _handle_start_request(self) -> None:
         """Start a job's process for the next request.
 
         If the pump is gone, this kills all such processes instead.
@@ -180,7 +182,7 @@ class _ForkServer:
             for inherited in (
                 control,
                 self._requests,
-                self._wake,
+                self._wakeup_writer,
                 self._wakeup_reader,
                 *self._children.values(),
             ):
@@ -202,13 +204,13 @@ class _ForkServer:
             return  # it has ended at the same moment, and was reaped first
         with suppress(OSError):
             request = control.recv(1)
-        if request == ABORT:
+        if request == ABORT_REQUEST:
             os.kill(pid, signal.SIGABRT)
         else:
             _kill_child_and_group(pid)
             self._selector.unregister(control)
 
-    def _reap(self) -> None:
+    def _reap_children(self) -> None:
         self._wakeup_reader.recv(4096)
         for pid in tuple(self._children):
             ended_pid, status = os.waitpid(pid, os.WNOHANG)

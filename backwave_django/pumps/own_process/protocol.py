@@ -19,7 +19,7 @@ from msgspec import structs
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.outcomes import Failure, Unroutable
+from backwave_django.core.lifecycle.outcomes import Failure, UnroutableReason
 
 _RECV_BUFFER_BYTES: Final = 65_536
 #: Unlike the default one, this needs no file descriptor, of which jobs may have left none.
@@ -38,7 +38,7 @@ _FIELD_DECODERS: Final[dict[str, Callable[[Any], object]]] = {
     **dict.fromkeys(("delay", "retry_after"), lambda seconds: timedelta(seconds=seconds)),
     "holds": lambda holds: tuple((key, timedelta(seconds=seconds)) for key, seconds in holds),
     "failure": lambda parts: Failure(*parts),
-    "reason": Unroutable,
+    "reason": UnroutableReason,
 }
 
 
@@ -86,18 +86,18 @@ class Channel:
                     yield message
 
 
-def read_job(fields: Mapping[str, Any]) -> LeasedJob:
+def decode_leased_job(fields: Mapping[str, Any]) -> LeasedJob:
     """Return the claimed job from the JSON fields that a pump has sent to the job's process."""
     return LeasedJob(**_decode_fields(fields))
 
 
-def event_fields(event: e.AttemptEnded) -> dict[str, object]:
+def encode_end_event(event: e.AttemptEnded) -> dict[str, object]:
     """Return the event that ended an attempt as a dict, to send it to the pump as JSON."""
     return {"kind": type(event).__name__, **structs.asdict(event)}
 
 
-def read_event(fields: Mapping[str, Any]) -> e.AttemptEnded | None:
-    """Return the event that ``event_fields`` encoded as ``fields``, or ``None`` if invalid."""
+def decode_end_event(fields: Mapping[str, Any]) -> e.AttemptEnded | None:
+    """Return the event that ``encode_end_event`` encoded as ``fields``, or ``None`` if invalid."""
     try:
         values = dict(fields)
         event: e.AttemptEnded = _END_EVENT_CLASSES_BY_NAME[values.pop("kind")](

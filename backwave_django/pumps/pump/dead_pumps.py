@@ -13,27 +13,29 @@ from django.db import connections
 from django.db.utils import Error as DatabaseError
 
 from backwave_django.conf import get_config
-from backwave_django.core.durations import stored_duration
+from backwave_django.core.durations import clamp_seconds_to_duration
 from backwave_django.core.errors import StoreError
-from backwave_django.core.lifecycle.leases import DIED
+from backwave_django.core.lifecycle.leases import PUMP_DIED_MESSAGE
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.database import database_clock
-from backwave_django.pumps.identity import OWN_PUMPS, is_gone, this_process
-from backwave_django.store.opening import default_store
-from backwave_django.store.upkeep.due import find_due_sweeps
-from backwave_django.store.upkeep.hosts import (
+from backwave_django.pumps.identity import LOCAL_PUMP_IDS, get_process_identity, is_process_dead
+from backwave_django.store.maintenance.due import query_pending_sweeps
+from backwave_django.store.maintenance.hosts import (
     HostPump,
     has_expired_leases,
-    held_by,
-    pumps_of_host,
-    renew_leases_of,
+    list_jobs_leased_by,
+    list_unstopped_pumps_on_host,
+    renew_leases_of_pumps,
 )
+from backwave_django.store.opening import default_store
 
 logger = SafeLogger("backwave.pump")
 
 
-def dead_pumps(*, using: str, is_pid_dead: Callable[[int], bool] = is_gone) -> tuple[UUID, ...]:
+def dead_pumps(
+    *, using: str, is_pid_dead: Callable[[int], bool] = is_process_dead
+) -> tuple[UUID, ...]:
     """Return the IDs of this host's dead pumps.
 
     A pump is dead if it recorded no stop, although ``is_pid_dead(pid)`` is true.
@@ -41,19 +43,19 @@ def dead_pumps(*, using: str, is_pid_dead: Callable[[int], bool] = is_gone) -> t
     return tuple(pump.id for pump in _read_other_pumps_on_host(using) if is_pid_dead(pump.pid))
 
 
-def dead_processes(*, using: str) -> set[int]:
+def find_dead_pump_pids(*, using: str) -> set[int]:
     """Return the pids of this host's dead pumps, or none if the database does not answer."""
     with suppress(DatabaseError):
-        return {pump.pid for pump in _read_other_pumps_on_host(using) if is_gone(pump.pid)}
+        return {pump.pid for pump in _read_other_pumps_on_host(using) if is_process_dead(pump.pid)}
     return set()
 
 
 def _read_other_pumps_on_host(using: str) -> tuple[HostPump, ...]:
-    identity = this_process()
-    pumps = pumps_of_host(
+    identity = get_process_identity()
+    pumps = list_unstopped_pumps_on_host(
         using=using, boot_id=identity.boot_id, pid_namespace=identity.pid_namespace
     )
-    return tuple(pump for pump in pumps if pump.id not in OWN_PUMPS)
+    return tuple(pump for pump in pumps if pump.id not in LOCAL_PUMP_IDS)
 
 
 def has_lost_jobs(*, using: str, dead: Collection[UUID]) -> bool:
@@ -61,7 +63,7 @@ def has_lost_jobs(*, using: str, dead: Collection[UUID]) -> bool:
 
     The jobs of the ``dead`` pumps are ignored.
     """
-    due_sweeps = find_due_sweeps(default_store(using), now=None)
+    due_sweeps = query_pending_sweeps(default_store(using), now=None)
     return due_sweeps.orphaned or has_expired_leases(
         using=using, besides=dead, now=due_sweeps.clock
     )
@@ -78,8 +80,8 @@ def recover_jobs(pid: int, *, using: str) -> None:
         if not pumps:
             return  # it shut down cleanly, or had not started yet
         store, now = default_store(using), database_clock()
-        problem = "" if _exited_deliberately(pumps, using=using, now=now) else DIED
-        count = store.dispose(pumps=pumps, now=now).count
+        problem = "" if _exited_deliberately(pumps, using=using, now=now) else PUMP_DIED_MESSAGE
+        count = store.expire_dead_pump_leases(pumps=pumps, now=now).count
         for pump_id in pumps:
             # Retire them last: while their leases exist, the next node must find them too.
             store.retire(pump_id=pump_id, problem=problem, now=now)
@@ -97,12 +99,14 @@ def _exited_deliberately(pumps: Collection[UUID], *, using: str, now: datetime) 
 
     They did if all their jobs were cancelled or had timed out.
     """
-    timeouts, jobs = registry.timeouts(), held_by(pumps, using=using)
+    timeouts, jobs = registry.timeouts(), list_jobs_leased_by(pumps, using=using)
     group_timeouts = {name: group.timeout for name, group in get_config().groups.items()}
     for wire_name, job_timeout_seconds, began_at, is_cancelled, group in jobs:
         default_timeout = timeouts.get(wire_name, group_timeouts.get(group))
         timeout = (
-            default_timeout if job_timeout_seconds is None else stored_duration(job_timeout_seconds)
+            default_timeout
+            if job_timeout_seconds is None
+            else clamp_seconds_to_duration(job_timeout_seconds)
         )
         if not is_cancelled and (timeout is None or now - began_at < timeout):
             return False
@@ -117,7 +121,7 @@ def renew_leases(pid: int, lease_duration: timedelta, *, using: str) -> bool:
     try:
         pumps = dead_pumps(using=using, is_pid_dead=pid.__eq__)
         now = database_clock()
-        return renew_leases_of(pumps, until=now + lease_duration, using=using, now=now)
+        return renew_leases_of_pumps(pumps, until=now + lease_duration, using=using, now=now)
     except (DatabaseError, StoreError) as error:
         logger.warning("could not renew the leases of process %d: %s", pid, error)
         return False

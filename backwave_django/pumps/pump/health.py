@@ -6,8 +6,8 @@ from typing import Final
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.durations import in_words
-from backwave_django.core.lifecycle.leases import MAINTENANCE_FAILS, PumpHealth, PumpStatus
+from backwave_django.core.durations import format_exact_duration
+from backwave_django.core.lifecycle.leases import MAINTENANCE_FAILURE_PREFIX, PumpHealth, PumpStatus
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.identity import memory_bytes
@@ -21,8 +21,8 @@ _MIN_RATE_WINDOW_SECONDS: Final = 0.1
 _FAILURE_EVENTS: Final = (e.AttemptFailed, e.AttemptOutputRefused)
 _MAINTENANCE_STEP_DESCRIPTIONS: Final[Mapping[type[c.StoreCommand], str]] = {
     c.ExpireLeases: "recover expired leases",
-    c.Dispose: "recover the jobs of dead pumps",
-    c.Settle: "update deadlines and dependent jobs",
+    c.ExpireDeadPumpLeases: "recover the jobs of dead pumps",
+    c.SettleJobs: "update deadlines and dependent jobs",
     c.Purge: "purge old jobs",
     c.LoadDueSchedules: "read the due schedules",
     c.LoadSchedules: "read the edited schedules",
@@ -54,7 +54,7 @@ class HealthTracker:
         self._failed_count = 0
         self._call_count = self._hint_count = 0
         self._call_seconds = 0.0
-        self._rate_window_started_at = clock.mark()
+        self._rate_window_started_at = clock.monotonic()
         self.draining = False
         self.over = False
 
@@ -68,19 +68,19 @@ class HealthTracker:
         recovered, self._has_just_recovered = self._has_just_recovered, False
         return recovered
 
-    def is_well(self) -> bool:
+    def is_healthy(self) -> bool:
         """Return whether the pump is running, and the database has answered it recently."""
         last_response_at = self._last_response_at
         if self.over or last_response_at is None:
             return False
-        return self._clock.mark() - last_response_at <= self._max_silence_seconds
+        return self._clock.monotonic() - last_response_at <= self._max_silence_seconds
 
-    def count_ended(self, event: e.Event) -> None:
+    def count_ended_attempts(self, event: e.Event) -> None:
         """Count the successes and failures in ``event``, if it reports ended attempts."""
         if not isinstance(event, e.AttemptsEnded):
             return
         for end in event.ends:
-            if isinstance(end, e.SUCCESSES):
+            if isinstance(end, e.SUCCESS_EVENTS):
                 self._succeeded_count += 1
             elif isinstance(end, _FAILURE_EVENTS):
                 self._failed_count += 1
@@ -94,9 +94,9 @@ class HealthTracker:
         """Count one wake-up notification, on any thread. A race may lose one."""
         self._hint_count += 1
 
-    def note_answer(self, command: c.StoreCommand) -> None:
+    def record_store_success(self, command: c.StoreCommand) -> None:
         """Record that a database call succeeded, and log once if that ends an outage."""
-        self._last_response_at = self._clock.mark()
+        self._last_response_at = self._clock.monotonic()
         if self._maintenance_errors:
             self._maintenance_errors.pop(type(command), None)
         if not self._failing_commands:
@@ -112,21 +112,21 @@ class HealthTracker:
                 "%s: database recovered after %s", self._name, self._format_outage_duration()
             )
 
-    def note_no_due_schedules(self) -> None:
+    def clear_enqueue_runs_error(self) -> None:
         """Forget a failure to enqueue scheduled runs, which another pump may have made up for."""
         self._maintenance_errors.pop(c.EnqueueRuns, None)
 
-    def note_fault(self, commands: Sequence[c.StoreCommand], problem: str) -> None:
+    def record_store_failure(self, commands: Sequence[c.StoreCommand], problem: str) -> None:
         """Record that database calls failed.
 
         This logs when an outage begins, and then every 30 s.
         """
-        now = self._clock.mark()
+        now = self._clock.monotonic()
         command_type = type(commands[0])
         if step := _MAINTENANCE_STEP_DESCRIPTIONS.get(command_type):
             is_repeated = command_type in self._maintenance_errors
             problem = self._maintenance_errors[command_type] = (
-                f"{MAINTENANCE_FAILS}{step}: {problem}"
+                f"{MAINTENANCE_FAILURE_PREFIX}{step}: {problem}"
             )
             if is_repeated:  # Then it is no outage, or the heartbeat that follows fails too.
                 logger.warning("%s: %s", self._name, problem)
@@ -147,9 +147,11 @@ class HealthTracker:
         self._problem = problem
 
     def _format_outage_duration(self) -> str:
-        return in_words(timedelta(seconds=round(self._clock.mark() - self._outage_started_at)))
+        return format_exact_duration(
+            timedelta(seconds=round(self._clock.monotonic() - self._outage_started_at))
+        )
 
-    def clock_moved(self, shift: timedelta) -> None:
+    def log_clock_shift(self, shift: timedelta) -> None:
         """Log that the database's clock differs from the expected time."""
         logger.warning(
             "%s: the database's clock moved by %+.1f s: this machine was suspended, or a clock "
@@ -165,7 +167,7 @@ class HealthTracker:
             health = PumpHealth.DRAINING
         elif self._failing_commands:
             health = PumpHealth.DEGRADED
-        now = self._clock.mark()
+        now = self._clock.monotonic()
         seconds = max(now - self._rate_window_started_at, _MIN_RATE_WINDOW_SECONDS)
         status = PumpStatus(
             health=health,

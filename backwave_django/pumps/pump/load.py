@@ -7,9 +7,9 @@ from typing import Final
 
 from msgspec import Struct
 
-_WINDOW_SECONDS: Final = 0.1
+_SAMPLE_WINDOW_SECONDS: Final = 0.1
 #: Jobs that take no longer on average run best on one thread.
-_SHORT_SECONDS: Final = 0.000_5
+_SINGLE_THREAD_JOB_MAX_SECONDS: Final = 0.000_5
 #: A job under 20 ms counts as CPU-bound if it lasts less than 6 times its processor time.
 _CPU_BOUND_JOB_MAX_SECONDS: Final = 0.02
 _CPU_BOUND_MAX_WALL_TO_CPU_RATIO: Final = 6
@@ -69,7 +69,7 @@ class LoadMeter:
         Returns ``None`` if nothing has changed since the last call.
         """
         now = time.perf_counter()
-        if not self._timings_by_type or now - self._window_started_at < _WINDOW_SECONDS:
+        if not self._timings_by_type or now - self._window_started_at < _SAMPLE_WINDOW_SECONDS:
             return None
         cpu_now = time.process_time()
         cores = (cpu_now - self._cpu_at_window_start) / (now - self._window_started_at)
@@ -86,7 +86,7 @@ class LoadMeter:
             if name not in window and (is_busy or count == 1)
         }
         for name, timings in tuple(window.items()):
-            is_short = timings.seconds < _SHORT_SECONDS * timings.count
+            is_short = timings.seconds < _SINGLE_THREAD_JOB_MAX_SECONDS * timings.count
             if is_short or self._is_one_thread_enough(name, timings, cores=cores, now=now):
                 thread_limits[name] = 1
             elif is_busy and timings.min_wall_to_cpu_ratio < _CPU_BOUND_MAX_WALL_TO_CPU_RATIO:

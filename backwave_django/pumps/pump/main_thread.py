@@ -13,7 +13,7 @@ from queue import SimpleQueue
 from typing import Any, Final
 from uuid import UUID
 
-from backwave_django.core.bounds import SLOT_GRACE
+from backwave_django.core.bounds import TIMEOUT_GRACE_PERIOD
 from backwave_django.core.driver.commands import CancelReason, Execute
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.events import AttemptEnded, FinishRequested
@@ -76,11 +76,11 @@ class MainThreadWorker(Workers):
     def execute(self, command: Execute, *, config: DriverConfig) -> None:
         """Start a job, with a timer that ends the process if it freezes past its timeout."""
         (job,) = command.jobs
-        timeout = None if command.own_process else config.timeout_of(job)
+        timeout = None if command.own_process else config.resolve_timeout(job)
         if timeout is not None:
             # This timer is written in C, so it works while the job holds the interpreter lock.
             faulthandler.dump_traceback_later(
-                (timeout + SLOT_GRACE).total_seconds(), exit=True, file=2
+                (timeout + TIMEOUT_GRACE_PERIOD).total_seconds(), exit=True, file=2
             )
             self._has_deadline = True
         super().execute(command, config=config)
@@ -89,7 +89,7 @@ class MainThreadWorker(Workers):
         """Ask the job to stop. After a timeout or a lost lease, stop the pump too."""
         assignment = self._running.get(lease_id)
         is_discarded = reason in {CancelReason.TIMEOUT, CancelReason.LEASE_LOST}
-        if is_discarded and assignment is not None and assignment.began is None:
+        if is_discarded and assignment is not None and assignment.start_timeout is None:
             self._inbox.put(FinishRequested(when_idle=False))
         super().cancel(lease_id, reason)
 
@@ -97,11 +97,11 @@ class MainThreadWorker(Workers):
         """Make the main thread leave its worker loop after the current job."""
         self._work_queue.put([None] * len(self._threads))
 
-    def _end(self, assignment: Assignment, event: AttemptEnded) -> None:
+    def _finish_attempt(self, assignment: Assignment, event: AttemptEnded) -> None:
         if self._has_deadline:
             self._has_deadline = False
             faulthandler.cancel_dump_traceback_later()
-        super()._end(assignment, event)
+        super()._finish_attempt(assignment, event)
 
     def _start_thread(self, work: Callable[[], object]) -> threading.Thread:
         self._main_thread.start(work)

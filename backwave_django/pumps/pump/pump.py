@@ -21,38 +21,38 @@ from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.driver.recorder import Recorder
+from backwave_django.core.driver.recorder import FlightRecorder
 from backwave_django.core.errors import StoreError, StoreUnavailable
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import (
-    FINISHING,
-    BeatAnswer,
-    LeaseHealth,
+    PUMP_FINISHING_MESSAGE,
+    HeartbeatResult,
     PumpInfo,
     PumpStatus,
+    RenewalStatus,
 )
-from backwave_django.core.lifecycle.outcomes import Verdict
+from backwave_django.core.lifecycle.outcomes import ReportStatus
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.runner import AttemptRunner
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.event_loop.loops import EventLoops
-from backwave_django.pumps.identity import OWN_PUMPS
+from backwave_django.pumps.identity import LOCAL_PUMP_IDS
 from backwave_django.pumps.pump.health import HealthTracker
 from backwave_django.pumps.pump.inbox import Inbox
 from backwave_django.pumps.pump.recordings import save_recording
 from backwave_django.pumps.pump.store_client import (
     PumpStore,
+    ReportAndClaim,
     StoreClient,
-    Turn,
     lost_leases,
-    merge_turns,
+    merge_reports_with_claims,
 )
 from backwave_django.pumps.pump.workers import Workers
-from backwave_django.pumps.reporting.attempt_log import failure_fields, fields_of
+from backwave_django.pumps.reporting.attempt_log import failure_log_fields, job_log_fields
 from backwave_django.pumps.reporting.counts import AttemptCounter
-from backwave_django.pumps.reporting.progress import ProgressBoard
-from backwave_django.pumps.retries import is_last
+from backwave_django.pumps.reporting.progress import ProgressBuffer
+from backwave_django.pumps.retries import is_final_timeout
 
 logger = SafeLogger("backwave.pump")
 
@@ -65,7 +65,7 @@ _MAY_RUN_AGAIN_MESSAGE: Final = "they will run again unless they are at_most_onc
 #: How long a stopping pump waits for jobs whose results no longer count.
 _CANCELLED_JOBS_WAIT_SECONDS: Final = 0.5
 
-_PendingWork: TypeAlias = c.Command | Turn | e.Claimed | e.StoreFaulted
+_PendingWork: TypeAlias = c.Command | ReportAndClaim | e.Claimed | e.StoreFaulted
 
 
 class PumpExit(Struct, frozen=True, kw_only=True):
@@ -83,9 +83,9 @@ class PumpExit(Struct, frozen=True, kw_only=True):
 class Pump:
     """A thread that claims and runs jobs, as its decision logic (``Driver``) commands.
 
-    ``greeting`` is called once, with the pump's store, when the database first responds. ``ended``
-    is called with the pump, on the pump's thread, when it has stopped. ``ending`` then holds the
-    result.
+    ``on_first_connect`` is called once, with the pump's store, when the database first responds.
+    ``ended`` is called with the pump, on the pump's thread, when it has stopped. ``exit_result``
+    then holds the result.
     """
 
     def __init__(
@@ -98,11 +98,11 @@ class Pump:
         clock: Clock,
         attempts: AttemptRunner,
         inbox: Inbox,
-        progress: ProgressBoard,
-        tally: AttemptCounter,
+        progress: ProgressBuffer,
+        attempt_counter: AttemptCounter,
         loops: EventLoops,
         ended: Callable[[Pump], object],
-        greeting: Callable[[PumpStore, datetime], object] | None = None,
+        on_first_connect: Callable[[PumpStore, datetime], object] | None = None,
         new_workers: Callable[..., Workers] = Workers,
     ) -> None:
         self.name = name
@@ -110,19 +110,19 @@ class Pump:
         self.info = info
         self.inbox = inbox
         self.attempts = attempts
-        self.ending: PumpExit | None = None
-        self.vitals = HealthTracker(
+        self.exit_result: PumpExit | None = None
+        self.health_tracker = HealthTracker(
             name=name, clock=clock, heartbeat_interval=config.heartbeat_interval
         )
         #: The pump's driver, once the pump has registered.
         self.driver: Driver | None = None
-        self.recorder: Recorder | None = None
+        self.recorder: FlightRecorder | None = None
         self._clock = clock
         self._open_store = open_store
         self._progress = progress
-        self._attempt_counter = tally
+        self._attempt_counter = attempt_counter
         self._on_exit = ended
-        self._on_connect = greeting
+        self._on_connect = on_first_connect
         self._workers = new_workers(
             name=name,
             pump_id=info.id,
@@ -151,9 +151,9 @@ class Pump:
         self.inbox.put(e.FinishRequested(when_idle=when_idle))
 
     @property
-    def has_worked(self) -> bool:
+    def has_started_any_job(self) -> bool:
         """Whether the pump has begun a job."""
-        return self._workers.has_worked
+        return self._workers.has_started_any_job
 
     @property
     def executing(self) -> int:
@@ -165,23 +165,25 @@ class Pump:
         self._thread.join(seconds)
 
     def _run_thread(self) -> None:
-        OWN_PUMPS.add(self.info.id)
+        LOCAL_PUMP_IDS.add(self.info.id)
         try:
             client = StoreClient(
                 store=self._open_store(),
                 clock=self._clock,
                 info=self.info,
-                vitals=self.vitals,
-                status=self._status,
+                health_tracker=self.health_tracker,
+                status=self._build_status,
                 progress=self._progress,
-                tally=self._attempt_counter,
-                greeting=self._on_connect,
+                attempt_counter=self._attempt_counter,
+                on_first_connect=self._on_connect,
             )
             try:
                 if self._register_with_retries(client):
-                    _Loop(pump=self, client=client, workers=self._workers, clock=self._clock).run()
+                    _PumpLoop(
+                        pump=self, client=client, workers=self._workers, clock=self._clock
+                    ).run()
                 else:
-                    self.ending = PumpExit()
+                    self.exit_result = PumpExit()
             except Exception as error:
                 logger.exception("%s: halted by an unexpected error", self.name)
                 self._halt(client, f"{type(error).__name__}: {error}")
@@ -190,10 +192,12 @@ class Pump:
                 client.store.close()
         except Exception as error:
             logger.exception("%s: halted", self.name)
-            self.ending = self.ending or PumpExit(problem=f"{type(error).__name__}: {error}")
+            self.exit_result = self.exit_result or PumpExit(
+                problem=f"{type(error).__name__}: {error}"
+            )
         finally:
-            self.vitals.over = True
-            OWN_PUMPS.discard(self.info.id)
+            self.health_tracker.over = True
+            LOCAL_PUMP_IDS.discard(self.info.id)
             try:
                 connections.close_all()
             finally:
@@ -212,9 +216,9 @@ class Pump:
                 registered = client.take_over(heartbeat_interval=self.config.heartbeat_interval)
             except StoreUnavailable as error:
                 client.store.drop()
-                self.vitals.note_fault((heartbeat,), str(error))
+                self.health_tracker.record_store_failure((heartbeat,), str(error))
             else:
-                self.vitals.note_answer(heartbeat)
+                self.health_tracker.record_store_success(heartbeat)
                 queues = ", ".join(self.config.queues)
                 logger.info(
                     "%s: started with %d slots, serving %s",
@@ -242,18 +246,18 @@ class Pump:
                 if abandoned:
                     abandoned = min(abandoned, self._wait_and_count_running_jobs())
                 if abandoned or unrecorded:
-                    self.log_left()
-                self.ending = PumpExit(abandoned=abandoned, unrecorded=unrecorded)
+                    self.log_unfinished_jobs()
+                self.exit_result = PumpExit(abandoned=abandoned, unrecorded=unrecorded)
                 self._record_pump_stopped(client, problem="")
 
     def _wait_and_count_running_jobs(self) -> int:
         """Return how many cancelled jobs still run, after giving them a moment to stop."""
-        deadline = self._clock.mark() + _CANCELLED_JOBS_WAIT_SECONDS
-        while self._workers.assignments() and (seconds := deadline - self._clock.mark()) > 0:
+        deadline = self._clock.monotonic() + _CANCELLED_JOBS_WAIT_SECONDS
+        while self._workers.assignments() and (seconds := deadline - self._clock.monotonic()) > 0:
             self.inbox.wait(seconds=seconds)
         return len(self._workers.assignments())
 
-    def log_left(self) -> None:
+    def log_unfinished_jobs(self) -> None:
         """Log the jobs that still run at the exit, and those whose outcome was not recorded."""
         running = {assignment.job.job_id: assignment for assignment in self._workers.assignments()}
         jobs_by_consequence: dict[str, list[str]] = {}
@@ -262,7 +266,7 @@ class Pump:
             jobs_by_consequence.setdefault(_describe_unfinished_job_fate(assignment), []).append(
                 name
             )
-        for job_id in self.driver.unrecorded if self.driver is not None else ():
+        for job_id in self.driver.unrecorded_job_ids if self.driver is not None else ():
             if job_id not in running:
                 jobs_by_consequence.setdefault(_MAY_RUN_AGAIN_MESSAGE, []).append(str(job_id))
         for consequence, names in jobs_by_consequence.items():
@@ -286,7 +290,7 @@ class Pump:
     def _halt(self, client: StoreClient, problem: str) -> None:
         """Stop immediately: cancel the jobs, let their leases expire, and record the reason."""
         self._workers.cancel_all(c.CancelReason.HALT)
-        self.ending = PumpExit(problem=problem, abandoned=self._workers.executing)
+        self.exit_result = PumpExit(problem=problem, abandoned=self._workers.executing)
         if self.recorder is not None:
             version = self.info.version
             save_recording(self.recorder, pump=self.name, problem=problem, version=version)
@@ -295,41 +299,45 @@ class Pump:
 
     def _record_pump_stopped(self, client: StoreClient, *, problem: str) -> None:
         try:
-            client.retire(problem=problem, status=self._status())
+            client.retire(problem=problem, status=self._build_status())
         except StoreError as error:
             logger.warning("%s: could not record that it stopped: %s", self.name, error)
 
-    def _status(self) -> PumpStatus:
-        status = self.vitals.status(
+    def _build_status(self) -> PumpStatus:
+        status = self.health_tracker.status(
             executing=self._workers.executing, abandoned=self._workers.abandoned
         )
         is_finishing = self.driver is not None and self.driver.finishing
-        return replace(status, problem=status.problem or FINISHING) if is_finishing else status
+        return (
+            replace(status, problem=status.problem or PUMP_FINISHING_MESSAGE)
+            if is_finishing
+            else status
+        )
 
 
 def _describe_unfinished_job_fate(assignment: Assignment) -> str:
     """Return the log text for what happens to a job that still runs when its pump exits."""
     if assignment.signals.timed_out:
         return "they had timed out, which counts as a failed attempt"
-    if assignment.void:
+    if assignment.has_lost_lease:
         return "they had lost their leases"
     if assignment.signals.cancel_reason is c.CancelReason.OPERATOR:
         return "an operator has cancelled them"
     return _WILL_BE_DEAD_LETTERED_MESSAGE if assignment.job.at_most_once else "they will run again"
 
 
-class _Loop:
+class _PumpLoop:
     """A pump's main loop: it feeds events to the ``Driver`` and runs the resulting commands."""
 
     def __init__(self, *, pump: Pump, client: StoreClient, workers: Workers, clock: Clock) -> None:
         self._pump = pump
         self._inbox = pump.inbox
-        self._health = pump.vitals
+        self._health = pump.health_tracker
         self._client = client
         self._workers = workers
         self._clock = clock
         self._driver = pump.driver = Driver(pump.config, now=clock.now())
-        self._recorder = pump.recorder = Recorder(self._driver)
+        self._recorder = pump.recorder = FlightRecorder(self._driver)
         self._pending: deque[_PendingWork] = deque()
         #: The leases that the last report has ended.
         self._last_reported_leases: frozenset[UUID] = frozenset()
@@ -338,39 +346,39 @@ class _Loop:
         """Process events until the pump stops, normally or after an error."""
         while self._is_running():
             events = e.merge_events(self._inbox.take() or self._wait_for_events())
-            for event in (*self._workers.observations(), *events):
-                self._handle(event)
+            for event in (*self._workers.collect_pending_events(), *events):
+                self._process_event(event)
                 if not self._is_running():
                     return
 
     def _wait_for_events(self) -> list[e.Event]:
         """Tell the driver that the inbox is empty, then wait for events or a deadline."""
-        if not self._driver.awaited_ends:
-            self._handle(e.InboxEmpty())
+        if not self._driver.attempts_to_await:
+            self._process_event(e.InboxEmpty())
         while self._is_running():
             seconds, next_check_in = (
                 self._seconds_until(self._driver.wake_at),
-                self._workers.watch(),
+                self._workers.release_stalled_jobs(),
             )
             is_last_wait = next_check_in is None or next_check_in >= seconds
             wait = seconds if next_check_in is None else min(seconds, next_check_in)
             if (
-                self._inbox.sleep(seconds=wait, at_least=self._driver.awaited_ends or 1)
+                self._inbox.sleep(seconds=wait, at_least=self._driver.attempts_to_await or 1)
                 or is_last_wait
             ):
                 return self._inbox.take() or [e.Ticked()]
         return []
 
     def _is_running(self) -> bool:
-        return not self._driver.over
+        return not self._driver.has_stopped
 
     def _seconds_until(self, wake_at: datetime | None) -> float:
         assert wake_at is not None, "a driver that is not over has a deadline"
         return self._clock.seconds_until(wake_at)
 
-    def _handle(self, event: e.Event) -> None:
+    def _process_event(self, event: e.Event) -> None:
         """Pass ``event`` to the pump's ``Driver``, and run commands until none is pending."""
-        self._health.count_ended(event)
+        self._health.count_ended_attempts(event)
         self._step_driver(event)
         while self._pending:
             self._execute_command(self._pending.popleft())
@@ -379,16 +387,16 @@ class _Loop:
         """Pass ``event`` to the driver, and put its commands at the front of the queue."""
         commands = self._recorder.step(event, now=self._clock.now())
         if commands:
-            self._pending.extendleft(reversed(merge_turns(commands)))
+            self._pending.extendleft(reversed(merge_reports_with_claims(commands)))
 
     def _execute_command(self, command: _PendingWork) -> None:
-        self._workers.watch()
+        self._workers.release_stalled_jobs()
         # A job may hold the lock that the store waits for, and only its timeout would end that.
         timeout_at = self._driver.timeout_at
         seconds = None if timeout_at is None else self._seconds_until(timeout_at)
         self._client.store.limit_lock_wait(seconds)
         match command:
-            case Turn():
+            case ReportAndClaim():
                 report_event, claim_event = self._client.turn(command)
                 if claim_event is not None:
                     # The claim's result comes after all that the report's result leads to.
@@ -401,19 +409,19 @@ class _Loop:
             case c.Halt() | c.Exit():
                 self._pending.clear()
                 self._pump.end(command, client=self._client)
-            case c.SignalStopping() | c.SignalCancel() | c.Abandon() | c.ReplaceSlot():
+            case c.SignalStopping() | c.SignalCancel() | c.AbandonAttempt() | c.ReplaceSlot():
                 self._signal_workers(command)
             case _:
                 sent_at = self._clock.now()
-                event = self._client.ask(command)
+                event = self._client.run_command(command)
                 if isinstance(event, e.HeartbeatReturned):
                     self._record_renewed_leases(event.answer, sent_at=sent_at)
                 self._handle_store_result(event)
 
-    def _record_renewed_leases(self, result: BeatAnswer, *, sent_at: datetime) -> None:
-        renewed = [r.lease_id for r in result.renewals if r.health is LeaseHealth.RENEWED]
+    def _record_renewed_leases(self, result: HeartbeatResult, *, sent_at: datetime) -> None:
+        renewed = [r.lease_id for r in result.renewals if r.health is RenewalStatus.RENEWED]
         until = sent_at + self._pump.info.lease_duration
-        self._workers.note_renewed(renewed, until=until)
+        self._workers.record_lease_renewals(renewed, until=until)
 
     def _handle_store_result(self, event: e.Event) -> None:
         """Pass the result of a database call to the pump's ``Driver``.
@@ -428,43 +436,48 @@ class _Loop:
         if isinstance(event, e.ReportReturned):
             rows = event.answer.rows
             self._last_reported_leases = frozenset(
-                r.lease_id for r in rows if r.verdict is Verdict.APPLIED
+                r.lease_id for r in rows if r.verdict is ReportStatus.APPLIED
             )
         for lease_id in lost_leases(event):
             # A heartbeat sent with a report no longer finds the leases that the report ended.
             if lease_id not in self._last_reported_leases:
                 message = "lost its lease before its result was confirmed; it may run again"
-                self._log_job_warning(self._workers.ended_job(lease_id), message)
+                self._log_job_warning(self._workers.find_recently_ended_job(lease_id), message)
         if self._health.has_recovered():
             # This brings a heartbeat forward. Until then, probes would call the pump degraded.
             self._inbox.put(e.CancelHinted())
         self._step_driver(event)
 
     def _signal_workers(
-        self, command: c.SignalStopping | c.SignalCancel | c.Abandon | c.ReplaceSlot
+        self, command: c.SignalStopping | c.SignalCancel | c.AbandonAttempt | c.ReplaceSlot
     ) -> None:
         workers = self._workers
         match command:
             case c.SignalStopping(max_wait=max_wait):
                 self._health.draining = True
-                workers.stop_all(max_wait)
+                workers.signal_shutdown_to_all(max_wait)
             case c.SignalCancel(lease_id=lease_id, reason=reason):
                 workers.cancel(lease_id, reason)
-            case c.Abandon(lease_id=lease_id):
+            case c.AbandonAttempt(lease_id=lease_id):
                 self._log_job_warning(
-                    workers.job_of(lease_id), "lost its lease; its result will be discarded"
+                    workers.get_running_job(lease_id),
+                    "lost its lease; its result will be discarded",
                 )
                 workers.abandon(lease_id)
             case c.ReplaceSlot(lease_id=lease_id):
                 message = "did not stop; a new worker takes its slot"
-                self._log_job_warning(workers.job_of(lease_id), message, has_timed_out=True)
+                self._log_job_warning(
+                    workers.get_running_job(lease_id), message, has_timed_out=True
+                )
                 workers.replace(lease_id)
 
     def _log_job_warning(
         self, job: LeasedJob | None, message: str, *, has_timed_out: bool = False
     ) -> None:
         if job is not None:
-            extra = fields_of(job, pump=self._pump.info)
+            extra = job_log_fields(job, pump=self._pump.info)
             if has_timed_out:
-                extra = failure_fields(job, pump=self._pump.info, is_final=is_last(job))
+                extra = failure_log_fields(
+                    job, pump=self._pump.info, is_final=is_final_timeout(job)
+                )
             job_logger.warning("job %s (%s) %s", job.job_id, job.wire_name, message, extra=extra)

@@ -6,15 +6,15 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from zlib import crc32
 
-from backwave_django.core.driver.recorder import Recorder, without_rows
+from backwave_django.core.driver.recorder import FlightRecorder, strip_row_values_from_error
 from backwave_django.logs import SafeLogger
 
 logger = SafeLogger("backwave.pump")
 
 
-def save_recording(recorder: Recorder, *, pump: str, problem: str, version: str) -> None:
+def save_recording(recorder: FlightRecorder, *, pump: str, problem: str, version: str) -> None:
     """Write the recording to a private file, and log its path. Raises nothing."""
-    problem = without_rows(problem)
+    problem = strip_row_values_from_error(problem)
     # The same problem replaces its file, so that a pump that halts for days fills no disk.
     name = f"backwave-halt-{crc32(ascii((pump, problem)).encode()):08x}.json.gz"
     try:

@@ -10,24 +10,34 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import replace
 
-from backwave_django.compat.outcomes import without_details
+from backwave_django.compat.outcomes import strip_failure_details
 from backwave_django.conf import get_config
-from backwave_django.core.contract import ReportAnswer, Store, SweepAnswer, TurnFailed
+from backwave_django.core.contract import ClaimFailedAfterReport, ReportResult, Store, SweepResult
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.driver.handover import Predecessor, look_back, take_over
+from backwave_django.core.driver.handover import (
+    EarlierPump,
+    handover_lookback,
+    inherit_from_earlier_pumps,
+)
 from backwave_django.core.errors import ConfigurationError, StoreBroken, StoreUnavailable
 from backwave_django.core.lifecycle.attempt_counts import AttemptCount
-from backwave_django.core.lifecycle.leases import DIED, Beat, LeaseHealth, PumpInfo, PumpStatus
-from backwave_django.core.lifecycle.outcomes import Outcome, Reported, Verdict
+from backwave_django.core.lifecycle.leases import (
+    PUMP_DIED_MESSAGE,
+    HeartbeatRequest,
+    PumpInfo,
+    PumpStatus,
+    RenewalStatus,
+)
+from backwave_django.core.lifecycle.outcomes import Outcome, ReportedOutcome, ReportStatus
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.pump.health import HealthTracker
 from backwave_django.pumps.reporting.counts import AttemptCounter
-from backwave_django.pumps.reporting.progress import ProgressBoard
+from backwave_django.pumps.reporting.progress import ProgressBuffer
 
 if TYPE_CHECKING:
-    from backwave_django.store.report.celery_values import Success
+    from backwave_django.store.report.celery_values import CeleryTaskResult
 
 logger = SafeLogger("backwave.pump")
 
@@ -53,26 +63,26 @@ class PumpStore(Store, Protocol):
     def retry_unroutable(self, queues: Sequence[str], *, now: datetime) -> None:
         """Make due the jobs of ``queues`` that are waiting because no pump could run them."""
 
-    def find_predecessors(self, *, pump_id: UUID, since: datetime) -> list[Predecessor]:
+    def find_predecessors(self, *, pump_id: UUID, since: datetime) -> list[EarlierPump]:
         """Return the times of the other pumps that were seen after ``since``."""
 
-    def measure_lease_silence(self, *, pump_id: UUID) -> timedelta:
+    def measure_time_since_leases_expired(self, *, pump_id: UUID) -> timedelta:
         """Return for how long other pumps have been seen since the last of all leases expired."""
 
     def check_environment(self, name: str | None, *, remember: bool) -> None:
         """Raise ``ConfigurationError`` if the database belongs to another environment."""
 
-    def add_attempts(self, counts: Iterable[AttemptCount]) -> None:
+    def add_attempt_counts(self, counts: Iterable[AttemptCount]) -> None:
         """Add ``counts`` to the stored statistics of ended attempts."""
 
-    def write_successes(self, successes: Sequence[Success]) -> list[Success]:
+    def write_celery_results(self, successes: Sequence[CeleryTaskResult]) -> list[CeleryTaskResult]:
         """Store the results of Celery's tasks.
 
         Returns those that could not be stored, because their rows were locked.
         """
 
 
-class Clocked(Protocol):
+class ResponseWithClock(Protocol):
     """A response that includes the database's time."""
 
     @property
@@ -80,14 +90,14 @@ class Clocked(Protocol):
         """The database's clock, read while the response was built."""
 
 
-class Turn(Struct, frozen=True, kw_only=True):
+class ReportAndClaim(Struct, frozen=True, kw_only=True):
     """A report of outcomes and the claim that follows it, sent in one round trip."""
 
     report: c.Report
     claim: c.Claim
 
 
-Answer = TypeVar("Answer", bound=Clocked)
+ResponseT = TypeVar("ResponseT", bound=ResponseWithClock)
 
 
 class StoreClient:
@@ -102,23 +112,23 @@ class StoreClient:
         store: PumpStore,
         clock: Clock,
         info: PumpInfo,
-        vitals: HealthTracker,
+        health_tracker: HealthTracker,
         status: Callable[[], PumpStatus],
-        progress: ProgressBoard,
-        tally: AttemptCounter,
-        greeting: Callable[[PumpStore, datetime], object] | None = None,
+        progress: ProgressBuffer,
+        attempt_counter: AttemptCounter,
+        on_first_connect: Callable[[PumpStore, datetime], object] | None = None,
     ) -> None:
         self.store = store
         self._clock = clock
         self._info = info
-        self._health = vitals
+        self._health = health_tracker
         self._get_status = status
         self._progress = progress
-        self._attempt_counter = tally
-        self._on_connect = greeting
+        self._attempt_counter = attempt_counter
+        self._on_connect = on_first_connect
         self._history = get_config().history
         #: The results of Celery's tasks whose rows were locked, by lease. Their outcomes wait.
-        self._locked_celery_results: dict[UUID, Success] = {}
+        self._locked_celery_results: dict[UUID, CeleryTaskResult] = {}
 
     def start(self) -> None:
         """Register the pump, and retry jobs that no pump could run. Raises ``StoreError``."""
@@ -131,13 +141,13 @@ class StoreClient:
     def take_over(self, *, heartbeat_interval: timedelta) -> e.Registered:
         """Return what this pump learns from the pumps before it. Raises ``StoreError``."""
         info, now = self._info, self._clock.now()
-        since = now - look_back(heartbeat_interval)
+        since = now - handover_lookback(heartbeat_interval)
         predecessors = self.store.find_predecessors(pump_id=info.id, since=since)
-        return take_over(
+        return inherit_from_earlier_pumps(
             predecessors,
             started_at=info.started_at,
             heartbeat_interval=heartbeat_interval,
-            lease_silence=self.store.measure_lease_silence(pump_id=info.id),
+            lease_silence=self.store.measure_time_since_leases_expired(pump_id=info.id),
             now=now,
         )
 
@@ -151,23 +161,25 @@ class StoreClient:
             self.store.check_environment(get_config().environment, remember=True)
         except ConfigurationError as error:
             raise StoreBroken(str(error)) from None
-        sent_at = self._clock.mark()
+        sent_at = self._clock.monotonic()
         database_clock = self.store.register(self._info, now=self._clock.now())
-        received_at = self._clock.mark()
-        if not self._clock.observe(database_clock, sent_at=sent_at, received_at=received_at):
+        received_at = self._clock.monotonic()
+        if not self._clock.adjust_to_database_time(
+            database_clock, sent_at=sent_at, received_at=received_at
+        ):
             self._resync_clock()
 
-    def ask(self, command: c.StoreCommand) -> e.Event:
+    def run_command(self, command: c.StoreCommand) -> e.Event:
         """Run one database command, and return the event for its result or its failure."""
         try:
             event = self._execute_command(command)
         except (StoreUnavailable, StoreBroken) as error:
             return self._handle_store_error((command,), error)
-        self._health.note_answer(command)
+        self._health.record_store_success(command)
         return event
 
     def turn(
-        self, request: Turn
+        self, request: ReportAndClaim
     ) -> tuple[e.ReportReturned | e.StoreFaulted, e.Claimed | e.StoreFaulted | None]:
         """Record outcomes and claim jobs in one round trip. Return an event for each of the two.
 
@@ -176,19 +188,19 @@ class StoreClient:
         report, claim = request.report, request.claim
         try:
             outcomes = self._prepare_report(report.outcomes)
-            sent_at, now = self._clock.mark(), self._clock.now()
-            reported, claimed = self.store.turn(outcomes, claim.request, now=now)
+            sent_at, now = self._clock.monotonic(), self._clock.now()
+            reported, claimed = self.store.report_and_claim(outcomes, claim.request, now=now)
             self._sync_clock_from_response(claimed, sent_at=sent_at)
-        except TurnFailed as error:
-            self._health.note_answer(report)
+        except ClaimFailedAfterReport as error:
+            self._health.record_store_success(report)
             return (
                 self._build_report_event(report, error.answer),
                 self._handle_store_error((claim,), error.fault),
             )
         except (StoreUnavailable, StoreBroken) as error:
             return self._handle_store_error((report, claim), error), None
-        self._health.note_answer(report)
-        self._health.note_answer(claim)
+        self._health.record_store_success(report)
+        self._health.record_store_success(claim)
         return self._build_report_event(report, reported), e.Claimed(answer=claimed)
 
     def retire(self, *, problem: str, status: PumpStatus | None = None) -> None:
@@ -210,7 +222,9 @@ class StoreClient:
                 for outcome in outcomes
                 if outcome.lease_id not in self._locked_celery_results
             ]
-        return without_details(self._progress.attach(outcomes), history=self._history)
+        return strip_failure_details(
+            self._progress.attach_progress(outcomes), history=self._history
+        )
 
     def _write_celery_results(self, outcomes: Sequence[Outcome]) -> None:
         """Store the new results of Celery's tasks.
@@ -224,14 +238,14 @@ class StoreClient:
             for entry in outcomes
             if entry.lease_id in self._locked_celery_results
         ]
-        locked = self.store.write_successes([*retried, *new_results[:count]])
+        locked = self.store.write_celery_results([*retried, *new_results[:count]])
         del new_results[:count]
         for entry in retried:
             self._locked_celery_results.pop(entry.lease_id, None)
         self._locked_celery_results |= {entry.lease_id: entry for entry in locked}
 
     def _build_report_event(
-        self, report: c.Report | c.Release, result: ReportAnswer
+        self, report: c.Report | c.Release, result: ReportResult
     ) -> e.ReportReturned:
         """Return the event for the result of a report.
 
@@ -243,12 +257,12 @@ class StoreClient:
                 for outcome in report.outcomes
                 if outcome.lease_id in self._locked_celery_results
             ]
-            busy = [Reported(lease_id, Verdict.BUSY) for lease_id in waiting]
+            busy = [ReportedOutcome(lease_id, ReportStatus.BUSY) for lease_id in waiting]
             result = replace(result, rows=(*result.rows, *busy))
         return e.ReportReturned(answer=result)
 
     def _execute_command(self, command: c.StoreCommand) -> e.Event:
-        sent_at, now = self._clock.mark(), self._clock.now()
+        sent_at, now = self._clock.monotonic(), self._clock.now()
         store = self.store
         match command:
             case c.Claim():
@@ -264,22 +278,26 @@ class StoreClient:
                 return self._execute_schedule_command(command, now=now, sent_at=sent_at)
             case _:
                 swept = self._run_sweep(command, now=now)
-                return e.Swept(answer=self._sync_clock_from_response(swept, sent_at=sent_at))
+                return e.SweepReturned(
+                    answer=self._sync_clock_from_response(swept, sent_at=sent_at)
+                )
 
-    def _run_sweep(self, command: c.Sweep, *, now: datetime) -> SweepAnswer:
+    def _run_sweep(self, command: c.Sweep, *, now: datetime) -> SweepResult:
         store = self.store
         match command:
-            case c.Recover():
-                return store.recover(pump_id=self._info.id, held=command.held, now=now)
-            case c.Dispose():
-                result = store.dispose(pumps=command.pumps, now=now)
+            case c.ReleaseUnknownLeases():
+                return store.release_unknown_leases(
+                    pump_id=self._info.id, held=command.held, now=now
+                )
+            case c.ExpireDeadPumpLeases():
+                result = store.expire_dead_pump_leases(pumps=command.pumps, now=now)
                 for pump_id in command.pumps:
                     # Retire them last: while their leases exist, the next node must find them too.
-                    store.retire(pump_id=pump_id, problem=DIED, now=now)
+                    store.retire(pump_id=pump_id, problem=PUMP_DIED_MESSAGE, now=now)
                 return result
             case c.ExpireLeases():
                 return store.expire_leases(limit=command.limit, now=now)
-            case c.Settle():
+            case c.SettleJobs():
                 return store.settle(limit=command.limit, now=now)
             case c.Purge():
                 return store.purge(limit=command.limit, now=now)
@@ -290,7 +308,7 @@ class StoreClient:
         if isinstance(command, c.LoadDueSchedules):
             due = self.store.load_due_schedules(command.query, now=now)
             if not due.schedules:
-                self._health.note_no_due_schedules()
+                self._health.clear_enqueue_runs_error()
             return e.SchedulesLoaded(answer=self._sync_clock_from_response(due, sent_at=sent_at))
         if isinstance(command, c.LoadSchedules):
             loaded = self.store.load_schedules(after=command.after, limit=command.limit)
@@ -299,7 +317,7 @@ class StoreClient:
         return e.RunsEnqueued(answer=self._sync_clock_from_response(enqueued, sent_at=sent_at))
 
     def _send_heartbeat(self, command: c.Heartbeat, *, now: datetime, sent_at: float) -> e.Event:
-        request = Beat(
+        request = HeartbeatRequest(
             pump_id=self._info.id,
             leases=command.leases,
             lease_duration=self._info.lease_duration,
@@ -333,7 +351,7 @@ class StoreClient:
         if not counts:
             return
         try:
-            self.store.add_attempts(counts)
+            self.store.add_attempt_counts(counts)
         except StoreUnavailable as error:
             self.store.drop()
             self._attempt_counter.put_back(counts)
@@ -341,11 +359,13 @@ class StoreClient:
         except StoreBroken:
             logger.exception("could not store the counts of %d attempts", len(counts))
 
-    def _sync_clock_from_response(self, response: Answer, *, sent_at: float) -> Answer:
+    def _sync_clock_from_response(self, response: ResponseT, *, sent_at: float) -> ResponseT:
         """Adjust the pump's clock to the time in ``response``, and return ``response``."""
-        received_at = self._clock.mark()
+        received_at = self._clock.monotonic()
         self._health.count_call(seconds=received_at - sent_at)
-        if not self._clock.observe(response.clock, sent_at=sent_at, received_at=received_at):
+        if not self._clock.adjust_to_database_time(
+            response.clock, sent_at=sent_at, received_at=received_at
+        ):
             self._resync_clock()
         return response
 
@@ -353,37 +373,39 @@ class StoreClient:
         """Read the database's clock again and follow it, after a suspend or a clock change."""
         before = self._clock.now()
         for _ in range(_MAX_CLOCK_MEASUREMENTS):
-            sent_at = self._clock.mark()
+            sent_at = self._clock.monotonic()
             database_clock = self.store.register(self._info, now=self._clock.now())
-            received_at = self._clock.mark()
-            self._clock.adopt(database_clock, sent_at=sent_at, received_at=received_at)
+            received_at = self._clock.monotonic()
+            self._clock.set_to_database_time(
+                database_clock, sent_at=sent_at, received_at=received_at
+            )
             if received_at - sent_at < _MAX_CLOCK_ROUND_TRIP_SECONDS:
                 break
-        self._health.clock_moved(self._clock.now() - before)
+        self._health.log_clock_shift(self._clock.now() - before)
 
     def _handle_store_error(
         self, commands: tuple[c.StoreCommand, ...], error: Exception
     ) -> e.StoreFaulted:
         # Maintenance backs off instead. If the tables are broken, the next heartbeat fails too.
         fatal = not (
-            isinstance(error, StoreUnavailable) or isinstance(commands[0], c.UpkeepCommand)
+            isinstance(error, StoreUnavailable) or isinstance(commands[0], c.MaintenanceCommand)
         )
         if not fatal:
             self.store.drop()
-        self._health.note_fault(commands, str(error))
+        self._health.record_store_failure(commands, str(error))
         return e.StoreFaulted(commands=commands, problem=str(error), fatal=fatal)
 
 
-def merge_turns(commands: Sequence[c.Command]) -> list[c.Command | Turn]:
+def merge_reports_with_claims(commands: Sequence[c.Command]) -> list[c.Command | ReportAndClaim]:
     """Return ``commands`` with adjacent reports and claims merged.
 
     Each ``Report`` and the ``Claim`` directly after it then take one round trip.
     """
-    merged: list[c.Command | Turn] = []
+    merged: list[c.Command | ReportAndClaim] = []
     for command in commands:
         previous = merged[-1] if merged else None
         if isinstance(command, c.Claim) and isinstance(previous, c.Report):
-            merged[-1] = Turn(report=previous, claim=command)
+            merged[-1] = ReportAndClaim(report=previous, claim=command)
         else:
             merged.append(command)
     return merged
@@ -393,9 +415,9 @@ def lost_leases(event: e.Event) -> tuple[UUID, ...]:
     """Return the IDs of the leases that the store's result in ``event`` reports as lost."""
     match event:
         case e.ReportReturned(answer=answer):
-            return tuple(row.lease_id for row in answer.rows if row.verdict is Verdict.STALE)
+            return tuple(row.lease_id for row in answer.rows if row.verdict is ReportStatus.STALE)
         case e.HeartbeatReturned(answer=answer):
-            lost = LeaseHealth.LOST
+            lost = RenewalStatus.LOST
             return tuple(renewal.lease_id for renewal in answer.renewals if renewal.health is lost)
         case _:
             return ()

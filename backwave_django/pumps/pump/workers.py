@@ -78,8 +78,9 @@ class Workers:
         self._threads: list[threading.Thread] = []
         self._started_thread_count = 0
         #: Whether any job was handed out.
-        self.has_worked = False
-        #: Whether the pump was asked to stop claiming, and ``observations`` has not told it yet.
+        self.has_started_any_job = False
+        #: Whether the pump was asked to stop claiming, and ``collect_pending_events`` has not told
+        #: it yet.
         self.is_finishing = False
         self._running: dict[UUID, Assignment] = {}
         self._replaced: dict[UUID, Assignment] = {}
@@ -100,21 +101,25 @@ class Workers:
     @property
     def abandoned(self) -> int:
         """How many job functions are still running although their result will be discarded."""
-        discarded_count = sum(1 for assignment in tuple(self._running.values()) if assignment.void)
+        discarded_count = sum(
+            1 for assignment in tuple(self._running.values()) if assignment.has_lost_lease
+        )
         return discarded_count + len(self._replaced)
 
     def execute(self, command: Execute, *, config: DriverConfig) -> None:
         """Give each job in ``command`` to a worker. The jobs were claimed under ``config``."""
-        self.has_worked = True
+        self.has_started_any_job = True
         own_process = command.own_process
         async_assignments: list[Assignment] = []
         thread_assignments: list[Assignment] = []
         for job in command.jobs:
             assignment = Assignment(
-                job, pump_id=self._pump_id, tell=self._inbox.put_quietly, config=config
+                job, pump_id=self._pump_id, send_to_pump=self._inbox.put_quietly, config=config
             )
             if own_process and job.lease_id in own_process:
-                assignment.began = partial(self._inbox.put, AttemptBegan(lease_id=job.lease_id))
+                assignment.start_timeout = partial(
+                    self._inbox.put, AttemptBegan(lease_id=job.lease_id)
+                )
             elif not assignment.has_unknown_type:
                 assignment.is_task = self._attempts.runs_on_loop(job)
             self._running[job.lease_id] = assignment
@@ -123,7 +128,7 @@ class Workers:
         self._queue_for_threads(thread_assignments, held_back=command.held_back)
         self._awaiting_timeout_start += command.timed
 
-    def observations(self) -> list[Event]:
+    def collect_pending_events(self) -> list[Event]:
         """Return events for the pump: which queued jobs with a timeout began, and the CPU load.
 
         Raises ``RuntimeError`` if a worker has failed in a way that may have left a job behind.
@@ -153,14 +158,14 @@ class Workers:
             events.append(JobTypesMeasured(thread_limits))
         return events
 
-    def watch(self) -> float | None:
+    def release_stalled_jobs(self) -> float | None:
         """Start jobs that have stalled behind a thread limit.
 
         Returns the seconds until the next check, or ``None`` if none is needed.
         """
-        return self._work_queue.watch()
+        return self._work_queue.release_stalled_jobs()
 
-    def job_of(self, lease_id: UUID) -> LeasedJob | None:
+    def get_running_job(self, lease_id: UUID) -> LeasedJob | None:
         """Return the job that runs under a lease, or ``None`` if it has ended."""
         assignment = self._running.get(lease_id)
         return None if assignment is None or assignment.committing else assignment.job
@@ -172,11 +177,11 @@ class Workers:
         """
         return (*tuple(self._running.values()), *tuple(self._replaced.values()))
 
-    def ended_job(self, lease_id: UUID) -> LeasedJob | None:
+    def find_recently_ended_job(self, lease_id: UUID) -> LeasedJob | None:
         """Return the job that recently ended under a lease while holding it, or ``None``."""
         return next((job for job in tuple(self._recently_ended) if job.lease_id == lease_id), None)
 
-    def stop_all(self, max_wait: timedelta) -> None:
+    def signal_shutdown_to_all(self, max_wait: timedelta) -> None:
         """Signal the shutdown to all running jobs, which are cancelled after ``max_wait``."""
         for assignment in self.assignments():
             assignment.signals.stop(max_wait)
@@ -204,9 +209,9 @@ class Workers:
         """Mark a running job as having lost its lease, so that its result is discarded."""
         assignment = self._running.get(lease_id)
         if assignment is not None:
-            assignment.void = True
+            assignment.has_lost_lease = True
 
-    def note_renewed(self, lease_ids: Iterable[UUID], *, until: datetime) -> None:
+    def record_lease_renewals(self, lease_ids: Iterable[UUID], *, until: datetime) -> None:
         """Tell the running jobs of these leases that a heartbeat renewed them up to ``until``."""
         for lease_id in lease_ids:
             assignment = self._running.get(lease_id)
@@ -239,13 +244,16 @@ class Workers:
 
     def _start_async_attempts(self, assignments: Sequence[Assignment]) -> None:
         if assignments:
-            pump = self._attempts.activity.pump
+            pump = self._attempts.attempt_logger.pump
             self._loops.current().begin(
                 [
-                    (AttemptTasks(assignment.job, pump=pump), partial(self._arun, assignment))
+                    (
+                        AttemptTasks(assignment.job, pump=pump),
+                        partial(self._run_async_attempt, assignment),
+                    )
                     for assignment in assignments
                 ],
-                failed=self._give_up,
+                failed=self._halt_pump,
             )
 
     def _queue_for_threads(
@@ -267,14 +275,16 @@ class Workers:
             not assignment.is_task for assignment in tuple(self._running.values())
         )
 
-    async def _arun(self, assignment: Assignment) -> None:
+    async def _run_async_attempt(self, assignment: Assignment) -> None:
         try:
             event = await self._attempts.arun(assignment)
         except BaseException as error:
-            event = self._lose(assignment, error)
-        self._end(assignment, event)
+            event = self._log_and_build_lost_event(assignment, error)
+        self._finish_attempt(assignment, event)
 
-    def _lose(self, assignment: Assignment, error: BaseException) -> AttemptEnded:
+    def _log_and_build_lost_event(
+        self, assignment: Assignment, error: BaseException
+    ) -> AttemptEnded:
         """Log an error in Backwave's own code, and return the event for the lost attempt."""
         job = assignment.job
         message = "%s: lost the attempt of job %s (%s) by an unexpected error"
@@ -283,25 +293,25 @@ class Workers:
         claimed_at = job.expires_at - assignment.config.lease_duration
         return AttemptLost(lease_id=job.lease_id, started_at=assignment.began_at or claimed_at)
 
-    def _give_up(self, error: BaseException) -> None:
+    def _halt_pump(self, error: BaseException) -> None:
         """Make the pump stop with ``error``. Safe from any thread."""
         self._fatal_error = error
         self._inbox.put(Ticked())
 
-    def _end(self, assignment: Assignment, event: AttemptEnded) -> None:
+    def _finish_attempt(self, assignment: Assignment, event: AttemptEnded) -> None:
         lease_id = assignment.job.lease_id
         with self._slot_lock:
             self._running.pop(lease_id, None)
             if assignment.replaced:
                 self._replaced.pop(lease_id, None)
-        if not (assignment.void or assignment.committing):
+        if not (assignment.has_lost_lease or assignment.committing):
             self._recently_ended.append(assignment.job)
         self._inbox.put_quietly(event)
 
     def _try_add_worker_thread(self) -> bool:
         try:
             # On free-threaded Python, a thread would inherit the variables of the pump's thread.
-            thread = self._start_thread(partial(Context().run, self._work))
+            thread = self._start_thread(partial(Context().run, self._run_worker_loop))
         except RuntimeError:
             if not self._threads:
                 raise
@@ -318,7 +328,7 @@ class Workers:
         thread.start()
         return thread
 
-    def _next(self) -> Assignment | None:
+    def _wait_for_assignment(self) -> Assignment | None:
         """Wait for the next job, or for ``None``, which ends the thread.
 
         The thread's database connections are closed while it is idle.
@@ -329,28 +339,28 @@ class Workers:
             connections.close_all()
             return self._work_queue.take()
 
-    def _work(self) -> None:
+    def _run_worker_loop(self) -> None:
         run, clock, cpu_clock = self._attempts.run, time.perf_counter, time.thread_time
         try:
             thread = threading.current_thread()
-            self._attempts.warm()
-            while (assignment := self._next()) is not None:
+            self._attempts.prepare_worker_thread()
+            while (assignment := self._wait_for_assignment()) is not None:
                 assignment.thread = thread
                 started_at, cpu_at_start = clock(), cpu_clock()
                 try:
                     event = run(assignment)
                 except BaseException as error:
-                    event = self._lose(assignment, error)
+                    event = self._log_and_build_lost_event(assignment, error)
                 self._load_meter.note(
                     assignment.job.wire_name, clock() - started_at, cpu_clock() - cpu_at_start
                 )
-                self._end(assignment, event)
+                self._finish_attempt(assignment, event)
                 if assignment.replaced:
                     return
                 # A finished assignment must not keep its job's objects alive until the next one.
                 del assignment, event
         except BaseException as error:
-            self._give_up(error)
+            self._halt_pump(error)
         finally:
             # A thread that dies without this leaks its slot in Django's connection pool.
             connections.close_all()

@@ -19,17 +19,17 @@ from msgspec import Struct
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.driver.verdicts import judge
-from backwave_django.core.durations import in_words
+from backwave_django.core.driver.verdicts import decide_outcome
+from backwave_django.core.durations import format_exact_duration
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.signals import RetryAfter
-from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.logs import IS_FINAL_FAILURE, SafeLogger
 from backwave_django.pumps.reporting.tracebacks import is_printable
-from backwave_django.pumps.reporting.variables import hidden
+from backwave_django.pumps.reporting.variables import hide_frame_locals
 from backwave_django.telemetry import trace_id
 
 if TYPE_CHECKING:
@@ -38,9 +38,9 @@ if TYPE_CHECKING:
 logger = SafeLogger("backwave.job")
 
 #: The maximum number of log lines per second. More would be unreadable.
-MAX_LINES: Final = 25
+MAX_LOG_LINES_PER_SECOND: Final = 25
 #: The fields of a log line about a job, for structured logging.
-FIELDS: Final = ("job_id", "job_type", "queue", "attempt", "group", "pump", "trace_id")
+JOB_LOG_FIELDS: Final = ("job_id", "job_type", "queue", "attempt", "group", "pump", "trace_id")
 _LOG_PHRASE_BY_OUTCOME: Final = {
     OutcomeKind.SUCCEEDED: "succeeded",
     OutcomeKind.CANCELLED: "was cancelled",
@@ -59,7 +59,7 @@ _LOG_LEVEL_BY_OUTCOME: Final = {
 class AttemptEnd(Struct, frozen=True):
     """One attempt that has ended. ``event`` is ``None`` if its timeout ended it.
 
-    ``is_last`` is true if it timed out, and the job gets no further attempt.
+    ``is_final_timeout`` is true if it timed out, and the job gets no further attempt.
     """
 
     job: LeasedJob
@@ -67,15 +67,15 @@ class AttemptEnd(Struct, frozen=True):
     started_at: datetime
     finished_at: datetime
     event: e.AttemptEnded | None = None
-    is_last: bool = False
+    is_final_timeout: bool = False
 
     @property
-    def waited(self) -> float:
+    def wait_seconds(self) -> float:
         """How many seconds the job had been due when the attempt began."""
         return max((self.started_at - self.job.due_at).total_seconds(), 0.0)
 
     @property
-    def ran(self) -> float:
+    def run_seconds(self) -> float:
         """How many seconds the attempt took."""
         return max((self.finished_at - self.started_at).total_seconds(), 0.0)
 
@@ -109,8 +109,8 @@ class AttemptObserver:
 class AttemptLogger(AttemptObserver):
     """Logs the attempts of one pump: one line for each, with fields for structured logging.
 
-    Logging takes time from jobs. In each second, a pump logs up to ``MAX_LINES`` failures, and as
-    many other ends. It only counts the rest.
+    Logging takes time from jobs. In each second, a pump logs up to ``MAX_LOG_LINES_PER_SECOND``
+    failures, and as many other ends. It only counts the rest.
     """
 
     def __init__(self, pump: PumpInfo | None = None) -> None:
@@ -129,22 +129,26 @@ class AttemptLogger(AttemptObserver):
 
     def ended(self, end: AttemptEnd) -> None:
         """Log the end of an attempt. Failures are skipped, because ``failed`` logs them."""
-        level = logging.ERROR if end.is_last else _LOG_LEVEL_BY_OUTCOME.get(end.kind, logging.INFO)
+        level = (
+            logging.ERROR
+            if end.is_final_timeout
+            else _LOG_LEVEL_BY_OUTCOME.get(end.kind, logging.INFO)
+        )
         if not logger.isEnabledFor(level):
             return
         phrase, event, job = _LOG_PHRASE_BY_OUTCOME.get(end.kind, ""), end.event, end.job
         phrase_args: tuple[str, ...] = ()
         if isinstance(event, e.AttemptSnoozed):
             phrase = "is %s" if event.waits else "snoozed for %s"
-            phrase_args = (event.waits or in_words(event.delay),)
-        elif end.is_last:
+            phrase_args = (event.waits or format_exact_duration(event.delay),)
+        elif end.is_final_timeout:
             phrase += ", no further attempt"
         limiter = self._info_limiter if level == logging.INFO else self._failure_limiter
-        if not phrase or not limiter.has_room():
+        if not phrase or not limiter.try_acquire():
             return
         reason, fields = "", self.fields(job)
         if end.kind in {OutcomeKind.TIMED_OUT, OutcomeKind.UNDECODABLE}:
-            fields = failure_fields(job, pump=self.pump, is_final=level == logging.ERROR)
+            fields = failure_log_fields(job, pump=self.pump, is_final=level == logging.ERROR)
         if isinstance(event, e.AttemptUnroutable | e.AttemptUndecodable):
             reason = f": {event.failure.message}"
         # Error trackers group lines by this text, so the words are not an argument.
@@ -157,8 +161,8 @@ class AttemptLogger(AttemptObserver):
             *phrase_args,
             job.attempt,
             job.queue,
-            end.waited,
-            end.ran,
+            end.wait_seconds,
+            end.run_seconds,
             reason,
             extra=fields,
         )
@@ -176,11 +180,11 @@ class AttemptLogger(AttemptObserver):
         Without a ``decision``, there is no further attempt. A broken log handler does no harm.
         """
         is_logged = type(error) is RetryAfter and error._is_logged  # noqa: SLF001 - not for the authors of jobs
-        if is_logged or not self._failure_limiter.has_room():
+        if is_logged or not self._failure_limiter.try_acquire():
             return
         job, printable = end.job, is_printable(error)
         next_attempt = _describe_next_attempt(job, decision)
-        with hidden(error, job):
+        with hide_frame_locals(error, job):
             logger.log(
                 logging.WARNING if next_attempt else logging.ERROR,
                 "job %s (%s) failed on attempt %d, %s: %s, queue %s, waited %.2f s, ran %.2f s",
@@ -191,10 +195,10 @@ class AttemptLogger(AttemptObserver):
                 # Handlers would fail on text that cannot be encoded as UTF-8.
                 failure.error_class if printable else failure.traceback,
                 job.queue,
-                end.waited,
-                end.ran,
+                end.wait_seconds,
+                end.run_seconds,
                 exc_info=error if printable else None,
-                extra=failure_fields(job, pump=self.pump, is_final=not next_attempt),
+                extra=failure_log_fields(job, pump=self.pump, is_final=not next_attempt),
             )
 
     def forget(self, error: BaseException, *, on_loop: bool) -> None:
@@ -211,12 +215,12 @@ class AttemptLogger(AttemptObserver):
 
     def fields(self, job: LeasedJob) -> Mapping[str, object]:
         """Return the fields for structured logging that a line about ``job`` carries."""
-        return fields_of(job, pump=self.pump)
+        return job_log_fields(job, pump=self.pump)
 
-    def catch_up(self) -> None:
+    def log_suppressed_count(self) -> None:
         """Log how many lines the limit per second has suppressed. Call it regularly."""
-        self._info_limiter.catch_up()
-        self._failure_limiter.catch_up()
+        self._info_limiter.log_suppressed_count()
+        self._failure_limiter.log_suppressed_count()
 
 
 class _LogRateLimiter:
@@ -230,16 +234,16 @@ class _LogRateLimiter:
         self._line_count = 0
         self._suppressed_count = 0
 
-    def has_room(self) -> bool:
+    def try_acquire(self) -> bool:
         """Count one log line, and return whether it fits under this second's limit."""
-        self.catch_up()
+        self.log_suppressed_count()
         with self._lock:
             self._line_count += 1
-            has_room = self._line_count <= MAX_LINES
-            self._suppressed_count += not has_room
-        return has_room
+            try_acquire = self._line_count <= MAX_LOG_LINES_PER_SECOND
+            self._suppressed_count += not try_acquire
+        return try_acquire
 
-    def catch_up(self) -> None:
+    def log_suppressed_count(self) -> None:
         second = int(time.perf_counter())
         if second == self._current_second:
             return
@@ -250,24 +254,28 @@ class _LogRateLimiter:
             logger.log(self._level, self._summary, suppressed_count)
 
 
-def kind_of(event: e.AttemptEnded, *, job: LeasedJob, signals: Signals) -> OutcomeKind:
+def predict_outcome_kind(
+    event: e.AttemptEnded, *, job: LeasedJob, signals: AttemptSignals
+) -> OutcomeKind:
     """Return the kind of outcome that the pump will record for ``event``, if the lease holds."""
-    if isinstance(event, e.SUCCESSES):
+    if isinstance(event, e.SUCCESS_EVENTS):
         return OutcomeKind.SUCCEEDED
     signalled = signals.cancel_reason or (CancelReason.DRAIN if signals.stopping else None)
-    return judge(event, job=job, signalled=signalled, now=event.started_at).kind
+    return decide_outcome(event, job=job, signalled=signalled, now=event.started_at).kind
 
 
-def fields_of(job: LeasedJob, *, pump: PumpInfo | None) -> dict[str, object]:
+def job_log_fields(job: LeasedJob, *, pump: PumpInfo | None) -> dict[str, object]:
     """Return the fields for structured logging of a line about ``job``, which ``pump`` runs."""
     pump_fields = (None, None) if pump is None else (pump.group, str(pump.id))
     values = (str(job.job_id), job.wire_name, job.queue, job.attempt, *pump_fields, trace_id(job))
-    return dict(zip(FIELDS, values, strict=True))
+    return dict(zip(JOB_LOG_FIELDS, values, strict=True))
 
 
-def failure_fields(job: LeasedJob, *, pump: PumpInfo | None, is_final: bool) -> dict[str, object]:
+def failure_log_fields(
+    job: LeasedJob, *, pump: PumpInfo | None, is_final: bool
+) -> dict[str, object]:
     """Return the fields of a line about a failed attempt, which Sentry must not report twice."""
-    return fields_of(job, pump=pump) | {IS_FINAL_FAILURE: is_final}
+    return job_log_fields(job, pump=pump) | {IS_FINAL_FAILURE: is_final}
 
 
 def _describe_next_attempt(job: LeasedJob, decision: RetryDecision | None) -> str:

@@ -3,7 +3,11 @@
 import threading
 from collections.abc import Iterable
 
-from backwave_django.core.lifecycle.attempt_counts import UNKNOWN_TYPE, AttemptCount, Counts
+from backwave_django.core.lifecycle.attempt_counts import (
+    UNKNOWN_TYPE,
+    AttemptCount,
+    AttemptCountAccumulator,
+)
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptObserver
 
@@ -16,7 +20,7 @@ class AttemptCounter(AttemptObserver):
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._counts = Counts()
+        self._counts = AttemptCountAccumulator()
 
     def ended(self, end: AttemptEnd) -> None:
         """Count one attempt."""

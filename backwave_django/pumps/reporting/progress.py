@@ -8,20 +8,20 @@ from uuid import UUID
 
 from backwave_django.core.lifecycle.leases import Progress
 from backwave_django.core.lifecycle.outcomes import Outcome
-from backwave_django.core.texts import make_storable
+from backwave_django.core.strings import make_storable
 
 if TYPE_CHECKING:
-    from backwave_django.store.report.celery_values import Success
+    from backwave_django.store.report.celery_values import CeleryTaskResult
 
 MAX_MESSAGE_CHARS: Final = 200
 #: A heartbeat takes the progress and the log lines of this many attempts.
 #: The others wait for the next one.
-MAX_LOGS: Final = 100
+MAX_ATTEMPTS_PER_HEARTBEAT: Final = 100
 #: The columns hold no more, and a number that they refuse would fail the whole heartbeat.
 _MAX_BIGINT: Final = 2**63 - 1
 
 
-class ProgressBoard:
+class ProgressBuffer:
     """Buffers the latest progress of each running job until the pump takes it.
 
     This class is thread-safe.
@@ -29,7 +29,7 @@ class ProgressBoard:
 
     def __init__(self, *, takes_results: bool = False) -> None:
         #: The results of Celery's tasks, which the pump stores before its next report.
-        self.results: list[Success] | None = [] if takes_results else None
+        self.results: list[CeleryTaskResult] | None = [] if takes_results else None
         self._unsaved_progress: dict[UUID, Progress] = {}
         self._unsaved_logs: dict[UUID, Sequence[str]] = {}
         #: The last progress of each attempt, until its outcome is recorded.
@@ -48,7 +48,7 @@ class ProgressBoard:
         """Return the progress reported since the last call."""
         taken = (
             self._unsaved_progress.pop(lease_id, None)
-            for lease_id in tuple(self._unsaved_progress)[:MAX_LOGS]
+            for lease_id in tuple(self._unsaved_progress)[:MAX_ATTEMPTS_PER_HEARTBEAT]
         )
         return tuple(progress for progress in taken if progress is not None)
 
@@ -66,7 +66,7 @@ class ProgressBoard:
         """Return the last progress of an attempt, also after its end."""
         return self._latest_progress.get(lease_id)
 
-    def attach(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
+    def attach_progress(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
         """Return the outcomes, each with the last progress of its attempt."""
         if not self._latest_progress:
             return outcomes
@@ -82,7 +82,7 @@ class ProgressBoard:
         for lease_id in set(self._latest_progress).difference(leases):
             self._latest_progress.pop(lease_id, None)
 
-    def note_lines(self, lease_id: UUID, lines: Sequence[str]) -> None:
+    def set_log_lines(self, lease_id: UUID, lines: Sequence[str]) -> None:
         """Set an attempt's latest log lines, which the next heartbeat stores."""
         self._unsaved_logs[lease_id] = lines
 
@@ -93,7 +93,7 @@ class ProgressBoard:
         """
         taken = (
             (pending_id, self._unsaved_logs.pop(pending_id, ()))
-            for pending_id in tuple(self._unsaved_logs)[:MAX_LOGS]
+            for pending_id in tuple(self._unsaved_logs)[:MAX_ATTEMPTS_PER_HEARTBEAT]
         )
         return tuple((lease_id, "\n".join(lines)) for lease_id, lines in taken if lines)
 

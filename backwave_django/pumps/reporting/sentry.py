@@ -19,17 +19,17 @@ import sentry_sdk
 
 from backwave_django import telemetry
 from backwave_django.core.driver import events as e
-from backwave_django.core.driver.verdicts import judge
+from backwave_django.core.driver.verdicts import decide_outcome
 from backwave_django.core.errors import JobTimedOut
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.outcomes import FAILING, Failure, OutcomeKind
+from backwave_django.core.lifecycle.outcomes import FAILURE_KINDS, Failure, OutcomeKind
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptObserver
-from backwave_django.pumps.reporting.variables import hidden
+from backwave_django.pumps.reporting.variables import hide_frame_locals
 from backwave_django.sentry import arguments, events
 from backwave_django.sentry.check_ins import check_in
 from backwave_django.telemetry import sentry as spans
-from backwave_django.telemetry.sentry import logging_errors
+from backwave_django.telemetry.sentry import log_and_suppress_errors
 
 if TYPE_CHECKING:
     from sentry_sdk.types import Event, Hint
@@ -38,7 +38,7 @@ _TIMEOUT_FAILURE: Final = Failure("backwave_django.JobTimedOut", "the attempt ex
 
 
 @contextmanager
-def watching(
+def sentry_attempt_scope(
     job: LeasedJob, *, now: datetime, pump_span: str | None
 ) -> Iterator[SentryAttempt | None]:
     """Give the block its own Sentry user, tags and breadcrumbs, and yield the attempt's reporter.
@@ -48,7 +48,7 @@ def watching(
     """
     attempt = None
     with ExitStack() as stack:
-        with logging_errors():
+        with log_and_suppress_errors():
             scope = stack.enter_context(sentry_sdk.isolation_scope())
             scope.clear_breadcrumbs()  # those that the process has left before this job
             if telemetry.reports_to_sentry():
@@ -96,19 +96,19 @@ class SentryAttempt(AttemptObserver):
     def trace_context(self) -> str:
         """Return the context of the attempt's span, for the job's own process to continue."""
         span_context = None
-        with logging_errors():
+        with log_and_suppress_errors():
             span_context = spans.current_context(None)
         return span_context or ""
 
-    @logging_errors()
-    def raised(self, job: LeasedJob, error: BaseException, *, is_final: bool) -> None:
+    @log_and_suppress_errors()
+    def capture_exception(self, job: LeasedJob, error: BaseException, *, is_final: bool) -> None:
         """Send the exception that has failed the attempt, if it is to be reported."""
         if events.is_reported(job.wire_name, is_final=is_final):
             self._captured_error = error
-            with hidden(error, job):
+            with hide_frame_locals(error, job):
                 events.capture_exception(error, is_final=is_final)
 
-    @logging_errors()
+    @log_and_suppress_errors()
     def ended(self, end: AttemptEnd) -> None:
         """Report a failure without an exception, close the check-in, and end the span."""
         context = self._context.copy()
@@ -116,9 +116,9 @@ class SentryAttempt(AttemptObserver):
             if self._pump_span is None:
                 context.run(_report_failure_and_check_in, end)
         finally:
-            context.run(self._end_span, end.kind.value, has_failed=end.kind in FAILING)
+            context.run(self._end_span, end.kind.value, has_failed=end.kind in FAILURE_KINDS)
 
-    @logging_errors()
+    @log_and_suppress_errors()
     def discarded(self, job: LeasedJob) -> None:  # noqa: ARG002 - as for any observer
         """End the span if it is still open, because the attempt's result was discarded."""
         self._captured_error = None
@@ -141,7 +141,7 @@ class SentryAttempt(AttemptObserver):
 
 
 def _build_span_attributes(job: LeasedJob, *, now: datetime) -> dict[str, str | int | float]:
-    return spans.attributes_of([job]) | {
+    return spans.messaging_attributes([job]) | {
         "messaging.message.id": str(job.job_id),
         "messaging.message.retry.count": job.attempt - 1,
         "messaging.message.receive.latency": max((now - job.due_at).total_seconds(), 0) * 1000,
@@ -155,7 +155,7 @@ def _report_failure_and_check_in(end: AttemptEnd) -> None:
         return
     failure, is_final = None, end.kind is OutcomeKind.CANCELLED
     if event is None:
-        failure, is_final = _TIMEOUT_FAILURE, end.is_last
+        failure, is_final = _TIMEOUT_FAILURE, end.is_final_timeout
     elif isinstance(event, e.AttemptCrashed | e.AttemptUndecodable):
         failure, is_final = event.failure, _is_final_outcome(event, end)
     elif isinstance(event, e.AttemptFailed | e.AttemptOutputRefused):
@@ -166,6 +166,6 @@ def _report_failure_and_check_in(end: AttemptEnd) -> None:
         check_in(job, "error")
 
 
-def _is_final_outcome(event: e.AttemptReported, end: AttemptEnd) -> bool:
-    outcome = judge(event, job=end.job, signalled=None, now=end.finished_at)
+def _is_final_outcome(event: e.ReportableAttemptEnd, end: AttemptEnd) -> bool:
+    outcome = decide_outcome(event, job=end.job, signalled=None, now=end.finished_at)
     return outcome.state is not JobState.SCHEDULED

@@ -17,7 +17,7 @@ from backwave_django.core.bounds import (
     MAX_TRACEBACK_CHARS,
 )
 from backwave_django.core.lifecycle.outcomes import Failure
-from backwave_django.core.texts import is_storable, make_storable
+from backwave_django.core.strings import is_storable, make_storable
 
 #: Backwave's own frames show how a job function was called, never why it failed.
 _BACKWAVE_PATH_PREFIX: Final = f"{Path(backwave_django.__file__).resolve().parent}/"
@@ -34,7 +34,7 @@ _UNPRINTABLE_FAILURE: Final = Failure(
 )
 
 
-def describe(error: BaseException) -> Failure:
+def failure_from_exception(error: BaseException) -> Failure:
     """Return ``error`` as a ``Failure``.
 
     Its strings are truncated and escaped, so that any database can store them.
@@ -51,7 +51,7 @@ def describe(error: BaseException) -> Failure:
         return _UNPRINTABLE_FAILURE
 
 
-def crash(message: str, traceback_text: str) -> Failure:
+def failure_from_crash(message: str, traceback_text: str) -> Failure:
     """Return the failure of a job whose process died."""
     traceback = _truncate_and_escape(traceback_text, maximum=MAX_TRACEBACK_CHARS)
     return Failure(
@@ -85,7 +85,7 @@ def class_name(error_type: type[BaseException]) -> str:
     return name if module in {None, "builtins"} else f"{module}.{name}"
 
 
-def cut(text: str, *, maximum: int) -> str:
+def truncate_middle(text: str, *, maximum: int) -> str:
     """Return ``text`` shortened to ``maximum`` characters by cutting out its middle."""
     return (
         text
@@ -108,7 +108,7 @@ def _join_head_and_tail(begin: str, end: str, *, missing: int, maximum: int) -> 
 def _truncate_and_escape(text: str, *, maximum: int) -> str:
     """Cut ``text`` to ``maximum`` characters, and escape those that a database would refuse."""
     if len(text) <= maximum:
-        return cut(make_storable(text), maximum=maximum)
+        return truncate_middle(make_storable(text), maximum=maximum)
     begin, end = make_storable(text[:maximum]), make_storable(text[-maximum:])
     return _join_head_and_tail(begin, end, missing=len(text) - maximum, maximum=maximum)
 

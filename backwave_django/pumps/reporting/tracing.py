@@ -12,7 +12,12 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptObserver
-from backwave_django.telemetry.opentelemetry import attributes, context_of, get_tracer, mark_failed
+from backwave_django.telemetry.opentelemetry import (
+    attributes,
+    context_from_traceparent,
+    get_tracer,
+    mark_failed,
+)
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Span, Tracer
@@ -37,7 +42,7 @@ def _log_and_suppress_errors() -> Iterator[None]:
         logger.exception("could not trace an attempt")
 
 
-class Tracing(AttemptObserver):
+class TracingObserver(AttemptObserver):
     """Creates a span for each attempt of one pump, as the parent of the job function's spans."""
 
     def __init__(self, *, group: str) -> None:
@@ -80,7 +85,7 @@ class Tracing(AttemptObserver):
     def _start_span(self, tracer: Tracer, job: LeasedJob) -> Span:
         from opentelemetry import trace  # noqa: PLC0415
 
-        enqueue_context = context_of(job.trace)
+        enqueue_context = context_from_traceparent(job.trace)
         enqueue_span = trace.get_current_span(enqueue_context).get_span_context()
         return tracer.start_span(
             f"process {job.queue}",
@@ -98,7 +103,7 @@ class Tracing(AttemptObserver):
 
 def _record_outcome_on_span(span: Span, end: AttemptEnd) -> None:
     span.set_attribute("backwave.outcome", end.kind.value)
-    span.set_attribute("backwave.wait_seconds", end.waited)
+    span.set_attribute("backwave.wait_seconds", end.wait_seconds)
     if end.kind not in _NON_ERROR_OUTCOMES:
         failure = getattr(end.event, "failure", None)
         mark_failed(span, failure.error_class if failure else end.kind.value)

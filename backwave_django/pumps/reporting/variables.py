@@ -19,7 +19,7 @@ _BASE_EXCEPTION_DESCRIPTORS: Final[Any] = vars(BaseException)
 
 
 @contextmanager
-def hidden(error: BaseException, job: LeasedJob) -> Iterator[None]:
+def hide_frame_locals(error: BaseException, job: LeasedJob) -> Iterator[None]:
     """Keep the job's arguments out of error reports that show ``error`` during the block.
 
     This hides the local variables of Backwave's frames and of the job function's callers. If the

@@ -17,11 +17,11 @@ from backwave_django.pumps.sessions.connections import (
     AttemptConnections,
     BorrowedConnection,
     close_connections,
-    this_thread,
+    thread_connections,
 )
-from backwave_django.pumps.sessions.pool import Source
-from backwave_django.store.backends import behind
-from backwave_django.store.sql.connecting import log_fallback
+from backwave_django.pumps.sessions.pool import SessionSource
+from backwave_django.store.backends import backend_for_connection
+from backwave_django.store.sql.connecting import log_changed_interface_once
 
 
 class AsyncAttemptConnections:
@@ -31,45 +31,45 @@ class AsyncAttemptConnections:
         self._pump_connections = pump_connections
         self._borrowed: list[_AsyncBorrowedConnection] = []
 
-    def arrive(self) -> None:
+    def attach_to_thread(self) -> None:
         """Give the calling thread this attempt's Django connections, and track any new ones."""
-        this_thread.lend = self._track_connection
+        thread_connections.lend = self._track_connection
         for borrowed in self._borrowed:
-            borrowed.arrive()
+            borrowed.attach_to_thread()
             connections[borrowed.wrapper.alias] = borrowed.wrapper
 
-    def leave(self) -> bool:
+    def try_detach_from_thread(self) -> bool:
         """Return the attempt's raw connections to the pool, and return whether its thread is free.
 
         While a transaction or a cursor is open, the attempt keeps its connections and its thread.
         Raises nothing.
         """
-        if not self._pump_connections.is_watching or any(
+        if not self._pump_connections.is_hook_installed or any(
             borrowed.is_in_use() for borrowed in self._borrowed
         ):
             return False
         for borrowed in self._borrowed:
-            borrowed.give_back()
+            borrowed.release_to_pool()
             with suppress(AttributeError):  # a job function may have deleted it
                 del connections[borrowed.wrapper.alias]
-        this_thread.lend = None
+        thread_connections.lend = None
         return True
 
     def end(self) -> None:
         """Close all connections, even with an open transaction or cursor. Raises nothing."""
         while self._borrowed:
             borrowed = self._borrowed.pop()
-            borrowed.arrive()
+            borrowed.attach_to_thread()
             borrowed.end()
             with suppress(AttributeError):
                 del connections[borrowed.wrapper.alias]
-        if not self._pump_connections.is_watching:
+        if not self._pump_connections.is_hook_installed:
             close_connections()
 
     def _track_connection(self, wrapper: BaseDatabaseWrapper) -> None:
         pump_connections = self._pump_connections
         borrowed = _AsyncBorrowedConnection(
-            wrapper, pump_connections.source_of(wrapper), slots=pump_connections.slots
+            wrapper, pump_connections.get_session_source(wrapper), slots=pump_connections.slots
         )
         self._borrowed.append(borrowed)
 
@@ -77,16 +77,18 @@ class AsyncAttemptConnections:
 class _AsyncBorrowedConnection(BorrowedConnection):
     """A connection of an async attempt, which tracks its open cursors and transactions."""
 
-    def __init__(self, wrapper: BaseDatabaseWrapper, source: Source, *, slots: int) -> None:
+    def __init__(self, wrapper: BaseDatabaseWrapper, source: SessionSource, *, slots: int) -> None:
         super().__init__(wrapper, source, slots=slots)
         self._cursors: WeakSet[Any] = WeakSet()
         self._open_cursor = wrapper.chunked_cursor
         wrapper.chunked_cursor = self._chunked_cursor  # type: ignore[method-assign]  # of this one alone
         if not hasattr(wrapper, "_thread_ident"):
-            log_fallback("Django's _thread_ident", "any thread may use an async job's connection")
+            log_changed_interface_once(
+                "Django's _thread_ident", "any thread may use an async job's connection"
+            )
             wrapper.inc_thread_sharing()
 
-    def arrive(self) -> None:
+    def attach_to_thread(self) -> None:
         """Make the calling thread the owner of the connection, because Django allows only one."""
         self.wrapper._thread_ident = threading.get_ident()  # type: ignore[attr-defined]  # noqa: SLF001 - no other way
 
@@ -111,7 +113,7 @@ class _AsyncBorrowedConnection(BorrowedConnection):
 
 def _is_in_transaction(wrapper: Any) -> bool:
     """Return whether code has sent a BEGIN without Django's knowledge."""
-    database = behind(wrapper)
+    database = backend_for_connection(wrapper)
     try:
         return database is not None and database.has_begun(wrapper.connection)
     except wrapper.Database.Error:  # the job function has closed it

@@ -8,21 +8,28 @@ from typing import Any, Final
 
 from backwave_django.conf import get_config
 from backwave_django.core.signals import Cancelled
-from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.sessions.session import ServerSession
 
 logger = SafeLogger("backwave.job")
 
 #: The signals of the running attempt, which end its wait.
-current_signals: Final[ContextVar[Signals | None]] = ContextVar("backwave_signals", default=None)
+current_signals: Final[ContextVar[AttemptSignals | None]] = ContextVar(
+    "backwave_signals", default=None
+)
 
 _FIRST_BACKOFF_SECONDS: Final = 0.1
 #: The server starts a process for each connection that it refuses.
 _MAX_BACKOFF_SECONDS: Final = 1.0
 _WARNING_INTERVAL_SECONDS: Final = 60.0
 #: The messages of a full server or pooler. PostgreSQL gives a refused connection no error code.
-_FULL: Final = ("too many", "connection slots", "no more connections", "max_user_connections")
+_SERVER_FULL_PHRASES: Final = (
+    "too many",
+    "connection slots",
+    "no more connections",
+    "max_user_connections",
+)
 #: For any other refusal. It may be a restart, or the same words in another language.
 _OTHER_REFUSAL_TIMEOUT_SECONDS: Final = 10.0
 
@@ -74,7 +81,7 @@ def acquire_with_backoff(
             # A server that does not answer has not refused anything.
             if type(error).__name__ == "ConnectionTimeout":
                 raise
-            if any(phrase in str(error).lower() for phrase in _FULL):
+            if any(phrase in str(error).lower() for phrase in _SERVER_FULL_PHRASES):
                 _wait_logger.log_wait(wrapper.alias, error, slots=slots)
                 waiting_since = time.perf_counter()
             elif time.perf_counter() - waiting_since > _OTHER_REFUSAL_TIMEOUT_SECONDS:

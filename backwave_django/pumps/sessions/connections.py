@@ -20,10 +20,10 @@ from django.db.utils import ConnectionHandler
 
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.sessions.backoff import acquire_with_backoff
-from backwave_django.pumps.sessions.pool import NewSessions, Sessions, Source
+from backwave_django.pumps.sessions.pool import SessionPools, SessionSource, UnpooledSessionSource
 from backwave_django.pumps.sessions.session import Parameters, ServerSession
-from backwave_django.store.backends import behind
-from backwave_django.store.sql.connecting import log_fallback
+from backwave_django.store.backends import backend_for_connection
+from backwave_django.store.sql.connecting import log_changed_interface_once
 
 logger = SafeLogger("backwave.job")
 
@@ -35,41 +35,45 @@ class AttemptConnections:
     new ones. ``slots`` is how many attempts of the worker group this process runs at the same time.
     """
 
-    def __init__(self, sessions: Sessions | None, *, slots: int = 1) -> None:
+    def __init__(self, sessions: SessionPools | None, *, slots: int = 1) -> None:
         self._sessions = sessions
         self.slots: Final = slots
-        self.is_watching: Final = _watch_connections()
+        self.is_hook_installed: Final = _install_connection_hook()
 
     def serve(self) -> None:
         """Make the calling thread's new connections belong to the attempt that it is running."""
-        _borrowed_by_thread[threading.current_thread()] = this_thread.lent
-        this_thread.lend = self._lend
+        _borrowed_by_thread[threading.current_thread()] = thread_connections.lent
+        thread_connections.lend = self._lend
 
     def end_attempt(self) -> None:
         """Release the connections of the calling thread's attempt. Raises nothing."""
-        lent = this_thread.lent
+        lent = thread_connections.lent
         while lent:
             borrowed = lent.pop()
             borrowed.end()
             with suppress(AttributeError):  # a job function may have deleted it
                 del connections[borrowed.wrapper.alias]
-        if not self.is_watching:
+        if not self.is_hook_installed:
             close_connections()
 
-    def source_of(self, wrapper: BaseDatabaseWrapper) -> Source:
+    def get_session_source(self, wrapper: BaseDatabaseWrapper) -> SessionSource:
         """Return the pool or other source of raw connections for Django's ``wrapper``."""
-        return NewSessions() if self._sessions is None else self._sessions.source_of(wrapper)
+        return (
+            UnpooledSessionSource()
+            if self._sessions is None
+            else self._sessions.get_session_source(wrapper)
+        )
 
     def _lend(self, wrapper: BaseDatabaseWrapper) -> None:
-        this_thread.lent.append(
-            BorrowedConnection(wrapper, self.source_of(wrapper), slots=self.slots)
+        thread_connections.lent.append(
+            BorrowedConnection(wrapper, self.get_session_source(wrapper), slots=self.slots)
         )
 
 
 class BorrowedConnection:
     """A Django connection of one attempt, which borrows its raw connection from ``source``."""
 
-    def __init__(self, wrapper: BaseDatabaseWrapper, source: Source, *, slots: int) -> None:
+    def __init__(self, wrapper: BaseDatabaseWrapper, source: SessionSource, *, slots: int) -> None:
         self.wrapper = wrapper
         self._source = source
         self._slots = slots
@@ -93,9 +97,9 @@ class BorrowedConnection:
         """Return the raw connection to its pool, and borrow no more. Raises nothing."""
         # Other code may still refer to the wrapper. A session that it takes would never come back.
         vars(self.wrapper).pop("get_new_connection", None)
-        self.give_back()
+        self.release_to_pool()
 
-    def give_back(self) -> None:
+    def release_to_pool(self) -> None:
         """Return the raw connection to its pool if it can be reset, or else close it.
 
         This never raises.
@@ -120,7 +124,11 @@ class BorrowedConnection:
         wrapper = self.wrapper
         wrapper.connection = None
         try:
-            if not wrapper.errors_occurred and session.forget() and not session.is_held():
+            if (
+                not wrapper.errors_occurred
+                and session.reset_for_reuse()
+                and not session.has_other_references()
+            ):
                 self._source.take_back(wrapper, session)
                 return True
         except Exception:  # any error means that it is not clean
@@ -137,7 +145,7 @@ class _ThreadConnectionState(threading.local):
         self.lent: list[BorrowedConnection] = []
 
 
-this_thread: Final = _ThreadConnectionState()
+thread_connections: Final = _ThreadConnectionState()
 #: The current connections of the attempts on other threads.
 _borrowed_by_thread: Final[WeakKeyDictionary[threading.Thread, list[BorrowedConnection]]] = (
     WeakKeyDictionary()
@@ -175,12 +183,12 @@ def _close_and_wait_for_server(wrapper: BaseDatabaseWrapper) -> None:
     Otherwise the next attempt could open a session while this one is closing, and the server would
     count more sessions than there are workers.
     """
-    if wrapper.connection is not None and (database := behind(wrapper)):
+    if wrapper.connection is not None and (database := backend_for_connection(wrapper)):
         database.end_session(wrapper.connection)
     wrapper.close()
 
 
-def limit_waits() -> None:
+def set_default_network_timeouts() -> None:
     """Give all connections of this process network timeouts, where the project sets none.
 
     This includes those of Django's pool, and of threads that job functions start. By default, TCP
@@ -188,7 +196,7 @@ def limit_waits() -> None:
     """
     for alias in connections:
         wrapper = connections[alias]
-        if database := behind(wrapper):
+        if database := backend_for_connection(wrapper):
             for name, value in database.timeouts.items():
                 wrapper.settings_dict["OPTIONS"].setdefault(name, value)
 
@@ -202,7 +210,7 @@ def close_connections() -> None:
 
 
 @cache
-def _watch_connections() -> bool:
+def _install_connection_hook() -> bool:
     """Patch Django once to track each new connection object. Return whether that worked.
 
     Django sends no signal when it creates one. Checking all aliases after each attempt would take
@@ -211,14 +219,16 @@ def _watch_connections() -> bool:
     probe: Any = ConnectionHandler({"default": {}})
     probe.create_connection = lambda _alias: probe
     if probe["default"] is not probe:
-        log_fallback("Django's create_connection", "each attempt opens new connections")
+        log_changed_interface_once(
+            "Django's create_connection", "each attempt opens new connections"
+        )
         return False
     create = connections.create_connection
 
     def create_connection(alias: str) -> BaseDatabaseWrapper:
         wrapper = create(alias)
-        if this_thread.lend is not None:
-            this_thread.lend(wrapper)
+        if thread_connections.lend is not None:
+            thread_connections.lend(wrapper)
         return wrapper
 
     connections.create_connection = create_connection  # type: ignore[method-assign]  # the hook

@@ -13,11 +13,11 @@ from typing import Any
 from django.db import connections
 
 from backwave_django.core.errors import ConfigurationError
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 
 
 @contextmanager
-def memory_databases_in_files(stop: StopRule) -> Iterator[None]:
+def memory_databases_in_files(stop: PumpStopConditions) -> Iterator[None]:
     """Copy each in-memory database to a temporary file for the block, and back at the end.
 
     Raises ``ConfigurationError`` if ``stop`` lets the pumps run forever, because the test would
@@ -25,7 +25,7 @@ def memory_databases_in_files(stop: StopRule) -> Iterator[None]:
     """
     with ExitStack() as stack:
         for wrapper in filter(_is_open_in_memory, connections.all(initialized_only=True)):
-            if stop == StopRule():
+            if stop == PumpStopConditions():
                 raise ConfigurationError(
                     f"Database {wrapper.alias!r} is in memory, where pumps cannot run beside "
                     "other code.",

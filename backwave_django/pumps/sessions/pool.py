@@ -12,10 +12,10 @@ from backwave_django.pumps.sessions.session import Connect, Parameters, ServerSe
 from backwave_django.pumps.sessions.sqlite import open_sqlite
 
 #: How long a session waits for the next attempt.
-REST_SECONDS: Final = 5.0
+MAX_IDLE_SECONDS: Final = 5.0
 
 
-class Source(Protocol):
+class SessionSource(Protocol):
     """A supplier of raw database connections for attempts, which takes back the reusable ones."""
 
     def lend(
@@ -27,7 +27,7 @@ class Source(Protocol):
         """Accept a raw connection that an attempt no longer needs, and that has been reset."""
 
 
-class NewSessions:
+class UnpooledSessionSource:
     """A supplier of raw database connections that always opens a new one, and reuses none."""
 
     def lend(
@@ -66,7 +66,7 @@ class SessionPool:
                 _, session = self._idle_sessions.pop()
             except IndexError:
                 break
-            if session.fits(parameters) and session.is_alive():
+            if session.is_usable_for(parameters) and session.is_alive():
                 session.lend(wrapper)
                 return session
             session.raw.close()
@@ -80,7 +80,7 @@ class SessionPool:
 
     def close_idle(self) -> None:
         """Close the pooled connections that have been idle for 5 s."""
-        self._close_idle_sessions(before=time.perf_counter() - REST_SECONDS)
+        self._close_idle_sessions(before=time.perf_counter() - MAX_IDLE_SECONDS)
 
     def close(self) -> None:
         """Close all idle connections, and any that attempts return to the pool later."""
@@ -99,13 +99,13 @@ class SessionPool:
             return
 
 
-class Sessions:
+class SessionPools:
     """The thread-safe pools of raw connections, one per alias, that a process's pumps share."""
 
     def __init__(self) -> None:
-        self._sources: dict[str, Source] = {}
+        self._sources: dict[str, SessionSource] = {}
 
-    def source_of(self, wrapper: BaseDatabaseWrapper) -> Source:
+    def get_session_source(self, wrapper: BaseDatabaseWrapper) -> SessionSource:
         """Return the pool or other source of raw connections for Django's ``wrapper``."""
         try:
             return self._sources[wrapper.alias]
@@ -128,10 +128,10 @@ class Sessions:
         )
 
 
-def _create_session_source(wrapper: Any) -> Source:
+def _create_session_source(wrapper: Any) -> SessionSource:
     is_pooled = wrapper.settings_dict["OPTIONS"].get("pool")
     if not is_pooled and not _is_opened_by_django(wrapper):
-        return NewSessions()
+        return UnpooledSessionSource()
     # Sessions are connections of a driver, on any of the project's databases.
     driver = getattr(getattr(wrapper, "Database", None), "__name__", "")
     if driver == "sqlite3.dbapi2" and not wrapper.is_in_memory_db():
@@ -139,14 +139,14 @@ def _create_session_source(wrapper: Any) -> Source:
     # MySQL has no safe reset: change_user() of MariaDB's client library writes to freed memory if
     # the connection is lost, and mysqlclient lacks the protocol's own command.
     if driver != "psycopg":
-        return NewSessions()
+        return UnpooledSessionSource()
     # This import is late, because a project on SQLite has no psycopg.
     from backwave_django.pumps.sessions.postgresql import (  # noqa: PLC0415
-        PooledSessions,
+        DjangoPoolSessionSource,
         PostgresServer,
     )
 
-    return PooledSessions() if is_pooled else SessionPool(PostgresServer().open)
+    return DjangoPoolSessionSource() if is_pooled else SessionPool(PostgresServer().open)
 
 
 def _is_opened_by_django(wrapper: BaseDatabaseWrapper) -> bool:

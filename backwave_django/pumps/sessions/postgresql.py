@@ -11,9 +11,17 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from psycopg.errors import ConnectionTimeout
 from psycopg.pq import ExecStatus, PipelineStatus, TransactionStatus
 
-from backwave_django.pumps.sessions.session import Connect, Parameters, ServerSession, identity
-from backwave_django.store.backends.postgresql.connection import ENDS_WHEN_CUT, with_timeout
-from backwave_django.store.sql.connecting import log_fallback
+from backwave_django.pumps.sessions.session import (
+    Connect,
+    Parameters,
+    ServerSession,
+    parameters_without_password,
+)
+from backwave_django.store.backends.postgresql.connection import (
+    SERVER_KEEPALIVE_SETTINGS,
+    with_socket_timeout,
+)
+from backwave_django.store.sql.connecting import log_changed_interface_once
 
 if TYPE_CHECKING:
     from psycopg.pq.abc import PGresult
@@ -21,7 +29,7 @@ if TYPE_CHECKING:
 
 #: How long an attempt waits for its session to be reset. It takes a tenth of a millisecond. A
 #: server that hangs must not hold up the outcome, which may belong to another database.
-_WAIT_SECONDS: Final = 0.25
+_RESET_TIMEOUT_SECONDS: Final = 0.25
 #: ``DISCARD ALL``, except for the parts that would break psycopg's prepared statements.
 _DISCARD_ALL_EXCEPT_PREPARED: Final = (
     b"CLOSE ALL; SET SESSION AUTHORIZATION DEFAULT; RESET ROLE; RESET ALL; UNLISTEN *; "
@@ -30,7 +38,11 @@ _DISCARD_ALL_EXCEPT_PREPARED: Final = (
 #: The attributes of psycopg's connection that change with any use.
 _VOLATILE_ATTRIBUTES: Final = frozenset({"_autocommit", "_begin_statement"})
 #: The attributes that ``vars()`` must show. Otherwise, an attempt's change could go unnoticed.
-_VISIBLE: Final = _VOLATILE_ATTRIBUTES | {"row_factory", "cursor_factory", "_notice_handlers"}
+_REQUIRED_ATTRIBUTES: Final = _VOLATILE_ATTRIBUTES | {
+    "row_factory",
+    "cursor_factory",
+    "_notice_handlers",
+}
 _NO_REUSE_MESSAGE: Final = "each attempt opens new connections"
 
 
@@ -40,7 +52,7 @@ class PostgresSession(ServerSession):
     def __init__(self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters) -> None:
         super().__init__(raw, wrapper, parameters)
         self._isolation_level = getattr(wrapper, "isolation_level", None)
-        self._initial_state = _state(raw)
+        self._initial_state = _snapshot_client_state(raw)
 
     def lend(self, wrapper: BaseDatabaseWrapper) -> None:
         """Set this connection's isolation level on ``wrapper``, as Django does when it connects."""
@@ -56,7 +68,7 @@ class PostgresSession(ServerSession):
             return False
         return True
 
-    def forget(self) -> bool:
+    def reset_for_reuse(self) -> bool:
         """Discard the state that an attempt left on the server.
 
         Returns whether the connection is safe to reuse.
@@ -64,10 +76,10 @@ class PostgresSession(ServerSession):
         if not self._can_reset():
             return False
         prepares = self.raw.prepare_threshold is not None
-        self.ask(_DISCARD_ALL_EXCEPT_PREPARED if prepares else b"DISCARD ALL")
-        return _state(self.raw) == self._initial_state
+        self.execute_raw(_DISCARD_ALL_EXCEPT_PREPARED if prepares else b"DISCARD ALL")
+        return _snapshot_client_state(self.raw) == self._initial_state
 
-    def ask(self, statement: bytes) -> PGresult:
+    def execute_raw(self, statement: bytes) -> PGresult:
         """Run one SQL statement directly through libpq, and return its result.
 
         Raises ``psycopg.Error``. If the server does not answer in time, this also closes the
@@ -76,7 +88,9 @@ class PostgresSession(ServerSession):
         pgconn = self.raw.pgconn
         pgconn.send_query(statement)
         try:
-            results = self.raw.wait(with_timeout(psycopg.generators.execute(pgconn), _WAIT_SECONDS))
+            results = self.raw.wait(
+                with_socket_timeout(psycopg.generators.execute(pgconn), _RESET_TIMEOUT_SECONDS)
+            )
         except psycopg.Error:
             pgconn.finish()
             raise
@@ -107,19 +121,21 @@ class _PoolerDetectingSession(PostgresSession):
         self._timezone_name = wrapper.timezone_name
         self._server = server
 
-    def forget(self) -> bool:
+    def reset_for_reuse(self) -> bool:
         """Detect a pooler, which decides how later connections are opened.
 
         Always returns false, because this connection is never reused.
         """
         if self._can_reset():
-            pid = self.ask(b"SELECT pg_backend_pid()").get_value(0, 0)
+            pid = self.execute_raw(b"SELECT pg_backend_pid()").get_value(0, 0)
             # A pooler that shares sessions has to make up the number that clients cancel by.
             is_direct = pid == str(self.raw.pgconn.backend_pid).encode()
-            our_settings = {**ENDS_WHEN_CUT, "TimeZone": self._timezone_name}
+            our_settings = {**SERVER_KEEPALIVE_SETTINGS, "TimeZone": self._timezone_name}
             options = [f"-c {name}={value}" for name, value in our_settings.items()]
             options.append(self.raw.info.options)  # the project's options come last, and win
-            self._server.learn(self.parameters, " ".join(options) if is_direct else None)
+            self._server.set_startup_options(
+                self.parameters, " ".join(options) if is_direct else None
+            )
         return False
 
 
@@ -139,7 +155,7 @@ class PostgresServer:
         #: pooler). They are one value, because many threads read it.
         self._startup_options: tuple[Parameters, str | None] | None = None
 
-    def learn(self, parameters: Parameters, options: str | None) -> None:
+    def set_startup_options(self, parameters: Parameters, options: str | None) -> None:
         """Store the startup ``options`` for later connections, or ``None`` behind a pooler."""
         self._startup_options = parameters, options
 
@@ -151,7 +167,7 @@ class PostgresServer:
         Raises whatever ``connect`` raises.
         """
         known_parameters, options = self._startup_options or (None, None)
-        if known_parameters != identity(parameters):
+        if known_parameters != parameters_without_password(parameters):
             return _PoolerDetectingSession(connect(parameters), wrapper, parameters, self)
         if options is None:
             return ServerSession(connect(parameters), wrapper, parameters)
@@ -165,7 +181,7 @@ class PostgresServer:
         return PostgresSession(raw, wrapper, parameters)
 
 
-class PooledSessions:
+class DjangoPoolSessionSource:
     """Lends connections from Django's own pool, and resets them, which that pool does not do."""
 
     def lend(
@@ -180,7 +196,7 @@ class PooledSessions:
         if configure := getattr(wrapper, "_configure_connection", None):
             configure(session.raw)
         else:
-            log_fallback("Django's _configure_connection", _NO_REUSE_MESSAGE)
+            log_changed_interface_once("Django's _configure_connection", _NO_REUSE_MESSAGE)
             session.raw.close()
         wrapper.connection = session.raw
         wrapper.close()
@@ -188,16 +204,16 @@ class PooledSessions:
 
 def _has_expected_internals(raw: Any) -> bool:
     """Return whether psycopg has the private attributes that a reset needs."""
-    if not getattr(raw, "__dict__", {}).keys() >= _VISIBLE:
-        log_fallback("psycopg's vars(connection)", _NO_REUSE_MESSAGE)
+    if not getattr(raw, "__dict__", {}).keys() >= _REQUIRED_ATTRIBUTES:
+        log_changed_interface_once("psycopg's vars(connection)", _NO_REUSE_MESSAGE)
     elif not (hasattr(raw, "wait") and hasattr(getattr(psycopg, "generators", None), "execute")):
-        log_fallback("psycopg's generators.execute", _NO_REUSE_MESSAGE)
+        log_changed_interface_once("psycopg's generators.execute", _NO_REUSE_MESSAGE)
     else:
         return True
     return False
 
 
-def _state(raw: Any) -> dict[str, Any]:
+def _snapshot_client_state(raw: Any) -> dict[str, Any]:
     """Return the client-side state of a connection: factories, handlers and attributes."""
     state = {
         name: copy(value) if isinstance(value, list | deque) else value

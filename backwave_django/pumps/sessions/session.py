@@ -18,7 +18,7 @@ Connect: TypeAlias = "Callable[[Parameters], Any]"
 _DEFAULT_MAX_AGE_SECONDS: Final = 300.0
 
 
-def references(holder: Any) -> int:
+def count_raw_references(holder: Any) -> int:
     """Count the references to ``holder.raw``. Compare counts only within one Python version."""
     return sys.getrefcount(holder.raw)
 
@@ -27,11 +27,11 @@ class ServerSession:
     """A raw database connection. Later attempts can reuse it if a subclass can reset it."""
 
     #: The reference count of a connection that only its session refers to.
-    own_references = references(SimpleNamespace(raw=object()))
+    baseline_refcount = count_raw_references(SimpleNamespace(raw=object()))
 
     def __init__(self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters) -> None:
         self.raw = raw
-        self.parameters = identity(parameters)
+        self.parameters = parameters_without_password(parameters)
         max_age = wrapper.settings_dict["CONN_MAX_AGE"]
         self._expires_at = (
             float("inf")
@@ -39,9 +39,12 @@ class ServerSession:
             else time.perf_counter() + (max_age or _DEFAULT_MAX_AGE_SECONDS)
         )
 
-    def fits(self, parameters: Parameters) -> bool:
+    def is_usable_for(self, parameters: Parameters) -> bool:
         """Return whether this connection is below its maximum age, and matches ``parameters``."""
-        return time.perf_counter() < self._expires_at and identity(parameters) == self.parameters
+        return (
+            time.perf_counter() < self._expires_at
+            and parameters_without_password(parameters) == self.parameters
+        )
 
     def lend(self, wrapper: BaseDatabaseWrapper) -> None:
         """Set the attributes on ``wrapper`` that Django would set if it opened this connection."""
@@ -53,22 +56,22 @@ class ServerSession:
     def interrupt(self) -> None:
         """Interrupt the SQL statement that another thread runs, if the adapter supports that."""
 
-    def forget(self) -> bool:
+    def reset_for_reuse(self) -> bool:
         """Reset this connection, and return whether it is safe to reuse.
 
         May raise any database error.
         """
         return False
 
-    def is_held(self) -> bool:
+    def has_other_references(self) -> bool:
         """Return whether any other object still refers to the raw connection.
 
         A cursor in a global variable, or in the traceback of an error, could otherwise use the
         connection during the next attempt.
         """
-        return references(self) > self.own_references
+        return count_raw_references(self) > self.baseline_refcount
 
 
-def identity(parameters: Parameters) -> dict[str, Any]:
+def parameters_without_password(parameters: Parameters) -> dict[str, Any]:
     """Return the parameters without the password, which some projects change each time."""
     return {name: value for name, value in parameters.items() if name != "password"}

@@ -7,7 +7,12 @@ from typing import Any, Final
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from backwave_django.pumps.sessions.session import Connect, Parameters, ServerSession, references
+from backwave_django.pumps.sessions.session import (
+    Connect,
+    Parameters,
+    ServerSession,
+    count_raw_references,
+)
 
 #: The pragmas that affect results, lock waits or durability. Each costs some microseconds.
 _PRAGMAS: Final = (
@@ -36,7 +41,7 @@ def _measure_baseline_refcount() -> int:
     """Return the reference count of a ``sqlite3`` connection that only one object refers to."""
     holder = SimpleNamespace(raw=sqlite3.connect(":memory:"))
     try:
-        return references(holder)
+        return count_raw_references(holder)
     finally:
         holder.raw.close()
 
@@ -44,7 +49,7 @@ def _measure_baseline_refcount() -> int:
 class SqliteSession(ServerSession):
     """A raw ``sqlite3`` connection, which the next attempt reuses if its state is unchanged."""
 
-    own_references = _measure_baseline_refcount()
+    baseline_refcount = _measure_baseline_refcount()
 
     def __init__(self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters) -> None:
         super().__init__(raw, wrapper, parameters)
@@ -55,7 +60,7 @@ class SqliteSession(ServerSession):
         with suppress(sqlite3.ProgrammingError):  # the job function has closed it
             self.raw.interrupt()
 
-    def forget(self) -> bool:
+    def reset_for_reuse(self) -> bool:
         """Return whether the connection is unchanged, and so reusable.
 
         SQLite cannot reset a connection.

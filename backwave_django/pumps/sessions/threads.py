@@ -10,7 +10,7 @@ from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
-from backwave_django.pumps.sessions.connections import this_thread
+from backwave_django.pumps.sessions.connections import thread_connections
 
 
 class _ThreadConnectionSet(set["BaseDatabaseWrapper"]):
@@ -20,7 +20,7 @@ class _ThreadConnectionSet(set["BaseDatabaseWrapper"]):
 _local: Final = threading.local()
 
 
-def close_with_threads() -> None:
+def close_connections_on_thread_exit() -> None:
     """Close each connection that is opened from now on when its thread ends.
 
     Without this, it keeps its slot in Django's pool forever.
@@ -29,7 +29,7 @@ def close_with_threads() -> None:
 
 
 def _register_close_at_thread_exit(*, connection: BaseDatabaseWrapper, **_: object) -> None:
-    if this_thread.lend is not None or threading.current_thread() is threading.main_thread():
+    if thread_connections.lend is not None or threading.current_thread() is threading.main_thread():
         return
     if connection not in connections.all(initialized_only=True):
         return  # The code that made it by hand closes it.

@@ -16,7 +16,7 @@ from typing import Final
 from django.utils.autoreload import get_child_arguments
 
 from backwave_django.pumps.own_process.protocol import Channel
-from backwave_django.pumps.supervisor.forking import Fork, Template
+from backwave_django.pumps.supervisor.forking import ForkedProcess, ForkTemplate
 from backwave_django.store.hints import Hint, hub
 
 #: The hidden option that gives a child the file descriptor that closes when its parent ends.
@@ -28,7 +28,7 @@ _SILENT_POLLS_PER_BUSY_CHECK: Final = 10
 _DRAIN_REQUEST, _END_WHEN_IDLE_REQUEST, _HINT_PREFIX = b"d", b"i", b"{"
 
 
-class Child:
+class ChildProcess:
     """A supervisor's child process. When it exits, a thread calls ``ended`` with this object.
 
     The child has its own process group, so that a terminal's Ctrl-C does not reach it. The parent
@@ -43,16 +43,16 @@ class Child:
     def __init__(
         self,
         *,
-        ended: Callable[[Child], object],
-        is_busy: Callable[[Child], bool] = lambda _child: False,
-        template: Template | None = None,
+        ended: Callable[[ChildProcess], object],
+        is_busy: Callable[[ChildProcess], bool] = lambda _child: False,
+        template: ForkTemplate | None = None,
     ) -> None:
         self._socket, child_socket = socket.socketpair()
         with child_socket:
             self._process = _start_child_process(child_socket.fileno(), template)
         #: The exit code that the child announced. A job function can exit with any code, even one
         #: that means something to the parent, but it announces none.
-        self.announced: int | None = None
+        self.announced_exit_code: int | None = None
         #: Whether it announced that it has ended by its stop rule.
         self.is_done = False
         #: Whether its pumps have started.
@@ -112,7 +112,7 @@ class Child:
             return False
         return True
 
-    def is_waited_for(self) -> bool:
+    def is_monitor_thread_alive(self) -> bool:
         """Return whether the child or its ``ended`` callback is still running."""
         return self._thread.is_alive()
 
@@ -137,13 +137,13 @@ class Child:
                     self.is_done = message.get("done", self.is_done)
                     self.is_ready = message.get("ready", self.is_ready)
                     self.changed = message.get("changed", self.changed)
-                    self.announced = message.get("exit", self.announced)
+                    self.announced_exit_code = message.get("exit", self.announced_exit_code)
         self._on_exit(self)
 
 
 def _start_child_process(
-    descriptor: int, template: Template | None
-) -> Fork | subprocess.Popen[bytes]:
+    descriptor: int, template: ForkTemplate | None
+) -> ForkedProcess | subprocess.Popen[bytes]:
     if template is not None:
         with suppress(OSError):  # The template was killed, so load the project again.
             return template.fork(descriptor)
@@ -156,7 +156,7 @@ def _start_child_process(
     )
 
 
-def end_all(children: tuple[Child, ...]) -> None:
+def kill_children(children: tuple[ChildProcess, ...]) -> None:
     """Kill children now, even if they are running jobs."""
     for child in children:
         child.kill()
@@ -184,7 +184,7 @@ class ParentProcess:
         """Report that this process is shutting down."""
         self._channel.try_send(ready=False)
 
-    def alive(self) -> None:
+    def report_alive(self) -> None:
         """Report that this process still supervises its pumps."""
         self._channel.try_send()
 
@@ -192,7 +192,7 @@ class ParentProcess:
         """Report that a file of this process's code has changed."""
         self._channel.try_send(changed=path)
 
-    def follow(
+    def handle_parent_requests(
         self,
         *,
         drain: Callable[[], object],
@@ -225,7 +225,7 @@ class ParentProcess:
 
         threading.Thread(target=handle_requests, name="backwave-parent", daemon=True).start()
 
-    def announce(self, code: int, *, is_done: bool) -> None:
+    def announce_exit(self, code: int, *, is_done: bool) -> None:
         """Tell the parent that this exit is deliberate.
 
         With ``is_done``, the parent does not start a replacement.

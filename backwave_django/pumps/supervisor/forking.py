@@ -25,7 +25,7 @@ from typing import Any, Final, NoReturn
 _INT_STRUCT: Final = struct.Struct("i")
 
 
-class Fork:
+class ForkedProcess:
     """A handle on a forked process of a prefork pool, with a subset of ``Popen``'s methods."""
 
     def __init__(self, reports: socket.socket) -> None:
@@ -62,7 +62,7 @@ class Fork:
         self._has_ended.set()
 
 
-class Template:
+class ForkTemplate:
     """Forks processes that call ``run`` with a file descriptor, and exit with its result.
 
     Make it while this process has no connections. It ends when this process does.
@@ -76,12 +76,12 @@ class Template:
                 self._request_socket.close()
                 _run_and_exit(lambda: _serve_fork_requests(template_socket, run))
 
-    def fork(self, descriptor: int) -> Fork:
+    def fork(self, descriptor: int) -> ForkedProcess:
         """Start a process that gets a copy of ``descriptor``. Raises ``OSError``."""
         report_socket, watcher_socket = socket.socketpair()
         with watcher_socket:
             socket.send_fds(self._request_socket, [b"."], [descriptor, watcher_socket.fileno()])
-        return Fork(report_socket)
+        return ForkedProcess(report_socket)
 
 
 def _serve_fork_requests(requests: socket.socket, run: Callable[[int], int]) -> int:

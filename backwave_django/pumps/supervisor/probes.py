@@ -16,12 +16,12 @@ from django.db import connections
 
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.logs import SafeLogger
-from backwave_django.monitor.database import NO_ANSWER, read_in_time
-from backwave_django.monitor.health.metrics import metrics_text
+from backwave_django.monitor.database import DATABASE_UNAVAILABLE_ERRORS, read_with_timeout
+from backwave_django.monitor.health.metrics import render_metrics
 from backwave_django.monitor.health.openmetrics import CONTENT_TYPE
-from backwave_django.monitor.pumps import PumpLiveness, pump_views
+from backwave_django.monitor.pumps import PumpLiveness, read_pump_views
 from backwave_django.pumps.clock import SystemClock
-from backwave_django.pumps.identity import this_process
+from backwave_django.pumps.identity import get_process_identity
 
 logger = SafeLogger("backwave.pump")
 
@@ -43,7 +43,7 @@ class ProbeResponse(NamedTuple):
     content_type: str = _PLAIN_TEXT_CONTENT_TYPE
 
 
-class Probes:
+class HealthProbes:
     """Answers health and metrics requests for the processes that ``pids`` returns.
 
     ``pumps`` is how many pumps must be running. Fewer are enough while ``is_replacing`` returns
@@ -60,7 +60,7 @@ class Probes:
         self._get_pids = pids
         self._expected_pump_count = pumps
         self._is_replacing = is_replacing
-        self._host = this_process()
+        self._host = get_process_identity()
         self._query_semaphore = threading.BoundedSemaphore(MAX_QUERIES)
 
     def answer(self, path: str) -> ProbeResponse:
@@ -77,8 +77,8 @@ class Probes:
         try:
             if path == "/readyz":
                 return self._check_readiness()
-            return ProbeResponse(metrics_text(), content_type=CONTENT_TYPE)
-        except NO_ANSWER as error:
+            return ProbeResponse(render_metrics(), content_type=CONTENT_TYPE)
+        except DATABASE_UNAVAILABLE_ERRORS as error:
             reason = " ".join(str(error).split())
             return ProbeResponse(
                 f"no answer from the database: {reason}\n", HTTPStatus.SERVICE_UNAVAILABLE
@@ -91,11 +91,11 @@ class Probes:
         pids, host = set(self._get_pids()), self._host
         views = [
             view
-            for view in read_in_time(lambda clock: pump_views(clock=clock, gone=False))
+            for view in read_with_timeout(lambda clock: read_pump_views(clock=clock, gone=False))
             if (view.pump.hostname, view.pump.pid_namespace) == (host.hostname, host.pid_namespace)
             and view.pump.pid in pids
         ]
-        healthy_count = sum(view.pulse in _HEALTHY_LIVENESS_STATES for view in views)
+        healthy_count = sum(view.liveness in _HEALTHY_LIVENESS_STATES for view in views)
         is_ready = healthy_count >= self._expected_pump_count or (
             self._is_replacing() and healthy_count == len(views)
         )
@@ -106,7 +106,7 @@ class Probes:
 
 
 class _ProbeRequestHandler(BaseHTTPRequestHandler):
-    probes: ClassVar[Probes]
+    probes: ClassVar[HealthProbes]
     timeout = REQUEST_TIME.total_seconds()  # a client that reads nothing must not keep a thread
 
     def do_GET(self) -> None:
@@ -134,7 +134,7 @@ class _ProbeServer(ThreadingHTTPServer):
 
     request_queue_size = MAX_CONNECTIONS
 
-    def __init__(self, address: tuple[str, int], probes: Probes) -> None:
+    def __init__(self, address: tuple[str, int], probes: HealthProbes) -> None:
         self.address_family = AF_INET6 if ":" in address[0] else AF_INET
         self._deadlines: dict[socket, datetime] = {}
         self._clock = SystemClock()
@@ -161,7 +161,7 @@ class _ProbeServer(ThreadingHTTPServer):
 
 
 @contextmanager
-def serving(probes: Probes, address: tuple[str, int]) -> Iterator[int]:
+def serving_probes(probes: HealthProbes, address: tuple[str, int]) -> Iterator[int]:
     """Serve ``probes`` on an address, on threads, while the block runs; yield the port.
 
     Raises ``ConfigurationError`` if the address cannot be used.

@@ -19,15 +19,20 @@ from django.utils.autoreload import (
 from backwave_django.jobs.runtime.libraries import is_library_file
 from backwave_django.jobs.validators import JOB_MODULES
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED, StopSignals, code_of
-from backwave_django.pumps.supervisor.children import Child, end_all
+from backwave_django.pumps.node.shutdown import (
+    EXIT_DRAINED,
+    EXIT_JOBS_ABANDONED,
+    StopSignals,
+    exit_code_for_signal,
+)
+from backwave_django.pumps.supervisor.children import ChildProcess, kill_children
 
 logger = SafeLogger("backwave.pump")
 
 POLL_INTERVAL_SECONDS: Final = 1.0
 
 
-def snapshot() -> dict[Path, float]:
+def read_source_mtimes() -> dict[Path, float]:
     """Return the modification times of imported files, and of other modules in project folders.
 
     A child that cannot start may have failed in a module that this process has never imported.
@@ -80,12 +85,12 @@ class Reloader:
     """
 
     def __init__(self) -> None:
-        self._events: SimpleQueue[Child | int] = SimpleQueue()
-        self._mtimes = snapshot()
-        self._child: Child | None = None
+        self._events: SimpleQueue[ChildProcess | int] = SimpleQueue()
+        self._mtimes = read_source_mtimes()
+        self._child: ChildProcess | None = None
         self._is_restart_pending = False
         self.is_draining = self._is_done = False
-        self._exit_code = DRAINED
+        self._exit_code = EXIT_DRAINED
 
     def run(self, *, ends_process: bool = False) -> int:
         """Keep a child process running until a stop signal. Return the last child's exit code.
@@ -93,7 +98,7 @@ class Reloader:
         With ``ends_process``, later signals are ignored, because the caller exits with this code.
         """
         put = self._events.put
-        with StopSignals(first=put, again=put, ends_process=ends_process):
+        with StopSignals(on_first=put, on_repeat=put, ends_process=ends_process):
             self._start_child()
             while not (self._is_done or (self.is_draining and self._child is None)):
                 try:
@@ -101,11 +106,11 @@ class Reloader:
                 except Empty:
                     self._restart_if_files_changed()
                     continue
-                if isinstance(event, Child):
+                if isinstance(event, ChildProcess):
                     self._on_child_ended(event)
                 elif self.is_draining:
-                    end_all((self._child,) if self._child else ())
-                    return code_of(event)
+                    kill_children((self._child,) if self._child else ())
+                    return exit_code_for_signal(event)
                 else:
                     self.is_draining = True
                     if self._child is not None:
@@ -119,10 +124,10 @@ class Reloader:
 
     def _start_child(self) -> None:
         self._is_restart_pending = False
-        self._child = Child(ended=self._events.put)
+        self._child = ChildProcess(ended=self._events.put)
 
     def _restart_if_files_changed(self) -> None:
-        mtimes = snapshot()
+        mtimes = read_source_mtimes()
         changed = sorted(
             str(path) for path, mtime in mtimes.items() if self._mtimes.get(path, mtime) != mtime
         )
@@ -138,14 +143,14 @@ class Reloader:
             self._is_restart_pending = True
             self._child.drain()
 
-    def _on_child_ended(self, child: Child) -> None:
+    def _on_child_ended(self, child: ChildProcess) -> None:
         self._child = None
-        self._exit_code = child.code or DRAINED
+        self._exit_code = child.code or EXIT_DRAINED
         if self.is_draining:
             return
         if self._is_restart_pending:
             self._start_child()
-        elif child.announced in {DRAINED, ABANDONED}:
+        elif child.announced_exit_code in {EXIT_DRAINED, EXIT_JOBS_ABANDONED}:
             self._is_done, self.is_draining = True, not child.is_done
         else:
             logger.error("the process ended with exit code %s, waiting for a change", child.code)

@@ -14,33 +14,33 @@ from msgspec import Struct, field
 
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
-from backwave_django.monitor.database import NO_ANSWER, read_in_time
+from backwave_django.monitor.database import DATABASE_UNAVAILABLE_ERRORS, read_with_timeout
 from backwave_django.pumps.clock import Clock
-from backwave_django.pumps.node.restarts import Restarts
+from backwave_django.pumps.node.restarts import RestartBackoff
 from backwave_django.pumps.node.shutdown import (
-    ABANDONED,
-    DRAINED,
-    DYING,
-    HALTED,
+    EXIT_CHILDREN_KEEP_DYING,
+    EXIT_DRAINED,
+    EXIT_HALTED,
+    EXIT_JOBS_ABANDONED,
     StopSignals,
-    code_of,
+    exit_code_for_signal,
 )
-from backwave_django.pumps.node.systemd import ServiceManager
-from backwave_django.pumps.plans import NodePlan, drain_seconds
-from backwave_django.pumps.supervisor.children import Child, end_all
-from backwave_django.pumps.supervisor.forking import Template
+from backwave_django.pumps.node.systemd import SystemdNotifier
+from backwave_django.pumps.plans import NodePlan, max_shutdown_seconds
+from backwave_django.pumps.supervisor.children import ChildProcess, kill_children
+from backwave_django.pumps.supervisor.forking import ForkTemplate
 from backwave_django.store.hints import Hint
 
 logger = SafeLogger("backwave.pump")
 
 MAX_DEATHS: Final = 5
-WINDOW_SECONDS: Final = 60.0
+DEATH_WINDOW_SECONDS: Final = 60.0
 _JOB_RECOVERY_WAIT_SECONDS: Final = 5.0
 _POLL_INTERVAL_SECONDS: Final = 1.0
 #: The longest wait before the next try to start a replacement.
 _MAX_RESTART_DELAY_SECONDS: Final = 5.0
 #: Children report every second that they are alive.
-_LATE_SECONDS: Final = 3.0
+_REPORT_OVERDUE_SECONDS: Final = 3.0
 #: No child is killed sooner.
 _MIN_SILENCE_BEFORE_KILL_SECONDS: Final = 5.0
 #: How long a child may take to load the project.
@@ -48,30 +48,36 @@ _START_TIMEOUT_SECONDS: Final = 300.0
 #: A child that is not frozen ends within this time after its ``SHUTDOWN_TIMEOUT``.
 _EXIT_GRACE_SECONDS: Final = 5.0
 #: The exit codes of an orderly stop: on a shutdown request, or by a stop rule.
-_GRACEFUL_EXIT_CODES: Final = frozenset({DRAINED, ABANDONED})
+_GRACEFUL_EXIT_CODES: Final = frozenset({EXIT_DRAINED, EXIT_JOBS_ABANDONED})
 
 
 class ProcessSlot(Struct, eq=False):
     """One of the ``--processes``: its current child, or the time at which the next starts."""
 
     number: int
-    child: Child | None = None
+    child: ChildProcess | None = None
     start_at: float | None = 0.0
-    restarts: Restarts = field(
-        default_factory=lambda: Restarts(maximum=MAX_DEATHS, window_seconds=WINDOW_SECONDS)
+    restarts: RestartBackoff = field(
+        default_factory=lambda: RestartBackoff(
+            maximum=MAX_DEATHS, window_seconds=DEATH_WINDOW_SECONDS
+        )
     )
     #: Children in a row that died while they loaded the project, which can take long.
     failed_starts: int = 0
     #: Whether the pumps of one of its children have started. Short-lived ones seldom overlap.
     was_ready: bool = False
 
-    def died(self, *, at: float, had_started: bool = True) -> bool:
+    def record_death(self, *, at: float, had_started: bool = True) -> bool:
         """Record a child's death and schedule its restart.
 
         Returns true if too many children have died.
         """
         self.failed_starts = 0 if had_started else self.failed_starts + 1
-        delay = self.restarts.wait_after(at=at) if self.failed_starts < MAX_DEATHS else None
+        delay = (
+            self.restarts.record_failure_and_get_delay(at=at)
+            if self.failed_starts < MAX_DEATHS
+            else None
+        )
         self.start_at = None if delay is None else at + delay
         return delay is None
 
@@ -95,7 +101,7 @@ class Supervisor:
         clock: Clock,
         recover: Callable[[int], object],
         renew: Callable[[int, timedelta], bool],
-        template: Template | None = None,
+        template: ForkTemplate | None = None,
     ) -> None:
         self._plan = plan
         self._template = template
@@ -104,15 +110,15 @@ class Supervisor:
         self._frozen_after_seconds = max(_MIN_SILENCE_BEFORE_KILL_SECONDS, *lease_seconds)
         self._kill_at = math.inf
         self._ends_when_idle = False
-        self._killed_children: set[Child] = set()
-        self._overdue_children: set[Child] = set()
+        self._killed_children: set[ChildProcess] = set()
+        self._overdue_children: set[ChildProcess] = set()
         self._clock = clock
-        self._manager = ServiceManager()
+        self._manager = SystemdNotifier()
         self._recover_jobs = recover
         self._renew_leases = renew
-        self._exited_children: list[Child] = []
+        self._exited_children: list[ChildProcess] = []
         self._slots = [ProcessSlot(number) for number in range(1, processes + 1)]
-        self._events: SimpleQueue[Child | int] = SimpleQueue()
+        self._events: SimpleQueue[ChildProcess | int] = SimpleQueue()
         self.is_draining = False
         self._exit_codes: list[int] = []
 
@@ -128,7 +134,9 @@ class Supervisor:
         )
         was_signalled = False
         # A pool dies with this process, so a closed terminal must not end it abruptly.
-        signals = StopSignals(first=put, again=put, ends_process=ends_process, on_hangup=is_main)
+        signals = StopSignals(
+            on_first=put, on_repeat=put, ends_process=ends_process, on_hangup=is_main
+        )
         with signals, worker_context as announce_shutdown:
             while True:
                 if self.is_draining:
@@ -141,13 +149,13 @@ class Supervisor:
                         child.join(seconds=_JOB_RECOVERY_WAIT_SECONDS)
                     return self._exit_code()
                 event = self._wait_for_exit_or_signal()
-                if isinstance(event, Child):
+                if isinstance(event, ChildProcess):
                     self._on_child_ended(event)
                 elif event is not None:
                     # A Celery worker keeps waiting after a second SIGTERM, which some hosts send.
                     if was_signalled and (event == signal.SIGINT or not is_main):
-                        end_all(self._running_children())
-                        return code_of(event)
+                        kill_children(self._running_children())
+                        return exit_code_for_signal(event)
                     was_signalled = True
                     self._begin_graceful_shutdown()
 
@@ -180,16 +188,16 @@ class Supervisor:
         if not self.is_draining and all(slot.was_ready for slot in self._slots):
             self._manager.ready()
         started = (child for child in self._running_children() if child.has_reported)
-        overdue = {child for child in started if child.silent_seconds >= _LATE_SECONDS}
+        overdue = {child for child in started if child.silent_seconds >= _REPORT_OVERDUE_SECONDS}
         self._overdue_children &= overdue
         if not self._overdue_children:
-            self._manager.alive()
+            self._manager.report_alive()
             self._overdue_children = overdue
 
     def _kill_frozen_children(self) -> None:
         for child in set(self._running_children()) - self._killed_children:
             limit = self._frozen_after_seconds if child.has_reported else _START_TIMEOUT_SECONDS
-            if self._clock.mark() >= self._kill_at:
+            if self._clock.monotonic() >= self._kill_at:
                 limit = _MIN_SILENCE_BEFORE_KILL_SECONDS
             if child.silent_seconds >= limit:
                 message = "process with pid %d has not responded for %d s, killing it"
@@ -199,13 +207,13 @@ class Supervisor:
 
     def _start_due_children(self) -> None:
         for slot in self._slots:
-            if slot.start_at is not None and slot.start_at <= self._clock.mark():
+            if slot.start_at is not None and slot.start_at <= self._clock.monotonic():
                 slot.start_at = None
                 self._start_child(slot)
 
     def _start_child(self, slot: ProcessSlot) -> None:
         try:
-            slot.child = Child(
+            slot.child = ChildProcess(
                 ended=self._report_exit_and_recover_jobs,
                 is_busy=self._renew_leases_if_busy,
                 template=self._template,
@@ -218,67 +226,67 @@ class Supervisor:
         if self._ends_when_idle:
             slot.child.end_when_idle()
 
-    def _renew_leases_if_busy(self, child: Child) -> bool:
+    def _renew_leases_if_busy(self, child: ChildProcess) -> bool:
         """Renew the lease of a silent child's job, and return whether it is running a job."""
-        may_wait = self._plan.prefork is not None and self._clock.mark() < self._kill_at
+        may_wait = self._plan.prefork is not None and self._clock.monotonic() < self._kill_at
         if not (may_wait and child.has_reported):
             return False
         return self._renew_leases(child.pid, self._plan.groups[0].lease_duration)
 
-    def _report_exit_and_recover_jobs(self, child: Child) -> None:
+    def _report_exit_and_recover_jobs(self, child: ChildProcess) -> None:
         """Tell the supervisor that ``child`` has exited, and recover its jobs if it died.
 
         This runs on the thread that waits for ``child``, because the recovery may be slow.
         """
         self._events.put(child)
-        if child.announced not in _GRACEFUL_EXIT_CODES:
+        if child.announced_exit_code not in _GRACEFUL_EXIT_CODES:
             self._recover_jobs(child.pid)
 
-    def _wait_for_exit_or_signal(self) -> Child | int | None:
+    def _wait_for_exit_or_signal(self) -> ChildProcess | int | None:
         starts = [slot.start_at for slot in self._slots if slot.start_at is not None]
-        waits = [start - self._clock.mark() for start in starts]
+        waits = [start - self._clock.monotonic() for start in starts]
         try:
             return self._events.get(timeout=max(0.0, min([_POLL_INTERVAL_SECONDS, *waits])))
         except Empty:
             return None
 
-    def _on_child_ended(self, child: Child) -> None:
+    def _on_child_ended(self, child: ChildProcess) -> None:
         slot = next(slot for slot in self._slots if slot.child is child)
         slot.child = None
         code = child.code
         assert code is not None, "an ended child has a code"
         self._exited_children = [
-            *(exited for exited in self._exited_children if exited.is_waited_for()),
+            *(exited for exited in self._exited_children if exited.is_monitor_thread_alive()),
             child,
         ]
         self._killed_children.discard(child)
         if self.is_draining:
             # A child that SIGTERM killed before it set its handlers had not started any job.
-            unannounced_code = DRAINED if code == -signal.SIGTERM else DYING
+            unannounced_code = EXIT_DRAINED if code == -signal.SIGTERM else EXIT_CHILDREN_KEEP_DYING
             self._exit_codes.append(
-                unannounced_code if child.announced is None else child.announced
+                unannounced_code if child.announced_exit_code is None else child.announced_exit_code
             )
             return
-        if child.announced in _GRACEFUL_EXIT_CODES:
+        if child.announced_exit_code in _GRACEFUL_EXIT_CODES:
             self._on_child_stopped(slot, child)
             return
         logger.error("process %d (pid %d) died with exit code %d", slot.number, child.pid, code)
-        if child.announced == HALTED:  # it has tried often enough
-            self._exit_codes.append(HALTED)
+        if child.announced_exit_code == EXIT_HALTED:  # it has tried often enough
+            self._exit_codes.append(EXIT_HALTED)
             self._begin_graceful_shutdown()
             return
         if self._plan.prefork is not None and child.has_reported:
-            slot.failed_starts, slot.start_at = 0, self._clock.mark()
+            slot.failed_starts, slot.start_at = 0, self._clock.monotonic()
         else:
             self._schedule_restart_or_give_up(slot, had_started=child.has_reported)
 
-    def _on_child_stopped(self, slot: ProcessSlot, child: Child) -> None:
+    def _on_child_stopped(self, slot: ProcessSlot, child: ChildProcess) -> None:
         slot.failed_starts, slot.was_ready = 0, True
         if not child.is_done:
             logger.info("process %d (pid %d) has stopped, replacing it", slot.number, child.pid)
-            slot.start_at = self._clock.mark()
+            slot.start_at = self._clock.monotonic()
             return
-        self._exit_codes.append(child.announced or DRAINED)
+        self._exit_codes.append(child.announced_exit_code or EXIT_DRAINED)
         if self._plan.stop.max_jobs is not None:
             self._ends_when_idle = True  # Idle children would wait for their counts forever.
             for other in self._running_children():
@@ -286,42 +294,46 @@ class Supervisor:
 
     def _schedule_restart_or_give_up(self, slot: ProcessSlot, *, had_started: bool) -> None:
         if self._plan.prefork is not None and slot.was_ready:
-            slot.start_at = self._clock.mark() + min(slot.failed_starts, _MAX_RESTART_DELAY_SECONDS)
+            slot.start_at = self._clock.monotonic() + min(
+                slot.failed_starts, _MAX_RESTART_DELAY_SECONDS
+            )
             slot.failed_starts += 1
         elif not had_started and _is_database_down():
             logger.warning("process %d cannot start without the database, retrying", slot.number)
-            slot.start_at = self._clock.mark() + _MAX_RESTART_DELAY_SECONDS
-        elif slot.died(at=self._clock.mark(), had_started=had_started):
+            slot.start_at = self._clock.monotonic() + _MAX_RESTART_DELAY_SECONDS
+        elif slot.record_death(at=self._clock.monotonic(), had_started=had_started):
             when = "in a minute" if slot.failed_starts < MAX_DEATHS else "while it started"
             logger.error("process %d died %d times %s", slot.number, MAX_DEATHS, when)
-            self._exit_codes.append(DYING)
+            self._exit_codes.append(EXIT_CHILDREN_KEEP_DYING)
             self._begin_graceful_shutdown()
 
     def _begin_graceful_shutdown(self) -> None:
         if self.is_draining:
             return
         self.is_draining = True
-        self._kill_at = self._clock.mark() + drain_seconds(self._plan) + _EXIT_GRACE_SECONDS
+        self._kill_at = (
+            self._clock.monotonic() + max_shutdown_seconds(self._plan) + _EXIT_GRACE_SECONDS
+        )
         self._manager.stopping()
         for slot in self._slots:
             slot.start_at = None
         for child in self._running_children():
             child.drain()
 
-    def _running_children(self) -> tuple[Child, ...]:
+    def _running_children(self) -> tuple[ChildProcess, ...]:
         children = [slot.child for slot in self._slots]
         return tuple(child for child in children if child is not None)
 
     def _exit_code(self) -> int:
-        if HALTED in self._exit_codes:
-            return HALTED
+        if EXIT_HALTED in self._exit_codes:
+            return EXIT_HALTED
         if any(code not in _GRACEFUL_EXIT_CODES for code in self._exit_codes):
-            return DYING
-        return ABANDONED if ABANDONED in self._exit_codes else DRAINED
+            return EXIT_CHILDREN_KEEP_DYING
+        return EXIT_JOBS_ABANDONED if EXIT_JOBS_ABANDONED in self._exit_codes else EXIT_DRAINED
 
 
 def _is_database_down() -> bool:
     try:
-        return not read_in_time(bool)
-    except NO_ANSWER:
+        return not read_with_timeout(bool)
+    except DATABASE_UNAVAILABLE_ERRORS:
         return True

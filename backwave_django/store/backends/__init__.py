@@ -19,7 +19,7 @@ from backwave_django.store.backends.sqlite.database import SQLite
 DATABASES: Final = {database.name: database for database in (PostgreSQL(), SQLite(), MySQL())}
 
 
-def behind(connection: BaseDatabaseWrapper) -> Database | None:
+def backend_for_connection(connection: BaseDatabaseWrapper) -> Database | None:
     """Return Backwave's backend for a Django connection.
 
     Return ``None`` if the connection's vendor is not supported.
@@ -27,18 +27,18 @@ def behind(connection: BaseDatabaseWrapper) -> Database | None:
     return DATABASES.get(connection.vendor)
 
 
-def database_of(using: str) -> Database:
+def backend_for_alias(using: str) -> Database:
     """Return Backwave's backend for an alias.
 
     Raises ``ConfigurationError`` if it cannot work.
     """
     connection = connections[using]
-    database = behind(connection)
+    database = backend_for_connection(connection)
     if database is None:
         raise ConfigurationError(
             f"DATABASES[{using!r}] is {connection.vendor}.",
             "Jobs live in PostgreSQL, MySQL, MariaDB or SQLite.",
         )
-    if problem := database.problem(connection):
+    if problem := database.find_settings_error(connection):
         raise problem
     return database

@@ -15,24 +15,26 @@ from backwave_django.store import checkpoints, insert
 from backwave_django.store.claim import lease
 from backwave_django.store.report import portable
 from backwave_django.store.sql.executor import Executor
-from backwave_django.store.sql.session import Operations
-from backwave_django.store.sql.statements import Word
+from backwave_django.store.sql.session import BackendOperations
+from backwave_django.store.sql.statements import SqlPlaceholder
 from backwave_django.store.sql.transactions import atomic_keeping_error
-from backwave_django.store.sql.values import Values
+from backwave_django.store.sql.values import ValueConverter
 
 #: The SQL placeholders that PostgreSQL and SQLite share.
-COMMON_WORDS: Final = {
-    "key_of": Word(f"('{queue_key('')}' || ?)"),  # the key of a queue's limit
-    "name": Word("?"),  # a name that some database reserves
-    "index": Word(""),  # the index to use, on a database that may choose badly
-    "in_index_order": "",  # see ``PostgreSQL.words``
+COMMON_PLACEHOLDERS: Final = {
+    "key_of": SqlPlaceholder(f"('{queue_key('')}' || ?)"),  # the key of a queue's limit
+    "name": SqlPlaceholder("?"),  # a name that some database reserves
+    "index": SqlPlaceholder(""),  # the index to use, on a database that may choose badly
+    "in_index_order": "",  # see ``PostgreSQL.placeholders``
     "join_in_order": "JOIN",
-    "each": Word("= %(?)s"),  # see ``Session.update_each``
-    "or_update": Word("ON CONFLICT (?) DO UPDATE SET"),
-    "or_nothing": Word("ON CONFLICT (?) DO NOTHING"),
-    "new": Word("excluded.?"),
+    "each": SqlPlaceholder("= %(?)s"),  # see ``Session.update_each_job``
+    "or_update": SqlPlaceholder("ON CONFLICT (?) DO UPDATE SET"),
+    "or_nothing": SqlPlaceholder("ON CONFLICT (?) DO NOTHING"),
+    "new": SqlPlaceholder("excluded.?"),
     # The condition of the index ``backwave_job_claim_due``.
-    "by_due_time": Word("?.state = 'scheduled' AND ?.limit_key IS NOT NULL AND ?.run >= 0"),
+    "by_due_time": SqlPlaceholder(
+        "?.state = 'scheduled' AND ?.limit_key IS NOT NULL AND ?.run >= 0"
+    ),
     "bigint": "bigint",
     "varchar": "varchar",
     "length": "length",
@@ -40,17 +42,17 @@ COMMON_WORDS: Final = {
 }
 
 
-class Database(Operations):
+class Database(BackendOperations):
     """The base class of Backwave's database backends, with each operation in plain SQL.
 
     ``DATABASES`` has one instance for each kind of database, which all its connections share.
     """
 
-    insert = staticmethod(insert.insert_one_by_one)
+    insert = staticmethod(insert.insert_jobs_one_by_one)
     lease = staticmethod(lease.lease_step_by_step)
-    apply = staticmethod(portable.apply)
+    apply_outcomes = staticmethod(portable.apply_outcomes)
     lock_lease = staticmethod(portable.lock_lease)
-    save = staticmethod(checkpoints.save_at_once)
+    save_checkpoint_row = staticmethod(checkpoints.upsert_checkpoint_row)
 
     #: Options that keep a connection from waiting forever in a network outage.
     timeouts: ClassVar[Mapping[str, int]] = {}
@@ -72,7 +74,7 @@ class Database(Operations):
         return atomic_keeping_error(connection.alias, durable=durable)
 
     @contextmanager
-    def reading(self, connection: BaseDatabaseWrapper) -> Iterator[None]:
+    def read_only_transaction(self, connection: BaseDatabaseWrapper) -> Iterator[None]:
         """Open a transaction that refuses writes, where the database can do that."""
         # MySQL cannot change a transaction that has begun.
         can_set_read_only = self.read_only and (connection.get_autocommit() or not self.is_stepwise)
@@ -86,7 +88,7 @@ class Database(Operations):
         """Return the collation for exact comparisons of computed strings, if one is needed."""
         return None
 
-    def problem(self, connection: BaseDatabaseWrapper) -> ConfigurationError | None:  # noqa: ARG002 - MySQL needs it.
+    def find_settings_error(self, connection: BaseDatabaseWrapper) -> ConfigurationError | None:  # noqa: ARG002 - MySQL needs it.
         """Return an error if the connection's settings would give wrong results, or ``None``."""
         return None
 
@@ -100,11 +102,11 @@ class Database(Operations):
         """
 
     @abstractmethod
-    def values(self, zone: tzinfo | None) -> Values:
+    def values(self, zone: tzinfo | None) -> ValueConverter:
         """Return the object that converts values for SQL, with stored times in ``zone``."""
 
     @abstractmethod
-    def open_pump(
+    def open_pump_connection(
         self,
         using: str,
         *,

@@ -6,24 +6,24 @@ from typing import Final, NamedTuple
 
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits import buckets
-from backwave_django.core.limits.buckets import Bucket
+from backwave_django.core.limits.buckets import RateBucket
 from backwave_django.core.limits.capacity import Capacity
 from backwave_django.core.limits.keys import (
-    JOINED_RANGE,
-    Cap,
-    Declared,
-    Limits,
-    is_joined,
-    keys_of,
-    own_key,
-    queue_of,
+    JOINED_KEYS_RANGE,
+    DeclaredLimits,
+    LimitSpec,
+    LimitTable,
+    is_joined_key,
+    non_queue_limit_key,
+    parse_queue_key,
+    queue_and_limit_keys,
     resolve_limit,
     split_keys,
 )
-from backwave_django.core.limits.rates import Rate, UnreadableRate, stored_rate
+from backwave_django.core.limits.rates import Rate, UnreadableRate, parse_stored_rate
 from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.store.claim.reservations import read_reservations
-from backwave_django.store.claim.survey import warn
+from backwave_django.store.claim.survey import log_invalid_value_once
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -46,7 +46,7 @@ class _LimitUsageRow(NamedTuple):
 
 # One statement reads holds and leases, because a report writes a hold when it frees a slot.
 # Patterns are few, and read with the keys.
-MEASURE: Final = Statement(
+SELECT_LIMIT_USAGE: Final = Statement(
     """
 SELECT 'bucket' AS kind, b.key, 0 AS number, b.full_at AS at, b.queue, b.rate, b.taken_at, b.starts
 FROM {bucket} b WHERE b.key {any:all_keys}
@@ -74,7 +74,7 @@ GROUP BY l.limit_key, l.queue
 """,
     _LimitUsageRow,
 )
-FIRST_TYPE: Final = Statement(
+SELECT_FIRST_JOB_TYPE: Final = Statement(
     """
 SELECT j.wire_name FROM {job} j{index:backwave_job_claim_shares}
 WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL
@@ -94,21 +94,23 @@ VALUES (%(key)s, %(full_at)s, %(rate)s, %(taken_at)s, %(queue)s, %(starts)s)
 
 
 def measure(
-    session: Session, declared: Declared, keys: Mapping[str, Subqueue], *, now: datetime
+    session: Session, declared: DeclaredLimits, keys: Mapping[str, Subqueue], *, now: datetime
 ) -> dict[str, Capacity]:
     """Return each key's limit and use; see ``ClaimTables.measure``."""
-    queues = {key: queue_of(key) for key in keys}
+    queues = {key: parse_queue_key(key) for key in keys}
     parameters = {
         "all_keys": list(keys),
         "queues": [queue for queue in queues.values() if queue is not None],
         "keys": [key for key, queue in queues.items() if queue is None],
-        **dict(zip(("low", "high"), JOINED_RANGE, strict=True)),
+        **dict(zip(("low", "high"), JOINED_KEYS_RANGE, strict=True)),
     }
-    rows = session.executor.fetch(MEASURE, parameters)
-    operator_limits = Limits(
-        {r.key: Cap(r.number, stored_rate(r.rate)) for r in rows if r.kind == "limit"}
+    rows = session.executor.fetch(SELECT_LIMIT_USAGE, parameters)
+    operator_limits = LimitTable(
+        {r.key: LimitSpec(r.number, parse_stored_rate(r.rate)) for r in rows if r.kind == "limit"}
     )
-    declared_limits = declared.limits_of(_find_declaring_job_types(session, declared, keys))
+    declared_limits = declared.with_job_type_limits(
+        _find_declaring_job_types(session, declared, keys)
+    )
     capacities = {
         key: Capacity(_resolve_limit_or_warn(key, operator_limits, declared_limits), now)
         for key in keys
@@ -121,10 +123,12 @@ def measure(
     return capacities
 
 
-def _resolve_limit_or_warn(key: str, chosen: Limits, declared: Limits) -> Cap:
+def _resolve_limit_or_warn(key: str, chosen: LimitTable, declared: LimitTable) -> LimitSpec:
     cap = resolve_limit(key, chosen=chosen, declared=declared).cap
     if isinstance(cap.rate, UnreadableRate):
-        warn(f"nothing starts under {key}", f"rate {cap.rate.text!r}", cap.rate.problem)
+        log_invalid_value_once(
+            f"nothing starts under {key}", f"rate {cap.rate.text!r}", cap.rate.problem
+        )
     return cap
 
 
@@ -135,20 +139,20 @@ def _add_usage_to_capacities(
 
     The row describes running jobs, a rate bucket or a hold.
     """
-    if row.kind == "lease" or (row.kind == "joined" and is_joined(row.key)):
+    if row.kind == "lease" or (row.kind == "joined" and is_joined_key(row.key)):
         for key in split_keys(row.key) if row.kind == "joined" else (row.key,):
             if capacity := capacities.get(key):
                 capacity.running += row.number or 0
                 capacity.queues.add(row.queue or "")
     elif row.kind == "bucket" and row.at:
         starts = buckets.decode_starts(row.starts)
-        capacities[row.key].bucket = Bucket(row.at, row.rate, row.taken_at, row.queue, starts)
+        capacities[row.key].bucket = RateBucket(row.at, row.rate, row.taken_at, row.queue, starts)
     elif row.kind == "hold" and row.at and row.at > now:
         capacities[row.key].held_until = row.at
 
 
 def _find_declaring_job_types(
-    session: Session, declared: Declared, keys: Mapping[str, Subqueue]
+    session: Session, declared: DeclaredLimits, keys: Mapping[str, Subqueue]
 ) -> dict[str, str]:
     """Map each limit key to the name of its first job's type.
 
@@ -156,14 +160,16 @@ def _find_declaring_job_types(
     """
     names, job_types = declared.by_job_type, {}
     for key, subqueue in keys.items() if names else ():
-        is_only_key = key == own_key(subqueue.key)
-        rows = session.executor.fetch(FIRST_TYPE, subqueue._asdict()) if is_only_key else []
+        is_only_key = key == non_queue_limit_key(subqueue.key)
+        rows = (
+            session.executor.fetch(SELECT_FIRST_JOB_TYPE, subqueue._asdict()) if is_only_key else []
+        )
         if rows and rows[0][0] in names:
             job_types[key] = rows[0][0]
     return job_types
 
 
-def save_buckets(session: Session, changed: Mapping[str, Bucket]) -> None:
+def save_buckets(session: Session, changed: Mapping[str, RateBucket]) -> None:
     """Store the buckets of keys that this transaction has locked."""
     rows = [
         {**bucket._asdict(), "key": key, "starts": buckets.encode_starts(bucket.starts)}
@@ -172,15 +178,20 @@ def save_buckets(session: Session, changed: Mapping[str, Bucket]) -> None:
     session.executor.execute_many(_UPSERT_RATE_BUCKET, rows)
 
 
-def return_tokens(
-    session: Session, declared: Declared, job: LeasedJob, *, claimed_at: datetime, now: datetime
+def refund_rate_tokens(
+    session: Session,
+    declared: DeclaredLimits,
+    job: LeasedJob,
+    *,
+    claimed_at: datetime,
+    now: datetime,
 ) -> bool:
     """Refund the rate limit tokens of a claimed job that will not start.
 
     Return false if another transaction has locked one of the keys.
     """
     subqueue = Subqueue(job.queue, job.priority, key=job.limit_key)
-    keys = dict.fromkeys(keys_of(job.queue, job.limit_key), subqueue)
+    keys = dict.fromkeys(queue_and_limit_keys(job.queue, job.limit_key), subqueue)
     limits = measure(session, declared, keys, now=now)
     rates = {
         key: key_capacity.cap.rate
@@ -190,11 +201,11 @@ def return_tokens(
     if not rates:
         return True
     with session.executor.transaction():
-        if session.database.try_locks(session.executor, sorted(rates)) != rates.keys():
+        if session.database.try_lock_limit_keys(session.executor, sorted(rates)) != rates.keys():
             return False
         measured = measure(session, declared, dict.fromkeys(rates, subqueue), now=now)
         refunded = {
-            key: buckets.refund(rates[key], bucket, claimed_at=claimed_at, now=now)
+            key: buckets.refund_token(rates[key], bucket, claimed_at=claimed_at, now=now)
             for key, capacity in measured.items()
             if (bucket := capacity.bucket) and bucket.rate == str(rates[key])
         }

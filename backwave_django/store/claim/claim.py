@@ -7,37 +7,37 @@ from datetime import datetime
 
 from msgspec.structs import replace
 
-from backwave_django.core.claim.search import ClaimMemory, Search
-from backwave_django.core.contract import ClaimAnswer, ClaimRequest
+from backwave_django.core.claim.search import ClaimCache, ClaimSearch
+from backwave_django.core.contract import ClaimRequest, ClaimResult
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.logs import SafeLogger
-from backwave_django.store.claim.tables import SqlTables
-from backwave_django.store.hints import announce
-from backwave_django.store.sql.edits import repair_and_retry
+from backwave_django.store.claim.tables import SqlClaimTables
+from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.sql.faults import database_errors
+from backwave_django.store.sql.manual_edits import repair_edited_jobs_and_retry
 from backwave_django.store.sql.session import Session
 
 logger = SafeLogger("backwave.store")
 
 
-@repair_and_retry
+@repair_edited_jobs_and_retry
 def claim(
     session: Session, request: ClaimRequest, *, now: datetime, has_freed_slots: bool = False
-) -> ClaimAnswer:
+) -> ClaimResult:
     """Lease due jobs of ``request.queues``; see ``Store.claim``."""
-    jobs = session.database.claim_known(session, request, now=now)
-    return complete(session, request, jobs or [], now=now, has_freed_slots=has_freed_slots)
+    jobs = session.database.claim_by_fast_path(session, request, now=now)
+    return finish_claim(session, request, jobs or [], now=now, has_freed_slots=has_freed_slots)
 
 
-@repair_and_retry
-def complete(
+@repair_edited_jobs_and_retry
+def finish_claim(
     session: Session,
     request: ClaimRequest,
     jobs: Sequence[LeasedJob],
     *,
     now: datetime,
     has_freed_slots: bool,
-) -> ClaimAnswer:
+) -> ClaimResult:
     """Return the result of a claim that has leased ``jobs``, after searching for more if needed.
 
     A full batch is returned immediately, and so are jobs that a wake-up notification announced.
@@ -45,8 +45,8 @@ def complete(
     """
     if jobs and (len(jobs) >= request.size or request.hinted):
         return _result_without_search(session, jobs, now=now)
-    tables, memory = SqlTables(session, request, now=now), session.memory(ClaimMemory)
-    search = Search(tables, memory, request, exact=session.exact, now=now)
+    tables, memory = SqlClaimTables(session, request, now=now), session.get_state(ClaimCache)
+    search = ClaimSearch(tables, memory, request, exact=session.exact, now=now)
     try:
         result = search.run(jobs)
     except database_errors() as error:
@@ -58,15 +58,20 @@ def complete(
         logger.warning("a claim was cut short: %s", error)
         return _result_without_search(session, [*jobs, *tables.committed], now=now)
     if has_freed_slots:
-        announce(
+        announce_due_jobs(
             session,
-            [(subqueue.queue, -subqueue.priority) for subqueue in search.freed_reservations()],
+            [
+                (subqueue.queue, -subqueue.priority)
+                for subqueue in search.subqueues_with_freed_slots()
+            ],
         )
-    return replace(result, short=False, next_due=now) if tables.is_parking else result
+    return replace(result, exhausted=False, next_due=now) if tables.has_more_to_park else result
 
 
 def _result_without_search(
     session: Session, jobs: Sequence[LeasedJob], *, now: datetime
-) -> ClaimAnswer:
+) -> ClaimResult:
     """Return a result with ``jobs`` that tells the pump to claim again immediately."""
-    return ClaimAnswer(jobs=tuple(jobs), short=False, next_due=now, clock=session.last_clock or now)
+    return ClaimResult(
+        jobs=tuple(jobs), exhausted=False, next_due=now, clock=session.last_clock or now
+    )

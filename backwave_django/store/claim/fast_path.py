@@ -14,18 +14,18 @@ from msgspec import Struct, field
 
 from backwave_django.core.claim.tables import Survey
 from backwave_django.core.contract import ClaimRequest
-from backwave_django.core.limits.subqueues import START, Subqueue
+from backwave_django.core.limits.subqueues import FIRST_POSITION, Subqueue
 from backwave_django.store.sql.session import Session
 
 #: How long a pump that finds full batches may trust its floors and its list of levels.
-TRUST_FOR: Final = timedelta(seconds=1)
+FAST_PATH_CACHE_TTL: Final = timedelta(seconds=1)
 #: A pump spends at most 1/20 of its time on surveys while it finds full batches.
 _CACHE_TTL_PER_SURVEY_COST: Final = 20
 
-_LOWEST_POSITION: Final = (START.due_at, UUID(int=0))
+_LOWEST_POSITION: Final = (FIRST_POSITION.due_at, UUID(int=0))
 
 
-class KnownLevels(Struct):
+class FastPathCache(Struct):
     """A pump's cache of which queues and priorities have jobs.
 
     It only makes claims faster.
@@ -37,11 +37,11 @@ class KnownLevels(Struct):
     queues: frozenset[str] = frozenset()
     #: Nothing was due. Until a hint arrives, a survey finds as much as a claim would.
     idle: bool = False
-    trusted_until: datetime = START.due_at
+    trusted_until: datetime = FIRST_POSITION.due_at
     #: A keyed job that is due after this time ends the fast path.
-    keyed_after: datetime = START.due_at
+    keyed_after: datetime = FIRST_POSITION.due_at
 
-    def known(
+    def cached_subqueues(
         self, queues: Sequence[str], hinted: Iterable[tuple[str, int]] = (), *, now: datetime
     ) -> list[Subqueue]:
         """Return the plain subqueues of ``queues`` in claim order.
@@ -65,7 +65,7 @@ class KnownLevels(Struct):
             subqueues, key=lambda subqueue: (queues.index(subqueue.queue), subqueue.priority)
         )
 
-    def learn(
+    def store_survey(
         self, queues: Sequence[str], survey: Survey, *, cost: timedelta, now: datetime
     ) -> None:
         """Cache the levels of a survey that took ``cost``, and forget the last claimed jobs."""
@@ -73,10 +73,10 @@ class KnownLevels(Struct):
         self.queues = frozenset(queues if is_plain else ())
         self.floors = {(level.queue, level.priority): _LOWEST_POSITION for level in survey.levels}
         self.idle = not any(level.is_due for level in survey.levels)
-        self.trusted_until = now + max(TRUST_FOR, _CACHE_TTL_PER_SURVEY_COST * cost)
-        self.keyed_after = now - TRUST_FOR
+        self.trusted_until = now + max(FAST_PATH_CACHE_TTL, _CACHE_TTL_PER_SURVEY_COST * cost)
+        self.keyed_after = now - FAST_PATH_CACHE_TTL
 
-    def floor(self, subqueue: Subqueue) -> tuple[datetime, UUID]:
+    def last_claimed_position(self, subqueue: Subqueue) -> tuple[datetime, UUID]:
         """Return the due time and ID of the last job claimed in a subqueue.
 
         If none was claimed, return a lower bound for all jobs.
@@ -84,8 +84,12 @@ class KnownLevels(Struct):
         return self.floors.get((subqueue.queue, subqueue.priority), _LOWEST_POSITION)
 
 
-def known_subqueues(session: Session, request: ClaimRequest, *, now: datetime) -> list[Subqueue]:
+def get_fast_path_subqueues(
+    session: Session, request: ClaimRequest, *, now: datetime
+) -> list[Subqueue]:
     """Return the plain subqueues to claim from, or none if a survey is needed."""
     if session.exact or request.limit < 1:
         return []
-    return session.memory(KnownLevels).known(request.queues, request.hinted, now=now)
+    return session.get_state(FastPathCache).cached_subqueues(
+        request.queues, request.hinted, now=now
+    )

@@ -9,14 +9,18 @@ from uuid import UUID
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.subqueues import Subqueue
-from backwave_django.store.claim.paused_types import PausedTypes
-from backwave_django.store.claim.subqueues import first_jobs
-from backwave_django.store.report.unroutable import LeftToOthers
+from backwave_django.store.claim.paused_types import PausedJobTypeCache
+from backwave_django.store.claim.subqueues import build_first_jobs_query
+from backwave_django.store.report.unroutable import SkippedJobTypes
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Id, Statement
+from backwave_django.store.sql.statements import IdRow, Statement
 
-LOCK_PLAIN: Final = first_jobs("j.id", Id, keyed=False, suffix="{skip_locked:j}")
-LOCK_KEYED: Final = first_jobs("j.id", Id, keyed=True, suffix="{skip_locked:j}")
+LOCK_FIRST_PLAIN_JOBS: Final = build_first_jobs_query(
+    "j.id", IdRow, keyed=False, suffix="{skip_locked:j}"
+)
+LOCK_FIRST_KEYED_JOBS: Final = build_first_jobs_query(
+    "j.id", IdRow, keyed=True, suffix="{skip_locked:j}"
+)
 
 
 def lease_step_by_step(
@@ -31,14 +35,14 @@ def lease_step_by_step(
     executor = session.executor
     common_parameters = {
         "now": now,
-        "others": session.memory(LeftToOthers).by(request.pump_id, now=now),
-        "paused": session.memory(PausedTypes).names,
+        "others": session.get_state(SkippedJobTypes).list_for_pump(request.pump_id, now=now),
+        "paused": session.get_state(PausedJobTypeCache).names,
     }
     locked: dict[UUID, Subqueue] = {}
     with nullcontext() if executor.in_transaction else executor.transaction():
         for subqueue, count in counts.items():
             if lock_limit := min(count, limit - len(locked)):
-                statement = LOCK_PLAIN if subqueue.key is None else LOCK_KEYED
+                statement = LOCK_FIRST_PLAIN_JOBS if subqueue.key is None else LOCK_FIRST_KEYED_JOBS
                 rows = executor.fetch(
                     statement, {**subqueue._asdict(), **common_parameters, "limit": lock_limit}
                 )
@@ -94,7 +98,9 @@ def _lease_locked_jobs(
     rows = session.executor.fetch(_SELECT_JOBS_TO_LEASE, {"ids": list(ids)})
     jobs_by_id = {row.job.job_id: row.job for row in rows}
     policies = {
-        job.job_id: request.retries.of(job.wire_name, own_retry=own_retry, own_attempts=attempts)
+        job.job_id: request.retries.policy_for(
+            job.wire_name, own_retry=own_retry, own_attempts=attempts
+        )
         for job, own_retry, attempts in rows
     }
     expires_at = now + request.lease_duration
@@ -123,6 +129,6 @@ def _lease_locked_jobs(
         }
         for job in jobs
     ]
-    session.update_each(_MARK_JOB_LEASED, lease_rows)
+    session.update_each_job(_MARK_JOB_LEASED, lease_rows)
     session.executor.execute_many(_INSERT_LEASE, lease_rows)
     return jobs

@@ -13,10 +13,16 @@ from uuid import UUID
 from msgspec import Struct, field
 
 from backwave_django.core.claim.tables import Level
-from backwave_django.core.limits.subqueues import START
+from backwave_django.core.limits.subqueues import FIRST_POSITION
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.store.parking import BATCH, SELECT_PAUSES, Pause, park, restore
-from backwave_django.store.sql.pauses import give_way
+from backwave_django.store.parking import (
+    PARKING_BATCH_SIZE,
+    SELECT_PAUSES,
+    JobTypePauseRow,
+    park_jobs,
+    restore_parked_jobs,
+)
+from backwave_django.store.sql.pauses import yield_to_other_writers
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -30,13 +36,15 @@ _RESCAN_AFTER_PER_PAGE: Final = timedelta(milliseconds=200)
 _MAX_RESTORE_BATCHES_PER_CLAIM: Final = 10
 
 #: SQL that is true if a claim has to deal with pauses.
-ANY_UNFINISHED: Final = "EXISTS (SELECT 1 FROM {type_pause} u WHERE u.is_finished = {false})"
+HAS_UNFINISHED_PAUSE_SQL: Final = (
+    "EXISTS (SELECT 1 FROM {type_pause} u WHERE u.is_finished = {false})"
+)
 #: SQL for PostgreSQL that is true unless a type is paused that is not in the list ``paused``.
 NO_UNKNOWN_PAUSE: Final = """NOT EXISTS (SELECT FROM {type_pause} u WHERE u.is_finished = false
       AND (u.paused_until IS NULL OR u.paused_until > %(now)s)
       AND (u.name = ANY (%(paused)s::text[])) IS NOT TRUE)"""
 _SELECT_UNFINISHED_PAUSES: Final = Statement(
-    SELECT_PAUSES + " WHERE p.is_finished = {false}", Pause
+    SELECT_PAUSES + " WHERE p.is_finished = {false}", JobTypePauseRow
 )
 
 
@@ -60,10 +68,10 @@ ORDER BY j.due_at, j.id LIMIT %(size)s"""  # noqa: S608 - constants
     )
 
 
-PLAIN_PAGE: Final = _build_due_page_query(
+SELECT_DUE_PLAIN_PAGE: Final = _build_due_page_query(
     "{job} j{index:backwave_job_claim} WHERE j.state = 'scheduled' AND j.limit_key IS NULL"
 )
-KEYED_PAGE: Final = _build_due_page_query(
+SELECT_DUE_KEYED_PAGE: Final = _build_due_page_query(
     "{job} j{index:backwave_job_claim_due} {in_index_order} WHERE {by_due_time:j}"
 )
 
@@ -71,7 +79,7 @@ KEYED_PAGE: Final = _build_due_page_query(
 class _ParkingScanPosition(Struct):
     """A pump's progress through the plain or the keyed due jobs of one level."""
 
-    due_at: datetime = START.due_at
+    due_at: datetime = FIRST_POSITION.due_at
     id: UUID = UUID(int=0)
     pages: int = 0
     #: When the scan last reached the end, or ``None`` while it has more to read.
@@ -82,12 +90,12 @@ class _ParkingScanPosition(Struct):
         self.pages += 1
         if page:
             self.due_at, self.id, _name = page[-1]
-        self.caught_up_at = now if len(page) < BATCH else None
+        self.caught_up_at = now if len(page) < PARKING_BATCH_SIZE else None
         if self.caught_up_at and self.expires_at is None:
             self.expires_at = now + _RESCAN_AFTER + self.pages * _RESCAN_AFTER_PER_PAGE
 
 
-class PausedTypes(Struct):
+class PausedJobTypeCache(Struct):
     """The paused job types, as a connection last read them.
 
     It also keeps the position of each scan for jobs to park.
@@ -108,7 +116,7 @@ class PausedTypes(Struct):
             self.pauses, self.scans = pauses, {}
 
 
-class Parking(NamedTuple):
+class ParkingProgress(NamedTuple):
     """What parking has left to do.
 
     ``has_more`` means that the next claim should follow immediately. The keyed jobs of the
@@ -119,7 +127,9 @@ class Parking(NamedTuple):
     crowded: frozenset[tuple[str, int]] = frozenset()
 
 
-def read_pauses(session: Session, *, any_unfinished: bool, now: datetime) -> list[Pause]:
+def load_job_type_pauses(
+    session: Session, *, any_unfinished: bool, now: datetime
+) -> list[JobTypePauseRow]:
     """Return the unfinished pauses of job types.
 
     This also caches which types the connection's claims must skip.
@@ -127,12 +137,14 @@ def read_pauses(session: Session, *, any_unfinished: bool, now: datetime) -> lis
     pauses = session.executor.fetch(_SELECT_UNFINISHED_PAUSES, {}) if any_unfinished else []
     active = sorted(pause.name for pause in pauses if pause.is_active(now=now))
     # A deploy may have renamed the type since it was paused.
-    by_alias = {alias: name for name in active for alias in registry.names_of(name)}
-    session.memory(PausedTypes).update(by_alias | {name: name for name in active})
+    by_alias = {alias: name for name in active for alias in registry.get_name_and_aliases(name)}
+    session.get_state(PausedJobTypeCache).update(by_alias | {name: name for name in active})
     return pauses
 
 
-def restore_resumed(session: Session, pauses: Sequence[Pause], *, now: datetime) -> bool:
+def restore_jobs_of_ended_pauses(
+    session: Session, pauses: Sequence[JobTypePauseRow], *, now: datetime
+) -> bool:
     """Restore some jobs of each pause that has ended.
 
     Return whether there was such a pause.
@@ -140,15 +152,17 @@ def restore_resumed(session: Session, pauses: Sequence[Pause], *, now: datetime)
     ended = [pause.name for pause in pauses if not pause.is_active(now=now)]
     for name in ended:
         for _batch in count() if session.exact else range(_MAX_RESTORE_BATCHES_PER_CLAIM):
-            if not restore(session, name, now=now):
+            if not restore_parked_jobs(session, name, now=now):
                 break
-            give_way(session)
+            yield_to_other_writers(session)
     return bool(ended)
 
 
-def park_paused(session: Session, levels: Sequence[Level], *, now: datetime) -> Parking:
+def park_paused_jobs(
+    session: Session, levels: Sequence[Level], *, now: datetime
+) -> ParkingProgress:
     """Park the paused jobs in the next page of each level."""
-    memory = session.memory(PausedTypes)
+    memory = session.get_state(PausedJobTypeCache)
     has_more, crowded = False, set()
     for level, is_keyed in _iter_levels_to_scan(levels) if memory.pauses else ():
         key = (level.queue, level.priority, is_keyed)
@@ -162,9 +176,9 @@ def park_paused(session: Session, levels: Sequence[Level], *, now: datetime) -> 
             parked = _park_next_page(session, level, scan, is_keyed=is_keyed, now=now)
         if not scan.caught_up_at:
             has_more = True
-            if is_keyed and parked > BATCH // 2:
+            if is_keyed and parked > PARKING_BATCH_SIZE // 2:
                 crowded.add((level.queue, level.priority))
-    return Parking(has_more, frozenset(crowded))
+    return ParkingProgress(has_more, frozenset(crowded))
 
 
 def _iter_levels_to_scan(levels: Sequence[Level]) -> Iterator[tuple[Level, bool]]:
@@ -184,14 +198,16 @@ def _park_next_page(
         "priority": level.priority,
         "due_at": scan.due_at,
         "id": scan.id,
-        "size": BATCH,
+        "size": PARKING_BATCH_SIZE,
         "now": now,
     }
-    page = session.executor.fetch(KEYED_PAGE if is_keyed else PLAIN_PAGE, parameters)
+    page = session.executor.fetch(
+        SELECT_DUE_KEYED_PAGE if is_keyed else SELECT_DUE_PLAIN_PAGE, parameters
+    )
     parked = 0
-    for name, pause in session.memory(PausedTypes).pauses.items():
+    for name, pause in session.get_state(PausedJobTypeCache).pauses.items():
         if job_ids := [job.id for job in page if job.wire_name == name]:
-            park(session, pause, job_ids, now=now)
+            park_jobs(session, pause, job_ids, now=now)
             parked += len(job_ids)
     scan.advance(page, now=now)
     return parked

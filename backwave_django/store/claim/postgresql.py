@@ -14,14 +14,14 @@ from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.limits.subqueues import Subqueue
-from backwave_django.store.claim.fast_path import KnownLevels, known_subqueues
-from backwave_django.store.claim.paused_types import NO_UNKNOWN_PAUSE, PausedTypes
-from backwave_django.store.report.postgresql import read_applied, report_query
-from backwave_django.store.report.unroutable import LeftToOthers
+from backwave_django.store.claim.fast_path import FastPathCache, get_fast_path_subqueues
+from backwave_django.store.claim.paused_types import NO_UNKNOWN_PAUSE, PausedJobTypeCache
+from backwave_django.store.report.postgresql import build_report_query, parse_report_rows
+from backwave_django.store.report.unroutable import SkippedJobTypes
 from backwave_django.store.sql.executor import Query
-from backwave_django.store.sql.own_environment import IS_OWN, own_environment
-from backwave_django.store.sql.pause_of_all import unless_all_paused
-from backwave_django.store.sql.rows import ANY_LEASE, Applied
+from backwave_django.store.sql.global_pause import not_globally_paused_sql
+from backwave_django.store.sql.own_environment import IS_OWN, environment_parameters
+from backwave_django.store.sql.rows import ANY_LEASE, AppliedOutcome
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -63,7 +63,9 @@ pick AS MATERIALIZED (
       AND (b.wire_name || ' ' || b.payload_version = ANY (%(others)s::text[])) IS NOT TRUE
       AND (b.wire_name = ANY (%(paused)s::text[])) IS NOT TRUE
     ORDER BY b.due_at, b.id LIMIT %(size)s FOR UPDATE SKIP LOCKED) j LIMIT %(size)s),
-""".replace("NOT_ALL_PAUSED", unless_all_paused()).replace("NO_UNKNOWN_PAUSE", NO_UNKNOWN_PAUSE)
+""".replace("NOT_ALL_PAUSED", not_globally_paused_sql()).replace(
+    "NO_UNKNOWN_PAUSE", NO_UNKNOWN_PAUSE
+)
 # Keyed jobs are read as in ``subqueues.READ_JOBS``, and locked if they are unchanged. The lock
 # finds them by their address, because a plan made over an empty table may look IDs up in any index.
 # The read goes further than the count, to get past the jobs that other claims have locked.
@@ -124,19 +126,19 @@ SELECT lease_id, id AS job_id, wire_name, queue, run, spent, payload, payload_ve
   priority, lost, crashed, at_most_once, ord, clock_timestamp() AS clock
 FROM claimed ORDER BY ord, due_at, id
 """
-CLAIM: Final = Statement(
+LEASE_UNLIMITED_JOBS: Final = Statement(
     _PICK_UNLIMITED_JOBS_SQL.replace("IS_OWN", IS_OWN) + _LEASE_PICKED_JOBS_SQL, ClaimedRow
 )
-LEASE: Final = Statement(
+LEASE_JOBS_PER_SUBQUEUE: Final = Statement(
     _PICK_JOBS_PER_SUBQUEUE_SQL.replace("IS_OWN", IS_OWN) + _LEASE_PICKED_JOBS_SQL, ClaimedRow
 )
 
 
-def claim_known(
+def claim_by_fast_path(
     session: Session, request: ClaimRequest, *, now: datetime
 ) -> list[LeasedJob] | None:
     """Lease plain jobs without a survey, or return ``None`` if a survey is needed."""
-    subqueues = known_subqueues(session, request, now=now)
+    subqueues = get_fast_path_subqueues(session, request, now=now)
     if not subqueues:
         return None
     query = _build_fast_path_query(session, request, subqueues, now=now)
@@ -152,18 +154,20 @@ def lease_unlimited(
     now: datetime,
 ) -> list[LeasedJob]:
     """Lease up to ``limit`` jobs from plain subqueues, except in paused or limited queues."""
-    query = claim_query(session, request, subqueues, limit=limit, keyed_after=now, now=now)
+    query = build_claim_query(session, request, subqueues, limit=limit, keyed_after=now, now=now)
     return _unpack_claimed_rows(session, session.executor.fetch(*query))
 
 
 def _build_fast_path_query(
     session: Session, request: ClaimRequest, subqueues: Sequence[Subqueue], *, now: datetime
 ) -> Query:
-    after = session.memory(KnownLevels).keyed_after
-    return claim_query(session, request, subqueues, limit=request.size, keyed_after=after, now=now)
+    after = session.get_state(FastPathCache).keyed_after
+    return build_claim_query(
+        session, request, subqueues, limit=request.size, keyed_after=after, now=now
+    )
 
 
-def claim_query(
+def build_claim_query(
     session: Session,
     request: ClaimRequest,
     subqueues: Sequence[Subqueue],
@@ -176,9 +180,9 @@ def claim_query(
 
     The statement leases none if a keyed job of their levels has become due after ``keyed_after``.
     """
-    memory = session.memory(KnownLevels)
-    floors = [memory.floor(subqueue) for subqueue in subqueues]
-    return CLAIM, {
+    memory = session.get_state(FastPathCache)
+    floors = [memory.last_claimed_position(subqueue) for subqueue in subqueues]
+    return LEASE_UNLIMITED_JOBS, {
         "queues": [subqueue.queue for subqueue in subqueues],
         "priorities": [subqueue.priority for subqueue in subqueues],
         "floors": [due for due, _ in floors],
@@ -205,27 +209,27 @@ def lease(
         **_lease_parameters(session, request, limit=limit, now=now),
     }
     leased: dict[Subqueue, list[LeasedJob]] = {}
-    for row in session.executor.fetch(LEASE, parameters):
+    for row in session.executor.fetch(LEASE_JOBS_PER_SUBQUEUE, parameters):
         leased.setdefault(subqueues[row.ord - 1], []).append(row.job)
     return leased
 
 
-def turn(
+def report_and_claim(
     session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
-) -> tuple[list[Applied], list[LeasedJob]] | None:
+) -> tuple[list[AppliedOutcome], list[LeasedJob]] | None:
     """Record outcomes and lease new jobs in one round trip, and return the results of both.
 
     This does nothing and returns ``None`` if the queues must first be searched for jobs.
     """
-    subqueues = known_subqueues(session, request, now=now)
+    subqueues = get_fast_path_subqueues(session, request, now=now)
     if not subqueues:
         return None
     report_rows, claimed = session.executor.fetch_all(
-        report_query(outcomes, fence=ANY_LEASE, now=now),
+        build_report_query(outcomes, fence=ANY_LEASE, now=now),
         _build_fast_path_query(session, request, subqueues, now=now),
     )
-    session.clock_of(report_rows[-1].clock)
-    return read_applied(outcomes, report_rows), _unpack_claimed_rows(session, claimed)
+    session.record_clock(report_rows[-1].clock)
+    return parse_report_rows(outcomes, report_rows), _unpack_claimed_rows(session, claimed)
 
 
 def _unpack_claimed_rows(session: Session, rows: Sequence[ClaimedRow]) -> list[LeasedJob]:
@@ -234,9 +238,9 @@ def _unpack_claimed_rows(session: Session, rows: Sequence[ClaimedRow]) -> list[L
     This also caches the last job of each level, where the next claim starts reading.
     """
     last = {(job.queue, job.priority): (job.due_at, job.job_id) for job, _, _ in rows}
-    session.memory(KnownLevels).floors.update(last)
+    session.get_state(FastPathCache).floors.update(last)
     if rows:
-        session.clock_of(rows[-1].clock)
+        session.record_clock(rows[-1].clock)
     return [row.job for row in rows]
 
 
@@ -249,10 +253,11 @@ def _lease_parameters(
     """
     policies = request.retries.own
     return {
-        **own_environment(session),
+        **environment_parameters(session),
         "size": limit,
-        "others": session.memory(LeftToOthers).by(request.pump_id, now=now) or None,
-        "paused": session.memory(PausedTypes).names or None,
+        "others": session.get_state(SkippedJobTypes).list_for_pump(request.pump_id, now=now)
+        or None,
+        "paused": session.get_state(PausedJobTypeCache).names or None,
         "now": now,
         "expires": now + request.lease_duration,
         "pump": request.pump_id,

@@ -8,7 +8,7 @@ from datetime import datetime
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
-from backwave_django.core.limits.capacity import Reservation, Waiter
+from backwave_django.core.limits.capacity import BlockedSubqueue, Reservation
 from backwave_django.core.limits.subqueues import QueueAndKey, Subqueue
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
@@ -35,7 +35,7 @@ class _LastUsedRow(NamedTuple):
     used_at: datetime
 
 
-OF_KEYS: Final = Statement(
+SELECT_ACTIVE_RESERVATIONS: Final = Statement(
     """
 SELECT r.key, r.queue, r.priority, r.share, r.limit_key, r.since, r.until,
   (SELECT j.due_at FROM {job} j{index:backwave_job_claim_shares}
@@ -71,9 +71,13 @@ def read_reservations(
     session: Session, keys: Collection[str], *, now: datetime
 ) -> dict[str, Reservation]:
     """Return, by limit key, the next starts that are reserved for jobs which are still due."""
-    rows = session.executor.fetch(OF_KEYS, {"keys": list(keys), "now": now}) if keys else []
+    rows = (
+        session.executor.fetch(SELECT_ACTIVE_RESERVATIONS, {"keys": list(keys), "now": now})
+        if keys
+        else []
+    )
     return {
-        row.key: Reservation(Waiter(Subqueue(*row[1:5]), row.since), row.until)
+        row.key: Reservation(BlockedSubqueue(Subqueue(*row[1:5]), row.since), row.until)
         for row in rows
         if row.first_due
     }
@@ -103,7 +107,9 @@ def last_reserved_starts(
     return {by_row_key[row.key]: row.used_at for row in rows}
 
 
-def note_reserved_starts(session: Session, keys: Collection[QueueAndKey], *, now: datetime) -> None:
+def record_reserved_starts(
+    session: Session, keys: Collection[QueueAndKey], *, now: datetime
+) -> None:
     """Record that jobs of these queues and locked keys have started in a reserved slot."""
     rows = [
         {"key": _hash_queue_and_key(*queue_and_key), "now": now} for queue_and_key in sorted(keys)

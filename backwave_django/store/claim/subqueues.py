@@ -9,15 +9,15 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from backwave_django.core.claim.tables import Level, Page
+from backwave_django.core.claim.tables import DueJobsPage, Level
 from backwave_django.core.contract import ClaimRequest
-from backwave_django.core.limits.subqueues import Position, Subqueue
-from backwave_django.store.claim.paused_types import PausedTypes
-from backwave_django.store.report.unroutable import LeftToOthers
+from backwave_django.core.limits.subqueues import JobPosition, Subqueue
+from backwave_django.store.claim.paused_types import PausedJobTypeCache
+from backwave_django.store.report.unroutable import SkippedJobTypes
 from backwave_django.store.sql.executor import Executor, R
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import SkipScan, for_each
+from backwave_django.store.sql.steps import SkipScan, select_for_each_item
 
 
 class _JobPositionRow(NamedTuple):
@@ -33,8 +33,8 @@ class _JobPositionRow(NamedTuple):
         )
 
     @property
-    def position(self) -> Position:
-        return Position(self.due_at, self.id.int)
+    def position(self) -> JobPosition:
+        return JobPosition(self.due_at, self.id.int)
 
 
 class _NumberedJobRow(NamedTuple):
@@ -64,7 +64,7 @@ def _read_page_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> li
 
 
 # Only the first job of each subqueue is sent, and the last job of a full page.
-READ_PAGE: Final = Statement(
+SELECT_DUE_JOBS_PAGE: Final = Statement(
     """
 SELECT n.share, n.limit_key, n.priority, n.due_at, n.id, n.number FROM (
   SELECT p.*, row_number() OVER (
@@ -77,7 +77,9 @@ WHERE n.in_subqueue = 1 OR n.number = %(size)s
 )
 
 
-def read_page(session: Session, level: Level, *, after: Position, size: int, now: datetime) -> Page:
+def read_page(
+    session: Session, level: Level, *, after: JobPosition, size: int, now: datetime
+) -> DueJobsPage:
     """Read the next ``size`` due keyed jobs of a level; see ``ClaimTables.read_page``."""
     parameters = {
         "queue": level.queue,
@@ -87,12 +89,16 @@ def read_page(session: Session, level: Level, *, after: Position, size: int, now
         "size": size,
         "now": now,
     }
-    rows = sorted(session.executor.fetch(READ_PAGE, parameters), key=lambda row: -row.number)
+    rows = sorted(
+        session.executor.fetch(SELECT_DUE_JOBS_PAGE, parameters), key=lambda row: -row.number
+    )
     first_positions = {
         job.subqueue(level.queue): job.position for job, _ in rows if job.limit_key is not None
     }
     return (
-        Page(first_positions, rows[0].number, rows[0].job.position) if rows else Page({}, 0, after)
+        DueJobsPage(first_positions, rows[0].number, rows[0].job.position)
+        if rows
+        else DueJobsPage({}, 0, after)
     )
 
 
@@ -142,7 +148,7 @@ SELECT {_COLUMNS} FROM subqueue JOIN {{job}} j ON j.id = subqueue.id
 )
 
 
-def list_subqueues(session: Session, queue: str, *, limit: int) -> dict[Subqueue, Position]:
+def list_subqueues(session: Session, queue: str, *, limit: int) -> dict[Subqueue, JobPosition]:
     """Return up to ``limit`` keyed subqueues of a queue, each with its first job."""
     jobs = session.executor.fetch(LIST_SUBQUEUES, {"queue": queue, "limit": limit})
     return {job.subqueue(queue): job.position for job in jobs}
@@ -170,7 +176,9 @@ def _first_jobs_sql(columns: str, *, keyed: bool, where: str) -> str:
     )
 
 
-def first_jobs(columns: str, rows: type[R], *, keyed: bool, suffix: str = "") -> Statement[R]:
+def build_first_jobs_query(
+    columns: str, rows: type[R], *, keyed: bool, suffix: str = ""
+) -> Statement[R]:
     """Return a query for ``columns`` of the first claimable jobs of one subqueue."""
     return Statement(
         f"{_first_jobs_sql(columns, keyed=keyed, where=_CAN_RUN)} {suffix}",
@@ -179,8 +187,8 @@ def first_jobs(columns: str, rows: type[R], *, keyed: bool, suffix: str = "") ->
     )
 
 
-_SELECT_FIRST_PLAIN_JOBS: Final = first_jobs(_COLUMNS, _JobPositionRow, keyed=False)
-_SELECT_FIRST_KEYED_JOBS: Final = for_each(
+_SELECT_FIRST_PLAIN_JOBS: Final = build_first_jobs_query(_COLUMNS, _JobPositionRow, keyed=False)
+_SELECT_FIRST_KEYED_JOBS: Final = select_for_each_item(
     "subqueues",
     _first_jobs_sql(_COLUMNS, keyed=True, where=_CAN_RUN_MYSQL),
     _JobPositionRow,
@@ -202,7 +210,7 @@ _SUBQUEUE_JOB_IDS: Final = (
     .replace("%(share)s", "json_extract(s.value, '$[0]')")
     .replace("%(key)s", "json_extract(s.value, '$[1]')")
 )
-READ_JOBS: Final = Statement(
+SELECT_CLAIMABLE_JOBS: Final = Statement(
     # With only a lower bound, ORDER BY names the whole index, and the planner must choose it. With
     # equalities, it might choose the index without shares, and read the jobs of all shares.
     f"""
@@ -229,7 +237,7 @@ def read_jobs(
     *,
     limit: int,
     now: datetime,
-) -> dict[Subqueue, list[Position]]:
+) -> dict[Subqueue, list[JobPosition]]:
     """Return the first claimable jobs of each subqueue; see ``ClaimTables.read_jobs``."""
     queue, priority, _share, _key = subqueues[0]
     keyed = [
@@ -244,12 +252,12 @@ def read_jobs(
         "shares": [share for share, _key in keyed],
         "keys": [key for _share, key in keyed],
         "has_plain": len(keyed) < len(subqueues),
-        "others": session.memory(LeftToOthers).by(request.pump_id, now=now),
-        "paused": session.memory(PausedTypes).names,
+        "others": session.get_state(SkippedJobTypes).list_for_pump(request.pump_id, now=now),
+        "paused": session.get_state(PausedJobTypeCache).names,
         "limit": limit,
         "now": now,
     }
-    by_subqueue: dict[Subqueue, list[Position]] = {}
-    for job in session.executor.fetch(READ_JOBS, parameters):
+    by_subqueue: dict[Subqueue, list[JobPosition]] = {}
+    for job in session.executor.fetch(SELECT_CLAIMABLE_JOBS, parameters):
         by_subqueue.setdefault(job.subqueue(queue), []).append(job.position)
     return {subqueue: sorted(positions) for subqueue, positions in by_subqueue.items()}

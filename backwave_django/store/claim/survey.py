@@ -10,16 +10,20 @@ from functools import cache
 from typing import Any, Final, NamedTuple
 
 from backwave_django.core.claim.tables import Level, Survey
-from backwave_django.core.limits.keys import Declared, queue_key
-from backwave_django.core.limits.windows import UnreadableWindow, stored_window
+from backwave_django.core.limits.keys import DeclaredLimits, queue_key
+from backwave_django.core.limits.windows import UnreadableWindow, parse_stored_window
 from backwave_django.logs import SafeLogger
-from backwave_django.store.claim.paused_types import ANY_UNFINISHED, read_pauses, restore_resumed
+from backwave_django.store.claim.paused_types import (
+    HAS_UNFINISHED_PAUSE_SQL,
+    load_job_type_pauses,
+    restore_jobs_of_ended_pauses,
+)
 from backwave_django.store.sql.executor import Executor
-from backwave_django.store.sql.own_environment import IS_OWN, own_environment
-from backwave_django.store.sql.pause_of_all import unless_all_paused
+from backwave_django.store.sql.global_pause import not_globally_paused_sql
+from backwave_django.store.sql.own_environment import IS_OWN, environment_parameters
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import SkipScan, for_each
+from backwave_django.store.sql.steps import SkipScan, select_for_each_item
 
 logger = SafeLogger("backwave.store")
 
@@ -55,11 +59,12 @@ _PLAIN_JOBS: Final = (
 _KEYED_JOBS: Final = "{job} j{index:backwave_job_claim_due} {in_index_order} WHERE {by_due_time:j}"
 
 _QUEUE_IS_ACTIVE_SQL: Final = (
-    f"(q.name IS NULL OR NOT q.paused OR q.paused_until <= %(now)s)\n    AND {unless_all_paused()}"
+    f"(q.name IS NULL OR NOT q.paused OR q.paused_until <= %(now)s)"
+    f"\n    AND {not_globally_paused_sql()}"
     f"\n    AND {IS_OWN}"
 )
 #: On MySQL, one row for each queue. ``is_keyed`` says whether it has keyed jobs.
-SERVED: Final = for_each(
+SELECT_SERVED_QUEUES: Final = select_for_each_item(
     "queues",
     """
 SELECT s.value AS name,
@@ -74,7 +79,7 @@ SELECT s.value AS name,
   {clock} AS clock, {clock} AS began
 FROM (SELECT %(value)s AS value) s LEFT JOIN {queue} q ON q.name = %(value)s
 WHERE MAY_START
-""".replace("MAY_START", _QUEUE_IS_ACTIVE_SQL).replace("ANY_TYPE_PAUSE", ANY_UNFINISHED),
+""".replace("MAY_START", _QUEUE_IS_ACTIVE_SQL).replace("ANY_TYPE_PAUSE", HAS_UNFINISHED_PAUSE_SQL),
     _SurveyRow,
 )
 
@@ -89,7 +94,7 @@ class _StepwiseLevelReader:
             select, _PriorityDueRow, by=("priority",), then=("due_at",), page=8
         )
         future = " AND j.priority = %(value)s AND j.due_at > %(now)s ORDER BY j.due_at LIMIT 1"
-        self._next_jobs = for_each("priorities", select + future, _PriorityDueRow)
+        self._next_jobs = select_for_each_item("priorities", select + future, _PriorityDueRow)
 
     def __call__(self, executor: Executor, queue: _SurveyRow, *, now: datetime) -> list[_SurveyRow]:
         first_due = dict(self._first_jobs(executor, {"name": queue.name}))
@@ -114,7 +119,7 @@ _KEYED_LEVEL_READER: Final = _StepwiseLevelReader(_KEYED_JOBS, is_keyed=True)
 
 
 def _survey_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[_SurveyRow]:
-    rows = SERVED(executor, parameters)
+    rows = SELECT_SERVED_QUEUES(executor, parameters)
     for queue in list(rows):
         rows += _PLAIN_LEVEL_READER(executor, queue, now=parameters["now"])
         if queue.is_keyed:
@@ -145,7 +150,7 @@ def _build_level_ctes(name: str, jobs: str, *, is_keyed: str) -> str:
 
 _PLAIN_CTES: Final = _build_level_ctes("plain", _PLAIN_JOBS, is_keyed="{false}")
 _KEYED_CTES: Final = _build_level_ctes("keyed", _KEYED_JOBS, is_keyed="{true}")
-SURVEY: Final = Statement(
+SELECT_QUEUE_LEVELS: Final = Statement(
     """
 WITH RECURSIVE served(name, limited, hours) AS (
   SELECT s.value, q."window" IS NOT NULL
@@ -157,7 +162,7 @@ SELECT served.name, served.limited, served.hours, l.is_keyed, l.priority, l.last
   ANY_TYPE_PAUSE AS any_type_pause, {clock} AS clock, COALESCE({now}, {clock}) AS began
 FROM served LEFT JOIN (SELECT * FROM plain UNION ALL SELECT * FROM keyed) l ON l.queue = served.name
 """.replace("MAY_START", _QUEUE_IS_ACTIVE_SQL)
-    .replace("ANY_TYPE_PAUSE", ANY_UNFINISHED)
+    .replace("ANY_TYPE_PAUSE", HAS_UNFINISHED_PAUSE_SQL)
     .replace("LEVELS", f"{_PLAIN_CTES},{_KEYED_CTES}"),
     _SurveyRow,
     stepwise=_survey_in_steps,
@@ -165,18 +170,20 @@ FROM served LEFT JOIN (SELECT * FROM plain UNION ALL SELECT * FROM keyed) l ON l
 
 
 def survey(
-    session: Session, queues: Sequence[str], *, declared: Declared, now: datetime
+    session: Session, queues: Sequence[str], *, declared: DeclaredLimits, now: datetime
 ) -> tuple[Survey, timedelta]:
     """Find the levels of ``queues`` that are open and not paused.
 
     Return them with the time that the query took. This also reads which job types are paused, and
     restores some jobs of those that were resumed.
     """
-    parameters = {"queues": list(queues), "now": now, **own_environment(session)}
-    rows = session.executor.fetch(SURVEY, parameters)
-    pauses = read_pauses(session, any_unfinished=bool(rows and rows[0].any_type_pause), now=now)
-    if restore_resumed(session, pauses, now=now):
-        rows = session.executor.fetch(SURVEY, parameters)
+    parameters = {"queues": list(queues), "now": now, **environment_parameters(session)}
+    rows = session.executor.fetch(SELECT_QUEUE_LEVELS, parameters)
+    pauses = load_job_type_pauses(
+        session, any_unfinished=bool(rows and rows[0].any_type_pause), now=now
+    )
+    if restore_jobs_of_ended_pauses(session, pauses, now=now):
+        rows = session.executor.fetch(SELECT_QUEUE_LEVELS, parameters)
     if not rows:
         return Survey([], frozenset(), clock=session.clock()), timedelta(0)
     limited = frozenset(
@@ -194,7 +201,7 @@ def survey(
     # The last row's clock was read when the whole survey was done.
     last = rows[-1]
     open_levels = [level for level in levels if level.queue not in closed]
-    result = Survey(open_levels, limited, clock=session.clock_of(last.clock), opens_at=opens_at)
+    result = Survey(open_levels, limited, clock=session.record_clock(last.clock), opens_at=opens_at)
     return result, last.clock - last.began
 
 
@@ -214,22 +221,26 @@ def _merge_rows_into_levels(rows: Sequence[_SurveyRow]) -> list[Level]:
     return list(levels.values())
 
 
-def _has_declared_limit(queue: str, declared: Declared) -> bool:
+def _has_declared_limit(queue: str, declared: DeclaredLimits) -> bool:
     """Return whether code or settings limit a queue, or give it a window."""
     return queue_key(queue) in declared.limits.caps or queue in declared.windows
 
 
 def _find_closed_queues(windows: Mapping[str, str | None], *, now: datetime) -> dict[str, datetime]:
     """Return the queues that are outside their windows, with when they open."""
-    parsed = {queue: stored_window(text) for queue, text in windows.items() if text is not None}
+    parsed = {
+        queue: parse_stored_window(text) for queue, text in windows.items() if text is not None
+    }
     for queue, window in parsed.items():
         if isinstance(window, UnreadableWindow):
-            warn(f"queue {queue} stays closed", f"window {window.text!r}", window.problem)
+            log_invalid_value_once(
+                f"queue {queue} stays closed", f"window {window.text!r}", window.problem
+            )
     opening = {queue: window.opens_at(now) for queue, window in parsed.items()}
     return {queue: opens_at for queue, opens_at in opening.items() if opens_at is not None}
 
 
 @cache
-def warn(consequence: str, what: str, problem: str) -> None:
+def log_invalid_value_once(consequence: str, what: str, problem: str) -> None:
     """Log, once, that a stored value cannot be read, and the consequence."""
     logger.error("%s: its %s cannot be read: %s", consequence, what, problem)

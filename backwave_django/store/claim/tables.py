@@ -12,15 +12,15 @@ from typing import Final
 
 from msgspec import Struct
 
-from backwave_django.core.claim.tables import ClaimTables, Level, Page, Survey
+from backwave_django.core.claim.tables import ClaimTables, DueJobsPage, Level, Survey
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.limits.buckets import Bucket
+from backwave_django.core.limits.buckets import RateBucket
 from backwave_django.core.limits.capacity import Capacity, Reservation
-from backwave_django.core.limits.subqueues import Position, QueueAndKey, Subqueue
+from backwave_django.core.limits.subqueues import JobPosition, QueueAndKey, Subqueue
 from backwave_django.store.claim import capacity, reservations
-from backwave_django.store.claim.fast_path import KnownLevels
-from backwave_django.store.claim.paused_types import park_paused
+from backwave_django.store.claim.fast_path import FastPathCache
+from backwave_django.store.claim.paused_types import park_paused_jobs
 from backwave_django.store.claim.subqueues import list_subqueues, read_jobs, read_page
 from backwave_django.store.claim.survey import survey
 from backwave_django.store.sql.faults import database_errors, is_lock_timeout
@@ -40,7 +40,7 @@ class _LastLockTimeout(Struct):
     timed_out_at: datetime | None = None
 
 
-class SqlTables(ClaimTables):
+class SqlClaimTables(ClaimTables):
     """``ClaimTables`` on a session.
 
     ``committed`` has the jobs whose leases have been committed.
@@ -55,7 +55,7 @@ class SqlTables(ClaimTables):
         self._transaction = ExitStack()
         self._has_begun = False
         #: Whether there may be more paused jobs to park, so that another claim should follow.
-        self.is_parking = False
+        self.has_more_to_park = False
 
     def survey(self) -> Survey:
         """Return the levels that have scheduled jobs, and remember them for the fast path.
@@ -64,25 +64,29 @@ class SqlTables(ClaimTables):
         """
         queues = tuple(dict.fromkeys(self._request.queues))
         result, cost = survey(self._session, queues, declared=self._request.declared, now=self._now)
-        self._session.memory(KnownLevels).learn(queues, result, cost=cost, now=self._now)
-        self.is_parking, crowded = park_paused(self._session, result.levels, now=self._now)
+        self._session.get_state(FastPathCache).store_survey(
+            queues, result, cost=cost, now=self._now
+        )
+        self.has_more_to_park, crowded = park_paused_jobs(
+            self._session, result.levels, now=self._now
+        )
         levels = [
             level._replace(keyed_until=None) if (level.queue, level.priority) in crowded else level
             for level in result.levels
         ]
         return result._replace(levels=levels)
 
-    def read_page(self, level: Level, *, after: Position, size: int) -> Page:
+    def read_page(self, level: Level, *, after: JobPosition, size: int) -> DueJobsPage:
         """Read the next due keyed jobs of a level."""
         return read_page(self._session, level, after=after, size=size, now=self._now)
 
-    def list_subqueues(self, queue: str, *, limit: int) -> Mapping[Subqueue, Position]:
+    def list_subqueues(self, queue: str, *, limit: int) -> Mapping[Subqueue, JobPosition]:
         """Return the first keyed subqueues of a queue."""
         return list_subqueues(self._session, queue, limit=limit)
 
     def read_jobs(
         self, subqueues: Sequence[Subqueue], *, limit: int
-    ) -> Mapping[Subqueue, Sequence[Position]]:
+    ) -> Mapping[Subqueue, Sequence[JobPosition]]:
         """Return the first claimable jobs of each subqueue."""
         return read_jobs(self._session, self._request, subqueues, limit=limit, now=self._now)
 
@@ -90,7 +94,7 @@ class SqlTables(ClaimTables):
         """Return each key's limit and use."""
         return capacity.measure(self._session, self._request.declared, keys, now=self._now)
 
-    def last_operator_action(self) -> int:
+    def operator_action_version(self) -> int:
         """Return the ID of the newest entry in the audit log."""
         return int(self._session.executor.fetch(_SELECT_LAST_AUDIT_ID, {})[0][0])
 
@@ -122,15 +126,15 @@ class SqlTables(ClaimTables):
             self._has_begun = True
         remaining = [key for key in keys if key not in acquired]
         return (
-            acquired | session.database.try_locks(session.executor, remaining)
+            acquired | session.database.try_lock_limit_keys(session.executor, remaining)
             if remaining
             else acquired
         )
 
     def _begin_with_blocking_lock(self, key: str) -> bool:
         """Begin a transaction that holds ``key``, if the database can wait a moment for it."""
-        executor, last_timeout = self._session.executor, self._session.memory(_LastLockTimeout)
-        statement = self._session.database.wait_for_limit
+        executor, last_timeout = self._session.executor, self._session.get_state(_LastLockTimeout)
+        statement = self._session.database.lock_limit_key_with_timeout
         is_in_cooldown = (
             last_timeout.timed_out_at
             and abs(self._now - last_timeout.timed_out_at) <= _LOCK_WAIT_COOLDOWN
@@ -166,7 +170,7 @@ class SqlTables(ClaimTables):
         self.committed += jobs
         return jobs
 
-    def save_buckets(self, buckets: Mapping[str, Bucket]) -> None:
+    def save_buckets(self, buckets: Mapping[str, RateBucket]) -> None:
         """Store the buckets of locked keys."""
         capacity.save_buckets(self._session, buckets)
 
@@ -174,6 +178,6 @@ class SqlTables(ClaimTables):
         """Store or end the reservations of locked keys."""
         reservations.save_reservations(self._session, changes, now=self._now)
 
-    def note_reserved_starts(self, keys: Collection[QueueAndKey]) -> None:
+    def record_reserved_starts(self, keys: Collection[QueueAndKey]) -> None:
         """Record that jobs of these queues and limit keys have started in a reserved slot."""
-        reservations.note_reserved_starts(self._session, keys, now=self._now)
+        reservations.record_reserved_starts(self._session, keys, now=self._now)

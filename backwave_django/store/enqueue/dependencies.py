@@ -8,21 +8,25 @@ from uuid import UUID
 from backwave_django.core.errors import StoreUnavailable, UnknownParent
 from backwave_django.core.lifecycle.dependencies import (
     InitialState,
-    circle_error,
-    initial_state_of,
-    is_over,
-    parents_first,
+    gather_cycle_error,
+    has_parent_ended,
+    initial_state_from_parents,
     resolve_edges,
+    sort_parents_first,
 )
-from backwave_django.core.lifecycle.job import EdgeMode, Enqueued, NewJob
+from backwave_django.core.lifecycle.job import EdgeMode, EnqueueResult, NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.store.enqueue.unique_keys import HoldersChanged, Keys, resolve_keys
-from backwave_django.store.report.dependents import cancel_rows, queue_parents
+from backwave_django.store.enqueue.unique_keys import (
+    UniqueKeyHoldersChanged,
+    UniqueKeyResolution,
+    resolve_unique_keys,
+)
+from backwave_django.store.report.dependents import add_to_settle_queue, cancel_locked_jobs
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Id, Statement
-from backwave_django.store.sql.steps import in_parts, reachable
+from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.steps import chunked_statement, find_reachable_jobs
 
-Edges = dict["UUID", EdgeMode]
+ParentModes = dict["UUID", EdgeMode]
 
 
 class _JobStateRow(NamedTuple):
@@ -30,7 +34,7 @@ class _JobStateRow(NamedTuple):
     state: JobState
 
 
-_SELECT_JOB_STATES: Final = in_parts(
+_SELECT_JOB_STATES: Final = chunked_statement(
     "SELECT id, state FROM {job} WHERE id {any:jobs}", _JobStateRow
 )
 _INSERT_DEPENDENCY: Final = Statement(
@@ -50,12 +54,13 @@ UPDATE {job} SET state = CASE WHEN state = 'cancelled' THEN state ELSE %(state)s
 )
 
 
-_LOCK_JOB: Final = Statement("SELECT j.id FROM {job} j WHERE j.id = %(job)s {lock:j}", Id)
+_LOCK_JOB: Final = Statement("SELECT j.id FROM {job} j WHERE j.id = %(job)s {lock:j}", IdRow)
 _SELECT_PARENTS: Final = Statement(
-    "SELECT parent_id AS id FROM {dependency} WHERE child_id = %(job)s", Id
+    "SELECT parent_id AS id FROM {dependency} WHERE child_id = %(job)s", IdRow
 )
 _SELECT_UNSETTLED_PARENTS: Final = Statement(
-    "SELECT parent_id AS id FROM {dependency} WHERE child_id {any:jobs} AND settled IS NOT TRUE", Id
+    "SELECT parent_id AS id FROM {dependency} WHERE child_id {any:jobs} AND settled IS NOT TRUE",
+    IdRow,
 )
 _INSERT_GATHER_DEPENDENCIES: Final = Statement(
     """
@@ -74,7 +79,7 @@ _SETTLE_OLD_GATHER_DEPENDENCIES: Final = Statement(
 _SELECT_CYCLE_CANDIDATE: Final = Statement(
     "SELECT j.id FROM {job} j WHERE j.id {any:jobs}"
     " AND (j.unique_key IS NOT NULL OR j.pending_parents > 0 OR j.run > 0) LIMIT 1",
-    Id,
+    IdRow,
 )
 _ADD_TO_PENDING_PARENTS: Final = Statement(
     "UPDATE {job} SET pending_parents = pending_parents + %(count)s WHERE id = %(job)s"
@@ -84,7 +89,7 @@ _ADD_TO_PENDING_PARENTS: Final = Statement(
 _SELECT_DECLARED_PARENTS: Final = Statement(
     "SELECT parent_id AS id FROM {dependency}"
     " WHERE child_id {any:jobs} AND COALESCE(kind, 'inherited') = 'inherited'",
-    Id,
+    IdRow,
 )
 
 
@@ -93,7 +98,7 @@ def ancestors_of(session: Session, job_id: UUID) -> set[UUID]:
 
     Each generation takes one statement.
     """
-    return reachable(session.executor, _SELECT_DECLARED_PARENTS, [job_id])
+    return find_reachable_jobs(session.executor, _SELECT_DECLARED_PARENTS, [job_id])
 
 
 def await_jobs(session: Session, job_id: UUID, gathered: Sequence[UUID]) -> None:
@@ -102,8 +107,10 @@ def await_jobs(session: Session, job_id: UUID, gathered: Sequence[UUID]) -> None
     with executor.transaction():
         # Under this lock, no other transaction settles an edge into the job.
         executor.fetch(_LOCK_JOB, job)
-        states = read_states(session, gathered)
-        unfinished = [parent_id for parent_id, state in states.items() if not is_over(state)]
+        states = read_job_states(session, gathered)
+        unfinished = [
+            parent_id for parent_id, state in states.items() if not has_parent_ended(state)
+        ]
         _raise_if_gather_cycle(session, job_id, unfinished)
         linked = {row.id for row in executor.fetch(_SELECT_PARENTS, job)}
         new = [
@@ -119,46 +126,48 @@ def await_jobs(session: Session, job_id: UUID, gathered: Sequence[UUID]) -> None
             )
         executor.execute(_ADD_TO_PENDING_PARENTS, job | {"count": count})
         # One of them may end before we commit, and its report cannot see these edges.
-        queue_parents(session, sorted(unfinished))
+        add_to_settle_queue(session, sorted(unfinished))
 
 
 def _raise_if_gather_cycle(session: Session, job_id: UUID, parents: Sequence[UUID]) -> None:
     # Two jobs that gather each other at the same moment would each miss the other's new edge.
     if parents and session.executor.fetch(_SELECT_CYCLE_CANDIDATE, {"jobs": list(parents)}):
         session.database.lock_gathers(session.executor)
-    if job_id in parents or job_id in reachable(
+    if job_id in parents or job_id in find_reachable_jobs(
         session.executor, _SELECT_UNSETTLED_PARENTS, parents
     ):
-        raise circle_error(job_id)
+        raise gather_cycle_error(job_id)
 
 
-def enqueue_related(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+def enqueue_with_keys_and_parents(
+    session: Session, jobs: Sequence[NewJob]
+) -> tuple[EnqueueResult, ...]:
     """Insert a batch in which some jobs have a unique key or a parent; see ``Store.enqueue``."""
     try:
-        return session.retry_atomic(
+        return session.run_transaction_with_retries(
             lambda last_try: _try_enqueue_with_dependencies(session, jobs, last_try=last_try),
-            again_on=HoldersChanged,
+            retry_on=UniqueKeyHoldersChanged,
         )
-    except HoldersChanged as changed:
+    except UniqueKeyHoldersChanged as changed:
         raise StoreUnavailable(f"holders of these unique keys come and go: {changed}") from changed
 
 
 def _try_enqueue_with_dependencies(
     session: Session, jobs: Sequence[NewJob], *, last_try: bool
-) -> tuple[Enqueued, ...]:
+) -> tuple[EnqueueResult, ...]:
     if session.database.take_write_lock is not None:
         # In a transaction of the caller's that has only read so far.
         session.executor.execute(session.database.take_write_lock, {})
     clock = session.clock()
     parent_states = _read_existing_parent_states(session, jobs)
-    keys = resolve_keys(session, jobs, clock=clock, last_try=last_try)
+    keys = resolve_unique_keys(session, jobs, clock=clock, last_try=last_try)
     batch = {job.id: job for job in jobs}
-    edges: dict[UUID, Edges] = {}
+    edges: dict[UUID, ParentModes] = {}
     inherited: dict[UUID, set[UUID]] = {}
     for job in jobs:
         if job.id not in keys.holders:
             edges[job.id], inherited[job.id] = resolve_edges(job, holders=keys.holders, batch=batch)
-    order = parents_first(
+    order = sort_parents_first(
         tuple(edges), parents={child: tuple(parent_modes) for child, parent_modes in edges.items()}
     )
     keys.states = parent_states | keys.states
@@ -175,14 +184,14 @@ def _read_existing_parent_states(session: Session, jobs: Sequence[NewJob]) -> di
     batch = {job.id for job in jobs}
     parents = dict.fromkeys(parent for job in jobs for parent, _ in job.parents)
     outside = [parent for parent in parents if parent not in batch]
-    states = read_states(session, outside)
+    states = read_job_states(session, outside)
     missing = [parent for parent in outside if parent not in states]
     if missing:
         raise UnknownParent(missing)
     return states
 
 
-def read_states(session: Session, ids: Iterable[UUID]) -> dict[UUID, JobState]:
+def read_job_states(session: Session, ids: Iterable[UUID]) -> dict[UUID, JobState]:
     """Return the state of each job by its ID. Jobs that do not exist are left out."""
     job_ids = list(ids)
     if not job_ids:
@@ -191,7 +200,7 @@ def read_states(session: Session, ids: Iterable[UUID]) -> dict[UUID, JobState]:
 
 
 def _insert_dependencies(
-    session: Session, edges: Mapping[UUID, Edges], inherited: Mapping[UUID, set[UUID]]
+    session: Session, edges: Mapping[UUID, ParentModes], inherited: Mapping[UUID, set[UUID]]
 ) -> None:
     rows = [
         {
@@ -208,9 +217,9 @@ def _insert_dependencies(
 
 def _initialize_states_from_parents(
     session: Session,
-    edges: Mapping[UUID, Edges],
+    edges: Mapping[UUID, ParentModes],
     order: Sequence[UUID],
-    keys: Keys,
+    keys: UniqueKeyResolution,
     *,
     clock: datetime,
 ) -> dict[UUID, JobState]:
@@ -222,10 +231,10 @@ def _initialize_states_from_parents(
     # way of the settle queue, because its report cannot see these edges.
     outside = {parent for parent_modes in edges.values() for parent in parent_modes} - edges.keys()
     # A job that was purged since the first read keeps the state that it had then.
-    states = keys.states | read_states(session, outside | set(keys.holders.values()))
+    states = keys.states | read_job_states(session, outside | set(keys.holders.values()))
     initial_states: dict[UUID, InitialState] = {}
     for job_id in order:
-        initial_states[job_id] = initial_state_of(
+        initial_states[job_id] = initial_state_from_parents(
             (mode, states.get(parent)) for parent, mode in edges[job_id].items()
         )
         superseded = job_id in keys.superseded
@@ -235,18 +244,18 @@ def _initialize_states_from_parents(
         parent
         for parent_modes in edges.values()
         for parent in parent_modes
-        if not is_over(states.get(parent))
+        if not has_parent_ended(states.get(parent))
     }
-    queue_parents(session, sorted(unfinished))
+    add_to_settle_queue(session, sorted(unfinished))
     return states
 
 
 def _write_initial_states(
     session: Session,
-    edges: Mapping[UUID, Edges],
+    edges: Mapping[UUID, ParentModes],
     initial_states: Mapping[UUID, InitialState],
     states: Mapping[UUID, JobState],
-    keys: Keys,
+    keys: UniqueKeyResolution,
     *,
     clock: datetime,
 ) -> None:
@@ -254,7 +263,7 @@ def _write_initial_states(
         {"parent": parent, "child": child}
         for child, parent_modes in edges.items()
         for parent in parent_modes
-        if is_over(states.get(parent))
+        if has_parent_ended(states.get(parent))
     ]
     session.executor.execute_many(_MARK_DEPENDENCY_SETTLED, settled)
     to_cancel = [
@@ -273,12 +282,12 @@ def _write_initial_states(
         if edges[job_id]
     ]
     session.executor.execute_many(_SET_INITIAL_STATE, changed)
-    cancel_rows(session, to_cancel, cause=Cause.PARENT, now=clock)
+    cancel_locked_jobs(session, to_cancel, cause=Cause.PARENT, now=clock)
 
 
 def _build_enqueue_result(
-    job: NewJob, keys: Keys, states: Mapping[UUID, JobState], *, clock: datetime
-) -> Enqueued:
+    job: NewJob, keys: UniqueKeyResolution, states: Mapping[UUID, JobState], *, clock: datetime
+) -> EnqueueResult:
     holder = keys.holders.get(job.id, job.id)
     created = holder == job.id
-    return Enqueued(holder, created, states[holder], clock if created else None)
+    return EnqueueResult(holder, created, states[holder], clock if created else None)

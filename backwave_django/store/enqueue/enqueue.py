@@ -2,16 +2,16 @@
 
 from collections.abc import Sequence
 
-from backwave_django.core.lifecycle.job import Enqueued, IfDuplicate, NewJob
+from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.store.enqueue.dependencies import enqueue_related
+from backwave_django.store.enqueue.dependencies import enqueue_with_keys_and_parents
 from backwave_django.store.enqueue.lines import enqueue_in_line
-from backwave_django.store.hints import announce
-from backwave_django.store.insert import insert_plain
+from backwave_django.store.hints import announce_due_jobs
+from backwave_django.store.insert import insert_simple_jobs
 from backwave_django.store.sql.session import Session
 
 
-def enqueue(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+def enqueue(session: Session, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
     """Insert ``jobs``; see ``Store.enqueue``."""
     if not jobs:
         return ()
@@ -19,11 +19,11 @@ def enqueue(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         results = _enqueue_unique_or_dependent(session, jobs)
     else:
         results = tuple(
-            Enqueued(job.id, created=True, state=JobState.SCHEDULED, created_at=created_at)
-            for job, created_at in zip(jobs, insert_plain(session, jobs), strict=True)
+            EnqueueResult(job.id, created=True, state=JobState.SCHEDULED, created_at=created_at)
+            for job, created_at in zip(jobs, insert_simple_jobs(session, jobs), strict=True)
         )
     # A job that is due later wakes no pump. The job of a schedule is always due.
-    announce(
+    announce_due_jobs(
         session,
         [
             (job.queue, job.priority)
@@ -34,7 +34,9 @@ def enqueue(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
     return results
 
 
-def _enqueue_unique_or_dependent(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+def _enqueue_unique_or_dependent(
+    session: Session, jobs: Sequence[NewJob]
+) -> tuple[EnqueueResult, ...]:
     if any(job.if_duplicate is IfDuplicate.WAIT and job.unique_key for job in jobs):
         return enqueue_in_line(session, jobs)
-    return enqueue_related(session, jobs)
+    return enqueue_with_keys_and_parents(session, jobs)

@@ -16,14 +16,14 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.lifecycle.job import EdgeMode, Enqueued, IfDuplicate, NewJob
+from backwave_django.core.lifecycle.job import EdgeMode, EnqueueResult, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.store.enqueue.unique_keys import HoldersChanged
-from backwave_django.store.insert import insert_related, job_row
-from backwave_django.store.report.dependents import cancel_rows, queue_parents
+from backwave_django.store.enqueue.unique_keys import UniqueKeyHoldersChanged
+from backwave_django.store.insert import build_job_row, insert_with_keys_and_parents
+from backwave_django.store.report.dependents import add_to_settle_queue, cancel_locked_jobs
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Id, Statement
-from backwave_django.store.sql.steps import delete_where, in_parts, lock_found
+from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.steps import chunked_statement, delete_where, lock_by_ids_sql
 
 #: A try fails only if another transaction has joined the line, so some enqueue always succeeds.
 _MAX_ENQUEUE_TRIES: Final = 10_000
@@ -40,13 +40,13 @@ class _LastInLineRow(NamedTuple):
     workflow: UUID | None
     created_at: datetime
 
-    def can_take(self, job: NewJob) -> bool:
+    def can_be_overwritten_by(self, job: NewJob) -> bool:
         """Return whether the debounced ``job`` may overwrite this one."""
         is_same = self.wire_name == job.wire_name and self.workflow is None
         return job.debounce is not None and is_same and self.run == 0
 
 
-LAST_IN_LINE: Final = in_parts(
+SELECT_LAST_IN_LINE: Final = chunked_statement(
     """
 SELECT j.unique_live, j.id, j.wire_name, j.state, j.run, j.workflow, j.created_at
 FROM {job} j WHERE j.unique_live {any:keys}
@@ -56,18 +56,22 @@ FROM {job} j WHERE j.unique_live {any:keys}
 _SELECT_JOBS_SQL: Final = (
     "SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} ORDER BY j.id "
 )
-_LOCK_JOBS: Final = in_parts(
-    _SELECT_JOBS_SQL + "{lock:j}", Id, stepwise=lock_found("job", among="jobs", how="lock")
+_LOCK_JOBS: Final = chunked_statement(
+    _SELECT_JOBS_SQL + "{lock:j}",
+    IdRow,
+    stepwise=lock_by_ids_sql("job", among="jobs", lock_mode="lock"),
 )
-_TRY_LOCK_JOBS: Final = in_parts(_SELECT_JOBS_SQL + "{skip_locked:j}", Id)
-_RELEASE_UNIQUE_KEYS: Final = in_parts("UPDATE {job} SET unique_live = NULL WHERE id {any:jobs}")
+_TRY_LOCK_JOBS: Final = chunked_statement(_SELECT_JOBS_SQL + "{skip_locked:j}", IdRow)
+_RELEASE_UNIQUE_KEYS: Final = chunked_statement(
+    "UPDATE {job} SET unique_live = NULL WHERE id {any:jobs}"
+)
 _INSERT_LINE_DEPENDENCY: Final = Statement(
     """
 INSERT INTO {dependency} (parent_id, child_id, mode, settled, kind)
 VALUES (%(parent)s, %(child)s, 'on_any', {false}, 'line')
 """
 )
-_SET_PENDING_PARENTS: Final = in_parts(
+_SET_PENDING_PARENTS: Final = chunked_statement(
     "UPDATE {job} SET pending_parents = %(count)s WHERE id {any:jobs}"
 )
 _OVERWRITE_DEBOUNCED_JOB: Final = Statement(
@@ -96,7 +100,7 @@ class _LineEnqueuePlan(Struct):
     overwritten: dict[UUID, NewJob] = field(default_factory=dict)
     before: dict[UUID, UUID] = field(default_factory=dict)
 
-    def add(self, job: NewJob) -> Enqueued:
+    def add(self, job: NewJob) -> EnqueueResult:
         """Plan to put ``job`` in its line, or to overwrite a debounced job.
 
         Return the result.
@@ -105,19 +109,19 @@ class _LineEnqueuePlan(Struct):
         key = job.unique_key
         assert key is None or job.if_duplicate is IfDuplicate.WAIT, "a batch has one policy"
         last = None if key is None else self.lasts.get(key)
-        if last is not None and last.can_take(job) and last.id not in self.closed:
+        if last is not None and last.can_be_overwritten_by(job) and last.id not in self.closed:
             jobs = self.jobs if last.id in self.jobs else self.overwritten
             jobs[last.id] = replace(
                 self._with_debounced_due_time(job, first_enqueued_at=last.created_at), id=last.id
             )
-            return Enqueued(last.id, created=False, state=last.state, created_at=None)
+            return EnqueueResult(last.id, created=False, state=last.state, created_at=None)
         self.jobs[job.id] = self._with_debounced_due_time(job, first_enqueued_at=self.clock)
         state = JobState.SCHEDULED if last is None else JobState.AWAITING
         if last is not None:
             self.before[job.id] = last.id
         if key is not None:
             self.lasts[key] = _LastInLineRow(key, job.id, job.wire_name, state, 0, None, self.clock)
-        return Enqueued(job.id, created=True, state=state, created_at=self.clock)
+        return EnqueueResult(job.id, created=True, state=state, created_at=self.clock)
 
     def _with_debounced_due_time(self, job: NewJob, *, first_enqueued_at: datetime) -> NewJob:
         if job.debounce is None:
@@ -125,34 +129,34 @@ class _LineEnqueuePlan(Struct):
         return replace(job, due_at=job.debounce.due_at(first=first_enqueued_at, last=self.clock))
 
 
-def enqueue_in_line(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+def enqueue_in_line(session: Session, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
     """Insert jobs that wait in line behind others with their unique key; see ``Store.enqueue``."""
     try:
-        return session.retry_atomic(
+        return session.run_transaction_with_retries(
             lambda _last_try: _try_enqueue_in_line(session, jobs),
-            again_on=HoldersChanged,
+            retry_on=UniqueKeyHoldersChanged,
             tries=_MAX_ENQUEUE_TRIES,
         )
-    except HoldersChanged as changed:
+    except UniqueKeyHoldersChanged as changed:
         raise StoreUnavailable(f"others keep joining these lines first: {changed}") from changed
 
 
-def _try_enqueue_in_line(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+def _try_enqueue_in_line(session: Session, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
     if session.database.take_write_lock is not None:
         session.executor.execute(session.database.take_write_lock, {})
     keys = sorted({job.unique_key for job in jobs if job.unique_key is not None})
     last_by_key = _read_last_job_per_key(session, keys)
     protected = _find_overdue_locked_debounced_jobs(session, jobs, last_by_key)
-    if session.database.hold_keys(session.executor, keys, started=True):
+    if session.database.lock_key_holders(session.executor, keys, started=True):
         last_by_key = _read_last_job_per_key(session, keys)
     elif last_by_key:
         locked = _lock_job_ids(session, _LOCK_JOBS, [last.id for last in last_by_key.values()])
         last_by_key = _read_last_job_per_key(session, keys)
         if changed_keys := [key for key, last in last_by_key.items() if last.id not in locked]:
-            raise HoldersChanged(changed_keys)
+            raise UniqueKeyHoldersChanged(changed_keys)
     plan = _LineEnqueuePlan(dict(last_by_key), protected, session.clock())
     results = tuple(map(plan.add, jobs))
-    rows = [job_row(job, now=plan.clock) for job in plan.overwritten.values()]
+    rows = [build_job_row(job, now=plan.clock) for job in plan.overwritten.values()]
     session.executor.execute_many(_OVERWRITE_DEBOUNCED_JOB, rows)
     if plan.jobs:
         _insert_and_link_jobs(session, plan, last_by_key.values())
@@ -160,10 +164,15 @@ def _try_enqueue_in_line(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqu
 
 
 def _read_last_job_per_key(session: Session, keys: Sequence[str]) -> dict[str, _LastInLineRow]:
-    return {last.unique_live: last for last in session.executor.fetch(LAST_IN_LINE, {"keys": keys})}
+    return {
+        last.unique_live: last
+        for last in session.executor.fetch(SELECT_LAST_IN_LINE, {"keys": keys})
+    }
 
 
-def _lock_job_ids(session: Session, statement: Statement[Id], ids: Collection[UUID]) -> set[UUID]:
+def _lock_job_ids(
+    session: Session, statement: Statement[IdRow], ids: Collection[UUID]
+) -> set[UUID]:
     return {row.id for row in session.executor.fetch(statement, {"jobs": sorted(ids)})}
 
 
@@ -200,9 +209,11 @@ def _insert_and_link_jobs(
         else job
         for job in plan.jobs.values()
     ]
-    inserted = insert_related(session, jobs, superseded=(), followed=followed, clock=plan.clock)
+    inserted = insert_with_keys_and_parents(
+        session, jobs, superseded=(), followed=followed, clock=plan.clock
+    )
     if len(inserted) < len(jobs):
-        raise HoldersChanged(str(job.unique_key) for job in jobs if job.id not in inserted)
+        raise UniqueKeyHoldersChanged(str(job.unique_key) for job in jobs if job.id not in inserted)
     if predecessors:
         executor.execute_many(
             _INSERT_LINE_DEPENDENCY,
@@ -211,7 +222,7 @@ def _insert_and_link_jobs(
         executor.execute(_SET_PENDING_PARENTS, {"jobs": list(predecessors), "count": 1})
     # A report that began before our commit does not see the new edge.
     running = (last.id for last in holders if last.state is JobState.LEASED)
-    queue_parents(session, sorted(followed.intersection(running)))
+    add_to_settle_queue(session, sorted(followed.intersection(running)))
 
 
 class _LinePositionRow(NamedTuple):
@@ -225,7 +236,7 @@ class _LinePositionRow(NamedTuple):
     unique_live: str | None
 
 
-PLACES: Final = Statement(
+SELECT_LINE_POSITIONS: Final = Statement(
     """
 SELECT j.id, d.parent_id AS "before", j.unique_live
 FROM {job} j JOIN {dependency} d ON d.child_id = j.id AND d.kind = 'line'
@@ -251,7 +262,7 @@ _RESTORE_UNIQUE_KEYS: Final = Statement(
 def cancel_in_line(session: Session, jobs: Sequence[UUID], *, cause: Cause, now: datetime) -> None:
     """Cancel locked jobs, and relink their lines, so that no later job starts early."""
     positions = _lock_line_predecessors(session, jobs)
-    cancel_rows(session, jobs, cause=cause, now=now)
+    cancel_locked_jobs(session, jobs, cause=cause, now=now)
     if not positions:
         return
     ahead = _find_surviving_predecessors(positions, cancelled=set(jobs))
@@ -264,7 +275,7 @@ def cancel_in_line(session: Session, jobs: Sequence[UUID], *, cause: Cause, now:
     executor.execute(
         _RESTORE_UNIQUE_KEYS, {"jobs": [ahead[job] for job in ahead if positions[job].unique_live]}
     )
-    queue_parents(session, sorted(set(ahead.values())))
+    add_to_settle_queue(session, sorted(set(ahead.values())))
 
 
 def _lock_line_predecessors(session: Session, jobs: Sequence[UUID]) -> dict[UUID, _LinePositionRow]:
@@ -274,7 +285,10 @@ def _lock_line_predecessors(session: Session, jobs: Sequence[UUID]) -> dict[UUID
     """
     locked = set(jobs)
     while True:
-        positions = {row.id: row for row in session.executor.fetch(PLACES, {"jobs": list(jobs)})}
+        positions = {
+            row.id: row
+            for row in session.executor.fetch(SELECT_LINE_POSITIONS, {"jobs": list(jobs)})
+        }
         unlocked = {position.before for position in positions.values()} - locked
         if not unlocked:
             return positions

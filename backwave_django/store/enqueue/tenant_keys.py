@@ -16,15 +16,17 @@ from django.db.models import OuterRef, QuerySet, Subquery
 from backwave_django import tenants
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption, UnknownParent
-from backwave_django.core.lifecycle.job import Enqueued, IfDuplicate, NewJob
+from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import Cause
 from backwave_django.jobs.runtime.carried import tenant_tags
-from backwave_django.jobs.tags import CARRIED, Insert
+from backwave_django.jobs.tags import CARRY_TAG_PREFIX, InsertJobs
 from backwave_django.models import Job
 from backwave_django.store.tenant_jobs import foreign_jobs
 
 
-def insert_apart(insert: Insert, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+def insert_with_tenant_checks(
+    insert: InsertJobs, jobs: Sequence[NewJob]
+) -> tuple[EnqueueResult, ...]:
     """Return ``insert(jobs)``, unless a unique key or a parent belongs to another tenant.
 
     For such a key, this raises ``InvalidOption`` and writes nothing. Keys are checked after the
@@ -34,14 +36,14 @@ def insert_apart(insert: Insert, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]
     if parents := {parent for job in jobs for parent, _mode in job.parents} - {
         job.id for job in jobs
     }:
-        with tenants.as_registered():
+        with tenants.in_commit_callback_tenant():
             public = [{name: tenants.public_schema()} for name in tenant_tags()]
             foreign = foreign_jobs(pk__in=parents, tags__has_any_keys=list(tenant_tags()))
             if foreign.difference(
                 *(foreign_jobs(pk__in=foreign, tags__contains=tags) for tags in public)
             ):
                 raise UnknownParent(sorted(foreign))
-    if not any(job.unique_key is not None and CARRIED in job.tags for job in jobs):
+    if not any(job.unique_key is not None and CARRY_TAG_PREFIX in job.tags for job in jobs):
         return insert(jobs)
     rows = Job.objects.using(get_config().database)
     # Debouncing overwrites the tags of the waiting job, so those are read before.
@@ -67,7 +69,7 @@ def insert_apart(insert: Insert, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]
 
 
 def _pair_with_existing_jobs(
-    rows: QuerySet[Job], pairs: Sequence[tuple[NewJob, Enqueued]]
+    rows: QuerySet[Job], pairs: Sequence[tuple[NewJob, EnqueueResult]]
 ) -> list[tuple[NewJob, UUID]]:
     """Return each new job that duplicates or replaces a stored job, with that job's ID."""
     new_ids = {job.id for job, _result in pairs}
@@ -90,7 +92,7 @@ def _raise_if_tenants_differ(
     """Raise if a new job and the stored job with its unique key have different tenants."""
     if not collisions:
         return
-    names, public = {tenants.KEY, *tenant_tags()}, {None, tenants.public_schema()}
+    names, public = {tenants.TENANT_ID_TAG, *tenant_tags()}, {None, tenants.public_schema()}
     for job, stored_id in collisions:
         new_tags, stored_tags = json.loads(job.tags), stored.get(stored_id, {})
         for name in names:

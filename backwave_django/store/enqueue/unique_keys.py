@@ -25,13 +25,13 @@ from msgspec import Struct, field
 
 from backwave_django.core.lifecycle.job import IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.core.lifecycle.workflows import FAILURES
+from backwave_django.core.lifecycle.workflows import FAILED_STATES
 from backwave_django.logs import SafeLogger
-from backwave_django.store.insert import insert_related
-from backwave_django.store.report.dependents import append_cancelled, cancel_rows
+from backwave_django.store.insert import insert_with_keys_and_parents
+from backwave_django.store.report.dependents import cancel_locked_jobs, record_cancelled_outcomes
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Id
-from backwave_django.store.sql.steps import in_parts
+from backwave_django.store.sql.statements import IdRow
+from backwave_django.store.sql.steps import chunked_statement
 
 logger = SafeLogger("backwave.store")
 
@@ -57,7 +57,7 @@ class _EndedHolderRow(NamedTuple):
     wire_name: str
 
 
-_SELECT_UNFINISHED_HOLDERS: Final = in_parts(
+_SELECT_UNFINISHED_HOLDERS: Final = chunked_statement(
     """
 SELECT j.unique_live, j.id, j.run,
   EXISTS (SELECT 1 FROM {dependency} d WHERE d.parent_id = j.id)
@@ -67,7 +67,7 @@ FROM {job} j WHERE j.unique_live {any:keys}
 """,
     _UnfinishedHolderRow,
 )
-_SELECT_ENDED_HOLDERS: Final = in_parts(
+_SELECT_ENDED_HOLDERS: Final = chunked_statement(
     """
 SELECT j.unique_key, j.id, j.state, j.wire_name FROM {job} j{index:backwave_job_unique_last}
 WHERE j.unique_key {any:keys} AND j.state IN {terminal}
@@ -83,31 +83,31 @@ SELECT j.unique_key, j.id, j.state, j.wire_name FROM {texts:keys} JOIN {job} j O
 """
 #: The last job of each key that has ended. On PostgreSQL, two comparisons stand for the "=": with
 #: that, walking back through all jobs looks as good where many have a key.
-LAST: Final = in_parts(
+SELECT_LAST_ENDED_PER_KEY: Final = chunked_statement(
     _LAST_ENDED_SQL.replace("= s.value", ">= s.value AND n.unique_key <= s.value"),
     _EndedHolderRow,
     without_lateral=_LAST_ENDED_SQL,
 )
-_LOCK_REPLACEABLE_JOBS: Final = in_parts(
+_LOCK_REPLACEABLE_JOBS: Final = chunked_statement(
     """
 SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} AND j.run = 0
   AND j.state IN ('scheduled', 'awaiting')
   AND NOT EXISTS (SELECT 1 FROM {dependency} d WHERE d.parent_id = j.id)
 ORDER BY j.id {lock:j}
 """,
-    Id,
+    IdRow,
 )
-_DELETE_JOBS: Final = in_parts("{delete:job jobs}")
+_DELETE_JOBS: Final = chunked_statement("{delete:job jobs}")
 
 
-class HoldersChanged(Exception):
+class UniqueKeyHoldersChanged(Exception):
     """Another transaction changed the holders of these keys: roll back, and try again."""
 
     def __init__(self, keys: Iterable[str]) -> None:
         super().__init__(", ".join(sorted(keys)))
 
 
-class Keys(Struct):
+class UniqueKeyResolution(Struct):
     """The result of checking a batch's unique keys: which jobs are duplicates or replaced.
 
     ``holders`` maps each duplicate to the job that has its key. ``superseded`` are new jobs that a
@@ -147,7 +147,7 @@ class _DeduplicationPlan(Struct):
             self.winners[key] = job.id
             self.inserted.append(job)
 
-    def answer_with(self, holder: UUID, *, instead_of: UUID) -> None:
+    def mark_duplicate_of(self, holder: UUID, *, instead_of: UUID) -> None:
         """Make a new job, and the jobs that duplicate it, duplicates of ``holder``."""
         self.holders[instead_of] = holder
         for duplicate, current_holder in self.holders.items():
@@ -168,19 +168,19 @@ class _DeduplicationPlan(Struct):
         return live
 
 
-def resolve_keys(
+def resolve_unique_keys(
     session: Session, jobs: Sequence[NewJob], *, clock: datetime, last_try: bool
-) -> Keys:
+) -> UniqueKeyResolution:
     """Insert the jobs that are not duplicates. Return the holder of each duplicate's key.
 
-    Raises ``HoldersChanged``. On the last try, the enqueue returns a holder that has only just
-    appeared, even under ``replace``. The result is as if our job had come first, and that holder
-    had replaced it.
+    Raises ``UniqueKeyHoldersChanged``. On the last try, the enqueue returns a holder that has only
+    just appeared, even under ``replace``. The result is as if our job had come first, and that
+    holder had replaced it.
     """
-    keys = Keys()
+    keys = UniqueKeyResolution()
     plain = [job for job in jobs if job.unique_key is None]
     if plain:
-        insert_related(session, plain, superseded=(), clock=clock)
+        insert_with_keys_and_parents(session, plain, superseded=(), clock=clock)
     keyed = [job for job in jobs if job.unique_key is not None]
     if keyed:
         awaited = {parent for job in jobs for parent, _mode in job.parents}
@@ -189,15 +189,15 @@ def resolve_keys(
     return keys
 
 
-def _warn_about_cross_type_duplicates(jobs: Sequence[NewJob], keys: Keys) -> None:
+def _warn_about_cross_type_duplicates(jobs: Sequence[NewJob], keys: UniqueKeyResolution) -> None:
     types = keys.types | {job.id: job.wire_name for job in jobs}
     for duplicate, holder in keys.holders.items():
         if types[duplicate] != types[holder]:
-            _warn_of_pair(types[duplicate], types[holder])
+            _log_key_collision_once(types[duplicate], types[holder])
 
 
 @lru_cache(maxsize=1_000)  # so that each is logged once
-def _warn_of_pair(dropped: str, holder: str) -> None:
+def _log_key_collision_once(dropped: str, holder: str) -> None:
     logger.warning(
         "%s was not enqueued, because a job of %s has its unique key; all job types share their "
         "keys, so begin each key with the name of its job type unless you want this",
@@ -209,14 +209,14 @@ def _warn_of_pair(dropped: str, holder: str) -> None:
 def _deduplicate_and_insert(
     session: Session,
     jobs: Sequence[NewJob],
-    keys: Keys,
+    keys: UniqueKeyResolution,
     awaited: set[UUID],
     *,
     clock: datetime,
     last_try: bool,
 ) -> None:
     replacing = _sorted_unique_keys(job for job in jobs if job.if_duplicate is IfDuplicate.REPLACE)
-    held = session.database.hold_keys(session.executor, replacing, started=False)
+    held = session.database.lock_key_holders(session.executor, replacing, started=False)
     live = _read_unfinished_holders(session, jobs, keys)
     locked: set[UUID] = set()
     replaceable = _find_replaceable_jobs(jobs, live)
@@ -231,22 +231,24 @@ def _deduplicate_and_insert(
     plan = _DeduplicationPlan(live, _read_blocking_ended_jobs(session, jobs, keys), awaited)
     for job in jobs:
         plan.decide(job)
-    cancel_rows(session, sorted(locked & plan.superseded), cause=Cause.SUPERSEDED, now=clock)
+    cancel_locked_jobs(session, sorted(locked & plan.superseded), cause=Cause.SUPERSEDED, now=clock)
     keys.superseded = plan.superseded - locked
     if plan.inserted:
-        session.database.lock_keys(session.executor, plan.winners.keys() - live.keys() - held)
-        inserted_ids = insert_related(
+        session.database.lock_unique_keys(
+            session.executor, plan.winners.keys() - live.keys() - held
+        )
+        inserted_ids = insert_with_keys_and_parents(
             session, plan.inserted, superseded=keys.superseded, clock=clock
         )
         if not_inserted := [job for job in plan.inserted if job.id not in inserted_ids]:
             _mark_race_losers_as_duplicates(session, plan, not_inserted, keys, last_try=last_try)
         _delete_duplicates_of_ended_jobs(session, plan, inserted_ids, keys)
     keys.holders = plan.holders
-    append_cancelled(session, sorted(keys.superseded), cause=Cause.SUPERSEDED, now=clock)
+    record_cancelled_outcomes(session, sorted(keys.superseded), cause=Cause.SUPERSEDED, now=clock)
 
 
 def _read_unfinished_holders(
-    session: Session, jobs: Sequence[NewJob], keys: Keys
+    session: Session, jobs: Sequence[NewJob], keys: UniqueKeyResolution
 ) -> dict[str, tuple[UUID, bool]]:
     """Return, by unique key, the unfinished job that has it, and whether it may be replaced."""
     holders: dict[str, tuple[UUID, bool]] = {}
@@ -259,7 +261,7 @@ def _read_unfinished_holders(
 
 
 def _read_blocking_ended_jobs(
-    session: Session, jobs: Sequence[NewJob], keys: Keys
+    session: Session, jobs: Sequence[NewJob], keys: UniqueKeyResolution
 ) -> dict[tuple[str, IfDuplicate], UUID]:
     """Find the ended jobs that block new jobs with their unique key.
 
@@ -286,12 +288,12 @@ def _read_blocking_ended_jobs(
         job for job in jobs if job.if_duplicate is IfDuplicate.REJECT_AFTER_FAILURE
     )
     for key, job_id, state, wire_name in (
-        session.executor.fetch(LAST, {"keys": reject_after_failure_keys})
+        session.executor.fetch(SELECT_LAST_ENDED_PER_KEY, {"keys": reject_after_failure_keys})
         if reject_after_failure_keys
         else ()
     ):
         keys.states[job_id], keys.types[job_id] = state, wire_name
-        if state in FAILURES:
+        if state in FAILED_STATES:
             blockers[key, IfDuplicate.REJECT_AFTER_FAILURE] = job_id
     return blockers
 
@@ -329,7 +331,7 @@ def _raise_if_holders_not_locked(
         if job_id not in locked
     }
     if unlocked and not last_try:
-        raise HoldersChanged(unlocked)
+        raise UniqueKeyHoldersChanged(unlocked)
     live.update({key: (job_id, False) for key, job_id in unlocked.items()})
 
 
@@ -337,13 +339,13 @@ def _mark_race_losers_as_duplicates(
     session: Session,
     plan: _DeduplicationPlan,
     not_inserted: Sequence[NewJob],
-    keys: Keys,
+    keys: UniqueKeyResolution,
     *,
     last_try: bool,
 ) -> None:
     """Make the jobs that were not inserted duplicates of the jobs that just took their keys.
 
-    Raises ``HoldersChanged`` if the enqueue must try again instead.
+    Raises ``UniqueKeyHoldersChanged`` if the enqueue must try again instead.
     """
     live = _read_unfinished_holders(session, not_inserted, keys)
     changed = {
@@ -353,13 +355,13 @@ def _mark_race_losers_as_duplicates(
         or (job.if_duplicate is IfDuplicate.REPLACE and not last_try)
     }
     if changed:
-        raise HoldersChanged(changed)
+        raise UniqueKeyHoldersChanged(changed)
     for job in not_inserted:
-        plan.answer_with(live[str(job.unique_key)][0], instead_of=job.id)
+        plan.mark_duplicate_of(live[str(job.unique_key)][0], instead_of=job.id)
 
 
 def _delete_duplicates_of_ended_jobs(
-    session: Session, plan: _DeduplicationPlan, inserted_ids: set[UUID], keys: Keys
+    session: Session, plan: _DeduplicationPlan, inserted_ids: set[UUID], keys: UniqueKeyResolution
 ) -> None:
     """Delete new jobs that duplicate a holder which ended between our read and our insert."""
     key_winners = [
@@ -372,7 +374,7 @@ def _delete_duplicates_of_ended_jobs(
     for job in key_winners:
         holder = blockers.get((str(job.unique_key), job.if_duplicate))
         if holder is not None:
-            plan.answer_with(holder, instead_of=job.id)
+            plan.mark_duplicate_of(holder, instead_of=job.id)
             duplicates.append(job.id)
     if duplicates:
         session.executor.execute(_DELETE_JOBS, {"jobs": duplicates})

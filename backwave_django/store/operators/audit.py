@@ -23,14 +23,14 @@ VALUES (%(at)s, %(actor_name)s, %(actor_id)s, %(source)s, %(action)s, %(target_k
 )
 
 
-class Audit(Struct):
+class AuditLogBuffer(Struct):
     """The entries for the audit log that one transaction has collected."""
 
     actor: Actor | None
     now: datetime
     rows: list[dict[str, Any]] = field(default_factory=list)
 
-    def note(
+    def add_entry(
         self,
         action: str,
         target: tuple[str, str],
@@ -63,10 +63,12 @@ class Audit(Struct):
 
 
 @contextmanager
-def audited(session: Session, actor: Actor | None, now: datetime) -> Iterator[Audit]:
+def audited_transaction(
+    session: Session, actor: Actor | None, now: datetime
+) -> Iterator[AuditLogBuffer]:
     """Open a transaction, and yield a collector of audit log entries that commit with it."""
     with session.executor.transaction():
-        audit = Audit(actor, now)
+        audit = AuditLogBuffer(actor, now)
         yield audit
         session.executor.execute_many(_INSERT_AUDIT_ENTRY, audit.rows)
 

@@ -7,17 +7,22 @@ from typing import Final
 from uuid import UUID
 
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
-from backwave_django.core.lifecycle.states import TERMINAL
-from backwave_django.store.operators.audit import audited
-from backwave_django.store.operators.jobs import Locked, answer_for, answers_to, lock_jobs
-from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Statement
-from backwave_django.store.upkeep.purge import (
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
+from backwave_django.store.maintenance.purge import (
     CHILDREN_HAVE_ENDED,
     EndedJob,
     delete_jobs,
-    find_unfinished,
+    find_unfinished_workflows,
 )
+from backwave_django.store.operators.audit import audited_transaction
+from backwave_django.store.operators.jobs import (
+    LockedJob,
+    lock_jobs,
+    order_results_by_job,
+    result_if_state_allowed,
+)
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
 
 _STILL_NEEDED_MESSAGE: Final = "others that have not ended depend on it, or belong to its workflow"
 # Asked for ended states, SQLite would read all ended jobs.
@@ -32,12 +37,12 @@ def delete(
     session: Session, job_ids: Sequence[UUID], *, actor: Actor, now: datetime
 ) -> tuple[ActionAnswer, ...]:
     """Delete ended jobs; see ``Store.delete``."""
-    with audited(session, actor, now) as audit:
+    with audited_transaction(session, actor, now) as audit:
         locked = lock_jobs(session, job_ids)
         ended = (
             session.executor.fetch(_SELECT_DELETABLE_JOBS, {"jobs": list(locked)}) if locked else []
         )
-        unfinished = find_unfinished(session, (job.workflow for job in ended))
+        unfinished = find_unfinished_workflows(session, (job.workflow for job in ended))
         unneeded = [job for job in ended if job.workflow not in unfinished]
         deletable_ids = {job.id for job in unneeded}
         results = {}
@@ -48,17 +53,17 @@ def delete(
             )
             if result.result is not ActionResult.DONE:
                 before = {} if job is None else {"state": str(job.state)}
-                audit.note("delete", ("job", str(job_id)), before, {}, result.result)
+                audit.add_entry("delete", ("job", str(job_id)), before, {}, result.result)
             elif actor.part_of is None:  # else the entry on the whole action counts it
-                audit.note("delete", ("job", ""), {}, {}, result.result)
+                audit.add_entry("delete", ("job", ""), {}, {}, result.result)
         delete_jobs(session, unneeded)
-    return answers_to(job_ids, results)
+    return order_results_by_job(job_ids, results)
 
 
-def _build_delete_result(job_id: UUID, job: Locked | None, *, unneeded: bool) -> ActionAnswer:
+def _build_delete_result(job_id: UUID, job: LockedJob | None, *, unneeded: bool) -> ActionAnswer:
     if unneeded:
         return ActionAnswer(job_id=job_id, result=ActionResult.DONE, state=None)
-    result = answer_for(job_id, job, TERMINAL, "deleted")
+    result = result_if_state_allowed(job_id, job, TERMINAL_JOB_STATES, "deleted")
     return (
         replace(result, result=ActionResult.REFUSED, detail=_STILL_NEEDED_MESSAGE)
         if result.result.changed

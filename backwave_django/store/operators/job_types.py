@@ -4,8 +4,8 @@ from datetime import datetime
 from typing import Final
 
 from backwave_django.core.actions import ActionResult, Actor
-from backwave_django.store.operators.audit import audited
-from backwave_django.store.parking import Pause, lock_pause, restore
+from backwave_django.store.operators.audit import audited_transaction
+from backwave_django.store.parking import JobTypePauseRow, lock_pause, restore_parked_jobs
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -37,15 +37,17 @@ def pause_job_type(
     pause was set.
     """
     target = ("job_type", name)
-    with audited(session, actor, now) as audit:
+    with audited_transaction(session, actor, now) as audit:
         pause = _ensure_and_lock_pause(session, name)
         before = _pause_to_audit_values(pause, now=now)
         if until is not None and pause.is_active(now=until):
-            audit.note("pause", target, before, before, ActionResult.REFUSED)
+            audit.add_entry("pause", target, before, before, ActionResult.REFUSED)
             return False
         row = {"name": name, "until": until, "who": actor.name, "reason": actor.reason, "now": now}
         session.executor.execute(_START_PAUSE, row)
-        audit.note("pause", target, before, _pause_to_audit_values(Pause(name, until), now=now))
+        audit.add_entry(
+            "pause", target, before, _pause_to_audit_values(JobTypePauseRow(name, until), now=now)
+        )
     return True
 
 
@@ -55,25 +57,27 @@ def resume_job_type(session: Session, name: str, *, actor: Actor, now: datetime)
     Audited.
     """
     target = ("job_type", name)
-    with audited(session, actor, now) as audit:
+    with audited_transaction(session, actor, now) as audit:
         pause = _ensure_and_lock_pause(session, name)
         before = _pause_to_audit_values(pause, now=now)
         if not pause.is_active(now=now):
-            audit.note("resume", target, before, before, ActionResult.REFUSED)
+            audit.add_entry("resume", target, before, before, ActionResult.REFUSED)
             return False
         session.executor.execute(_END_PAUSE, {"name": name, "now": now})
         # Pumps restore the other jobs. An autoscaler starts no pump unless some jobs are due.
-        restore(session, name, now=now)
-        audit.note("resume", target, before, _pause_to_audit_values(Pause(name, now), now=now))
+        restore_parked_jobs(session, name, now=now)
+        audit.add_entry(
+            "resume", target, before, _pause_to_audit_values(JobTypePauseRow(name, now), now=now)
+        )
     return True
 
 
-def _ensure_and_lock_pause(session: Session, name: str) -> Pause:
+def _ensure_and_lock_pause(session: Session, name: str) -> JobTypePauseRow:
     session.executor.execute(_ENSURE_PAUSE_ROW, {"name": name, "never": _DISTANT_PAST})
     return lock_pause(session, name)
 
 
-def _pause_to_audit_values(pause: Pause, *, now: datetime) -> dict[str, object]:
+def _pause_to_audit_values(pause: JobTypePauseRow, *, now: datetime) -> dict[str, object]:
     is_paused = pause.is_active(now=now)
     until = pause.paused_until if is_paused else None
     return {"paused": is_paused, "until": until and until.isoformat()}

@@ -6,17 +6,17 @@ from typing import Final, NamedTuple, Unpack
 from backwave_django.core.actions import Actor
 from backwave_django.core.limits.keys import (
     UNLIMITED,
-    Cap,
-    CapChange,
-    cap_view,
-    changed_cap,
-    queue_of,
-    source_of,
+    LimitChange,
+    LimitSpec,
+    apply_limit_change,
+    limit_source_for_key,
+    limit_to_audit_values,
+    parse_queue_key,
 )
-from backwave_django.core.limits.rates import stored_rate
+from backwave_django.core.limits.rates import parse_stored_rate
 from backwave_django.core.limits.windows import Window
-from backwave_django.store.operators.audit import audited
-from backwave_django.store.operators.queues import ADD_QUEUE
+from backwave_django.store.operators.audit import audited_transaction
+from backwave_django.store.operators.queues import ENSURE_QUEUE_ROW
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -58,37 +58,42 @@ _DELETE_HOLD: Final = Statement("DELETE FROM {hold} WHERE {name:key} = %(key)s")
 
 
 def set_limit(
-    session: Session, key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChange]
+    session: Session, key: str, *, actor: Actor, now: datetime, **change: Unpack[LimitChange]
 ) -> None:
     """Limit a queue, a limit key or a pattern; see ``Store.set_limit``."""
-    row = {"key": key, "source": source_of(key)}
-    with audited(session, actor, now) as audit:
+    row = {"key": key, "source": limit_source_for_key(key)}
+    with audited_transaction(session, actor, now) as audit:
         session.executor.execute(_ENSURE_LIMIT_ROW, row)
         stored = session.executor.fetch(_LOCK_LIMIT, row)
-        before = Cap(stored[0][0], stored_rate(stored[0][1])) if stored else UNLIMITED
-        after = changed_cap(before, change)
+        before = LimitSpec(stored[0][0], parse_stored_rate(stored[0][1])) if stored else UNLIMITED
+        after = apply_limit_change(before, change)
         if after == UNLIMITED:
             session.executor.execute(_DELETE_LIMIT, row)
         else:
-            session.executor.execute(_UPSERT_LIMIT, {**row, **cap_view(after)})
-        audit.note("set_limit", audit_target(key), cap_view(before), cap_view(after))
+            session.executor.execute(_UPSERT_LIMIT, {**row, **limit_to_audit_values(after)})
+        audit.add_entry(
+            "set_limit",
+            audit_target(key),
+            limit_to_audit_values(before),
+            limit_to_audit_values(after),
+        )
 
 
 def lift_hold(session: Session, key: str, *, actor: Actor, now: datetime) -> bool:
     """End the hold on a limit key, and return whether there was one; see ``Store.lift_hold``."""
-    with audited(session, actor, now) as audit:
+    with audited_transaction(session, actor, now) as audit:
         holds = session.executor.fetch(_LOCK_HOLD, {"key": key})
         if not holds or holds[0].until <= now:
             return False
         session.executor.execute(_DELETE_HOLD, {"key": key})
         before = {"held_until": holds[0].until.isoformat()}
-        audit.note("lift_hold", audit_target(key), before, {"held_until": None})
+        audit.add_entry("lift_hold", audit_target(key), before, {"held_until": None})
     return True
 
 
 def audit_target(key: str) -> tuple[str, str]:
     """Return the kind and name under which the audit log lists a limit's key."""
-    queue = queue_of(key)
+    queue = parse_queue_key(key)
     return ("limit_key", key) if queue is None else ("queue", queue)
 
 
@@ -97,8 +102,8 @@ def set_window(
 ) -> None:
     """Set the times at which a queue is served; see ``Store.set_window``."""
     normalized = None if window is None else str(Window.parse(window))
-    with audited(session, actor, now) as audit:
-        session.executor.execute(ADD_QUEUE, {"queue": queue})
+    with audited_transaction(session, actor, now) as audit:
+        session.executor.execute(ENSURE_QUEUE_ROW, {"queue": queue})
         ((before,),) = session.executor.fetch(_LOCK_QUEUE_WINDOW, {"queue": queue})
         session.executor.execute(_UPDATE_QUEUE_WINDOW, {"queue": queue, "window": normalized})
-        audit.note("set_window", ("queue", queue), {"window": before}, {"window": normalized})
+        audit.add_entry("set_window", ("queue", queue), {"window": before}, {"window": normalized})

@@ -5,13 +5,13 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.actions import ActionResult, Actor
-from backwave_django.core.durations import stored_duration
-from backwave_django.core.lifecycle.leases import is_running
-from backwave_django.store.operators.audit import audited
+from backwave_django.core.durations import clamp_seconds_to_duration
+from backwave_django.core.lifecycle.leases import is_pump_running
+from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
-ADD_QUEUE: Final = Statement(
+ENSURE_QUEUE_ROW: Final = Statement(
     "INSERT INTO {queue} (name, paused) VALUES (%(queue)s, {false}) {or_nothing:name}"
 )
 
@@ -20,7 +20,7 @@ class _QueuePauseRow(NamedTuple):
     paused: bool
     paused_until: datetime | None
 
-    def view(self) -> dict[str, object]:
+    def to_audit_values(self) -> dict[str, object]:
         return {"paused": self.paused, "until": self.paused_until and self.paused_until.isoformat()}
 
 
@@ -65,25 +65,39 @@ def pause(
     session: Session, queue: str, *, until: datetime | None, actor: Actor, now: datetime
 ) -> None:
     """Stop claims from ``queue``; see ``Store.pause``."""
-    with audited(session, actor, now) as audit:
+    with audited_transaction(session, actor, now) as audit:
         before = _lock_queue(session, queue)
         end = before.paused_until
         if before.paused and until is not None and (end is None or end > until):
-            audit.note(
-                "pause", ("queue", queue), before.view(), before.view(), ActionResult.REFUSED
+            audit.add_entry(
+                "pause",
+                ("queue", queue),
+                before.to_audit_values(),
+                before.to_audit_values(),
+                ActionResult.REFUSED,
             )
         else:
             row = {"queue": queue, "until": until, "who": actor.name, "reason": actor.reason}
             session.executor.execute(_PAUSE_QUEUE, row | {"now": now})
-            audit.note("pause", ("queue", queue), before.view(), _lock_queue(session, queue).view())
+            audit.add_entry(
+                "pause",
+                ("queue", queue),
+                before.to_audit_values(),
+                _lock_queue(session, queue).to_audit_values(),
+            )
 
 
 def resume(session: Session, queue: str, *, actor: Actor, now: datetime) -> None:
     """Let ``queue`` be claimed again; see ``Store.resume``."""
-    with audited(session, actor, now) as audit:
+    with audited_transaction(session, actor, now) as audit:
         before = _lock_queue(session, queue)
         session.executor.execute(_RESUME_QUEUE, {"queue": queue})
-        audit.note("resume", ("queue", queue), before.view(), _lock_queue(session, queue).view())
+        audit.add_entry(
+            "resume",
+            ("queue", queue),
+            before.to_audit_values(),
+            _lock_queue(session, queue).to_audit_values(),
+        )
 
 
 def _lock_queue(session: Session, queue: str) -> _QueuePauseRow:
@@ -91,19 +105,19 @@ def _lock_queue(session: Session, queue: str) -> _QueuePauseRow:
 
     This creates its row if needed, and locks it.
     """
-    session.executor.execute(ADD_QUEUE, {"queue": queue})
+    session.executor.execute(ENSURE_QUEUE_ROW, {"queue": queue})
     return session.executor.fetch(_LOCK_QUEUE, {"queue": queue})[0]
 
 
 def request_drain(session: Session, pump_id: UUID, *, actor: Actor, now: datetime) -> bool:
     """Ask a pump to shut down gracefully. Return false if it is not running."""
-    with audited(session, actor, now) as audit:
+    with audited_transaction(session, actor, now) as audit:
         running = [
             pump
             for pump in session.executor.fetch(_LOCK_PUMP, {"pump": pump_id})
-            if is_running(
+            if is_pump_running(
                 seen_at=pump.seen_at,
-                lease_duration=stored_duration(pump.lease_seconds),
+                lease_duration=clamp_seconds_to_duration(pump.lease_seconds),
                 stopped_at=pump.stopped_at,
                 now=now,
             )
@@ -112,7 +126,7 @@ def request_drain(session: Session, pump_id: UUID, *, actor: Actor, now: datetim
         for pump in running:
             session.executor.execute(_SET_DRAIN_REQUESTED, {"pump": pump_id})
             before = {"drain_requested": pump.drain_requested}
-            audit.note("drain", target, before, {"drain_requested": True})
+            audit.add_entry("drain", target, before, {"drain_requested": True})
         if not running:
-            audit.note("drain", target, {}, {}, ActionResult.GONE)
+            audit.add_entry("drain", target, {}, {}, ActionResult.GONE)
     return bool(running)

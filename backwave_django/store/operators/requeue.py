@@ -9,33 +9,41 @@ from uuid import UUID
 from msgspec import Struct, field
 
 from backwave_django.core.actions import KEY_SUCCEEDED, OUTDATED, ActionAnswer, ActionResult, Actor
-from backwave_django.core.lifecycle.checkpoints import describe_start
+from backwave_django.core.lifecycle.checkpoints import requeue_start_audit_fields
 from backwave_django.core.lifecycle.dependencies import (
-    due_after_release,
-    initial_state_of,
-    is_dead,
-    is_over,
-    parents_first,
+    due_at_after_parents_end,
+    has_parent_ended,
+    initial_state_from_parents,
+    is_dependency_failed,
+    sort_parents_first,
 )
-from backwave_django.core.lifecycle.states import REQUEUEABLE, JobState
-from backwave_django.core.lifecycle.workflows import TRIAL_TYPE, Edge, requeued_parent
-from backwave_django.store.enqueue.dependencies import read_states
-from backwave_django.store.hints import announce
-from backwave_django.store.operators.audit import Audit, audited
+from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, JobState
+from backwave_django.core.lifecycle.workflows import (
+    REQUEUE_REST_JOB_TYPE,
+    Edge,
+    find_requeued_parent,
+)
+from backwave_django.store.enqueue.dependencies import read_job_states
+from backwave_django.store.hints import announce_due_jobs
+from backwave_django.store.operators.audit import AuditLogBuffer, audited_transaction
 from backwave_django.store.operators.jobs import (
-    Locked,
-    answer_not_found,
-    answer_refused,
-    answers_to,
+    LockedJob,
+    job_gone_result,
     lock_jobs,
+    order_results_by_job,
+    refusal_for_state,
 )
-from backwave_django.store.operators.steps import check_step, forget_all, forget_from
+from backwave_django.store.operators.steps import (
+    delete_all_checkpoints,
+    delete_checkpoints_from_step,
+    find_requeue_from_step_error,
+)
 from backwave_django.store.repeats import find_repeats
 from backwave_django.store.sql.executor import Executor
-from backwave_django.store.sql.faults import is_duplicate
+from backwave_django.store.sql.faults import is_unique_violation
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Id, Statement
-from backwave_django.store.sql.steps import reachable
+from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.steps import find_reachable_jobs
 
 _PARENT_EDGES_SQL: Final = """
 SELECT parent_id AS parent, child_id AS child, mode FROM {dependency} WHERE child_id {any:jobs}
@@ -58,7 +66,7 @@ WITH RECURSIVE below (id) AS (
 SELECT id FROM below ORDER BY id
 """
 _SELECT_UNSUCCESSFUL_JOBS: Final = Statement(
-    "SELECT j.id FROM {job} j WHERE j.id {any:jobs} AND j.cause <> 'succeeded'", Id
+    "SELECT j.id FROM {job} j WHERE j.id {any:jobs} AND j.cause <> 'succeeded'", IdRow
 )
 _SELECT_CANCELLED_CHILDREN: Final = Statement(
     """
@@ -66,35 +74,38 @@ SELECT c.id FROM {dependency} d {join_in_order} {job} c{index:PRIMARY} ON c.id =
 WHERE d.parent_id {any:jobs} AND d.mode = 'on_success'
   AND c.state = 'cancelled' AND c.cause = 'parent' AND c.wire_name <> %(trial)s
 """,
-    Id,
+    IdRow,
 )
 
 
 def _find_cancelled_descendants_in_steps(
     executor: Executor, parameters: Mapping[str, Any]
-) -> list[Id]:
+) -> list[IdRow]:
     failed = {row.id for row in executor.fetch(_SELECT_UNSUCCESSFUL_JOBS, parameters)}
     return list(
         map(
-            Id,
-            sorted(failed | reachable(executor, _SELECT_CANCELLED_CHILDREN, failed, **parameters)),
+            IdRow,
+            sorted(
+                failed
+                | find_reachable_jobs(executor, _SELECT_CANCELLED_CHILDREN, failed, **parameters)
+            ),
         )
     )
 
 
-CANCELLED_BELOW: Final = Statement(
+SELECT_CANCELLED_DESCENDANTS: Final = Statement(
     _CANCELLED_DESCENDANTS_SQL.replace(
         "EDGES",
         "LATERAL (SELECT e.child_id, e.mode FROM {dependency} e"
         " WHERE e.parent_id = b.id OFFSET 0) d",
     ),
-    Id,
+    IdRow,
     without_lateral=_CANCELLED_DESCENDANTS_SQL.replace(
         "EDGES", "{dependency} d ON d.parent_id = b.id"
     ),
     stepwise=_find_cancelled_descendants_in_steps,
 )
-_SELECT_KEY_HOLDER: Final = Statement("SELECT id FROM {job} WHERE unique_live = %(key)s", Id)
+_SELECT_KEY_HOLDER: Final = Statement("SELECT id FROM {job} WHERE unique_live = %(key)s", IdRow)
 _REQUEUE_JOB: Final = Statement(
     """
 UPDATE {job} SET state = %(state)s, spent = 0, lost = 0, crashed = 0, due_at = %(due)s,
@@ -125,7 +136,7 @@ class Requeuer(Struct):
 
     session: Session
     now: datetime
-    jobs: dict[UUID, Locked]
+    jobs: dict[UUID, LockedJob]
     edges: dict[UUID, list[Edge]]
     states: dict[UUID, JobState]
     #: The jobs that may run although their unique key has succeeded since. ``None``: all.
@@ -144,15 +155,17 @@ class Requeuer(Struct):
         Return the result, and a message for the operator.
         """
         job = self.jobs[job_id]
-        if self.states[job_id] not in REQUEUEABLE:
-            return answer_refused(self.states[job_id], "requeued")
+        if self.states[job_id] not in REQUEUEABLE_STATES:
+            return refusal_for_state(self.states[job_id], "requeued")
         edges = self.edges.get(job_id, [])
-        failed = [e.parent for e in edges if is_dead(e.mode, self.states.get(e.parent))]
+        failed = [
+            e.parent for e in edges if is_dependency_failed(e.mode, self.states.get(e.parent))
+        ]
         if failed:
             names = ", ".join(sorted(map(str, failed)))
             return ActionResult.REFUSED, f"requeue its parent first: {names}"
         # The holder is read first, because it may succeed at any moment.
-        holder: UUID | str | None = self.holder(job)
+        holder: UUID | str | None = self.find_key_holder(job)
         should_check_repeats = job.unique_key and not holder and self.may_repeat is not None
         repeats = should_check_repeats and find_repeats(self.session, [job_id])
         if repeats and job_id not in (self.may_repeat or ()):
@@ -163,26 +176,30 @@ class Requeuer(Struct):
             return ActionResult.CONFLICT, f"job {holder} holds its unique key"
         return ActionResult.DONE, KEY_SUCCEEDED if repeats else ""
 
-    def holder(self, job: Locked) -> UUID | None:
+    def find_key_holder(self, job: LockedJob) -> UUID | None:
         """Return the unfinished job that holds the job's unique key, if there is one."""
         if job.unique_key is None:
             return None
-        self.session.database.lock_keys(self.session.executor, {job.unique_key} - self._locked_keys)
+        self.session.database.lock_unique_keys(
+            self.session.executor, {job.unique_key} - self._locked_keys
+        )
         self._locked_keys.add(job.unique_key)
         rows = self.session.executor.fetch(_SELECT_KEY_HOLDER, {"key": job.unique_key})
         return rows[0].id if rows else None
 
-    def reschedule(self, job: Locked, *, keeps_due: bool) -> UUID | str | None:
+    def reschedule(self, job: LockedJob, *, keeps_due: bool) -> UUID | str | None:
         """Requeue a job in any state, and return ``None``.
 
         If another job holds its unique key, return that holder instead.
         """
-        if holder := self.holder(job):
+        if holder := self.find_key_holder(job):
             return holder
         edges = self.edges.get(job.id, [])
-        initial = initial_state_of((edge.mode, self.states.get(edge.parent)) for edge in edges)
+        initial = initial_state_from_parents(
+            (edge.mode, self.states.get(edge.parent)) for edge in edges
+        )
         executor = self.session.executor
-        due = due_after_release(job.due_at, now=self.now) if keeps_due else self.now
+        due = due_at_after_parents_end(job.due_at, now=self.now) if keeps_due else self.now
         row = {"job": job.id, "state": initial.state.value, "pending": initial.pending, "due": due}
         if job.unique_key is None:
             self._pending_job_rows.append(row)
@@ -191,11 +208,15 @@ class Requeuer(Struct):
                 with executor.transaction():
                     executor.execute(_REQUEUE_JOB, row)
             except Exception as error:
-                if not is_duplicate(error):
+                if not is_unique_violation(error):
                     raise
-                return self.holder(job) or "that has just ended"
+                return self.find_key_holder(job) or "that has just ended"
         self._pending_edge_rows += [
-            {"parent": e.parent, "child": job.id, "over": is_over(self.states.get(e.parent))}
+            {
+                "parent": e.parent,
+                "child": job.id,
+                "over": has_parent_ended(self.states.get(e.parent)),
+            }
             for e in edges
         ]
         self.states[job.id] = initial.state
@@ -223,12 +244,14 @@ def requeue(
     now: datetime,
 ) -> tuple[ActionAnswer, ...]:
     """Requeue ended jobs that did not succeed; see ``Store.requeue``."""
-    with audited(session, actor, now) as audit:
+    with audited_transaction(session, actor, now) as audit:
         ids, edges, jobs = _lock_with_dependents(session, job_ids)
         requeuer = Requeuer(session, now, jobs, edges, {job.id: job.state for job in jobs.values()})
         requeuer.may_repeat, requeuer.outdated = may_repeat, outdated
-        audit_fields = describe_start(from_beginning=from_beginning, from_step=from_step)
-        order = _order_parents_first(in_key_order(ids, jobs), edges)
+        audit_fields = requeue_start_audit_fields(
+            from_beginning=from_beginning, from_step=from_step
+        )
+        order = _order_parents_first(sort_by_unique_key(ids, jobs), edges)
         results = _requeue_in_order(
             requeuer, order, named=set(job_ids), audit=audit, audit_fields=audit_fields
         )
@@ -237,15 +260,15 @@ def requeue(
             job_id for job_id, result in results.items() if result.result is ActionResult.DONE
         ]
         if from_beginning:
-            forget_all(session, requeued)
+            delete_all_checkpoints(session, requeued)
         elif from_step is not None:
             for job_id in requeued:
-                forget_from(session, job_id, from_step)
+                delete_checkpoints_from_step(session, job_id, from_step)
         due = (
             jobs[job_id] for job_id, result in results.items() if result.state is JobState.SCHEDULED
         )
-        announce(session, [(job.queue, -job.priority) for job in due])
-    return answers_to(job_ids, results)
+        announce_due_jobs(session, [(job.queue, -job.priority) for job in due])
+    return order_results_by_job(job_ids, results)
 
 
 def count_dependents(session: Session, job_ids: Sequence[UUID]) -> int:
@@ -256,18 +279,18 @@ def count_dependents(session: Session, job_ids: Sequence[UUID]) -> int:
     requested, ids = set(job_ids), _add_cancelled_descendants(session, job_ids)
     if len(ids) == len(requested):
         return 0
-    edges = edges_into(session, ids)
-    states = read_states(session, _add_parent_ids(ids, edges))
+    edges = read_parent_edges(session, ids)
+    states = read_job_states(session, _add_parent_ids(ids, edges))
     requeued: set[UUID] = set()
     for job_id in _order_parents_first(ids, edges):
         parent_edges = edges.get(job_id, [])
         if job_id in requested:
             has_failed_parent = any(
-                is_dead(edge.mode, states.get(edge.parent)) for edge in parent_edges
+                is_dependency_failed(edge.mode, states.get(edge.parent)) for edge in parent_edges
             )
-            is_requeued = states.get(job_id) in REQUEUEABLE and not has_failed_parent
+            is_requeued = states.get(job_id) in REQUEUEABLE_STATES and not has_failed_parent
         else:
-            is_requeued = requeued_parent(parent_edges, states, requeued=requeued) is not None
+            is_requeued = find_requeued_parent(parent_edges, states, requeued=requeued) is not None
         if is_requeued:
             requeued.add(job_id)
             states[job_id] = JobState.AWAITING
@@ -276,7 +299,9 @@ def count_dependents(session: Session, job_ids: Sequence[UUID]) -> int:
 
 def _add_cancelled_descendants(session: Session, job_ids: Sequence[UUID]) -> list[UUID]:
     """Return the jobs, then all their descendants that were cancelled because of a parent."""
-    rows = session.executor.fetch(CANCELLED_BELOW, {"jobs": list(job_ids), "trial": TRIAL_TYPE})
+    rows = session.executor.fetch(
+        SELECT_CANCELLED_DESCENDANTS, {"jobs": list(job_ids), "trial": REQUEUE_REST_JOB_TYPE}
+    )
     return list(dict.fromkeys([*job_ids, *(row.id for row in rows)]))
 
 
@@ -288,19 +313,19 @@ def _order_parents_first(ids: Sequence[UUID], edges: Mapping[UUID, list[Edge]]) 
     parents = {
         child: [edge.parent for edge in parent_edges] for child, parent_edges in edges.items()
     }
-    return parents_first(ids, parents=parents)
+    return sort_parents_first(ids, parents=parents)
 
 
 def _lock_with_dependents(
     session: Session, job_ids: Sequence[UUID]
-) -> tuple[list[UUID], dict[UUID, list[Edge]], dict[UUID, Locked]]:
+) -> tuple[list[UUID], dict[UUID, list[Edge]], dict[UUID, LockedJob]]:
     """Lock jobs and their cancelled dependents.
 
     Return their IDs, dependencies and rows.
     """
     ids = _add_cancelled_descendants(session, job_ids)
     while True:
-        edges = edges_into(session, ids)
+        edges = read_parent_edges(session, ids)
         # Parents too: one that ends during this read would leave the job waiting forever.
         jobs = lock_jobs(session, _add_parent_ids(ids, edges))
         # A job that failed while we waited for its lock has cancelled more dependents.
@@ -314,7 +339,7 @@ def _requeue_in_order(
     order: Sequence[UUID],
     *,
     named: set[UUID],
-    audit: Audit,
+    audit: AuditLogBuffer,
     audit_fields: Mapping[str, object],
 ) -> dict[UUID, ActionAnswer]:
     """Requeue jobs in ``order``.
@@ -330,7 +355,7 @@ def _requeue_in_order(
         if job_id in named:
             root = job_id
             result = results[job_id] = _requeue_and_audit(requeuer, job_id, audit, audit_fields)
-        elif parent := requeued_parent(edges, requeuer.states, requeued=roots):
+        elif parent := find_requeued_parent(edges, requeuer.states, requeued=roots):
             root = roots[parent]
             result = _requeue_and_audit(requeuer, job_id, audit, {}, root=root)
             dependents[root].append(result)
@@ -344,12 +369,12 @@ def _requeue_in_order(
     }
 
 
-def in_key_order(job_ids: Sequence[UUID], jobs: Mapping[UUID, Locked]) -> list[UUID]:
+def sort_by_unique_key(job_ids: Sequence[UUID], jobs: Mapping[UUID, LockedJob]) -> list[UUID]:
     """Sort jobs by unique key, because taking keys in any other order could deadlock."""
     return sorted(job_ids, key=lambda job_id: (job_id in jobs and jobs[job_id].unique_key) or "")
 
 
-def edges_into(
+def read_parent_edges(
     session: Session, job_ids: Sequence[UUID], *, declared: bool = False
 ) -> dict[UUID, list[Edge]]:
     """Return each job's dependencies on its parents, oldest first. Omit jobs without parents.
@@ -366,18 +391,20 @@ def edges_into(
 def _requeue_and_audit(
     requeuer: Requeuer,
     job_id: UUID,
-    audit: Audit,
+    audit: AuditLogBuffer,
     audit_fields: Mapping[str, object],
     *,
     root: UUID | None = None,
 ) -> ActionAnswer:
     target = ("job", str(job_id))
     if job_id not in requeuer.jobs:
-        audit.note("requeue", target, {}, {}, ActionResult.GONE)
-        return answer_not_found(job_id)
+        audit.add_entry("requeue", target, {}, {}, ActionResult.GONE)
+        return job_gone_result(job_id)
     before = {"state": str(requeuer.states[job_id])}
     step = audit_fields.get("from_step")
-    if isinstance(step, str) and (refusal := check_step(requeuer.session, job_id, step)):
+    if isinstance(step, str) and (
+        refusal := find_requeue_from_step_error(requeuer.session, job_id, step)
+    ):
         result, detail = ActionResult.REFUSED, refusal
     else:
         result, detail = requeuer.requeue(job_id, keeps_due=root is not None)
@@ -385,5 +412,5 @@ def _requeue_and_audit(
     after = {"state": str(state), **(audit_fields if result is ActionResult.DONE else {})}
     if root is not None:
         after["with"] = str(root)
-    audit.note("requeue", target, before, after, result)
+    audit.add_entry("requeue", target, before, after, result)
     return ActionAnswer(job_id=job_id, result=result, state=state, detail=detail)

@@ -10,31 +10,31 @@ from msgspec.structs import replace
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
 from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.core.lifecycle.checkpoints import (
-    POSITION,
+    POSITION_CHECKPOINT,
     Checkpoint,
     Wait,
     WaitKind,
-    choose_wait,
-    encode_end,
+    check_can_requeue_from_step,
+    checkpoint_names_for_step,
+    checkpoints_to_delete_from_step,
+    choose_wait_to_end,
+    decode_wait_deadline,
+    encode_wait_deadline,
     encode_waits,
     event_key,
-    forgotten_from,
-    keys_of_step,
-    read_end,
-    why_not_from_step,
 )
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store.checkpoints import read_checkpoints, read_waits
-from backwave_django.store.hints import announce
-from backwave_django.store.operators.audit import audited
+from backwave_django.store.hints import announce_due_jobs
+from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.operators.jobs import (
-    MAKE_DUE,
-    Locked,
-    answer_not_found,
-    answer_refused,
+    UPDATE_DUE_TIME,
+    LockedJob,
+    job_gone_result,
     lock_jobs,
+    refusal_for_state,
 )
-from backwave_django.store.sql.faults import database_errors, is_duplicate
+from backwave_django.store.sql.faults import database_errors, is_unique_violation
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import delete_where
@@ -55,7 +55,7 @@ _DELETE_CHECKPOINTS_FROM_STEP: Final = delete_where(
 )
 
 
-def save_late(
+def save_checkpoints_after_lease(
     session: Session, job_id: UUID, values: Sequence[Checkpoint], *, run: int, now: datetime
 ) -> bool:
     """Save checkpoints after a lease has ended, and return whether that was still allowed."""
@@ -80,39 +80,41 @@ def send_event(
     session: Session, job_id: UUID, name: str, value: str, *, actor: Actor | None, now: datetime
 ) -> ActionAnswer:
     """Save an event, and wake the job that waits for it; see ``Store.send_event``."""
-    with audited(session, actor, now) as audit:
+    with audited_transaction(session, actor, now) as audit:
         if session.database.take_write_lock is not None:
             session.executor.execute(session.database.take_write_lock, {})
         # A report of the job comes either before this lock, or after our commit.
         job = lock_jobs(session, [job_id]).get(job_id)
         if job is None:
-            action_result = answer_not_found(job_id)
+            action_result = job_gone_result(job_id)
         else:
             result, detail = _save_event_and_wake_job(session, job, name, value, now=now)
             action_result = ActionAnswer(
                 job_id=job_id, result=result, state=job.state, detail=detail
             )
-        audit.note("send_event", ("job", str(job_id)), {}, {"event": name}, action_result.result)
+        audit.add_entry(
+            "send_event", ("job", str(job_id)), {}, {"event": name}, action_result.result
+        )
     return action_result
 
 
 def _save_event_and_wake_job(
-    session: Session, job: Locked, name: str, value: str, *, now: datetime
+    session: Session, job: LockedJob, name: str, value: str, *, now: datetime
 ) -> tuple[ActionResult, str]:
     if job.state is JobState.SUCCEEDED:
-        return answer_refused(job.state, "sent an event")
+        return refusal_for_state(job.state, "sent an event")
     conflict = ActionResult.CONFLICT, "the event was sent before, or the wait has timed out"
     key = event_key(name)
     for row in read_checkpoints(session, job_id=job.id, names=[key, WaitKind.EVENT.key(name)]):
         # The time decides, because the job may be unable to run and save its timeout.
-        if row.name == key or ((until := read_end(row.value)) and until <= now):
+        if row.name == key or ((until := decode_wait_deadline(row.value)) and until <= now):
             return conflict
     try:  # The timeout is saved without the job's lock, so the unique index decides.
         with session.executor.transaction():
             event = {"job": job.id, "name": key, "value": value, "now": now}
             session.executor.execute(_INSERT_CHECKPOINT, event | {"version": 1, "run": 0})
     except database_errors() as error:
-        if not is_duplicate(error):
+        if not is_unique_violation(error):
             raise
         return conflict
     if any(
@@ -127,13 +129,13 @@ def end_wait(
     session: Session, job_id: UUID, name: str | None, *, actor: Actor, now: datetime
 ) -> ActionAnswer:
     """End a job's sleep now, or make its wait for an event time out; see ``Store.end_wait``."""
-    with audited(session, actor, now) as audit:
+    with audited_transaction(session, actor, now) as audit:
         job, after = lock_jobs(session, [job_id]).get(job_id), {}
         if job is None:
-            action_result = answer_not_found(job_id)
+            action_result = job_gone_result(job_id)
         else:
             waits = _read_current_waits(session, job)
-            result, detail, wait = ActionResult.DONE, "", choose_wait(waits, name)
+            result, detail, wait = ActionResult.DONE, "", choose_wait_to_end(waits, name)
             if isinstance(wait, str):
                 result, detail = ActionResult.REFUSED, wait
             elif _is_wait_over(session, job, wait, now=now):
@@ -144,11 +146,11 @@ def end_wait(
             action_result = ActionAnswer(
                 job_id=job_id, result=result, state=job.state, detail=detail
             )
-        audit.note("end_wait", ("job", str(job_id)), {}, after, action_result.result)
+        audit.add_entry("end_wait", ("job", str(job_id)), {}, after, action_result.result)
     return action_result
 
 
-def _is_wait_over(session: Session, job: Locked, wait: Wait, *, now: datetime) -> bool:
+def _is_wait_over(session: Session, job: LockedJob, wait: Wait, *, now: datetime) -> bool:
     if wait.until is not None and wait.until <= now:
         return True
     is_event = wait.kind is WaitKind.EVENT
@@ -156,41 +158,43 @@ def _is_wait_over(session: Session, job: Locked, wait: Wait, *, now: datetime) -
 
 
 def _expire_wait_and_wake_job(
-    session: Session, job: Locked, waits: Sequence[Wait], wait: Wait, *, now: datetime
+    session: Session, job: LockedJob, waits: Sequence[Wait], wait: Wait, *, now: datetime
 ) -> None:
     values = encode_waits(
         [replace(other, until=now) if other == wait else other for other in waits]
     )
-    values[wait.kind.key(wait.name)] = encode_end(now)
+    values[wait.kind.key(wait.name)] = encode_wait_deadline(now)
     rows = [{"job": job.id, "name": name, "value": value} for name, value in values.items()]
     session.executor.execute_many(_UPDATE_CHECKPOINT_VALUE, rows)
     _make_job_due(session, job, now=now)
 
 
-def _read_current_waits(session: Session, job: Locked) -> Sequence[Wait]:
+def _read_current_waits(session: Session, job: LockedJob) -> Sequence[Wait]:
     return read_waits(session, [job.id]).get(job.id, ()) if job.state is JobState.SCHEDULED else ()
 
 
-def _make_job_due(session: Session, job: Locked, *, now: datetime) -> None:
-    session.executor.execute(MAKE_DUE, {"job": job.id, "due": min(job.due_at, now)})
-    announce(session, [(job.queue, -job.priority)])
+def _make_job_due(session: Session, job: LockedJob, *, now: datetime) -> None:
+    session.executor.execute(UPDATE_DUE_TIME, {"job": job.id, "due": min(job.due_at, now)})
+    announce_due_jobs(session, [(job.queue, -job.priority)])
 
 
-def check_step(session: Session, job_id: UUID, name: str) -> str | None:
+def find_requeue_from_step_error(session: Session, job_id: UUID, name: str) -> str | None:
     """Return why a job cannot be requeued from a step, or ``None``."""
-    rows = read_checkpoints(session, job_id=job_id, names=[POSITION, *keys_of_step(name)])
-    return why_not_from_step(name, rows)
+    rows = read_checkpoints(
+        session, job_id=job_id, names=[POSITION_CHECKPOINT, *checkpoint_names_for_step(name)]
+    )
+    return check_can_requeue_from_step(name, rows)
 
 
-def forget_from(session: Session, job_id: UUID, name: str) -> None:
+def delete_checkpoints_from_step(session: Session, job_id: UUID, name: str) -> None:
     """Delete the checkpoint of a job's step, and the checkpoints saved after it."""
-    first, names = forgotten_from(name, read_checkpoints(session, job_id=job_id))
+    first, names = checkpoints_to_delete_from_step(name, read_checkpoints(session, job_id=job_id))
     session.executor.execute(
         _DELETE_CHECKPOINTS_FROM_STEP, {"job": job_id, "first": first, "names": names}
     )
 
 
-def forget_all(session: Session, job_ids: Sequence[UUID]) -> None:
+def delete_all_checkpoints(session: Session, job_ids: Sequence[UUID]) -> None:
     """Delete the checkpoints that these jobs have saved. Their events stay."""
     if job_ids:
         session.executor.execute(_DELETE_ALL_CHECKPOINTS, {"jobs": list(job_ids)})

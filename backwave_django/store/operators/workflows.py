@@ -11,30 +11,35 @@ from uuid import UUID
 from msgspec import Struct
 
 from backwave_django.core.actions import ActionResult, Actor, WorkflowAnswer
-from backwave_django.core.lifecycle.dependencies import parents_first
-from backwave_django.core.lifecycle.job import Enqueued, IfDuplicate, NewJob
-from backwave_django.core.lifecycle.states import CANCELLABLE, TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.dependencies import sort_parents_first
+from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, NewJob
+from backwave_django.core.lifecycle.states import (
+    CANCELLABLE_STATES,
+    TERMINAL_JOB_STATES,
+    Cause,
+    JobState,
+)
 from backwave_django.core.lifecycle.workflows import (
     NOTHING_TO_CANCEL,
     NOTHING_TO_RETRY,
-    STILL_ALIVE,
+    WORKFLOW_NOT_ENDED,
     Edge,
     NewWorkflow,
     RetryScope,
-    Standing,
-    key_is_held,
-    partly_purged,
-    shared_key,
-    tally,
-    to_retry,
-    to_start_over,
+    StateAndCause,
+    count_by_state,
+    find_duplicate_unique_key,
+    partly_purged_message,
+    select_jobs_losing_checkpoints,
+    select_jobs_to_retry,
+    unique_key_conflict_message,
 )
 from backwave_django.store.enqueue.enqueue import enqueue
-from backwave_django.store.hints import announce, announce_cancel
-from backwave_django.store.operators.audit import audited
-from backwave_django.store.operators.jobs import cancel_each, lock_jobs
-from backwave_django.store.operators.requeue import Requeuer, edges_into, in_key_order
-from backwave_django.store.operators.steps import forget_all
+from backwave_django.store.hints import announce_cancel, announce_due_jobs
+from backwave_django.store.operators.audit import audited_transaction
+from backwave_django.store.operators.jobs import cancel_or_request_cancel, lock_jobs
+from backwave_django.store.operators.requeue import Requeuer, read_parent_edges, sort_by_unique_key
+from backwave_django.store.operators.steps import delete_all_checkpoints
 from backwave_django.store.repeats import find_repeats
 from backwave_django.store.report.dependents import settle_dependents
 from backwave_django.store.sql.session import Session
@@ -115,7 +120,7 @@ _SELECT_INHERITED_EDGES: Final = Statement(
 
 def start_workflow(
     session: Session, workflow: NewWorkflow, jobs: Sequence[NewJob]
-) -> tuple[Enqueued, ...]:
+) -> tuple[EnqueueResult, ...]:
     """Insert a workflow with its jobs; see ``Store.start_workflow``."""
     with session.executor.transaction():
         results = enqueue(session, jobs) if jobs else ()
@@ -191,15 +196,15 @@ class _WorkflowAction(Struct):
         self, name: str, act: Callable[[_WorkflowAction], WorkflowAnswer], **audit_fields: object
     ) -> WorkflowAnswer:
         """Call ``act`` unless the workflow is gone, and write the result to the audit log."""
-        with audited(self.session, self.actor, self.now) as audit:
-            before = self.members()
+        with audited_transaction(self.session, self.actor, self.now) as audit:
+            before = self.read_job_states()
             exists = self.session.executor.fetch(_SELECT_WORKFLOW, {"id": self.workflow_id})
-            answer = self._run_in_savepoint(act) if exists else self.answer(ActionResult.GONE)
-            after = _state_counts_for_audit(self.members()) | audit_fields
+            answer = self._run_in_savepoint(act) if exists else self.build_result(ActionResult.GONE)
+            after = _state_counts_for_audit(self.read_job_states()) | audit_fields
             if answer.restarted_as is not None:
                 after["restarted_as"] = str(answer.restarted_as)
             target = ("workflow", str(self.workflow_id))
-            audit.note(name, target, _state_counts_for_audit(before), after, answer.result)
+            audit.add_entry(name, target, _state_counts_for_audit(before), after, answer.result)
         return answer
 
     def _run_in_savepoint(
@@ -211,12 +216,12 @@ class _WorkflowAction(Struct):
         except _WorkflowActionRefused as refusal:
             return refusal.answer
 
-    def members(self) -> dict[UUID, Standing]:
+    def read_job_states(self) -> dict[UUID, StateAndCause]:
         """Return the state and cause of each job of the workflow."""
         members = self.session.executor.fetch(_SELECT_WORKFLOW_JOBS, {"id": self.workflow_id})
-        return {member.id: Standing(member.state, member.cause) for member in members}
+        return {member.id: StateAndCause(member.state, member.cause) for member in members}
 
-    def answer(
+    def build_result(
         self, result: ActionResult, detail: str = "", *, jobs: Sequence[UUID] = (), **fields: Any
     ) -> WorkflowAnswer:
         """Return the action's result for this workflow, with the ``jobs`` that it changed."""
@@ -224,7 +229,7 @@ class _WorkflowAction(Struct):
             workflow_id=self.workflow_id, result=result, detail=detail, jobs=tuple(jobs), **fields
         )
 
-    def repeats(self, job_ids: Sequence[UUID]) -> tuple[set[UUID], str]:
+    def find_jobs_to_skip(self, job_ids: Sequence[UUID]) -> tuple[set[UUID], str]:
         """Return the jobs to skip because their unique key has since succeeded.
 
         The second value is a message about them for the operator.
@@ -235,52 +240,58 @@ class _WorkflowAction(Struct):
 
     def refuse_shared_key(self, keys: Iterable[tuple[UUID, str | None]]) -> None:
         """Raise a conflict if two jobs share a unique key, as only one may be unfinished."""
-        shared = shared_key(keys)
+        shared = find_duplicate_unique_key(keys)
         if shared is not None:
-            raise self.conflict(*shared)
+            raise self.conflict_error(*shared)
 
-    def conflict(self, job_id: UUID, holder: UUID | str) -> _WorkflowActionRefused:
+    def conflict_error(self, job_id: UUID, holder: UUID | str) -> _WorkflowActionRefused:
         """Return the exception for a job whose unique key another job, ``holder``, has."""
         return _WorkflowActionRefused(
-            self.answer(ActionResult.CONFLICT, key_is_held(job_id, holder))
+            self.build_result(ActionResult.CONFLICT, unique_key_conflict_message(job_id, holder))
         )
 
 
-def _state_counts_for_audit(members: Mapping[UUID, Standing]) -> dict[str, object]:
-    counts = tally(member.state for member in members.values())
+def _state_counts_for_audit(members: Mapping[UUID, StateAndCause]) -> dict[str, object]:
+    counts = count_by_state(member.state for member in members.values())
     return {str(state): count for state, count in counts.items()}
 
 
 def _cancel_unfinished_jobs(action: _WorkflowAction) -> WorkflowAnswer:
     session, now = action.session, action.now
     unfinished = [
-        job_id for job_id, member in action.members().items() if member.state not in TERMINAL
+        job_id
+        for job_id, member in action.read_job_states().items()
+        if member.state not in TERMINAL_JOB_STATES
     ]
-    before, requested = cancel_each(session, unfinished, now=now)
-    cancelled = sorted(job.id for job in before.values() if job.state in CANCELLABLE)
+    before, requested = cancel_or_request_cancel(session, unfinished, now=now)
+    cancelled = sorted(job.id for job in before.values() if job.state in CANCELLABLE_STATES)
     settle_dependents(session, cancelled, now=now)
     if requested:
         announce_cancel(session)
     if not cancelled and not requested:
-        return action.answer(ActionResult.REFUSED, NOTHING_TO_CANCEL)
+        return action.build_result(ActionResult.REFUSED, NOTHING_TO_CANCEL)
     result = ActionResult.DONE if cancelled else ActionResult.REQUESTED
-    return action.answer(result, jobs=sorted({*cancelled, *requested}))
+    return action.build_result(result, jobs=sorted({*cancelled, *requested}))
 
 
 def _requeue_failed_jobs(action: _WorkflowAction, scope: RetryScope) -> WorkflowAnswer:
     session = action.session
-    member_ids = list(action.members())
-    edges = edges_into(session, member_ids)
+    member_ids = list(action.read_job_states())
+    edges = read_parent_edges(session, member_ids)
     all_edges: list[Edge] = [edge for parent_edges in edges.values() for edge in parent_edges]
     # Parents too: one that ends during this read would leave a job waiting forever.
     jobs = lock_jobs(session, {*member_ids, *(edge.parent for edge in all_edges)})
-    members = action.members()
+    members = action.read_job_states()
     outside = {job.id: job.state for job in jobs.values() if job.id not in members}
-    chosen = to_retry(members, all_edges, outside, scope=scope)
-    repeats, detail = action.repeats(chosen)
-    members |= dict.fromkeys(repeats, Standing(JobState.CANCELLED, Cause.SUPERSEDED))
-    if not (chosen := to_retry(members, all_edges, outside, scope=scope) if repeats else chosen):
-        return action.answer(ActionResult.REFUSED, detail or NOTHING_TO_RETRY)
+    chosen = select_jobs_to_retry(members, all_edges, outside, scope=scope)
+    repeats, detail = action.find_jobs_to_skip(chosen)
+    members |= dict.fromkeys(repeats, StateAndCause(JobState.CANCELLED, Cause.SUPERSEDED))
+    if not (
+        chosen := select_jobs_to_retry(members, all_edges, outside, scope=scope)
+        if repeats
+        else chosen
+    ):
+        return action.build_result(ActionResult.REFUSED, detail or NOTHING_TO_RETRY)
     action.refuse_shared_key((job_id, jobs[job_id].unique_key) for job_id in chosen)
     requeuer = Requeuer(
         session, action.now, jobs, edges, {job.id: job.state for job in jobs.values()}
@@ -288,31 +299,37 @@ def _requeue_failed_jobs(action: _WorkflowAction, scope: RetryScope) -> Workflow
     parents = {
         child: [edge.parent for edge in parent_edges] for child, parent_edges in edges.items()
     }
-    for job_id in parents_first(in_key_order(chosen, jobs), parents=parents):
+    for job_id in sort_parents_first(sort_by_unique_key(chosen, jobs), parents=parents):
         holder = requeuer.reschedule(jobs[job_id], keeps_due=jobs[job_id].cause is Cause.PARENT)
         if holder is not None:
-            raise action.conflict(job_id, holder)
+            raise action.conflict_error(job_id, holder)
     requeuer.write()
     # Only now that the jobs hold their keys can no other job succeed with one.
-    for job_id in action.repeats([j for j in chosen if jobs[j].cause is not Cause.SUCCEEDED])[0]:
-        raise action.conflict(job_id, "that has just succeeded")
-    forget_all(session, to_start_over(chosen, members, all_edges, scope=scope))
+    for job_id in action.find_jobs_to_skip(
+        [j for j in chosen if jobs[j].cause is not Cause.SUCCEEDED]
+    )[0]:
+        raise action.conflict_error(job_id, "that has just succeeded")
+    delete_all_checkpoints(
+        session, select_jobs_losing_checkpoints(chosen, members, all_edges, scope=scope)
+    )
     due = (jobs[job_id] for job_id in chosen if requeuer.states[job_id] is JobState.SCHEDULED)
-    announce(session, [(job.queue, -job.priority) for job in due])
-    return action.answer(ActionResult.DONE, detail, jobs=sorted(chosen))
+    announce_due_jobs(session, [(job.queue, -job.priority) for job in due])
+    return action.build_result(ActionResult.DONE, detail, jobs=sorted(chosen))
 
 
 def _restart_as_copy(action: _WorkflowAction, new_id: Callable[[], UUID]) -> WorkflowAnswer:
     session = action.session
     # A retry that runs at the same time moves all members or none: the second action waits.
-    locked = lock_jobs(session, action.members())
-    members = action.members()
+    locked = lock_jobs(session, action.read_job_states())
+    members = action.read_job_states()
     ((name, size, steps),) = session.executor.fetch(_SELECT_WORKFLOW, {"id": action.workflow_id})
     size = len(members) if size is None else size
-    if any(member.state not in TERMINAL for member in members.values()):
-        return action.answer(ActionResult.REFUSED, STILL_ALIVE)
+    if any(member.state not in TERMINAL_JOB_STATES for member in members.values()):
+        return action.build_result(ActionResult.REFUSED, WORKFLOW_NOT_ENDED)
     if len(members) < size:
-        return action.answer(ActionResult.REFUSED, partly_purged(size - len(members), size))
+        return action.build_result(
+            ActionResult.REFUSED, partly_purged_message(size - len(members), size)
+        )
     # Another step took the place of a superseded one.
     to_copy = [job_id for job_id in locked if members[job_id].cause is not Cause.SUPERSEDED]
     action.refuse_shared_key((job_id, locked[job_id].unique_key) for job_id in sorted(to_copy))
@@ -321,23 +338,25 @@ def _restart_as_copy(action: _WorkflowAction, new_id: Callable[[], UUID]) -> Wor
     jobs = _build_job_copies(action, ids, new_workflow_id)
     for job_id, result in zip(ids, enqueue(session, jobs), strict=True):
         if not result.created:
-            raise action.conflict(job_id, result.id)
-    if detail := action.repeats(to_copy)[1]:
+            raise action.conflict_error(job_id, result.id)
+    if detail := action.find_jobs_to_skip(to_copy)[1]:
         raise _WorkflowActionRefused(
-            action.answer(ActionResult.CONFLICT, f"a restart would have {detail}")
+            action.build_result(ActionResult.CONFLICT, f"a restart would have {detail}")
         )
     old_steps = json.loads(steps or "{}")
     new_ids = {str(job_id): copy_id for job_id, copy_id in ids.items()}
     new_steps = {step: new_ids.get(job_id, job_id) for step, job_id in old_steps.items()}
     _insert_workflow_row(session, new_workflow_id, name=name, steps=new_steps, size=len(ids))
-    return action.answer(ActionResult.DONE, jobs=sorted(ids.values()), restarted_as=new_workflow_id)
+    return action.build_result(
+        ActionResult.DONE, jobs=sorted(ids.values()), restarted_as=new_workflow_id
+    )
 
 
 def _build_job_copies(
     action: _WorkflowAction, ids: Mapping[UUID, UUID], workflow: UUID
 ) -> list[NewJob]:
     session = action.session
-    edges = edges_into(session, list(ids), declared=True)
+    edges = read_parent_edges(session, list(ids), declared=True)
     rows = session.executor.fetch(_SELECT_JOBS_TO_COPY, {"id": action.workflow_id})
     originals = {job.id: job for job in rows}
     inherited: dict[UUID, set[UUID]] = {}

@@ -30,7 +30,7 @@ _DELETE_OLD_ATTEMPT_COUNTS: Final = delete_where(
 )
 
 
-def add_attempts(session: Session, counts: Iterable[AttemptCount]) -> None:
+def add_attempt_counts(session: Session, counts: Iterable[AttemptCount]) -> None:
     """Add ``counts`` to the stored counts of their periods, and to the totals for all time."""
     rows = list(counts)
     rows += [count._replace(key=count.key._replace(period=ALL_TIME)) for count in rows]
@@ -41,7 +41,7 @@ def add_attempts(session: Session, counts: Iterable[AttemptCount]) -> None:
             )
 
 
-def forget_attempts(session: Session, *, before: datetime) -> None:
+def delete_old_attempt_counts(session: Session, *, before: datetime) -> None:
     """Delete the counts of periods before ``before``.
 
     The totals for all time stay.

@@ -9,7 +9,7 @@ from uuid import UUID
 from backwave_django.store.sql.faults import database_errors, is_lock_timeout
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import in_turn
+from backwave_django.store.sql.steps import chain_statements
 
 _ROWS_PER_WRITE: Final = 20
 _INSERT_SQL: Final = "INSERT INTO backwave_celeryvalue (name, value, is_final, expires_at) VALUES"
@@ -18,9 +18,9 @@ ON CONFLICT (name) DO UPDATE
 SET value = excluded.value, is_final = excluded.is_final, expires_at = excluded.expires_at
 WHERE NOT backwave_celeryvalue.is_final
 """
-WRITE: Final = Statement(
+UPSERT_CELERY_VALUE: Final = Statement(
     f"{_INSERT_SQL} (%(name)s, %(value)s, %(is_final)s, %(expires_at)s){_UPDATE_UNLESS_FINAL_SQL}",
-    stepwise=in_turn(
+    stepwise=chain_statements(
         _INSERT_SQL + " (%(name)s, '', {false}, NULL) {or_nothing:name}",
         "SELECT name FROM backwave_celeryvalue WHERE name = %(name)s AND NOT is_final",
         "UPDATE backwave_celeryvalue SET value = UNHEX(%(hex)s), is_final = %(is_final)s,"
@@ -40,7 +40,7 @@ _RESTORE_LOCK_TIMEOUT: Final = Statement(
 )
 
 
-class Success(NamedTuple):
+class CeleryTaskResult(NamedTuple):
     """The encoded result of a Celery task that has succeeded, and the lease of its attempt."""
 
     name: str
@@ -49,7 +49,9 @@ class Success(NamedTuple):
     lease_id: UUID
 
 
-def write_successes(session: Session, successes: Sequence[Success]) -> list[Success]:
+def write_celery_results(
+    session: Session, successes: Sequence[CeleryTaskResult]
+) -> list[CeleryTaskResult]:
     """Store the results of Celery's tasks.
 
     Return those that were not stored because their rows were locked. A name keeps the first final
@@ -69,7 +71,7 @@ def write_successes(session: Session, successes: Sequence[Success]) -> list[Succ
     return [success for success in successes if success.name in locked]
 
 
-def _try_write_results(session: Session, rows: Sequence[Success]) -> bool:
+def _try_write_results(session: Session, rows: Sequence[CeleryTaskResult]) -> bool:
     """Write all rows, or none if one is locked.
 
     Return whether they were written.
@@ -86,7 +88,7 @@ def _try_write_results(session: Session, rows: Sequence[Success]) -> bool:
     return True
 
 
-def _write_results_in_one_statement(session: Session, rows: Sequence[Success]) -> None:
+def _write_results_in_one_statement(session: Session, rows: Sequence[CeleryTaskResult]) -> None:
     values = {
         f"{key}{n}": value
         for n, row in enumerate(rows)
@@ -96,13 +98,15 @@ def _write_results_in_one_statement(session: Session, rows: Sequence[Success]) -
     session.executor.execute(_build_bulk_upsert(len(rows), true_sql), values)
 
 
-def _write_results_in_steps(session: Session, rows: Sequence[Success]) -> None:
+def _write_results_in_steps(session: Session, rows: Sequence[CeleryTaskResult]) -> None:
     executor = session.executor
     executor.execute(_SHORTEN_LOCK_TIMEOUT, {})
     try:
         with executor.transaction():
             for row in rows:
-                executor.execute(WRITE, row._asdict() | {"is_final": True, "hex": row.value.hex()})
+                executor.execute(
+                    UPSERT_CELERY_VALUE, row._asdict() | {"is_final": True, "hex": row.value.hex()}
+                )
     finally:
         executor.execute(_RESTORE_LOCK_TIMEOUT, {})
 

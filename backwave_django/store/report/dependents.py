@@ -16,16 +16,24 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.bounds import MAX_SETTLED_IN_REPORT
-from backwave_django.core.lifecycle.dependencies import due_after_release, is_dead
+from backwave_django.core.lifecycle.dependencies import (
+    due_at_after_parents_end,
+    is_dependency_failed,
+)
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.store.hints import announce
-from backwave_django.store.report.observers import observe_ends
-from backwave_django.store.report.waits import wake_for_parts
+from backwave_django.store.hints import announce_due_jobs
+from backwave_django.store.report.observers import enqueue_observers_for_jobs
+from backwave_django.store.report.waits import wake_jobs_with_ended_parts
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import delete_found, in_parts, in_turn, lock_found
+from backwave_django.store.sql.steps import (
+    chain_statements,
+    chunked_statement,
+    delete_found_ids_sql,
+    lock_by_ids_sql,
+)
 
 
 class _OpenEdgeRow(NamedTuple):
@@ -51,7 +59,7 @@ class _ChildJobRow(NamedTuple):
     priority: int
 
 
-class Queued(NamedTuple):
+class SettleQueueRow(NamedTuple):
     """A row of ``SettleQueue``: a parent whose children a sweep must update once it has ended."""
 
     id: int
@@ -66,7 +74,7 @@ SELECT d.id, o.id AS parent, d.child_id, d.mode,
   (SELECT p.state FROM {job} p WHERE p.id = o.id) AS parent_state,
   (SELECT c.id FROM {job} c WHERE c.id = d.child_id) AS child
 """
-OPEN: Final = Statement(
+SELECT_OPEN_EDGES: Final = Statement(
     _EDGE_COLUMNS_SQL  # noqa: S608 - constants
     + """
 FROM {ids:parents} CROSS JOIN LATERAL (
@@ -88,7 +96,7 @@ FROM {ids:parents} {join_in_order} {dependency} d{index:backwave_dependency_open
 ORDER BY o.place, d.child_id LIMIT %(limit)s
 """,
 )
-_CHILDREN: Final = Statement(
+_TRY_LOCK_CHILDREN: Final = Statement(
     """
 SELECT j.id, j.state, j.pending_parents, j.due_at, j.queue, j.priority
 FROM {job} j{index:PRIMARY} WHERE j.id {any:children} ORDER BY j.id {skip_locked:j}
@@ -97,19 +105,19 @@ FROM {job} j{index:PRIMARY} WHERE j.id {any:children} ORDER BY j.id {skip_locked
 )
 # We have locked the children, so any transaction that marked an edge before us has committed. IS
 # NOT TRUE keeps the planner from scanning the index of open edges, whose condition differs.
-_MARK: Final = Statement(
+_MARK_EDGES_SETTLED: Final = Statement(
     "UPDATE {dependency} SET settled = {true}"
     " WHERE id {any:edges} AND settled IS NOT TRUE RETURNING id",
-    stepwise=in_turn(
+    stepwise=chain_statements(
         "SELECT id FROM {dependency}{index:PRIMARY} WHERE id {any:edges} AND settled IS NOT TRUE"
         " {lock}",
         "UPDATE {dependency} SET settled = {true} WHERE id {any:found}",
     ),
 )
-_COUNT: Final = Statement(
+_DECREMENT_PENDING_PARENTS: Final = Statement(
     "UPDATE {job} SET pending_parents = pending_parents - %(settled)s WHERE id {any:jobs}"
 )
-_RELEASE: Final = Statement(
+_SCHEDULE_CHILDREN: Final = Statement(
     "UPDATE {job} SET state = 'scheduled', due_at = %(due)s WHERE id {any:jobs}"
 )
 # A parent that is already in the settle queue needs no new row, if we can lock the old one until
@@ -118,10 +126,10 @@ _QUEUE_PARENTS_SQL: Final = """
 INSERT INTO {settle} (parent_id) SELECT o.id FROM {ids:parents}
 WHERE NOT EXISTS (SELECT 1 FROM {settle} s WHERE s.parent_id = o.id {skip_locked:s})
 """
-_LOCK_QUEUED_PARENTS: Final = in_turn(
+_LOCK_QUEUED_PARENTS: Final = chain_statements(
     "SELECT id FROM {settle} WHERE parent_id {any:parents}",
-    lock_found("settle", columns=", t.parent_id"),
-    rows=Queued,
+    lock_by_ids_sql("settle", columns=", t.parent_id"),
+    rows=SettleQueueRow,
 )
 _INSERT_SETTLE_ROWS_SQL: Final = "INSERT INTO {settle} (parent_id) SELECT o.id FROM {ids:parents}"
 _INSERT_SETTLE_ROWS: Final = Statement(_INSERT_SETTLE_ROWS_SQL)
@@ -136,21 +144,21 @@ def _queue_parents_in_steps(executor: Executor, parameters: Mapping[str, Any]) -
     return []
 
 
-_QUEUE_PARENTS: Final = in_parts(_QUEUE_PARENTS_SQL, stepwise=_queue_parents_in_steps)
+_QUEUE_PARENTS: Final = chunked_statement(_QUEUE_PARENTS_SQL, stepwise=_queue_parents_in_steps)
 # Each gets a new row even if it has an old one, because sweeps find new rows first.
-_QUEUE_OPEN: Final = in_parts(
+_QUEUE_PARENTS_WITH_OPEN_EDGES: Final = chunked_statement(
     _INSERT_SETTLE_ROWS_SQL  # noqa: S608 - constants
     + """
 WHERE (SELECT d.id FROM {dependency} d WHERE d.parent_id = o.id AND {open:d} LIMIT 1) IS NOT NULL
 """
 )
-_CANCEL: Final = in_parts(
+_CANCEL_JOBS: Final = chunked_statement(
     """
 UPDATE {job} SET state = 'cancelled', cause = %(cause)s, terminal_at = %(now)s, unique_live = NULL
 WHERE id {any:jobs}
 """
 )
-_APPEND: Final = in_parts(
+_INSERT_CANCELLED_OUTCOMES: Final = chunked_statement(
     """
 INSERT INTO {outcome} (job_id, attempt, kind, state, cause, finished_at)
 SELECT j.id, j.spent + 1, 'cancelled', 'cancelled', CAST(%(cause)s AS {varchar}), {instant:now}
@@ -173,7 +181,9 @@ def settle_dependents(
     generation = list(parents)
     while generation:
         # One more than may be settled shows whether any is left.
-        open_edges = session.executor.fetch(OPEN, {"parents": generation, "limit": bound + 1})
+        open_edges = session.executor.fetch(
+            SELECT_OPEN_EDGES, {"parents": generation, "limit": bound + 1}
+        )
         edges = open_edges[:bound]
         bound -= len(edges)
         locked = _lock_children(session, edges)
@@ -181,7 +191,7 @@ def settle_dependents(
         settled = _mark_edges_settled(session, available)
         if len(available) < len(open_edges):
             # Some parents have more edges than may be settled here, or a child that is locked.
-            session.executor.execute(_QUEUE_OPEN, {"parents": generation})
+            session.executor.execute(_QUEUE_PARENTS_WITH_OPEN_EDGES, {"parents": generation})
         generation = _schedule_or_cancel_children(session, settled, locked, now=now)
 
 
@@ -191,16 +201,18 @@ _DELETE_SETTLE_ROWS: Final = Statement(
     # With IN, PostgreSQL may run the subquery again for each row of the table.
     f"DELETE FROM {{settle}} WHERE id = ANY(ARRAY({_TRY_LOCK_ROWS_SQL}))",  # noqa: S608 - constants
     without_lateral=f"DELETE FROM {{settle}} WHERE id IN ({_TRY_LOCK_ROWS_SQL})",  # noqa: S608 - constants
-    stepwise=in_turn(lock_found("settle", among="rows"), delete_found("settle")),
+    stepwise=chain_statements(
+        lock_by_ids_sql("settle", among="rows"), delete_found_ids_sql("settle")
+    ),
 )
 
 
-def leave_queue(session: Session, rows: Sequence[int]) -> None:
+def delete_settle_queue_rows(session: Session, rows: Sequence[int]) -> None:
     """Delete ``SettleQueue`` rows, in the transaction that updates their parents' children."""
     session.executor.execute(_DELETE_SETTLE_ROWS, {"rows": list(rows)})
 
 
-def queue_parents(session: Session, parents: Sequence[UUID]) -> None:
+def add_to_settle_queue(session: Session, parents: Sequence[UUID]) -> None:
     """Queue ``parents``, so that a sweep schedules or cancels their children once they end."""
     if parents:
         session.executor.execute(_QUEUE_PARENTS, {"parents": list(parents)})
@@ -210,7 +222,9 @@ def _lock_children(session: Session, edges: Sequence[_OpenEdgeRow]) -> dict[UUID
     children = sorted({edge.child for edge in edges if edge.child is not None})
     if not children:
         return {}
-    return {row.id: row for row in session.executor.fetch(_CHILDREN, {"children": children})}
+    return {
+        row.id: row for row in session.executor.fetch(_TRY_LOCK_CHILDREN, {"children": children})
+    }
 
 
 def _mark_edges_settled(session: Session, edges: Sequence[_OpenEdgeRow]) -> list[_OpenEdgeRow]:
@@ -220,7 +234,7 @@ def _mark_edges_settled(session: Session, edges: Sequence[_OpenEdgeRow]) -> list
     """
     if not edges:
         return []
-    rows = session.executor.fetch(_MARK, {"edges": [edge.id for edge in edges]})
+    rows = session.executor.fetch(_MARK_EDGES_SETTLED, {"edges": [edge.id for edge in edges]})
     marked = {edge_id for (edge_id,) in rows}
     return [edge for edge in edges if edge.id in marked and edge.child is not None]
 
@@ -237,20 +251,26 @@ def _schedule_or_cancel_children(
     Return the IDs of those cancelled.
     """
     settled = Counter(edge.child_id for edge in edges)
-    to_cancel = {edge.child_id for edge in edges if is_dead(edge.mode, edge.parent_state)}
-    session.executor.execute_many(_COUNT, _group_by_value("settled", settled))
-    wake_for_parts(session, [c for c in settled if locked[c].state is JobState.SCHEDULED], now=now)
+    to_cancel = {
+        edge.child_id for edge in edges if is_dependency_failed(edge.mode, edge.parent_state)
+    }
+    session.executor.execute_many(_DECREMENT_PENDING_PARENTS, _group_by_value("settled", settled))
+    wake_jobs_with_ended_parts(
+        session, [c for c in settled if locked[c].state is JobState.SCHEDULED], now=now
+    )
     awaiting = [locked[child] for child in settled if locked[child].state is JobState.AWAITING]
     ready = [
         child
         for child in awaiting
         if child.id not in to_cancel and child.pending_parents == settled[child.id]
     ]
-    due = {child.id: due_after_release(child.due_at, now=now) for child in ready}
-    session.executor.execute_many(_RELEASE, _group_by_value("due", due))
-    announce(session, [(child.queue, -child.priority) for child in ready if due[child.id] <= now])
+    due = {child.id: due_at_after_parents_end(child.due_at, now=now) for child in ready}
+    session.executor.execute_many(_SCHEDULE_CHILDREN, _group_by_value("due", due))
+    announce_due_jobs(
+        session, [(child.queue, -child.priority) for child in ready if due[child.id] <= now]
+    )
     cancelled = [child.id for child in awaiting if child.id in to_cancel]
-    cancel_rows(session, cancelled, cause=Cause.PARENT, now=now)
+    cancel_locked_jobs(session, cancelled, cause=Cause.PARENT, now=now)
     return cancelled
 
 
@@ -262,15 +282,17 @@ def _group_by_value(name: str, values: Mapping[UUID, object]) -> list[dict[str, 
     return [{name: value, "jobs": job_ids} for value, job_ids in jobs.items()]
 
 
-def cancel_rows(session: Session, jobs: Sequence[UUID], *, cause: Cause, now: datetime) -> None:
+def cancel_locked_jobs(
+    session: Session, jobs: Sequence[UUID], *, cause: Cause, now: datetime
+) -> None:
     """Cancel jobs that this transaction has locked, and that are not running."""
     if jobs:
         parameters = {"jobs": list(jobs), "cause": cause.value, "now": now}
-        session.executor.execute(_CANCEL, parameters)
-        append_cancelled(session, jobs, cause=cause, now=now)
+        session.executor.execute(_CANCEL_JOBS, parameters)
+        record_cancelled_outcomes(session, jobs, cause=cause, now=now)
 
 
-def append_cancelled(
+def record_cancelled_outcomes(
     session: Session, jobs: Sequence[UUID], *, cause: Cause, now: datetime
 ) -> None:
     """Write an outcome for each cancelled job that was not running.
@@ -278,6 +300,6 @@ def append_cancelled(
     This also enqueues the jobs' observers.
     """
     if jobs:
-        observe_ends(session, jobs, among=(JobState.CANCELLED,), now=now)
+        enqueue_observers_for_jobs(session, jobs, among=(JobState.CANCELLED,), now=now)
         parameters = {"jobs": list(jobs), "cause": cause.value, "now": now}
-        session.executor.execute(_APPEND, parameters)
+        session.executor.execute(_INSERT_CANCELLED_OUTCOMES, parameters)

@@ -8,7 +8,7 @@ from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.store.sql.statements import Statement
 
-APPEND: Final = Statement(
+INSERT_OUTCOME: Final = Statement(
     """
 INSERT INTO {outcome} (job_id, run, attempt, kind, state, cause, pump_id, started_at, finished_at,
   error_class, message, traceback, fingerprint, log, next_due_at)
@@ -17,7 +17,7 @@ VALUES (%(job)s, %(run)s, %(attempt)s, %(kind)s, %(state)s, %(cause)s, %(pump)s,
   %(next_due)s)
 """
 )
-END: Final = Statement(
+MARK_JOB_ENDED: Final = Statement(
     """
 UPDATE {job} SET state = %(state)s, cause = %(cause)s, terminal_at = %(finished)s,
   unique_live = NULL WHERE id = %(job)s
@@ -25,7 +25,7 @@ UPDATE {job} SET state = %(state)s, cause = %(cause)s, terminal_at = %(finished)
 )
 
 
-def line(
+def build_outcome_row(
     *,
     job: UUID,
     spent: int,

@@ -7,15 +7,15 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from backwave_django.core.lifecycle.observers import Ended, may_concern
-from backwave_django.core.lifecycle.outcomes import SPENDING, Outcome
+from backwave_django.core.lifecycle.observers import EndedJob, may_end_in_states
+from backwave_django.core.lifecycle.outcomes import ATTEMPT_USING_KINDS, Outcome
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.store.hints import announce
-from backwave_django.store.insert import insert_plain
-from backwave_django.store.report.sentry import report_to_sentry, reported_states
-from backwave_django.store.sql.rows import Applied
+from backwave_django.store.hints import announce_due_jobs
+from backwave_django.store.insert import insert_simple_jobs
+from backwave_django.store.report.sentry import report_to_sentry, states_reported_to_sentry
+from backwave_django.store.sql.rows import AppliedOutcome
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.steps import in_parts
+from backwave_django.store.sql.steps import chunked_statement
 
 
 class _EndedJobRow(NamedTuple):
@@ -33,7 +33,7 @@ class _EndedJobRow(NamedTuple):
     scheduled_for: datetime | None
 
 
-_SELECT_ENDED_JOBS: Final = in_parts(
+_SELECT_ENDED_JOBS: Final = chunked_statement(
     """
 SELECT j.id, j.wire_name, j.queue, j.state, j.cause, j.spent, j.run, {text:j.tags} AS tags,
   j.about, j.trace, j.schedule, j.scheduled_for
@@ -44,17 +44,21 @@ FROM {job} j WHERE j.id {any:jobs}
 
 
 def _watched_states(session: Session) -> frozenset[JobState]:
-    return session.settings.observers.states | reported_states()
+    return session.settings.observers.states | states_reported_to_sentry()
 
 
-def is_watched(session: Session, outcomes: Iterable[Outcome]) -> bool:
+def may_trigger_observers(session: Session, outcomes: Iterable[Outcome]) -> bool:
     """Return whether any of ``outcomes`` may end a job in a state that has an observer."""
     states = _watched_states(session)
-    return bool(states) and any(may_concern(outcome, states) for outcome in outcomes)
+    return bool(states) and any(may_end_in_states(outcome, states) for outcome in outcomes)
 
 
-def observe_applied(
-    session: Session, outcomes: Sequence[Outcome], results: Sequence[Applied], *, now: datetime
+def enqueue_observers_for_outcomes(
+    session: Session,
+    outcomes: Sequence[Outcome],
+    results: Sequence[AppliedOutcome],
+    *,
+    now: datetime,
 ) -> None:
     """Enqueue the observers of the jobs that these outcomes ended, in the same transaction."""
     states = _watched_states(session)
@@ -68,10 +72,10 @@ def observe_applied(
             _add_outcome_details(row, by_job[row.job_id])
             for row in _read_ended_jobs(session, list(by_job), now)
         ]
-        _insert(session, ended_jobs)
+        _enqueue_observer_jobs(session, ended_jobs)
 
 
-def observe_ends(
+def enqueue_observers_for_jobs(
     session: Session, jobs: Iterable[UUID], *, among: Collection[JobState], now: datetime
 ) -> None:
     """Enqueue the observers of jobs that ended without a lease, in the same transaction.
@@ -85,16 +89,18 @@ def observe_ends(
             replace(row, run=None, attempt=row.attempt + 1)
             for row in _read_ended_jobs(session, job_ids, now)
         )
-        _insert(session, [ended for ended in ended_jobs if ended.state in states])
+        _enqueue_observer_jobs(session, [ended for ended in ended_jobs if ended.state in states])
 
 
-def _read_ended_jobs(session: Session, jobs: Sequence[UUID], finished_at: datetime) -> list[Ended]:
+def _read_ended_jobs(
+    session: Session, jobs: Sequence[UUID], finished_at: datetime
+) -> list[EndedJob]:
     """Read ended jobs.
 
     ``attempt`` is set to the number of attempts that each has used.
     """
     return [
-        Ended(
+        EndedJob(
             job_id=row.id,
             wire_name=row.wire_name,
             queue=row.queue,
@@ -113,20 +119,22 @@ def _read_ended_jobs(session: Session, jobs: Sequence[UUID], finished_at: dateti
     ]
 
 
-def _add_outcome_details(ended: Ended, outcome: Outcome) -> Ended:
+def _add_outcome_details(ended: EndedJob, outcome: Outcome) -> EndedJob:
     failure = outcome.failure
     return replace(
         ended,
-        attempt=ended.attempt if outcome.kind in SPENDING else ended.attempt + 1,
+        attempt=ended.attempt if outcome.kind in ATTEMPT_USING_KINDS else ended.attempt + 1,
         finished_at=outcome.finished_at,
         error_class=None if failure is None else failure.error_class,
         message=None if failure is None else failure.message,
     )
 
 
-def _insert(session: Session, ended_jobs: Sequence[Ended]) -> None:
+def _enqueue_observer_jobs(session: Session, ended_jobs: Sequence[EndedJob]) -> None:
     report_to_sentry(session, ended_jobs)
     jobs = [job for ended in ended_jobs for job in session.settings.observers.jobs(ended)]
     if jobs:
-        insert_plain(session, jobs)
-        announce(session, [(job.queue, job.priority) for job in jobs if job.due_at is None])
+        insert_simple_jobs(session, jobs)
+        announce_due_jobs(
+            session, [(job.queue, job.priority) for job in jobs if job.due_at is None]
+        )

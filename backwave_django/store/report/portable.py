@@ -8,21 +8,21 @@ from uuid import UUID
 
 from backwave_django.core.lifecycle.outcomes import (
     Outcome,
-    Reported,
-    Verdict,
-    after_request,
+    ReportedOutcome,
+    ReportStatus,
+    apply_cancel_request,
     unroutable_since,
 )
-from backwave_django.core.lifecycle.states import TERMINAL, JobState
-from backwave_django.core.texts import object_in
-from backwave_django.store.report.history import APPEND, line
-from backwave_django.store.sql.rows import Applied, Fence
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
+from backwave_django.core.strings import dict_or_empty
+from backwave_django.store.report.history import INSERT_OUTCOME, build_outcome_row
+from backwave_django.store.sql.rows import AppliedOutcome, LeaseConditions
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Id, Statement
-from backwave_django.store.sql.steps import in_turn
+from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.steps import chain_statements
 
 
-class Held(NamedTuple):
+class LockedLeaseRow(NamedTuple):
     """A locked lease whose outcome is being applied, with the columns of its job."""
 
     id: UUID
@@ -37,7 +37,7 @@ class Held(NamedTuple):
     is_waited_for: bool
 
 
-HELD: Final = Statement(
+TRY_LOCK_LEASES_AND_JOBS: Final = Statement(
     """
 SELECT l.id, l.expires_at, l.cancel_requested, l.pump_id, l.run, l.job_id, j.spent,
   {text:j.tags} AS tags, j.unroutable_since,
@@ -45,10 +45,10 @@ SELECT l.id, l.expires_at, l.cancel_requested, l.pump_id, l.run, l.job_id, j.spe
 FROM {lease} l{index:PRIMARY} {join_in_order} {job} j{index:PRIMARY} ON j.id = l.job_id
 WHERE l.id {any:leases} ORDER BY l.id {skip_locked:l, j}
 """,
-    Held,
+    LockedLeaseRow,
 )
 _SELECT_EXISTING_LEASES: Final = Statement(
-    "SELECT l.id FROM {lease} l JOIN {job} j ON j.id = l.job_id WHERE l.id {any:leases}", Id
+    "SELECT l.id FROM {lease} l JOIN {job} j ON j.id = l.job_id WHERE l.id {any:leases}", IdRow
 )
 _LOCK_LEASE_AND_JOB: Final = Statement(
     """
@@ -78,24 +78,26 @@ WHERE id {each:job}
 _INSERT_SETTLE_ROW_SQL: Final = "INSERT INTO {settle} (parent_id) VALUES (%(parent)s)"
 _INSERT_SETTLE_ROW: Final = Statement(
     _INSERT_SETTLE_ROW_SQL + " RETURNING id",
-    stepwise=in_turn(_INSERT_SETTLE_ROW_SQL, "SELECT LAST_INSERT_ID()"),
+    stepwise=chain_statements(_INSERT_SETTLE_ROW_SQL, "SELECT LAST_INSERT_ID()"),
 )
 
 
-def apply(
-    session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
-) -> tuple[list[Applied], datetime]:
+def apply_outcomes(
+    session: Session, outcomes: Sequence[Outcome], *, fence: LeaseConditions, now: datetime
+) -> tuple[list[AppliedOutcome], datetime]:
     """Record outcomes whose leases meet ``fence``.
 
     Return the results and the database's time.
     """
     executor = session.executor
     with executor.transaction():
-        rows = executor.fetch(HELD, {"leases": [outcome.lease_id for outcome in outcomes]})
+        rows = executor.fetch(
+            TRY_LOCK_LEASES_AND_JOBS, {"leases": [outcome.lease_id for outcome in outcomes]}
+        )
         locked = {
             row.id: row
             for row in rows
-            if fence.lapsed_by is None or row.expires_at <= fence.lapsed_by
+            if fence.expired_by is None or row.expires_at <= fence.expired_by
         }
         changes = {
             outcome.lease_id: _outcome_to_column_values(
@@ -105,8 +107,8 @@ def apply(
             if outcome.lease_id in locked
         }
         executor.execute(_DELETE_LEASES, {"leases": list(locked)})
-        session.update_each(_UPDATE_JOB_FROM_OUTCOME, list(changes.values()))
-        executor.execute_many(APPEND, list(changes.values()))
+        session.update_each_job(_UPDATE_JOB_FROM_OUTCOME, list(changes.values()))
+        executor.execute_many(INSERT_OUTCOME, list(changes.values()))
         queued = {
             lease_id: executor.fetch(_INSERT_SETTLE_ROW, {"parent": locked[lease_id].job_id})[0][0]
             for lease_id, change in changes.items()
@@ -120,7 +122,7 @@ def apply(
             else ()
         )
     return [
-        Applied(
+        AppliedOutcome(
             outcome.job_id,
             _build_reported_outcome(outcome.lease_id, changes, existing),
             queued.get(outcome.lease_id),
@@ -130,14 +132,14 @@ def apply(
 
 
 def _outcome_to_column_values(
-    outcome: Outcome, lease: Held, *, fence: Fence, now: datetime
+    outcome: Outcome, lease: LockedLeaseRow, *, fence: LeaseConditions, now: datetime
 ) -> dict[str, object]:
     """Return the column values that an outcome writes to its job and to its own row."""
-    state, cause = after_request(
+    state, cause = apply_cancel_request(
         outcome.state, outcome.cause, cancel_requested=lease.cancel_requested
     )
-    has_ended = state in TERMINAL
-    outcome_row = line(
+    has_ended = state in TERMINAL_JOB_STATES
+    outcome_row = build_outcome_row(
         job=lease.job_id,
         spent=lease.spent,
         kind=outcome.kind,
@@ -154,13 +156,15 @@ def _outcome_to_column_values(
     since = lease.unroutable_since
     return outcome_row | {
         "now": now,
-        "spends": int(outcome.spends),
+        "spends": int(outcome.uses_attempt),
         "terminal_at": now if has_ended else None,
         "output": outcome.output,
         "progress": outcome.progress,
         "tags": _merge_tags(lease.tags, outcome.tags),
         "unroutable_since": (
-            since if fence.keeps_clock else unroutable_since(outcome.kind, since, now=now)
+            since
+            if fence.keeps_unroutable_since
+            else unroutable_since(outcome.kind, since, now=now)
         ),
     }
 
@@ -169,16 +173,20 @@ def _merge_tags(tags: str, new_tags: str | None) -> str:
     return (
         tags
         if new_tags is None
-        else json.dumps({**object_in(json.loads(tags)), **json.loads(new_tags)})
+        else json.dumps({**dict_or_empty(json.loads(tags)), **json.loads(new_tags)})
     )
 
 
 def _build_reported_outcome(
     lease_id: UUID, changes: Mapping[UUID, Mapping[str, object]], existing: Collection[UUID]
-) -> Reported:
+) -> ReportedOutcome:
     if lease_id in changes:
-        return Reported(lease_id, Verdict.APPLIED, JobState(str(changes[lease_id]["state"])))
-    return Reported(lease_id, Verdict.BUSY if lease_id in existing else Verdict.STALE)
+        return ReportedOutcome(
+            lease_id, ReportStatus.APPLIED, JobState(str(changes[lease_id]["state"]))
+        )
+    return ReportedOutcome(
+        lease_id, ReportStatus.BUSY if lease_id in existing else ReportStatus.STALE
+    )
 
 
 def lock_lease(session: Session, lease_id: UUID, *, max_wait: timedelta | None) -> None:  # noqa: ARG001 - not to be had in plain SQL

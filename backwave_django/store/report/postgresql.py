@@ -9,10 +9,10 @@ from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from backwave_django.core.lifecycle.outcomes import Outcome, Reported, Verdict
+from backwave_django.core.lifecycle.outcomes import Outcome, ReportedOutcome, ReportStatus
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store.sql.executor import Query
-from backwave_django.store.sql.rows import Applied, Fence
+from backwave_django.store.sql.rows import AppliedOutcome, LeaseConditions
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -30,7 +30,7 @@ class ReportRow(NamedTuple):
     clock: datetime
 
 
-REPORT: Final = Statement(
+APPLY_OUTCOMES: Final = Statement(
     """
 WITH input AS MATERIALIZED (
   SELECT * FROM unnest(%(lease_ids)s::uuid[], %(kinds)s::text[], %(states)s::text[],
@@ -130,25 +130,27 @@ CROSS JOIN LATERAL (SELECT j.id FROM {job} j WHERE j.id = l.job_id FOR UPDATE) j
 )
 
 
-def apply(
-    session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
-) -> tuple[list[Applied], datetime]:
+def apply_outcomes(
+    session: Session, outcomes: Sequence[Outcome], *, fence: LeaseConditions, now: datetime
+) -> tuple[list[AppliedOutcome], datetime]:
     """Record outcomes whose leases meet ``fence``.
 
     Return the results and the database's time.
     """
-    rows = session.fetch_alone(*report_query(outcomes, fence=fence, now=now))
-    return read_applied(outcomes, rows), session.clock_of(rows[-1].clock)
+    rows = session.fetch_in_savepoint(*build_report_query(outcomes, fence=fence, now=now))
+    return parse_report_rows(outcomes, rows), session.record_clock(rows[-1].clock)
 
 
-def report_query(outcomes: Sequence[Outcome], *, fence: Fence, now: datetime) -> Query:
+def build_report_query(
+    outcomes: Sequence[Outcome], *, fence: LeaseConditions, now: datetime
+) -> Query:
     """Return the statement that records ``outcomes``, and its parameters.
 
     The parameters have an array for each field of an outcome.
     """
     failures = zip(*[outcome.failure or _NO_FAILURE for outcome in outcomes], strict=True)
     classes, messages, tracebacks, fingerprints = map(_list_unless_all_null, failures)
-    return REPORT, {
+    return APPLY_OUTCOMES, {
         "lease_ids": [outcome.lease_id for outcome in outcomes],
         "kinds": [outcome.kind for outcome in outcomes],
         "states": [outcome.state for outcome in outcomes],
@@ -164,8 +166,8 @@ def report_query(outcomes: Sequence[Outcome], *, fence: Fence, now: datetime) ->
         "fingerprints": fingerprints,
         "logs": _list_unless_all_null([outcome.log for outcome in outcomes]),
         "progress": _list_unless_all_null([outcome.progress for outcome in outcomes]),
-        "lapsed_by": fence.lapsed_by,
-        "keeps_clock": fence.keeps_clock,
+        "lapsed_by": fence.expired_by,
+        "keeps_clock": fence.keeps_unroutable_since,
         "now": now,
     }
 
@@ -175,18 +177,20 @@ def _list_unless_all_null(values: Sequence[object]) -> list[object] | None:
     return None if values.count(None) == len(values) else list(values)
 
 
-def read_applied(outcomes: Sequence[Outcome], rows: Sequence[ReportRow]) -> list[Applied]:
+def parse_report_rows(
+    outcomes: Sequence[Outcome], rows: Sequence[ReportRow]
+) -> list[AppliedOutcome]:
     """Return whether each outcome was recorded, from the rows that the SQL has returned."""
     return [
-        Applied(outcome.job_id, _build_reported_outcome(outcome.lease_id, row), row.queued)
+        AppliedOutcome(outcome.job_id, _build_reported_outcome(outcome.lease_id, row), row.queued)
         for outcome, row in zip(outcomes, rows, strict=True)
     ]
 
 
-def _build_reported_outcome(lease_id: UUID, row: ReportRow) -> Reported:
+def _build_reported_outcome(lease_id: UUID, row: ReportRow) -> ReportedOutcome:
     if row.final is not None:
-        return Reported(lease_id, Verdict.APPLIED, row.final)
-    return Reported(lease_id, Verdict.BUSY if row.busy else Verdict.STALE)
+        return ReportedOutcome(lease_id, ReportStatus.APPLIED, row.final)
+    return ReportedOutcome(lease_id, ReportStatus.BUSY if row.busy else ReportStatus.STALE)
 
 
 def lock_lease(session: Session, lease_id: UUID, *, max_wait: timedelta | None) -> None:

@@ -5,20 +5,29 @@ from datetime import datetime, timedelta
 from typing import Final
 from uuid import UUID
 
-from backwave_django.core.contract import ReportAnswer
-from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind, Reported, Verdict
+from backwave_django.core.contract import ReportResult
+from backwave_django.core.lifecycle.outcomes import (
+    Failure,
+    Outcome,
+    OutcomeKind,
+    ReportedOutcome,
+    ReportStatus,
+)
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.core.texts import make_storable
+from backwave_django.core.strings import make_storable
 from backwave_django.logs import SafeLogger
-from backwave_django.store.report.dependents import leave_queue, settle_dependents
-from backwave_django.store.report.failing import remember_failures
-from backwave_django.store.report.observers import is_watched, observe_applied
-from backwave_django.store.report.sentry import REFUSED
+from backwave_django.store.report.dependents import delete_settle_queue_rows, settle_dependents
+from backwave_django.store.report.failure_groups import record_failure_groups
+from backwave_django.store.report.observers import (
+    enqueue_observers_for_outcomes,
+    may_trigger_observers,
+)
+from backwave_django.store.report.sentry import REFUSED_OUTPUT_ERROR_CLASS
 from backwave_django.store.report.unroutable import notify_other_pumps, resolve_unroutable
-from backwave_django.store.report.waits import resume_or_await
-from backwave_django.store.sql.edits import repair_and_retry
+from backwave_django.store.report.waits import resume_or_await_snoozed_jobs
 from backwave_django.store.sql.faults import database_errors, is_refused_data
-from backwave_django.store.sql.rows import ANY_LEASE, Applied, Fence
+from backwave_django.store.sql.manual_edits import repair_edited_jobs_and_retry
+from backwave_django.store.sql.rows import ANY_LEASE, AppliedOutcome, LeaseConditions
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -38,21 +47,21 @@ INSERT INTO {hold} ({name:key}, job_id, until) VALUES (%(key)s, %(job)s, %(until
 )
 
 
-def report(session: Session, outcomes: Sequence[Outcome], *, now: datetime) -> ReportAnswer:
+def report(session: Session, outcomes: Sequence[Outcome], *, now: datetime) -> ReportResult:
     """Record each outcome whose lease still exists; see ``Store.report``."""
-    rows, clock = apply(session, outcomes, fence=ANY_LEASE, now=now)
-    return ReportAnswer(rows=tuple(rows), clock=clock)
+    rows, clock = record_outcomes(session, outcomes, fence=ANY_LEASE, now=now)
+    return ReportResult(rows=tuple(rows), clock=clock)
 
 
-def apply(
-    session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
-) -> tuple[list[Reported], datetime]:
+def record_outcomes(
+    session: Session, outcomes: Sequence[Outcome], *, fence: LeaseConditions, now: datetime
+) -> tuple[list[ReportedOutcome], datetime]:
     """Record outcomes, and isolate any that the database refuses.
 
     Return the results and the database's time.
     """
     outcomes = resolve_unroutable(session, outcomes, now=now)
-    remember_failures(session, outcomes, now=now)
+    record_failure_groups(session, outcomes, now=now)
     first_by_lease = {outcome.lease_id: outcome for outcome in reversed(outcomes)}
     # A lease that is reported twice ends once: the second outcome is stale.
     distinct = [outcome for outcome in outcomes if first_by_lease[outcome.lease_id] is outcome]
@@ -64,15 +73,15 @@ def apply(
     return [
         next(results)
         if first_by_lease[outcome.lease_id] is outcome
-        else Reported(outcome.lease_id, Verdict.STALE)
+        else ReportedOutcome(outcome.lease_id, ReportStatus.STALE)
         for outcome in outcomes
     ], clock
 
 
-@repair_and_retry
+@repair_edited_jobs_and_retry
 def _apply_or_bisect_batch(
-    session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
-) -> tuple[list[Reported], datetime]:
+    session: Session, outcomes: Sequence[Outcome], *, fence: LeaseConditions, now: datetime
+) -> tuple[list[ReportedOutcome], datetime]:
     if not outcomes:
         return [], session.clock()
     try:
@@ -90,41 +99,45 @@ def _apply_or_bisect_batch(
 
 
 def apply_and_settle(
-    session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
-) -> tuple[list[Reported], datetime]:
+    session: Session, outcomes: Sequence[Outcome], *, fence: LeaseConditions, now: datetime
+) -> tuple[list[ReportedOutcome], datetime]:
     """Record outcomes and update the jobs' children.
 
     Return the results and the database's time. If the database refuses one value, the whole batch
     fails.
     """
     results, clock = _apply_with_side_effects(session, outcomes, fence=fence, now=now)
-    settle_applied(session, results, now=now)
+    settle_dependents_of_results(session, results, now=now)
     return [result.reported for result in results], clock
 
 
 def _apply_with_side_effects(
-    session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
-) -> tuple[list[Applied], datetime]:
+    session: Session, outcomes: Sequence[Outcome], *, fence: LeaseConditions, now: datetime
+) -> tuple[list[AppliedOutcome], datetime]:
     """Record outcomes with their holds, observers and waits.
 
     Return the results and the time.
     """
     snoozed = [item.job_id for item in outcomes if item.kind is OutcomeKind.SNOOZED]
-    if not (snoozed or any(item.holds for item in outcomes) or is_watched(session, outcomes)):
-        return session.database.apply(session, outcomes, fence=fence, now=now)
+    if not (
+        snoozed or any(item.holds for item in outcomes) or may_trigger_observers(session, outcomes)
+    ):
+        return session.database.apply_outcomes(session, outcomes, fence=fence, now=now)
     with session.executor.transaction():
-        results, clock = session.database.apply(session, outcomes, fence=fence, now=now)
+        results, clock = session.database.apply_outcomes(session, outcomes, fence=fence, now=now)
         _write_holds(session, outcomes, results)
-        observe_applied(session, outcomes, results, now=now)
+        enqueue_observers_for_outcomes(session, outcomes, results, now=now)
         if snoozed:
             rescheduled = {
                 item.job_id for item in results if item.reported.state is JobState.SCHEDULED
             }
-            resume_or_await(session, rescheduled.intersection(snoozed), now=now)
+            resume_or_await_snoozed_jobs(session, rescheduled.intersection(snoozed), now=now)
     return results, clock
 
 
-def settle_applied(session: Session, results: Sequence[Applied], *, now: datetime) -> None:
+def settle_dependents_of_results(
+    session: Session, results: Sequence[AppliedOutcome], *, now: datetime
+) -> None:
     """Schedule or cancel the children of the jobs that ``results`` ended, in a new transaction.
 
     If this fails, the next sweep does it, because the parents are in ``SettleQueue``.
@@ -134,33 +147,33 @@ def settle_applied(session: Session, results: Sequence[Applied], *, now: datetim
         return
     try:
         with session.executor.transaction():
-            leave_queue(session, list(ended.values()))
+            delete_settle_queue_rows(session, list(ended.values()))
             settle_dependents(session, list(ended), now=now)
     except database_errors() as error:
         logger.warning("dependents of %d jobs are left to the sweep: %s", len(ended), error)
 
 
 def _apply_without_refused_values(
-    session: Session, outcome: Outcome, problem: str, *, fence: Fence, now: datetime
-) -> tuple[list[Reported], datetime]:
+    session: Session, outcome: Outcome, problem: str, *, fence: LeaseConditions, now: datetime
+) -> tuple[list[ReportedOutcome], datetime]:
     """Apply an outcome whose values the database refused, without output, tags and log."""
     if outcome.state is JobState.SUCCEEDED:
         outcome = outcome._replace(
             kind=OutcomeKind.OUTPUT_REFUSED,
             state=JobState.DEAD_LETTERED,
             cause=Cause.OUTPUT_REFUSED,
-            failure=Failure(REFUSED, make_storable(problem)),
+            failure=Failure(REFUSED_OUTPUT_ERROR_CLASS, make_storable(problem)),
         )
     failure = outcome.failure and Failure(*map(make_storable, outcome.failure))
     stripped = outcome._replace(output=None, tags=None, log=None, failure=failure)
-    remember_failures(session, [stripped], now=now)
+    record_failure_groups(session, [stripped], now=now)
     return apply_and_settle(session, [stripped], fence=fence, now=now)
 
 
-def report_inside(
+def report_in_transaction(
     session: Session, outcome: Outcome, *, max_wait: timedelta | None, now: datetime
-) -> Reported:
-    """Record an atomic job's success in its open transaction; see ``Store.report_inside``.
+) -> ReportedOutcome:
+    """Record an atomic job's success in its open transaction; see ``Store.report_in_transaction``.
 
     If the database refuses a value, this raises. Unlike ``report``, it does not record a failure
     instead, because the job function's writes would be committed with that failure.
@@ -170,18 +183,20 @@ def report_inside(
     return row
 
 
-def is_recorded(session: Session, *, job_id: UUID, run: int) -> bool:
+def has_run_succeeded(session: Session, *, job_id: UUID, run: int) -> bool:
     """Return whether a run of a job has succeeded."""
     parameters = {"job": job_id, "run": run, "kind": OutcomeKind.SUCCEEDED.value}
     return bool(session.executor.fetch(_SELECT_OUTCOME_OF_RUN, parameters))
 
 
-def _write_holds(session: Session, outcomes: Sequence[Outcome], results: Sequence[Applied]) -> None:
+def _write_holds(
+    session: Session, outcomes: Sequence[Outcome], results: Sequence[AppliedOutcome]
+) -> None:
     """Store the holds that recorded outcomes request, in key order, which avoids deadlocks."""
     holds = sorted(
         (key, outcome.finished_at + delay, outcome.job_id)
         for outcome, result in zip(outcomes, results, strict=True)
-        if result.reported.verdict is Verdict.APPLIED
+        if result.reported.verdict is ReportStatus.APPLIED
         for key, delay in outcome.holds
     )
     for key, until, job_id in holds:

@@ -8,13 +8,13 @@ from uuid import UUID
 from msgspec import Struct, field
 
 from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY
-from backwave_django.core.lifecycle.outcomes import Outcome, Unroutable, should_quarantine
+from backwave_django.core.lifecycle.outcomes import Outcome, UnroutableReason, should_quarantine
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.store.hints import announce_any
-from backwave_django.store.pumps import RunningPump, running_pumps
+from backwave_django.store.hints import announce_any_queue
+from backwave_django.store.pumps import RunningPump, list_running_pumps
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import in_turn, lock_found
+from backwave_django.store.sql.steps import chain_statements, lock_by_ids_sql
 
 
 class _UnroutableJobRow(NamedTuple):
@@ -36,16 +36,18 @@ FROM {job} j JOIN {lease} l ON l.job_id = j.id WHERE j.id {any:jobs}
 """,
     _UnroutableJobRow,
 )
-RETRY_UNROUTABLE: Final = Statement(
+MAKE_UNROUTABLE_JOBS_DUE: Final = Statement(
     """
 UPDATE {job} SET due_at = unroutable_since WHERE id IN (
   SELECT j.id FROM {job} j WHERE j.state = 'scheduled' AND j.unroutable_since IS NOT NULL
     AND j.due_at > %(now)s AND j.queue {any:queues} {skip_locked:j})
 """,
-    stepwise=in_turn(
+    stepwise=chain_statements(
         "SELECT id FROM {job}{index:backwave_job_unroutable} WHERE unroutable_since IS NOT NULL"
         " AND state = 'scheduled' AND due_at > %(now)s AND queue {any:queues}",
-        lock_found("job", still="AND t.state = 'scheduled' AND t.unroutable_since IS NOT NULL"),
+        lock_by_ids_sql(
+            "job", extra_condition="AND t.state = 'scheduled' AND t.unroutable_since IS NOT NULL"
+        ),
         "UPDATE {job} SET due_at = unroutable_since WHERE id {any:found}",
     ),
 )
@@ -57,27 +59,27 @@ def retry_unroutable(session: Session, queues: Sequence[str], *, now: datetime) 
     Their due time becomes ``unroutable_since``. With ``now``, the first claim would miss them if
     the pump corrects its clock backwards.
     """
-    session.executor.execute(RETRY_UNROUTABLE, {"queues": list(queues), "now": now})
+    session.executor.execute(MAKE_UNROUTABLE_JOBS_DUE, {"queues": list(queues), "now": now})
 
 
-class LeftToOthers(Struct):
+class SkippedJobTypes(Struct):
     """Job types that a pump leaves alone for a while, because it cannot run them and others can.
 
     Each entry has the pump's ID, the string ``name version``, and the time at which it expires.
     """
 
-    _until: dict[tuple[UUID, str], datetime] = field(default_factory=dict)
+    _skip_until: dict[tuple[UUID, str], datetime] = field(default_factory=dict)
 
-    def leave(self, job: _UnroutableJobRow, *, until: datetime) -> None:
+    def skip_job_type(self, job: _UnroutableJobRow, *, until: datetime) -> None:
         """Keep the pump that could not run ``job`` from claiming its type before ``until``."""
-        self._until[job.pump_id, f"{job.wire_name} {job.payload_version}"] = until
+        self._skip_until[job.pump_id, f"{job.wire_name} {job.payload_version}"] = until
 
-    def by(self, pump_id: UUID, *, now: datetime) -> list[str]:
+    def list_for_pump(self, pump_id: UUID, *, now: datetime) -> list[str]:
         """Return the job types, as ``name version``, that a pump must not claim at ``now``."""
-        if not self._until:
+        if not self._skip_until:
             return []
-        self._until = {key: until for key, until in self._until.items() if until > now}
-        return [job_type for pump, job_type in self._until if pump == pump_id]
+        self._skip_until = {key: until for key, until in self._skip_until.items() if until > now}
+        return [job_type for pump, job_type in self._skip_until if pump == pump_id]
 
 
 def resolve_unroutable(
@@ -91,7 +93,7 @@ def resolve_unroutable(
     job_ids = {outcome.job_id for outcome in outcomes if outcome.unroutable}
     if not job_ids:
         return outcomes
-    pumps = running_pumps(session, now=now)
+    pumps = list_running_pumps(session, now=now)
     rows = session.executor.fetch(_SELECT_UNROUTABLE_JOBS, {"jobs": list(job_ids)})
     jobs = {row.id: row for row in rows}
     return [
@@ -118,13 +120,13 @@ def _resolve_unroutable_outcome(
     since, grace = job.unroutable_since or now, session.settings.unroutable_grace
     if should_quarantine(reason, since=since, grace=grace, is_known=bool(capable_pumps), now=now):
         return outcome._replace(state=JobState.QUARANTINED, cause=Cause.UNROUTABLE, due_at=None)
-    if reason is Unroutable.ARGUMENTS or not capable_pumps or job.pump_id in capable_pumps:
+    if reason is UnroutableReason.ARGUMENTS or not capable_pumps or job.pump_id in capable_pumps:
         return outcome
-    session.memory(LeftToOthers).leave(job, until=now + MAX_UNROUTABLE_DELAY)
+    session.get_state(SkippedJobTypes).skip_job_type(job, until=now + MAX_UNROUTABLE_DELAY)
     return outcome._replace(due_at=job.due_at)
 
 
 def notify_other_pumps(session: Session, outcomes: Sequence[Outcome], *, now: datetime) -> None:
     """Wake the pumps if a job that this pump cannot run is still due, as another can run it."""
     if any(item.unroutable and item.due_at is not None and item.due_at <= now for item in outcomes):
-        announce_any(session)
+        announce_any_queue(session)

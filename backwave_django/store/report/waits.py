@@ -11,7 +11,7 @@ from uuid import UUID
 
 from backwave_django.core.lifecycle.checkpoints import Wait, WaitKind, event_key, is_only_gathering
 from backwave_django.store.checkpoints import read_waits
-from backwave_django.store.hints import announce_any
+from backwave_django.store.hints import announce_any_queue
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -45,7 +45,9 @@ _SELECT_OPEN_EDGES: Final = Statement(
 )
 
 
-def resume_or_await(session: Session, snoozed: Collection[UUID], *, now: datetime) -> None:
+def resume_or_await_snoozed_jobs(
+    session: Session, snoozed: Collection[UUID], *, now: datetime
+) -> None:
     """Make snoozed jobs due if their wait is over, or ``awaiting`` if they only gather jobs."""
     waits = read_waits(session, snoozed)
     gathering = [job for job, job_waits in waits.items() if is_only_gathering(job_waits)]
@@ -61,17 +63,19 @@ def resume_or_await(session: Session, snoozed: Collection[UUID], *, now: datetim
             session.executor.execute(_MARK_JOBS_AWAITING, {"jobs": gathering}) if gathering else 0
         )
         if awaiting < len(due):
-            announce_any(session)
+            announce_any_queue(session)
 
 
-def wake_for_parts(session: Session, scheduled: Collection[UUID], *, now: datetime) -> None:
+def wake_jobs_with_ended_parts(
+    session: Session, scheduled: Collection[UUID], *, now: datetime
+) -> None:
     """Wake each gathering job whose awaited part has ended.
 
     The caller has locked these jobs.
     """
     if scheduled and (due := _find_jobs_with_ended_part(session, read_waits(session, scheduled))):
         session.executor.execute(_MAKE_JOBS_DUE, {"jobs": sorted(due), "now": now})
-        announce_any(session)
+        announce_any_queue(session)
 
 
 def _find_jobs_with_received_event(

@@ -4,22 +4,22 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 
-from backwave_django.core.actions import ActionResult, Actor, ScheduleAnswer
+from backwave_django.core.actions import ActionResult, Actor, ScheduleActionResult
 from backwave_django.core.schedules import transitions
-from backwave_django.core.schedules.schedule import DeclareRow, ScheduleRow, ScheduleSpec
-from backwave_django.jobs.schedules import prepare_run
+from backwave_django.core.schedules.schedule import ScheduleRow, ScheduleSpec, ScheduleSyncResult
+from backwave_django.jobs.schedules import refresh_schedule_for_run
 from backwave_django.logs import SafeLogger
-from backwave_django.store.operators.audit import Audit, audited
+from backwave_django.store.operators.audit import AuditLogBuffer, audited_transaction
 from backwave_django.store.schedules.rows import (
     insert_schedule,
-    lock_or_insert,
+    lock_or_insert_schedule,
     lock_schedules,
     remove_schedule,
     update_schedules,
 )
 from backwave_django.store.schedules.runs import (
-    add_jobs,
-    overlapping_schedules,
+    find_schedules_with_unfinished_jobs,
+    insert_and_announce_jobs,
     rename_unfinished_jobs,
 )
 from backwave_django.store.sql.session import Session
@@ -37,11 +37,11 @@ def declare_schedules(
     only_missing: bool,
     now: datetime,
     aliases: Mapping[str, Sequence[str]] | None = None,
-) -> tuple[DeclareRow, ...]:
+) -> tuple[ScheduleSyncResult, ...]:
     """Bring schedules in line with their declarations; see ``Store.declare_schedules``."""
     with session.executor.transaction():
         rows = lock_schedules(session, [spec.name for spec in specs], owner=owner)
-        changed, results = transitions.declare(
+        changed, results = transitions.sync_declared_schedules(
             rows, specs, owner=owner, only_missing=only_missing, now=now, aliases=aliases
         )
         _save_changes_and_log_skips(
@@ -51,27 +51,27 @@ def declare_schedules(
             if name not in rows:
                 # Pumps that start together make the same rows: the first of them wins.
                 insert_schedule(session, row)
-        for old, new in transitions.renamed(rows, changed, aliases).items():
+        for old, new in transitions.find_renamed_schedules(rows, changed, aliases).items():
             rename_unfinished_jobs(session, old=old, new=new)
     return tuple(results)
 
 
-def put_schedule(
+def save_runtime_schedule(
     session: Session, spec: ScheduleSpec, *, owner: str, now: datetime
-) -> ScheduleAnswer:
-    """Store a schedule that code saves at run time; see ``Store.put_schedule``."""
-    new, _created = transitions.apply_save(None, spec, owner=owner, now=now)
+) -> ScheduleActionResult:
+    """Store a schedule that code saves at run time; see ``Store.save_runtime_schedule``."""
+    new, _created = transitions.apply_runtime_save(None, spec, owner=owner, now=now)
     assert new is not None
     with session.executor.transaction():
-        row = lock_or_insert(session, new)
-        updated, result = transitions.apply_save(row, spec, owner=owner, now=now)
+        row = lock_or_insert_schedule(session, new)
+        updated, result = transitions.apply_runtime_save(row, spec, owner=owner, now=now)
         if updated is not None:
             _save_changes_and_log_skips(session, [(row, updated)])
     return result
 
 
-def drop_schedule(session: Session, name: str, *, owner: str) -> ScheduleAnswer:
-    """Delete a schedule that code has saved; see ``Store.drop_schedule``."""
+def delete_runtime_schedule(session: Session, name: str, *, owner: str) -> ScheduleActionResult:
+    """Delete a schedule that code has saved; see ``Store.delete_runtime_schedule``."""
     with session.executor.transaction():
         result = transitions.check_owner(_lock_schedule(session, name), name, owner=owner)
         if result.result is ActionResult.DONE:
@@ -81,9 +81,9 @@ def drop_schedule(session: Session, name: str, *, owner: str) -> ScheduleAnswer:
 
 def save_schedule(
     session: Session, spec: ScheduleSpec, *, actor: Actor, now: datetime
-) -> ScheduleAnswer:
+) -> ScheduleActionResult:
     """Create or change a schedule; see ``Store.save_schedule``."""
-    with audited(session, actor, now) as audit:
+    with audited_transaction(session, actor, now) as audit:
         row = _lock_schedule(session, spec.name)
         updated, result, detail = transitions.apply_edit(row, spec, now=now)
         if updated is not None and row is not None:
@@ -91,20 +91,25 @@ def save_schedule(
         elif updated is not None and not insert_schedule(session, updated):
             updated, result, detail = None, ActionResult.CONFLICT, "the name was just taken"
         action = "create" if row is None else "change"
-        before, after = transitions.view(row), transitions.view(updated or row)
+        before, after = (
+            transitions.to_audit_values(row),
+            transitions.to_audit_values(updated or row),
+        )
         return _audit_and_build_result(
             audit, action, spec.name, (result, detail), before=before, after=after
         )
 
 
-def delete_schedule(session: Session, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+def delete_schedule(
+    session: Session, name: str, *, actor: Actor, now: datetime
+) -> ScheduleActionResult:
     """Delete a schedule; see ``Store.delete_schedule``."""
-    with audited(session, actor, now) as audit:
+    with audited_transaction(session, actor, now) as audit:
         row = _lock_schedule(session, name)
         if row is None:
             return _audit_and_build_result(audit, "delete", name, _GONE_RESULT)
-        result, detail = transitions.deletable(row)
-        before = after = transitions.view(row)
+        result, detail = transitions.check_can_delete(row)
+        before = after = transitions.to_audit_values(row)
         if result is ActionResult.DONE:
             remove_schedule(session, name)
             after = {}
@@ -113,32 +118,38 @@ def delete_schedule(session: Session, name: str, *, actor: Actor, now: datetime)
         )
 
 
-def trigger_schedule(session: Session, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+def trigger_schedule(
+    session: Session, name: str, *, actor: Actor, now: datetime
+) -> ScheduleActionResult:
     """Enqueue one job of a schedule now; see ``Store.trigger_schedule``."""
-    with audited(session, actor, now) as audit:
+    with audited_transaction(session, actor, now) as audit:
         row = _lock_schedule(session, name)
         if row is None:
             return _audit_and_build_result(audit, "trigger", name, _GONE_RESULT)
-        overlaps = bool(overlapping_schedules(session, [name]))
-        outcome = transitions.triggerable(row, overlaps=overlaps)
+        overlaps = bool(find_schedules_with_unfinished_jobs(session, [name]))
+        outcome = transitions.check_can_trigger(row, overlaps=overlaps)
         if outcome[0] is not ActionResult.DONE:
             return _audit_and_build_result(audit, "trigger", name, outcome)
-        job = prepare_run(row).job(session.new_id(), tick=None, now=now)
-        add_jobs(session, [job])
-        if (updated := transitions.acknowledge(row)[0]) is not None:
+        job = refresh_schedule_for_run(row).job(session.new_id(), scheduled_time=None, now=now)
+        insert_and_announce_jobs(session, [job])
+        if (updated := transitions.acknowledge_missed_run(row)[0]) is not None:
             update_schedules(session, [updated])
         _audit_and_build_result(audit, "trigger", name, outcome, after={"job": str(job.id)})
-        return ScheduleAnswer(name=name, result=outcome[0], job_id=job.id)
+        return ScheduleActionResult(name=name, result=outcome[0], job_id=job.id)
 
 
-def pause_schedule(session: Session, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+def pause_schedule(
+    session: Session, name: str, *, actor: Actor, now: datetime
+) -> ScheduleActionResult:
     """Stop a schedule from enqueueing jobs; see ``Store.pause_schedule``."""
     return _apply_audited_transition(
         session, "pause", name, transitions.pause, actor=actor, now=now
     )
 
 
-def resume_schedule(session: Session, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+def resume_schedule(
+    session: Session, name: str, *, actor: Actor, now: datetime
+) -> ScheduleActionResult:
     """Let a schedule enqueue jobs again; see ``Store.resume_schedule``."""
     resumed = partial(transitions.resume, now=now)
     return _apply_audited_transition(session, "resume", name, resumed, actor=actor, now=now)
@@ -146,10 +157,10 @@ def resume_schedule(session: Session, name: str, *, actor: Actor, now: datetime)
 
 def acknowledge_schedule(
     session: Session, name: str, *, actor: Actor, now: datetime
-) -> ScheduleAnswer:
+) -> ScheduleActionResult:
     """Stop reporting a schedule's skipped run; see ``Store.acknowledge_schedule``."""
     return _apply_audited_transition(
-        session, "acknowledge", name, transitions.acknowledge, actor=actor, now=now
+        session, "acknowledge", name, transitions.acknowledge_missed_run, actor=actor, now=now
     )
 
 
@@ -161,8 +172,8 @@ def _apply_audited_transition(
     *,
     actor: Actor,
     now: datetime,
-) -> ScheduleAnswer:
-    with audited(session, actor, now) as audit:
+) -> ScheduleActionResult:
+    with audited_transaction(session, actor, now) as audit:
         row = _lock_schedule(session, name)
         if row is None:
             return _audit_and_build_result(audit, action, name, _GONE_RESULT)
@@ -194,15 +205,15 @@ def _lock_schedule(session: Session, name: str) -> ScheduleRow | None:
 
 
 def _audit_and_build_result(
-    audit: Audit,
+    audit: AuditLogBuffer,
     action: str,
     name: str,
     outcome: tuple[ActionResult, str],
     *,
     before: Mapping[str, object] | None = None,
     after: Mapping[str, object] | None = None,
-) -> ScheduleAnswer:
+) -> ScheduleActionResult:
     """Add an entry to the audit log, and return the result for the operator."""
     result, detail = outcome
-    audit.note(action, ("schedule", name), before or {}, after or {}, result)
-    return ScheduleAnswer(name=name, result=result, detail=detail)
+    audit.add_entry(action, ("schedule", name), before or {}, after or {}, result)
+    return ScheduleActionResult(name=name, result=result, detail=detail)

@@ -7,11 +7,11 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import Any, Final, NamedTuple
 
-from backwave_django.core.schedules.rules import Rule
-from backwave_django.core.schedules.schedule import DueQuery, ScheduleRow, ScheduleSpec
+from backwave_django.core.schedules.rules import ScheduleRule
+from backwave_django.core.schedules.schedule import DueSchedulesQuery, ScheduleRow, ScheduleSpec
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import in_turn, unless_taken
+from backwave_django.store.sql.steps import chain_statements, insert_ignoring_duplicate
 
 
 class _StoredSchedule(NamedTuple):
@@ -59,7 +59,7 @@ _BY_NAME_OR_OWNER_SQL: Final = " FROM {schedule} s WHERE s.name {any:names} OR s
 _LOCK_SCHEDULES: Final = Statement(
     _SELECT_SQL + _BY_NAME_OR_OWNER_SQL + " ORDER BY s.name {lock:s}",
     _StoredSchedule,
-    stepwise=in_turn(
+    stepwise=chain_statements(
         "SELECT s.name" + _BY_NAME_OR_OWNER_SQL,
         _SELECT_SQL + " FROM {schedule} s{index:PRIMARY} WHERE s.name {any:found}"
         " ORDER BY s.name {lock:s}",
@@ -100,7 +100,7 @@ _INSERT_SQL: Final = (
     + f") VALUES ({', '.join(_COLUMN_PLACEHOLDERS.values())})"
 )
 _INSERT_SCHEDULE: Final = Statement(
-    _INSERT_SQL + " {or_nothing:name}", stepwise=unless_taken(_INSERT_SQL)
+    _INSERT_SQL + " {or_nothing:name}", stepwise=insert_ignoring_duplicate(_INSERT_SQL)
 )
 # On MySQL, this locks a row that exists for writing. A failed INSERT would share the lock with
 # other writers, and they would deadlock.
@@ -113,7 +113,7 @@ _UPDATE_SCHEDULE: Final = Statement(
 _DELETE_SCHEDULE: Final = Statement("DELETE FROM {schedule} WHERE name = %(name)s")
 
 
-def select_active(condition: str) -> Statement[_StoredSchedule]:
+def build_active_schedules_query(condition: str) -> Statement[_StoredSchedule]:
     """Return a SELECT of the active schedules that meet ``condition``, with the alias ``s``."""
     return Statement(_SELECT_SQL + _FROM_ACTIVE_SQL + condition, _StoredSchedule)
 
@@ -125,13 +125,13 @@ def read_schedules(
     return [_to_schedule_row(stored) for stored in session.executor.fetch(statement, parameters)]
 
 
-def read_unsaved_schedules(session: Session, *, after: str, limit: int) -> list[ScheduleRow]:
+def read_non_runtime_schedules(session: Session, *, after: str, limit: int) -> list[ScheduleRow]:
     """Return the active schedules after the name ``after``, except those saved at run time."""
     return read_schedules(session, _SELECT_NON_RUNTIME_SCHEDULES, after=after, limit=limit)
 
 
 def read_due_schedules(
-    session: Session, query: DueQuery, *, after: tuple[datetime, str], until: datetime
+    session: Session, query: DueSchedulesQuery, *, after: tuple[datetime, str], until: datetime
 ) -> list[ScheduleRow]:
     """Return a page of the active schedules that are due by ``until``.
 
@@ -150,7 +150,7 @@ def read_next_run(session: Session, *, after: datetime) -> datetime | None:
     )
 
 
-def lock_or_insert(session: Session, row: ScheduleRow) -> ScheduleRow:
+def lock_or_insert_schedule(session: Session, row: ScheduleRow) -> ScheduleRow:
     """Lock and return the schedule with the name of ``row``.
 
     If there is none, insert ``row``.
@@ -169,7 +169,7 @@ def lock_schedules(
     return {stored.name: _to_schedule_row(stored) for stored in rows}
 
 
-def lock_free_schedules(session: Session, names: Iterable[str]) -> dict[str, ScheduleRow]:
+def try_lock_schedules(session: Session, names: Iterable[str]) -> dict[str, ScheduleRow]:
     """Lock and return the named schedules, skipping those locked by another transaction."""
     rows = session.executor.fetch(_TRY_LOCK_SCHEDULES, {"names": sorted(set(names))})
     return {stored.name: _to_schedule_row(stored) for stored in rows}
@@ -193,7 +193,7 @@ def remove_schedule(session: Session, name: str) -> None:
 def _to_schedule_row(stored: _StoredSchedule) -> ScheduleRow:
     tags = "{}" if stored.tags in {None, "null"} else stored.tags
     values = stored._replace(tags=tags)._asdict()
-    rule = Rule(**{name: values.pop(name) for name in Rule.__struct_fields__})
+    rule = ScheduleRule(**{name: values.pop(name) for name in ScheduleRule.__struct_fields__})
     spec_fields = [name for name in ScheduleSpec.__struct_fields__ if name != "rule"]
     spec = ScheduleSpec(rule=rule, **{name: values.pop(name) for name in spec_fields})
     return ScheduleRow(spec=spec, **values)

@@ -15,27 +15,27 @@ from backwave_django.core.cron import Cron
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.schedules import transitions
 from backwave_django.core.schedules.schedule import (
-    Decision,
-    DueQuery,
-    RunResult,
-    RunRow,
-    RunsAnswer,
-    SchedulesAnswer,
+    DueSchedulesQuery,
+    EnqueueRunsResult,
+    ScheduleDecision,
+    ScheduledRunResult,
+    ScheduledRunStatus,
+    SchedulePage,
 )
-from backwave_django.jobs.schedules import prepare_run
+from backwave_django.jobs.schedules import refresh_schedule_for_run
 from backwave_django.logs import SafeLogger
-from backwave_django.store.hints import announce
-from backwave_django.store.insert import insert_plain
+from backwave_django.store.hints import announce_due_jobs
+from backwave_django.store.insert import insert_simple_jobs
+from backwave_django.store.maintenance.due import query_pending_sweeps
 from backwave_django.store.schedules.rows import (
-    lock_free_schedules,
     read_due_schedules,
     read_next_run,
-    read_unsaved_schedules,
+    read_non_runtime_schedules,
+    try_lock_schedules,
     update_schedules,
 )
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.upkeep.due import find_due_sweeps
 
 logger = SafeLogger("backwave.store")
 
@@ -66,47 +66,53 @@ WHERE j.schedule {any:names} AND j.scheduled_for {any:ticks}
 )
 
 
-def load_due_schedules(session: Session, query: DueQuery, *, now: datetime) -> SchedulesAnswer:
+def load_due_schedules(
+    session: Session, query: DueSchedulesQuery, *, now: datetime
+) -> SchedulePage:
     """Return a page of due schedules; see ``Store.load_due_schedules``."""
-    until, after, has_unsaved = query.until or now, query.after, False
+    until, after, has_non_runtime_schedules = query.until or now, query.after, False
     if after is None:
-        pending = find_due_sweeps(session, now=None)
-        first_run_at, has_unsaved = pending.first_run, bool(pending.scheduled)
+        pending = query_pending_sweeps(session, now=None)
+        first_run_at, has_non_runtime_schedules = pending.first_run, bool(pending.scheduled)
         if first_run_at is None or first_run_at > until:
-            return SchedulesAnswer(
+            return SchedulePage(
                 schedules=(),
                 full=False,
                 clock=pending.clock,
                 next_at=first_run_at,
-                has_unsaved=has_unsaved,
+                has_non_runtime_schedules=has_non_runtime_schedules,
             )
         after = (first_run_at, "")
     rows = read_due_schedules(session, query, after=after, until=until)
     full = len(rows) == query.limit
-    return SchedulesAnswer(
+    return SchedulePage(
         schedules=tuple(rows),
         full=full,
         next_at=None if full else read_next_run(session, after=until),
-        has_unsaved=has_unsaved,
+        has_non_runtime_schedules=has_non_runtime_schedules,
         clock=session.clock(),
     )
 
 
-def load_schedules(session: Session, *, after: str, limit: int) -> SchedulesAnswer:
+def load_schedules(session: Session, *, after: str, limit: int) -> SchedulePage:
     """Return the next schedules to check for edits; see ``Store.load_schedules``."""
-    rows = read_unsaved_schedules(session, after=after, limit=limit)
-    return SchedulesAnswer(schedules=tuple(rows), full=len(rows) == limit, clock=session.clock())
+    rows = read_non_runtime_schedules(session, after=after, limit=limit)
+    return SchedulePage(schedules=tuple(rows), full=len(rows) == limit, clock=session.clock())
 
 
-def enqueue_runs(session: Session, decisions: Sequence[Decision], *, now: datetime) -> RunsAnswer:
+def enqueue_runs(
+    session: Session, decisions: Sequence[ScheduleDecision], *, now: datetime
+) -> EnqueueRunsResult:
     """Enqueue or skip the due runs of schedules, as decided; see ``Store.enqueue_runs``."""
     # This calls the author's code, which must neither hold the locks nor break the transaction.
     specs = {
-        due_run.seen.spec: prepare_run(due_run.seen).spec for due_run in decisions if due_run.tick
+        due_run.expected_row.spec: refresh_schedule_for_run(due_run.expected_row).spec
+        for due_run in decisions
+        if due_run.scheduled_time
     }
     with session.executor.transaction():
-        rows = lock_free_schedules(session, [decision.name for decision in decisions])
-        overlapping = overlapping_schedules(
+        rows = try_lock_schedules(session, [decision.name for decision in decisions])
+        overlapping = find_schedules_with_unfinished_jobs(
             session, [name for name, row in rows.items() if row.spec.no_overlap]
         )
         taken = _find_enqueued_runs(session, decisions)
@@ -116,42 +122,46 @@ def enqueue_runs(session: Session, decisions: Sequence[Decision], *, now: dateti
                 rows.get(decision.name),
                 decision,
                 overlaps=decision.name in overlapping,
-                taken=(decision.name, decision.tick) in taken,
+                taken=(decision.name, decision.scheduled_time) in taken,
             )
             job_id = None
-            if row is not None and result is RunResult.MINTED:
+            if row is not None and result is ScheduledRunStatus.ENQUEUED:
                 # A schedule that was saved again meanwhile already has current keys.
                 row, job_id = replace(row, spec=specs.get(row.spec, row.spec)), session.new_id()
-                jobs.append(row.job(job_id, tick=decision.tick, now=now))
+                jobs.append(row.job(job_id, scheduled_time=decision.scheduled_time, now=now))
             updated += [] if row is None else [row]
-            results.append(RunRow(decision.name, result, job_id))
+            results.append(ScheduledRunResult(decision.name, result, job_id))
         update_schedules(session, updated)
-        add_jobs(session, jobs)
+        insert_and_announce_jobs(session, jobs)
     for decision, run_result in zip(decisions, results, strict=True):
         _log_skipped_runs(decision, run_result.result)
-    return RunsAnswer(rows=tuple(results), clock=session.clock())
+    return EnqueueRunsResult(rows=tuple(results), clock=session.clock())
 
 
-def _log_skipped_runs(decision: Decision, result: RunResult) -> None:
-    if decision.skipped and result is not RunResult.STALE:
-        consequence = "enqueued a later run" if result is RunResult.MINTED else "enqueued no job"
+def _log_skipped_runs(decision: ScheduleDecision, result: ScheduledRunStatus) -> None:
+    if decision.skipped and result is not ScheduledRunStatus.STALE:
+        consequence = (
+            "enqueued a later run" if result is ScheduledRunStatus.ENQUEUED else "enqueued no job"
+        )
         message = "schedule %r skipped %d late run(s), the last of %s, and %s"
         logger.warning(message, decision.name, decision.skipped, decision.skipped_at, consequence)
-    if result is RunResult.MINTED and decision.tick and decision.next_at:
-        rule = decision.seen.spec.rule.timetable(anchor=decision.seen.created_at)
-        if isinstance(rule, Cron) and rule.loses_run(decision.tick, decision.next_at):
+    if result is ScheduledRunStatus.ENQUEUED and decision.scheduled_time and decision.next_at:
+        rule = decision.expected_row.spec.rule.timetable(anchor=decision.expected_row.created_at)
+        if isinstance(rule, Cron) and rule.clock_change_skips_run(
+            decision.scheduled_time, decision.next_at
+        ):
             message = "schedule %r loses runs before %s, because the clock skips their local times"
             logger.warning(message, decision.name, decision.next_at)
-    if result is RunResult.OVERLAPPED:
+    if result is ScheduledRunStatus.OVERLAPPED:
         message = "schedule %r skipped its run of %s, because an earlier job has not ended"
-        logger.info(message, decision.name, decision.tick)
+        logger.info(message, decision.name, decision.scheduled_time)
 
 
-def add_jobs(session: Session, jobs: Sequence[NewJob]) -> None:
+def insert_and_announce_jobs(session: Session, jobs: Sequence[NewJob]) -> None:
     """Insert jobs that are due now, and notify the pumps once that is committed."""
     if jobs:
-        insert_plain(session, [telemetry.add_creation_span(job) for job in jobs])
-        announce(session, [(job.queue, job.priority) for job in jobs])
+        insert_simple_jobs(session, [telemetry.add_creation_span(job) for job in jobs])
+        announce_due_jobs(session, [(job.queue, job.priority) for job in jobs])
 
 
 def rename_unfinished_jobs(session: Session, *, old: str, new: str) -> None:
@@ -159,7 +169,7 @@ def rename_unfinished_jobs(session: Session, *, old: str, new: str) -> None:
     session.executor.execute(_RENAME_SCHEDULE_IN_JOBS, {"old": old, "new": new})
 
 
-def overlapping_schedules(session: Session, names: Iterable[str]) -> set[str]:
+def find_schedules_with_unfinished_jobs(session: Session, names: Iterable[str]) -> set[str]:
     """Return the names of the given schedules that have an unfinished job."""
     sorted_names = sorted(names)
     if not sorted_names:
@@ -172,12 +182,14 @@ def overlapping_schedules(session: Session, names: Iterable[str]) -> set[str]:
     }
 
 
-def _find_enqueued_runs(session: Session, decisions: Iterable[Decision]) -> set[_ScheduledRunKey]:
+def _find_enqueued_runs(
+    session: Session, decisions: Iterable[ScheduleDecision]
+) -> set[_ScheduledRunKey]:
     """Return the runs of ``decisions`` that already have a job, as (schedule, time)."""
     runs = {
-        _ScheduledRunKey(decision.name, decision.tick)
+        _ScheduledRunKey(decision.name, decision.scheduled_time)
         for decision in decisions
-        if decision.tick is not None
+        if decision.scheduled_time is not None
     }
     if not runs:
         return set()

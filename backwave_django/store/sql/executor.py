@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
 if TYPE_CHECKING:  # Every process loads this module, and most run no statement.
     from backwave_django.store.sql.statements import Dialect, Statement
-    from backwave_django.store.sql.values import Values
+    from backwave_django.store.sql.values import ValueConverter
 
 R = TypeVar("R", bound=tuple[Any, ...])
 Query = tuple["Statement[Any]", "Mapping[str, object]"]
@@ -27,9 +27,9 @@ class Executor(ABC):
     #: The dialect of this database.
     database: Dialect
     #: Whether a failing statement may spoil a transaction that is not ours.
-    guards_statements: bool
+    is_shared_with_caller: bool
     #: How values are written and read.
-    values: Values
+    values: ValueConverter
 
     @property
     @abstractmethod
@@ -69,7 +69,7 @@ class Executor(ABC):
     ) -> None:
         """Run one statement for each of ``parameters``, in few round trips."""
 
-    def try_many(
+    def try_execute_many(
         self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
     ) -> bool:
         """Run a statement for each of ``parameters``.
@@ -96,63 +96,63 @@ class Executor(ABC):
         """Forget a connection that may be broken; the next statement opens a new one."""
 
 
-class OwnConnection(Executor):
+class PumpConnection(Executor):
     """The base class for the connections of pumps, which open on first use.
 
     No other code uses such a connection, so each open transaction is the store's own.
     """
 
-    guards_statements = False
+    is_shared_with_caller = False
     begin: ClassVar[str] = "BEGIN"
 
     def __init__(self, using: str, database: Dialect) -> None:
         self.using = using
         self.database = database
-        self._inside = False
+        self._in_transaction = False
         self._savepoint_count = 0
         self._commit_callbacks: list[Callable[[], object]] = []
 
     @property
     def in_transaction(self) -> bool:
         """Whether a transaction is open."""
-        return self._inside
+        return self._in_transaction
 
     @abstractmethod
-    def command(self, text: str) -> object:
+    def execute_raw(self, text: str) -> object:
         """Run a statement without values and rows, like BEGIN."""
 
     @abstractmethod
     def drop(self) -> None:
         """Close the connection; the next statement opens a new one."""
-        self._inside = False
+        self._in_transaction = False
         self._commit_callbacks.clear()
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
         """Open a transaction, or a savepoint if a transaction is already open."""
-        if self._inside:
+        if self._in_transaction:
             with self._savepoint():
                 yield
             return
-        self.command(self.begin)
-        self._inside, self._savepoint_count = True, 0
+        self.execute_raw(self.begin)
+        self._in_transaction, self._savepoint_count = True, 0
         try:
             self._on_begin()
             yield
-            self.command("COMMIT")
+            self.execute_raw("COMMIT")
         except BaseException:
             self._commit_callbacks.clear()
             with suppress(Exception):
-                self.command("ROLLBACK")
+                self.execute_raw("ROLLBACK")
             raise
         finally:
-            self._inside = False
+            self._in_transaction = False
         self._run_commit_callbacks()
 
     def on_commit(self, callback: Callable[[], object]) -> None:
         """Call ``callback`` after the transaction, or now if there is none."""
         self._commit_callbacks.append(callback)
-        if not self._inside:
+        if not self._in_transaction:
             self._run_commit_callbacks()
 
     def last_commit_callback(self) -> Callable[[], object] | None:
@@ -167,16 +167,16 @@ class OwnConnection(Executor):
         # Each has a name of its own, because one of the same name would hide or replace it.
         self._savepoint_count += 1
         name = f"SAVEPOINT part_{self._savepoint_count}"
-        self.command(name)
+        self.execute_raw(name)
         try:
             yield
         except BaseException:
             # The savepoint's writes are undone; the transaction continues if the caller wants it
             # to.
             with suppress(Exception):
-                self.command(f"ROLLBACK TO {name}")
+                self.execute_raw(f"ROLLBACK TO {name}")
             raise
-        self.command(f"RELEASE {name}")
+        self.execute_raw(f"RELEASE {name}")
 
     def _run_commit_callbacks(self) -> None:
         callbacks, self._commit_callbacks = self._commit_callbacks, []

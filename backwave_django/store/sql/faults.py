@@ -18,7 +18,7 @@ from django.db import Error as DjangoError
 from django.db import InterfaceError, OperationalError
 
 from backwave_django.core.errors import StoreBroken, StoreError, StoreUnavailable
-from backwave_django.core.texts import without_passwords
+from backwave_django.core.strings import mask_passwords
 
 #: Connection trouble, and resources that run out for a while (connections, memory, disk).
 _TRANSIENT_SQLSTATE_CLASSES: Final = frozenset({"08", "53"})
@@ -133,7 +133,7 @@ def _mysql_error_classes() -> tuple[type[Exception], ...]:
     return () if driver is None else (driver.Error,)
 
 
-def error_number(error: BaseException) -> int | None:
+def mysql_error_number(error: BaseException) -> int | None:
     """Return the number that MySQL or MariaDB has given to ``error`` or its cause."""
     return _mysql_errno_in_args(_unwrap_driver_error(error))
 
@@ -196,7 +196,7 @@ def is_refused_data(error: BaseException) -> bool:
     )
 
 
-def is_duplicate(error: BaseException) -> bool:
+def is_unique_violation(error: BaseException) -> bool:
     """Return whether ``error`` means that a unique value is taken."""
     origin = _unwrap_driver_error(error)
     if isinstance(origin, sqlite3.Error):
@@ -204,7 +204,7 @@ def is_duplicate(error: BaseException) -> bool:
     return sqlstate(origin) == "23505" or _mysql_errno_in_args(origin) == _MYSQL_DUPLICATE
 
 
-def is_still_referenced(error: BaseException) -> bool:
+def is_foreign_key_violation(error: BaseException) -> bool:
     """Return whether ``error`` means that a foreign key forbids deleting a row."""
     origin = _unwrap_driver_error(error)
     if isinstance(origin, sqlite3.Error):
@@ -214,26 +214,24 @@ def is_still_referenced(error: BaseException) -> bool:
 
 def is_deadlock(error: BaseException) -> bool:
     """Return whether ``error`` means that two transactions waited for each other."""
-    return sqlstate(error) == "40P01" or error_number(error) == _MYSQL_DEADLOCK
+    return sqlstate(error) == "40P01" or mysql_error_number(error) == _MYSQL_DEADLOCK
 
 
 def is_lock_timeout(error: BaseException) -> bool:
     """Return whether a server has given up waiting for a lock."""
-    return sqlstate(error) == "55P03" or error_number(error) == _MYSQL_LOCK_TIMEOUT
+    return sqlstate(error) == "55P03" or mysql_error_number(error) == _MYSQL_LOCK_TIMEOUT
 
 
 def translate_error(error: Exception) -> StoreError:
     """Return ``StoreUnavailable`` or ``StoreBroken`` for a database error, with advice."""
     error_class = StoreUnavailable if is_outage(error) else StoreBroken
     state = sqlstate(error)
-    number = error_number(error)
+    number = mysql_error_number(error)
     text = str(error if number is None else _unwrap_driver_error(error))
     if state and state[:2] in {"22", "23"}:
         # After its first line, PostgreSQL quotes the refused row, which has a job's arguments.
         text = text.partition("\n")[0]
-    message = (
-        without_passwords(" ".join(text.split())) or type(_unwrap_driver_error(error)).__name__
-    )
+    message = mask_passwords(" ".join(text.split())) or type(_unwrap_driver_error(error)).__name__
     if state:
         message += f" [{state}]{_ADVICE_BY_SQLSTATE.get(state, '')}"
     elif number in _MYSQL_UNMIGRATED_CODES or any(

@@ -17,25 +17,25 @@ if TYPE_CHECKING:
     from backwave_django.store.sql.session import Session
 
 #: How long batches may follow each other without a pause.
-WORK_SECONDS: Final = 0.3
+MAX_SECONDS_BETWEEN_PAUSES: Final = 0.3
 #: Long enough for each waiting writer to try once.
 _PAUSE_SECONDS: Final = 0.11
-_pause: Final = threading.Event().wait
+_sleep: Final = threading.Event().wait
 
 
 class _WorkSinceLastPause(Struct):
     since: float | None = None
 
 
-def give_way(session: Session) -> None:
+def yield_to_other_writers(session: Session) -> None:
     """On SQLite, pause between two batches now and then, so that other processes can write.
 
     Inside the caller's transaction, this does nothing, because the lock stays taken.
     """
     if not session.database.has_one_writer or connections[session.executor.using].in_atomic_block:
         return
-    work, now = session.memory(_WorkSinceLastPause), time.perf_counter()
+    work, now = session.get_state(_WorkSinceLastPause), time.perf_counter()
     work.since = work.since or now
-    if now - work.since >= WORK_SECONDS:
-        _pause(_PAUSE_SECONDS)
+    if now - work.since >= MAX_SECONDS_BETWEEN_PAUSES:
+        _sleep(_PAUSE_SECONDS)
         work.since = time.perf_counter()

@@ -6,29 +6,29 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from backwave_django.core.lifecycle.outcomes import Reported
+from backwave_django.core.lifecycle.outcomes import ReportedOutcome
 
 
-class Fence(Struct, frozen=True, kw_only=True):
+class LeaseConditions(Struct, frozen=True, kw_only=True):
     """The conditions that a lease must meet, besides existing, for its outcome to be recorded.
 
-    With ``lapsed_by``, an outcome applies only if its lease has expired by then. ``keeps_clock``
-    leaves the job's ``unroutable_since`` unchanged.
+    With ``expired_by``, an outcome applies only if its lease has expired by then.
+    ``keeps_unroutable_since`` leaves the job's ``unroutable_since`` unchanged.
     """
 
-    lapsed_by: datetime | None = None
-    keeps_clock: bool = False
+    expired_by: datetime | None = None
+    keeps_unroutable_since: bool = False
 
 
-ANY_LEASE: Final = Fence()
+ANY_LEASE: Final = LeaseConditions()
 
 
-class Applied(NamedTuple):
+class AppliedOutcome(NamedTuple):
     """The result of recording one outcome.
 
     If the job has ended and others wait for it, ``queued`` is its new row in ``SettleQueue``.
     """
 
     job_id: UUID
-    reported: Reported
+    reported: ReportedOutcome
     queued: int | None = None

@@ -17,7 +17,7 @@ from backwave_django.core.store_settings import StoreSettings
 from backwave_django.jobs.ids import new_id
 from backwave_django.store.sql.executor import Executor, R
 from backwave_django.store.sql.faults import database_errors, is_deadlock
-from backwave_django.store.sql.rows import Applied, Fence
+from backwave_django.store.sql.rows import AppliedOutcome, LeaseConditions
 from backwave_django.store.sql.statements import Dialect, Statement
 
 T = TypeVar("T")
@@ -35,10 +35,10 @@ class _ClockRow(NamedTuple):
 
 
 _SELECT_CLOCK: Final = Statement("SELECT {clock} AS clock", _ClockRow)
-_TRY_LOCKS: Final = Statement("SELECT k.key FROM {locked:keys}")
+_TRY_LOCK_LIMIT_KEYS: Final = Statement("SELECT k.key FROM {locked:keys}")
 
 
-class Operations(Dialect, ABC):
+class BackendOperations(Dialect, ABC):
     """The operations that each database may implement differently, in ``store.backends``.
 
     A database overrides the defaults only if it needs its own locks, or has a shortcut.
@@ -55,27 +55,33 @@ class Operations(Dialect, ABC):
 
     def lock_gathers(self, executor: Executor) -> None:
         """Take the lock that keeps two ``ctx.gather()`` calls from forming a cycle together."""
-        self.lock_keys(executor, ["ctx.gather"])
+        self.lock_unique_keys(executor, ["ctx.gather"])
 
-    def lock_keys(self, executor: Executor, keys: Collection[str]) -> None:
+    def lock_unique_keys(self, executor: Executor, keys: Collection[str]) -> None:
         """Lock unique keys until the commit.
 
         By default, the unique index is enough.
         """
 
-    def hold_keys(self, executor: Executor, keys: Collection[str], *, started: bool) -> set[str]:  # noqa: ARG002 - MySQL needs them
+    def lock_key_holders(
+        self,
+        executor: Executor,  # noqa: ARG002 - MySQL needs it
+        keys: Collection[str],  # noqa: ARG002 - MySQL needs it
+        *,
+        started: bool,  # noqa: ARG002 - MySQL needs it
+    ) -> set[str]:
         """On MySQL, lock unique keys or the jobs that hold them.
 
         Return the locked keys.
         """
         return set()
 
-    def try_locks(self, executor: Executor, keys: Sequence[str]) -> set[str]:
+    def try_lock_limit_keys(self, executor: Executor, keys: Sequence[str]) -> set[str]:
         """Try to lock limit keys until the transaction ends.
 
         Return the keys that were locked.
         """
-        return {key for (key,) in executor.fetch(_TRY_LOCKS, {"keys": keys})}
+        return {key for (key,) in executor.fetch(_TRY_LOCK_LIMIT_KEYS, {"keys": keys})}
 
     @abstractmethod
     def lease(
@@ -102,15 +108,20 @@ class Operations(Dialect, ABC):
         leased = self.lease(session, request, dict.fromkeys(subqueues, limit), limit=limit, now=now)
         return [job for subqueue in subqueues for job in leased.get(subqueue, ())]
 
-    def claim_known(
+    def claim_by_fast_path(
         self, session: Session, request: ClaimRequest, *, now: datetime
     ) -> list[LeasedJob] | None:
         """Lease plain jobs without a survey, or return ``None`` if a survey is needed."""
 
     @abstractmethod
-    def apply(
-        self, session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
-    ) -> tuple[list[Applied], datetime]:
+    def apply_outcomes(
+        self,
+        session: Session,
+        outcomes: Sequence[Outcome],
+        *,
+        fence: LeaseConditions,
+        now: datetime,
+    ) -> tuple[list[AppliedOutcome], datetime]:
         """Record outcomes whose leases meet ``fence``.
 
         Return the results and the server's time.
@@ -121,7 +132,7 @@ class Operations(Dialect, ABC):
         """Lock a lease and its job to record an outcome, waiting up to ``max_wait``."""
 
     @abstractmethod
-    def save(
+    def save_checkpoint_row(
         self, session: Session, values: Mapping[str, Any], *, max_wait: timedelta | None
     ) -> UUID | None:
         """Save a checkpoint if its lease exists.
@@ -129,9 +140,9 @@ class Operations(Dialect, ABC):
         Return the job's ID, or ``None`` if refused.
         """
 
-    def turn(
+    def report_and_claim(
         self, session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
-    ) -> tuple[list[Applied], list[LeasedJob]] | None:
+    ) -> tuple[list[AppliedOutcome], list[LeasedJob]] | None:
         """Record outcomes and lease jobs in one transaction, or return ``None`` if impossible."""
 
 
@@ -156,40 +167,40 @@ class Session:
     _state_by_class: dict[type, Any] = field(default_factory=dict)
 
     @property
-    def database(self) -> Operations:
+    def database(self) -> BackendOperations:
         """The backend with the operations for this kind of database."""
-        return cast("Operations", self.executor.database)
+        return cast("BackendOperations", self.executor.database)
 
-    def memory(self, kind: type[T]) -> T:
+    def get_state(self, kind: type[T]) -> T:
         """Return this session's instance of ``kind``, which keeps state between calls."""
         state: T | None = self._state_by_class.get(kind)
         if state is None:
             state = self._state_by_class[kind] = kind()
         return state
 
-    def retry_atomic(
+    def run_transaction_with_retries(
         self,
         act: Callable[[bool], T],
         *,
-        again_on: type[Exception],
+        retry_on: type[Exception],
         tries: int = _DEFAULT_MAX_TRIES,
     ) -> T:
         """Call ``act`` in a transaction and return its result. Retry up to ``tries`` times in all.
 
-        If ``act`` raises ``again_on``, or meets a deadlock, the transaction is rolled back and
+        If ``act`` raises ``retry_on``, or meets a deadlock, the transaction is rolled back and
         ``act`` runs again. Its argument is true on the last try, whose exception reaches the
         caller.
 
         Inside the caller's transaction, a retry cannot end a deadlock on the caller's own locks. On
         MySQL, a deadlock ends that whole transaction, so it is not retried.
         """
-        is_deadlock_fatal = self.database.loses_transactions and self.executor.in_transaction
+        is_deadlock_fatal = self.database.deadlock_ends_transaction and self.executor.in_transaction
         deadlocks_left = 1 if is_deadlock_fatal else _MAX_DEADLOCKS
         for tries_left in reversed(range(tries)):
             try:
                 with self.executor.transaction():
                     return act(tries_left == 0)
-            except again_on:
+            except retry_on:
                 if not tries_left:
                     raise
             except database_errors() as error:
@@ -198,21 +209,25 @@ class Session:
                     raise
         raise AssertionError("the last try returns or raises")
 
-    def fetch_alone(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
+    def fetch_in_savepoint(
+        self, statement: Statement[R], parameters: Mapping[str, object]
+    ) -> list[R]:
         """Run a statement so that its failure does not break the caller's transaction."""
-        if not self.executor.guards_statements:
+        if not self.executor.is_shared_with_caller:
             return self.executor.fetch(statement, parameters)
         with self.executor.transaction():
             return self.executor.fetch(statement, parameters)
 
-    def update_each(self, statement: Statement[Any], rows: Sequence[Mapping[str, object]]) -> None:
+    def update_each_job(
+        self, statement: Statement[Any], rows: Sequence[Mapping[str, object]]
+    ) -> None:
         """Run an UPDATE once for each of ``rows``, whose ``job`` value is the ID to update.
 
         The statement must end with ``WHERE id {each:job}``. On SQLite, preparing it takes longer
         than a row does, so rows that differ only in ``job`` share one statement.
         """
         if self.database.has_one_writer:
-            names = [name for name in statement.on(self.database).names if name != "job"]
+            names = [name for name in statement.render(self.database).names if name != "job"]
             jobs_by_values: dict[tuple[object, ...], list[object]] = {}
             for row in rows:
                 jobs_by_values.setdefault(tuple([row[name] for name in names]), []).append(
@@ -240,9 +255,9 @@ class Session:
         """Return the database's clock."""
         if self.fixed_clock is not None:
             return self.fixed_clock()
-        return self.clock_of(self.executor.fetch(_SELECT_CLOCK, {})[0].clock)
+        return self.record_clock(self.executor.fetch(_SELECT_CLOCK, {})[0].clock)
 
-    def clock_of(self, value: datetime) -> datetime:
+    def record_clock(self, value: datetime) -> datetime:
         """Remember and return a time that the database sent.
 
         A ``fixed_clock`` replaces it.
@@ -252,7 +267,7 @@ class Session:
         self.last_clock = value
         return value
 
-    def present(self) -> datetime | None:
+    def clock_unless_in_sql(self) -> datetime | None:
         """Return the database's time, or ``None`` if statements can read it themselves."""
-        has_sql_clock = self.fixed_clock is None and self.database.has_now
+        has_sql_clock = self.fixed_clock is None and self.database.has_sql_clock
         return None if has_sql_clock else self.clock()

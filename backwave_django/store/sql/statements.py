@@ -23,7 +23,12 @@ from uuid import UUID
 
 from django.db import models
 
-from backwave_django.core.lifecycle.outcomes import FAILING, NOT_STARTED, SPENDING, SURVIVED
+from backwave_django.core.lifecycle.outcomes import (
+    ATTEMPT_USING_KINDS,
+    FAILURE_KINDS,
+    NOT_STARTED_KINDS,
+    PROCESS_SURVIVED_KINDS,
+)
 from backwave_django.models import (
     AttemptCount,
     Bucket,
@@ -47,7 +52,7 @@ from backwave_django.models.environment import Environment
 from backwave_django.models.queue import Hold, JobTypePause, ParkedJob, Reservation
 
 #: A function of an executor and parameters, which returns the rows of a statement.
-Steps: TypeAlias = "Callable[[Any, Mapping[str, Any]], list[Any]]"
+StepwiseFunction: TypeAlias = "Callable[[Any, Mapping[str, Any]], list[Any]]"
 
 R_co = TypeVar("R_co", bound=tuple[Any, ...], covariant=True)
 
@@ -80,8 +85,8 @@ _TABLE_NAMES: Final[dict[str, object]] = {
 }
 
 
-def _sql_list(words: Iterable[str]) -> str:
-    return "(" + ", ".join(f"'{word}'" for word in words) + ")"
+def _sql_list(placeholders: Iterable[str]) -> str:
+    return "(" + ", ".join(f"'{word}'" for word in placeholders) + ")"
 
 
 #: Lists that are rules of the core, so that no statement has a copy of one.
@@ -89,10 +94,10 @@ _VALUE_LISTS: Final[dict[str, object]] = {
     # As the model has it: SQLite takes a partial index only if its condition stands in the text.
     "terminal": _sql_list(TERMINAL_STATES),
     "may_fail": _sql_list(FAILING_STATES),
-    "spending": _sql_list(sorted(SPENDING)),
-    "bodiless": _sql_list(sorted(NOT_STARTED)),
-    "failing": _sql_list(sorted(FAILING)),
-    "survived": _sql_list(sorted(SURVIVED)),
+    "spending": _sql_list(sorted(ATTEMPT_USING_KINDS)),
+    "bodiless": _sql_list(sorted(NOT_STARTED_KINDS)),
+    "failing": _sql_list(sorted(FAILURE_KINDS)),
+    "survived": _sql_list(sorted(PROCESS_SURVIVED_KINDS)),
 }
 _SQL_COMMENT_PATTERN: Final = re.compile(r"^ *--.*\n| *--.*", re.MULTILINE)
 
@@ -103,7 +108,7 @@ class Dialect:
     #: As Django calls it.
     name: ClassVar[str]
     #: The SQL for the placeholders ``{word}`` and ``{word:argument}`` in a statement.
-    words: ClassVar[Mapping[str, object]]
+    placeholders: ClassVar[Mapping[str, object]]
     #: Whether it knows LATERAL. Some statements have a second text without.
     has_lateral: ClassVar[bool] = False
     #: Whether it needs the ``stepwise`` forms of statements, as MySQL does. It has no RETURNING,
@@ -112,9 +117,9 @@ class Dialect:
     #: The character that stands for the double quotes around names.
     quote: ClassVar[str] = '"'
     #: Whether a deadlock rolls back the whole transaction, with its savepoints.
-    loses_transactions: ClassVar[bool] = False
+    deadlock_ends_transaction: ClassVar[bool] = False
     #: Whether ``{now}`` is its clock, in the form in which times are kept.
-    has_now: ClassVar[bool] = False
+    has_sql_clock: ClassVar[bool] = False
     #: Whether one transaction at a time can write.
     has_one_writer: ClassVar[bool] = False
     #: Takes the only write lock, because a transaction that began by reading cannot wait for it
@@ -123,7 +128,7 @@ class Dialect:
     #: Sends a hint to other processes, on ``%(channel)s``.
     notify: ClassVar[Statement[Any] | None] = None
     #: Locks a limit ``key`` for this transaction, or raises a lock timeout after a moment.
-    wait_for_limit: ClassVar[Statement[Any] | None] = None
+    lock_limit_key_with_timeout: ClassVar[Statement[Any] | None] = None
 
     #: SQL that is false while a restore has yet to fill the table of the environment.
     environment_is_loaded: ClassVar[str] = "1 = 1"
@@ -133,7 +138,7 @@ class Dialect:
     read_committed: ClassVar[Statement[Any] | None] = None
 
 
-class Word:
+class SqlPlaceholder:
     """One database's SQL for a placeholder ``{word:argument}``.
 
     The argument replaces ``?``.
@@ -146,7 +151,7 @@ class Word:
         return self._template.replace("?", argument)
 
 
-class Delete(Word):
+class DeletePlaceholder(SqlPlaceholder):
     """The SQL placeholder ``{delete:table ids}``, which deletes the rows with the listed IDs."""
 
     def __format__(self, argument: str) -> str:
@@ -169,7 +174,7 @@ class _NumberedParameters(dict[str, str]):
         return number
 
 
-class Reading(NamedTuple):
+class RenderedSql(NamedTuple):
     """A statement's SQL for one database, in the parameter style of each driver.
 
     ``named`` has ``%(name)s``, for Django's cursors. ``colons`` has ``:name``, for sqlite3.
@@ -182,7 +187,7 @@ class Reading(NamedTuple):
     names: tuple[str, ...]
 
 
-class Id(NamedTuple):
+class IdRow(NamedTuple):
     """A result row with only the ID of a job or a lease."""
 
     id: UUID
@@ -197,7 +202,7 @@ class Statement(Generic[R_co]):
     database that ``is_stepwise``.
     """
 
-    __slots__ = ("_readings", "_stepwise", "_without_lateral", "rows", "steps", "text")
+    __slots__ = ("_rendered", "_stepwise", "_without_lateral", "rows", "steps", "text")
 
     @overload
     def __init__(
@@ -205,7 +210,7 @@ class Statement(Generic[R_co]):
         text: str,
         *,
         without_lateral: str | None = None,
-        stepwise: str | Steps | None = None,
+        stepwise: str | StepwiseFunction | None = None,
     ) -> None: ...
 
     @overload
@@ -215,7 +220,7 @@ class Statement(Generic[R_co]):
         rows: type[R_co],
         *,
         without_lateral: str | None = None,
-        stepwise: str | Steps | None = None,
+        stepwise: str | StepwiseFunction | None = None,
     ) -> None: ...
 
     def __init__(
@@ -224,38 +229,38 @@ class Statement(Generic[R_co]):
         rows: type[Any] = tuple,
         *,
         without_lateral: str | None = None,
-        stepwise: str | Steps | None = None,
+        stepwise: str | StepwiseFunction | None = None,
     ) -> None:
         self.text = text
         self.rows = rows
         self.steps = stepwise if callable(stepwise) else None
         self._without_lateral = without_lateral or text
         self._stepwise = stepwise if isinstance(stepwise, str) else self._without_lateral
-        self._readings: dict[Dialect, Reading] = {}
+        self._rendered: dict[Dialect, RenderedSql] = {}
 
-    def on(self, database: Dialect) -> Reading:
+    def render(self, database: Dialect) -> RenderedSql:
         """Return the statement's SQL for ``database``, with its placeholders filled in."""
-        rendered = self._readings.get(database)
+        rendered = self._rendered.get(database)
         if rendered is None:
             fallback = self._stepwise if database.is_stepwise else self._without_lateral
             text = self.text if database.has_lateral else fallback
-            rendered = self._readings[database] = read(text, database)
+            rendered = self._rendered[database] = render_sql(text, database)
         return rendered
 
 
-def read(text: str, database: Dialect) -> Reading:
+def render_sql(text: str, database: Dialect) -> RenderedSql:
     """Fill in the placeholders of an SQL text for ``database``."""
     uncommented = _SQL_COMMENT_PATTERN.sub("", text)
     loaded = {"environment_is_loaded": database.environment_is_loaded}
     named = uncommented.format_map(
-        {**_TABLE_NAMES, **_VALUE_LISTS, **loaded, **database.words}
+        {**_TABLE_NAMES, **_VALUE_LISTS, **loaded, **database.placeholders}
     ).strip()
     named = named.replace('"', database.quote)
     numbers = _NumberedParameters()
     numbered = (named % numbers).encode()
-    return Reading(named, named % _ColonParameters(), numbered, tuple(numbers))
+    return RenderedSql(named, named % _ColonParameters(), numbered, tuple(numbers))
 
 
-def table(short_name: str) -> str:
+def quoted_table_name(short_name: str) -> str:
     """Return the quoted name of the table that a short name such as ``job`` stands for."""
     return str(_TABLE_NAMES[short_name])

@@ -12,11 +12,11 @@ from uuid import UUID
 
 from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.store.sql.executor import Executor, R
-from backwave_django.store.sql.faults import database_errors, is_duplicate
-from backwave_django.store.sql.statements import Id, Statement, Steps
+from backwave_django.store.sql.faults import database_errors, is_unique_violation
+from backwave_django.store.sql.statements import IdRow, Statement, StepwiseFunction
 
 
-def in_turn(*texts: str, rows: type[Any] = tuple) -> Steps:
+def chain_statements(*texts: str, rows: type[Any] = tuple) -> StepwiseFunction:
     """Return a function that runs the SQL ``texts`` in order, in one transaction.
 
     Each SELECT passes its first column to the later statements, as the list parameter ``found``. If
@@ -45,7 +45,7 @@ def _is_select(text: str) -> bool:
     return text.lstrip().startswith("SELECT")
 
 
-def in_parts(text: str, rows: type[Any] = tuple, **forms: Any) -> Statement[Any]:
+def chunked_statement(text: str, rows: type[Any] = tuple, **forms: Any) -> Statement[Any]:
     """Return a ``Statement`` that MySQL runs once for each ``MAX_BATCH`` items of its lists.
 
     The server ends a connection that sends more than ``max_allowed_packet``, and it scans a whole
@@ -74,49 +74,58 @@ def in_parts(text: str, rows: type[Any] = tuple, **forms: Any) -> Statement[Any]
     return chunked
 
 
-def lock_found(
+def lock_by_ids_sql(
     table: str,
     *,
     among: str = "found",
-    how: str = "skip_locked",
+    lock_mode: str = "skip_locked",
     columns: str = "",
-    still: str = "",
+    extra_condition: str = "",
 ) -> str:
     """Return a SELECT that locks the rows whose IDs are in the list ``among``, by primary key.
 
-    ``still`` is a further condition, in which the table is called ``t``. A lock through another
-    index would hold that index's entry while the row is skipped or waited for. The transaction that
-    has the row needs that entry too, and would wait or deadlock.
+    ``extra_condition`` is a further condition, in which the table is called ``t``. A lock through
+    another index would hold that index's entry while the row is skipped or waited for. The
+    transaction that has the row needs that entry too, and would wait or deadlock.
     """
-    if table == "job" and not still:
+    if table == "job" and not extra_condition:
         # For the ID alone, MySQL scans a small table, and waits for rows that are not in the list.
-        still = "AND t.run >= 0"
+        extra_condition = "AND t.run >= 0"
     return (
         f"SELECT t.id{columns} FROM {{{table}}} t{{index:PRIMARY}}"  # noqa: S608 - constants
-        f" WHERE t.id {{any:{among}}} {still} ORDER BY t.id {{{how}:t}}"
+        f" WHERE t.id {{any:{among}}} {extra_condition} ORDER BY t.id {{{lock_mode}:t}}"
     )
 
 
-def delete_found(table: str) -> str:
+def delete_found_ids_sql(table: str) -> str:
     """Return the SQL that deletes the rows whose IDs an earlier SELECT put in ``found``."""
     return f"{{delete:{table} found}}"
 
 
-def delete_where(table: str, condition: str, *, still: str = "", index: str = "") -> Statement[Any]:
+def delete_where(
+    table: str, condition: str, *, extra_condition: str = "", index: str = ""
+) -> Statement[Any]:
     """Return a DELETE of the rows that meet ``condition``.
 
-    On MySQL, it selects the IDs first, so that it locks only the rows that it deletes. ``still`` is
-    the part of the condition that others may change meanwhile, with the table called ``t``.
-    ``index`` names MySQL's index for a long list, for which old statistics make it scan the table.
+    On MySQL, it selects the IDs first, so that it locks only the rows that it deletes.
+    ``extra_condition`` is the part of the condition that others may change meanwhile, with the
+    table called ``t``. ``index`` names MySQL's index for a long list, for which old statistics make
+    it scan the table.
     """
     hint = f"{{index:{index}}}" if index else ""
-    lock = [lock_found(table, still=f"AND {still}")] if still else []
+    lock = (
+        [lock_by_ids_sql(table, extra_condition=f"AND {extra_condition}")]
+        if extra_condition
+        else []
+    )
     select = f"SELECT id FROM {{{table}}}{hint} WHERE {condition}"  # noqa: S608 - constants
-    steps = in_turn(select, *lock, delete_found(table))
+    steps = chain_statements(select, *lock, delete_found_ids_sql(table))
     return Statement(f"DELETE FROM {{{table}}} WHERE {condition}", stepwise=steps)  # noqa: S608 - constants
 
 
-def for_each(name: str, text: str, rows: type[Any], *, fields: tuple[str, ...] = ()) -> Steps:
+def select_for_each_item(
+    name: str, text: str, rows: type[Any], *, fields: tuple[str, ...] = ()
+) -> StepwiseFunction:
     """Return a function that runs a SELECT for each item of the list ``name``, as one UNION.
 
     The item is ``%(value)s``. With ``fields``, items are tuples, and these name their parts.
@@ -141,7 +150,7 @@ def for_each(name: str, text: str, rows: type[Any], *, fields: tuple[str, ...] =
     return run
 
 
-def unless_taken(insert: str) -> Steps:
+def insert_ignoring_duplicate(insert: str) -> StepwiseFunction:
     """Return a function that runs ``insert``, and returns one row, or none for a duplicate."""
     statement = Statement(insert)
 
@@ -149,7 +158,7 @@ def unless_taken(insert: str) -> Steps:
         try:
             executor.execute(statement, parameters)
         except database_errors() as error:
-            if not is_duplicate(error):
+            if not is_unique_violation(error):
                 raise
             return []
         return [()]
@@ -157,8 +166,8 @@ def unless_taken(insert: str) -> Steps:
     return run
 
 
-def reachable(
-    executor: Executor, step: Statement[Id], start: Iterable[UUID], **parameters: object
+def find_reachable_jobs(
+    executor: Executor, step: Statement[IdRow], start: Iterable[UUID], **parameters: object
 ) -> set[UUID]:
     """Return all jobs reached from ``start`` by repeating the query ``step`` on its results."""
     visited: set[UUID] = set()

@@ -28,7 +28,7 @@ class StatementTimeout(Exception):
 
 
 @contextmanager
-def by_timeout(connection: BaseDatabaseWrapper, *, seconds: float) -> Iterator[None]:
+def postgresql_time_limit(connection: BaseDatabaseWrapper, *, seconds: float) -> Iterator[None]:
     """Limit PostgreSQL's statements in the block to ``seconds``. Raises ``StatementTimeout``.
 
     JIT is off, because compiling a statement with many subqueries takes longer than running it.
@@ -61,7 +61,7 @@ def _swap_timeout_and_jit(
 
 
 @contextmanager
-def by_variable(connection: Any, *, seconds: float) -> Iterator[None]:
+def mysql_time_limit(connection: Any, *, seconds: float) -> Iterator[None]:
     """Limit MySQL's reads in the block to ``seconds``.
 
     Raises ``StatementTimeout``.
@@ -86,7 +86,7 @@ def by_variable(connection: Any, *, seconds: float) -> Iterator[None]:
 
 
 @contextmanager
-def by_steps(connection: BaseDatabaseWrapper, *, seconds: float) -> Iterator[None]:
+def sqlite_time_limit(connection: BaseDatabaseWrapper, *, seconds: float) -> Iterator[None]:
     """Limit SQLite's work in the block to about ``seconds``.
 
     Raises ``StatementTimeout``.

@@ -22,7 +22,7 @@ Converter = Callable[[Any], Any]
 _UNCONVERTED_TYPES: Final = frozenset({str, int, float, bool, type(None)})
 
 
-class Values:
+class ValueConverter:
     """Converts values for PostgreSQL, where psycopg handles UUIDs, times, booleans and arrays."""
 
     #: The converter of a column, by the type of the row's field.
@@ -31,7 +31,11 @@ class Values:
     def __init__(self) -> None:
         self._row_factories: dict[Statement[Any], Callable[[Sequence[Any]], Any]] = {}
 
-    def bound(self, parameters: Mapping[str, object], names: Sequence[str]) -> Mapping[str, Any]:  # noqa: ARG002 - others pick them
+    def bind_parameters(
+        self,
+        parameters: Mapping[str, object],
+        names: Sequence[str],  # noqa: ARG002 - subclasses use it
+    ) -> Mapping[str, Any]:
         """Return the parameters for the driver.
 
         The statement uses only those in ``names``.
@@ -47,7 +51,7 @@ class Values:
         if make is None:
             # Read this only now, because psycopg builds the description again on each access.
             columns = [column[0] for column in cursor.description]
-            make = self._row_factories[statement] = row_maker(
+            make = self._row_factories[statement] = build_row_factory(
                 statement.rows, columns, self.converters
             )
         return list(map(make, raw_rows))
@@ -60,7 +64,7 @@ class Values:
         return parsed if parsed.tzinfo is not None else parsed.replace(tzinfo=UTC)
 
 
-class DjangosValues(Values):
+class DjangoValueConverter(ValueConverter):
     """Converts values for PostgreSQL on Django's cursors, which may return times without a zone."""
 
     def __init__(self) -> None:
@@ -68,7 +72,7 @@ class DjangosValues(Values):
         self.converters = {datetime: self.instant}
 
 
-class TextValues(Values):
+class StringValueConverter(ValueConverter):
     """Converts values as Django stores them: UUIDs as hex, and times as text. Lists become JSON.
 
     ``zone`` is the zone that Django keeps instants in: UTC, unless the database's ``TIME_ZONE``
@@ -83,7 +87,9 @@ class TextValues(Values):
         self._format_datetime_cached = lru_cache(maxsize=64)(self._format_datetime)
         self.converters = {UUID: UUID, datetime: self.instant, bool: bool}
 
-    def bound(self, parameters: Mapping[str, object], names: Sequence[str]) -> Mapping[str, Any]:
+    def bind_parameters(
+        self, parameters: Mapping[str, object], names: Sequence[str]
+    ) -> Mapping[str, Any]:
         """Return the ``parameters`` listed in ``names``, converted for the driver."""
         write = self.write
         return {
@@ -115,7 +121,7 @@ class TextValues(Values):
         return stored.replace(tzinfo=stored.tzinfo or self._zone).astimezone(UTC)
 
 
-def row_maker(
+def build_row_factory(
     rows: type[R], columns: Sequence[str], converters: Mapping[type, Converter]
 ) -> Callable[[Sequence[Any]], R]:
     """Return a function that builds a row from a driver's tuple. Columns are named as the fields.

@@ -12,7 +12,7 @@ from django.test import Client
 from django.urls import reverse
 from django.utils import timezone
 
-from backwave_django.admin.base.actions import ActingAdmin
+from backwave_django.admin.base.actions import RowActionsAdmin
 from backwave_django.models import Limit, OperatorAction, Queue, Schedule
 from tests.admin.conftest import a_row, confirm, text_of, told
 from tests.support.factories import ScheduleFactory
@@ -20,7 +20,7 @@ from tests.support.factories import ScheduleFactory
 pytestmark = pytest.mark.ci
 
 
-ADMINS = [each for each in admin.site._registry.values() if isinstance(each, ActingAdmin)]
+ADMINS = [each for each in admin.site._registry.values() if isinstance(each, RowActionsAdmin)]
 ACTIONS = [
     pytest.param(each, action, id=f"{each.opts.model_name}-{action.name}")
     for each in ADMINS

@@ -60,6 +60,6 @@ def test_german_pages_have_german_separators(admin_client, settings):
     text = admin_client.get(pages.url("pump_changelist")).text
     assert ("1.200" in text, "1,200" in text) == (True, False)
     with translation.override("de"):
-        assert str(monitor.Capped(10_000, more=True)) == "10.000+"
-        assert cells.duration(timedelta(seconds=1.5)) == "1,5 s"
-        assert "0,5" in cells.share(1, 200)
+        assert str(monitor.CappedCount(10_000, more=True)) == "10.000+"
+        assert cells.format_short_duration(timedelta(seconds=1.5)) == "1,5 s"
+        assert "0,5" in cells.format_percentage(1, 200)

@@ -9,7 +9,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from backwave_django import monitor
-from backwave_django.admin.display.graph import MAX_COLUMNS, MAX_ROWS, draw
+from backwave_django.admin.display.graph import MAX_COLUMNS, MAX_ROWS, draw_workflow_diagram
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.monitor.workflows import GraphNode, WorkflowGraph
 from tests.admin.conftest import VIEW, text_of
@@ -33,7 +33,9 @@ def node(number, state=JobState.SUCCEEDED):
 
 def picture(nodes, edges):
     pairs = tuple((UUID(int=parent), UUID(int=child)) for parent, child in edges)
-    return draw(WorkflowGraph(tuple(nodes), pairs, ()), url=lambda _bunch: "", state=str)
+    return draw_workflow_diagram(
+        WorkflowGraph(tuple(nodes), pairs, ()), url=lambda _bunch: "", state=str
+    )
 
 
 def test_parents_stand_left_of_their_children():
@@ -96,7 +98,7 @@ def test_schedule_that_fails_every_time_is_not_green(person):
         )
         for number, state in enumerate(states):
             JobFactory.create(schedule=name, scheduled_for=now - number * MINUTE, state=state)
-    views = monitor.schedule_views(clock=now)
+    views = monitor.read_schedule_views(clock=now)
     assert [(view.schedule.name, view.label) for view in views] == [
         ("broken", "failing"),
         ("shaky", "active"),

@@ -2,7 +2,11 @@
 
 import pytest
 
-from backwave_django.admin.display.redaction import shape_of, size_of, values_of
+from backwave_django.admin.display.redaction import (
+    render_masked_values,
+    render_value_shape,
+    utf8_size,
+)
 from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.monitor.masks import is_secret
 
@@ -20,33 +24,41 @@ def test_other_names_are_not_secrets(name):
 
 
 def test_secrets_are_masked_however_deep_they_are():
-    text = values_of('{"a": [{"token": "hunter2", "b": {"password": {"c": "hunter3"}}}]}')
+    text = render_masked_values(
+        '{"a": [{"token": "hunter2", "b": {"password": {"c": "hunter3"}}}]}'
+    )
     assert "hunter" not in text
     assert text.count(MASK) == 2
 
 
 def test_shape_shows_keys_types_and_sizes_only():
-    text = shape_of('{"a": "hunter2", "b": [1, "x"], "c": null, "d": {"e": 1.5}, "f": []}')
+    text = render_value_shape(
+        '{"a": "hunter2", "b": [1, "x"], "c": null, "d": {"e": 1.5}, "f": []}'
+    )
     for words in ("str(7)", "list(2) of int, str", "NoneType", "float", "list(0) of nothing"):
         assert words in text
     assert "hunter2" not in text
 
 
 def test_call_by_names_is_shown_as_its_arguments():
-    assert '"args"' not in values_of('{"args": [], "kwargs": {"order_id": 42}}')
-    assert '"args"' in values_of('{"args": [42], "kwargs": {}}')
+    assert '"args"' not in render_masked_values('{"args": [], "kwargs": {"order_id": 42}}')
+    assert '"args"' in render_masked_values('{"args": [42], "kwargs": {}}')
 
 
 def test_how_a_task_was_called_is_not_an_argument():
-    assert '"positional"' not in values_of('{"args": [], "kwargs": {"a": 1}, "positional": 1}')
-    assert '"positional"' not in values_of('{"args": [2], "kwargs": {}, "positional": 1}')
+    assert '"positional"' not in render_masked_values(
+        '{"args": [], "kwargs": {"a": 1}, "positional": 1}'
+    )
+    assert '"positional"' not in render_masked_values(
+        '{"args": [2], "kwargs": {}, "positional": 1}'
+    )
 
 
 def test_shape_of_many_keys_is_summed_up():
     keys = ", ".join(f'"k{n}": 1' for n in range(60))
-    assert "10 more" in shape_of(f"{{{keys}}}")
+    assert "10 more" in render_value_shape(f"{{{keys}}}")
 
 
 def test_nothing_is_nothing():
-    assert (shape_of(None), values_of(None), size_of(None)) == ("", "", 0)
-    assert size_of('"é"') == 4
+    assert (render_value_shape(None), render_masked_values(None), utf8_size(None)) == ("", "", 0)
+    assert utf8_size('"é"') == 4

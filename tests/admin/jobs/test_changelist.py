@@ -13,7 +13,7 @@ from django.urls import reverse
 from backwave_django.admin.base import changelist, search
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
-from backwave_django.monitor.jobs.selection import segments_of
+from backwave_django.monitor.jobs.selection import pagination_segments_for_state
 from backwave_django.store.sql.time_limits import StatementTimeout
 from tests.admin.conftest import VIEW, text_of
 from tests.support.factories import T0, DependencyFactory, JobFactory, LeaseFactory, PumpFactory
@@ -152,7 +152,7 @@ def test_list_never_counts_skips_or_sorts_the_table(person, state):
 @pytest.mark.parametrize("state", STATES)
 def test_each_tab_walks_an_index_made_for_it(state):
     """However little the database knows: nothing was analysed, the table is empty."""
-    for segment in segments_of(JobState(state)):
+    for segment in pagination_segments_for_state(JobState(state)):
         rows = Job.objects.filter(segment.condition).order_by(*segment.order(backwards=False))
         with CaptureQueriesContext(connection), connection.cursor() as cursor:
             if connection.vendor == "postgresql":

@@ -11,7 +11,7 @@ from backwave_django.jobs.payload.codec import encode_call
 from backwave_django.jobs.payload.extended_types import Secret
 from backwave_django.models import Job, OperatorAction, Outcome
 from backwave_django.monitor.jobs import selection
-from backwave_django.monitor.messages import fold, sum_up
+from backwave_django.monitor.messages import merge_error_messages, normalize_error_message
 from tests.admin.conftest import text_of, told
 from tests.admin_tour.pages import url
 from tests.support.browser import browser
@@ -84,7 +84,7 @@ def outage():
     ],
 )
 def test_messages_differ_by_codes_and_not_by_ids(form, values, kinds):
-    assert len({fold(form.format(value)) for value in values}) == kinds
+    assert len({normalize_error_message(form.format(value)) for value in values}) == kinds
 
 
 def test_jobs_of_one_message_are_listed_and_requeued(admin_client, outage):
@@ -227,7 +227,10 @@ def test_search_finds_the_cause_of_an_error_but_not_its_code():
 def test_a_message_names_the_few_values_that_its_jobs_share():
     hosts = ["api.stripe.com", "api.dhl.com"] * 3
     texts = [f"host='{host}', port=443: order {n} timed out" for n, host in enumerate(hosts)]
-    assert sum_up(texts) == "host='api.dhl.com | api.stripe.com', port=443: order … timed out"
+    assert (
+        merge_error_messages(texts)
+        == "host='api.dhl.com | api.stripe.com', port=443: order … timed out"
+    )
 
 
 def test_search_needs_the_permission_to_see_arguments(person):
@@ -247,7 +250,7 @@ def test_term_is_neither_in_urls_nor_in_the_operator_log(admin_client, outage):
 
 def test_search_out_of_time_continues_and_no_action_uses_it(admin_client, outage, monkeypatch):
     monkeypatch.setattr(selection, "SEARCH_SECONDS", 0)
-    monkeypatch.setattr(selection, "SEARCH_STEP", 4)
+    monkeypatch.setattr(selection, "SEARCH_BATCH_SIZE", 4)
     link, seen = "?q=Found", []
     assert "The search got as far as" in text_of(admin_client.get(LIST + link))
     while link:

@@ -126,8 +126,8 @@ def test_jobs_that_come_while_a_user_reads_the_page_are_left_alone(person):
 
 
 def test_request_does_a_bounded_number_of_jobs_and_says_that_there_are_more(person, monkeypatch):
-    monkeypatch.setattr(selection, "MAX_AT_ONCE", 5)
-    monkeypatch.setattr(admin, "MAX_AT_ONCE", 5)
+    monkeypatch.setattr(selection, "MAX_JOBS_PER_ACTION", 5)
+    monkeypatch.setattr(admin, "MAX_JOBS_PER_ACTION", 5)
     many(12)
     client = person(*VIEW, "cancel_job")
     assert "More than 5 jobs match. The action takes the first 5 of them." in text_of(
@@ -139,7 +139,7 @@ def test_request_does_a_bounded_number_of_jobs_and_says_that_there_are_more(pers
 
 
 def test_request_that_takes_long_stops_after_a_step(person, monkeypatch):
-    monkeypatch.setattr(selection, "LONGEST", timedelta(0))
+    monkeypatch.setattr(selection, "ACTION_TIME_LIMIT", timedelta(0))
     many(1_100)
     client = person(*VIEW, "cancel_job")
     assert told(confirm(client, LIST, "cancel")) == [

@@ -12,8 +12,8 @@ from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
 from backwave_django import monitor
-from backwave_django.admin.display.redaction import preview_of, values_of
-from backwave_django.core.texts import trim
+from backwave_django.admin.display.redaction import render_arguments_preview, render_masked_values
+from backwave_django.core.strings import strip_invisible
 from backwave_django.jobs.payload.codec import encode, encode_call
 from backwave_django.models import Job
 from backwave_django.monitor.jobs.search import MAX_CHARS
@@ -72,12 +72,12 @@ def strings_in(value):
 
 def copies_of(stored, *more):
     """Return what a user may copy: a stored value as a page shows it, a line or a string of it."""
-    page = values_of(stored)
+    page = render_masked_values(stored)
     values = [each for each in strings_in(json.loads(page)) if each != "********"]
     terms = [*more, page.replace("\n", " "), *page.split("\n"), *values]
     terms += [json.dumps(each, ensure_ascii=False)[1:-1] for each in values]
     terms += [line for each in values for line in each.splitlines()]
-    terms = [trim(term) for term in terms if any(map(str.isalnum, term))]
+    terms = [strip_invisible(term) for term in terms if any(map(str.isalnum, term))]
     return [term for term in dict.fromkeys(terms) if len(term) <= MAX_CHARS]
 
 
@@ -91,7 +91,7 @@ def generated(examples):
 def test_search_finds_whatever_is_copied_from_a_page(args, kwargs):
     Job.objects.all().delete()
     job = JobFactory.create(payload=encode_call(args, kwargs))
-    terms = copies_of(job.payload, preview_of(job.payload))
+    terms = copies_of(job.payload, render_arguments_preview(job.payload))
     assert [term for term in terms if search(term) != [job.pk]] == []
 
 
@@ -110,7 +110,7 @@ def test_search_finds_whatever_is_copied_from_the_last_error(message):
     job = JobFactory.create(fingerprint="ab12", failed_at=timezone.now(), run=1)
     OutcomeFactory.create(job=job, error_class="shop.Declined", message=message)
     terms = [*message.splitlines(), " ".join(["shop.Declined", *message.split()])]
-    terms = [trim(term) for term in terms if any(map(str.isalnum, term))]
+    terms = [strip_invisible(term) for term in terms if any(map(str.isalnum, term))]
     assert [term for term in terms if search(term) != [job.pk]] == []
 
 
@@ -124,14 +124,16 @@ def test_output_is_searched_without_its_secrets(padding):
 @pytest.mark.parametrize("name", SHOWN.split())
 def test_ordinary_name_is_shown_and_found(name):
     job = JobFactory.create(payload=encode_call((), {name: 4711}))
-    assert "4711" in values_of(job.payload)
+    assert "4711" in render_masked_values(job.payload)
     assert search(f"{name}=4711") == [job.pk]
 
 
 @pytest.mark.parametrize("name", MASKED.split())
 def test_secret_is_neither_shown_nor_found(name):
     job = JobFactory.create(payload=encode_call((), {"to": [{name: "hunter2"}]}))
-    assert "hunter2" not in values_of(job.payload) + preview_of(job.payload)
+    assert "hunter2" not in render_masked_values(job.payload) + render_arguments_preview(
+        job.payload
+    )
     assert search("hunter2") == search(f'{name}="hun…') == []
 
 
@@ -188,8 +190,8 @@ def test_confirmation_shows_the_search_and_the_arguments_that_the_user_may_see(p
 )
 def test_secret_inside_a_value_is_masked_and_the_rest_is_found(value):
     job = JobFactory.create(payload=encode_call((), {"target": value}))
-    shown = values_of(job.payload)
-    assert "hunter2" not in shown + preview_of(job.payload)
+    shown = render_masked_values(job.payload)
+    assert "hunter2" not in shown + render_arguments_preview(job.payload)
     (line,) = (line.strip(" ,") for line in shown.splitlines() if "visible" in line)
     for term, jobs in (("visible", [job.pk]), (line, [job.pk]), ("hunter2", [])):
         assert list(monitor.find_jobs({"search": term}, now=timezone.now())) == jobs
@@ -197,5 +199,5 @@ def test_secret_inside_a_value_is_masked_and_the_rest_is_found(value):
 
 def test_two_positional_arguments_are_no_name_and_value():
     job = JobFactory.create(payload=encode_call(("password_reset", "ann@example.com"), {}))
-    assert "ann@example.com" in values_of(job.payload)
+    assert "ann@example.com" in render_masked_values(job.payload)
     assert list(monitor.find_jobs({"search": "ann@example.com"}, now=timezone.now())) == [job.pk]

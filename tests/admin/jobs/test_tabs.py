@@ -61,7 +61,7 @@ def test_counts_follow_the_filters(person, query):
 
 
 def test_count_that_stops_early_is_a_minimum_and_never_zero(person, monkeypatch):
-    monkeypatch.setattr("backwave_django.monitor.jobs.matches.REACH", 2)
+    monkeypatch.setattr("backwave_django.monitor.jobs.matches.MAX_JOBS_TESTED_PER_COUNT", 2)
     for state in ("succeeded", "cancelled"):
         JobFactory.create(state=state, wire_name="mail.old", terminal_at=T0 - timedelta(1))
         JobFactory.create_batch(3, state=state)
@@ -113,7 +113,7 @@ def test_jobs_are_sorted_in_both_directions_across_pages(person, state, column):
 
 
 def test_too_many_scheduled_jobs_stay_in_the_order_of_their_index(person, monkeypatch):
-    monkeypatch.setattr(counts, "CAP", 1)
+    monkeypatch.setattr(counts, "COUNT_LIMIT", 1)
     jobs = [JobFactory.create(queue=name, due_at=T0 - timedelta(ord(name))).pk for name in "ab"]
     response = person().get(f"{LIST}?state=scheduled&o=-due")
     assert shown(response) == jobs[::-1]

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 import backwave_django as backwave
-from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
+from backwave_django.core.lifecycle.workflows import REQUEUE_REST_JOB_TYPE
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job, OperatorAction
 from backwave_django.testing import Harness
@@ -56,7 +56,7 @@ def test_rest_stays_when_one_of_the_first_jobs_fails(jobs, client):
 
 
 def test_rest_stays_when_the_trial_is_cancelled(jobs):
-    backwave.JobHandle(Job.objects.get(wire_name=TRIAL_TYPE).pk).cancel(actor="maria")
+    backwave.JobHandle(Job.objects.get(wire_name=REQUEUE_REST_JOB_TYPE).pk).cancel(actor="maria")
     assert states_after() == {"succeeded": 10, "dead_lettered": 15}
 
 
@@ -69,4 +69,4 @@ def test_jobs_that_were_not_chosen_or_have_changed_since_are_left_alone(jobs):
 
 
 def test_type_of_the_trial_is_not_among_those_of_the_project():
-    assert TRIAL_TYPE not in dict(registry.known())
+    assert REQUEUE_REST_JOB_TYPE not in dict(registry.known())

@@ -6,7 +6,7 @@ import pytest
 
 from backwave_django.core.contract import Store
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.retries import Retry, RetryTable
+from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
 from backwave_django.core.lifecycle.states import JobState
 from tests.conformance.facts import Facts, column, facts, numbers
 from tests.conformance.subjects import Subject
@@ -91,7 +91,7 @@ def test_policy_of_the_job_type_governs_before_that_of_the_group(
     store: Store, observe: Observe
 ) -> None:
     store.enqueue([new_job(1, wire_name="shop.charge"), new_job(2)])
-    table = RetryTable(default=RETRY, own={"shop.charge": ONCE})
+    table = RetryPolicies(default=RETRY, own={"shop.charge": ONCE})
     jobs = store.claim(claim_request(retries=table), now=T0).jobs
     assert [job.retry for job in jobs] == [ONCE.encode(), RETRY.encode()]
     assert [column(observe(), number, "max_attempts") for number in (1, 2)] == [(1,), (3,)]
@@ -111,7 +111,7 @@ def test_policy_of_the_job_type_governs_before_that_of_the_group(
 def test_numbers_of_a_job_govern_before_those_of_its_type_and_of_the_group(
     store: Store, observe: Observe, own: dict[str, Any], governs: Retry, limit_key: str | None
 ) -> None:
-    table = RetryTable(default=RETRY, own={"shop.charge": ONCE})
+    table = RetryPolicies(default=RETRY, own={"shop.charge": ONCE})
     store.enqueue([new_job(1, limit_key=limit_key, **own)])
     (job,) = store.claim(claim_request(retries=table), now=T0).jobs
     assert job.retry == observe().leases[uid(1)]["retry"] == governs.encode()
@@ -177,7 +177,7 @@ def test_claim_takes_the_first_of_the_order_up_to_its_limit(store: Store) -> Non
     store.enqueue([new_job(number, priority=-number) for number in range(1, 6)])
     answers = [store.claim(claim_request(limit=2), now=T0) for _ in range(3)]
     assert [numbers(answer.jobs) for answer in answers] == [(1, 2), (3, 4), (5,)]
-    assert [answer.short for answer in answers] == [False, False, True]
+    assert [answer.exhausted for answer in answers] == [False, False, True]
 
 
 def test_keyed_and_plain_jobs_of_a_priority_start_by_due_time(store: Store) -> None:
@@ -232,7 +232,7 @@ def test_row_of_another_transaction_is_passed_over_and_counts_as_withheld(subjec
     subject.store.enqueue([new_job(1), new_job(2)])
     with subject.hold_job(uid(1)):
         answer = subject.store.claim(claim_request(), now=T0)
-    assert (numbers(answer.jobs), answer.short, answer.next_due) == ((2,), True, T0)
+    assert (numbers(answer.jobs), answer.exhausted, answer.next_due) == ((2,), True, T0)
 
 
 @pytest.mark.parametrize("until", [None, T0 + HOUR])
@@ -266,7 +266,7 @@ def test_next_due_is_the_earliest_future_job_of_the_served_queues(store: Store) 
         ]
     )
     answer = store.claim(claim_request(), now=T0)
-    assert (answer.jobs, answer.short, answer.next_due) == ((), True, T0 + MINUTE)
+    assert (answer.jobs, answer.exhausted, answer.next_due) == ((), True, T0 + MINUTE)
 
 
 def test_next_due_is_none_when_nothing_is_scheduled(store: Store) -> None:
@@ -277,4 +277,4 @@ def test_next_due_is_none_when_nothing_is_scheduled(store: Store) -> None:
 
 def test_empty_store_answers_a_short_claim(store: Store) -> None:
     answer = store.claim(claim_request(), now=T0)
-    assert (answer.jobs, answer.short, answer.next_due) == ((), True, None)
+    assert (answer.jobs, answer.exhausted, answer.next_due) == ((), True, None)

@@ -7,7 +7,7 @@ import pytest
 from backwave_django.core.contract import Store
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import NewJob
-from backwave_django.core.limits.keys import Cap, Declared
+from backwave_django.core.limits.keys import DeclaredLimits, LimitSpec
 from backwave_django.core.limits.rates import Rate
 from tests.conformance.facts import numbers
 from tests.memory import Snapshot
@@ -32,11 +32,11 @@ def jobs(first: int, last: int, **options: object) -> list[NewJob]:
     return [new_job(number, **options) for number in range(first, last + 1)]
 
 
-def default(number: int | None = None, rate: Rate | None = None) -> Declared:
-    return declared({"queue:default": Cap(number, rate)})
+def default(number: int | None = None, rate: Rate | None = None) -> DeclaredLimits:
+    return declared({"queue:default": LimitSpec(number, rate)})
 
 
-def claimed(store: Store, says: Declared) -> tuple[int, ...]:
+def claimed(store: Store, says: DeclaredLimits) -> tuple[int, ...]:
     return numbers(store.claim(claim_request(declared=says), now=T0).jobs)
 
 
@@ -45,16 +45,16 @@ def test_declared_limit_of_a_queue_is_never_exceeded(store: Store) -> None:
     store.enqueue([*jobs(1, 5), new_job(6, limit_key="a")])
     answers = [store.claim(request, now=T0) for _ in range(2)]
     assert [numbers(answer.jobs) for answer in answers] == [(1, 2), ()]
-    assert [(answer.short, answer.next_due) for answer in answers] == [(True, T0), (True, T0)]
+    assert [(answer.exhausted, answer.next_due) for answer in answers] == [(True, T0), (True, T0)]
     (job, _) = answers[0].jobs
-    _, answer = store.turn([succeeded(job)], request, now=T0)
+    _, answer = store.report_and_claim([succeeded(job)], request, now=T0)
     assert numbers(answer.jobs) == (3,)
 
 
 def test_declared_limits_of_keys_and_patterns_hold_and_write_nothing(
     store: Store, observe: Observe
 ) -> None:
-    says = declared({"a": Cap(1), "tenant:*": Cap(2), "tenant:big": Cap(3)})
+    says = declared({"a": LimitSpec(1), "tenant:*": LimitSpec(2), "tenant:big": LimitSpec(3)})
     store.enqueue([*jobs(1, 2, limit_key="a"), *jobs(3, 5, limit_key="tenant:1")])
     store.enqueue([*jobs(6, 9, limit_key="tenant:big"), *jobs(10, 11, limit_key="other")])
     assert claimed(store, says) == (1, 3, 4, 6, 7, 10, 8, 11)
@@ -66,7 +66,9 @@ def test_declared_rate_has_a_bucket(store: Store) -> None:
     store.enqueue(jobs(1, 5))
     answers = [store.claim(request, now=T0) for _ in range(2)]
     assert [numbers(answer.jobs) for answer in answers] == [(1, 2), ()]
-    assert [(answer.short, answer.next_due) for answer in answers] == [(True, T0 + MINUTE / 2)] * 2
+    assert [(answer.exhausted, answer.next_due) for answer in answers] == [
+        (True, T0 + MINUTE / 2)
+    ] * 2
     assert numbers(store.claim(request, now=T0 + MINUTE / 2).jobs) == (3,)
 
 
@@ -81,13 +83,13 @@ def test_operators_limit_goes_before_the_declared_one_until_it_is_lifted(
     store: Store, observe: Observe, key: str
 ) -> None:
     store.enqueue(jobs(1, 9, limit_key="a"))
-    assert claimed(store, declared({key: Cap(2)})) == (1, 2)
+    assert claimed(store, declared({key: LimitSpec(2)})) == (1, 2)
     store.set_limit(key, number=3, actor=ACTOR, now=T0)
-    assert claimed(store, declared({key: Cap(2)})) == (3,)
+    assert claimed(store, declared({key: LimitSpec(2)})) == (3,)
     store.set_limit(key, number=None, actor=ACTOR, now=T0)
-    assert claimed(store, declared({key: Cap(2)})) == ()
-    assert claimed(store, declared({key: Cap(5)})) == (4, 5)
-    assert claimed(store, Declared()) == (6, 7, 8, 9)
+    assert claimed(store, declared({key: LimitSpec(2)})) == ()
+    assert claimed(store, declared({key: LimitSpec(5)})) == (4, 5)
+    assert claimed(store, DeclaredLimits()) == (6, 7, 8, 9)
     # The audit is about operators alone: what is declared was never theirs.
     views = [(action.before["limit"], action.after["limit"]) for action in observe().actions]
     assert views == [(None, 3), (3, None)]
@@ -95,8 +97,8 @@ def test_operators_limit_goes_before_the_declared_one_until_it_is_lifted(
 
 def test_pumps_of_old_and_new_code_each_keep_their_own_number(store: Store) -> None:
     store.enqueue(jobs(1, 9, limit_key="a"))
-    old = claim_request(declared=declared({"a": Cap(4)}), limit=1)
-    new = claim_request(declared=declared({"a": Cap(2)}), pump_id=OTHER_PUMP, limit=1)
+    old = claim_request(declared=declared({"a": LimitSpec(4)}), limit=1)
+    new = claim_request(declared=declared({"a": LimitSpec(2)}), pump_id=OTHER_PUMP, limit=1)
     taken = [len(store.claim(request, now=T0).jobs) for request in (old, new, new, old, old, old)]
     assert taken == [1, 1, 0, 1, 1, 0]
 

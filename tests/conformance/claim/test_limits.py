@@ -32,14 +32,14 @@ def test_queue_limit_is_never_exceeded(store: Store) -> None:
     store.enqueue(jobs(1, 5))
     answers = [store.claim(claim_request(), now=T0) for _ in range(2)]
     assert [numbers(answer.jobs) for answer in answers] == [(1, 2), ()]
-    assert [(answer.short, answer.next_due) for answer in answers] == [(True, T0), (True, T0)]
+    assert [(answer.exhausted, answer.next_due) for answer in answers] == [(True, T0), (True, T0)]
 
 
 def test_slot_that_an_outcome_frees_is_taken_again(store: Store) -> None:
     store.set_limit("queue:default", number=1, actor=ACTOR, now=T0)
     store.enqueue(jobs(1, 3))
     (job,) = store.claim(claim_request(), now=T0).jobs
-    _, answer = store.turn([succeeded(job)], claim_request(), now=T0)
+    _, answer = store.report_and_claim([succeeded(job)], claim_request(), now=T0)
     assert numbers(answer.jobs) == (2,)
 
 
@@ -55,7 +55,7 @@ def test_saturated_queue_hides_no_other(store: Store) -> None:
     store.set_limit("queue:default", number=1, actor=ACTOR, now=T0)
     store.enqueue([*jobs(1, 5, priority=100), new_job(6, queue="mail")])
     answer = store.claim(claim_request("default", "mail", limit=2), now=T0)
-    assert (numbers(answer.jobs), answer.short) == ((1, 6), False)
+    assert (numbers(answer.jobs), answer.exhausted) == ((1, 6), False)
 
 
 def test_limit_of_zero_stops_a_queue(store: Store) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from backwave_django.core.contract import Store
 from backwave_django.core.lifecycle.job import NewJob
-from backwave_django.core.limits.keys import Cap
+from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.core.limits.rates import Rate
 from tests.conformance.facts import numbers
 from tests.conformance.subjects import claim_under_way
@@ -59,7 +59,7 @@ def test_operators_own_number_for_a_key_wins_over_patterns(store: Store) -> None
 
 
 def test_pattern_goes_before_what_code_declares_until_it_is_lifted(store: Store) -> None:
-    request = claim_request(declared=declared({"tenant:a": Cap(2)}))
+    request = claim_request(declared=declared({"tenant:a": LimitSpec(2)}))
     cap(store, "tenant:*", 1)
     store.enqueue(jobs(1, 5, limit_key="tenant:a"))
     assert numbers(store.claim(request, now=T0).jobs) == (1,)

@@ -9,7 +9,7 @@ import pytest
 
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.outcomes import Verdict
+from backwave_django.core.lifecycle.outcomes import ReportStatus
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.opening import PumpStore, open_pump_store
@@ -63,7 +63,7 @@ def take(store: PumpStore, limit: int = 5) -> tuple[LeasedJob, ...]:
     return patiently(lambda: store.claim(claim_request(limit=limit), now=T0)).jobs
 
 
-def end(store: PumpStore, jobs: tuple[LeasedJob, ...]) -> list[Verdict]:
+def end(store: PumpStore, jobs: tuple[LeasedJob, ...]) -> list[ReportStatus]:
     outcomes = [succeeded(job) for job in jobs]
     return [row.verdict for row in patiently(lambda: store.report(outcomes, now=T0)).rows]
 
@@ -106,7 +106,7 @@ def test_limit_applies_to_every_pump_that_claims(
         for _ in range(20):
             jobs = take(store, limit=4)
             maximum = max(maximum, patiently(lambda: store.executor.fetch(LEASES, {})[0][0]))
-            assert set(end(store, jobs)) <= {Verdict.APPLIED}
+            assert set(end(store, jobs)) <= {ReportStatus.APPLIED}
         return maximum
 
     assert max(at_once(stores, work)) <= cap
@@ -137,7 +137,7 @@ def test_late_outcome_and_sweep_cannot_both_count(stores: list[PumpStore]) -> No
     later = T0 + MINUTE
 
     def report(store: PumpStore) -> int:
-        return sum(end(store, (job,)).count(Verdict.APPLIED) for job in jobs)
+        return sum(end(store, (job,)).count(ReportStatus.APPLIED) for job in jobs)
 
     def sweep(store: PumpStore) -> int:
         count = 0
@@ -196,8 +196,10 @@ def test_graph_that_ends_from_all_sides_counts_each_parent_once(stores: list[Pum
     def work(store: PumpStore) -> None:
         while jobs := take(store, limit=3):
             # A claim elsewhere may hold a row for a moment that it looked at and did not get.
-            while Verdict.BUSY in (verdicts := end(store, jobs)):
-                jobs = tuple(j for j, v in zip(jobs, verdicts, strict=True) if v is Verdict.BUSY)
+            while ReportStatus.BUSY in (verdicts := end(store, jobs)):
+                jobs = tuple(
+                    j for j, v in zip(jobs, verdicts, strict=True) if v is ReportStatus.BUSY
+                )
 
     at_once(stores, work)
     settle_all(stores[0])

@@ -8,7 +8,7 @@ import pytest
 from backwave_django import models
 from backwave_django.core.contract import Store
 from backwave_django.core.lifecycle.job import NewJob
-from backwave_django.core.limits.keys import Cap
+from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.core.limits.rates import Rate
 from tests.conformance.facts import numbers
 from tests.conformance.subjects import claim_under_way
@@ -46,7 +46,9 @@ def test_bucket_lets_as_many_start_as_it_holds_and_says_when_the_next_may(store:
     store.enqueue(jobs(1, 5))
     answers = [store.claim(claim_request(), now=T0) for _ in range(2)]
     assert [numbers(answer.jobs) for answer in answers] == [(1, 2), ()]
-    assert [(answer.short, answer.next_due) for answer in answers] == [(True, T0 + MINUTE / 2)] * 2
+    assert [(answer.exhausted, answer.next_due) for answer in answers] == [
+        (True, T0 + MINUTE / 2)
+    ] * 2
 
 
 def test_tokens_come_one_by_one(store: Store) -> None:
@@ -139,9 +141,9 @@ def test_start_takes_a_token_of_its_queue_and_of_its_key(store: Store) -> None:
 def test_operator_chooses_number_and_rate_separately(store: Store, observe: Observe) -> None:
     store.set_limit("a", number=5, rate=TEN, actor=ACTOR, now=T0)
     store.set_limit("a", rate=TWO, actor=ACTOR, now=T0)
-    assert observe().limits == {"a": Cap(5, TWO)}
+    assert observe().limits == {"a": LimitSpec(5, TWO)}
     store.set_limit("a", number=None, actor=ACTOR, now=T0)
-    assert observe().limits == {"a": Cap(None, TWO)}
+    assert observe().limits == {"a": LimitSpec(None, TWO)}
     store.set_limit("a", rate=None, actor=ACTOR, now=T0)
     assert observe().limits == {}
     views = [(action.action, action.before, action.after) for action in observe().actions]
@@ -160,7 +162,7 @@ def test_raised_rate_applies_at_once_and_counts_the_recent_starts(
     store: Store, by: str, before: str, after: str
 ) -> None:
     def claim(rate: str) -> int:
-        caps = {"a": Cap(rate=Rate.parse(rate))}
+        caps = {"a": LimitSpec(rate=Rate.parse(rate))}
         if by == "operator":
             store.set_limit("a", rate=caps.pop("a").rate, actor=ACTOR, now=T0)
         return len(store.claim(claim_request(limit=15, declared=declared(caps)), now=T0).jobs)

@@ -5,9 +5,15 @@ from datetime import datetime
 
 import pytest
 
-from backwave_django.core.contract import ClaimAnswer, Store
+from backwave_django.core.contract import ClaimResult, Store
 from backwave_django.core.lifecycle.job import LeasedJob, NewJob
-from backwave_django.core.limits.keys import OLD_PUMPS_PATTERN, Cap, join_keys, own_keys, split_keys
+from backwave_django.core.limits.keys import (
+    OLD_PUMPS_PATTERN,
+    LimitSpec,
+    job_limit_keys,
+    join_keys,
+    split_keys,
+)
 from backwave_django.core.limits.rates import Rate
 from tests.conformance.facts import numbers
 from tests.support.builders import (
@@ -28,11 +34,11 @@ LATER = T0 + MINUTE
 QUEUES = ("default", "mail")
 CODE = declared(
     {
-        **dict.fromkeys("abc", Cap(1)),
-        "vendor": Cap(3),
-        "customer:*": Cap(2),
-        "fast": Cap(rate=Rate.parse("1/second")),
-        "quota": Cap(rate=Rate.parse("2/day")),
+        **dict.fromkeys("abc", LimitSpec(1)),
+        "vendor": LimitSpec(3),
+        "customer:*": LimitSpec(2),
+        "fast": LimitSpec(rate=Rate.parse("1/second")),
+        "quota": LimitSpec(rate=Rate.parse("2/day")),
     }
 )
 
@@ -41,7 +47,7 @@ def job(number: int, *keys: str, **options: object) -> NewJob:
     return new_job(number, limit_key=join_keys(keys), **options)
 
 
-def ask(store: Store, queue: str = "default", *, now: datetime = LATER) -> ClaimAnswer:
+def ask(store: Store, queue: str = "default", *, now: datetime = LATER) -> ClaimResult:
     """Each queue has its own pump."""
     pump = PUMP if queue == "default" else OTHER_PUMP
     return store.claim(claim_request(queue, declared=CODE, pump_id=pump), now=now)
@@ -98,8 +104,8 @@ def test_backlogs_with_one_key_and_with_three_take_turns(
         store.report([succeeded(running.pop(next(iter(running))))], now=now)
         for each in (*ask(store, now=now).jobs, *ask(store, queue, now=now).jobs):
             running[each.limit_key] = each
-            starts[len(own_keys(each.limit_key))] += 1
-        keys = [key for stored in running for key in own_keys(stored)]
+            starts[len(job_limit_keys(each.limit_key))] += 1
+        keys = [key for stored in running for key in job_limit_keys(stored)]
         assert len(keys) == len(set(keys))
     assert starts[3] >= 2
     assert starts[1] >= 6
@@ -218,7 +224,7 @@ def test_hold_is_fenced_never_shortened_and_lifted_by_an_operator(store: Store) 
 def test_turn_claims_no_job_of_the_key_that_it_holds(store: Store) -> None:
     store.enqueue([job(1, "a"), job(2, "a")])
     outcome = failed(*ask(store).jobs, holds=(("a", HOUR),))
-    _, answer = store.turn([outcome], claim_request(declared=CODE), now=LATER)
+    _, answer = store.report_and_claim([outcome], claim_request(declared=CODE), now=LATER)
     assert answer.jobs == ()
 
 

@@ -89,7 +89,7 @@ def test_limit_of_the_queue_holds_for_all_shares_together(store: Store) -> None:
     store.enqueue([*jobs(1, 5, share="a"), *jobs(6, 7, share="b")])
     (first, *_) = store.claim(claim_request(limit=9), now=T0).jobs
     assert store.claim(claim_request(limit=9), now=T0).jobs == ()
-    _, answer = store.turn([succeeded(first)], claim_request(), now=T0)
+    _, answer = store.report_and_claim([succeeded(first)], claim_request(), now=T0)
     assert numbers(answer.jobs) == (7,)
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from backwave_django import models
 from backwave_django.core.contract import Store
-from backwave_django.core.limits.keys import Cap
+from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.core.limits.rates import Rate
 from tests.support.builders import (
     ACTOR,
@@ -29,7 +29,7 @@ def fill(store: Store, count: int, **options: object) -> None:
 
 
 def claim(store: Store, rate: str, now: datetime, **options: object):
-    code = declared({"vendor": Cap(rate=Rate.parse(rate))})
+    code = declared({"vendor": LimitSpec(rate=Rate.parse(rate))})
     return store.claim(claim_request(declared=code, **options), now=now)
 
 
@@ -93,7 +93,7 @@ def test_pump_of_an_earlier_release_finds_no_token_while_starts_count(store: Sto
     fill(store, 5)
     claim(store, "100/day strict", T0, limit=1)
     full_at = models.Bucket.objects.get().full_at
-    assert Rate.parse("100/day").tokens(full_at, now=T0 + DAY + MINUTE) == 0
+    assert Rate.parse("100/day").available_tokens(full_at, now=T0 + DAY + MINUTE) == 0
 
 
 @pytest.mark.on_databases
@@ -101,5 +101,7 @@ def test_starts_by_a_pump_of_an_earlier_release_count(store: Store) -> None:
     fill(store, 20)
     claim(store, "10/day strict", T0, limit=1)
     now = T0 + 3 * DAY
-    models.Bucket.objects.update(full_at=Rate.parse("10/day").taken(None, 6, now=now))
+    models.Bucket.objects.update(
+        full_at=Rate.parse("10/day").full_at_after_starts(None, 6, now=now)
+    )
     assert len(claim(store, "10/day strict", now).jobs) == 4

@@ -51,7 +51,7 @@ def test_closed_queue_yields_nothing_and_says_when_it_opens(
     window(store, NIGHT)
     store.enqueue([new_job(1)])
     answer = store.claim(claim_request(), now=at)
-    assert (numbers(answer.jobs), answer.short, answer.next_due) == (taken, True, next_due)
+    assert (numbers(answer.jobs), answer.exhausted, answer.next_due) == (taken, True, next_due)
 
 
 def test_closed_queue_hides_no_other(store: Store) -> None:
@@ -77,7 +77,7 @@ def test_running_jobs_finish_when_the_queue_closes(store: Store) -> None:
     window(store, NIGHT)
     store.enqueue([new_job(1), new_job(2)])
     (job,) = store.claim(claim_request(limit=1), now=CLOSES - MINUTE).jobs
-    reported, claimed = store.turn([succeeded(job)], claim_request(), now=CLOSES)
+    reported, claimed = store.report_and_claim([succeeded(job)], claim_request(), now=CLOSES)
     assert [row.verdict.value for row in reported.rows] == ["applied"]
     assert (claimed.jobs, claimed.next_due) == ((), OPENS)
 

@@ -8,28 +8,31 @@ from uuid import UUID
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
-from backwave_django.core.actions import ScheduleAnswer
+from backwave_django.core.actions import ScheduleActionResult
 from backwave_django.core.contract import Store
-from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import (
     CatchUp,
-    Decision,
-    DueQuery,
+    DueSchedulesQuery,
+    ScheduleDecision,
     ScheduleSpec,
-    decide,
+    decide_schedule_run,
 )
 from tests.conformance.differential.machine import RivalMachine
 from tests.support import builders as b
 
-DUE = DueQuery(limit=10, known=())
+DUE = DueSchedulesQuery(limit=10, known=())
 names = st.sampled_from(("Tidy", "nightly", "tidy"))
 specs = st.builds(
     lambda name, rule, **options: b.schedule_spec(name, rule=rule, **options),
     names,
     st.sampled_from(
         (
-            *(Rule(every_seconds=seconds) for seconds in (1.0, 60.0, 3600.0)),
-            *(Rule(cron="*/5 * * * *"), Rule(cron="30 2 * * *", timezone="Europe/Zurich")),
+            *(ScheduleRule(every_seconds=seconds) for seconds in (1.0, 60.0, 3600.0)),
+            *(
+                ScheduleRule(cron="*/5 * * * *"),
+                ScheduleRule(cron="30 2 * * *", timezone="Europe/Zurich"),
+            ),
         )
     ),
     catch_up=st.sampled_from(CatchUp),
@@ -44,7 +47,7 @@ class Clockwork(RivalMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.earlier: list[Decision] = []
+        self.earlier: list[ScheduleDecision] = []
 
     @initialize(declared=st.lists(specs, min_size=1, max_size=3, unique_by=lambda s: s.name))
     def begin(self, declared: list[ScheduleSpec]) -> None:
@@ -71,10 +74,14 @@ class Clockwork(RivalMachine):
         self.rivals.pass_time(span)
         loaded = self.rivals.both(
             lambda store: store.load_due_schedules(DUE, now=self.now),
-            lambda answer: (set(answer.schedules), answer.next_at, answer.has_unsaved),
+            lambda answer: (
+                set(answer.schedules),
+                answer.next_at,
+                answer.has_non_runtime_schedules,
+            ),
         )
         found = [
-            decide(schedule, now=self.now)
+            decide_schedule_run(schedule, now=self.now)
             for schedule in sorted(loaded.schedules, key=lambda row: row.name)
         ]
         decisions = [one for one in found if one is not None]
@@ -85,15 +92,15 @@ class Clockwork(RivalMachine):
     @rule(which=st.integers(0, 7), name=names, spec=specs)
     def operate(self, which: int, name: str, spec: ScheduleSpec) -> None:
         audit: dict[str, Any] = {"actor": b.ACTOR, "now": self.now}
-        acts: tuple[Callable[[Store], ScheduleAnswer], ...] = (
+        acts: tuple[Callable[[Store], ScheduleActionResult], ...] = (
             lambda store: store.save_schedule(spec, **audit),
             lambda store: store.delete_schedule(name, **audit),
             lambda store: store.trigger_schedule(name, **audit),
             lambda store: store.pause_schedule(name, **audit),
             lambda store: store.resume_schedule(name, **audit),
             lambda store: store.acknowledge_schedule(name, **audit),
-            lambda store: store.put_schedule(spec, owner="saved", now=self.now),
-            lambda store: store.drop_schedule(name, owner="saved"),
+            lambda store: store.save_runtime_schedule(spec, owner="saved", now=self.now),
+            lambda store: store.delete_runtime_schedule(name, owner="saved"),
         )
         made: list[UUID] = self.rivals.operate_schedule(acts[which])
         self.take_up(made)

@@ -10,8 +10,8 @@ from hypothesis.stateful import precondition, rule
 
 from backwave_django import models
 from backwave_django.core.lifecycle.job import NewJob
-from backwave_django.core.lifecycle.observers import Ended
-from backwave_django.core.lifecycle.states import TERMINAL, JobState
+from backwave_django.core.lifecycle.observers import EndedJob
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
 from tests.conformance.differential.machine import Differential, new_jobs
 from tests.support import builders as b
@@ -24,10 +24,10 @@ class Counting:
     """Observes one job type. The id of its jobs says which end of which job they are about."""
 
     def __init__(self) -> None:
-        self.states: frozenset[JobState] = TERMINAL - {JobState.EXPIRED}
+        self.states: frozenset[JobState] = TERMINAL_JOB_STATES - {JobState.EXPIRED}
         self._ends: Counter[UUID] = Counter()
 
-    def jobs(self, ended: Ended) -> tuple[NewJob, ...]:
+    def jobs(self, ended: EndedJob) -> tuple[NewJob, ...]:
         if ended.wire_name != OBSERVED:
             return ()
         self._ends[ended.job_id] += 1

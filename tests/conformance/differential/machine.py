@@ -22,13 +22,13 @@ from hypothesis.stateful import (
 
 from backwave_django import models
 from backwave_django.core.contract import ClaimRequest, Store
-from backwave_django.core.lifecycle.checkpoints import Checkpoint, Setbacks
+from backwave_django.core.lifecycle.checkpoints import Checkpoint, FailureCounts
 from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.leases import PumpHealth, PumpStatus
-from backwave_django.core.lifecycle.outcomes import Unroutable
-from backwave_django.core.lifecycle.retries import Retry, RetryTable
+from backwave_django.core.lifecycle.outcomes import UnroutableReason
+from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
 from backwave_django.core.lifecycle.states import Cause
-from backwave_django.core.limits.keys import Cap, CapChange, Declared, Limits
+from backwave_django.core.limits.keys import DeclaredLimits, LimitChange, LimitSpec, LimitTable
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.sql.executor import Executor
@@ -38,7 +38,7 @@ from tests.support import builders as b
 TICK = timedelta(microseconds=1)
 SPANS = (TICK, b.SECOND, 10 * b.SECOND, 30 * b.SECOND, b.MINUTE, 5 * b.MINUTE, b.HOUR, 8 * b.DAY)
 PUMPS = (b.PUMP, b.OTHER_PUMP)
-RETRIES = RetryTable(
+RETRIES = RetryPolicies(
     default=Retry(max_attempts=2, initial=b.SECOND, multiplier=2.0, jitter=0.5),
     own={"shop.once": b.ONCE},
     at_most_once=frozenset({"shop.once"}),
@@ -118,7 +118,7 @@ class RivalMachine(RuleBasedStateMachine):
         self.rivals = Rivals(type(self).make_executor(), StoreSettings())
         self.numbers = count(1)
         self.ids: list[UUID] = []
-        self.declared: dict[UUID, Declared] = {}
+        self.declared: dict[UUID, DeclaredLimits] = {}
 
     def teardown(self) -> None:
         self.rivals.theirs.close()
@@ -152,8 +152,8 @@ class RivalMachine(RuleBasedStateMachine):
 
     def ending(self, kind: str) -> MakeOutcome:
         at, later = self.now, self.now + b.SECOND
-        if kind in set(Unroutable):
-            return lambda job: b.unroutable(job, at=at, why=Unroutable(kind))
+        if kind in set(UnroutableReason):
+            return lambda job: b.unroutable(job, at=at, why=UnroutableReason(kind))
         makers: dict[str, MakeOutcome] = {
             "succeeded": lambda job: b.succeeded(job, at=at, output="[1]", tags='{"a":"2"}'),
             "failed": lambda job: b.failed(
@@ -174,7 +174,7 @@ class RivalMachine(RuleBasedStateMachine):
         return makers[kind]
 
     def request(self, pump: UUID, names: tuple[str, ...], limit: int) -> ClaimRequest:
-        declared = self.declared.get(pump, Declared())
+        declared = self.declared.get(pump, DeclaredLimits())
         return b.claim_request(
             *names, pump_id=pump, limit=limit, retries=RETRIES, declared=declared
         )
@@ -266,12 +266,14 @@ class Differential(RivalMachine):
         pick=st.integers(0, 30),
         name=st.sampled_from(("", "charge")),
         saves=st.integers(0, 2),
-        setbacks=st.none() | st.builds(Setbacks, *[st.integers(0, 1)] * 3),
+        failure_counts=st.none() | st.builds(FailureCounts, *[st.integers(0, 1)] * 3),
     )
-    def save(self, pick: int, name: str, saves: int, setbacks: Setbacks | None) -> None:
+    def save(self, pick: int, name: str, saves: int, failure_counts: FailureCounts | None) -> None:
         """A body saves its position or an answer; what it knows of earlier ones may be old."""
         (pair,) = self.leases([pick])
-        self.rivals.save(pair, Checkpoint(name, f"[{pick}]", 1, saves), setbacks=setbacks)
+        self.rivals.save(
+            pair, Checkpoint(name, f"[{pick}]", 1, saves), failure_counts=failure_counts
+        )
 
     @precondition(lambda self: self.rivals.pairs)
     @rule(pump=pumps, picks=choices, told=choices, health=st.sampled_from(PumpHealth))
@@ -291,8 +293,10 @@ class Differential(RivalMachine):
         self.rivals.recover(pump, self.leases(picks))
 
     @rule(dead=st.lists(pumps, max_size=2))
-    def dispose(self, dead: list[UUID]) -> None:
-        self.rivals.both(lambda store: store.dispose(pumps=dead, now=self.now), swept)
+    def expire_dead_pump_leases(self, dead: list[UUID]) -> None:
+        self.rivals.both(
+            lambda store: store.expire_dead_pump_leases(pumps=dead, now=self.now), swept
+        )
 
     @rule(limit=small_limits)
     def expire(self, limit: int) -> None:
@@ -326,7 +330,7 @@ class Differential(RivalMachine):
         self.rivals.both(lambda s: s.delete(ids, actor=b.ACTOR, now=self.now), decided)
 
     @rule(key=limited, change=st.fixed_dictionaries({}, optional={"number": caps, "rate": rates}))
-    def cap(self, key: str, change: CapChange) -> None:
+    def cap(self, key: str, change: LimitChange) -> None:
         self.rivals.both(lambda store: store.set_limit(key, actor=b.ACTOR, now=self.now, **change))
 
     @rule(queue=queues, window=windows)
@@ -340,7 +344,9 @@ class Differential(RivalMachine):
     ) -> None:
         """One pump gets other code than the rest."""
         hours = {} if window is None else {"mail": window}
-        self.declared[pump] = Declared(Limits({key: Cap(cap, rate), "other": Cap(2)}), hours)
+        self.declared[pump] = DeclaredLimits(
+            LimitTable({key: LimitSpec(cap, rate), "other": LimitSpec(2)}), hours
+        )
 
     @rule(which=st.integers(0, 3), queue=queues, span=maybe_spans, pump=pumps)
     def switch(self, which: int, queue: str, span: timedelta | None, pump: UUID) -> None:

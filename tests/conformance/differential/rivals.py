@@ -15,14 +15,14 @@ from itertools import count
 from typing import Any
 from uuid import UUID
 
-from backwave_django.core.actions import ScheduleAnswer
+from backwave_django.core.actions import ScheduleActionResult
 from backwave_django.core.contract import ClaimRequest, Store
 from backwave_django.core.errors import UsageError
-from backwave_django.core.lifecycle.checkpoints import Checkpoint, Setbacks
+from backwave_django.core.lifecycle.checkpoints import Checkpoint, FailureCounts
 from backwave_django.core.lifecycle.job import LeasedJob, NewJob
-from backwave_django.core.lifecycle.leases import Beat, Progress
-from backwave_django.core.lifecycle.outcomes import Outcome, Reported, Verdict
-from backwave_django.core.schedules.schedule import Decision
+from backwave_django.core.lifecycle.leases import HeartbeatRequest, Progress
+from backwave_django.core.lifecycle.outcomes import Outcome, ReportedOutcome, ReportStatus
+from backwave_django.core.schedules.schedule import ScheduleDecision
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.store import DatabaseStore
@@ -88,7 +88,7 @@ class Rivals:
 
     def _take(self, ours: Any, theirs: Any) -> None:
         assert [anonymous(job) for job in theirs.jobs] == [anonymous(job) for job in ours.jobs]
-        assert (theirs.short, theirs.next_due) == (ours.short, ours.next_due)
+        assert (theirs.exhausted, theirs.next_due) == (ours.exhausted, ours.next_due)
         assert theirs.next_opening == ours.next_opening
         self.pairs += map(Pair, ours.jobs, theirs.jobs)
 
@@ -101,34 +101,36 @@ class Rivals:
     def commit(self, pair: Pair, make: MakeOutcome, writes: Sequence[NewJob]) -> None:
         """End an atomic body that enqueued jobs: they come with its success, or not at all."""
         written, row = self._committed(pair, make, writes)
-        if row.verdict is Verdict.APPLIED:
+        if row.verdict is ReportStatus.APPLIED:
             assert attempt(lambda store: store.enqueue(writes), self.ours) == written
-        ours = self.ours.report_inside(make(pair.ours), max_wait=None, now=self.now)
+        ours = self.ours.report_in_transaction(make(pair.ours), max_wait=None, now=self.now)
         assert verdict(row) == verdict(ours)
         job_id, run = pair.ours.job_id, pair.ours.run
-        self.both(lambda store: store.is_recorded(job_id=job_id, run=run))
+        self.both(lambda store: store.has_run_succeeded(job_id=job_id, run=run))
 
     def _committed(
         self, pair: Pair, make: MakeOutcome, writes: Sequence[NewJob]
-    ) -> tuple[Any, Reported]:
+    ) -> tuple[Any, ReportedOutcome]:
         answers: list[Any] = []
         room = self.theirs
         observers = deepcopy(room.settings.observers)
         with suppress(RolledBack), self.theirs.executor.transaction():
             answers.append(attempt(lambda store: store.enqueue(writes), self.theirs))
-            row = self.theirs.report_inside(make(pair.theirs), max_wait=None, now=self.now)
+            row = self.theirs.report_in_transaction(make(pair.theirs), max_wait=None, now=self.now)
             answers.append(row)
-            if row.verdict is not Verdict.APPLIED:
+            if row.verdict is not ReportStatus.APPLIED:
                 raise RolledBack
         written, row = answers
-        if row.verdict is not Verdict.APPLIED:
+        if row.verdict is not ReportStatus.APPLIED:
             # Ends that were rolled back have never been, for observers that count them too.
             room.settings = replace(room.settings, observers=observers)
         return written, row
 
-    def save(self, pair: Pair, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> None:
+    def save(
+        self, pair: Pair, checkpoint: Checkpoint, *, failure_counts: FailureCounts | None
+    ) -> None:
         """Save a value in both."""
-        how: dict[str, Any] = {"setbacks": setbacks, "max_wait": None, "now": self.now}
+        how: dict[str, Any] = {"failure_counts": failure_counts, "max_wait": None, "now": self.now}
         ours = self.ours.save_checkpoint(checkpoint, lease_id=pair.ours.lease_id, **how)
         with self.theirs.executor.transaction():
             theirs = self.theirs.save_checkpoint(checkpoint, lease_id=pair.theirs.lease_id, **how)
@@ -138,15 +140,21 @@ class Rivals:
 
     def turn(self, ends: Sequence[tuple[Pair, MakeOutcome]], request: ClaimRequest) -> None:
         """Report to both and claim from both."""
-        ours = self.ours.turn([make(pair.ours) for pair, make in ends], request, now=self.now)
-        theirs = self.theirs.turn([make(pair.theirs) for pair, make in ends], request, now=self.now)
+        ours = self.ours.report_and_claim(
+            [make(pair.ours) for pair, make in ends], request, now=self.now
+        )
+        theirs = self.theirs.report_and_claim(
+            [make(pair.theirs) for pair, make in ends], request, now=self.now
+        )
         assert list(map(verdict, theirs[0].rows)) == list(map(verdict, ours[0].rows))
         self._take(ours[1], theirs[1])
 
-    def heartbeat(self, beat: Beat, listed: Sequence[Pair], told: Sequence[Pair]) -> None:
+    def heartbeat(
+        self, beat: HeartbeatRequest, listed: Sequence[Pair], told: Sequence[Pair]
+    ) -> None:
         """Renew the ``listed`` leases in both; ``told`` are those with progress."""
 
-        def of(ids: Callable[[Pair], UUID]) -> Beat:
+        def of(ids: Callable[[Pair], UUID]) -> HeartbeatRequest:
             progress = [Progress(lease_id=ids(pair), done=pair.ours.run, total=9) for pair in told]
             return replace(beat, leases=tuple(map(ids, listed)), progress=tuple(progress))
 
@@ -164,11 +172,11 @@ class Rivals:
         """Recover in both."""
         ours = [pair.ours.lease_id for pair in held]
         theirs = [pair.theirs.lease_id for pair in held]
-        expected = self.ours.recover(pump_id=pump_id, held=ours, now=self.now)
-        answer = self.theirs.recover(pump_id=pump_id, held=theirs, now=self.now)
+        expected = self.ours.release_unknown_leases(pump_id=pump_id, held=ours, now=self.now)
+        answer = self.theirs.release_unknown_leases(pump_id=pump_id, held=theirs, now=self.now)
         assert (answer.count, answer.full) == (expected.count, expected.full)
 
-    def enqueue_runs(self, decisions: Sequence[Decision]) -> list[UUID]:
+    def enqueue_runs(self, decisions: Sequence[ScheduleDecision]) -> list[UUID]:
         """Enqueue runs in both, and return their jobs, which have the ids that theirs drew."""
         theirs = self.theirs.enqueue_runs(decisions, now=self.now)
         made = [row.job_id for row in theirs.rows if row.job_id is not None]
@@ -177,7 +185,7 @@ class Rivals:
         assert theirs.rows == ours.rows
         return made
 
-    def operate_schedule(self, act: Callable[[Store], ScheduleAnswer]) -> list[UUID]:
+    def operate_schedule(self, act: Callable[[Store], ScheduleActionResult]) -> list[UUID]:
         """Do one thing to a schedule in both; return the job that came of it, if any."""
         theirs = act(self.theirs)
         made = [] if theirs.job_id is None else [theirs.job_id]
@@ -207,7 +215,7 @@ def anonymous(job: LeasedJob) -> tuple[object, ...]:
     return (job._replace(lease_id=uid(0), tags=""), json.loads(job.tags))
 
 
-def verdict(row: Reported) -> tuple[object, ...]:
+def verdict(row: ReportedOutcome) -> tuple[object, ...]:
     """A verdict without the id of its lease."""
     return (row.verdict, row.state)
 

@@ -7,7 +7,7 @@ from backwave_django.core.lifecycle.checkpoints import (
     Checkpoint,
     Wait,
     WaitKind,
-    encode_end,
+    encode_wait_deadline,
     encode_waits,
 )
 from backwave_django.core.lifecycle.job import Debounce, IfDuplicate
@@ -78,11 +78,11 @@ class Waiting(RivalMachine):
             else Wait(kind, name, until)
             for kind, name in zip(kinds, ("yes", "no"), strict=False)
         ]
-        begun = {wait.kind.key(wait.name): encode_end(until) for wait in waits}
+        begun = {wait.kind.key(wait.name): encode_wait_deadline(until) for wait in waits}
         for key, text in (begun | encode_waits(waits)).items():
             known = load_checkpoint(self.rivals.ours, job_id, key)
             saved = Checkpoint(key, text, 1, known.saves if known else 0)
-            self.rivals.save(pair, saved, setbacks=None)
+            self.rivals.save(pair, saved, failure_counts=None)
         if WaitKind.GATHER in kinds:
             self.rivals.both(lambda store: store.await_jobs(job_id, gathered))
         if reports:

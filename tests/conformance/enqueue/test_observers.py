@@ -5,10 +5,10 @@ import pytest
 
 from backwave_django.core.contract import Store
 from backwave_django.core.lifecycle.job import IfDuplicate, NewJob
-from backwave_django.core.lifecycle.observers import Ended
+from backwave_django.core.lifecycle.observers import EndedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
-from backwave_django.core.lifecycle.retries import RetryTable
-from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.retries import RetryPolicies
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
 from backwave_django.core.lifecycle.workflows import NewWorkflow
 from backwave_django.core.store_settings import StoreSettings
 from tests.conformance.conftest import MakeSubject
@@ -52,9 +52,9 @@ class Watch:
 
     def __init__(self, *watched: JobState) -> None:
         self.states = frozenset(watched)
-        self.told: list[Ended] = []
+        self.told: list[EndedJob] = []
 
-    def jobs(self, ended: Ended) -> tuple[NewJob, ...]:
+    def jobs(self, ended: EndedJob) -> tuple[NewJob, ...]:
         if ended.state not in self.states or ended.wire_name != "shop.pack":
             return ()
         self.told.append(ended)
@@ -102,7 +102,7 @@ def test_dead_letter_inserts_one_job_for_its_observer(watched: Watched) -> None:
     run(subject.store, failed, tags='{"b":"2"}')
     assert alerts(subject) == [1, 2]
     ended = next(end for end in watch.told if end.job_id == uid(1))
-    assert replace(ended, tags="") == Ended(
+    assert replace(ended, tags="") == EndedJob(
         job_id=uid(1),
         wire_name="shop.pack",
         queue="default",
@@ -121,7 +121,7 @@ def test_dead_letter_inserts_one_job_for_its_observer(watched: Watched) -> None:
     assert (alert["state"], alert["queue"]) == (JobState.SCHEDULED, "alerts")
 
 
-def watch_id(watch: Watch, ended: Ended) -> UUID:
+def watch_id(watch: Watch, ended: EndedJob) -> UUID:
     return uid(100_000 * (watch.told.index(ended) + 1) + ended.job_id.int)
 
 
@@ -148,7 +148,7 @@ def test_job_of_an_observer_can_be_claimed_at_once(watched: Watched) -> None:
 def test_every_end_of_an_attempt_is_reported(
     watched: Watched, end: Callable[..., Outcome], state: JobState, cause: Cause, attempt: int
 ) -> None:
-    subject, watch = watched(*TERMINAL)
+    subject, watch = watched(*TERMINAL_JOB_STATES)
     subject.store.enqueue([new_job(1)])
     run(subject.store, end)
     assert told(watch) == [(1, state, cause, attempt, 1)]
@@ -157,7 +157,7 @@ def test_every_end_of_an_attempt_is_reported(
 
 @pytest.mark.parametrize("end", [failed, snoozed, released, unroutable, timed_out])
 def test_retried_job_notifies_no_observer(watched: Watched, end: Callable[..., Outcome]) -> None:
-    subject, watch = watched(*TERMINAL)
+    subject, watch = watched(*TERMINAL_JOB_STATES)
     subject.store.enqueue([new_job(1)])
     due = {} if end in {released, unroutable} else {"due_at": T0 + MINUTE}
     run(subject.store, end, **due)
@@ -183,14 +183,14 @@ def test_states_that_nobody_observes_are_reported_to_nobody(watched: Watched) ->
 
 
 def test_types_that_nobody_observes_are_reported_to_nobody(watched: Watched) -> None:
-    subject, watch = watched(*TERMINAL)
+    subject, watch = watched(*TERMINAL_JOB_STATES)
     subject.store.enqueue([new_job(1, wire_name="shop.other")])
     run(subject.store, succeeded)
     assert told(watch) == []
 
 
 def test_stale_outcome_is_reported_to_nobody(watched: Watched) -> None:
-    subject, watch = watched(*TERMINAL)
+    subject, watch = watched(*TERMINAL_JOB_STATES)
     subject.store.enqueue([new_job(1)])
     (job,) = subject.store.claim(claim_request(retry=ONCE), now=NOW).jobs
     subject.store.report([failed(job)], now=NOW)
@@ -219,12 +219,12 @@ def test_release_whose_grace_is_over_is_reported(watched: Watched) -> None:
 
 def test_loss_that_ends_a_job_is_reported(watched: Watched) -> None:
     subject, watch = watched(DEAD)
-    once = RetryTable(at_most_once=frozenset({"shop.pack"}))
+    once = RetryPolicies(at_most_once=frozenset({"shop.pack"}))
     subject.store.enqueue([new_job(1), new_job(2)])
     subject.store.claim(claim_request(retries=once, limit=1), now=T0)
     subject.store.expire_leases(limit=10, now=T0 + HOUR)
     subject.store.claim(claim_request(retries=once, pump_id=OTHER_PUMP), now=T0 + HOUR)
-    subject.store.dispose(pumps=[OTHER_PUMP], now=T0 + HOUR)
+    subject.store.expire_dead_pump_leases(pumps=[OTHER_PUMP], now=T0 + HOUR)
     assert {ended.error_class for ended in watch.told} == {"backwave_django.JobLost"}
     assert told(watch) == [
         (1, DEAD, Cause.INTERRUPTED, 1, 1),
@@ -239,12 +239,12 @@ def test_recovered_lease_that_was_asked_to_stop_is_reported(watched: Watched) ->
     subject.store.enqueue([new_job(1)])
     subject.store.claim(claim_request(), now=T0)
     subject.store.cancel([uid(1)], actor=ACTOR, now=T0)
-    subject.store.recover(pump_id=PUMP, held=[], now=NOW)
+    subject.store.release_unknown_leases(pump_id=PUMP, held=[], now=NOW)
     assert told(watch) == [(1, JobState.CANCELLED, Cause.OPERATOR, 1, 1)]
 
 
 def test_ends_without_a_lease_are_reported(watched: Watched) -> None:
-    subject, watch = watched(*TERMINAL)
+    subject, watch = watched(*TERMINAL_JOB_STATES)
     subject.store.enqueue([new_job(1, deadline=T0 + SECOND), new_job(2), new_job(3)])
     subject.store.enqueue([new_job(4, parents=after(3)), new_job(5, parents=after(4))])
     subject.store.settle(limit=10, now=T0 + MINUTE)
@@ -308,6 +308,6 @@ def test_a_turn_notifies_observers_of_its_outcomes(watched: Watched) -> None:
     subject.store.enqueue([new_job(1), new_job(2)])
     (job,) = subject.store.claim(claim_request(limit=1, retry=ONCE), now=NOW).jobs
     subject.store.claim(claim_request("nothing"), now=NOW)
-    _, claimed = subject.store.turn([failed(job)], claim_request(), now=NOW)
+    _, claimed = subject.store.report_and_claim([failed(job)], claim_request(), now=NOW)
     assert [job.job_id for job in claimed.jobs] == [uid(2)]
     assert alerts(subject) == [1]

@@ -3,7 +3,13 @@
 import pytest
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.checkpoints import TIMED_OUT, WAITING, Wait, WaitKind, event_key
+from backwave_django.core.lifecycle.checkpoints import (
+    EVENT_TIMED_OUT,
+    WAITING_CHECKPOINT,
+    Wait,
+    WaitKind,
+    event_key,
+)
 from backwave_django.core.lifecycle.job import IfDuplicate
 from tests.conformance.facts import column, edges, states
 from tests.conformance.report.test_checkpoints import leased, save
@@ -27,13 +33,13 @@ NOW, END = T0 + SECOND, T0 + 3 * DAY
 
 
 def wait(subject, job, kind=WaitKind.EVENT, name="approval"):
-    assert save(subject, job, Wait(kind, name).encode(), name=WAITING)
+    assert save(subject, job, Wait(kind, name).encode(), name=WAITING_CHECKPOINT)
 
 
 def snooze(subject, job, *, in_a_turn=False):
     outcomes = [snoozed(job, due_at=END)]
     if in_a_turn:
-        subject.store.turn(outcomes, claim_request("nothing"), now=NOW)
+        subject.store.report_and_claim(outcomes, claim_request("nothing"), now=NOW)
     else:
         subject.store.report(outcomes, now=NOW)
 
@@ -87,9 +93,9 @@ def test_event_shortens_neither_a_delay_nor_the_retry_of_a_later_run(subject):
 def test_each_name_has_one_result(subject):
     store, job = subject.store, leased(subject.store)
     assert [send(store, value="1"), send(store, value="2")] == ["done", "conflict"]
-    assert not save(subject, job, TIMED_OUT, name=event_key("approval"))
+    assert not save(subject, job, EVENT_TIMED_OUT, name=event_key("approval"))
     assert load_checkpoint(store, uid(1), event_key("approval")).value == "1"
-    assert save(subject, job, TIMED_OUT, name=event_key("late"))
+    assert save(subject, job, EVENT_TIMED_OUT, name=event_key("late"))
     assert send(store, "late") == "conflict"
 
 
@@ -103,7 +109,7 @@ def test_success_refuses_events_and_only_operators_are_audited(subject):
 
 def test_requeue_from_the_beginning_keeps_events_and_deletes_timeouts(subject):
     job = leased(subject.store)
-    save(subject, job, TIMED_OUT, name=event_key("late"))
+    save(subject, job, EVENT_TIMED_OUT, name=event_key("late"))
     subject.store.report([gave_up(job)], now=NOW)
     assert send(subject.store) == "done"
     subject.store.requeue([uid(1)], from_beginning=True, actor=ACTOR, now=NOW)

@@ -7,8 +7,8 @@ from backwave_django.core.contract import Store
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
-from backwave_django.core.limits.keys import Cap
+from backwave_django.core.lifecycle.workflows import REQUEUE_REST_JOB_TYPE
+from backwave_django.core.limits.keys import LimitSpec
 from tests.conformance.facts import Ended, Facts, column, edges, facts, history, numbers, states
 from tests.conformance.subjects import Subject
 from tests.memory import Snapshot
@@ -287,7 +287,7 @@ def test_requeue_takes_along_what_the_failure_cancelled(store: Store, observe: O
 def test_requeue_leaves_what_a_person_cancelled_and_a_stopped_trial(
     store: Store, observe: Observe
 ) -> None:
-    trial = new_job(4, parents=after(1), wire_name=TRIAL_TYPE)
+    trial = new_job(4, parents=after(1), wire_name=REQUEUE_REST_JOB_TYPE)
     store.enqueue(
         [new_job(1), new_job(2, parents=after(1)), new_job(3, parents=after(1, 2)), trial]
     )
@@ -387,7 +387,7 @@ def test_pause_keeps_a_limit_and_a_limit_keeps_a_pause(store: Store, observe: Ob
     row = observe().queues["mail"]
     assert (row["paused"], row["paused_until"]) == (True, None)
     store.resume("mail", actor=ACTOR, now=T0)
-    assert observe().limits == {"queue:mail": Cap(4)}
+    assert observe().limits == {"queue:mail": LimitSpec(4)}
 
 
 def test_limits_are_audited(store: Store, observe: Observe) -> None:

@@ -7,9 +7,13 @@ import pytest
 
 from backwave_django.core.contract import Store
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.lifecycle.checkpoints import POSITION, Checkpoint, Setbacks
+from backwave_django.core.lifecycle.checkpoints import (
+    POSITION_CHECKPOINT,
+    Checkpoint,
+    FailureCounts,
+)
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.leases import LeaseHealth
+from backwave_django.core.lifecycle.leases import RenewalStatus
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.store import DatabaseStore
@@ -49,7 +53,7 @@ def save(
 ) -> bool:
     """Save a value and commit, if the store lets us."""
     known = Checkpoint(name, value, 1, saves)
-    options = {"setbacks": None, "max_wait": MINUTE, "now": NOW} | how
+    options = {"failure_counts": None, "max_wait": MINUTE, "now": NOW} | how
     answer = False
     with suppress(Undone), subject.transaction():
         answer = subject.store.save_checkpoint(known, lease_id=job.lease_id, **options)
@@ -59,7 +63,7 @@ def save(
 
 
 def position(store: Store) -> Checkpoint | None:
-    return load_checkpoint(store, uid(1), POSITION)
+    return load_checkpoint(store, uid(1), POSITION_CHECKPOINT)
 
 
 def test_position_is_there_for_the_next_attempt(subject: Subject) -> None:
@@ -67,7 +71,7 @@ def test_position_is_there_for_the_next_attempt(subject: Subject) -> None:
     assert position(subject.store) is None
     assert [save(subject, job, "[1]"), save(subject, job, "[2]", saves=1)] == [True, True]
     subject.store.expire_leases(limit=10, now=T0 + HOUR)
-    assert position(subject.store) == Checkpoint(POSITION, "[2]", 1, 2)
+    assert position(subject.store) == Checkpoint(POSITION_CHECKPOINT, "[2]", 1, 2)
 
 
 def test_answers_are_kept_apart_by_their_names(subject: Subject) -> None:
@@ -81,7 +85,7 @@ def test_lost_lease_saves_nothing(subject: Subject) -> None:
     job = leased(subject.store)
     subject.store.expire_leases(limit=10, now=T0 + HOUR)
     before = subject.observe()
-    assert not save(subject, job, "[1]", setbacks=Setbacks())
+    assert not save(subject, job, "[1]", failure_counts=FailureCounts())
     assert subject.observe() == before
 
 
@@ -90,7 +94,7 @@ def test_value_that_was_written_since_is_not_written_again(subject: Subject) -> 
     job = leased(subject.store)
     assert save(subject, job, "[1]")
     assert not save(subject, job, "[1]")
-    assert position(subject.store) == Checkpoint(POSITION, "[1]", 1, 1)
+    assert position(subject.store) == Checkpoint(POSITION_CHECKPOINT, "[1]", 1, 1)
 
 
 def test_progress_resets_the_attempts_and_removes_the_deadline(subject: Subject) -> None:
@@ -98,18 +102,24 @@ def test_progress_resets_the_attempts_and_removes_the_deadline(subject: Subject)
     store.report([failed(leased(store, deadline=T0 + HOUR), due_at=T0)], now=T0)
     (job,) = store.claim(claim_request(), now=T0).jobs
     assert column(subject.observe(), 1, "spent", "deadline") == (1, T0 + HOUR)
-    assert save(subject, job, "[1]", setbacks=Setbacks())
+    assert save(subject, job, "[1]", failure_counts=FailureCounts())
     assert column(subject.observe(), 1, "spent", "deadline") == (0, None)
 
 
 def test_job_that_gets_further_between_losses_never_waits_or_ends(subject: Subject) -> None:
     store, job = subject.store, leased(subject.store)
     for kill in range(15):
-        assert save(subject, job, f"[{kill}]", saves=kill, setbacks=job.setbacks.after_progress())
+        assert save(
+            subject,
+            job,
+            f"[{kill}]",
+            saves=kill,
+            failure_counts=job.failure_counts.reset_after_progress(),
+        )
         now = T0 + (kill + 1) * HOUR
         store.expire_leases(limit=10, now=now)
         (job,) = store.claim(claim_request(), now=now).jobs
-    assert (job.setbacks, job.due_at) == (Setbacks(lost=2), T0)
+    assert (job.failure_counts, job.due_at) == (FailureCounts(lost=2), T0)
 
 
 @pytest.mark.on_databases
@@ -119,9 +129,9 @@ def test_writes_and_position_roll_back_together(subject: Subject) -> None:
     with suppress(Undone), subject.transaction():
         subject.store.enqueue([new_job(2)])
         subject.store.save_checkpoint(
-            Checkpoint(POSITION, "[1]"),
+            Checkpoint(POSITION_CHECKPOINT, "[1]"),
             lease_id=job.lease_id,
-            setbacks=Setbacks(),
+            failure_counts=FailureCounts(),
             max_wait=MINUTE,
             now=NOW,
         )
@@ -149,14 +159,14 @@ def test_commit_that_takes_long_keeps_no_heartbeat_from_the_lease(
     job = leased(subject.store)
     with subject.transaction():
         subject.store.save_checkpoint(
-            Checkpoint(POSITION, "[1]"),
+            Checkpoint(POSITION_CHECKPOINT, "[1]"),
             lease_id=job.lease_id,
-            setbacks=Setbacks(),
+            failure_counts=FailureCounts(),
             max_wait=MINUTE,
             now=NOW,
         )
         (renewal,) = other.store.heartbeat(beat(job.lease_id), now=NOW).renewals
-    assert renewal.health is LeaseHealth.RENEWED
+    assert renewal.health is RenewalStatus.RENEWED
 
 
 @pytest.mark.parametrize("from_beginning", [False, True])
@@ -184,17 +194,20 @@ def test_saved_values_are_purged_with_their_job(make_subject: MakeSubject) -> No
 def test_late_value_is_saved_only_while_the_job_has_not_gone_on(subject: Subject) -> None:
     store = subject.store
 
-    def save_late(name: str, value: str = "1") -> bool:
-        return store.save_late(uid(1), [Checkpoint(name, value)], run=1, now=NOW)
+    def save_checkpoints_after_lease(name: str, value: str = "1") -> bool:
+        return store.save_checkpoints_after_lease(uid(1), [Checkpoint(name, value)], run=1, now=NOW)
 
-    assert not save_late("no job")
+    assert not save_checkpoints_after_lease("no job")
     leased(store)
-    assert not save_late("running")
+    assert not save_checkpoints_after_lease("running")
     store.expire_leases(limit=10, now=T0 + HOUR)
-    assert [save_late("paid"), save_late("paid", "2")] == [True, True]
+    assert [save_checkpoints_after_lease("paid"), save_checkpoints_after_lease("paid", "2")] == [
+        True,
+        True,
+    ]
     (second,) = store.claim(claim_request(), now=T0 + 2 * HOUR).jobs
     assert save(subject, second, "3", name="next")
     store.expire_leases(limit=10, now=T0 + 3 * HOUR)
-    assert not save_late("overtaken")
+    assert not save_checkpoints_after_lease("overtaken")
     assert [row.name for row in store.read_checkpoints(job_id=uid(1))] == ["paid", "next"]
     assert load_checkpoint(store, uid(1), "paid") == Checkpoint("paid", "1", 1, 1)

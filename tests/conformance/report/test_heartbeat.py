@@ -5,14 +5,14 @@ from msgspec.structs import replace
 
 from backwave_django.core.contract import Store
 from backwave_django.core.lifecycle.leases import (
-    DIED,
-    FINISHING,
-    Beat,
-    LeaseHealth,
+    PUMP_DIED_MESSAGE,
+    PUMP_FINISHING_MESSAGE,
+    HeartbeatRequest,
+    LeaseRenewal,
     Progress,
     PumpHealth,
     PumpStatus,
-    Renewal,
+    RenewalStatus,
 )
 from tests.conformance.facts import expiries
 from tests.conformance.subjects import Subject
@@ -34,7 +34,7 @@ from tests.support.builders import (
 )
 
 Observe = Callable[[], Snapshot]
-RENEWED, LOST, BUSY = LeaseHealth.RENEWED, LeaseHealth.LOST, LeaseHealth.BUSY
+RENEWED, LOST, BUSY = RenewalStatus.RENEWED, RenewalStatus.LOST, RenewalStatus.BUSY
 
 
 def test_heartbeat_renews_every_listed_lease(store: Store, observe: Observe) -> None:
@@ -42,8 +42,8 @@ def test_heartbeat_renews_every_listed_lease(store: Store, observe: Observe) -> 
     first, second = store.claim(claim_request(), now=T0).jobs
     answer = store.heartbeat(beat(second.lease_id, first.lease_id), now=T0 + 20 * SECOND)
     assert answer.renewals == (
-        Renewal(second.lease_id, RENEWED),
-        Renewal(first.lease_id, RENEWED),
+        LeaseRenewal(second.lease_id, RENEWED),
+        LeaseRenewal(first.lease_id, RENEWED),
     )
     ends_at = T0 + 80 * SECOND
     assert expiries(observe()) == {uid(1): ends_at, uid(2): ends_at}
@@ -53,7 +53,7 @@ def test_expired_lease_that_nobody_took_is_renewed(store: Store, observe: Observ
     store.enqueue([new_job(1)])
     (job,) = store.claim(claim_request(), now=T0).jobs
     answer = store.heartbeat(beat(job.lease_id), now=T0 + HOUR)
-    assert answer.renewals == (Renewal(job.lease_id, RENEWED),)
+    assert answer.renewals == (LeaseRenewal(job.lease_id, RENEWED),)
     assert expiries(observe()) == {uid(1): T0 + HOUR + MINUTE}
 
 
@@ -62,14 +62,14 @@ def test_lease_that_is_gone_is_lost(store: Store) -> None:
     (job,) = store.claim(claim_request(), now=T0).jobs
     store.report([succeeded(job)], now=T0)
     answer = store.heartbeat(beat(job.lease_id, uid(404)), now=T0)
-    assert answer.renewals == (Renewal(job.lease_id, LOST), Renewal(uid(404), LOST))
+    assert answer.renewals == (LeaseRenewal(job.lease_id, LOST), LeaseRenewal(uid(404), LOST))
 
 
 def test_lease_of_another_pump_is_lost_and_left_alone(store: Store, observe: Observe) -> None:
     store.enqueue([new_job(1)])
     (job,) = store.claim(claim_request(pump_id=OTHER_PUMP), now=T0).jobs
     answer = store.heartbeat(beat(job.lease_id), now=T0 + SECOND)
-    assert (answer.renewals, answer.unlisted) == ((Renewal(job.lease_id, LOST),), ())
+    assert (answer.renewals, answer.unlisted) == ((LeaseRenewal(job.lease_id, LOST),), ())
     assert expiries(observe()) == {uid(1): T0 + MINUTE}
 
 
@@ -90,7 +90,7 @@ def test_held_job_row_does_not_keep_its_lease_from_being_renewed(subject: Subjec
     (job,) = subject.store.claim(claim_request(), now=T0).jobs
     with subject.hold_job(uid(1)):
         answer = subject.store.heartbeat(beat(job.lease_id), now=T0)
-    assert answer.renewals == (Renewal(job.lease_id, RENEWED),)
+    assert answer.renewals == (LeaseRenewal(job.lease_id, RENEWED),)
 
 
 def test_requested_cancellation_is_reported(store: Store) -> None:
@@ -99,8 +99,8 @@ def test_requested_cancellation_is_reported(store: Store) -> None:
     store.cancel([uid(1)], actor=ACTOR, now=T0)
     answer = store.heartbeat(beat(first.lease_id, second.lease_id), now=T0)
     assert answer.renewals == (
-        Renewal(first.lease_id, RENEWED, cancel_requested=True),
-        Renewal(second.lease_id, RENEWED),
+        LeaseRenewal(first.lease_id, RENEWED, cancel_requested=True),
+        LeaseRenewal(second.lease_id, RENEWED),
     )
 
 
@@ -218,7 +218,7 @@ def test_beat_that_does_not_renew_only_exchanges_news(store: Store, observe: Obs
     store.cancel([uid(2)], actor=ACTOR, now=T0)
     before, leases = observe(), (first.lease_id, second.lease_id, uid(404))
     answer = store.heartbeat(beat(*leases, renews=False), now=T0 + SECOND)
-    assert answer.renewals == tuple(Renewal(e, BUSY, e == second.lease_id) for e in leases)
+    assert answer.renewals == tuple(LeaseRenewal(e, BUSY, e == second.lease_id) for e in leases)
     assert (answer.unlisted, observe()) == ((), before)
     progress = (Progress(lease_id=first.lease_id, done=3, total=None),)
     assert store.heartbeat(beat(*leases, progress=progress, renews=False), now=T0 + SECOND).stored
@@ -238,7 +238,7 @@ def test_retired_pump_keeps_its_final_counts(store: Store, observe: Observe) -> 
     store.register(pump_info(PUMP), now=T0)
     status = PumpStatus(executing=1, succeeded=137, failed=2)
     store.retire(pump_id=PUMP, problem="", status=status, now=T0)
-    store.retire(pump_id=PUMP, problem=DIED, now=T0 + SECOND)
+    store.retire(pump_id=PUMP, problem=PUMP_DIED_MESSAGE, now=T0 + SECOND)
     row = observe().pumps[PUMP]
     assert (row["executing"], row["succeeded"], row["failed"]) == (1, 137, 2)
 
@@ -263,16 +263,16 @@ def test_retired_pump_records_why(store: Store, observe: Observe) -> None:
     ("health", "problem", "after"),
     [
         (PumpHealth.DRAINING, "", PumpHealth.STOPPED),
-        (PumpHealth.DRAINING, FINISHING, PumpHealth.HALTED),
+        (PumpHealth.DRAINING, PUMP_FINISHING_MESSAGE, PumpHealth.HALTED),
         (PumpHealth.HEALTHY, "", PumpHealth.HALTED),
     ],
 )
 def test_pump_that_dies_while_it_shuts_down_has_stopped(store, observe, health, problem, after):
     store.register(pump_info(), now=T0)
     status = PumpStatus(health=health, problem=problem)
-    last = Beat(pump_id=PUMP, leases=(), lease_duration=MINUTE, status=status)
+    last = HeartbeatRequest(pump_id=PUMP, leases=(), lease_duration=MINUTE, status=status)
     store.heartbeat(last, now=T0)
-    store.retire(pump_id=PUMP, problem=DIED, now=T0 + SECOND)
+    store.retire(pump_id=PUMP, problem=PUMP_DIED_MESSAGE, now=T0 + SECOND)
     assert observe().pumps[PUMP]["health"] == after
 
 
@@ -282,7 +282,12 @@ def test_peers_are_the_healthy_pumps_of_the_same_queues(store: Store) -> None:
     for pump in (PUMP, uid(3), uid(4), uid(5)):
         store.register(pump_info(pump), now=T0)
     store.retire(pump_id=uid(3), problem="", now=T0)
-    assert store.heartbeat(Beat(pump_id=PUMP, leases=(), lease_duration=MINUTE), now=T0).peers == 2
+    assert (
+        store.heartbeat(
+            HeartbeatRequest(pump_id=PUMP, leases=(), lease_duration=MINUTE), now=T0
+        ).peers
+        == 2
+    )
 
 
 def test_retired_pump_keeps_its_leases(store: Store, observe: Observe) -> None:

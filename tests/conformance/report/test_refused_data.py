@@ -6,7 +6,7 @@ import pytest
 
 from backwave_django.core.contract import Store
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.outcomes import OutcomeKind, Verdict
+from backwave_django.core.lifecycle.outcomes import OutcomeKind, ReportStatus
 from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.conformance.facts import Ended, Facts, facts, history, states
 from tests.memory import Snapshot
@@ -38,7 +38,7 @@ def leased(store: Store, count: int = 1) -> tuple[LeasedJob, ...]:
 def test_success_whose_output_is_refused_is_dead_lettered(store: Store, observe: Observe) -> None:
     (job,) = leased(store)
     (row,) = store.report([succeeded(job, output=f'"{NUL}"')], now=NOW).rows
-    assert (row.verdict, row.state) == (Verdict.APPLIED, JobState.DEAD_LETTERED)
+    assert (row.verdict, row.state) == (ReportStatus.APPLIED, JobState.DEAD_LETTERED)
     assert facts(observe(), 1) == Facts(JobState.DEAD_LETTERED, 1, 1, T0, Cause.OUTPUT_REFUSED)
     assert history(observe(), 1) == (
         Ended(OutcomeKind.OUTPUT_REFUSED, JobState.DEAD_LETTERED, Cause.OUTPUT_REFUSED, 1, 1),

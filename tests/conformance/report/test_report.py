@@ -4,7 +4,12 @@ import pytest
 
 from backwave_django.core.contract import Store
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind, Reported, Verdict
+from backwave_django.core.lifecycle.outcomes import (
+    Outcome,
+    OutcomeKind,
+    ReportedOutcome,
+    ReportStatus,
+)
 from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.conformance.facts import Ended, Facts, column, facts, history, numbers
 from tests.conformance.subjects import Subject
@@ -71,7 +76,7 @@ def test_outcome_moves_its_job(
 ) -> None:
     job = one_leased(store)
     answer = store.report([make(job)], now=NOW)
-    assert answer.rows == (Reported(job.lease_id, Verdict.APPLIED, expected.state),)
+    assert answer.rows == (ReportedOutcome(job.lease_id, ReportStatus.APPLIED, expected.state),)
     assert facts(observe(), 1) == expected
     assert observe().leases == {}
     ended_at = None if expected.cause is None else NOW
@@ -101,20 +106,20 @@ def test_second_report_under_a_lease_is_stale_and_changes_nothing(
     store.report([make(job)], now=NOW)
     before = observe()
     answer = store.report([make(job)], now=LATER)
-    assert answer.rows == (Reported(job.lease_id, Verdict.STALE),)
+    assert answer.rows == (ReportedOutcome(job.lease_id, ReportStatus.STALE),)
     assert observe() == before
 
 
 def test_outcome_of_a_lease_that_was_taken_away_is_stale(store: Store, observe: Observe) -> None:
     job = one_leased(store)
-    store.dispose(pumps=[PUMP], now=NOW)
+    store.expire_dead_pump_leases(pumps=[PUMP], now=NOW)
     (again,) = store.claim(claim_request(), now=LATER).jobs
     before = observe()
     assert store.report([succeeded(job)], now=LATER).rows == (
-        Reported(job.lease_id, Verdict.STALE),
+        ReportedOutcome(job.lease_id, ReportStatus.STALE),
     )
     assert observe() == before
-    assert store.report([succeeded(again)], now=LATER).rows[0].verdict is Verdict.APPLIED
+    assert store.report([succeeded(again)], now=LATER).rows[0].verdict is ReportStatus.APPLIED
 
 
 @pytest.mark.row_locks
@@ -127,10 +132,10 @@ def test_outcome_whose_row_another_transaction_holds_is_busy_and_may_be_offered_
     hold = subject.hold_job if what == "job" else subject.hold_lease
     with hold(uid(1)):
         answer = subject.store.report([succeeded(job)], now=NOW)
-        assert answer.rows == (Reported(job.lease_id, Verdict.BUSY),)
+        assert answer.rows == (ReportedOutcome(job.lease_id, ReportStatus.BUSY),)
         assert subject.observe() == before
     answer = subject.store.report([succeeded(job)], now=NOW)
-    assert answer.rows == (Reported(job.lease_id, Verdict.APPLIED, JobState.SUCCEEDED),)
+    assert answer.rows == (ReportedOutcome(job.lease_id, ReportStatus.APPLIED, JobState.SUCCEEDED),)
 
 
 def test_each_row_of_a_batch_has_its_own_verdict(store: Store, observe: Observe) -> None:
@@ -139,9 +144,9 @@ def test_each_row_of_a_batch_has_its_own_verdict(store: Store, observe: Observe)
     store.report([succeeded(second)], now=T0)
     answer = store.report([failed(third, due_at=LATER), gave_up(second), succeeded(first)], now=NOW)
     assert answer.rows == (
-        Reported(third.lease_id, Verdict.APPLIED, JobState.SCHEDULED),
-        Reported(second.lease_id, Verdict.STALE),
-        Reported(first.lease_id, Verdict.APPLIED, JobState.SUCCEEDED),
+        ReportedOutcome(third.lease_id, ReportStatus.APPLIED, JobState.SCHEDULED),
+        ReportedOutcome(second.lease_id, ReportStatus.STALE),
+        ReportedOutcome(first.lease_id, ReportStatus.APPLIED, JobState.SUCCEEDED),
     )
     assert numbers((first, second, third)) == (1, 2, 3)
 
@@ -150,8 +155,8 @@ def test_second_outcome_of_a_lease_in_one_batch_is_stale(store: Store, observe: 
     job = one_leased(store)
     answer = store.report([succeeded(job), failed(job, due_at=LATER)], now=NOW)
     assert answer.rows == (
-        Reported(job.lease_id, Verdict.APPLIED, JobState.SUCCEEDED),
-        Reported(job.lease_id, Verdict.STALE),
+        ReportedOutcome(job.lease_id, ReportStatus.APPLIED, JobState.SUCCEEDED),
+        ReportedOutcome(job.lease_id, ReportStatus.STALE),
     )
     assert facts(observe(), 1).state == JobState.SUCCEEDED
 
@@ -242,15 +247,17 @@ def test_text_with_any_character_survives(store: Store, observe: Observe) -> Non
 def test_turn_reports_and_then_claims_what_that_made_free(store: Store, observe: Observe) -> None:
     store.enqueue([new_job(1), new_job(2, parents=after(1))])
     (job,) = store.claim(claim_request(), now=T0).jobs
-    reported, claimed = store.turn([succeeded(job)], claim_request(), now=NOW)
-    assert reported.rows == (Reported(job.lease_id, Verdict.APPLIED, JobState.SUCCEEDED),)
+    reported, claimed = store.report_and_claim([succeeded(job)], claim_request(), now=NOW)
+    assert reported.rows == (
+        ReportedOutcome(job.lease_id, ReportStatus.APPLIED, JobState.SUCCEEDED),
+    )
     assert numbers(claimed.jobs) == (2,)
     assert facts(observe(), 2) == Facts(JobState.LEASED, 1, 0, NOW)
 
 
 def test_turn_with_nothing_to_report_is_a_claim(store: Store) -> None:
     store.enqueue([new_job(1)])
-    reported, claimed = store.turn([], claim_request(), now=T0)
+    reported, claimed = store.report_and_claim([], claim_request(), now=T0)
     assert (reported.rows, numbers(claimed.jobs)) == ((), (1,))
 
 
@@ -271,5 +278,5 @@ def test_earlier_expiry_and_release_do_not_confuse_the_counters(
     store.report([unroutable(job)], now=T0)
     (job,) = store.claim(claim_request(), now=LATER).jobs
     due_at = facts(observe(), 1).due_at
-    store.dispose(pumps=[PUMP], now=LATER)
+    store.expire_dead_pump_leases(pumps=[PUMP], now=LATER)
     assert facts(observe(), 1) == Facts(JobState.SCHEDULED, 2, 0, due_at)

@@ -8,9 +8,9 @@ from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.core.lifecycle.outcomes import (
     Outcome,
     OutcomeKind,
-    Reported,
-    Unroutable,
-    Verdict,
+    ReportedOutcome,
+    ReportStatus,
+    UnroutableReason,
 )
 from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.conformance.facts import Ended, Facts, column, facts, history
@@ -40,18 +40,20 @@ GRACE = 5 * MINUTE
 OVER = T0 + GRACE
 
 
-def hand_back(store: Store, *, at: datetime, why: Unroutable = Unroutable.UNKNOWN_TYPE) -> Reported:
+def hand_back(
+    store: Store, *, at: datetime, why: UnroutableReason = UnroutableReason.UNKNOWN_TYPE
+) -> ReportedOutcome:
     (job,) = store.claim(claim_request(), now=at).jobs
     return store.report([unroutable(job, at=at, why=why)], now=at).rows[0]
 
 
-@pytest.mark.parametrize("why", Unroutable)
+@pytest.mark.parametrize("why", UnroutableReason)
 def test_first_release_rests_and_starts_the_clock(
-    store: Store, observe: Observe, why: Unroutable
+    store: Store, observe: Observe, why: UnroutableReason
 ) -> None:
     store.enqueue([new_job(1)])
     row = hand_back(store, at=T0, why=why)
-    assert (row.verdict, row.state) == (Verdict.APPLIED, JobState.SCHEDULED)
+    assert (row.verdict, row.state) == (ReportStatus.APPLIED, JobState.SCHEDULED)
     assert facts(observe(), 1) == Facts(JobState.SCHEDULED, 1, 0, T0 + 10 * SECOND)
     assert column(observe(), 1, "unroutable_since") == (T0,)
 
@@ -70,9 +72,9 @@ def test_leased_job_carries_since_when_it_is_unroutable(store: Store) -> None:
     assert job.unroutable_since == T0
 
 
-@pytest.mark.parametrize("why", Unroutable)
+@pytest.mark.parametrize("why", UnroutableReason)
 def test_job_that_nobody_knows_is_quarantined_when_the_grace_is_over(
-    store: Store, observe: Observe, why: Unroutable
+    store: Store, observe: Observe, why: UnroutableReason
 ) -> None:
     store.enqueue([new_job(1)])
     hand_back(store, at=T0, why=why)
@@ -106,9 +108,9 @@ def test_live_pump_that_knows_the_type_keeps_the_job_waiting(
 
 
 @pytest.mark.parametrize("key", [None, "key"])
-@pytest.mark.parametrize("why", [Unroutable.UNKNOWN_TYPE, Unroutable.NEWER_VERSION])
+@pytest.mark.parametrize("why", [UnroutableReason.UNKNOWN_TYPE, UnroutableReason.NEWER_VERSION])
 def test_pump_leaves_a_job_type_to_another_that_knows_it(
-    store: Store, observe: Observe, why: Unroutable, key: str | None
+    store: Store, observe: Observe, why: UnroutableReason, key: str | None
 ) -> None:
     store.register(pump_info(wire_names=(("shop.other", 1),)), now=T0)
     store.register(pump_info(OTHER_PUMP, wire_names=(("shop.pack", 2),)), now=T0)
@@ -126,9 +128,9 @@ def test_pump_leaves_a_job_type_to_another_that_knows_it(
     assert again.job_id == uid(4)
 
 
-@pytest.mark.parametrize("why", Unroutable)
+@pytest.mark.parametrize("why", UnroutableReason)
 def test_pump_that_should_know_a_type_lets_its_job_rest(
-    store: Store, observe: Observe, why: Unroutable
+    store: Store, observe: Observe, why: UnroutableReason
 ) -> None:
     store.register(pump_info(), now=T0)
     store.register(pump_info(OTHER_PUMP), now=T0)
@@ -141,8 +143,8 @@ def test_pump_that_should_know_a_type_lets_its_job_rest(
 def test_arguments_that_do_not_bind_are_hopeless_though_a_pump_knows_the_type(store: Store) -> None:
     store.enqueue([new_job(1)])
     store.register(pump_info(OTHER_PUMP), now=OVER)
-    hand_back(store, at=T0, why=Unroutable.ARGUMENTS)
-    assert hand_back(store, at=OVER, why=Unroutable.ARGUMENTS).state == JobState.QUARANTINED
+    hand_back(store, at=T0, why=UnroutableReason.ARGUMENTS)
+    assert hand_back(store, at=OVER, why=UnroutableReason.ARGUMENTS).state == JobState.QUARANTINED
 
 
 @pytest.mark.parametrize(
@@ -164,7 +166,7 @@ def test_pump_knows_a_job_by_its_queue_its_type_and_its_version(
     hand_back(store, at=T0)
     store.register(pump, now=OVER)
     expected = JobState.SCHEDULED if known else JobState.QUARANTINED
-    assert hand_back(store, at=OVER, why=Unroutable.NEWER_VERSION).state == expected
+    assert hand_back(store, at=OVER, why=UnroutableReason.NEWER_VERSION).state == expected
 
 
 def test_pump_that_was_not_seen_for_its_lease_is_no_hope(store: Store) -> None:
@@ -206,7 +208,7 @@ def test_attempt_whose_lease_expired_stops_the_clock(store: Store, observe: Obse
     store.enqueue([new_job(1)])
     hand_back(store, at=T0)
     store.claim(claim_request(), now=T0 + MINUTE)
-    store.dispose(pumps=[PUMP], now=T0 + MINUTE)
+    store.expire_dead_pump_leases(pumps=[PUMP], now=T0 + MINUTE)
     assert column(observe(), 1, "unroutable_since") == (None,)
 
 
@@ -214,7 +216,7 @@ def test_recovered_attempt_leaves_the_clock_alone(store: Store, observe: Observe
     store.enqueue([new_job(1)])
     hand_back(store, at=T0)
     store.claim(claim_request(), now=T0 + MINUTE)
-    store.recover(pump_id=PUMP, held=[], now=T0 + MINUTE)
+    store.release_unknown_leases(pump_id=PUMP, held=[], now=T0 + MINUTE)
     assert column(observe(), 1, "unroutable_since") == (T0,)
 
 

@@ -7,8 +7,14 @@ import pytest
 
 from backwave_django.core.contract import Store
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.schedules.rules import Rule
-from backwave_django.core.schedules.schedule import Decision, RunResult, RunRow, ScheduleRow, decide
+from backwave_django.core.schedules.rules import ScheduleRule
+from backwave_django.core.schedules.schedule import (
+    ScheduleDecision,
+    ScheduledRunResult,
+    ScheduledRunStatus,
+    ScheduleRow,
+    decide_schedule_run,
+)
 from tests.conformance.subjects import Subject
 from tests.memory import Snapshot
 from tests.support.builders import (
@@ -24,8 +30,8 @@ from tests.support.builders import (
 )
 
 Observe = Callable[[], Snapshot]
-MINTED, OVERLAPPED = RunResult.MINTED, RunResult.OVERLAPPED
-NOTED, STALE = RunResult.NOTED, RunResult.STALE
+ENQUEUED, OVERLAPPED = ScheduledRunStatus.ENQUEUED, ScheduledRunStatus.OVERLAPPED
+NO_RUN, STALE = ScheduledRunStatus.NO_RUN, ScheduledRunStatus.STALE
 
 
 def declare(store, *specs, now=T0):
@@ -35,7 +41,7 @@ def declare(store, *specs, now=T0):
 def decisions(store, *, now, known=None):
     """What a pump would decide about the schedules as they are."""
     read = store.load_schedules(after="", limit=100).schedules
-    found = [decide(one, now=now, known=known) for one in read]
+    found = [decide_schedule_run(one, now=now, known=known) for one in read]
     return [one for one in found if one is not None]
 
 
@@ -60,7 +66,7 @@ def test_a_due_run_becomes_a_job(store: Store, observe: Observe) -> None:
     now = T0 + HOUR + 3 * SECOND
     answer = store.enqueue_runs(decisions(store, now=now), now=now)
     (job_id,) = observe().jobs
-    assert answer.rows == (RunRow("nightly", MINTED, job_id),)
+    assert answer.rows == (ScheduledRunResult("nightly", ENQUEUED, job_id),)
     job = observe().jobs[job_id]
     expected = {
         "state": JobState.SCHEDULED, "schedule": "nightly", "scheduled_for": T0 + HOUR,
@@ -86,9 +92,9 @@ def test_a_claim_carries_the_scheduled_time(store: Store) -> None:
 def test_a_decision_applies_once(store: Store, observe: Observe) -> None:
     declare(store)
     made = decisions(store, now=T0 + HOUR)
-    assert store.enqueue_runs(made, now=T0 + HOUR).rows[0].result is MINTED
+    assert store.enqueue_runs(made, now=T0 + HOUR).rows[0].result is ENQUEUED
     after = observe()
-    assert store.enqueue_runs(made, now=T0 + HOUR).rows == (RunRow("nightly", STALE),)
+    assert store.enqueue_runs(made, now=T0 + HOUR).rows == (ScheduledRunResult("nightly", STALE),)
     assert observe() == after
 
 
@@ -97,9 +103,9 @@ def test_a_decision_applies_once(store: Store, observe: Observe) -> None:
     [
         lambda store: store.pause_schedule("nightly", actor=ACTOR, now=T0),
         lambda store: store.declare_schedules([], owner="shop", only_missing=False, now=T0),
-        lambda store: declare(store, schedule_spec(rule=Rule(cron="5 * * * *"))),
+        lambda store: declare(store, schedule_spec(rule=ScheduleRule(cron="5 * * * *"))),
         lambda store: declare(
-            store, schedule_spec(rule=Rule(cron="0 * * * *", timezone="Europe/Berlin"))
+            store, schedule_spec(rule=ScheduleRule(cron="0 * * * *", timezone="Europe/Berlin"))
         ),
         lambda store: turn(store, now=T0 + HOUR),
     ],
@@ -112,7 +118,7 @@ def test_a_schedule_that_changed_meanwhile_is_left_alone(
     made = decisions(store, now=T0 + HOUR)
     change(store)
     before = observe()
-    assert store.enqueue_runs(made, now=T0 + HOUR).rows == (RunRow("nightly", STALE),)
+    assert store.enqueue_runs(made, now=T0 + HOUR).rows == (ScheduledRunResult("nightly", STALE),)
     assert observe() == before
 
 
@@ -120,7 +126,7 @@ def test_a_schedule_that_is_gone_is_left_alone(store: Store, observe: Observe) -
     store.save_schedule(schedule_spec(), actor=ACTOR, now=T0)
     made = decisions(store, now=T0 + HOUR)
     store.delete_schedule("nightly", actor=ACTOR, now=T0)
-    assert store.enqueue_runs(made, now=T0 + HOUR).rows == (RunRow("nightly", STALE),)
+    assert store.enqueue_runs(made, now=T0 + HOUR).rows == (ScheduledRunResult("nightly", STALE),)
     assert observe().jobs == {}
 
 
@@ -130,32 +136,32 @@ def test_a_job_that_was_edited_meanwhile_is_enqueued_as_it_is_now(
     declare(store)
     made = decisions(store, now=T0 + HOUR)
     declare(store, schedule_spec(queue="bulk"))
-    assert store.enqueue_runs(made, now=T0 + HOUR).rows[0].result is MINTED
+    assert store.enqueue_runs(made, now=T0 + HOUR).rows[0].result is ENQUEUED
     assert [job["queue"] for job in observe().jobs.values()] == ["bulk"]
 
 
 def test_runs_of_many_schedules_are_enqueued_together(store: Store, observe: Observe) -> None:
     names = [f"s{number:02}" for number in range(20)]
     declare(store, *(schedule_spec(name) for name in names))
-    assert turn(store, now=T0 + HOUR) == [(name, MINTED) for name in names]
+    assert turn(store, now=T0 + HOUR) == [(name, ENQUEUED) for name in names]
     assert sorted(str(job["schedule"]) for job in observe().jobs.values()) == names
 
 
 def test_missed_runs_are_counted(store: Store, observe: Observe) -> None:
     declare(store, schedule_spec("a"), schedule_spec("b", catch_up="coalesce"))
     now = T0 + 3 * DAY + 30 * MINUTE
-    assert turn(store, now=now) == [("a", NOTED), ("b", MINTED)]
+    assert turn(store, now=now) == [("a", NO_RUN), ("b", ENQUEUED)]
     a, b = row(observe(), "a"), row(observe(), "b")
     last = T0 + 3 * DAY
     assert (a.skipped, a.last_skipped_at, a.last_skip_reason) == (72, last, "missed")
     assert (b.skipped, b.last_skipped_at, b.last_skip_reason) == (71, last - HOUR, "missed")
     assert ticks(observe()) == [last]
-    assert turn(store, now=last + HOUR) == [("a", MINTED), ("b", MINTED)]
+    assert turn(store, now=last + HOUR) == [("a", ENQUEUED), ("b", ENQUEUED)]
 
 
 def test_no_overlap_skips_the_run_and_says_so(store: Store, observe: Observe) -> None:
     declare(store, schedule_spec(no_overlap=True))
-    assert turn(store, now=T0 + HOUR) == [("nightly", MINTED)]
+    assert turn(store, now=T0 + HOUR) == [("nightly", ENQUEUED)]
     (job,) = store.claim(claim_request(lease_duration=DAY), now=T0 + HOUR).jobs
     assert turn(store, now=T0 + 2 * HOUR) == [("nightly", OVERLAPPED)]
     found = row(observe())
@@ -166,20 +172,20 @@ def test_no_overlap_skips_the_run_and_says_so(store: Store, observe: Observe) ->
     )
     assert (found.cursor, found.next_at) == (T0 + 2 * HOUR, T0 + 3 * HOUR)
     store.report([succeeded(job)], now=T0 + 2 * HOUR)
-    assert turn(store, now=T0 + 3 * HOUR) == [("nightly", MINTED)]
+    assert turn(store, now=T0 + 3 * HOUR) == [("nightly", ENQUEUED)]
     assert ticks(observe()) == [T0 + HOUR, T0 + 3 * HOUR]
 
 
 def test_a_job_made_by_hand_counts_as_an_earlier_one(store: Store, observe: Observe) -> None:
     declare(store, schedule_spec(no_overlap=True), schedule_spec("other"))
     store.trigger_schedule("nightly", actor=ACTOR, now=T0)
-    assert turn(store, now=T0 + HOUR) == [("nightly", OVERLAPPED), ("other", MINTED)]
+    assert turn(store, now=T0 + HOUR) == [("nightly", OVERLAPPED), ("other", ENQUEUED)]
 
 
 def test_overlap_is_fine_unless_it_is_forbidden(store: Store, observe: Observe) -> None:
     declare(store)
     for hour in (1, 2, 3):
-        assert turn(store, now=T0 + hour * HOUR) == [("nightly", MINTED)]
+        assert turn(store, now=T0 + hour * HOUR) == [("nightly", ENQUEUED)]
     assert len(observe().jobs) == 3
 
 
@@ -192,9 +198,9 @@ def test_no_run_gets_a_second_job_even_when_the_cursor_goes_back(
     # The clock was set back by an hour when somebody resumed it.
     store.resume_schedule("nightly", actor=ACTOR, now=T0 + MINUTE)
     assert row(observe()).next_at == T0 + HOUR
-    assert turn(store, now=T0 + HOUR) == [("nightly", NOTED)]
+    assert turn(store, now=T0 + HOUR) == [("nightly", NO_RUN)]
     assert ticks(observe()) == [T0 + HOUR]
-    assert turn(store, now=T0 + 2 * HOUR) == [("nightly", MINTED)]
+    assert turn(store, now=T0 + 2 * HOUR) == [("nightly", ENQUEUED)]
 
 
 def test_a_problem_is_kept_until_it_is_over(store: Store, observe: Observe) -> None:
@@ -203,30 +209,32 @@ def test_a_problem_is_kept_until_it_is_over(store: Store, observe: Observe) -> N
     store.enqueue_runs(decisions(store, now=late, known={}), now=late)
     assert "no pump knows the job type 'shop.pack'" in row(observe()).problem
     assert row(observe()).cursor == T0
-    assert turn(store, now=late) == [("nightly", MINTED)]
+    assert turn(store, now=late) == [("nightly", ENQUEUED)]
     assert row(observe()).problem == ""
 
 
 def test_a_broken_schedule_stops_no_other(store: Store, observe: Observe) -> None:
-    store.save_schedule(schedule_spec("bad", rule=Rule(cron="61 * * * *")), actor=ACTOR, now=T0)
-    zone = Rule(cron="0 * * * *", timezone="Mars/Olympus")
+    store.save_schedule(
+        schedule_spec("bad", rule=ScheduleRule(cron="61 * * * *")), actor=ACTOR, now=T0
+    )
+    zone = ScheduleRule(cron="0 * * * *", timezone="Mars/Olympus")
     store.save_schedule(schedule_spec("far", rule=zone), actor=ACTOR, now=T0)
     declare(store)
-    assert turn(store, now=T0 + HOUR) == [("nightly", MINTED)]
+    assert turn(store, now=T0 + HOUR) == [("nightly", ENQUEUED)]
     assert "not found" in row(observe(), "far").problem
     assert "the minute field" in row(observe(), "bad").problem
 
 
 def test_any_priority_a_row_may_hold_fits_a_job(store: Store, observe: Observe) -> None:
     store.save_schedule(schedule_spec(priority=-32768), actor=ACTOR, now=T0)
-    assert turn(store, now=T0 + HOUR) == [("nightly", MINTED)]
+    assert turn(store, now=T0 + HOUR) == [("nightly", ENQUEUED)]
     assert [job["priority"] for job in observe().jobs.values()] == [-100]
 
 
 def test_instants_are_kept_to_the_microsecond(store: Store, observe: Observe) -> None:
     start = T0 + timedelta(microseconds=123_456)
-    declare(store, schedule_spec(rule=Rule(every_seconds=1.000001)), now=start)
-    assert turn(store, now=T0 + 2 * SECOND) == [("nightly", MINTED)]
+    declare(store, schedule_spec(rule=ScheduleRule(every_seconds=1.000001)), now=start)
+    assert turn(store, now=T0 + 2 * SECOND) == [("nightly", ENQUEUED)]
     assert ticks(observe()) == [T0 + timedelta(seconds=1, microseconds=1)]
     assert decisions(store, now=T0 + 2 * SECOND) == []
 
@@ -237,14 +245,16 @@ def test_a_schedule_that_another_transaction_holds_is_left_for_later(
 ) -> None:
     declare(store, schedule_spec("a"), schedule_spec("b"))
     with subject.hold_schedule("a"):
-        assert turn(store, now=T0 + HOUR) == [("a", STALE), ("b", MINTED)]
-    assert turn(store, now=T0 + HOUR) == [("a", MINTED)]
+        assert turn(store, now=T0 + HOUR) == [("a", STALE), ("b", ENQUEUED)]
+    assert turn(store, now=T0 + HOUR) == [("a", ENQUEUED)]
 
 
 def test_an_unforeseen_decision_is_applied_as_it_is(store: Store, observe: Observe) -> None:
     declare(store)
-    (seen,) = store.load_schedules(after="", limit=1).schedules
-    decision = Decision(seen=seen, cursor=T0 + DAY, next_at=None, problem="over")
-    assert store.enqueue_runs([decision], now=T0).rows == (RunRow("nightly", NOTED),)
+    (expected_row,) = store.load_schedules(after="", limit=1).schedules
+    decision = ScheduleDecision(
+        expected_row=expected_row, cursor=T0 + DAY, next_at=None, problem="over"
+    )
+    assert store.enqueue_runs([decision], now=T0).rows == (ScheduledRunResult("nightly", NO_RUN),)
     found = row(observe())
     assert (found.cursor, found.next_at, found.problem) == (T0 + DAY, None, "over")

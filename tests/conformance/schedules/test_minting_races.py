@@ -10,8 +10,8 @@ import pytest
 from backwave_django import models
 from backwave_django.core.contract import Store
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.schedules.rules import Rule
-from backwave_django.core.schedules.schedule import decide
+from backwave_django.core.schedules.rules import ScheduleRule
+from backwave_django.core.schedules.schedule import decide_schedule_run
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.opening import PumpStore, open_pump_store
 from tests.support.builders import ACTOR, MINUTE, SECOND, T0, schedule_spec
@@ -55,7 +55,7 @@ def turn(store: Store, *, second: int) -> None:
     while True:
         try:
             read = store.load_schedules(after="", limit=100).schedules
-            found = [decide(one, now=now) for one in read]
+            found = [decide_schedule_run(one, now=now) for one in read]
             store.enqueue_runs([one for one in found if one is not None], now=now)
         except StoreUnavailable:
             continue
@@ -63,7 +63,9 @@ def turn(store: Store, *, second: int) -> None:
 
 
 def test_every_run_is_decided_about_once(stores: list[PumpStore]) -> None:
-    specs = [schedule_spec(f"s{number}", rule=Rule(every_seconds=1.0)) for number in range(10)]
+    specs = [
+        schedule_spec(f"s{number}", rule=ScheduleRule(every_seconds=1.0)) for number in range(10)
+    ]
     stores[0].declare_schedules(specs, owner="shop", only_missing=True, now=T0)
 
     def run(store: PumpStore) -> None:
@@ -83,7 +85,7 @@ def test_every_run_is_decided_about_once(stores: list[PumpStore]) -> None:
 
 
 def test_of_jobs_that_never_overlap_one_is_made(stores: list[PumpStore]) -> None:
-    spec = schedule_spec(no_overlap=True, rule=Rule(every_seconds=1.0))
+    spec = schedule_spec(no_overlap=True, rule=ScheduleRule(every_seconds=1.0))
     stores[0].declare_schedules([spec], owner="shop", only_missing=True, now=T0)
 
     def run(store: PumpStore) -> None:

@@ -5,22 +5,27 @@ from datetime import timedelta
 import pytest
 
 from backwave_django.core.actions import ActionResult
-from backwave_django.core.schedules.rules import Rule
-from backwave_django.core.schedules.schedule import DeclareResult, DueQuery, RunResult, decide
+from backwave_django.core.schedules.rules import ScheduleRule
+from backwave_django.core.schedules.schedule import (
+    DueSchedulesQuery,
+    ScheduledRunStatus,
+    ScheduleSyncStatus,
+    decide_schedule_run,
+)
 from tests.support.builders import ACTOR, HOUR, MINUTE, SECOND, T0, schedule_row, schedule_spec
 
 DONE, REFUSED, GONE = ActionResult.DONE, ActionResult.REFUSED, ActionResult.GONE
-ALL = DueQuery(limit=100, known=("shop.pack",))
+ALL = DueSchedulesQuery(limit=100, known=("shop.pack",))
 LATE = T0 + HOUR + 6 * MINUTE
 
 
 def put(store, name="nightly", *, owner="saved", now=T0, **values):
-    return store.put_schedule(schedule_spec(name, **values), owner=owner, now=now).result
+    return store.save_runtime_schedule(schedule_spec(name, **values), owner=owner, now=now).result
 
 
 def turn(store, *, now, known=None):
     found = (
-        decide(row, now=now, known=known)
+        decide_schedule_run(row, now=now, known=known)
         for row in store.load_due_schedules(ALL, now=now).schedules
     )
     return [row.result for row in store.enqueue_runs([*filter(None, found)], now=now).rows]
@@ -31,14 +36,14 @@ def test_saving_the_same_values_keeps_a_due_run(store, observe):
     before = observe().schedules
     assert put(store, tags='{"b":2,"a":1}', now=T0 + HOUR) is DONE
     assert observe().schedules == before
-    assert turn(store, now=T0 + HOUR) == [RunResult.MINTED]
+    assert turn(store, now=T0 + HOUR) == [ScheduledRunStatus.ENQUEUED]
     assert list(observe().actions) == []
 
 
 def test_new_arguments_reach_the_due_run(store, observe):
     put(store)
     put(store, payload='{"args":[2]}', now=T0 + HOUR)
-    assert turn(store, now=T0 + HOUR) == [RunResult.MINTED]
+    assert turn(store, now=T0 + HOUR) == [ScheduledRunStatus.ENQUEUED]
     assert [job["payload"] for job in observe().jobs.values()] == ['{"args":[2]}']
 
 
@@ -46,7 +51,7 @@ def test_no_save_resumes_a_paused_schedule(store, observe):
     put(store)
     store.pause_schedule("nightly", actor=ACTOR, now=T0)
     put(store, now=LATE)
-    put(store, rule=Rule(every_seconds=1.0), now=LATE)
+    put(store, rule=ScheduleRule(every_seconds=1.0), now=LATE)
     row = observe().schedules["nightly"]
     assert (row.enabled, row.missed_at, row.spec.rule.every_seconds) == (False, None, 1.0)
 
@@ -58,7 +63,7 @@ def test_code_reaches_only_its_own_schedules(store, observe):
     before = observe().schedules
     for name in before:
         assert put(store, name, priority=5) is REFUSED
-        assert store.drop_schedule(name, owner="saved").result is REFUSED
+        assert store.delete_runtime_schedule(name, owner="saved").result is REFUSED
     assert observe().schedules == before
 
 
@@ -67,27 +72,34 @@ def test_deploys_leave_a_saved_schedule_alone(store, observe):
     before = observe().schedules
     assert store.declare_schedules([], owner="shop", only_missing=False, now=T0) == ()
     (row,) = store.declare_schedules([schedule_spec()], owner="shop", only_missing=False, now=T0)
-    assert (row.result, observe().schedules) == (DeclareResult.REFUSED, before)
+    assert (row.result, observe().schedules) == (ScheduleSyncStatus.REFUSED, before)
 
 
 def test_code_and_operators_can_delete_a_saved_schedule(store, observe):
     put(store, "a")
     put(store, "b")
-    assert [store.drop_schedule("a", owner="saved").result for _ in range(2)] == [DONE, GONE]
+    assert [store.delete_runtime_schedule("a", owner="saved").result for _ in range(2)] == [
+        DONE,
+        GONE,
+    ]
     assert store.delete_schedule("b", actor=ACTOR, now=T0).result is DONE
     assert observe().schedules == {}
 
 
 def test_only_due_schedules_are_read_oldest_first(store):
     for name, seconds in {"d": 1, "a": 2, "b": 2, "c": 2, "later": 9, "off": 1}.items():
-        put(store, name, rule=Rule(every_seconds=float(seconds)))
+        put(store, name, rule=ScheduleRule(every_seconds=float(seconds)))
     store.pause_schedule("off", actor=ACTOR, now=T0)
     idle = store.load_due_schedules(ALL, now=T0)
-    assert (idle.schedules, idle.next_at, idle.has_unsaved) == ((), T0 + SECOND, False)
+    assert (idle.schedules, idle.next_at, idle.has_non_runtime_schedules) == (
+        (),
+        T0 + SECOND,
+        False,
+    )
     assert store.load_schedules(after="", limit=10).schedules == ()
     pages, after = [], None
     for _ in range(3):
-        query = DueQuery(limit=2, known=(), after=after, until=T0 + 2 * SECOND)
+        query = DueSchedulesQuery(limit=2, known=(), after=after, until=T0 + 2 * SECOND)
         answer = store.load_due_schedules(query, now=T0 + HOUR)
         pages.append(([row.name for row in answer.schedules], answer.full, answer.next_at))
         after = next(((row.next_at, row.name) for row in answer.schedules[::-1]), None)
@@ -100,15 +112,17 @@ def test_only_due_schedules_are_read_oldest_first(store):
 
 def test_schedule_that_no_pump_knows_is_read_again_only_by_one_that_does(store):
     put(store, wire_name="other.job")
-    assert turn(store, now=LATE, known={}) == [RunResult.NOTED]
+    assert turn(store, now=LATE, known={}) == [ScheduledRunStatus.NO_RUN]
     assert store.load_due_schedules(ALL, now=LATE).schedules == ()
-    assert store.load_due_schedules(DueQuery(limit=9, known=("other.job",)), now=LATE).schedules
+    assert store.load_due_schedules(
+        DueSchedulesQuery(limit=9, known=("other.job",)), now=LATE
+    ).schedules
 
 
 @pytest.mark.parametrize("end", ["next run", "trigger", "acknowledge"])
 def test_skipped_run_is_kept_until_somebody_deals_with_it(store, observe, end):
     put(store)
-    assert turn(store, now=LATE) == [RunResult.NOTED]
+    assert turn(store, now=LATE) == [ScheduledRunStatus.NO_RUN]
     put(store, priority=1, now=LATE)
     assert observe().schedules["nightly"].missed_at == T0 + HOUR
     if end == "next run":
@@ -121,24 +135,24 @@ def test_skipped_run_is_kept_until_somebody_deals_with_it(store, observe, end):
 
 def test_skips_that_the_schedule_asks_for_are_only_counted(store, observe):
     put(store, catch_up="coalesce", no_overlap=True)
-    assert turn(store, now=LATE + HOUR) == [RunResult.MINTED]
-    assert turn(store, now=T0 + 3 * HOUR) == [RunResult.OVERLAPPED]
+    assert turn(store, now=LATE + HOUR) == [ScheduledRunStatus.ENQUEUED]
+    assert turn(store, now=T0 + 3 * HOUR) == [ScheduledRunStatus.OVERLAPPED]
     row = observe().schedules["nightly"]
     assert (row.skipped, row.missed_at) == (2, None)
 
 
 def test_due_run_that_a_new_rule_drops_is_kept_as_skipped(store, observe):
     put(store)
-    put(store, rule=Rule(cron="30 * * * *"), now=LATE)
+    put(store, rule=ScheduleRule(cron="30 * * * *"), now=LATE)
     row = observe().schedules["nightly"]
     assert (row.missed_at, row.last_skip_reason) == (T0 + HOUR, "changed")
     assert row.next_at == T0 + timedelta(minutes=90)
 
 
 def test_due_run_that_an_edit_of_the_row_drops_is_reported():
-    row = schedule_row(rule=Rule(cron="1 * * * *"), cursor=T0, next_at=T0 + HOUR)
-    decision = decide(row, now=T0 + HOUR)
-    assert (decision.tick, decision.skipped_at) == (None, T0 + HOUR)
+    row = schedule_row(rule=ScheduleRule(cron="1 * * * *"), cursor=T0, next_at=T0 + HOUR)
+    decision = decide_schedule_run(row, now=T0 + HOUR)
+    assert (decision.scheduled_time, decision.skipped_at) == (None, T0 + HOUR)
 
 
 def test_renamed_schedule_does_not_overlap_a_job_of_its_old_name(store):
@@ -149,4 +163,4 @@ def test_renamed_schedule_does_not_overlap_a_job_of_its_old_name(store):
     declare("old")
     store.trigger_schedule("old", actor=ACTOR, now=T0)
     declare("new")
-    assert turn(store, now=T0 + HOUR) == [RunResult.OVERLAPPED]
+    assert turn(store, now=T0 + HOUR) == [ScheduledRunStatus.OVERLAPPED]

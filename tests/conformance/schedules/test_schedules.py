@@ -5,16 +5,16 @@ from datetime import datetime
 
 import pytest
 
-from backwave_django.core.actions import ActionResult, ScheduleAnswer
+from backwave_django.core.actions import ActionResult, ScheduleActionResult
 from backwave_django.core.contract import Store
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import (
-    DeclareResult,
-    DeclareRow,
-    RunResult,
+    ScheduledRunStatus,
     ScheduleRow,
-    decide,
+    ScheduleSyncResult,
+    ScheduleSyncStatus,
+    decide_schedule_run,
 )
 from tests.memory import Snapshot
 from tests.support.builders import (
@@ -54,7 +54,9 @@ def audited(snapshot: Snapshot) -> list[tuple[object, ...]]:
 
 
 def test_a_declared_schedule_begins_now(store: Store, observe: Observe) -> None:
-    assert declare(store, schedule_spec()) == (DeclareRow("nightly", DeclareResult.CREATED),)
+    assert declare(store, schedule_spec()) == (
+        ScheduleSyncResult("nightly", ScheduleSyncStatus.CREATED),
+    )
     assert only(observe()) == ScheduleRow(
         spec=schedule_spec(),
         created_at=T0,
@@ -68,7 +70,7 @@ def test_a_declared_schedule_begins_now(store: Store, observe: Observe) -> None:
 def test_everything_declared_is_kept(store: Store, observe: Observe) -> None:
     spec = schedule_spec(
         "s",
-        rule=Rule(every_seconds=1.5, timezone="Europe/Berlin"),
+        rule=ScheduleRule(every_seconds=1.5, timezone="Europe/Berlin"),
         priority=-7,
         payload_version=3,
         tags='{"team": "ops"}',
@@ -85,20 +87,20 @@ def test_a_schedule_that_is_there_is_left_as_it_is(store: Store, observe: Observ
     declare(store, schedule_spec())
     before = observe().schedules
     assert declare(store, schedule_spec(), now=NOW) == (
-        DeclareRow("nightly", DeclareResult.UNCHANGED),
+        ScheduleSyncResult("nightly", ScheduleSyncStatus.UNCHANGED),
     )
-    changed = schedule_spec(rule=Rule(cron="5 * * * *"), queue="bulk")
+    changed = schedule_spec(rule=ScheduleRule(cron="5 * * * *"), queue="bulk")
     assert declare(store, changed, now=NOW) == (
-        DeclareRow("nightly", DeclareResult.DRIFTED, "rule, queue"),
+        ScheduleSyncResult("nightly", ScheduleSyncStatus.DRIFTED, "rule, queue"),
     )
     assert observe().schedules == before
 
 
 def test_an_update_brings_a_schedule_in_line(store: Store, observe: Observe) -> None:
     declare(store, schedule_spec())
-    changed = schedule_spec(rule=Rule(cron="5 * * * *"), queue="bulk")
+    changed = schedule_spec(rule=ScheduleRule(cron="5 * * * *"), queue="bulk")
     assert declare(store, changed, sync=True, now=NOW) == (
-        DeclareRow("nightly", DeclareResult.UPDATED, "rule, queue"),
+        ScheduleSyncResult("nightly", ScheduleSyncStatus.UPDATED, "rule, queue"),
     )
     assert only(observe()) == ScheduleRow(
         spec=changed,
@@ -122,7 +124,7 @@ def test_an_update_of_the_job_keeps_the_runs(store: Store, observe: Observe) -> 
 def test_the_same_tags_in_another_order_are_no_difference(store: Store) -> None:
     declare(store, schedule_spec(tags='{"a": 1, "b": 2}'))
     assert declare(store, schedule_spec(tags='{"b":2,"a":1}'), sync=True) == (
-        DeclareRow("nightly", DeclareResult.UNCHANGED),
+        ScheduleSyncResult("nightly", ScheduleSyncStatus.UNCHANGED),
     )
 
 
@@ -131,7 +133,7 @@ def test_a_paused_schedule_stays_paused_whatever_is_declared(
 ) -> None:
     declare(store, schedule_spec())
     store.pause_schedule("nightly", actor=ACTOR, now=T0)
-    declare(store, schedule_spec(rule=Rule(cron="5 * * * *")), sync=True, now=NOW)
+    declare(store, schedule_spec(rule=ScheduleRule(cron="5 * * * *")), sync=True, now=NOW)
     assert only(observe()).enabled is False
 
 
@@ -140,8 +142,8 @@ def test_a_sync_retires_what_its_owner_declares_no_more(store: Store, observe: O
     declare(store, schedule_spec("c"), owner="crm")
     store.save_schedule(schedule_spec("d"), actor=ACTOR, now=T0)
     assert declare(store, schedule_spec("a"), sync=True, now=NOW) == (
-        DeclareRow("a", DeclareResult.UNCHANGED),
-        DeclareRow("b", DeclareResult.RETIRED),
+        ScheduleSyncResult("a", ScheduleSyncStatus.UNCHANGED),
+        ScheduleSyncResult("b", ScheduleSyncStatus.RETIRED),
     )
     rows = observe().schedules
     assert {name: row.retired_at for name, row in rows.items()} == {
@@ -157,10 +159,10 @@ def test_a_retired_schedule_that_is_declared_again_begins_again(
     declare(store, schedule_spec())
     declare(store, sync=True, now=T0 + MINUTE)
     assert declare(store, schedule_spec(), now=NOW) == (
-        DeclareRow("nightly", DeclareResult.DRIFTED, "retired"),
+        ScheduleSyncResult("nightly", ScheduleSyncStatus.DRIFTED, "retired"),
     )
     assert declare(store, schedule_spec(), sync=True, now=NOW) == (
-        DeclareRow("nightly", DeclareResult.UPDATED, "retired"),
+        ScheduleSyncResult("nightly", ScheduleSyncStatus.UPDATED, "retired"),
     )
     row = only(observe())
     assert (row.retired_at, row.cursor, row.next_at) == (None, NOW, T0 + 2 * HOUR)
@@ -173,8 +175,8 @@ def test_a_schedule_of_somebody_else_is_refused(store: Store, observe: Observe) 
     specs = schedule_spec("a", queue="bulk"), schedule_spec("b", queue="bulk")
     for sync in (False, True):
         assert declare(store, *specs, sync=sync) == (
-            DeclareRow("a", DeclareResult.REFUSED, "it belongs to 'crm'"),
-            DeclareRow("b", DeclareResult.REFUSED, "an operator created it"),
+            ScheduleSyncResult("a", ScheduleSyncStatus.REFUSED, "it belongs to 'crm'"),
+            ScheduleSyncResult("b", ScheduleSyncStatus.REFUSED, "an operator created it"),
         )
     assert observe().schedules == before
 
@@ -184,9 +186,9 @@ def test_a_schedule_of_somebody_else_is_refused(store: Store, observe: Observe) 
 
 def test_a_person_makes_and_changes_a_schedule(store: Store, observe: Observe) -> None:
     made = store.save_schedule(schedule_spec(), actor=ACTOR, now=T0)
-    assert made == ScheduleAnswer(name="nightly", result=DONE)
+    assert made == ScheduleActionResult(name="nightly", result=DONE)
     assert only(observe()).owner is None
-    changed = schedule_spec(rule=Rule(every_seconds=60.0), priority=5)
+    changed = schedule_spec(rule=ScheduleRule(every_seconds=60.0), priority=5)
     store.save_schedule(changed, actor=ACTOR, now=NOW)
     row = only(observe())
     assert (row.spec, row.cursor, row.next_at) == (changed, NOW, NOW + MINUTE)
@@ -210,7 +212,7 @@ def test_a_change_of_the_job_alone_keeps_the_scheduled_times(
 
 
 def test_a_schedule_that_cannot_work_is_kept_in_error(store: Store, observe: Observe) -> None:
-    store.save_schedule(schedule_spec(rule=Rule(cron="61 * * * *")), actor=ACTOR, now=T0)
+    store.save_schedule(schedule_spec(rule=ScheduleRule(cron="61 * * * *")), actor=ACTOR, now=T0)
     row = only(observe())
     assert "the minute field cannot be '61'" in row.problem
     assert row.next_at is None
@@ -276,12 +278,15 @@ def test_pause_and_resume(store: Store, observe: Observe) -> None:
 def test_a_schedule_whose_tags_cannot_be_read_is_refused_alone(store: Store, tags: str) -> None:
     declare(store, schedule_spec("bad", tags=tags), schedule_spec("good"))
     bad, good = store.load_schedules(after="", limit=10).schedules
-    broken, ticked = decide(bad, now=T0 + HOUR), decide(good, now=T0 + HOUR)
+    broken, ticked = (
+        decide_schedule_run(bad, now=T0 + HOUR),
+        decide_schedule_run(good, now=T0 + HOUR),
+    )
     assert broken is not None
     assert ticked is not None
     assert "must be a JSON object" in broken.problem
     rows = store.enqueue_runs([broken, ticked], now=T0 + HOUR).rows
-    assert [row.result for row in rows] == [RunResult.NOTED, RunResult.MINTED]
+    assert [row.result for row in rows] == [ScheduledRunStatus.NO_RUN, ScheduledRunStatus.ENQUEUED]
     answer = store.trigger_schedule("bad", actor=ACTOR, now=NOW)
     assert (answer.result, "must be a JSON object" in answer.detail) == (REFUSED, True)
 
@@ -346,7 +351,9 @@ def test_nothing_is_done_to_a_schedule_that_is_not_there(store: Store, observe: 
         store.resume_schedule,
         store.delete_schedule,
     ):
-        assert act("nowhere", actor=ACTOR, now=NOW) == ScheduleAnswer(name="nowhere", result=GONE)
+        assert act("nowhere", actor=ACTOR, now=NOW) == ScheduleActionResult(
+            name="nowhere", result=GONE
+        )
     assert [action.result for action in observe().actions] == ["gone"] * 4
 
 
@@ -368,11 +375,11 @@ def test_schedules_are_read_by_name_in_pages(store: Store) -> None:
 
 
 def test_a_read_schedule_says_what_a_pump_has_to_know(store: Store, observe: Observe) -> None:
-    declare(store, schedule_spec(rule=Rule(every_seconds=0.1 * 3 + 5), payload_version=2))
+    declare(store, schedule_spec(rule=ScheduleRule(every_seconds=0.1 * 3 + 5), payload_version=2))
     (read,) = store.load_schedules(after="", limit=10).schedules
     assert read == only(observe())
     assert (read.created_at, read.cursor) == (T0, T0)
-    assert read.spec.rule == Rule(every_seconds=0.1 * 3 + 5)
+    assert read.spec.rule == ScheduleRule(every_seconds=0.1 * 3 + 5)
 
 
 @pytest.mark.parametrize("now", [T0 + SECOND])

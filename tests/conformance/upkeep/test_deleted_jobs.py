@@ -4,15 +4,15 @@ import pytest
 from django.db import connection
 
 from backwave_django.core.lifecycle.job import EdgeMode
-from backwave_django.core.lifecycle.outcomes import Verdict
+from backwave_django.core.lifecycle.outcomes import ReportStatus
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.core.limits.keys import Cap, Declared, Limits
+from backwave_django.core.limits.keys import DeclaredLimits, LimitSpec, LimitTable
 from tests.conformance.facts import Facts, facts, states
 from tests.conformance.subjects import Subject
 from tests.support.builders import PUMP, SECOND, T0, after, claim_request, new_job, succeeded, uid
 from tests.support.values import replace
 
-ONE = Declared(Limits({"gateway": Cap(1)}))
+ONE = DeclaredLimits(LimitTable({"gateway": LimitSpec(1)}))
 
 
 def test_slot_of_a_deleted_job_is_free_after_the_next_sweep(subject: Subject) -> None:
@@ -31,7 +31,7 @@ def test_outcome_of_a_deleted_job_is_stale_at_once(subject: Subject) -> None:
     jobs = subject.store.claim(claim_request(), now=T0).jobs
     subject.lose_job(uid(1))
     rows = subject.store.report([succeeded(job) for job in jobs], now=T0).rows
-    assert [row.verdict for row in rows] == [Verdict.STALE, Verdict.APPLIED]
+    assert [row.verdict for row in rows] == [ReportStatus.STALE, ReportStatus.APPLIED]
 
 
 def test_leases_of_deleted_jobs_hold_back_no_recovery(subject: Subject) -> None:
@@ -39,7 +39,7 @@ def test_leases_of_deleted_jobs_hold_back_no_recovery(subject: Subject) -> None:
     subject.store.claim(claim_request(), now=T0)
     for number in range(1, 5):
         subject.lose_job(uid(number))
-    assert subject.store.recover(pump_id=PUMP, held=[], now=T0 + SECOND).count == 1
+    assert subject.store.release_unknown_leases(pump_id=PUMP, held=[], now=T0 + SECOND).count == 1
     assert states(subject.observe(), 5) == (JobState.SCHEDULED,)
     answers = [subject.store.expire_leases(limit=3, now=T0 + SECOND) for _ in range(3)]
     assert [(answer.count, answer.full) for answer in answers] == [
@@ -80,4 +80,4 @@ def test_dependents_of_a_deleted_job_are_settled_by_the_next_sweep(subject: Subj
     # The one that waited is gone, and those that it waited for end as if it had never been.
     jobs = store.claim(claim_request(limit=10), now=T0).jobs
     rows = store.report([succeeded(job) for job in jobs], now=T0 + SECOND).rows
-    assert {row.verdict for row in rows} == {Verdict.APPLIED}
+    assert {row.verdict for row in rows} == {ReportStatus.APPLIED}

@@ -5,8 +5,8 @@ from functools import partial
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.lifecycle.outcomes import OutcomeKind, Verdict
-from backwave_django.core.lifecycle.retries import Retry, RetryTable
+from backwave_django.core.lifecycle.outcomes import OutcomeKind, ReportStatus
+from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
 from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.conformance.facts import Ended, Facts, column, facts, history, states
 from tests.conformance.subjects import Subject
@@ -67,7 +67,7 @@ def test_tenth_loss_in_a_row_is_the_end_and_later_ones_wait_like_failures(
     store: Store, observe: Observe
 ) -> None:
     slow = Retry(max_attempts=9, initial=HOUR, multiplier=2.0, maximum=24 * HOUR, jitter=0.25)
-    retries = RetryTable(own={"shop.slow": slow})
+    retries = RetryPolicies(own={"shop.slow": slow})
     store.enqueue([new_job(1, wire_name="shop.slow"), new_job(2, parents=after(1))])
     now = T0
     for lost in range(1, 11):
@@ -98,7 +98,7 @@ def test_job_whose_function_ended_by_itself_is_no_suspect_any_more(
 
 
 def test_what_must_not_start_twice_ends_when_it_is_lost(subject: Subject) -> None:
-    once = RetryTable(at_most_once=frozenset({"shop.pay"}))
+    once = RetryPolicies(at_most_once=frozenset({"shop.pay"}))
     subject.store.enqueue(
         [*(new_job(n, wire_name="shop.pay") for n in (1, 2)), new_job(3, parents=after(1, 2))]
     )
@@ -140,7 +140,7 @@ def test_late_outcome_of_an_expired_lease_is_stale(store: Store, observe: Observ
     (job,) = store.claim(claim_request(), now=T0).jobs
     store.expire_leases(limit=10, now=LAPSE)
     before = observe()
-    assert store.report([succeeded(job)], now=LAPSE).rows[0].verdict is Verdict.STALE
+    assert store.report([succeeded(job)], now=LAPSE).rows[0].verdict is ReportStatus.STALE
     assert observe() == before
 
 

@@ -5,9 +5,9 @@ from collections import Counter
 import pytest
 
 from backwave_django.core.claim import discovery
-from backwave_django.core.claim.search import ClaimMemory, Search
+from backwave_django.core.claim.search import ClaimCache, ClaimSearch
 from backwave_django.core.claim.tables import Level, Survey
-from backwave_django.core.limits.keys import Cap, join_keys
+from backwave_django.core.limits.keys import LimitSpec, join_keys
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.store_settings import StoreSettings
 from tests.conformance.facts import numbers
@@ -31,10 +31,10 @@ NOW = T0 + MINUTE
 MOMENT = SECOND / 100
 CODE = declared(
     {
-        "vendor": Cap(2),
-        "customer:*": Cap(1),
-        "hourly:*": Cap(rate=Rate.parse("1/hour")),
-        "stopped": Cap(0),
+        "vendor": LimitSpec(2),
+        "customer:*": LimitSpec(1),
+        "hourly:*": LimitSpec(rate=Rate.parse("1/hour")),
+        "stopped": LimitSpec(0),
     }
 )
 
@@ -42,7 +42,11 @@ CODE = declared(
 @pytest.fixture(autouse=True)
 def _small_pages(monkeypatch):
     """Scale the pages down, so that a few hundred jobs are a large level."""
-    for name, value in {"_FIRST_PAGE": 16, "_PAGE": 50, "_MIN_LISTED": 40}.items():
+    for name, value in {
+        "_FIRST_PAGE_SIZE": 16,
+        "_PAGE_SIZE": 50,
+        "_MIN_SUBQUEUE_LIST_LIMIT": 40,
+    }.items():
         monkeypatch.setattr(discovery, name, value)
 
 
@@ -51,7 +55,7 @@ class Pump:
 
     def __init__(self):
         self.store = memory_subject(StoreSettings()).store
-        self.memory = ClaimMemory()
+        self.memory = ClaimCache()
         self.read = Counter()
         #: The keys that another claim holds, unless this one waits for them.
         self.busy = set()
@@ -65,7 +69,7 @@ class Pump:
     def search(self, now=NOW, *, exact=False, **options):
         request = claim_request(declared=CODE, **options)
         self.read.clear()
-        return Search(Watched(self, request, now), self.memory, request, exact=exact, now=now)
+        return ClaimSearch(Watched(self, request, now), self.memory, request, exact=exact, now=now)
 
     def claim(self, now=NOW, **options):
         return self.search(now, **options).run()
@@ -76,7 +80,7 @@ class Pump:
         for _ in range(100):
             answer = self.claim(now, **options)
             jobs += answer.jobs
-            if answer.short:
+            if answer.exhausted:
                 return jobs
         pytest.fail("the pump spins")
 
@@ -116,7 +120,7 @@ def test_full_vendor_costs_one_key_and_hides_no_other_job(pump):
     pump.enqueue(*customers(300))
     running = pump.poll()
     assert numbers(running) == (1, 2)
-    assert pump.claim().short
+    assert pump.claim().exhausted
     assert pump.read == {"keys": 1}
     others = pump.enqueue("idle", None, due_at=NOW)
     assert numbers(pump.claim().jobs) == others
@@ -131,7 +135,7 @@ def test_backlog_of_one_key_is_listed_instead_of_read(pump):
     idle = pump.enqueue("idle")
     assert numbers(pump.claim().jobs) == idle
     answer = pump.claim()
-    assert (answer.short, answer.next_due, pump.read["jobs"]) == (True, NOW, 0)
+    assert (answer.exhausted, answer.next_due, pump.read["jobs"]) == (True, NOW, 0)
 
 
 def test_keys_that_wait_for_their_rate_cost_nothing_until_they_open(pump):
@@ -140,7 +144,7 @@ def test_keys_that_wait_for_their_rate_cost_nothing_until_they_open(pump):
     assert len(pump.poll(limit=50)) == 100
     pump.claim()
     answer = pump.claim()
-    assert (answer.short, pump.read.total()) == (True, 0)
+    assert (answer.exhausted, pump.read.total()) == (True, 0)
     assert len(pump.poll(NOW + HOUR, limit=50)) == 100
 
 
@@ -216,7 +220,7 @@ def test_scan_forgets_subqueues_whose_jobs_are_gone(pump):
 
 
 def test_pump_stops_reading_while_it_has_enough_to_choose_from(pump, monkeypatch):
-    monkeypatch.setattr(discovery, "_ENOUGH", 60)
+    monkeypatch.setattr(discovery, "_MAX_READY_SUBQUEUES", 60)
     expected = pump.enqueue(*(f"key:{number}" for number in range(300)))
     started = [job for _ in range(3) for job in pump.claim(limit=1).jobs]
     assert pump.read["jobs"] == 0
@@ -254,7 +258,7 @@ def test_claim_names_the_other_queue_for_which_it_leaves_a_slot(pump):
     pump.store.cancel([new_job(2).id], actor=ACTOR, now=NOW)
     search = pump.search()
     assert search.run().jobs == ()
-    assert [each[:2] for each in search.freed_reservations()] == [("mail", -7)]
+    assert [each[:2] for each in search.subqueues_with_freed_slots()] == [("mail", -7)]
 
 
 def test_keys_take_turns_under_a_vendor_while_plain_jobs_keep_arriving(pump):
@@ -324,8 +328,10 @@ def test_jobs_start_promptly_under_a_strict_rate_and_if_others_wait_for_their_ke
     pump.store.set_limit("quota", rate="9/day strict", actor=ACTOR, now=T0)
     pump.enqueue("quota", "customer:1", "customer:1", "customer:2", None)
     answer = pump.claim()
-    prompt = {job.limit_key for job in answer.jobs if job.lease_id in answer.prompt}
-    assert (len(answer.jobs), prompt) == (4, {"quota", "customer:1"})
+    start_immediately = {
+        job.limit_key for job in answer.jobs if job.lease_id in answer.start_immediately
+    }
+    assert (len(answer.jobs), start_immediately) == (4, {"quota", "customer:1"})
 
 
 def test_pump_polls_early_and_backs_off_while_another_queue_uses_its_key(pump):
@@ -365,9 +371,9 @@ def test_short_lived_pumps_begin_with_different_shares(pump):
     for share in "abcd":
         pump.enqueue(*["idle"] * 9, share=share)
     started = []
-    for first_turn in (0.0, 0.3, 0.6, 0.9):
-        pump.memory = ClaimMemory()
-        started += numbers(pump.claim(limit=1, first_turn=first_turn).jobs)
+    for turn_offset in (0.0, 0.3, 0.6, 0.9):
+        pump.memory = ClaimCache()
+        started += numbers(pump.claim(limit=1, turn_offset=turn_offset).jobs)
     assert started == [1, 10, 19, 28]
 
 

@@ -2,7 +2,7 @@ import pytest
 
 from backwave_django.core.driver import atomic
 from backwave_django.core.driver import events as e
-from backwave_django.core.lifecycle.outcomes import Reported, Verdict
+from backwave_django.core.lifecycle.outcomes import ReportedOutcome, ReportStatus
 from backwave_django.core.lifecycle.states import JobState
 from tests.core.drivers import T0, at, committed, gave_in, job, lease, raised, returned, success
 
@@ -11,37 +11,39 @@ BACK = e.AttemptReleased(lease_id=lease(1), started_at=T0, ran=True)
 
 def test_success_is_applied_in_the_transaction():
     ended = returned(1, now=at(2))
-    decided = atomic.after_function(ended, job=job(1), counts=True, now=at(3))
+    decided = atomic.decide_commit_or_rollback(ended, job=job(1), counts=True, now=at(3))
     assert decided == success(1, now=at(2))
 
 
 def test_success_that_counts_for_nothing_is_given_back():
-    assert atomic.after_function(returned(1), job=job(1), counts=False, now=T0) == BACK
+    assert atomic.decide_commit_or_rollback(returned(1), job=job(1), counts=False, now=T0) == BACK
 
 
 @pytest.mark.parametrize("counts", [True, False])
 @pytest.mark.parametrize("ended", [raised(1), gave_in(1), BACK], ids=lambda one: type(one).__name__)
 def test_any_other_end_is_reported_as_it_is(ended, counts):
-    assert atomic.after_function(ended, job=job(1), counts=counts, now=T0) is ended
+    assert atomic.decide_commit_or_rollback(ended, job=job(1), counts=counts, now=T0) is ended
 
 
 def test_applied_outcome_is_committed():
-    row = Reported(lease(1), Verdict.APPLIED, JobState.SUCCEEDED)
-    assert atomic.after_fence(success(1), row) is None
+    row = ReportedOutcome(lease(1), ReportStatus.APPLIED, JobState.SUCCEEDED)
+    assert atomic.release_event_if_not_applied(success(1), row) is None
 
 
-@pytest.mark.parametrize("verdict", [Verdict.STALE, Verdict.BUSY])
+@pytest.mark.parametrize("verdict", [ReportStatus.STALE, ReportStatus.BUSY])
 def test_refused_outcome_is_given_back(verdict):
-    assert atomic.after_fence(success(1), Reported(lease(1), verdict)) == BACK
+    assert (
+        atomic.release_event_if_not_applied(success(1), ReportedOutcome(lease(1), verdict)) == BACK
+    )
 
 
 def test_outcome_that_met_a_fault_is_given_back():
-    assert atomic.after_fault(success(1)) == BACK
+    assert atomic.release_event_for_outcome(success(1)) == BACK
 
 
 def test_commit_without_an_answer_is_what_is_recorded_of_it():
     ends = [
-        atomic.after_unanswered_commit(lease(1), started_at=T0, recorded=recorded)
+        atomic.resolve_unconfirmed_commit(lease(1), started_at=T0, recorded=recorded)
         for recorded in (True, False)
     ]
     assert ends == [committed(1), BACK]

@@ -12,12 +12,12 @@ TYPE = job(1).wire_name
 SECOND = timedelta(seconds=1)
 
 
-def begun(*jobs, threads=2, prompt=frozenset(), **settings):
+def begun(*jobs, threads=2, start_immediately=frozenset(), **settings):
     """Return a driver that knows that jobs of TYPE compute, and its command to run ``jobs``."""
     driver = rested(pool_size=len(jobs), **settings)
     driver.step(e.JobTypesMeasured({TYPE: threads}), now=T0)
-    driver.step(e.DueHinted(queue="default", priority=0), now=T0)
-    execute, *_ = driver.step(claimed(*jobs, prompt=prompt), now=T0)
+    driver.step(e.JobsDueHinted(queue="default", priority=0), now=T0)
+    execute, *_ = driver.step(claimed(*jobs, start_immediately=start_immediately), now=T0)
     return driver, execute
 
 
@@ -46,7 +46,7 @@ def test_jobs_that_a_wait_could_harm_are_not_held_back(change):
 
 
 def test_job_that_must_start_promptly_is_not_held_back():
-    _, execute = begun(job(1), job(2), prompt=frozenset({lease(2)}))
+    _, execute = begun(job(1), job(2), start_immediately=frozenset({lease(2)}))
     assert execute.held_back == {lease(1): 2}
 
 
@@ -55,7 +55,7 @@ def test_job_that_must_start_promptly_is_not_held_back():
 )
 def test_outcomes_wait_until_only_a_reserve_of_jobs_is_left(slots, threads, batch):
     driver, _ = begun(*many(slots), threads=threads)
-    assert driver.awaited_ends == batch
+    assert driver.attempts_to_await == batch
     assert end(driver, *range(1, batch)) == []
     assert end(driver, batch) == [batch]
 
@@ -94,7 +94,7 @@ def test_no_outcome_waits_beside_a_job_that_must_not_run_twice(own_process):
 def test_no_outcome_waits_in_a_shutdown():
     driver, _ = begun(*many(10))
     driver.step(DRAIN, now=T0)
-    assert driver.awaited_ends == 0
+    assert driver.attempts_to_await == 0
     assert end(driver, 1) == [1]
 
 

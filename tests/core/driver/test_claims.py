@@ -1,61 +1,61 @@
 from collections import Counter
 
-from backwave_django.core.contract import ClaimAnswer
-from backwave_django.core.driver.claims import MAX_HINTED_LANES, Claiming
-from backwave_django.core.driver.events import DueHinted
-from backwave_django.core.groups import StopRule
+from backwave_django.core.contract import ClaimResult
+from backwave_django.core.driver.claims import MAX_HINTED_QUEUES, ClaimBuilder
+from backwave_django.core.driver.events import JobsDueHinted
+from backwave_django.core.groups import PumpStopConditions
 from tests.core.drivers import T0, at, claim, config, jobs
 
 
-def answer(*found, short=True, next_due=None):
-    return ClaimAnswer(jobs=found, short=short, next_due=next_due, clock=T0)
+def answer(*found, exhausted=True, next_due=None):
+    return ClaimResult(jobs=found, exhausted=exhausted, next_due=next_due, clock=T0)
 
 
 def test_the_size_is_what_is_free():
-    assert Claiming(config(max_claim_batch=8)).size(5) == 5
+    assert ClaimBuilder(config(max_claim_batch=8)).claimable_count(5) == 5
 
 
 def test_the_size_is_at_most_the_batch():
-    assert Claiming(config(max_claim_batch=8)).size(9) == 8
+    assert ClaimBuilder(config(max_claim_batch=8)).claimable_count(9) == 8
 
 
 def test_nothing_is_claimed_once_closed():
-    claiming = Claiming(config())
+    claiming = ClaimBuilder(config())
     claiming.open = False
-    assert claiming.size(9) == 0
+    assert claiming.claimable_count(9) == 0
 
 
 def test_the_size_is_at_most_what_the_stop_rule_leaves():
-    claiming = Claiming(config(stop=StopRule(max_jobs=5)))
-    claiming.note_answer(answer(*jobs(1, 2, 3)), idle=False, now=T0)
-    assert claiming.size(9) == 2
+    claiming = ClaimBuilder(config(stop=PumpStopConditions(max_jobs=5)))
+    claiming.record_result(answer(*jobs(1, 2, 3)), idle=False, now=T0)
+    assert claiming.claimable_count(9) == 2
 
 
 def test_an_overshot_stop_rule_claims_nothing():
-    claiming = Claiming(config(stop=StopRule(max_jobs=2)))
-    claiming.note_answer(answer(*jobs(1, 2, 3)), idle=False, now=T0)
-    assert claiming.size(9) == 0
+    claiming = ClaimBuilder(config(stop=PumpStopConditions(max_jobs=2)))
+    claiming.record_result(answer(*jobs(1, 2, 3)), idle=False, now=T0)
+    assert claiming.claimable_count(9) == 0
 
 
 def test_hinted_lanes_go_into_the_next_claims_only():
-    claiming = Claiming(config())
-    claiming.note_hints([DueHinted(queue="default", priority=3)])
-    claiming.note_hints([DueHinted(queue="default", priority=3)])
-    assert claiming.claims(4) == (claim(4, hinted=(("default", 3),)),)
-    assert claiming.claims(4) == (claim(4),)
+    claiming = ClaimBuilder(config())
+    claiming.record_hints([JobsDueHinted(queue="default", priority=3)])
+    claiming.record_hints([JobsDueHinted(queue="default", priority=3)])
+    assert claiming.build_claims(4) == (claim(4, hinted=(("default", 3),)),)
+    assert claiming.build_claims(4) == (claim(4),)
 
 
 def test_hinted_lanes_are_bounded():
-    claiming = Claiming(config())
-    for priority in range(MAX_HINTED_LANES + 5):
-        claiming.note_hints([DueHinted(queue="default", priority=priority)])
-    (only,) = claiming.claims(1)
-    assert len(only.request.hinted) == MAX_HINTED_LANES
+    claiming = ClaimBuilder(config())
+    for priority in range(MAX_HINTED_QUEUES + 5):
+        claiming.record_hints([JobsDueHinted(queue="default", priority=priority)])
+    (only,) = claiming.build_claims(1)
+    assert len(only.request.hinted) == MAX_HINTED_QUEUES
 
 
 def test_idle_means_a_short_empty_answer_with_nothing_due():
-    rule = {"stop": StopRule(when_idle=True)}
-    for found, short, next_due, idle, still_open in (
+    rule = {"stop": PumpStopConditions(when_idle=True)}
+    for found, exhausted, next_due, idle, still_open in (
         ((), True, None, True, False),
         ((), True, at(1), True, False),
         ((), True, T0, True, True),
@@ -63,27 +63,29 @@ def test_idle_means_a_short_empty_answer_with_nothing_due():
         ((), True, None, False, True),
         (jobs(1), True, None, True, True),
     ):
-        claiming = Claiming(config(**rule))
-        claiming.note_answer(answer(*found, short=short, next_due=next_due), idle=idle, now=T0)
+        claiming = ClaimBuilder(config(**rule))
+        claiming.record_result(
+            answer(*found, exhausted=exhausted, next_due=next_due), idle=idle, now=T0
+        )
         assert claiming.open is still_open
 
 
 def test_only_a_pump_that_ends_after_some_jobs_begins_its_turns_elsewhere():
-    rules = (StopRule(), StopRule(max_jobs=5))
-    lasting, brief = (Claiming(config(stop=rule)).claims(1)[0] for rule in rules)
-    assert lasting.request.first_turn == 0 < brief.request.first_turn < 1
+    rules = (PumpStopConditions(), PumpStopConditions(max_jobs=5))
+    lasting, brief = (ClaimBuilder(config(stop=rule)).build_claims(1)[0] for rule in rules)
+    assert lasting.request.turn_offset == 0 < brief.request.turn_offset < 1
 
 
 def test_slots_of_an_empty_queue_go_to_the_others_by_weight():
-    claiming = Claiming(config(queues={"critical": 10, "a": 1, "b": 3}))
+    claiming = ClaimBuilder(config(queues={"critical": 10, "a": 1, "b": 3}))
     filled = Counter()
-    for command in (each for _ in range(200) for each in claiming.claims(7)):
+    for command in (each for _ in range(200) for each in claiming.build_claims(7)):
         first = next(queue for queue in command.request.queues if queue != "critical")
         filled[first] += command.request.limit
     assert filled == {"a": 350, "b": 1050}
 
 
 def test_queues_claim_first_by_weight_so_that_they_share_a_limit_key():
-    claiming = Claiming(config(queues={"a": 1, "b": 3}))
-    first = Counter(claiming.claims(16)[0].request.queues[0] for _ in range(40))
+    claiming = ClaimBuilder(config(queues={"a": 1, "b": 3}))
+    first = Counter(claiming.build_claims(16)[0].request.queues[0] for _ in range(40))
     assert first == {"a": 10, "b": 30}

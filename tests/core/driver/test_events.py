@@ -3,7 +3,7 @@ from uuid import UUID
 from backwave_django.core.driver import events as e
 from tests.core.drivers import IDLE, TICK, raised, returned
 
-MAIL, BULK = (e.DueHinted(queue=queue, priority=0) for queue in ("mail", "bulk"))
+MAIL, BULK = (e.JobsDueHinted(queue=queue, priority=0) for queue in ("mail", "bulk"))
 DEAD = e.DeadPumpsFound(pumps=(UUID(int=1),))
 
 
@@ -13,7 +13,7 @@ def test_ends_come_first_and_hints_last_each_as_one_event():
         e.AttemptsEnded((returned(1), raised(2), returned(3))),
         TICK,
         IDLE,
-        e.LanesHinted(hints=(MAIL, BULK)),
+        e.HintsReceived(hints=(MAIL, BULK)),
     ]
 
 

@@ -42,8 +42,8 @@ class Fleet:
         found = [job(len(self.waits) + number) for number in range(len(taken))]
         self.waits += [(self.now - each) / MILLISECOND for each in taken]
         self.winners += [driver] * len(taken)
-        short = len(taken) < command.request.limit
-        return claimed(*found, short=short, next_due=min(self.due, default=None))
+        exhausted = len(taken) < command.request.limit
+        return claimed(*found, exhausted=exhausted, next_due=min(self.due, default=None))
 
     def run(self, seconds):
         end = self.now + timedelta(seconds=seconds)
@@ -55,7 +55,7 @@ class Fleet:
     def enqueue(self, jobs=1):
         self.due += [self.now] * jobs
         for driver in self.drivers:
-            self.step(driver, e.DueHinted(queue="default", priority=0, jobs=jobs))
+            self.step(driver, e.JobsDueHinted(queue="default", priority=0, jobs=jobs))
 
     def stream(self, jobs):
         """Return the polls for each job, beyond one a second for each driver."""
@@ -66,7 +66,7 @@ class Fleet:
         return (self.polls - before - len(self.drivers) * 0.27 * jobs) / jobs
 
 
-ASKED = (c.Heartbeat, c.Claim, c.Settle, c.ExpireLeases)
+ASKED = (c.Heartbeat, c.Claim, c.SettleJobs, c.ExpireLeases)
 
 
 def test_forty_pumps_poll_no_more_for_a_job_than_one():
@@ -74,8 +74,8 @@ def test_forty_pumps_poll_no_more_for_a_job_than_one():
     forty.stream(8)
     assert forty.stream(20) < one.stream(20) + 1
     assert set(forty.waits) == {0}
-    assert [each for each in forty.drivers if not each.resting] == [forty.winners[-1]]
-    assert not one.drivers[0].resting
+    assert [each for each in forty.drivers if not each.is_backing_off] == [forty.winners[-1]]
+    assert not one.drivers[0].is_backing_off
 
 
 @pytest.mark.parametrize("size", [2, 8, 40])
@@ -137,7 +137,7 @@ def test_a_hint_that_is_left_during_a_claim_is_not_forgotten():
     (resting,) = set(fleet.drivers) - set(fleet.winners)
     now = resting.wake_at
     assert [type(each) for each in resting.step(e.Ticked(), now=now)] == [c.Claim]
-    resting.step(e.DueHinted(queue="default", priority=0), now=now)
+    resting.step(e.JobsDueHinted(queue="default", priority=0), now=now)
     resting.step(claimed(), now=now)
     assert now < resting.wake_at <= now + 60 * MILLISECOND
 
@@ -145,8 +145,8 @@ def test_a_hint_that_is_left_during_a_claim_is_not_forgotten():
 def test_a_hint_for_another_queue_causes_no_poll():
     fleet = Fleet(1)
     fleet.run(0.5)
-    hints = e.LanesHinted(hints=(e.DueHinted(queue="mail", priority=0),))
+    hints = e.HintsReceived(hints=(e.JobsDueHinted(queue="mail", priority=0),))
     assert fleet.drivers[0].step(hints, now=fleet.now) == ()
-    hints = e.LanesHinted(hints=(*hints.hints, e.DueHinted(queue="default", priority=2)))
+    hints = e.HintsReceived(hints=(*hints.hints, e.JobsDueHinted(queue="default", priority=2)))
     (claim,) = fleet.drivers[0].step(hints, now=fleet.now)
     assert claim.request.hinted == (("default", 2),)

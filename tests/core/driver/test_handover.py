@@ -2,8 +2,12 @@
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.driver.handover import Predecessor, look_back, take_over
-from backwave_django.core.driver.upkeep import FailingCommands, Upkeep
+from backwave_django.core.driver.handover import (
+    EarlierPump,
+    handover_lookback,
+    inherit_from_earlier_pumps,
+)
+from backwave_django.core.driver.maintenance import MaintenanceBackoff, MaintenanceQueue
 from tests.core import drivers as d
 from tests.core.driver.test_upkeep import PURGE, take_all
 from tests.core.drivers import EXPIRE, SECOND, SETTLE, T0, at, config
@@ -11,12 +15,14 @@ from tests.core.drivers import EXPIRE, SECOND, SETTLE, T0, at, config
 INTERVAL = 20 * SECOND
 
 
-def lived(start: float, stop: float | None) -> Predecessor:
-    return Predecessor(at(start), at(start), None if stop is None else at(stop))
+def lived(start: float, stop: float | None) -> EarlierPump:
+    return EarlierPump(at(start), at(start), None if stop is None else at(stop))
 
 
-def learns(*others: Predecessor, second: float) -> e.Registered:
-    return take_over(others, started_at=at(second), heartbeat_interval=INTERVAL, now=at(second))
+def learns(*others: EarlierPump, second: float) -> e.Registered:
+    return inherit_from_earlier_pumps(
+        others, started_at=at(second), heartbeat_interval=INTERVAL, now=at(second)
+    )
 
 
 def test_the_first_pump_inherits_nothing_and_purges():
@@ -26,7 +32,7 @@ def test_the_first_pump_inherits_nothing_and_purges():
 def test_short_lives_add_up_to_unbroken_contact():
     others = [lived(start, start + 4) for start in range(60, 100, 4)]
     assert learns(*others, second=100).reachable_since == at(70)
-    assert at(100) - look_back(INTERVAL) < at(60)
+    assert at(100) - handover_lookback(INTERVAL) < at(60)
 
 
 def test_contact_from_before_an_outage_is_not_inherited():
@@ -48,7 +54,7 @@ def test_a_pump_that_is_done_finishes_its_first_round_of_maintenance():
     assert driver.step(d.expired(), now=T0) == (SETTLE,)
     assert driver.step(d.settled(), now=T0) == (PURGE,)
     exit_now = c.Exit(abandoned=0, unrecorded=0)
-    assert driver.step(e.Swept(answer=d.swept(1_000, full=True)), now=T0) == (exit_now,)
+    assert driver.step(e.SweepReturned(answer=d.swept(1_000, full=True)), now=T0) == (exit_now,)
 
 
 def test_a_new_pump_that_inherits_no_contact_leaves_leases_alone():
@@ -58,28 +64,28 @@ def test_a_new_pump_that_inherits_no_contact_leaves_leases_alone():
 
 
 def test_a_failing_sweep_is_repeated_once_and_then_backs_off_up_to_a_limit():
-    failing, pauses = FailingCommands(every=5 * SECOND), []
+    failing, pauses = MaintenanceBackoff(every=5 * SECOND), []
     for _ in range(7):
-        failing.note_fault(SETTLE, now=T0)
-        pauses.append(sum(failing.waits(SETTLE, now=at(second)) for second in range(200)))
+        failing.record_store_error(SETTLE, now=T0)
+        pauses.append(sum(failing.should_postpone(SETTLE, now=at(second)) for second in range(200)))
     assert pauses == [0, 5, 10, 20, 40, 80, 80]
-    assert not failing.waits(EXPIRE, now=T0)
+    assert not failing.should_postpone(EXPIRE, now=T0)
 
 
 def test_a_success_ends_the_backoff():
-    failing = FailingCommands(every=5 * SECOND)
-    failing.note_fault(SETTLE, now=T0)
-    failing.note_answer(SETTLE)
-    failing.note_fault(SETTLE, now=T0)
-    assert not failing.waits(SETTLE, now=T0)
+    failing = MaintenanceBackoff(every=5 * SECOND)
+    failing.record_store_error(SETTLE, now=T0)
+    failing.record_result(SETTLE)
+    failing.record_store_error(SETTLE, now=T0)
+    assert not failing.should_postpone(SETTLE, now=T0)
 
 
 def test_a_purge_that_was_queued_before_another_one_failed_waits_too():
-    chores = Upkeep(config=config(), now=T0)
-    chores.again(PURGE)
-    chores.failing.note_fault(PURGE, now=T0)
+    chores = MaintenanceQueue(config=config(), now=T0)
+    chores.queue_command(PURGE)
+    chores.failing.record_store_error(PURGE, now=T0)
     assert take_all(chores) == []
-    chores.tick(now=at(59))
+    chores.queue_due_commands(now=at(59))
     assert PURGE not in take_all(chores)
-    chores.tick(now=at(60))
+    chores.queue_due_commands(now=at(60))
     assert take_all(chores) == [PURGE]

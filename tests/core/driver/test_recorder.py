@@ -6,7 +6,11 @@ import pytest
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.driver.recorder import MAX_CHARS, MAX_STEPS, Recorder
+from backwave_django.core.driver.recorder import (
+    MAX_SEGMENT_CHARS,
+    MAX_SEGMENT_STEPS,
+    FlightRecorder,
+)
 from tests.core.drivers import OOPS, T0, at, claimed, job, raised, rested, returned
 from tests.simulation.recordings import replay, restored
 from tests.support.values import replace
@@ -16,7 +20,7 @@ CARD = '{"card": "4111"}'
 
 def test_halt_is_replayed_without_the_data_of_jobs():
     secret = dict.fromkeys(("payload", "tags", "limit_key"), CARD)
-    recorder = Recorder(rested(job(1, **secret), job(2, **secret)))
+    recorder = FlightRecorder(rested(job(1, **secret), job(2, **secret)))
     ends = (replace(returned(1), output=CARD, log=CARD), raised(2))
     asked = recorder.step(e.AttemptsEnded(ends), now=T0)
     problem = f"no table\nDETAIL: Failing row contains ({CARD})"
@@ -29,33 +33,35 @@ def test_halt_is_replayed_without_the_data_of_jobs():
 
 
 def test_broken_invariant_is_replayed_however_long_the_driver_has_run():
-    recorder = Recorder(rested(job(1)))
-    for _ in range(5 * MAX_STEPS):
+    recorder = FlightRecorder(rested(job(1)))
+    for _ in range(5 * MAX_SEGMENT_STEPS):
         recorder.step(e.Ticked(), now=T0)
     with pytest.raises(AssertionError):
         recorder.step(claimed(), now=T0)
     *before, last = replay(recorder.recording())
-    assert (len(before), last.is_same) == (MAX_STEPS, True)
+    assert (len(before), last.is_same) == (MAX_SEGMENT_STEPS, True)
     assert "none of which is in flight" in str(last.decision)
 
 
 def test_large_payloads_are_not_kept_for_long():
-    recorder = Recorder(rested())
+    recorder = FlightRecorder(rested())
     for number in range(1, 5):
         recorder.step(e.Ticked(), now=at(number))
-        recorder.step(claimed(job(number, payload="x" * MAX_CHARS)), now=at(number))
+        recorder.step(claimed(job(number, payload="x" * MAX_SEGMENT_CHARS)), now=at(number))
     assert len(recorder.recording()["steps"]) == 4
 
 
 def test_replay_notices_another_decision():
-    recorder = Recorder(rested())
+    recorder = FlightRecorder(rested())
     recorder.step(e.Ticked(), now=at(1))
     recording = recorder.recording()
     recording["steps"][0]["now"] = {"datetime.datetime": str(T0)}
     assert [step.is_same for step in replay(recording)] == [False]
 
 
-@pytest.mark.parametrize("path", ["subprocess.Popen", "backwave_django.core.driver.upkeep.deque"])
+@pytest.mark.parametrize(
+    "path", ["subprocess.Popen", "backwave_django.core.driver.maintenance.deque"]
+)
 def test_recordings_build_only_classes_of_the_core(path):
     with pytest.raises(ValueError, match="not a class of the core"):
         restored({path: {}})

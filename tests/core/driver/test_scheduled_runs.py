@@ -1,24 +1,24 @@
 from datetime import timedelta
 from uuid import UUID
 
-from backwave_django.core.bounds import RUN_BATCH, SCHEDULE_BATCH
+from backwave_django.core.bounds import DUE_SCHEDULES_BATCH, SCHEDULE_EDIT_CHECK_BATCH
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import (
-    DueQuery,
-    RunResult,
-    RunRow,
-    RunsAnswer,
-    SchedulesAnswer,
-    decide,
+    DueSchedulesQuery,
+    EnqueueRunsResult,
+    ScheduledRunResult,
+    ScheduledRunStatus,
+    SchedulePage,
+    decide_schedule_run,
 )
 from tests.core.drivers import SECOND, SETTLE, T0, at, beaten, claimed, due, fresh, settled
 from tests.support.builders import schedule_row
 
 KNOWN = {"shop.pack": 1}
-LOAD = c.LoadDueSchedules(query=DueQuery(limit=RUN_BATCH, known=("shop.pack",)))
-REVIEW = c.LoadSchedules(limit=SCHEDULE_BATCH)
+LOAD = c.LoadDueSchedules(query=DueSchedulesQuery(limit=DUE_SCHEDULES_BATCH, known=("shop.pack",)))
+REVIEW = c.LoadSchedules(limit=SCHEDULE_EDIT_CHECK_BATCH)
 
 
 def load(store, command, *, now):
@@ -31,7 +31,7 @@ def load(store, command, *, now):
 def schedule(name="s", *, every=10.0, cursor=T0, **values):
     given = {
         "name": name,
-        "rule": Rule(every_seconds=every),
+        "rule": ScheduleRule(every_seconds=every),
         "wire_name": "shop.pack",
         "cursor": cursor,
         "next_at": cursor + timedelta(seconds=every),
@@ -41,12 +41,12 @@ def schedule(name="s", *, every=10.0, cursor=T0, **values):
 
 
 def loaded(*schedules, full=False, **more):
-    answer = SchedulesAnswer(schedules=schedules, full=full, clock=T0, **more)
+    answer = SchedulePage(schedules=schedules, full=full, clock=T0, **more)
     return e.SchedulesLoaded(answer=answer)
 
 
 def minted(*rows):
-    return e.RunsEnqueued(answer=RunsAnswer(rows=rows, clock=T0))
+    return e.RunsEnqueued(answer=EnqueueRunsResult(rows=rows, clock=T0))
 
 
 def resting(*schedules, **settings):
@@ -76,7 +76,7 @@ def recovered(driver, *, now):
     """What a driver says once it is in contact again after a fault."""
     driver.step(e.Ticked(), now=now)
     driver.step(beaten(), now=now)
-    return driver.step(e.Swept(answer=settled().answer), now=now)
+    return driver.step(e.SweepReturned(answer=settled().answer), now=now)
 
 
 def test_a_driver_leaves_schedules_alone_by_default():
@@ -100,7 +100,7 @@ def test_a_driver_wakes_for_the_next_run():
 def test_a_due_run_is_enqueued_immediately():
     row = schedule(every=1.0)
     driver = resting(row)
-    decision = decide(row, now=at(1))
+    decision = decide_schedule_run(row, now=at(1))
     assert decision is not None
     assert looked(driver, row, now=at(1)) == (c.EnqueueRuns(decisions=(decision,)),)
 
@@ -108,30 +108,38 @@ def test_a_due_run_is_enqueued_immediately():
 def test_enqueued_runs_ask_for_a_poll_immediately():
     driver = resting(schedule(every=1.0))
     looked(driver, schedule(every=1.0), now=at(1))
-    asked = driver.step(minted(RunRow("s", RunResult.MINTED, UUID(int=1))), now=at(1))
+    asked = driver.step(
+        minted(ScheduledRunResult("s", ScheduledRunStatus.ENQUEUED, UUID(int=1))), now=at(1)
+    )
     assert [type(one) for one in asked] == [c.Claim]
 
 
 def test_no_poll_follows_when_no_run_was_enqueued():
     driver = resting(schedule(every=1.0))
     looked(driver, schedule(every=1.0), now=at(1))
-    rows = (RunRow("s", RunResult.STALE), RunRow("t", RunResult.OVERLAPPED))
+    rows = (
+        ScheduledRunResult("s", ScheduledRunStatus.STALE),
+        ScheduledRunResult("t", ScheduledRunStatus.OVERLAPPED),
+    )
     assert driver.step(minted(*rows), now=at(1)) == ()
 
 
 def test_the_run_after_one_that_was_decided_about_wakes_the_driver():
     driver = resting(schedule(every=1.0))
     looked(driver, schedule(every=1.0), now=at(1))
-    driver.step(minted(RunRow("s", RunResult.STALE)), now=at(1))
+    driver.step(minted(ScheduledRunResult("s", ScheduledRunStatus.STALE)), now=at(1))
     assert driver.wake_at == at(2)
 
 
 def test_a_broken_schedule_stops_no_other():
-    good, bad = schedule(every=1.0), schedule("bad", rule=Rule(cron="61 * * * *"))
+    good, bad = schedule(every=1.0), schedule("bad", rule=ScheduleRule(cron="61 * * * *"))
     driver = resting(good)
     (mint,) = looked(driver, bad, good, now=at(1))
     assert isinstance(mint, c.EnqueueRuns)
-    assert [(one.name, one.tick) for one in mint.decisions] == [("bad", None), ("s", at(1))]
+    assert [(one.name, one.scheduled_time) for one in mint.decisions] == [
+        ("bad", None),
+        ("s", at(1)),
+    ]
     assert "the minute field" in mint.decisions[0].problem
 
 
@@ -150,7 +158,9 @@ def test_a_driver_wakes_for_a_run_that_it_has_not_read():
 
 
 def page_after(name, *, until):
-    query = DueQuery(limit=RUN_BATCH, known=("shop.pack",), after=(at(1), name), until=until)
+    query = DueSchedulesQuery(
+        limit=DUE_SCHEDULES_BATCH, known=("shop.pack",), after=(at(1), name), until=until
+    )
     return c.LoadDueSchedules(query=query)
 
 
@@ -186,7 +196,7 @@ def test_pages_continue_after_a_fault():
 
 def reviewing():
     driver = begun()
-    driver.step(loaded(has_unsaved=True), now=T0)
+    driver.step(loaded(has_non_runtime_schedules=True), now=T0)
     driver.step(settled(), now=T0)
     assert driver.step(e.InboxEmpty(), now=T0) == (REVIEW,)
     return driver
@@ -196,9 +206,9 @@ def test_each_round_of_upkeep_reviews_one_page_for_edits():
     driver = reviewing()
     assert driver.step(loaded(schedule("a"), full=True), now=T0) == ()
     assert driver.wake_at == at(5)
-    looked(driver, now=at(5), has_unsaved=True)
+    looked(driver, now=at(5), has_non_runtime_schedules=True)
     driver.step(settled(), now=at(5))
-    following = c.LoadSchedules(limit=SCHEDULE_BATCH, after="a")
+    following = c.LoadSchedules(limit=SCHEDULE_EDIT_CHECK_BATCH, after="a")
     assert driver.step(e.InboxEmpty(), now=at(5)) == (following,)
 
 
@@ -206,7 +216,7 @@ def test_review_continues_while_it_finds_edits():
     driver = reviewing()
     driver.step(loaded(schedule("a", next_at=None), full=True), now=T0)
     driver.step(minted(), now=T0)
-    following = c.LoadSchedules(limit=SCHEDULE_BATCH, after="a")
+    following = c.LoadSchedules(limit=SCHEDULE_EDIT_CHECK_BATCH, after="a")
     assert driver.step(e.InboxEmpty(), now=T0) == (following,)
 
 
@@ -232,9 +242,9 @@ def test_one_turn_carries_one_of_the_maintenance_commands():
 
 def test_a_schedule_without_a_next_run_wakes_nobody():
     driver = resting(schedule(every=1.0))
-    (mint,) = looked(driver, schedule(rule=Rule(), next_at=None), now=at(1))
+    (mint,) = looked(driver, schedule(rule=ScheduleRule(), next_at=None), now=at(1))
     assert isinstance(mint, c.EnqueueRuns)
-    driver.step(minted(RunRow("s", RunResult.NOTED)), now=at(1))
+    driver.step(minted(ScheduledRunResult("s", ScheduledRunStatus.NO_RUN)), now=at(1))
     assert driver.wake_at == at(5)
 
 
@@ -242,5 +252,5 @@ def test_dead_pumps_that_are_found_twice_go_before_the_sweeps_once():
     driver = begun()
     for _ in range(2):
         driver.step(e.DeadPumpsFound(pumps=(UUID(int=7),)), now=T0)
-    assert driver.step(loaded(), now=T0) == (c.Dispose(pumps=(UUID(int=7),)),)
-    assert driver.step(e.Swept(answer=settled().answer), now=T0) == (SETTLE,)
+    assert driver.step(loaded(), now=T0) == (c.ExpireDeadPumpLeases(pumps=(UUID(int=7),)),)
+    assert driver.step(e.SweepReturned(answer=settled().answer), now=T0) == (SETTLE,)

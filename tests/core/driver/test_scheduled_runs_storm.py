@@ -14,10 +14,10 @@ from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.lifecycle.leases import Beat, PumpInfo
-from backwave_django.core.lifecycle.states import TERMINAL
-from backwave_django.core.schedules.rules import Rule
-from backwave_django.core.schedules.schedule import RunResult, ScheduleSpec
+from backwave_django.core.lifecycle.leases import HeartbeatRequest, PumpInfo
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
+from backwave_django.core.schedules.rules import ScheduleRule
+from backwave_django.core.schedules.schedule import ScheduledRunStatus, ScheduleSpec
 from tests.core.driver.test_scheduled_runs import load
 from tests.memory import MemoryStore
 
@@ -31,11 +31,11 @@ LASTS = 900
 
 SPECS = (
     ScheduleSpec(
-        name="often", rule=Rule(every_seconds=3.0), wire_name="a", queue="q", payload="{}"
+        name="often", rule=ScheduleRule(every_seconds=3.0), wire_name="a", queue="q", payload="{}"
     ),
     ScheduleSpec(
         name="alone",
-        rule=Rule(every_seconds=5.0),
+        rule=ScheduleRule(every_seconds=5.0),
         wire_name="a",
         queue="q",
         payload="{}",
@@ -43,13 +43,15 @@ SPECS = (
     ),
     ScheduleSpec(
         name="berlin",
-        rule=Rule(cron="*/5 * * * *", timezone="Europe/Berlin"),
+        rule=ScheduleRule(cron="*/5 * * * *", timezone="Europe/Berlin"),
         wire_name="a",
         queue="q",
         payload="{}",
         catch_up="coalesce",
     ),
-    ScheduleSpec(name="bad", rule=Rule(cron="61 * * * *"), wire_name="a", queue="q", payload="{}"),
+    ScheduleSpec(
+        name="bad", rule=ScheduleRule(cron="61 * * * *"), wire_name="a", queue="q", payload="{}"
+    ),
 )
 
 
@@ -87,12 +89,12 @@ class Storm:
         alone_is_busy = self.is_busy("alone")
         answer = self.store.enqueue_runs(command.decisions, now=now)
         for decision, row in zip(command.decisions, answer.rows, strict=True):
-            if row.result is RunResult.MINTED:
-                assert decision.tick is not None
-                assert (row.name, decision.tick) not in self.minted, "tick-minted-once"
+            if row.result is ScheduledRunStatus.ENQUEUED:
+                assert decision.scheduled_time is not None
+                assert (row.name, decision.scheduled_time) not in self.minted, "tick-minted-once"
                 assert not (row.name == "alone" and alone_is_busy), "no-overlap-at-mint"
                 assert self.store.tables.schedules[row.name].enabled
-                self.minted.add((row.name, decision.tick))
+                self.minted.add((row.name, decision.scheduled_time))
         return e.RunsEnqueued(answer=answer)
 
     def check_overlap(self, name: str, act: Callable[[], object]) -> None:
@@ -102,7 +104,9 @@ class Storm:
 
     def is_busy(self, name: str) -> bool:
         jobs = self.store.tables.jobs.values()
-        return any(job.new.schedule == name and job.state not in TERMINAL for job in jobs)
+        return any(
+            job.new.schedule == name and job.state not in TERMINAL_JOB_STATES for job in jobs
+        )
 
 
 class Pump:
@@ -173,7 +177,7 @@ class Pump:
             case c.Report(outcomes=outcomes):
                 return e.ReportReturned(answer=store.report(outcomes, now=now))
             case c.Heartbeat(leases=leases):
-                beat = Beat(pump_id=self.id, leases=leases, lease_duration=LEASE)
+                beat = HeartbeatRequest(pump_id=self.id, leases=leases, lease_duration=LEASE)
                 return e.HeartbeatReturned(answer=store.heartbeat(beat, now=now))
             case c.LoadDueSchedules() | c.LoadSchedules():
                 return e.SchedulesLoaded(answer=load(store, command, now=now))
@@ -185,15 +189,17 @@ class Pump:
     def swept(self, command: c.Command) -> e.Event:
         store, now = self.storm.store, self.clock()
         match command:
-            case c.Recover(held=held):
-                return e.Swept(answer=store.recover(pump_id=self.id, held=held, now=now))
+            case c.ReleaseUnknownLeases(held=held):
+                return e.SweepReturned(
+                    answer=store.release_unknown_leases(pump_id=self.id, held=held, now=now)
+                )
             case c.ExpireLeases(limit=limit):
-                return e.Swept(answer=store.expire_leases(limit=limit, now=now))
-            case c.Settle(limit=limit):
-                return e.Swept(answer=store.settle(limit=limit, now=now))
+                return e.SweepReturned(answer=store.expire_leases(limit=limit, now=now))
+            case c.SettleJobs(limit=limit):
+                return e.SweepReturned(answer=store.settle(limit=limit, now=now))
             case _:
                 assert isinstance(command, c.Purge)
-                return e.Swept(answer=store.purge(limit=command.limit, now=now))
+                return e.SweepReturned(answer=store.purge(limit=command.limit, now=now))
 
 
 def _info(pump_id: UUID, *, now: datetime) -> PumpInfo:
@@ -221,9 +227,14 @@ def test_runs_are_decided_about_once_whatever_happens(seed: int) -> None:
     rows = storm.store.tables.schedules
     for name in ("often", "alone", "berlin"):
         timetable = rows[name].spec.rule.timetable(anchor=START)
-        ticks = sorted(tick for schedule, tick in storm.minted if schedule == name)
+        ticks = sorted(
+            scheduled_time for schedule, scheduled_time in storm.minted if schedule == name
+        )
         assert ticks or rows[name].skipped, f"{name} never ticked"
-        assert all(timetable.next_after(tick - SECOND) == tick for tick in ticks)
+        assert all(
+            timetable.next_after(scheduled_time - SECOND) == scheduled_time
+            for scheduled_time in ticks
+        )
         due = timetable.count(since=START, before=storm.now + 2 * SECOND, maximum=10_000)
         # Pauses swallow ticks that nobody counts; apart from them each is minted or counted.
         assert len(ticks) + rows[name].skipped <= due

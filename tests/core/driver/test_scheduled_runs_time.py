@@ -11,8 +11,8 @@ from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.lifecycle.leases import Beat, PumpInfo
-from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.lifecycle.leases import HeartbeatRequest, PumpInfo
+from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import ScheduleSpec
 from tests.core.driver.test_scheduled_runs import load
 from tests.memory import MemoryStore
@@ -63,12 +63,12 @@ class World:
             case c.Claim(request=request):
                 return e.Claimed(answer=store.claim(request, now=now))
             case c.Heartbeat(leases=leases):
-                beat = Beat(pump_id=PUMP, leases=leases, lease_duration=3 * DAY)
+                beat = HeartbeatRequest(pump_id=PUMP, leases=leases, lease_duration=3 * DAY)
                 return e.HeartbeatReturned(answer=store.heartbeat(beat, now=now))
             case c.ExpireLeases(limit=limit):
-                return e.Swept(answer=store.expire_leases(limit=limit, now=now))
-            case c.Settle(limit=limit):
-                return e.Swept(answer=store.settle(limit=limit, now=now))
+                return e.SweepReturned(answer=store.expire_leases(limit=limit, now=now))
+            case c.SettleJobs(limit=limit):
+                return e.SweepReturned(answer=store.settle(limit=limit, now=now))
             case c.LoadDueSchedules() | c.LoadSchedules():
                 return e.SchedulesLoaded(answer=load(store, command, now=now))
             case _:
@@ -78,14 +78,14 @@ class World:
     def enqueue_runs(self, command: c.EnqueueRuns) -> e.RunsEnqueued:
         answer = self.store.enqueue_runs(command.decisions, now=self.now)
         for decision, row in zip(command.decisions, answer.rows, strict=True):
-            if row.job_id is not None and decision.tick is not None:
-                key = (row.name, decision.tick)
+            if row.job_id is not None and decision.scheduled_time is not None:
+                key = (row.name, decision.scheduled_time)
                 assert key not in self.minted_at, "tick-minted-once"
                 self.minted_at[key] = self.now
         return e.RunsEnqueued(answer=answer)
 
     def ticks(self, name: str) -> list[datetime]:
-        return [tick for (schedule, tick) in self.minted_at if schedule == name]
+        return [scheduled_time for (schedule, scheduled_time) in self.minted_at if schedule == name]
 
 
 def _info(now: datetime) -> PumpInfo:
@@ -106,7 +106,7 @@ def _info(now: datetime) -> PumpInfo:
     )
 
 
-def spec(name: str, rule: Rule) -> ScheduleSpec:
+def spec(name: str, rule: ScheduleRule) -> ScheduleSpec:
     return ScheduleSpec(
         name=name, rule=rule, wire_name="shop.pack", queue="default", payload='{"args":[]}'
     )
@@ -130,13 +130,20 @@ def test_schedules_of_five_zones_run_on_the_second(start: datetime) -> None:
     named += [(zone, fixed[zone]) for zone in zones]
     world = World(
         start,
-        *(spec(name, Rule(cron=rule.expression, timezone=rule.timezone)) for name, rule in named),
+        *(
+            spec(name, ScheduleRule(cron=rule.expression, timezone=rule.timezone))
+            for name, rule in named
+        ),
     )
     world.run_until(end)
     for name, rule in named:
-        expected = list(takewhile(lambda tick: tick <= end, rule.times_after(start)))
+        expected = list(
+            takewhile(lambda scheduled_time: scheduled_time <= end, rule.times_after(start))
+        )
         assert world.ticks(name) == expected
-    assert {at - tick for (_, tick), at in world.minted_at.items()} == {timedelta(0)}
+    assert {at - scheduled_time for (_, scheduled_time), at in world.minted_at.items()} == {
+        timedelta(0)
+    }
     assert {row.skipped for row in world.store.tables.schedules.values()} == {0}
 
 
@@ -144,18 +151,24 @@ def test_intervals_below_a_minute_run_on_the_second() -> None:
     start = datetime(2027, 1, 1, tzinfo=UTC)
     world = World(
         start,
-        spec("5 s", Rule(every_seconds=5.0)),
-        spec("7.5 s", Rule(every_seconds=7.5)),
+        spec("5 s", ScheduleRule(every_seconds=5.0)),
+        spec("7.5 s", ScheduleRule(every_seconds=7.5)),
     )
     world.run_until(start + HOUR)
     assert world.ticks("5 s") == [start + n * 5 * SECOND for n in range(1, 721)]
     assert world.ticks("7.5 s") == [start + n * 7.5 * SECOND for n in range(1, 481)]
-    assert {at - tick for (_, tick), at in world.minted_at.items()} == {timedelta(0)}
+    assert {at - scheduled_time for (_, scheduled_time), at in world.minted_at.items()} == {
+        timedelta(0)
+    }
 
 
 def test_a_clock_that_is_set_back_for_a_while_doubles_nothing() -> None:
     start = datetime(2027, 1, 1, tzinfo=UTC)
-    world = World(start, spec("m", Rule(cron="* * * * *")), spec("s", Rule(every_seconds=10.0)))
+    world = World(
+        start,
+        spec("m", ScheduleRule(cron="* * * * *")),
+        spec("s", ScheduleRule(every_seconds=10.0)),
+    )
     world.run_until(start + 2 * HOUR)
     world.now -= HOUR
     world.run_until(start + HOUR + 300 * SECOND)

@@ -2,10 +2,10 @@ from backwave_django.core.driver.slots import HeldLeases, RunningAttempt
 from tests.core.drivers import T0, job, lease, success
 
 
-def holdings(*, pool_size=4, running=(), void=(), buffered=(), busy=()):
+def holdings(*, pool_size=4, running=(), discarded=(), buffered=(), busy=()):
     held = HeldLeases(pool_size=pool_size)
-    for number in (*running, *void):
-        held.running[lease(number)] = RunningAttempt(job(number), T0, void=number in void)
+    for number in (*running, *discarded):
+        held.running[lease(number)] = RunningAttempt(job(number), T0, discarded=number in discarded)
     for number in buffered:
         held.buffered[lease(number)] = success(number)
     for number in busy:
@@ -22,7 +22,7 @@ def test_an_empty_pool_is_free():
 
 
 def test_job_functions_outcomes_and_reservations_hold_slots():
-    assert holdings(pool_size=9, running=(1,), void=(2,), buffered=(3,)).free(reserved=2) == 4
+    assert holdings(pool_size=9, running=(1,), discarded=(2,), buffered=(3,)).free(reserved=2) == 4
 
 
 def test_outcomes_that_leave_hold_none():
@@ -39,21 +39,21 @@ def test_less_than_nothing_is_never_free():
 
 
 def test_leases_worth_renewing_are_those_whose_end_counts():
-    held = holdings(running=(1,), void=(2,), buffered=(3,), busy=(4,))
+    held = holdings(running=(1,), discarded=(2,), buffered=(3,), busy=(4,))
     assert held.leases() == leases(1, 3, 4)
 
 
 def test_held_leases_include_void_ones_and_name_none_twice():
-    held = holdings(running=(1,), void=(2,), buffered=(2, 3), busy=(4,))
+    held = holdings(running=(1,), discarded=(2,), buffered=(2, 3), busy=(4,))
     assert held.held() == leases(1, 2, 3, 4)
 
 
 def test_a_batch_holds_the_oldest_outcomes():
-    assert holdings(buffered=(3, 1, 2)).batch(2) == (success(3), success(1))
+    assert holdings(buffered=(3, 1, 2)).oldest_outcomes(2) == (success(3), success(1))
 
 
 def test_empty_means_that_nothing_counts_any_more():
-    assert holdings(void=(1,)).empty()
-    assert not holdings(running=(1,)).empty()
-    assert not holdings(buffered=(1,)).empty()
-    assert not holdings(busy=(1,)).empty()
+    assert holdings(discarded=(1,)).is_empty()
+    assert not holdings(running=(1,)).is_empty()
+    assert not holdings(buffered=(1,)).is_empty()
+    assert not holdings(busy=(1,)).is_empty()

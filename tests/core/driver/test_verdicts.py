@@ -6,7 +6,7 @@ import pytest
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver import verdicts
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind, Unroutable
+from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind, UnroutableReason
 from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.core.drivers import OOPS, SECOND, T0, at, gave_in, job, lease, raised, release, success
 
@@ -15,13 +15,13 @@ TOLD: dict[str, Any] = {"tags": '{"lot": 4}', "log": "packed"}
 
 
 def judge(
-    event: e.AttemptReported,
+    event: e.ReportableAttemptEnd,
     *,
     signalled: CancelReason | None = None,
     now: datetime = NOW,
     **fields: Any,
 ) -> Outcome:
-    return verdicts.judge(event, job=job(1, **fields), signalled=signalled, now=now)
+    return verdicts.decide_outcome(event, job=job(1, **fields), signalled=signalled, now=now)
 
 
 def outcome(kind: OutcomeKind, state: JobState, **fields: Any) -> Outcome:
@@ -131,7 +131,7 @@ def test_a_payload_that_is_none_is_quarantined_at_once():
 def test_a_job_that_nobody_knows_rests_longer_each_time(handed_back_for, rest):
     since = None if handed_back_for is None else NOW - timedelta(seconds=handed_back_for)
     event = e.AttemptUnroutable(
-        lease_id=lease(1), started_at=T0, reason=Unroutable.UNKNOWN_TYPE, failure=OOPS
+        lease_id=lease(1), started_at=T0, reason=UnroutableReason.UNKNOWN_TYPE, failure=OOPS
     )
     assert judge(event, unroutable_since=since) == outcome(
         OutcomeKind.UNROUTABLE,
@@ -139,7 +139,7 @@ def test_a_job_that_nobody_knows_rests_longer_each_time(handed_back_for, rest):
         finished_at=NOW,
         due_at=NOW + rest * SECOND,
         failure=OOPS,
-        unroutable=Unroutable.UNKNOWN_TYPE,
+        unroutable=UnroutableReason.UNKNOWN_TYPE,
     )
 
 
@@ -147,7 +147,7 @@ def test_a_job_that_nobody_knows_rests_longer_each_time(handed_back_for, rest):
     ("spent", "final", "due_at"), [(0, False, at(19)), (2, False, None), (0, True, None)]
 )
 def test_a_timeout_is_a_failure_with_a_cause_of_its_own(spent, final, due_at):
-    assert verdicts.judge_timeout(
+    assert verdicts.outcome_for_timeout(
         job(1, spent=spent), after=2.5 * SECOND, final=final, started_at=T0, now=NOW
     ) == outcome(
         OutcomeKind.TIMED_OUT,
@@ -165,7 +165,7 @@ def test_a_timeout_is_a_failure_with_a_cause_of_its_own(spent, final, due_at):
         e.AttemptReleased(lease_id=lease(1), started_at=T0),
         e.AttemptUndecodable(lease_id=lease(1), started_at=T0, failure=OOPS),
         e.AttemptUnroutable(
-            lease_id=lease(1), started_at=T0, reason=Unroutable.UNKNOWN_TYPE, failure=OOPS
+            lease_id=lease(1), started_at=T0, reason=UnroutableReason.UNKNOWN_TYPE, failure=OOPS
         ),
     ],
 )

@@ -2,13 +2,17 @@ from datetime import timedelta
 
 import pytest
 
-from backwave_django.core.lifecycle.attempt_counts import STEPS, Counts, percentile
+from backwave_django.core.lifecycle.attempt_counts import (
+    DURATION_BUCKET_BOUNDS,
+    AttemptCountAccumulator,
+    estimate_percentile,
+)
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from tests.support.builders import MINUTE, SECOND, T0
 
 
 def count(*, waited=SECOND, ran=SECOND, at=T0):
-    counts = Counts()
+    counts = AttemptCountAccumulator()
     add(counts, waited=waited, ran=ran, at=at)
     (found,) = counts.take()
     return found
@@ -31,9 +35,9 @@ def test_attempts_of_the_same_five_minutes_are_counted_together():
     assert count(at=T0 + 5 * MINUTE).key.period - count(at=T0).key.period == 5 * MINUTE
 
 
-@pytest.mark.parametrize("step", range(len(STEPS)))
+@pytest.mark.parametrize("step", range(len(DURATION_BUCKET_BOUNDS)))
 def test_a_step_reaches_up_to_its_bound(step):
-    bound = timedelta(seconds=STEPS[step])
+    bound = timedelta(seconds=DURATION_BUCKET_BOUNDS[step])
     found = count(waited=bound, ran=bound + timedelta(microseconds=1)).key
     assert (found.wait_step, found.run_step) == (step, step + 1)
 
@@ -43,7 +47,7 @@ def test_an_attempt_that_began_before_its_job_was_due_has_not_waited():
 
 
 def test_numbers_and_seconds_add_up_also_with_what_did_not_arrive():
-    counts = Counts()
+    counts = AttemptCountAccumulator()
     add(counts)
     taken = counts.take()
     assert counts.take() == []
@@ -62,15 +66,18 @@ def test_numbers_and_seconds_add_up_also_with_what_did_not_arrive():
         ({0: 2}, 0.5, 0.005),
         ({7: 50, 4: 50}, 0.5, 1.0),
         ({7: 50, 4: 50}, 0.95, 28.0),
-        ({len(STEPS): 3}, 0.5, STEPS[-1]),
+        ({len(DURATION_BUCKET_BOUNDS): 3}, 0.5, DURATION_BUCKET_BOUNDS[-1]),
     ],
 )
 def test_percentiles_are_estimated_within_their_step(steps, share, seconds):
-    assert percentile(steps, share) == pytest.approx(seconds)
+    assert estimate_percentile(steps, share) == pytest.approx(seconds)
 
 
 def test_the_sum_of_a_step_narrows_its_estimate():
-    step, last = STEPS.index(3_600.0), len(STEPS)
-    assert percentile({step: 10}, 0.5, {step: 17_000}) == 1_700
-    assert percentile({step: 10}, 1, {step: 17_000}) == 2_400
-    assert percentile({last: 2}, 0.5, {last: 6 * STEPS[-1]}) == 3 * STEPS[-1]
+    step, last = DURATION_BUCKET_BOUNDS.index(3_600.0), len(DURATION_BUCKET_BOUNDS)
+    assert estimate_percentile({step: 10}, 0.5, {step: 17_000}) == 1_700
+    assert estimate_percentile({step: 10}, 1, {step: 17_000}) == 2_400
+    assert (
+        estimate_percentile({last: 2}, 0.5, {last: 6 * DURATION_BUCKET_BOUNDS[-1]})
+        == 3 * DURATION_BUCKET_BOUNDS[-1]
+    )

@@ -5,41 +5,45 @@ import pytest
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.lifecycle.checkpoints import (
-    POSITION,
+    POSITION_CHECKPOINT,
     Checkpoint,
-    SetbackCount,
-    Setbacks,
+    FailureCounts,
+    FailureCountTracker,
     Wait,
     WaitKind,
     event_key,
 )
 from tests.core.drivers import IDLE, PATIENT, T0, TICK, at, job, lease, raised, rested, told
 
-BEFORE, AFTER = Setbacks(spent=5, lost=7, crashed=2), Setbacks(lost=1)
+BEFORE, AFTER = FailureCounts(spent=5, lost=7, crashed=2), FailureCounts(lost=1)
 
 
-def corrections(count: SetbackCount, *saves: tuple[str, bool]) -> list[Setbacks | None]:
+def corrections(count: FailureCountTracker, *saves: tuple[str, bool]) -> list[FailureCounts | None]:
     """What each save writes as used up, if anything."""
     found = []
     for name, differs in saves:
         count, before = count.after(name, differs=differs), count
-        found.append(count.correction(before))
+        found.append(count.counts_to_store(before))
     return found
 
 
 def test_first_progress_of_an_attempt_begins_the_count_again():
-    saves = (POSITION, True), (POSITION, True), ("charge", True)
-    assert corrections(SetbackCount(BEFORE), *saves) == [AFTER, None, None]
+    saves = (POSITION_CHECKPOINT, True), (POSITION_CHECKPOINT, True), ("charge", True)
+    assert corrections(FailureCountTracker(BEFORE), *saves) == [AFTER, None, None]
 
 
 def test_position_that_is_where_the_attempt_began_is_no_progress():
-    there_and_back = (POSITION, False), (POSITION, True), (POSITION, False)
-    assert corrections(SetbackCount(BEFORE), *there_and_back) == [None, AFTER, BEFORE]
+    there_and_back = (
+        (POSITION_CHECKPOINT, False),
+        (POSITION_CHECKPOINT, True),
+        (POSITION_CHECKPOINT, False),
+    )
+    assert corrections(FailureCountTracker(BEFORE), *there_and_back) == [None, AFTER, BEFORE]
 
 
 def test_stored_answer_remains_progress_wherever_the_position_is():
-    saves = (POSITION, True), ("charge", True), (POSITION, False)
-    assert corrections(SetbackCount(BEFORE), *saves) == [AFTER, None, None]
+    saves = (POSITION_CHECKPOINT, True), ("charge", True), (POSITION_CHECKPOINT, False)
+    assert corrections(FailureCountTracker(BEFORE), *saves) == [AFTER, None, None]
 
 
 def test_text_of_a_checkpoint_leaves_its_value_out():
@@ -51,7 +55,7 @@ def test_failure_after_progress_is_the_first_one(saved, state):
     driver = rested(job(1, spent=PATIENT.max_attempts - 1))
     events: list[e.Event] = [raised(1)]
     if saved:
-        events.append(e.ProgressSaved(lease_id=lease(1), setbacks=Setbacks()))
+        events.append(e.ProgressSaved(lease_id=lease(1), failure_counts=FailureCounts()))
     commands = [
         command for event in e.merge_events(events) for command in driver.step(event, now=T0)
     ]
@@ -60,14 +64,17 @@ def test_failure_after_progress_is_the_first_one(saved, state):
 
 def test_timeout_after_progress_is_the_first_failure():
     driver = rested(job(1, spent=PATIENT.max_attempts - 1, own_timeout_seconds=3.0))
-    driver.step(e.ProgressSaved(lease_id=lease(1), setbacks=Setbacks()), now=T0)
+    driver.step(e.ProgressSaved(lease_id=lease(1), failure_counts=FailureCounts()), now=T0)
     commands = driver.step(TICK, now=at(3))
     assert any(isinstance(command, c.SignalCancel) for command in commands)
     assert told((*commands, *driver.step(IDLE, now=at(3)))).state == "scheduled"
 
 
 def test_progress_of_a_job_function_that_has_ended_changes_nothing():
-    assert rested().step(e.ProgressSaved(lease_id=lease(1), setbacks=Setbacks()), now=T0) == ()
+    assert (
+        rested().step(e.ProgressSaved(lease_id=lease(1), failure_counts=FailureCounts()), now=T0)
+        == ()
+    )
 
 
 def test_wait_is_read_as_it_was_written():

@@ -3,7 +3,7 @@ import pytest
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.lifecycle.crashes import Loss, NextState, after_loss
+from backwave_django.core.lifecycle.crashes import LostAttempt, NextState, next_state_after_loss
 from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.lifecycle.states import Cause, JobState
@@ -35,8 +35,8 @@ def crashed(number: int) -> e.AttemptCrashed:
 
 def lost(times: int, *, at_most_once: bool = False) -> NextState:
     """What follows from a loss after so many others."""
-    loss = Loss(job(1).job_id, T0, times, at_most_once, PATIENT.encode())
-    return after_loss(loss, now=at(100))
+    loss = LostAttempt(job(1).job_id, T0, times, at_most_once, PATIENT.encode())
+    return next_state_after_loss(loss, now=at(100))
 
 
 def test_lost_job_keeps_its_place_three_times_then_waits_like_a_failure():

@@ -3,15 +3,15 @@ import pytest
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.dependencies import (
     InitialState,
-    due_after_release,
-    initial_state_of,
-    is_dead,
-    is_over,
-    parents_first,
+    due_at_after_parents_end,
+    has_parent_ended,
+    initial_state_from_parents,
+    is_dependency_failed,
     resolve_edges,
+    sort_parents_first,
 )
 from backwave_django.core.lifecycle.job import EdgeMode, NewJob
-from backwave_django.core.lifecycle.states import TERMINAL, JobState
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from tests.support.builders import HOUR, T0, uid
 
 WANTED, ANY = EdgeMode.ON_SUCCESS, EdgeMode.ON_ANY
@@ -21,19 +21,19 @@ LIVE, GOOD, BAD = JobState.LEASED, JobState.SUCCEEDED, JobState.DEAD_LETTERED
 def order(*numbers, **parents):
     """The order of jobs 1, 2, ...; ``c3=(1,)`` says that job 3 waits for job 1."""
     named = {uid(int(child[1:])): tuple(map(uid, them)) for child, them in parents.items()}
-    return tuple(each.int for each in parents_first(tuple(map(uid, numbers)), parents=named))
+    return tuple(each.int for each in sort_parents_first(tuple(map(uid, numbers)), parents=named))
 
 
 @pytest.mark.parametrize("state", [None, *JobState])
 def test_parent_is_over_when_it_is_terminal_or_gone(state):
-    assert is_over(state) is (state is None or state in TERMINAL)
+    assert has_parent_ended(state) is (state is None or state in TERMINAL_JOB_STATES)
 
 
 @pytest.mark.parametrize("state", [None, *JobState])
 def test_edge_that_wants_a_success_is_dead_once_none_can_come(state):
-    no_success_can_come = state is None or state in TERMINAL - {JobState.SUCCEEDED}
-    assert is_dead(WANTED, state) is no_success_can_come
-    assert is_dead(ANY, state) is False
+    no_success_can_come = state is None or state in TERMINAL_JOB_STATES - {JobState.SUCCEEDED}
+    assert is_dependency_failed(WANTED, state) is no_success_can_come
+    assert is_dependency_failed(ANY, state) is False
 
 
 @pytest.mark.parametrize(
@@ -50,12 +50,12 @@ def test_edge_that_wants_a_success_is_dead_once_none_can_come(state):
     ],
 )
 def test_job_begins_as_its_parents_let_it(edges, expected):
-    assert initial_state_of(edges) == expected
+    assert initial_state_from_parents(edges) == expected
 
 
 def test_job_that_stops_waiting_is_due_as_asked_but_not_in_the_past():
-    assert due_after_release(T0 - HOUR, now=T0) == T0
-    assert due_after_release(T0 + HOUR, now=T0) == T0 + HOUR
+    assert due_at_after_parents_end(T0 - HOUR, now=T0) == T0
+    assert due_at_after_parents_end(T0 + HOUR, now=T0) == T0 + HOUR
 
 
 def test_order_without_edges_is_that_of_the_request():

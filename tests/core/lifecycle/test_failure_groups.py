@@ -6,9 +6,9 @@ import pytest
 
 from backwave_django.core.lifecycle.failure_groups import (
     KnownFailure,
-    fingerprint_of,
-    is_worth_noting,
-    may_be_back,
+    failure_fingerprint,
+    is_possible_regression,
+    should_record_failure,
 )
 from backwave_django.core.lifecycle.outcomes import Failure, Outcome
 from tests.core.drivers import job
@@ -40,14 +40,14 @@ JOB = job(1)
 def test_failures_have_what_was_raised_in_common_or_else_what_happened(
     outcome: Outcome, fingerprint: str | None
 ) -> None:
-    assert fingerprint_of(outcome) == fingerprint
+    assert failure_fingerprint(outcome) == fingerprint
 
 
 def test_failure_is_noted_when_it_is_new_and_then_once_a_minute() -> None:
     known = KnownFailure(last_at=T0, is_acknowledged=False)
-    assert is_worth_noting(None, now=T0)
-    assert not is_worth_noting(known, now=T0 + MINUTE - SECOND)
-    assert is_worth_noting(known, now=T0 + MINUTE)
+    assert should_record_failure(None, now=T0)
+    assert not should_record_failure(known, now=T0 + MINUTE - SECOND)
+    assert should_record_failure(known, now=T0 + MINUTE)
 
 
 @pytest.mark.parametrize(
@@ -58,5 +58,5 @@ def test_only_a_first_attempt_after_a_quiet_hour_may_mean_that_a_failure_is_back
     after: timedelta, spent: int, *, is_back: bool
 ) -> None:
     known = KnownFailure(last_at=T0, is_acknowledged=False)
-    assert may_be_back(known, spent=spent, now=T0 + after) is is_back
-    assert not may_be_back(None, spent=spent, now=T0 + after)
+    assert is_possible_regression(known, spent=spent, now=T0 + after) is is_back
+    assert not is_possible_regression(None, spent=spent, now=T0 + after)

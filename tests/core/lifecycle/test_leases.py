@@ -1,6 +1,6 @@
 import pytest
 
-from backwave_django.core.lifecycle.leases import can_run, is_running
+from backwave_django.core.lifecycle.leases import can_run, is_pump_running
 from tests.support.builders import MINUTE, SECOND, T0
 
 
@@ -9,8 +9,8 @@ from tests.support.builders import MINUTE, SECOND, T0
 )
 def test_pump_runs_while_it_was_seen_within_its_lease(silent, running):
     now = T0 + silent
-    assert is_running(seen_at=T0, lease_duration=MINUTE, stopped_at=None, now=now) is running
-    assert not is_running(seen_at=T0, lease_duration=MINUTE, stopped_at=T0, now=now)
+    assert is_pump_running(seen_at=T0, lease_duration=MINUTE, stopped_at=None, now=now) is running
+    assert not is_pump_running(seen_at=T0, lease_duration=MINUTE, stopped_at=T0, now=now)
 
 
 def test_pump_runs_versions_up_to_the_newest_that_it_knows():

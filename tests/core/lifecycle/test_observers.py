@@ -2,8 +2,8 @@
 
 import pytest
 
-from backwave_django.core.lifecycle.observers import NOBODY, Ended, may_concern
-from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind, Unroutable
+from backwave_django.core.lifecycle.observers import NO_OBSERVERS, EndedJob, may_end_in_states
+from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind, UnroutableReason
 from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.support.builders import T0, uid
 
@@ -18,7 +18,7 @@ def outcome(kind, state, **more):
 RETURNED = outcome(OutcomeKind.SUCCEEDED, SUCCEEDED)
 FAILED = outcome(OutcomeKind.FAILED, JobState.SCHEDULED)
 HANDED_BACK = outcome(
-    OutcomeKind.UNROUTABLE, JobState.SCHEDULED, unroutable=Unroutable.UNKNOWN_TYPE
+    OutcomeKind.UNROUTABLE, JobState.SCHEDULED, unroutable=UnroutableReason.UNKNOWN_TYPE
 )
 
 
@@ -36,15 +36,15 @@ HANDED_BACK = outcome(
     ],
 )
 def test_an_outcome_concerns_those_who_observe_what_may_become_of_it(given, states, concerns):
-    assert may_concern(given, frozenset(states)) is concerns
+    assert may_end_in_states(given, frozenset(states)) is concerns
 
 
 def test_nobody_observes_nothing():
-    ended = Ended(uid(2), "shop.pack", "default", DEAD, Cause.FAILED, 3, 3, T0)
-    assert (NOBODY.states, NOBODY.jobs(ended)) == (frozenset(), ())
+    ended = EndedJob(uid(2), "shop.pack", "default", DEAD, Cause.FAILED, 3, 3, T0)
+    assert (NO_OBSERVERS.states, NO_OBSERVERS.jobs(ended)) == (frozenset(), ())
 
 
 def test_no_observer_is_notified_of_a_job_that_continues():
-    ended = Ended(uid(2), "shop.pack", "default", JobState.LEASED, Cause.FAILED, 3, 3, T0)
+    ended = EndedJob(uid(2), "shop.pack", "default", JobState.LEASED, Cause.FAILED, 3, 3, T0)
     with pytest.raises(AssertionError, match="leased is no end"):
-        NOBODY.jobs(ended)
+        NO_OBSERVERS.jobs(ended)

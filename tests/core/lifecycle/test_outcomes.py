@@ -3,25 +3,25 @@ import pytest
 from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import (
-    ATTEMPTS,
-    NOT_STARTED,
+    ATTEMPT_USAGE_BY_KIND,
+    NOT_STARTED_KINDS,
     Outcome,
     OutcomeKind,
-    Unroutable,
-    after_request,
+    UnroutableReason,
+    apply_cancel_request,
     should_quarantine,
     unroutable_since,
 )
 from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.support.builders import MINUTE, SECOND, T0, claim_request, new_job, succeeded, uid
 
-UNSPENT = {"succeeded", "cancelled", "snoozed", "released", "lapsed"} | NOT_STARTED
+UNSPENT = {"succeeded", "cancelled", "snoozed", "released", "lapsed"} | NOT_STARTED_KINDS
 
 
 @pytest.mark.parametrize("kind", OutcomeKind)
 def test_failures_spend_an_attempt_and_nothing_else_does(kind):
     outcome = Outcome(uid(1), uid(2), kind, JobState.SCHEDULED, T0, T0)
-    assert outcome.spends is (kind not in UNSPENT)
+    assert outcome.uses_attempt is (kind not in UNSPENT)
 
 
 def test_texts_of_jobs_and_outcomes_hold_no_payload_and_no_output():
@@ -39,25 +39,25 @@ def test_texts_of_jobs_and_outcomes_hold_no_payload_and_no_output():
 
 
 def test_every_kind_says_what_it_means_for_its_attempt():
-    assert list(ATTEMPTS) == list(OutcomeKind)
-    assert {kind.value for kind in NOT_STARTED} == {"unroutable", "undecodable", "expired"}
+    assert list(ATTEMPT_USAGE_BY_KIND) == list(OutcomeKind)
+    assert {kind.value for kind in NOT_STARTED_KINDS} == {"unroutable", "undecodable", "expired"}
 
 
 @pytest.mark.parametrize("state", JobState)
 def test_a_requested_cancellation_beats_everything_but_a_success(state):
     wanted = (state, None) if state == "succeeded" else ("cancelled", "operator")
-    assert after_request(state, None, cancel_requested=True) == wanted
-    assert after_request(state, Cause.FAILED, cancel_requested=False) == (state, "failed")
+    assert apply_cancel_request(state, None, cancel_requested=True) == wanted
+    assert apply_cancel_request(state, Cause.FAILED, cancel_requested=False) == (state, "failed")
 
 
 @pytest.mark.parametrize(
     ("why", "seconds", "known", "hopeless"),
     [
-        (Unroutable.UNKNOWN_TYPE, 59, False, False),
-        (Unroutable.UNKNOWN_TYPE, 60, False, True),
-        (Unroutable.NEWER_VERSION, 60, True, False),
-        (Unroutable.ARGUMENTS, 59, False, False),
-        (Unroutable.ARGUMENTS, 60, True, True),
+        (UnroutableReason.UNKNOWN_TYPE, 59, False, False),
+        (UnroutableReason.UNKNOWN_TYPE, 60, False, True),
+        (UnroutableReason.NEWER_VERSION, 60, True, False),
+        (UnroutableReason.ARGUMENTS, 59, False, False),
+        (UnroutableReason.ARGUMENTS, 60, True, True),
     ],
 )
 def test_job_that_nobody_can_run_is_given_up_after_its_grace(why, seconds, known, hopeless):

@@ -3,41 +3,41 @@ from datetime import timedelta
 import pytest
 
 from backwave_django.core.lifecycle.retention import JobRetention, Retention
-from backwave_django.core.lifecycle.states import TERMINAL
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
 from tests.support.builders import DAY, HOUR, T0
 
 KEEP_ALL = Retention.standing_for(None) or Retention()
 
 
-@pytest.mark.parametrize("state", sorted(TERMINAL))
+@pytest.mark.parametrize("state", sorted(TERMINAL_JOB_STATES))
 def test_every_terminal_state_has_an_age(state):
     days = 30 if state in {"dead_lettered", "quarantined"} else 7
-    assert Retention().horizon(state, queue="mail", now=T0) == T0 - days * DAY
+    assert Retention().purge_cutoff(state, queue="mail", now=T0) == T0 - days * DAY
 
 
 def test_records_have_an_age():
-    assert Retention().horizon("operator_actions", now=T0) == T0 - 365 * DAY
-    assert Retention().horizon("dead_pumps", now=T0) == T0 - DAY
+    assert Retention().purge_cutoff("operator_actions", now=T0) == T0 - 365 * DAY
+    assert Retention().purge_cutoff("dead_pumps", now=T0) == T0 - DAY
 
 
 def test_what_is_kept_for_ever_has_no_horizon():
     retention = Retention(succeeded=None, quarantined=timedelta(0))
-    assert retention.horizon("succeeded", queue="mail", now=T0) is None
-    assert retention.horizon("quarantined", queue="mail", now=T0) == T0
+    assert retention.purge_cutoff("succeeded", queue="mail", now=T0) is None
+    assert retention.purge_cutoff("quarantined", queue="mail", now=T0) == T0
 
 
 def test_none_in_place_of_ages_keeps_everything():
     assert set(KEEP_ALL.values().values()) == {None}
-    assert not KEEP_ALL.deletes
-    assert Retention(succeeded=None).deletes
+    assert not KEEP_ALL.deletes_anything
+    assert Retention(succeeded=None).deletes_anything
 
 
 def test_queues_of_a_group_have_its_ages():
     retention = Retention().with_groups([(("mail", "sms"), JobRetention(succeeded=HOUR))])
-    assert retention.horizon("succeeded", queue="sms", now=T0) == T0 - HOUR
-    assert retention.horizon("expired", queue="sms", now=T0) == T0 - 7 * DAY
-    assert retention.horizon("succeeded", queue="other", now=T0) == T0 - 7 * DAY
-    assert retention.horizon("dead_pumps", now=T0) == T0 - DAY
+    assert retention.purge_cutoff("succeeded", queue="sms", now=T0) == T0 - HOUR
+    assert retention.purge_cutoff("expired", queue="sms", now=T0) == T0 - 7 * DAY
+    assert retention.purge_cutoff("succeeded", queue="other", now=T0) == T0 - 7 * DAY
+    assert retention.purge_cutoff("dead_pumps", now=T0) == T0 - DAY
 
 
 def test_a_queue_that_groups_share_has_the_longest_age():
@@ -47,8 +47,8 @@ def test_a_queue_that_groups_share_has_the_longest_age():
     ]
     for order in (groups, groups[::-1]):
         retention = Retention().with_groups(order)
-        assert retention.horizon("succeeded", queue="mail", now=T0) == T0 - 2 * HOUR
-        assert retention.horizon("expired", queue="mail", now=T0) is None
+        assert retention.purge_cutoff("succeeded", queue="mail", now=T0) == T0 - 2 * HOUR
+        assert retention.purge_cutoff("expired", queue="mail", now=T0) is None
 
 
 def test_a_group_as_the_project_needs_no_ages_of_its_own():
@@ -56,5 +56,5 @@ def test_a_group_as_the_project_needs_no_ages_of_its_own():
 
 
 def test_one_queue_that_is_purged_is_enough_to_purge():
-    assert KEEP_ALL.with_groups([(("mail",), JobRetention())]).deletes
-    assert not KEEP_ALL.with_groups([(("mail",), KEEP_ALL)]).deletes
+    assert KEEP_ALL.with_groups([(("mail",), JobRetention())]).deletes_anything
+    assert not KEEP_ALL.with_groups([(("mail",), KEEP_ALL)]).deletes_anything

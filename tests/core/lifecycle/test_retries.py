@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.retries import MAX_ATTEMPTS, Retry, RetryTable, due_after
+from backwave_django.core.lifecycle.retries import MAX_ATTEMPTS, Retry, RetryPolicies, next_retry_at
 from tests.support.builders import HOUR, MINUTE, SECOND, T0, uid
 
 JOB = uid(1)
@@ -32,11 +32,11 @@ def policies() -> st.SearchStrategy[Retry]:
 
 
 def test_numbers_of_a_job_go_before_those_of_its_type():
-    table = RetryTable(default=Retry(max_attempts=2), own={"shop.pay": Retry(max_attempts=3)})
+    table = RetryPolicies(default=Retry(max_attempts=2), own={"shop.pay": Retry(max_attempts=3)})
     own = Retry(max_attempts=4, jitter=0.0)
-    assert table.of("shop.pay", own_retry=own.encode()) == own
-    assert table.of("shop.pay", own_retry=own.encode(), own_attempts=5).max_attempts == 5
-    assert table.of("shop.pay", own_attempts=5) == Retry(max_attempts=5)
+    assert table.policy_for("shop.pay", own_retry=own.encode()) == own
+    assert table.policy_for("shop.pay", own_retry=own.encode(), own_attempts=5).max_attempts == 5
+    assert table.policy_for("shop.pay", own_attempts=5) == Retry(max_attempts=5)
 
 
 def plain(**options):
@@ -113,7 +113,7 @@ def test_policy_survives_its_journey_through_a_lease_row(policy):
 def test_text_that_is_no_policy_means_the_policy_that_would_hold_otherwise(text):
     own = Retry(max_attempts=3)
     assert Retry.decode(text) == Retry()
-    assert RetryTable(own={"shop.pack": own}).of("shop.pack", own_retry=text) == own
+    assert RetryPolicies(own={"shop.pack": own}).policy_for("shop.pack", own_retry=text) == own
 
 
 def test_newer_release_may_add_numbers_to_a_policy():
@@ -122,7 +122,7 @@ def test_newer_release_may_add_numbers_to_a_policy():
 
 @pytest.mark.parametrize("attempts", [-1, 0, 32_001])
 def test_number_of_attempts_that_cannot_be_is_passed_over(attempts):
-    assert RetryTable().of("shop.pack", own_attempts=attempts) == Retry()
+    assert RetryPolicies().policy_for("shop.pack", own_attempts=attempts) == Retry()
 
 
 @pytest.mark.parametrize(
@@ -151,7 +151,7 @@ def test_attempts_that_are_no_whole_number_are_refused(value):
 
 def test_failed_attempt_is_tried_again_after_its_wait():
     policy = plain(max_attempts=3)
-    assert [due_after(policy, job_id=JOB, attempt=n, now=T0) for n in (1, 2, 3, 4)] == [
+    assert [next_retry_at(policy, job_id=JOB, attempt=n, now=T0) for n in (1, 2, 3, 4)] == [
         T0 + 10 * SECOND,
         T0 + 30 * SECOND,
         None,
@@ -161,8 +161,8 @@ def test_failed_attempt_is_tried_again_after_its_wait():
 
 def test_table_prefers_the_policy_of_the_type():
     own, default = Retry(max_attempts=1), Retry(max_attempts=2)
-    table = RetryTable(default=default, own={"shop.pack": own})
-    assert (table.of("shop.pack"), table.of("shop.ship")) == (own, default)
+    table = RetryPolicies(default=default, own={"shop.pack": own})
+    assert (table.policy_for("shop.pack"), table.policy_for("shop.ship")) == (own, default)
 
 
 def test_wrong_type_is_a_type_error_too():

@@ -3,9 +3,9 @@ import operator
 import pytest
 
 from backwave_django.core.lifecycle.states import (
-    CANCELLABLE,
-    REQUEUEABLE,
-    TERMINAL,
+    CANCELLABLE_STATES,
+    REQUEUEABLE_STATES,
+    TERMINAL_JOB_STATES,
     Cause,
     JobState,
 )
@@ -36,20 +36,20 @@ def test_every_state_has_its_row_in_the_table():
 
 
 def test_terminal_states_are_the_last_five():
-    assert frozenset({OK, DEAD, QUAR, EXP, CAN}) == TERMINAL
+    assert frozenset({OK, DEAD, QUAR, EXP, CAN}) == TERMINAL_JOB_STATES
 
 
 def test_terminal_states_lead_only_to_a_new_beginning():
-    assert {after for before in TERMINAL for after in TRANSITIONS[before]} == {S, A}
+    assert {after for before in TERMINAL_JOB_STATES for after in TRANSITIONS[before]} == {S, A}
 
 
 def test_everything_terminal_but_a_success_may_be_requeued():
-    assert frozenset({DEAD, QUAR, EXP, CAN}) == REQUEUEABLE
+    assert frozenset({DEAD, QUAR, EXP, CAN}) == REQUEUEABLE_STATES
 
 
 def test_what_waits_may_be_cancelled_on_the_spot():
-    assert frozenset({S, A}) == CANCELLABLE
-    assert all(is_legal(state, CAN) for state in CANCELLABLE)
+    assert frozenset({S, A}) == CANCELLABLE_STATES
+    assert all(is_legal(state, CAN) for state in CANCELLABLE_STATES)
 
 
 def test_causes_of_the_release_before_are_read_under_their_new_names():

@@ -5,24 +5,24 @@ from uuid import UUID
 
 import pytest
 
-from backwave_django.core.bounds import MAX_ANSWER_NAME_CHARS
+from backwave_django.core.bounds import MAX_CHECKPOINT_NAME_CHARS
 from backwave_django.core.lifecycle.checkpoints import (
-    ALL_WAITS,
-    POSITION,
-    WAITING,
-    Mark,
-    SavedValue,
+    ALL_WAITS_CHECKPOINT,
+    POSITION_CHECKPOINT,
+    WAITING_CHECKPOINT,
+    ReplayMarker,
+    StoredCheckpoint,
     Wait,
     WaitKind,
-    choose_wait,
+    check_can_requeue_from_step,
+    checkpoints_to_delete_from_step,
+    choose_wait_to_end,
+    decode_wait_deadline,
     decode_waits,
-    describe_start,
-    encode_end,
+    encode_wait_deadline,
     encode_waits,
     event_key,
-    forgotten_from,
-    read_end,
-    why_not_from_step,
+    requeue_start_audit_fields,
 )
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
@@ -32,24 +32,28 @@ PARCELS = Wait(WaitKind.GATHER, "parcels", part=UUID(int=1))
 
 
 def saved(number, name, *, run=1, minute=0):
-    return SavedValue(number, name, "", 0, 1, 1, run, NOON + timedelta(minutes=minute))
+    return StoredCheckpoint(number, name, "", 0, 1, 1, run, NOON + timedelta(minutes=minute))
 
 
 def test_marks_of_long_names_fit_their_column_and_stay_apart():
-    keys = {Mark.RAISED.key("x" * MAX_ANSWER_NAME_CHARS + end) for end in "ab"}
-    assert [len(key) for key in keys] == [MAX_ANSWER_NAME_CHARS] * 2
-    assert Mark.PARTS.key("pack", 2) == "ctx.parts 2 pack"
+    keys = {ReplayMarker.RAISED.key("x" * MAX_CHECKPOINT_NAME_CHARS + end) for end in "ab"}
+    assert [len(key) for key in keys] == [MAX_CHECKPOINT_NAME_CHARS] * 2
+    assert ReplayMarker.PARTS.key("pack", 2) == "ctx.parts 2 pack"
 
 
 def test_several_waits_come_back_and_older_releases_see_the_event():
     stored = encode_waits([NAP, APPROVAL, PARCELS])
     assert decode_waits(stored) == (NAP, APPROVAL, PARCELS)
-    assert Wait.decode(stored[WAITING]) == APPROVAL
+    assert Wait.decode(stored[WAITING_CHECKPOINT]) == APPROVAL
 
 
 def test_damaged_rows_hold_no_wait_and_no_end():
-    assert decode_waits({ALL_WAITS: "[1]"}) == ()
-    assert [read_end(text) for text in (encode_end(NOON), "1", "soon")] == [NOON, None, None]
+    assert decode_waits({ALL_WAITS_CHECKPOINT: "[1]"}) == ()
+    assert [decode_wait_deadline(text) for text in (encode_wait_deadline(NOON), "1", "soon")] == [
+        NOON,
+        None,
+        None,
+    ]
 
 
 @pytest.mark.parametrize(
@@ -63,34 +67,38 @@ def test_damaged_rows_hold_no_wait_and_no_end():
     ],
 )
 def test_an_operator_ends_the_only_wait_or_the_named_one(waits, name, chosen):
-    assert choose_wait(waits, name) == chosen
+    assert choose_wait_to_end(waits, name) == chosen
 
 
 def test_a_requeue_starts_from_a_saved_step_that_the_position_has_not_passed():
     step = saved(2, "charge", minute=1)
-    assert why_not_from_step("charge", [saved(1, POSITION), step]) is None
-    assert "moved on" in why_not_from_step("charge", [saved(1, POSITION, minute=2), step])
-    assert "no step 'ship'" in why_not_from_step("ship", [step])
+    assert check_can_requeue_from_step("charge", [saved(1, POSITION_CHECKPOINT), step]) is None
+    assert "moved on" in check_can_requeue_from_step(
+        "charge", [saved(1, POSITION_CHECKPOINT, minute=2), step]
+    )
+    assert "no step 'ship'" in check_can_requeue_from_step("ship", [step])
 
 
 def test_the_operator_log_keeps_where_a_job_starts():
     starts = [(True, None), (False, "ship"), (False, None)]
-    found = [describe_start(from_beginning=first, from_step=step) for first, step in starts]
+    found = [
+        requeue_start_audit_fields(from_beginning=first, from_step=step) for first, step in starts
+    ]
     assert found == [{"from_beginning": True}, {"from_step": "ship"}, {}]
 
 
 def test_one_wait_needs_one_row():
-    assert encode_waits([NAP]) == {WAITING: NAP.encode()}
+    assert encode_waits([NAP]) == {WAITING_CHECKPOINT: NAP.encode()}
 
 
 def test_a_requeue_from_a_timeout_keeps_what_was_saved_beside_the_wait():
     asked = WaitKind.EVENT.key("approval")
     rows = [saved(1, "ask"), saved(2, asked), saved(3, "remind"), saved(4, event_key("approval"))]
-    first, names = forgotten_from("approval", rows)
+    first, names = checkpoints_to_delete_from_step("approval", rows)
     assert (first, asked in names, "remind" in names) == (4, True, False)
-    assert forgotten_from("remind", rows)[0] == 3
+    assert checkpoints_to_delete_from_step("remind", rows)[0] == 3
 
 
 def test_the_text_of_a_saved_value_leaves_the_value_out():
     row = saved(1, "token")._replace(value="hunter2")
-    assert repr(row) == "SavedValue(name='token', saves=1)"
+    assert repr(row) == "StoredCheckpoint(name='token', saves=1)"

@@ -5,21 +5,21 @@ from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.lifecycle.workflows import (
     Edge,
     RetryScope,
-    Standing,
+    StateAndCause,
     WorkflowStatus,
-    requeued_parent,
-    status_of,
-    tally,
-    to_retry,
+    count_by_state,
+    find_requeued_parent,
+    select_jobs_to_retry,
+    workflow_status_from_counts,
 )
 from tests.support.builders import uid
 
-GOOD = Standing(JobState.SUCCEEDED, Cause.SUCCEEDED)
-DEAD = Standing(JobState.DEAD_LETTERED, Cause.FAILED)
-CASCADED = Standing(JobState.CANCELLED, Cause.PARENT)
-STOPPED = Standing(JobState.CANCELLED, Cause.OPERATOR)
-REPLACED = Standing(JobState.CANCELLED, Cause.SUPERSEDED)
-ALIVE = Standing(JobState.LEASED, None)
+GOOD = StateAndCause(JobState.SUCCEEDED, Cause.SUCCEEDED)
+DEAD = StateAndCause(JobState.DEAD_LETTERED, Cause.FAILED)
+CASCADED = StateAndCause(JobState.CANCELLED, Cause.PARENT)
+STOPPED = StateAndCause(JobState.CANCELLED, Cause.OPERATOR)
+REPLACED = StateAndCause(JobState.CANCELLED, Cause.SUPERSEDED)
+ALIVE = StateAndCause(JobState.LEASED, None)
 FAILED, BELOW = RetryScope.FAILED, RetryScope.FAILED_AND_BELOW
 
 
@@ -39,11 +39,14 @@ FAILED, BELOW = RetryScope.FAILED, RetryScope.FAILED_AND_BELOW
     ],
 )
 def test_status_is_what_the_members_add_up_to(states, status):
-    assert status_of(tally(map(JobState, states))) == status
+    assert workflow_status_from_counts(count_by_state(map(JobState, states))) == status
 
 
 def test_states_without_members_count_for_nothing():
-    assert status_of({JobState.LEASED: 0, JobState.SUCCEEDED: 1}) == WorkflowStatus.SUCCEEDED
+    assert (
+        workflow_status_from_counts({JobState.LEASED: 0, JobState.SUCCEEDED: 1})
+        == WorkflowStatus.SUCCEEDED
+    )
 
 
 def chosen(members, *edges, scope=FAILED, outside=None):
@@ -51,7 +54,9 @@ def chosen(members, *edges, scope=FAILED, outside=None):
     ties = [Edge(uid(e[0]), uid(e[1]), e[2] if e[2:] else EdgeMode.ON_SUCCESS) for e in edges]
     standings = {uid(number): member for number, member in members.items()}
     states = {uid(number): state for number, state in (outside or {}).items()}
-    return tuple(job_id.int for job_id in to_retry(standings, ties, states, scope=scope))
+    return tuple(
+        job_id.int for job_id in select_jobs_to_retry(standings, ties, states, scope=scope)
+    )
 
 
 def test_failures_come_back_with_what_they_doomed_to_any_depth():
@@ -65,7 +70,7 @@ def test_parents_come_before_their_children_whatever_their_ids():
 
 @pytest.mark.parametrize("state", [JobState.QUARANTINED, JobState.EXPIRED])
 def test_every_kind_of_failure_comes_back(state):
-    assert chosen({1: Standing(state, Cause.EXPIRED)}) == (1,)
+    assert chosen({1: StateAndCause(state, Cause.EXPIRED)}) == (1,)
 
 
 def test_what_somebody_stopped_stays_stopped_with_all_that_it_doomed():
@@ -113,4 +118,4 @@ def test_member_whose_parent_was_requeued_alone_comes_back_with_those_below():
 def test_dependent_follows_a_parent_that_it_needs_unless_another_has_failed(mode, other, expected):
     edges = [Edge(uid(2), uid(3), EdgeMode.ON_SUCCESS), Edge(uid(1), uid(3), mode)]
     states = {uid(1): JobState.SCHEDULED, uid(2): other}
-    assert requeued_parent(edges, states, requeued={uid(1)}) == expected
+    assert find_requeued_parent(edges, states, requeued={uid(1)}) == expected

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from backwave_django.core.limits import buckets
-from backwave_django.core.limits.buckets import Bucket, Starts
+from backwave_django.core.limits.buckets import RateBucket, StartCounter
 from backwave_django.core.limits.rates import Rate
 from tests.support.builders import DAY, HOUR, MINUTE, SECOND, T0
 
@@ -19,9 +19,9 @@ def start_all(rate, demands):
     """Start as many of each demand as the rate allows. Return the starts and the last bucket."""
     bucket, starts = None, []
     for now, wanted in demands:
-        bucket = buckets.adapt(rate, bucket, now=now)[0]
+        bucket = buckets.adapt_bucket_to_rate(rate, bucket, now=now)[0]
         if count := min(wanted, buckets.allowed_starts(rate, bucket, now=now)):
-            bucket = buckets.charge(rate, bucket, count, queue="default", now=now)
+            bucket = buckets.consume_tokens(rate, bucket, count, queue="default", now=now)
             assert len(bucket.starts) <= 105
             starts += [now] * count
     return starts, bucket
@@ -48,7 +48,7 @@ def test_daily_quota_is_kept_and_used_with_a_small_bucket(wanted):
 
 
 def test_stored_counters_come_back_and_nonsense_reads_as_none():
-    starts = (Starts(T0, 3), Starts(T0 + SECOND / 3, 9_000))
+    starts = (StartCounter(T0, 3), StartCounter(T0 + SECOND / 3, 9_000))
     assert buckets.decode_starts(buckets.encode_starts(starts)) == starts
     assert buckets.encode_starts(()) is None
     assert {buckets.decode_starts(text) for text in (None, "1", "a:b", f"{10**30}:1")} == {()}
@@ -57,13 +57,15 @@ def test_stored_counters_come_back_and_nonsense_reads_as_none():
 def test_row_that_an_earlier_release_has_overwritten_counts_by_its_tokens():
     _, bucket = start_all(QUOTA, [(T0, 1)])
     now = T0 + 3 * DAY
-    adapted, must_save = buckets.adapt(QUOTA, bucket._replace(full_at=now + DAY / 4), now=now)
+    adapted, must_save = buckets.adapt_bucket_to_rate(
+        QUOTA, bucket._replace(full_at=now + DAY / 4), now=now
+    )
     assert (buckets.allowed_starts(QUOTA, adapted, now=now), must_save) == (7_500, True)
 
 
 def test_longer_period_keeps_the_starts_for_longer():
     _, bucket = start_all(Rate.parse("5/minute strict"), [(T0, 5)])
-    adapted, must_save = buckets.adapt(QUOTA, bucket, now=T0)
+    adapted, must_save = buckets.adapt_bucket_to_rate(QUOTA, bucket, now=T0)
     assert (adapted.full_at > T0 + DAY, must_save) == (True, True)
 
 
@@ -71,17 +73,19 @@ def test_longer_period_keeps_the_starts_for_longer():
 def test_refund_gives_one_start_back(text):
     rate, now = Rate.parse(text), T0 + 2 * MINUTE
     _, bucket = start_all(rate, [(T0, 1), (now, 3)])
-    refunded = buckets.refund(rate, bucket, claimed_at=now, now=now)
+    refunded = buckets.refund_token(rate, bucket, claimed_at=now, now=now)
     assert [buckets.allowed_starts(rate, each, now=now) for each in (bucket, refunded)] == [0, 1]
 
 
 def test_refund_of_a_start_that_no_longer_counts_changes_nothing():
     _, strict = start_all(QUOTA, [(T0, 1)])
-    assert buckets.refund(QUOTA, strict, claimed_at=T0 + HOUR, now=T0 + HOUR) == strict
-    bucket = Bucket(T0 + 2 * HOUR)
-    assert buckets.refund(Rate.parse("4/hour"), bucket, claimed_at=T0, now=T0 + HOUR) == bucket
+    assert buckets.refund_token(QUOTA, strict, claimed_at=T0 + HOUR, now=T0 + HOUR) == strict
+    bucket = RateBucket(T0 + 2 * HOUR)
+    assert (
+        buckets.refund_token(Rate.parse("4/hour"), bucket, claimed_at=T0, now=T0 + HOUR) == bucket
+    )
 
 
 def test_strict_rate_with_starts_left_is_open_now():
     _, bucket = start_all(QUOTA, [(T0, 1)])
-    assert buckets.next_start(QUOTA, bucket, now=T0 + HOUR) == T0 + HOUR
+    assert buckets.next_allowed_start(QUOTA, bucket, now=T0 + HOUR) == T0 + HOUR

@@ -4,34 +4,43 @@ from hypothesis import strategies as st
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.keys import (
-    OPERATOR,
-    PATTERN,
+    OPERATOR_SOURCE,
+    PATTERN_SOURCE,
     UNLIMITED,
-    Cap,
-    Declared,
+    DeclaredLimits,
     EffectiveLimit,
-    Limits,
-    Origin,
-    changed_cap,
+    LimitOrigin,
+    LimitSpec,
+    LimitTable,
+    apply_limit_change,
     is_pattern,
     join_keys,
-    keys_of,
+    limit_source_for_key,
+    parse_queue_key,
+    queue_and_limit_keys,
     queue_key,
-    queue_of,
     resolve_limit,
-    source_of,
     split_keys,
 )
 from backwave_django.core.limits.rates import Rate
 
-CHOSEN = Limits({"*": Cap(9), "tenant:*": Cap(2), "tenant:b*": Cap(1), "tenant:own": Cap(5)})
-DECLARED = Limits({"tenant:a": Cap(7), "gateway": Cap(4), "queue:mail": Cap(3)})
-NONE = Limits()
+CHOSEN = LimitTable(
+    {
+        "*": LimitSpec(9),
+        "tenant:*": LimitSpec(2),
+        "tenant:b*": LimitSpec(1),
+        "tenant:own": LimitSpec(5),
+    }
+)
+DECLARED = LimitTable(
+    {"tenant:a": LimitSpec(7), "gateway": LimitSpec(4), "queue:mail": LimitSpec(3)}
+)
+NONE = LimitTable()
 SLOW, FAST = Rate.parse("1/minute"), Rate.parse("9/second")
 
 names = st.sampled_from(["a", "ab", "abc", "b", "queue:a", "queue:ab"])
-caps = st.builds(Cap, st.none() | st.integers(0, 3), st.sampled_from([None, SLOW, FAST]))
-limits = st.dictionaries(names | names.map(lambda name: f"{name[:-1]}*"), caps).map(Limits)
+caps = st.builds(LimitSpec, st.none() | st.integers(0, 3), st.sampled_from([None, SLOW, FAST]))
+limits = st.dictionaries(names | names.map(lambda name: f"{name[:-1]}*"), caps).map(LimitTable)
 
 
 @pytest.mark.parametrize(
@@ -45,12 +54,12 @@ limits = st.dictionaries(names | names.map(lambda name: f"{name[:-1]}*"), caps).
     ],
 )
 def test_operators_own_limit_goes_before_their_longest_pattern(key, number, origin):
-    expected = EffectiveLimit(Cap(number), Origin(origin, by_operator=True), None)
+    expected = EffectiveLimit(LimitSpec(number), LimitOrigin(origin, by_operator=True), None)
     assert resolve_limit(key, chosen=CHOSEN, declared=DECLARED) == expected
 
 
 def test_what_is_declared_holds_where_operators_say_nothing():
-    expected = EffectiveLimit(Cap(4), Origin("gateway", by_operator=False), None)
+    expected = EffectiveLimit(LimitSpec(4), LimitOrigin("gateway", by_operator=False), None)
     assert resolve_limit("gateway", chosen=NONE, declared=DECLARED) == expected
     assert resolve_limit("other", chosen=NONE, declared=DECLARED) == EffectiveLimit(
         UNLIMITED, None, None
@@ -59,15 +68,15 @@ def test_what_is_declared_holds_where_operators_say_nothing():
 
 def test_no_pattern_matches_a_queue():
     found = resolve_limit("queue:mail", chosen=CHOSEN, declared=DECLARED)
-    assert found.cap == Cap(3)
+    assert found.cap == LimitSpec(3)
     assert resolve_limit("queue:other", chosen=CHOSEN, declared=DECLARED).cap == UNLIMITED
 
 
 def test_number_and_rate_are_looked_up_separately():
-    chosen = Limits({"a": Cap(1), "a*": Cap(2, SLOW)})
-    found = resolve_limit("a", chosen=chosen, declared=Limits({"a": Cap(3, FAST)}))
+    chosen = LimitTable({"a": LimitSpec(1), "a*": LimitSpec(2, SLOW)})
+    found = resolve_limit("a", chosen=chosen, declared=LimitTable({"a": LimitSpec(3, FAST)}))
     assert found == EffectiveLimit(
-        Cap(1, SLOW), Origin("a", by_operator=True), Origin("a*", by_operator=True)
+        LimitSpec(1, SLOW), LimitOrigin("a", by_operator=True), LimitOrigin("a*", by_operator=True)
     )
 
 
@@ -75,10 +84,11 @@ def test_number_and_rate_are_looked_up_separately():
 def test_each_value_is_the_first_that_anybody_gives(key, chosen, declared):
     found = resolve_limit(key, chosen=chosen, declared=declared)
     said = [
-        (side.caps[name], Origin(name, by_operator=side is chosen))
+        (side.caps[name], LimitOrigin(name, by_operator=side is chosen))
         for side in (chosen, declared)
         for name in sorted(side.caps, key=lambda name: (name != key, -len(name)))
-        if name == key or (is_pattern(name) and key.startswith(name[:-1]) and queue_of(key) is None)
+        if name == key
+        or (is_pattern(name) and key.startswith(name[:-1]) and parse_queue_key(key) is None)
     ]
     numbers = [(cap.number, origin) for cap, origin in said if cap.number is not None]
     rates = [(cap.rate, origin) for cap, origin in said if cap.rate is not None]
@@ -88,26 +98,29 @@ def test_each_value_is_the_first_that_anybody_gives(key, chosen, declared):
 
 
 def test_job_counts_under_its_queue_and_its_limit_key():
-    assert keys_of("mail", None) == ("queue:mail",)
-    assert keys_of("mail", "gateway") == ("queue:mail", "gateway")
+    assert queue_and_limit_keys("mail", None) == ("queue:mail",)
+    assert queue_and_limit_keys("mail", "gateway") == ("queue:mail", "gateway")
     # A limit key that looks like a queue's is nobody's.
-    assert keys_of("mail", "queue:other") == ("queue:mail",)
+    assert queue_and_limit_keys("mail", "queue:other") == ("queue:mail",)
 
 
 def test_star_at_the_end_makes_a_pattern_of_a_limit_key():
     keys = ("a*", "*", "a*b", "a", "queue:a*")
     assert [is_pattern(key) for key in keys] == [True, True, False, False, False]
-    assert (source_of("a*"), source_of("a")) == (PATTERN, OPERATOR)
-    assert (queue_key("mail"), queue_of("queue:mail"), queue_of("mail")) == (
+    assert (limit_source_for_key("a*"), limit_source_for_key("a")) == (
+        PATTERN_SOURCE,
+        OPERATOR_SOURCE,
+    )
+    assert (queue_key("mail"), parse_queue_key("queue:mail"), parse_queue_key("mail")) == (
         *("queue:mail", "mail", None),
     )
 
 
 def test_key_without_a_pattern_has_the_limit_of_its_job_type():
-    declared = Declared(DECLARED, by_job_type={"shop.pack": Cap(2)})
-    assert declared.limits_of({}) == DECLARED
-    known = declared.limits_of({"depot-7": "shop.pack", "gateway": "shop.pack"})
-    assert (known.caps["depot-7"], known.caps["gateway"]) == (Cap(2), Cap(4))
+    declared = DeclaredLimits(DECLARED, by_job_type={"shop.pack": LimitSpec(2)})
+    assert declared.with_job_type_limits({}) == DECLARED
+    known = declared.with_job_type_limits({"depot-7": "shop.pack", "gateway": "shop.pack"})
+    assert (known.caps["depot-7"], known.caps["gateway"]) == (LimitSpec(2), LimitSpec(4))
 
 
 @given(st.lists(st.text("ab|%7C*é", min_size=1), min_size=2, unique=True), st.integers(1, 2))
@@ -128,9 +141,11 @@ def test_one_key_is_stored_as_it_is():
 )
 def test_strictness_that_fits_no_rate_is_refused(change):
     with pytest.raises(InvalidOption, match="strict"):
-        changed_cap(Cap(3), change)
+        apply_limit_change(LimitSpec(3), change)
 
 
 def test_rate_that_overrides_a_strict_one_is_strict():
-    chosen, code = (Limits({"a": Cap(rate=Rate.parse(r))}) for r in ("9/day", "5/day strict"))
+    chosen, code = (
+        LimitTable({"a": LimitSpec(rate=Rate.parse(r))}) for r in ("9/day", "5/day strict")
+    )
     assert str(resolve_limit("a", chosen=chosen, declared=code).cap.rate) == "9/day strict"

@@ -5,7 +5,7 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.rates import Rate, UnreadableRate, stored_rate
+from backwave_django.core.limits.rates import Rate, UnreadableRate, parse_stored_rate
 from tests.support.builders import HOUR, MINUTE, SECOND, T0
 
 TEN = Rate.parse("10/second")
@@ -93,7 +93,7 @@ def test_natural_spelling_is_stored_as_integers(text, written):
 def test_strict_rate_says_so_in_its_text():
     rate = Rate.parse("10,000 per day  STRICT")
     assert rate == Rate(10_000, 1, "day", strict=True)
-    assert (str(rate), stored_rate(str(rate))) == ("10000/day strict", rate)
+    assert (str(rate), parse_stored_rate(str(rate))) == ("10000/day strict", rate)
     assert not TEN.strict
 
 
@@ -102,58 +102,68 @@ def test_period_is_the_count_of_units():
 
 
 def test_bucket_is_full_at_first_and_empty_after_its_number():
-    assert TEN.tokens(None, now=T0) == 10
-    full_at = TEN.taken(None, 10, now=T0)
+    assert TEN.available_tokens(None, now=T0) == 10
+    full_at = TEN.full_at_after_starts(None, 10, now=T0)
     assert full_at == T0 + SECOND
-    assert (TEN.tokens(full_at, now=T0), TEN.next_token(full_at, now=T0)) == (0, T0 + SECOND / 10)
+    assert (TEN.available_tokens(full_at, now=T0), TEN.next_token_at(full_at, now=T0)) == (
+        0,
+        T0 + SECOND / 10,
+    )
 
 
 def test_tokens_come_at_their_instant_and_not_before():
-    full_at = TEN.taken(None, 10, now=T0)
-    next_at = TEN.next_token(full_at, now=T0)
-    assert [TEN.tokens(full_at, now=at) for at in (next_at - TICK, next_at)] == [0, 1]
-    assert [TEN.tokens(full_at, now=T0 + n * SECOND / 4) for n in range(6)] == [0, 2, 5, 7, 10, 10]
+    full_at = TEN.full_at_after_starts(None, 10, now=T0)
+    next_at = TEN.next_token_at(full_at, now=T0)
+    assert [TEN.available_tokens(full_at, now=at) for at in (next_at - TICK, next_at)] == [0, 1]
+    assert [TEN.available_tokens(full_at, now=T0 + n * SECOND / 4) for n in range(6)] == [
+        0,
+        2,
+        5,
+        7,
+        10,
+        10,
+    ]
 
 
 def test_many_starts_at_once_take_what_they_take_one_by_one():
     rate, full_at = Rate.parse("7/minute"), None
     for left in reversed(range(7)):
-        full_at = rate.taken(full_at, 1, now=T0)
-        assert rate.tokens(full_at, now=T0) == left
-    assert full_at == rate.taken(None, 7, now=T0)
+        full_at = rate.full_at_after_starts(full_at, 1, now=T0)
+        assert rate.available_tokens(full_at, now=T0) == left
+    assert full_at == rate.full_at_after_starts(None, 7, now=T0)
     # A minute is no whole multiple of the interval: its last token is as late as that makes it.
     assert full_at == T0 + MINUTE + 3 * TICK
 
 
 def test_next_token_is_now_while_there_is_one():
-    full_at = TEN.taken(None, 9, now=T0)
-    assert TEN.next_token(full_at, now=T0) == T0
-    assert TEN.next_token(None, now=T0) == T0
+    full_at = TEN.full_at_after_starts(None, 9, now=T0)
+    assert TEN.next_token_at(full_at, now=T0) == T0
+    assert TEN.next_token_at(None, now=T0) == T0
 
 
 def test_clock_that_goes_back_finds_no_more_than_before_and_waits_no_longer_than_for_an_empty_one():
-    full_at = TEN.taken(None, 4, now=T0)
-    assert TEN.tokens(full_at, now=T0 - SECOND / 2) == 1
-    assert TEN.tokens(full_at, now=T0 - HOUR) == 0
-    assert TEN.next_token(full_at, now=T0 - HOUR) == T0 - HOUR + SECOND + SECOND / 10
+    full_at = TEN.full_at_after_starts(None, 4, now=T0)
+    assert TEN.available_tokens(full_at, now=T0 - SECOND / 2) == 1
+    assert TEN.available_tokens(full_at, now=T0 - HOUR) == 0
+    assert TEN.next_token_at(full_at, now=T0 - HOUR) == T0 - HOUR + SECOND + SECOND / 10
 
 
 def test_faster_rate_does_not_wait_for_the_bucket_of_the_slower_one():
-    full_at = Rate.parse("1/day").taken(None, 1, now=T0)
-    assert TEN.next_token(full_at, now=T0) == T0 + SECOND + SECOND / 10
+    full_at = Rate.parse("1/day").full_at_after_starts(None, 1, now=T0)
+    assert TEN.next_token_at(full_at, now=T0) == T0 + SECOND + SECOND / 10
 
 
 def test_stored_rate_may_be_none():
-    assert (stored_rate(None), stored_rate("10/second")) == (None, TEN)
+    assert (parse_stored_rate(None), parse_stored_rate("10/second")) == (None, TEN)
 
 
 @given(text=st.text(max_size=40), full_at=st.none() | st.datetimes(timezones=st.just(UTC)))
 def test_stored_text_that_is_no_rate_lets_nothing_start_and_is_read_again(text, full_at):
-    rate = stored_rate(text)
+    rate = parse_stored_rate(text)
     assume(isinstance(rate, UnreadableRate))
     assert isinstance(rate, UnreadableRate)
-    assert rate.tokens(full_at, now=T0) == 0
-    assert rate.next_token(full_at, now=T0) == T0 + MINUTE
+    assert rate.available_tokens(full_at, now=T0) == 0
+    assert rate.next_token_at(full_at, now=T0) == T0 + MINUTE
     assert (str(rate), rate.problem[:24]) == (text, "use starts and a period:")
 
 
@@ -167,11 +177,13 @@ def test_no_span_of_time_sees_more_starts_than_the_bucket_and_what_flows_into_it
     now, full_at, starts = T0, None, []
     for microseconds, wanted in steps:
         now += timedelta(microseconds=microseconds)
-        count = min(wanted, rate.tokens(full_at, now=now))
+        count = min(wanted, rate.available_tokens(full_at, now=now))
         if count:
-            full_at = rate.taken(full_at, count, now=now)
+            full_at = rate.full_at_after_starts(full_at, count, now=now)
             starts.append((now, count))
-        assert (rate.next_token(full_at, now=now) == now) is (rate.tokens(full_at, now=now) > 0)
+        assert (rate.next_token_at(full_at, now=now) == now) is (
+            rate.available_tokens(full_at, now=now) > 0
+        )
     for first, (began, _) in enumerate(starts):
         total = 0
         for at, count in starts[first:]:

@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from backwave_django.core.bounds import UNREADABLE_FOR
+from backwave_django.core.bounds import INVALID_LIMIT_RECHECK_INTERVAL
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.windows import UnreadableWindow, Window, stored_window
+from backwave_django.core.limits.windows import UnreadableWindow, Window, parse_stored_window
 from tests.support.builders import DAY, HOUR, MINUTE, T0
 
 NIGHT = Window.parse("20:00-06:00 Europe/Zurich")
@@ -172,9 +172,9 @@ def test_state_holds_until_the_next_change_and_turns_there(minutes, text):
 
 
 def test_a_stored_window_that_nobody_can_read_keeps_its_text_and_is_read_again():
-    assert stored_window("20:00-06:00 Europe/Zurich") == NIGHT
-    window = stored_window("at night")
+    assert parse_stored_window("20:00-06:00 Europe/Zurich") == NIGHT
+    window = parse_stored_window("at night")
     assert isinstance(window, UnreadableWindow)
     assert str(window) == "at night"
     assert window.problem
-    assert window.opens_at(T0) == T0 + UNREADABLE_FOR
+    assert window.opens_at(T0) == T0 + INVALID_LIMIT_RECHECK_INTERVAL

@@ -5,9 +5,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.schedules.rules import Interval, Rule, first_plan, in_words
-from backwave_django.core.schedules.schedule import Decision, decide
-from backwave_django.core.schedules.transitions import differences
+from backwave_django.core.schedules.rules import (
+    Interval,
+    ScheduleRule,
+    first_run_time,
+    format_interval,
+)
+from backwave_django.core.schedules.schedule import ScheduleDecision, decide_schedule_run
+from backwave_django.core.schedules.transitions import find_changed_fields
 from tests.support.builders import schedule_row, schedule_spec
 from tests.support.values import replace
 
@@ -20,19 +25,19 @@ T0 = datetime(2027, 1, 1, tzinfo=UTC)
 
 def schedule(rule=None, *, created_at=T0, **values):
     """A planned schedule that began when it was created; hourly unless told otherwise."""
-    rule = rule or Rule(cron="0 * * * *")
+    rule = rule or ScheduleRule(cron="0 * * * *")
     given = {
         "name": "s",
         "wire_name": "shop.nightly",
         "cursor": created_at,
-        "next_at": first_plan(rule, created_at=created_at, now=created_at),
+        "next_at": first_run_time(rule, created_at=created_at, now=created_at),
     }
     return schedule_row(rule=rule, created_at=created_at, **{**given, **values})
 
 
 def decided(row, *, now, known=None):
     """What is to be done, where something is."""
-    decision = decide(row, now=now, known=known)
+    decision = decide_schedule_run(row, now=now, known=known)
     assert decision is not None
     return decision
 
@@ -40,7 +45,7 @@ def decided(row, *, now, known=None):
 def applied(decision):
     """The row after its decision was applied."""
     return replace(
-        decision.seen,
+        decision.expected_row,
         cursor=decision.cursor,
         next_at=decision.next_at,
         problem=decision.problem,
@@ -52,7 +57,7 @@ def minted(row, *, until, late=timedelta(0)):
     ticks = []
     while row.next_at is not None and row.next_at <= until:
         decision = decided(row, now=row.next_at + late)
-        ticks.append(decision.tick)
+        ticks.append(decision.scheduled_time)
         row = applied(decision)
     return ticks
 
@@ -61,26 +66,26 @@ def minted(row, *, until, late=timedelta(0)):
 
 
 def test_nothing_is_due_before_its_time():
-    assert decide(schedule(), now=T0 + HOUR - SECOND) is None
+    assert decide_schedule_run(schedule(), now=T0 + HOUR - SECOND) is None
 
 
 def test_a_due_run_is_enqueued_and_the_next_one_planned():
     row = schedule()
-    assert decide(row, now=T0 + HOUR) == Decision(
-        seen=row, cursor=T0 + HOUR, next_at=T0 + 2 * HOUR, tick=T0 + HOUR
+    assert decide_schedule_run(row, now=T0 + HOUR) == ScheduleDecision(
+        expected_row=row, cursor=T0 + HOUR, next_at=T0 + 2 * HOUR, scheduled_time=T0 + HOUR
     )
 
 
 def test_a_late_check_enqueues_the_run_with_its_scheduled_time():
     row = schedule()
     decision = decided(row, now=T0 + HOUR + 100 * SECOND)
-    assert (decision.tick, decision.next_at) == (T0 + HOUR, T0 + 2 * HOUR)
+    assert (decision.scheduled_time, decision.next_at) == (T0 + HOUR, T0 + 2 * HOUR)
     assert decision.skipped == 0
 
 
 def test_a_decision_is_made_once():
     decision = decided(schedule(), now=T0 + HOUR)
-    assert decide(applied(decision), now=T0 + HOUR) is None
+    assert decide_schedule_run(applied(decision), now=T0 + HOUR) is None
     assert decision.name == "s"
 
 
@@ -89,18 +94,18 @@ def test_a_decision_is_made_once():
 
 def test_intervals_are_counted_from_the_second_of_their_creation():
     created = T0 + timedelta(seconds=7, microseconds=250)
-    row = schedule(Rule(every_seconds=10.0), created_at=created)
+    row = schedule(ScheduleRule(every_seconds=10.0), created_at=created)
     assert minted(row, until=T0 + MINUTE) == [T0 + n * SECOND for n in (17, 27, 37, 47, 57)]
 
 
 def test_late_looks_do_not_make_an_interval_drift():
-    row = schedule(Rule(every_seconds=10.0))
+    row = schedule(ScheduleRule(every_seconds=10.0))
     found = minted(row, until=T0 + HOUR, late=timedelta(seconds=3, milliseconds=141))
     assert found == [T0 + n * 10 * SECOND for n in range(1, 361)]
 
 
 def test_an_interval_may_have_parts_of_a_second():
-    row = schedule(Rule(every_seconds=1.5))
+    row = schedule(ScheduleRule(every_seconds=1.5))
     assert minted(row, until=T0 + 5 * SECOND) == [T0 + n * 1.5 * SECOND for n in (1, 2, 3)]
 
 
@@ -109,9 +114,9 @@ def test_interval_answers():
     assert every.next_after(T0 - HOUR) == T0 + 10 * SECOND
     assert every.next_after(T0 + 10 * SECOND) == T0 + 20 * SECOND
     assert every.next_after(datetime(9950, 1, 1, tzinfo=UTC)) is None
-    assert every.last_by(T0 + 25 * SECOND, since=T0) == T0 + 20 * SECOND
-    assert every.last_by(T0 + 25 * SECOND, since=T0 + 20 * SECOND) is None
-    assert every.last_by(T0 - 25 * SECOND, since=T0 - HOUR) is None
+    assert every.last_time_until(T0 + 25 * SECOND, since=T0) == T0 + 20 * SECOND
+    assert every.last_time_until(T0 + 25 * SECOND, since=T0 + 20 * SECOND) is None
+    assert every.last_time_until(T0 - 25 * SECOND, since=T0 - HOUR) is None
     assert every.count(since=T0, before=T0 + 30 * SECOND, maximum=9) == 2
     assert every.count(since=T0 - HOUR, before=T0 + 31 * SECOND, maximum=9) == 3
     assert every.count(since=T0, before=T0 + DAY, maximum=9) == 9
@@ -134,29 +139,29 @@ def test_interval_answers():
 )
 def test_an_interval_in_words(seconds, words):
     assert Interval(timedelta(seconds=seconds), T0).describe() == words
-    assert words == f"Every {in_words(timedelta(seconds=seconds))}"
+    assert words == f"Every {format_interval(timedelta(seconds=seconds))}"
 
 
 # Missed ticks
 
 
 def test_after_a_pause_a_frequent_schedule_goes_on_with_its_last_run():
-    row = schedule(Rule(cron="* * * * *"))
+    row = schedule(ScheduleRule(cron="* * * * *"))
     back = T0 + 30 * MINUTE + 20 * SECOND
-    assert decide(row, now=back) == Decision(
-        seen=row,
+    assert decide_schedule_run(row, now=back) == ScheduleDecision(
+        expected_row=row,
         cursor=T0 + 30 * MINUTE,
         next_at=T0 + 31 * MINUTE,
-        tick=T0 + 30 * MINUTE,
+        scheduled_time=T0 + 30 * MINUTE,
         skipped=29,
         skipped_at=T0 + 29 * MINUTE,
     )
 
 
 def test_skip_passes_over_a_run_that_was_missed():
-    row = schedule(Rule(cron="0 2 * * *"))
-    assert decide(row, now=T0 + 3 * DAY) == Decision(
-        seen=row,
+    row = schedule(ScheduleRule(cron="0 2 * * *"))
+    assert decide_schedule_run(row, now=T0 + 3 * DAY) == ScheduleDecision(
+        expected_row=row,
         cursor=T0 + 2 * DAY + 2 * HOUR,
         next_at=T0 + 3 * DAY + 2 * HOUR,
         skipped=3,
@@ -165,20 +170,22 @@ def test_skip_passes_over_a_run_that_was_missed():
 
 
 def test_coalesce_makes_up_for_all_of_them_with_one_job():
-    row = schedule(Rule(cron="0 2 * * *"), catch_up="coalesce")
-    assert decide(row, now=T0 + 3 * DAY) == Decision(
-        seen=row,
+    row = schedule(ScheduleRule(cron="0 2 * * *"), catch_up="coalesce")
+    assert decide_schedule_run(row, now=T0 + 3 * DAY) == ScheduleDecision(
+        expected_row=row,
         cursor=T0 + 2 * DAY + 2 * HOUR,
         next_at=T0 + 3 * DAY + 2 * HOUR,
-        tick=T0 + 2 * DAY + 2 * HOUR,
+        scheduled_time=T0 + 2 * DAY + 2 * HOUR,
         skipped=2,
         skipped_at=T0 + DAY + 2 * HOUR,
     )
 
 
-@pytest.mark.parametrize(("late", "tick"), [(5 * MINUTE, T0 + HOUR), (5 * MINUTE + SECOND, None)])
-def test_a_run_counts_as_missed_after_five_minutes(late, tick):
-    assert decided(schedule(), now=T0 + HOUR + late).tick == tick
+@pytest.mark.parametrize(
+    ("late", "scheduled_time"), [(5 * MINUTE, T0 + HOUR), (5 * MINUTE + SECOND, None)]
+)
+def test_a_run_counts_as_missed_after_five_minutes(late, scheduled_time):
+    assert decided(schedule(), now=T0 + HOUR + late).scheduled_time == scheduled_time
 
 
 def test_interval_that_begins_when_the_calendar_ends_never_runs():
@@ -186,15 +193,15 @@ def test_interval_that_begins_when_the_calendar_ends_never_runs():
 
 
 def test_years_of_missed_runs_come_to_one_job():
-    row = schedule(Rule(cron="* * * * *", timezone="Europe/Berlin"), catch_up="coalesce")
+    row = schedule(ScheduleRule(cron="* * * * *", timezone="Europe/Berlin"), catch_up="coalesce")
     decision = decided(row, now=T0 + 3000 * DAY)
-    assert decision.tick == T0 + 3000 * DAY
+    assert decision.scheduled_time == T0 + 3000 * DAY
     assert decision.skipped == 1000
-    assert decide(applied(decision), now=T0 + 3000 * DAY) is None
+    assert decide_schedule_run(applied(decision), now=T0 + 3000 * DAY) is None
 
 
 def test_every_missed_run_of_an_interval_is_counted_up_to_the_bound():
-    row = schedule(Rule(every_seconds=1.0))
+    row = schedule(ScheduleRule(every_seconds=1.0))
     assert decided(row, now=T0 + 600 * SECOND).skipped == 599
     assert decided(row, now=T0 + DAY).skipped == 1000
 
@@ -203,45 +210,51 @@ def test_every_missed_run_of_an_interval_is_counted_up_to_the_bound():
 
 
 def test_a_clock_set_back_enqueues_nothing_twice():
-    row = schedule(Rule(cron="* * * * *"))
+    row = schedule(ScheduleRule(cron="* * * * *"))
     row = applied(decided(row, now=T0 + 90 * MINUTE))
     assert row.cursor == T0 + 90 * MINUTE
-    back = [decide(row, now=T0 + 86 * MINUTE + n * SECOND) for n in range(300)]
+    back = [decide_schedule_run(row, now=T0 + 86 * MINUTE + n * SECOND) for n in range(300)]
     assert set(back) == {None}
-    assert decided(row, now=T0 + 91 * MINUTE).tick == T0 + 91 * MINUTE
+    assert decided(row, now=T0 + 91 * MINUTE).scheduled_time == T0 + 91 * MINUTE
 
 
 def test_a_clock_set_far_back_is_a_problem_that_ends_by_itself():
-    row = applied(decided(schedule(Rule(cron="* * * * *")), now=T0 + 90 * MINUTE))
+    row = applied(decided(schedule(ScheduleRule(cron="* * * * *")), now=T0 + 90 * MINUTE))
     told = decided(row, now=T0 + 30 * MINUTE)
     assert "runs until 2027-01-01 01:30:00 UTC" in told.problem
-    assert (told.cursor, told.next_at, told.tick) == (row.cursor, row.next_at, None)
-    assert decide(applied(told), now=T0 + 40 * MINUTE) is None
+    assert (told.cursor, told.next_at, told.scheduled_time) == (row.cursor, row.next_at, None)
+    assert decide_schedule_run(applied(told), now=T0 + 40 * MINUTE) is None
     assert decided(applied(told), now=T0 + 89 * MINUTE).problem == ""
-    assert decided(applied(told), now=T0 + 91 * MINUTE).tick == T0 + 91 * MINUTE
+    assert decided(applied(told), now=T0 + 91 * MINUTE).scheduled_time == T0 + 91 * MINUTE
 
 
 def test_a_new_row_is_planned_from_now_on():
     row = schedule(cursor=None, next_at=None)
     now = T0 + 3 * DAY + 5 * MINUTE
-    assert decide(row, now=now) == Decision(seen=row, cursor=now, next_at=T0 + 3 * DAY + HOUR)
+    assert decide_schedule_run(row, now=now) == ScheduleDecision(
+        expected_row=row, cursor=now, next_at=T0 + 3 * DAY + HOUR
+    )
 
 
 def test_an_edited_rule_holds_from_now_on():
-    row = applied(decided(schedule(Rule(cron="0 2 * * *")), now=T0 + 2 * HOUR))
-    edited = replace(row, spec=replace(row.spec, rule=Rule(cron="0 14 * * *")))
+    row = applied(decided(schedule(ScheduleRule(cron="0 2 * * *")), now=T0 + 2 * HOUR))
+    edited = replace(row, spec=replace(row.spec, rule=ScheduleRule(cron="0 14 * * *")))
     at_noon = decided(edited, now=T0 + 12 * HOUR)
-    assert at_noon == Decision(seen=edited, cursor=row.cursor, next_at=T0 + 14 * HOUR)
+    assert at_noon == ScheduleDecision(
+        expected_row=edited, cursor=row.cursor, next_at=T0 + 14 * HOUR
+    )
     at_four = decided(edited, now=T0 + 16 * HOUR)
-    assert at_four == Decision(seen=edited, cursor=T0 + 16 * HOUR, next_at=T0 + DAY + 14 * HOUR)
+    assert at_four == ScheduleDecision(
+        expected_row=edited, cursor=T0 + 16 * HOUR, next_at=T0 + DAY + 14 * HOUR
+    )
 
 
 def test_an_edited_zone_holds_from_now_on():
-    row = schedule(Rule(cron="0 2 * * *"))
-    zone = Rule(cron="0 2 * * *", timezone="Asia/Kathmandu")
+    row = schedule(ScheduleRule(cron="0 2 * * *"))
+    zone = ScheduleRule(cron="0 2 * * *", timezone="Asia/Kathmandu")
     moved = replace(row, spec=replace(row.spec, rule=zone))
     decision = decided(moved, now=T0 + HOUR)
-    assert decision.tick is None
+    assert decision.scheduled_time is None
     assert decision.next_at == datetime(2027, 1, 1, 20, 15, tzinfo=UTC)
 
 
@@ -249,9 +262,11 @@ def test_a_rule_without_any_more_runs_is_idle():
     end = datetime(9920, 1, 1, tzinfo=UTC)
     row = schedule(created_at=end)
     assert row.next_at is None
-    assert decide(row, now=end + DAY) is None
+    assert decide_schedule_run(row, now=end + DAY) is None
     edited = replace(row, next_at=end + HOUR)
-    assert decide(edited, now=end + DAY) == Decision(seen=edited, cursor=end, next_at=None)
+    assert decide_schedule_run(edited, now=end + DAY) == ScheduleDecision(
+        expected_row=edited, cursor=end, next_at=None
+    )
 
 
 # Broken ones
@@ -260,17 +275,23 @@ def test_a_rule_without_any_more_runs_is_idle():
 @pytest.mark.parametrize(
     ("values", "problem"),
     [
-        ({"rule": Rule(cron="61 * * * *")}, "the minute field cannot be '61'"),
-        ({"rule": Rule(cron="0 0 * * *", timezone="Mars/Olympus")}, "not found: use an IANA name"),
+        ({"rule": ScheduleRule(cron="61 * * * *")}, "the minute field cannot be '61'"),
         (
-            {"rule": Rule(every_seconds=60.0, timezone="Mars/Olympus")},
+            {"rule": ScheduleRule(cron="0 0 * * *", timezone="Mars/Olympus")},
             "not found: use an IANA name",
         ),
-        ({"rule": Rule(every_seconds=0.1)}, "from one second to ten years"),
-        ({"rule": Rule(every_seconds=float("inf"))}, "from one second to ten years"),
-        ({"rule": Rule(every_seconds=float("nan"))}, "from one second to ten years"),
-        ({"rule": Rule()}, "pass a cron expression or an interval"),
-        ({"rule": Rule(cron="* * * * *", every_seconds=1.0)}, "pass a cron expression or an"),
+        (
+            {"rule": ScheduleRule(every_seconds=60.0, timezone="Mars/Olympus")},
+            "not found: use an IANA name",
+        ),
+        ({"rule": ScheduleRule(every_seconds=0.1)}, "from one second to ten years"),
+        ({"rule": ScheduleRule(every_seconds=float("inf"))}, "from one second to ten years"),
+        ({"rule": ScheduleRule(every_seconds=float("nan"))}, "from one second to ten years"),
+        ({"rule": ScheduleRule()}, "pass a cron expression or an interval"),
+        (
+            {"rule": ScheduleRule(cron="* * * * *", every_seconds=1.0)},
+            "pass a cron expression or an",
+        ),
         ({"catch_up": "all"}, "'all' is not a valid CatchUp"),
     ],
 )
@@ -279,27 +300,27 @@ def test_what_cannot_work_is_said_once_and_changes_nothing(values, problem):
     row = replace(row, spec=replace(row.spec, **values))
     told = decided(row, now=T0 + DAY)
     assert problem in told.problem
-    assert (told.cursor, told.next_at, told.tick, told.skipped) == (
+    assert (told.cursor, told.next_at, told.scheduled_time, told.skipped) == (
         row.cursor,
         row.next_at,
         None,
         0,
     )
-    assert decide(applied(told), now=T0 + 2 * DAY) is None
+    assert decide_schedule_run(applied(told), now=T0 + 2 * DAY) is None
 
 
 def test_a_fixed_schedule_loses_its_problem_at_once():
     row = schedule(problem="the minute field cannot be '61'")
-    assert decide(row, now=T0 + MINUTE) == Decision(
-        seen=row, cursor=row.cursor, next_at=row.next_at
+    assert decide_schedule_run(row, now=T0 + MINUTE) == ScheduleDecision(
+        expected_row=row, cursor=row.cursor, next_at=row.next_at
     )
     assert decided(row, now=T0 + HOUR).problem == ""
 
 
 def test_a_job_type_that_others_know_is_left_to_them():
     known = {"shop.other": 1}
-    assert decide(schedule(), now=T0 + HOUR + MINUTE, known=known) is None
-    assert decide(schedule(), now=T0 + MINUTE, known=known) is None
+    assert decide_schedule_run(schedule(), now=T0 + HOUR + MINUTE, known=known) is None
+    assert decide_schedule_run(schedule(), now=T0 + MINUTE, known=known) is None
 
 
 def test_a_job_type_that_nobody_takes_up_is_a_problem():
@@ -312,20 +333,20 @@ def test_a_job_type_that_nobody_takes_up_is_a_problem():
     )
     assert (told.cursor, told.next_at) == (row.cursor, row.next_at)
     late = decided(applied(told), now=T0 + HOUR + 2 * MINUTE, known=known)
-    assert (late.tick, late.problem) == (T0 + HOUR, "")
+    assert (late.scheduled_time, late.problem) == (T0 + HOUR, "")
 
 
 def test_a_newer_payload_is_left_to_newer_code():
     row = schedule(payload_version=2)
-    assert decide(row, now=T0 + HOUR, known={"shop.nightly": 1}) is None
-    assert decided(row, now=T0 + HOUR, known={"shop.nightly": 2}).tick == T0 + HOUR
+    assert decide_schedule_run(row, now=T0 + HOUR, known={"shop.nightly": 1}) is None
+    assert decided(row, now=T0 + HOUR, known={"shop.nightly": 2}).scheduled_time == T0 + HOUR
     told = decided(row, now=T0 + 2 * HOUR, known={"shop.nightly": 1})
     assert "'shop.nightly' (payload version 2)" in told.problem
 
 
 def test_a_first_plan_refuses_what_cannot_work():
     with pytest.raises(InvalidOption, match="use five fields"):
-        first_plan(Rule(cron="hourly"), created_at=T0, now=T0)
+        first_run_time(ScheduleRule(cron="hourly"), created_at=T0, now=T0)
 
 
 # At length
@@ -333,7 +354,7 @@ def test_a_first_plan_refuses_what_cannot_work():
 
 @pytest.mark.parametrize("late", [timedelta(0), 3 * SECOND])
 def test_a_day_of_a_frequent_interval_enqueues_every_run(late):
-    row = schedule(Rule(every_seconds=5.0))
+    row = schedule(ScheduleRule(every_seconds=5.0))
     found = minted(row, until=T0 + DAY, late=late)
     assert found == [T0 + n * 5 * SECOND for n in range(1, 17_281)]
 
@@ -342,10 +363,10 @@ def test_a_day_of_a_frequent_interval_enqueues_every_run(late):
 @given(
     rule=st.sampled_from(
         (
-            Rule(cron="*/20 * * * *", timezone="Europe/Berlin"),
-            Rule(cron="30 2 * * *", timezone="Europe/Berlin"),
-            Rule(cron="0 0 * * *", timezone="America/Santiago"),
-            Rule(every_seconds=1234.5),
+            ScheduleRule(cron="*/20 * * * *", timezone="Europe/Berlin"),
+            ScheduleRule(cron="30 2 * * *", timezone="Europe/Berlin"),
+            ScheduleRule(cron="0 0 * * *", timezone="America/Santiago"),
+            ScheduleRule(every_seconds=1234.5),
         )
     ),
     catch_up=st.sampled_from(("skip", "coalesce")),
@@ -357,14 +378,16 @@ def test_no_run_is_enqueued_or_counted_twice_however_the_clock_runs(rule, catch_
     now, ticks, skipped = start, [], 0
     for step in steps:
         now += step * SECOND
-        decision = decide(row, now=now)
+        decision = decide_schedule_run(row, now=now)
         if decision is not None:
-            ticks += [decision.tick] if decision.tick else []
+            ticks += [decision.scheduled_time] if decision.scheduled_time else []
             skipped += decision.skipped
             row = applied(decision)
     timetable = rule.timetable(anchor=start)
     assert ticks == sorted(set(ticks))
-    assert all(timetable.next_after(tick - SECOND) == tick for tick in ticks)
+    assert all(
+        timetable.next_after(scheduled_time - SECOND) == scheduled_time for scheduled_time in ticks
+    )
     assert row.cursor == start or len(ticks) + skipped == timetable.count(
         since=start, before=row.cursor + SECOND, maximum=10_000
     )
@@ -378,7 +401,7 @@ def test_tags_that_are_no_json_object_are_refused(tags):
 
 def test_tags_are_compared_by_what_they_say_and_unreadable_ones_as_text():
     stored = schedule_row(tags='{"a": 1, "b": 2}')
-    assert differences(stored, schedule_spec(tags='{"b":2,"a":1}')) == []
+    assert find_changed_fields(stored, schedule_spec(tags='{"b":2,"a":1}')) == []
     broken = schedule_row(tags="{")
-    assert differences(broken, schedule_spec(tags="{")) == []
-    assert differences(broken, schedule_spec()) == ["tags"]
+    assert find_changed_fields(broken, schedule_spec(tags="{")) == []
+    assert find_changed_fields(broken, schedule_spec()) == ["tags"]

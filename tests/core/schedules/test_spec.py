@@ -5,14 +5,16 @@ from typing import Any
 import pytest
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import ScheduleSpec
 
 
 @pytest.mark.parametrize("name", ["payload_version", "priority"])
 def test_text_where_a_number_belongs_is_refused(name):
     wrong: dict[str, Any] = {name: "high"}
-    spec = ScheduleSpec(name="a", rule=Rule(), wire_name="a.b", queue="q", payload="{}", **wrong)
+    spec = ScheduleSpec(
+        name="a", rule=ScheduleRule(), wire_name="a.b", queue="q", payload="{}", **wrong
+    )
     with pytest.raises(InvalidOption, match=name):
         spec.check()
 
@@ -25,5 +27,7 @@ def test_text_where_a_number_belongs_is_refused(name):
     ],
 )
 def test_jobs_do_not_get_the_tag_that_names_the_followed_options(tags, expected):
-    spec = ScheduleSpec(name="a", rule=Rule(), wire_name="a.b", queue="q", payload="{}", tags=tags)
+    spec = ScheduleSpec(
+        name="a", rule=ScheduleRule(), wire_name="a.b", queue="q", payload="{}", tags=tags
+    )
     assert spec.split_tags() == expected

@@ -6,8 +6,8 @@ from itertools import pairwise
 
 import pytest
 
-from backwave_django.core.schedules.rules import Rule, first_plan
-from backwave_django.core.schedules.schedule import decide
+from backwave_django.core.schedules.rules import ScheduleRule, first_run_time
+from backwave_django.core.schedules.schedule import decide_schedule_run
 from tests.support.builders import schedule_row
 from tests.support.values import replace
 
@@ -27,15 +27,15 @@ def a_year_of(rule):
         rule=rule,
         wire_name="shop.nightly",
         cursor=T0,
-        next_at=first_plan(rule, created_at=T0, now=T0),
+        next_at=first_run_time(rule, created_at=T0, now=T0),
         created_at=T0,
     )
     ticks = []
     while row.next_at is not None and row.next_at <= T0 + YEAR:
-        decision = decide(row, now=row.next_at + 2 * SECOND)
+        decision = decide_schedule_run(row, now=row.next_at + 2 * SECOND)
         assert decision is not None
         assert (decision.skipped, decision.problem) == (0, "")
-        ticks.append(decision.tick)
+        ticks.append(decision.scheduled_time)
         row = replace(row, cursor=decision.cursor, next_at=decision.next_at)
     return ticks
 
@@ -50,14 +50,18 @@ def instant(text):
 
 def around(ticks, *days):
     """The ticks of the given UTC days, as ``MM-DD HH:MM``."""
-    return [f"{tick:%m-%d %H:%M}" for tick in ticks if f"{tick:%m-%d}" in days]
+    return [
+        f"{scheduled_time:%m-%d %H:%M}"
+        for scheduled_time in ticks
+        if f"{scheduled_time:%m-%d}" in days
+    ]
 
 
 # One tick a day, at 02:30 local. Where clocks change at two, 02:30 is what they skip or repeat.
 
 
 def test_daily_in_berlin():
-    ticks = a_year_of(Rule(cron="30 2 * * *", timezone="Europe/Berlin"))
+    ticks = a_year_of(ScheduleRule(cron="30 2 * * *", timezone="Europe/Berlin"))
     assert len(ticks) == 365
     assert gaps_of(ticks) == {DAY: 361, DAY - HALF: 2, DAY + HOUR: 1}
     assert around(ticks, "03-27", "03-28", "03-29") == [
@@ -69,7 +73,7 @@ def test_daily_in_berlin():
 
 
 def test_daily_in_new_york():
-    ticks = a_year_of(Rule(cron="30 2 * * *", timezone="America/New_York"))
+    ticks = a_year_of(ScheduleRule(cron="30 2 * * *", timezone="America/New_York"))
     assert len(ticks) == 365
     assert gaps_of(ticks) == {DAY: 361, DAY - HALF: 2, DAY + HOUR: 1}
     assert around(ticks, "03-13", "03-14", "03-15") == [
@@ -83,10 +87,10 @@ def test_daily_in_new_york():
 
 def test_daily_in_santiago():
     # Clocks change at midnight: 02:30 is shown once on every day.
-    ticks = a_year_of(Rule(cron="30 2 * * *", timezone="America/Santiago"))
+    ticks = a_year_of(ScheduleRule(cron="30 2 * * *", timezone="America/Santiago"))
     assert len(ticks) == 365
     assert gaps_of(ticks) == {DAY: 362, DAY + HOUR: 1, DAY - HOUR: 1}
-    midnight = a_year_of(Rule(cron="0 0 * * *", timezone="America/Santiago"))
+    midnight = a_year_of(ScheduleRule(cron="0 0 * * *", timezone="America/Santiago"))
     assert gaps_of(midnight) == {DAY: 362, DAY + HOUR: 1, DAY - HOUR: 1}
     assert around(midnight, "04-03", "04-04", "04-05") == [
         "04-03 03:00", "04-04 04:00", "04-05 04:00",
@@ -97,7 +101,7 @@ def test_daily_in_santiago():
 
 
 def test_daily_on_lord_howe():
-    ticks = a_year_of(Rule(cron="0 2 * * *", timezone="Australia/Lord_Howe"))
+    ticks = a_year_of(ScheduleRule(cron="0 2 * * *", timezone="Australia/Lord_Howe"))
     assert len(ticks) == 365
     assert gaps_of(ticks) == {DAY: 362, DAY + HALF: 1, DAY - HALF: 1}
     assert around(ticks, "04-02", "04-03", "04-04") == [
@@ -109,7 +113,7 @@ def test_daily_on_lord_howe():
 
 
 def test_daily_in_kathmandu():
-    ticks = a_year_of(Rule(cron="30 2 * * *", timezone="Asia/Kathmandu"))
+    ticks = a_year_of(ScheduleRule(cron="30 2 * * *", timezone="Asia/Kathmandu"))
     assert ticks == [T0 + timedelta(hours=20, minutes=45) + n * DAY for n in range(365)]
 
 
@@ -125,7 +129,7 @@ def test_daily_in_kathmandu():
     ],
 )
 def test_hourly(zone, count, gaps):
-    ticks = a_year_of(Rule(cron="0 * * * *", timezone=zone))
+    ticks = a_year_of(ScheduleRule(cron="0 * * * *", timezone=zone))
     assert len(ticks) == count
     assert gaps_of(ticks) == gaps
 
@@ -141,7 +145,7 @@ def test_hourly(zone, count, gaps):
     ],
 )
 def test_on_weekdays(zone, first, count):
-    ticks = a_year_of(Rule(cron="0 9 * * MON-FRI", timezone=zone))
+    ticks = a_year_of(ScheduleRule(cron="0 9 * * MON-FRI", timezone=zone))
     assert ticks[0] == instant(first)
     assert len(ticks) == count
 
@@ -156,19 +160,19 @@ def test_on_weekdays(zone, first, count):
 )
 def test_on_the_first_of_each_month(zone, hours):
     # East of Greenwich a month begins while the last one's last day still lasts in UTC.
-    found = a_year_of(Rule(cron="0 0 1 * *", timezone=zone))
-    assert [tick.hour for tick in found] == hours
-    assert [(tick + 4 * HOUR).day for tick in found] == [1] * 12
-    assert [(tick + 4 * HOUR).month % 12 for tick in found] == [
+    found = a_year_of(ScheduleRule(cron="0 0 1 * *", timezone=zone))
+    assert [scheduled_time.hour for scheduled_time in found] == hours
+    assert [(scheduled_time + 4 * HOUR).day for scheduled_time in found] == [1] * 12
+    assert [(scheduled_time + 4 * HOUR).month % 12 for scheduled_time in found] == [
         (month + (hours[0] > 12)) % 12 for month in range(1, 13)
     ]
 
 
 def test_a_quarter_of_an_hour_does_not_see_clocks_change():
-    ticks = a_year_of(Rule(cron="*/15 * * * *", timezone="Australia/Lord_Howe"))
+    ticks = a_year_of(ScheduleRule(cron="*/15 * * * *", timezone="Australia/Lord_Howe"))
     assert ticks == [T0 + n * timedelta(minutes=15) for n in range(1, 4 * 8760 + 1)]
 
 
 def test_an_interval_does_not_see_clocks_change():
-    ticks = a_year_of(Rule(every_seconds=5400.0, timezone="Europe/Berlin"))
+    ticks = a_year_of(ScheduleRule(every_seconds=5400.0, timezone="Europe/Berlin"))
     assert ticks == [T0 + n * timedelta(minutes=90) for n in range(1, 365 * 16 + 1)]

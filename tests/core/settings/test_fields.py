@@ -7,31 +7,38 @@ from types import MappingProxyType
 import pytest
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.settings.fields import Nested, Section, format_value, setting
+from backwave_django.core.settings.fields import (
+    NestedSection,
+    SettingsSection,
+    format_value,
+    setting,
+)
 from backwave_django.core.settings.validators import (
-    by_name,
-    duration,
-    flag,
-    number,
-    one_of,
-    optional,
-    text,
+    allow_none,
+    choice_validator,
+    dict_validator,
+    duration_validator,
+    number_validator,
+    string_validator,
+    validate_bool,
 )
 
 
 @dataclass(frozen=True, kw_only=True)
-class Oven(Section):
-    hot: bool = setting(flag, default=False, meaning="Whether it is on.")
-    bake: timedelta = setting(duration(), timedelta(minutes=5), meaning="How long.")
-    mode: str = setting(one_of("air", "grill"), "air", meaning="How.")
+class Oven(SettingsSection):
+    hot: bool = setting(validate_bool, default=False, meaning="Whether it is on.")
+    bake: timedelta = setting(duration_validator(), timedelta(minutes=5), meaning="How long.")
+    mode: str = setting(choice_validator("air", "grill"), "air", meaning="How.")
 
 
 @dataclass(frozen=True, kw_only=True)
-class Kitchen(Section):
-    oven: Oven = setting(Nested(Oven), Oven(), meaning="The oven.")
-    chef: str | None = setting(optional(text(maximum=5)), None, meaning="Who cooks.")
+class Kitchen(SettingsSection):
+    oven: Oven = setting(NestedSection(Oven), Oven(), meaning="The oven.")
+    chef: str | None = setting(allow_none(string_validator(maximum=5)), None, meaning="Who cooks.")
     prices: object = setting(
-        by_name(number(minimum=0), named=text(maximum=5), example='{"soup": 4}'),
+        dict_validator(
+            number_validator(minimum=0), named=string_validator(maximum=5), example='{"soup": 4}'
+        ),
         MappingProxyType({}),
         meaning="What it costs.",
     )

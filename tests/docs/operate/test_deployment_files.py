@@ -12,7 +12,7 @@ import yaml
 
 from backwave_django.core.groups import GroupSettings
 from backwave_django.management.commands.runpumps import Command
-from backwave_django.pumps.supervisor.probes import Probes
+from backwave_django.pumps.supervisor.probes import HealthProbes
 
 pytestmark = pytest.mark.ci
 
@@ -49,7 +49,7 @@ def test_pumps_start_and_have_time_to_shut_down(example):
 
 
 def test_probes_ask_for_paths_that_there_are():
-    there = Probes(pids=set, pumps=1).answer("/").text
+    there = HealthProbes(pids=set, pumps=1).answer("/").text
     asked = {
         path
         for name in ("compose.yaml", "kubernetes.yaml")

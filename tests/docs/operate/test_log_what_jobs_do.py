@@ -6,7 +6,7 @@ import pytest
 import structlog
 from django.core.management import call_command
 
-from backwave_django.pumps.reporting.attempt_log import FIELDS
+from backwave_django.pumps.reporting.attempt_log import JOB_LOG_FIELDS
 from tests.docs.pages import Guide, assert_shows
 
 GUIDE = Guide("operate/log-what-jobs-do.md")
@@ -42,4 +42,4 @@ def test_structlog_writes_json_with_all_fields(project, lines):
     project.run(GUIDE.block("JobFilter"))
     own, ours = map(json.loads, lines(project.run(GUIDE.block("structlog.configure"))))
     assert (own["event"], own["job_type"]) == ("charging order 42", "orders.charge")
-    assert own.keys() & ours.keys() >= set(FIELDS)
+    assert own.keys() & ours.keys() >= set(JOB_LOG_FIELDS)

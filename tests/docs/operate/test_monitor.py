@@ -7,7 +7,7 @@ from django.core import mail
 
 import backwave_django as backwave
 from backwave_django.models import Notice
-from backwave_django.monitor.health.standstill import max_wait_of
+from backwave_django.monitor.health.stall_detector import get_queue_max_wait
 from tests.docs.pages import Guide, assert_shows, manage
 
 GUIDE = Guide("operate/monitor.md")
@@ -39,7 +39,10 @@ def test_health_fails_once_jobs_wait_for_a_pump(urls, charge, client, db):
 
 def test_max_wait_is_set_for_each_queue(project, settings):
     settings.BACKWAVE = project.run(GUIDE.block("MAX_WAIT")).BACKWAVE
-    assert (max_wait_of("mail"), max_wait_of("other")) == (timedelta(minutes=5), timedelta(hours=2))
+    assert (get_queue_max_wait("mail"), get_queue_max_wait("other")) == (
+        timedelta(minutes=5),
+        timedelta(hours=2),
+    )
 
 
 def notify_for_three_minutes(charge, harness):

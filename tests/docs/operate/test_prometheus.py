@@ -14,8 +14,8 @@ from urllib.request import urlopen
 import pytest
 
 import backwave_django as backwave
-from backwave_django.monitor.stats.counts import job_counts
-from backwave_django.pumps.supervisor.probes import Probes, serving
+from backwave_django.monitor.stats.counts import count_jobs_by_state
+from backwave_django.pumps.supervisor.probes import HealthProbes, serving_probes
 from tests.processes.features.test_web import free_port
 from tests.pumps.running import RunningNode
 from tests.support.waiting import until
@@ -116,7 +116,7 @@ def test_each_panel_has_an_answer_and_failures_raise_an_alert(
         return ask(port, query)
 
     with (
-        serving(Probes(pids=set, pumps=1), ("127.0.0.1", 0)) as target,
+        serving_probes(HealthProbes(pids=set, pumps=1), ("127.0.0.1", 0)) as target,
         prometheus(need_program("prometheus"), tmp_path, target=target) as port,
         RunningNode(HEARTBEAT_INTERVAL=0.5),
     ):
@@ -125,4 +125,6 @@ def test_each_panel_has_an_answer_and_failures_raise_an_alert(
             print(query, answer)  # noqa: T201 - shown with -s
         until(lambda: ask(port, "sum(backwave_attempts_total)") == [len(handles)])
         until(lambda: ask(port, 'backwave_jobs{state="dead_lettered"}') == [len(handles)])
-    assert job_counts()[backwave.JobState.DEAD_LETTERED].number == len(handles)  # the admin's
+    assert count_jobs_by_state()[backwave.JobState.DEAD_LETTERED].number == len(
+        handles
+    )  # the admin's

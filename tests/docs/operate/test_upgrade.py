@@ -13,4 +13,4 @@ def test_commands_of_an_upgrade(project, settings, transactional_db):
     for command in (GUIDE.command("py check"), GUIDE.command("backwave_preflight")):
         assert_shows(command.shown, manage(command))
     assert "No migrations to apply" in manage(GUIDE.command("py migrate"))
-    assert "[X] 0007" in manage(EARLY.command("showmigrations"))
+    assert "[X] 0000_squashed_0041" in manage(EARLY.command("showmigrations"))

@@ -3,7 +3,7 @@ from unittest.mock import Mock, call
 
 import pytest
 
-from backwave_django.core.cron import read_zone
+from backwave_django.core.cron import normalize_timezone_name
 from backwave_django.testing import Harness
 from tests.docs.pages import Guide, assert_shows, manage
 
@@ -42,7 +42,7 @@ def test_customer_chooses_the_time_of_the_report(project, rf, admin_user):
 
     with Harness(now=datetime(2025, 3, 1, tzinfo=UTC)) as harness:
         assert {choose("09:30", zone) for zone in ("localtime", "Factory")} == {400}
-        assert list(map(read_zone, views.ZONES)) == views.ZONES
+        assert list(map(normalize_timezone_name, views.ZONES)) == views.ZONES
         assert [choose("09:30", "Mars"), choose("09:30")] == [400, 200]
         assert [harness.advance(minutes=29), harness.advance(minutes=1)] == [0, 1]
         assert (choose(""), harness.advance(days=2)) == (200, 0)

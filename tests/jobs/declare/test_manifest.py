@@ -3,7 +3,7 @@ import pytest
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.jobs.declare import manifest
 from backwave_django.jobs.declare.job_type import Declaration, JobType
-from backwave_django.jobs.declare.manifest import Change
+from backwave_django.jobs.declare.manifest import ManifestChange
 
 
 def send(
@@ -63,32 +63,36 @@ def test_nothing_changed():
 
 
 def test_removed_name_breaks_unless_it_is_an_alias():
-    gone = Change("shop.send", "removed: waiting jobs need this name as an alias", True)  # noqa: FBT003
+    gone = ManifestChange("shop.send", "removed: waiting jobs need this name as an alias", True)  # noqa: FBT003
     assert manifest.changes(of(send), {}) == (gone,)
     renamed = of(send, "shop.mail", aliases=("shop.send",))
-    assert manifest.changes(of(send), renamed) == (Change("shop.mail", "new", breaks=False),)
+    assert manifest.changes(of(send), renamed) == (
+        ManifestChange("shop.mail", "new", is_breaking=False),
+    )
 
 
 def test_removed_alias_breaks_and_a_new_one_does_not():
     without, with_one = of(send), of(send, aliases=("shop.old",))
     assert manifest.changes(with_one, without) == (
-        Change("shop.send", "alias shop.old removed: waiting jobs need it", breaks=True),
+        ManifestChange(
+            "shop.send", "alias shop.old removed: waiting jobs need it", is_breaking=True
+        ),
     )
     assert manifest.changes(without, with_one) == (
-        Change("shop.send", "alias shop.old added", breaks=False),
+        ManifestChange("shop.send", "alias shop.old added", is_breaking=False),
     )
 
 
 def test_an_alias_may_become_the_name_of_a_job_type_or_move_to_another():
     before = of(send, aliases=("shop.old",))
     moved = {**of(send), **of(send, "shop.other", aliases=("shop.old",))}
-    assert [change.breaks for change in manifest.changes(before, moved)] == [False]
+    assert [change.is_breaking for change in manifest.changes(before, moved)] == [False]
     renamed = of(send, "shop.old", aliases=("shop.send",))
-    assert not any(change.breaks for change in manifest.changes(before, renamed))
+    assert not any(change.is_breaking for change in manifest.changes(before, renamed))
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "text", "breaks"),
+    ("before", "after", "text", "is_breaking"),
     [
         (taking("a"), taking("a", queue="mail"), "queue changed from default to mail", False),
         (taking("a"), taking("a", "b"), "parameter b added", True),
@@ -102,13 +106,13 @@ def test_an_alias_may_become_the_name_of_a_job_type_or_move_to_another():
         (taking("a", version=2), taking("a"), "version lowered from 2 to 1", True),
     ],
 )
-def test_changes_are_named_and_breaking_ones_are_marked(before, after, text, breaks):
-    assert manifest.changes(before, after) == (Change("shop.send", text, breaks),)
+def test_changes_are_named_and_breaking_ones_are_marked(before, after, text, is_breaking):
+    assert manifest.changes(before, after) == (ManifestChange("shop.send", text, is_breaking),)
 
 
 def test_function_with_kwargs_still_accepts_removed_parameters():
     found = manifest.changes(taking("a", "b"), taking("a", "**more"))
-    assert [(change.text, change.breaks) for change in found] == [
+    assert [(change.text, change.is_breaking) for change in found] == [
         ("parameter **more added", False),
         ("parameter b removed", False),
     ]

@@ -4,8 +4,8 @@ import pytest
 from django.apps import apps
 
 from backwave_django.core.errors import InvalidDeclaration, JobTimedOut, UnknownJobType
-from backwave_django.core.lifecycle.retries import Retry, RetryTable
-from backwave_django.core.limits.keys import Cap
+from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
+from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import Registry
 from backwave_django.jobs.enqueue.limits import Limit
@@ -70,7 +70,7 @@ def test_pumps_learn_policies_time_outs_and_queues_under_every_name():
     )
     default = Retry()
     both = ("shop.mail", "shop.send")
-    assert registry.retry_table(default) == RetryTable(
+    assert registry.retry_table(default) == RetryPolicies(
         default=default, own=dict.fromkeys(both, QUICK)
     )
     assert registry.timeouts() == dict.fromkeys(both, timedelta(seconds=5))
@@ -82,7 +82,7 @@ def test_pumps_learn_which_types_are_not_tried_again_after_a_time_out():
         job_type(wire_name="shop.send", aliases=("shop.mail",), retry_on=(OSError,)),
         job_type(charge, wire_name="shop.charge", retry_on=(OSError, JobTimedOut)),
     )
-    assert registry.final_timeouts() == {"shop.send", "shop.mail"}
+    assert registry.no_retry_on_timeout() == {"shop.send", "shop.mail"}
 
 
 def test_pumps_learn_which_types_start_at_most_once_and_which_have_a_process_each():
@@ -101,7 +101,7 @@ def test_declared_limits_are_listed_by_key_and_pattern():
             charge, wire_name="shop.charge", limit=Limit("customer:*", 2, by=lambda order: order)
         ),
     )
-    assert registry.limits() == {"gateway": Cap(5), "customer:*": Cap(2)}
+    assert registry.limits() == {"gateway": LimitSpec(5), "customer:*": LimitSpec(2)}
 
 
 def test_a_name_that_cannot_be_derived_while_django_starts_is_derived_later(monkeypatch):

@@ -4,8 +4,8 @@ import pytest
 
 import backwave_django as backwave
 from backwave_django.core.errors import InvalidOption
-from backwave_django.jobs.enqueue.about import about_text
-from backwave_django.jobs.schedules import spec_of
+from backwave_django.jobs.enqueue.about import format_about_subject
+from backwave_django.jobs.schedules import build_schedule_spec
 from backwave_django.models import Job, JobType, Outcome
 from testproject.shop.models import Order
 
@@ -43,7 +43,7 @@ def about(handle: backwave.JobHandle) -> str | None:
     ],
 )
 def test_subject_has_one_text(subject, text):
-    assert about_text(subject) == text
+    assert format_about_subject(subject) == text
 
 
 @pytest.mark.parametrize(
@@ -59,7 +59,7 @@ def test_subject_has_one_text(subject, text):
 )
 def test_invalid_subject_is_refused(subject, hint):
     with pytest.raises(InvalidOption) as refusal:
-        about_text(subject)
+        format_about_subject(subject)
     assert hint in str(refusal.value)
 
 
@@ -93,7 +93,7 @@ def test_enqueue_option_sets_the_subject():
 )
 def test_jobs_of_a_schedule_take_the_subject_of_its_call(call, text):
     call.check_schedulable()
-    assert spec_of(call, name="nightly", every=60).about == text
+    assert build_schedule_spec(call, name="nightly", every=60).about == text
 
 
 def test_observer_cannot_set_the_subject_of_its_jobs():

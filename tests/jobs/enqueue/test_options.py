@@ -17,7 +17,7 @@ EASTERN = timezone(timedelta(hours=-5))
 
 
 def options(**given):
-    return NO_OPTIONS.with_(cast("OptionValues", given))
+    return NO_OPTIONS.merged_with(cast("OptionValues", given))
 
 
 def due_at(**given):
@@ -112,7 +112,7 @@ def test_delay_and_due_time_together_are_refused():
 
 
 def test_later_due_time_option_wins():
-    chosen = options(delay=HOUR).with_({"due_at": T0})
+    chosen = options(delay=HOUR).merged_with({"due_at": T0})
     assert chosen.due_at(lambda: T0 + DAY) == T0
 
 
@@ -164,13 +164,13 @@ def test_a_unique_key_is_a_text_that_can_be_stored(value):
 
 def test_duplicate_policies_go_by_name():
     assert options(unique="k", if_duplicate="replace").if_duplicate is IfDuplicate.REPLACE
-    assert options(unique="k").policy(None) is IfDuplicate.ALLOW_AFTER_FAILURE
+    assert options(unique="k").resolve_if_duplicate(None) is IfDuplicate.ALLOW_AFTER_FAILURE
     assert "'replace'" in refusal(unique="k", if_duplicate="replaced")
 
 
 def test_a_policy_without_a_key_would_do_nothing_and_is_refused():
     assert "needs unique=" in refusal(if_duplicate="reject")
-    assert options(unique="k").with_({"if_duplicate": "reject"}).unique == "k"
+    assert options(unique="k").merged_with({"if_duplicate": "reject"}).unique == "k"
 
 
 def test_parents_are_handles_or_ids():
@@ -202,7 +202,7 @@ def test_none_means_not_given():
 
 def test_tags_add_up_and_the_later_value_wins():
     first = options(tags={"tenant": "acme", "size": 1})
-    assert first.with_({"tags": {"size": 2, "vip": True}}).tags == {
+    assert first.merged_with({"tags": {"size": 2, "vip": True}}).tags == {
         "tenant": "acme",
         "size": 2,
         "vip": True,

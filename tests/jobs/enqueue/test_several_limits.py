@@ -11,13 +11,13 @@ from django.utils.http import http_date
 
 import backwave_django as backwave
 from backwave_django import Limit, monitor, operations
-from backwave_django.core.limits.keys import join_keys, own_keys
-from backwave_django.core.schedules.schedule import FOLLOWS
+from backwave_django.core.limits.keys import job_limit_keys, join_keys
+from backwave_django.core.schedules.schedule import INHERITED_OPTIONS_TAG
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import warn_once
 from backwave_django.models import Job, OperatorAction, Outcome, Schedule
 from backwave_django.models.queue import Hold
-from backwave_django.monitor.health.standstill import Movement
+from backwave_django.monitor.health.stall_detector import StallDetector
 from backwave_django.monitor.limits import has_key
 from backwave_django.testing import Harness
 from tests.admin.conftest import confirm
@@ -45,7 +45,7 @@ def declare(limit, error=None, **options):
 
 
 def keys_of(handle):
-    return own_keys(Job.objects.get(pk=handle.id).limit_key)
+    return job_limit_keys(Job.objects.get(pk=handle.id).limit_key)
 
 
 def run(*arguments):
@@ -119,7 +119,7 @@ def test_saved_schedule_follows_the_limits_of_a_deploy(harness):
     declare([hourly, SHOP])
     backwave.job("several.other", limit=daily)(lambda: None)
     harness.advance(hours=3)
-    assert [(job.state, own_keys(job.limit_key)) for job in Job.objects.all()] == [
+    assert [(job.state, job_limit_keys(job.limit_key)) for job in Job.objects.all()] == [
         ("succeeded", (hourly.key, "several.shop:7"))
     ] * 3
 
@@ -131,7 +131,7 @@ def test_saved_schedule_follows_the_limits_of_a_deploy(harness):
 def test_saved_schedule_follows_the_queue_and_priority_of_a_deploy(harness, own, expected):
     backwave.save_schedule("bill", every=60, job=declare(None).options(**own).s(7))
     declare(None, queue="new", priority=5)
-    shown = monitor.schedule_view("bill", clock=harness.now).schedule
+    shown = monitor.read_schedule_view("bill", clock=harness.now).schedule
     assert (shown.queue, -shown.priority) == expected
     operations.trigger_schedule("bill", actor=ACTOR, now=harness.now)
     harness.advance(minutes=2)
@@ -157,7 +157,9 @@ def test_each_run_of_a_saved_schedule_gets_current_keys(harness, before, after, 
     declare(**{"limit": None} | after)
     operations.trigger_schedule("bill", actor=ACTOR, now=harness.now)
     harness.advance(minutes=2)
-    runs = [(job.state, own_keys(job.limit_key), job.share or "") for job in Job.objects.all()]
+    runs = [
+        (job.state, job_limit_keys(job.limit_key), job.share or "") for job in Job.objects.all()
+    ]
     assert runs == [("succeeded", keys, share)] * 3
 
 
@@ -179,7 +181,7 @@ def test_saved_schedule_that_cannot_follow_its_type_runs_and_warns(harness, capl
 
 def test_schedule_that_was_saved_with_checksums_still_follows_its_type(harness):
     backwave.save_schedule("bill", every=60, job=declare(None).s(7))
-    Schedule.objects.update(tags={FOLLOWS: "queue priority 1b2c3d4e=0a1b2c3d"})
+    Schedule.objects.update(tags={INHERITED_OPTIONS_TAG: "queue priority 1b2c3d4e=0a1b2c3d"})
     declare(None, priority=5, share="shop")
     harness.advance(minutes=1)
     assert list(Job.objects.values_list("priority", "share", "tags")) == [(-5, "7", {})]
@@ -226,7 +228,7 @@ def test_why_names_the_key_that_is_full(harness):
     assert "several.vendor is at its limit: 3 of 3 jobs are running. Held by" in run(
         "backwave_why", last.id
     )
-    views = monitor.known_limits("several", clock=monitor.database_clock())
+    views = monitor.list_known_limits("several", clock=monitor.database_clock())
     assert {v.key: v.running for v in views} == {SHOP.key: 0, "several.shop:7": 3, VENDOR.key: 3}
 
 
@@ -324,15 +326,15 @@ def test_health_counts_no_job_that_a_hold_or_any_full_key_stops(harness):
     harness.run_until_idle()
     call = declare([SHOP, VENDOR])
 
-    def startable():
+    def count_startable_jobs():
         clock = monitor.database_clock()
-        queues = monitor.queue_views(clock=clock)
-        return dict(Movement(queues, [], clock=clock).startable(queues))["default"]
+        queues = monitor.read_queue_views(clock=clock)
+        return dict(StallDetector(queues, [], clock=clock).count_startable_jobs(queues))["default"]
 
     call.enqueue_many([(7,)] * 5)
-    assert startable() == 0
+    assert count_startable_jobs() == 0
     call.enqueue_many([(8,), (9,)] * 2)
-    assert startable() == 3
+    assert count_startable_jobs() == 3
 
 
 def test_job_that_by_has_exempted_holds_nothing(harness):

@@ -6,7 +6,7 @@ import pytest
 
 import backwave_django as backwave
 from backwave_django.core.errors import InvalidOption, WrongArguments
-from backwave_django.core.limits.keys import own_key
+from backwave_django.core.limits.keys import non_queue_limit_key
 from backwave_django.models import Job
 from tests.tasks.framework import task
 
@@ -34,7 +34,7 @@ report = backwave.job("tests.shares.of_a_class", share="tenant")(Report)
 
 def stored(handle: backwave.JobHandle[Any]) -> tuple[str, str | None]:
     job = Job.objects.get(pk=handle.id)
-    return job.share, own_key(job.limit_key)
+    return job.share, non_queue_limit_key(job.limit_key)
 
 
 @pytest.mark.django_db

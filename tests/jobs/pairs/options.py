@@ -10,7 +10,7 @@ from types import SimpleNamespace
 from django.contrib.auth.models import Group
 
 import backwave_django as backwave
-from backwave_django.core.limits.keys import own_keys
+from backwave_django.core.limits.keys import job_limit_keys
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Dependency
 from backwave_django.models.queue import Hold
@@ -183,7 +183,7 @@ ROWS = {
     ),
     "limit.several": Row(
         {"limit": [backwave.Limit("pairs", 1), backwave.Limit("pairs:*", 1, by=lambda word: word)]},
-        lambda seen: own_keys(seen.output["key"]) == ("pairs", "pairs:a"),
+        lambda seen: job_limit_keys(seen.output["key"]) == ("pairs", "pairs:a"),
     ),
     "limit.hold": Row(
         {"limit": backwave.Limit("pairs.held", 1)},

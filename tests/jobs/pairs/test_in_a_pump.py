@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from backwave_django.pumps.own_process.client import OwnProcesses
+from backwave_django.pumps.own_process.client import OwnProcessRunner
 from tests.jobs.pairs.ways import WAYS, marks_of
 from tests.pumps.running import RunningNode
 from tests.support.waiting import until
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.ci
 def run(is_done):
     queues = ["critical", "default", "mail"]
     with (
-        closing(OwnProcesses(by_command_line=False)) as processes,
+        closing(OwnProcessRunner(by_command_line=False)) as processes,
         RunningNode(name="default", own_processes=processes, QUEUES=queues, POOL_SIZE=8),
     ):
         until(is_done)

@@ -10,7 +10,7 @@ from django.urls import reverse
 import backwave_django as backwave
 from backwave_django import operations
 from backwave_django.jobs.payload.codec import decode
-from backwave_django.jobs.schedules import spec_of
+from backwave_django.jobs.schedules import build_schedule_spec
 from backwave_django.models import Job, Schedule
 from backwave_django.monitor import database_clock
 from backwave_django.store import default_store
@@ -166,7 +166,9 @@ class Pair:
         self.gatherer = gathers.enqueue(self.row.name)
 
     def schedule(self):
-        spec_of(self.bound.s("a"), name="checked", every=HOUR)  # as the system check does
+        build_schedule_spec(
+            self.bound.s("a"), name="checked", every=HOUR
+        )  # as the system check does
         backwave.add_schedule(self.row.name, every=HOUR, job=self.bound.s("a"))
 
     def saved(self):

@@ -6,7 +6,7 @@ import pytest
 
 from backwave_django.core.errors import InvalidDeclaration, UndecodablePayload, WrongArguments
 from backwave_django.jobs.declare.job_type import Declaration, JobType
-from backwave_django.jobs.payload.codec import UNNAMED
+from backwave_django.jobs.payload.codec import UNNAMED_ARGS_KEY
 from backwave_django.jobs.runtime.parameters import Call
 
 
@@ -114,10 +114,10 @@ def test_arguments_without_a_name_are_given_to_the_upcaster_under_a_star():
     @declared.upcast(from_version=1)
     def double(payload):
         seen.append(dict(payload))
-        return {UNNAMED: [2 * each for each in payload[UNNAMED]]}
+        return {UNNAMED_ARGS_KEY: [2 * each for each in payload[UNNAMED_ARGS_KEY]]}
 
     assert declared.decode(stored(1, 2, 3), 1) == Call((2, 4, 6), {})
-    assert seen == [{UNNAMED: [1, 2, 3]}]
+    assert seen == [{UNNAMED_ARGS_KEY: [1, 2, 3]}]
 
 
 def test_an_upcaster_that_raises_leaves_arguments_that_do_not_bind():

@@ -8,7 +8,7 @@ from itertools import pairwise
 import pytest
 
 import backwave_django as backwave
-from backwave_django.admin.display.redaction import MAX_CHARS, values_of
+from backwave_django.admin.display.redaction import MAX_CHARS, render_masked_values
 from backwave_django.jobs.payload.codec import encode
 from backwave_django.models import Dependency, Job
 from tests.jobs.flowing import work
@@ -61,7 +61,7 @@ def test_the_page_of_a_deep_payload_writes_only_what_it_shows():
     text = encode(value, where="value")
     tracemalloc.start()
     try:
-        shown = values_of(text)
+        shown = render_masked_values(text)
         peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()

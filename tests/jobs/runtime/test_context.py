@@ -10,7 +10,7 @@ from backwave_django.core.errors import InvalidOption, PayloadTooLarge
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.signals import Cancelled
-from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.runtime.checkpoints import Checkpoints, NoCheckpointStore
 from backwave_django.jobs.runtime.context import JobContext
 from tests.support.builders import MINUTE, T0, uid
@@ -41,10 +41,10 @@ def context(*, signals=None, progress=None, **job):
     return JobContext(
         leased_job(**job),
         max_attempts=8,
-        signals=signals or Signals(),
+        signals=signals or AttemptSignals(),
         services=lambda: svcs.Container(svcs.Registry()),
         progress=progress or unheard,
-        checkpoints=lambda: Checkpoints(NoCheckpointStore(), signals or Signals()),
+        checkpoints=lambda: Checkpoints(NoCheckpointStore(), signals or AttemptSignals()),
     )
 
 
@@ -65,7 +65,7 @@ def test_its_repr_shows_no_payload():
 
 
 def test_signals_are_seen_immediately():
-    signals = Signals()
+    signals = AttemptSignals()
     ctx = context(signals=signals)
     ctx.raise_if_cancelled()
     assert (ctx.stopping, ctx.cancelled) == (False, False)
@@ -79,7 +79,7 @@ def test_signals_are_seen_immediately():
 
 
 def test_the_first_reason_stays():
-    signals = Signals()
+    signals = AttemptSignals()
     signals.cancel(CancelReason.TIMEOUT)
     signals.cancel(CancelReason.HALT)
     assert signals.cancel_reason is CancelReason.TIMEOUT
@@ -93,7 +93,7 @@ def test_the_first_reason_stays():
     ],
 )
 def test_a_waiting_job_function_is_woken(send, why):
-    signals = Signals()
+    signals = AttemptSignals()
     ctx = context(signals=signals)
     answers: list[str] = []
     started = threading.Event()
@@ -114,7 +114,7 @@ def test_a_waiting_job_function_is_woken(send, why):
 
 
 def test_a_wait_that_fits_into_the_shutdown_continues():
-    signals = Signals()
+    signals = AttemptSignals()
     ctx = context(signals=signals)
     ctx.wait(timedelta(0))
     signals.stop(MINUTE)
@@ -125,7 +125,7 @@ def test_a_wait_that_fits_into_the_shutdown_continues():
 
 
 def test_a_job_function_that_catches_every_exception_ends_all_the_same():
-    ctx = context(signals=(signals := Signals()))
+    ctx = context(signals=(signals := AttemptSignals()))
     signals.cancel(CancelReason.OPERATOR)
 
     def stubborn():
@@ -175,7 +175,7 @@ def test_tracking_yields_rows_and_counts_them():
 
 
 def test_tracking_stops_when_asked_to():
-    signals = Signals()
+    signals = AttemptSignals()
     ctx = context(signals=signals)
     seen = []
 
@@ -199,10 +199,10 @@ def test_the_container_is_opened_once_and_only_if_it_is_used():
     ctx = JobContext(
         leased_job(),
         max_attempts=1,
-        signals=Signals(),
+        signals=AttemptSignals(),
         services=open_services,
         progress=unheard,
-        checkpoints=lambda: Checkpoints(NoCheckpointStore(), Signals()),
+        checkpoints=lambda: Checkpoints(NoCheckpointStore(), AttemptSignals()),
     )
     assert opened == []
     assert ctx.services is ctx.services

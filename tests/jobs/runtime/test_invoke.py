@@ -13,7 +13,7 @@ import svcs
 import backwave_django as backwave
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.runtime import services
-from backwave_django.jobs.runtime.direct_call import local_attempt
+from backwave_django.jobs.runtime.direct_call import direct_call_context
 
 request_id: ContextVar[int] = ContextVar("request_id", default=0)
 
@@ -45,7 +45,7 @@ def invoke(code: Any, *args: Any, **kwargs: Any) -> Any:
     """What a pump does with a leased job, on this thread."""
     job_type: JobType[..., Any] = JobType(code, Declaration(wire_name="tests.invoke.body"))
     call = job_type.parameters.bind(job_type.wire_name, args, kwargs)
-    with local_attempt(job_type.wire_name, queue="default") as ctx:
+    with direct_call_context(job_type.wire_name, queue="default") as ctx:
         return job_type.invoke(call, ctx)
 
 

@@ -73,7 +73,7 @@ def test_any_choice_of_names_gets_these_arguments(signature):
         if "rest" in signature and count == 3:
             continue
         function = eval(f"lambda {stars}{', '.join(names)}: ({', '.join(names)},)")  # noqa: S307 - our own text
-        call = parameters.for_function(function, args, kwargs)
+        call = parameters.select_callback_arguments(function, args, kwargs)
         assert function(*call.args, **call.kwargs) == names
         compared += 1
     assert compared >= 60
@@ -92,7 +92,9 @@ def test_any_choice_of_names_gets_these_arguments(signature):
     ],
 )
 def test_other_names_go_by_position(function, expected):
-    call = Parameters(receipt, label="receipt").for_function(function, (7,), {"order_id": 1})
+    call = Parameters(receipt, label="receipt").select_callback_arguments(
+        function, (7,), {"order_id": 1}
+    )
     assert function(*call.args, **call.kwargs) == expected
 
 

@@ -140,7 +140,7 @@ def test_a_function_that_judges_a_job_gets_as_many_arguments_as_it_takes(functio
     def body(order_id: int, copies: int = 2, *, gift: str = "card") -> None:
         """Pack an order."""
 
-    call = parameters(body).for_function(function, (1,), {})
+    call = parameters(body).select_callback_arguments(function, (1,), {})
     assert [function(*call.args, **call.kwargs)] == taken
 
 

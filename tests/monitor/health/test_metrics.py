@@ -14,7 +14,10 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
 from backwave_django import monitor, views
 from backwave_django.core.errors import ConfigurationError
-from backwave_django.core.lifecycle.attempt_counts import STEPS, Counts
+from backwave_django.core.lifecycle.attempt_counts import (
+    DURATION_BUCKET_BOUNDS,
+    AttemptCountAccumulator,
+)
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.models import Pump
 from backwave_django.store import default_store
@@ -59,10 +62,10 @@ def sample(name, **labels):
 
 
 def end(store, at, kind, *, ran=2.0):
-    counts, started_at = Counts(), at - timedelta(seconds=ran)
+    counts, started_at = AttemptCountAccumulator(), at - timedelta(seconds=ran)
     due_at = started_at - timedelta(seconds=0.02)
     counts.add(ODD, "mail", kind, due_at=due_at, started_at=started_at, finished_at=at)
-    store.add_attempts(counts.take())
+    store.add_attempt_counts(counts.take())
 
 
 def test_attempts_are_counted_by_outcome_with_histograms(clock):
@@ -80,7 +83,10 @@ def test_attempts_are_counted_by_outcome_with_histograms(clock):
     ]
     assert buckets == [0, 3, 3, 4]
     assert sample("backwave_attempt_run_seconds_sum", **where) == 200_006
-    assert sample("backwave_attempt_wait_seconds_bucket", **where, le=str(STEPS[1])) == 4
+    assert (
+        sample("backwave_attempt_wait_seconds_bucket", **where, le=str(DURATION_BUCKET_BOUNDS[1]))
+        == 4
+    )
 
 
 def test_rules_and_dashboard_ask_for_metrics_that_there_are(clock):

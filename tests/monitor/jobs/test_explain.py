@@ -27,17 +27,17 @@ GONE = T0 - timedelta(hours=1)
 
 
 def codes(job, *, clock=T0):
-    return [reason.code for reason in monitor.why(job, clock=clock)]
+    return [reason.code for reason in monitor.explain_job_state(job, clock=clock)]
 
 
 def first(job, *, clock=T0):
-    return monitor.why(job, clock=clock)[0].text
+    return monitor.explain_job_state(job, clock=clock)[0].text
 
 
 def test_due_job_with_a_pump_that_knows_it_is_claimable():
     PumpFactory.create()
     job = JobFactory.create()
-    (reason,) = monitor.why(job, clock=T0)
+    (reason,) = monitor.explain_job_state(job, clock=T0)
     assert (reason.code, reason.blocks) == ("claimable", False)
 
 
@@ -47,7 +47,7 @@ def test_due_job_with_a_share_says_that_it_takes_turns():
     assert codes(job) == ["claimable", "share"]
     LeaseFactory.create(pump_id=pump.pk)
     assert codes(job) == ["busy", "share"]
-    assert monitor.why(job, clock=T0)[1].text == (
+    assert monitor.explain_job_state(job, clock=T0)[1].text == (
         "Share acme takes turns with the other jobs in queue default."
     )
     assert codes(JobFactory.create(share="acme", due_at=T0 + MINUTE)) == ["not_due"]
@@ -140,7 +140,7 @@ def test_full_limits_name_the_jobs_that_hold_them():
     LimitFactory.create(key="queue:default", limit=1)
     LimitFactory.create(key="gateway", limit=7)
     held = [LeaseFactory.create(limit_key="gateway").job_id for _ in range(7)]
-    of_queue, of_key = monitor.why(JobFactory.create(limit_key="gateway"), clock=T0)
+    of_queue, of_key = monitor.explain_job_state(JobFactory.create(limit_key="gateway"), clock=T0)
     named = f"Held by {', '.join(map(str, held[:5]))} and others. Set by an operator."
     assert of_queue.text == f"Queue default is at its limit: 7 of 1 jobs are running. {named}"
     assert of_key.text == f"Limit key gateway is at its limit: 7 of 7 jobs are running. {named}"
@@ -230,13 +230,13 @@ def test_victim_and_killer_of_a_process_are_told_apart():
     victim = JobFactory.create(run=1, lost=1)
     OutcomeFactory.create(job=victim, kind="lapsed", finished_at=T0 - 5 * MINUTE)
     assert codes(victim) == ["claimable", "lost"]
-    text = monitor.why(victim, clock=T0)[1].text
+    text = monitor.explain_job_state(victim, clock=T0)[1].text
     assert text.startswith("The process that ran this job was lost 5 min ago")
     assert "used no attempt" in text
     killer = JobFactory.create(run=2, spent=1, crashed=1, due_at=T0 + MINUTE)
     OutcomeFactory.create(job=killer, run=2, kind="crashed")
     assert codes(killer) == ["not_due", "crashed"]
-    assert "killed its own process" in monitor.why(killer, clock=T0)[1].text
+    assert "killed its own process" in monitor.explain_job_state(killer, clock=T0)[1].text
     dead = JobFactory.create(state="dead_lettered", cause="crashed", run=4, spent=3, crashed=3)
     assert "killed its own process (3 times in a row)" in first(dead)
     saved = JobFactory.create(state="succeeded", run=2)
@@ -269,7 +269,7 @@ def test_job_that_a_parent_took_along_names_the_parent():
         DependencyFactory.create(child=child, parent=parent, settled=True)
     gone_id = gone.pk
     gone.delete()
-    assert [reason.text for reason in monitor.why(child, clock=T0)] == [
+    assert [reason.text for reason in monitor.explain_job_state(child, clock=T0)] == [
         "The job was cancelled because a parent did not succeed.",
         f"Parent shop.charge {dead.pk} did not succeed (dead-lettered).",
         f"Parent job {gone_id} no longer exists.",
@@ -280,7 +280,7 @@ def test_replaced_job_names_the_one_that_replaced_it():
     old = JobFactory.create(state="cancelled", cause="superseded", unique_key="receipt:42")
     new = JobFactory.create(unique_key="receipt:42")
     assert codes(old) == ["ended", "duplicate"]
-    assert f"Job {new.pk} replaced this one." in monitor.why(old, clock=T0)[1].text
+    assert f"Job {new.pk} replaced this one." in monitor.explain_job_state(old, clock=T0)[1].text
     new.delete()
     assert codes(old) == ["ended"]
 

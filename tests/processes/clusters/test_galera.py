@@ -58,7 +58,7 @@ def test_transaction_of_a_pump_commits_whole_or_raises(transactional_db, nodes):
         connection.settings_dict = connection.settings_dict | LOGIN | {"PORT": node.port}
         options = {"application_name": "", "lease_duration": timedelta(minutes=1), "pooler": False}
         commits = 0
-        with closing(DATABASES["mysql"].open_pump("default", **options)) as executor:
+        with closing(DATABASES["mysql"].open_pump_connection("default", **options)) as executor:
             for _ in range(700):
                 with suppress(*database_errors()):
                     with executor.transaction():

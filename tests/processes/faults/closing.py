@@ -7,10 +7,10 @@ from uuid import UUID
 from django.db import connection
 from django.db.models import Count, F, Q
 
-from backwave_django.core.lifecycle.states import TERMINAL
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
 from backwave_django.models import Job, Lease, Outcome
 from backwave_django.monitor.database import database_clock
-from backwave_django.monitor.health.doctor import examine
+from backwave_django.monitor.health.doctor import run_diagnostics
 from tests.processes.app.jobs import noop
 from tests.processes.app.ledger import Ledger
 from tests.processes.faults.ground import QUICK, Ground
@@ -45,12 +45,12 @@ def assert_closed(field: Ground, ledger: Ledger, bounds: Bounds | None = None) -
     now = _ended()
     assert {job_id: now.get(job_id) for job_id in ended} == ended, "a terminal state changed"
     until(lambda: not idle_in_transaction(), what="nobody idles in a transaction")
-    found = {alert.code for alert in examine(node_clock=database_clock())}
+    found = {alert.code for alert in run_diagnostics(node_clock=database_clock())}
     assert not found & INCONSISTENT
 
 
 def _ended() -> dict[UUID, tuple[Any, ...]]:
-    rows = Job.objects.filter(state__in=TERMINAL).values_list(
+    rows = Job.objects.filter(state__in=TERMINAL_JOB_STATES).values_list(
         "id", "state", "cause", "run", "spent", "output", "terminal_at"
     )
     return {row[0]: tuple(row[1:]) for row in rows}
@@ -76,14 +76,16 @@ def _leased_without_a_live_lease() -> bool:
 
 
 def _one_outcome_per_attempt() -> None:
-    ended = Q(outcomes__state__in=TERMINAL)
+    ended = Q(outcomes__state__in=TERMINAL_JOB_STATES)
     jobs = Job.objects.annotate(
         recorded=Count("outcomes", filter=Q(outcomes__run__isnull=False)),
         ends=Count("outcomes", filter=ended),
     )
     assert not jobs.filter(recorded__gt=F("run")).exists(), "more outcomes than runs"
     assert not jobs.filter(ends__gt=1).exists(), "a job has ended twice"
-    assert not jobs.filter(state__in=TERMINAL, ends=0).exists(), "a job has ended without a trace"
+    assert not jobs.filter(state__in=TERMINAL_JOB_STATES, ends=0).exists(), (
+        "a job has ended without a trace"
+    )
     doubled = Outcome.objects.filter(run__isnull=False).values("job", "run").annotate(n=Count("id"))
     assert not doubled.filter(n__gt=1).exists(), "an attempt has two outcomes"
 

@@ -6,8 +6,8 @@ from uuid import UUID
 from backwave_django import operations
 from backwave_django.core.actions import Actor
 from backwave_django.core.contract import ClaimRequest
-from backwave_django.core.lifecycle.retries import Retry, RetryTable
-from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
+from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import ScheduleSpec
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
@@ -27,7 +27,7 @@ def strand(queue: str = "default", *, limit: int = 1, lease_seconds: float = 0.0
         queues=(queue,),
         limit=limit,
         lease_duration=timedelta(seconds=lease_seconds),
-        retries=RetryTable(default=AT_ONCE),
+        retries=RetryPolicies(default=AT_ONCE),
     )
     answer = default_store().claim(request, now=database_clock())
     assert answer.jobs
@@ -39,7 +39,7 @@ def every_second(name: str = "ticking") -> None:
     job = jobs.tick.s().new_job()
     spec = ScheduleSpec(
         name=name,
-        rule=Rule(every_seconds=1),
+        rule=ScheduleRule(every_seconds=1),
         wire_name=job.wire_name,
         queue=job.queue,
         payload=job.payload,

@@ -21,14 +21,15 @@ for using, how in (("default", "enqueue"), ("default", "on_commit"), ("jobs", "e
 VISIT = """
 from django.contrib.auth.models import Permission, User
 from django.test import Client
-from backwave_django.admin.base.actions import SEEN
+from backwave_django.admin.base.actions import NEWEST_LOG_ID_FIELD
 user, client = User.objects.create_user("maria", is_staff=True), Client()
 user.user_permissions.set(Permission.objects.all())
 client.force_login(user)
 for url in {shown}:
     assert client.get(url).status_code == 200, url
 for url in {asked}:
-    assert client.post(url, {{SEEN: "999999999", "reason": "a test"}}).status_code < 400, url
+    form = {{NEWEST_LOG_ID_FIELD: "999999999", "reason": "a test"}}
+    assert client.post(url, form).status_code < 400, url
 user.delete()
 """
 

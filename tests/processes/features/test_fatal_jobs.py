@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from backwave_django.models import Job
-from backwave_django.pumps.own_process.client import MAX_ASYNC_SUSPECTS
+from backwave_django.pumps.own_process.client import MAX_ISOLATED_ASYNC_JOBS
 from tests.processes.app import jobs
 from tests.processes.processes import children_of
 from tests.support.waiting import until
@@ -46,7 +46,7 @@ def test_three_killers_beside_twelve_neighbours(field, ledger):
 
 @pytest.mark.long
 def test_async_killer_is_found_with_few_processes_and_costs_its_neighbours_nothing(field, ledger):
-    count = MAX_ASYNC_SUSPECTS + 3
+    count = MAX_ISOLATED_ASYNC_JOBS + 3
     jobs.await_file.enqueue_many([(str(field.gate),)] * count)
     jobs.adie.enqueue()
     for _ in range(2):
@@ -58,9 +58,9 @@ def test_async_killer_is_found_with_few_processes_and_costs_its_neighbours_nothi
         neighbours = Job.objects.filter(wire_name="field.await_file").in_bulk()
         return sum(entry.job_id in neighbours for entry in ledger.of("start")[before:])
 
-    until(lambda: waiting() >= MAX_ASYNC_SUSPECTS)
+    until(lambda: waiting() >= MAX_ISOLATED_ASYNC_JOBS)
     jobs.until.enqueue(__file__).wait(60)  # other jobs run meanwhile
-    assert waiting() == MAX_ASYNC_SUSPECTS
+    assert waiting() == MAX_ISOLATED_ASYNC_JOBS
     field.open_gate()
     until(lambda: not Job.objects.filter(terminal_at=None).exists())
     assert ends() == {

@@ -99,7 +99,7 @@ django.setup()
 from backwave_django import alerting
 from backwave_django.pumps.supervisor import supervisor
 
-alerting.LOOK_SECONDS = supervisor._LATE_SECONDS = 0.1
+alerting.ALERT_POLL_SECONDS = supervisor._REPORT_OVERDUE_SECONDS = 0.1
 supervisor.MAX_DEATHS = 2
 execute_from_command_line()
 """

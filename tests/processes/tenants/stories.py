@@ -285,7 +285,7 @@ def linking(tenants):
     found = {name: [url in panel, page in client.get(url).text] for name, url in jobs.items()}
     for name in ("acme", "public"):
         with tenant_context(tenants[name]):
-            about = monitor.jobs_about("auth.group:1", clock=database_clock())
+            about = monitor.read_jobs_about_subject("auth.group:1", clock=database_clock())
         found[name].append([str(each.job.pk) in jobs[name] for each in about])
     return found
 

@@ -22,7 +22,7 @@ from backwave_django import operations
 from backwave_django.admin.base.pages import ReadOnlyAdmin
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job, Outcome
-from backwave_django.monitor import alerts, examine, overview
+from backwave_django.monitor import alerts, overview, run_diagnostics
 from backwave_django.monitor.jobs.explain import explain
 from backwave_django.testing import Harness
 from tests.pumps.any_values import (
@@ -103,7 +103,7 @@ def ask(*, now: datetime) -> None:
 def look(client: Any, *, now: datetime) -> None:
     """Open what people open: the first page, the doctor, all lists, and some rows of each."""
     overview(clock=now)
-    examine(node_clock=now)
+    run_diagnostics(node_clock=now)
     for page in ADMINS:
         assert client.get(page.url("changelist")).status_code == 200, page
         for row in page.model._default_manager.all()[:3]:

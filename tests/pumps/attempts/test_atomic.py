@@ -9,16 +9,16 @@ from django.contrib.auth.models import Group, Permission
 from django.db import IntegrityError, connection, transaction
 
 import backwave_django as backwave
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.models import Job, Lease, Outcome
-from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED
+from backwave_django.pumps.node.shutdown import EXIT_DRAINED, EXIT_JOBS_ABANDONED
 from tests.pumps.marks import BEGUN, GO, SEEN
 from tests.pumps.running import RunningNode
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
-DRAIN = StopRule(when_idle=True)
+DRAIN = PumpStopConditions(when_idle=True)
 AT_ONCE = backwave.Retry(max_attempts=2, initial=timedelta(0), maximum=timedelta(0), jitter=0)
 ATOMIC: dict[str, Any] = {"atomic": True, "retry": AT_ONCE}
 BRIEF: dict[str, Any] = {**ATOMIC, "timeout": timedelta(seconds=0.3)}
@@ -115,7 +115,7 @@ def after() -> None:
 def drained(**settings: Any) -> None:
     """Run all that is due, and what that makes due."""
     with RunningNode(stop=DRAIN, POOL_SIZE=1, **settings) as running:
-        assert running.join() == DRAINED
+        assert running.join() == EXIT_DRAINED
 
 
 def names() -> set[str]:
@@ -207,7 +207,7 @@ def test_drain_lets_a_job_function_commit():
         assert BEGUN.wait(30)
         running.node.drain()
         GO.set()
-        assert running.join() == DRAINED
+        assert running.join() == EXIT_DRAINED
     assert (kinds(handle), names()) == (["succeeded"], {"run 1"})
 
 
@@ -217,7 +217,7 @@ def test_job_function_that_outlasts_a_drain_leaves_no_write():
     with RunningNode(POOL_SIZE=1, SHUTDOWN_TIMEOUT=0.5) as running:
         assert BEGUN.wait(30)
         running.node.drain()
-        assert running.join() == ABANDONED
+        assert running.join() == EXIT_JOBS_ABANDONED
     assert (kinds(handle), names()) == (["released"], set())
     GO.set()
     drained()

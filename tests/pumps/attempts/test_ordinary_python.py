@@ -12,7 +12,7 @@ from django.utils import timezone
 from psycopg_pool import AsyncConnectionPool
 
 import backwave_django as backwave
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.models import Job, Outcome
 from tests.pumps.attempting import body_of
 from tests.pumps.marks import BEGUN, GO, SEEN
@@ -21,7 +21,7 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
-DRAIN = StopRule(when_idle=True)
+DRAIN = PumpStopConditions(when_idle=True)
 ONCE = backwave.Retry(max_attempts=1)
 
 

@@ -9,7 +9,7 @@ import pytest
 
 import backwave_django as backwave
 from backwave_django import operations
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job, Lease, Outcome
 from backwave_django.testing import Harness
@@ -81,7 +81,7 @@ def test_stored_jobs_run_one_at_a_time(function):
 def test_refiled_jobs_do_not_count_for_max_jobs():
     deploy().enqueue_many([(n,) for n in range(5)])
     deploy(limit=VENDOR)
-    with RunningNode(stop=StopRule(max_jobs=3)) as node:
+    with RunningNode(stop=PumpStopConditions(max_jobs=3)) as node:
         node.join()
     assert len(started) == 3
 

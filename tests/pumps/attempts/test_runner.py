@@ -18,10 +18,10 @@ from backwave_django.core.bounds import (
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.lifecycle.leases import Progress
-from backwave_django.core.lifecycle.outcomes import Unroutable
+from backwave_django.core.lifecycle.outcomes import UnroutableReason
 from backwave_django.pumps.attempts.assignment import Assignment
-from backwave_django.pumps.joblog import keep_log_lines
-from backwave_django.pumps.reporting.progress import ProgressBoard
+from backwave_django.pumps.joblog import install_job_log_capture
+from backwave_django.pumps.reporting.progress import ProgressBuffer
 from tests.pumps.attempting import Bench, body_of, leased
 
 
@@ -48,8 +48,8 @@ def test_an_attempt_never_ends_before_it_began(bench, error):
     """The database's clock may be set back meanwhile, or be known better than before."""
 
     def body():
-        clock, mark = bench.clock, bench.clock.mark()
-        clock.adopt(clock.now() - timedelta(hours=1), sent_at=mark, received_at=mark)
+        clock, mark = bench.clock, bench.clock.monotonic()
+        clock.set_to_database_time(clock.now() - timedelta(hours=1), sent_at=mark, received_at=mark)
         if error:
             raise error
 
@@ -97,7 +97,7 @@ def progress(ctx: backwave.JobContext = backwave.context()) -> None:
 
 
 SEEN: list[Progress] = []
-BOARD: list[ProgressBoard] = []
+BOARD: list[ProgressBuffer] = []
 
 
 class NoInit(Exception):
@@ -265,7 +265,7 @@ def test_signals_decide_how_the_attempt_ends(bench):
 
 
 def test_tags_and_log_lines_ride_with_a_failure(bench):
-    keep_log_lines()
+    install_job_log_capture()
     ended = bench.run(tags)
     assert json.loads(ended.tags) == {"tenant": "acme"}
     assert ended.log.endswith("WARNING shop: packing now")
@@ -279,7 +279,7 @@ def chatty() -> None:
 
 
 def test_info_lines_of_the_project_are_kept_and_reach_no_handler(bench, caplog):
-    keep_log_lines()
+    install_job_log_capture()
     caplog.set_level(logging.ERROR, "billing.muted")
     caplog.set_level(logging.WARNING)
     caplog.handler.setLevel(logging.NOTSET)
@@ -313,10 +313,10 @@ def test_a_fingerprint_groups_by_class_and_place(bench):
 
 def test_a_job_that_this_process_cannot_run_is_released(bench):
     unknown = bench.run("attempts.gone")
-    assert unknown.reason is Unroutable.UNKNOWN_TYPE
+    assert unknown.reason is UnroutableReason.UNKNOWN_TYPE
     assert "attempts.gone" in unknown.failure.message
-    assert bench.run(returns, payload_version=2).reason is Unroutable.NEWER_VERSION
-    assert bench.run(returns, 1, 2, 3).reason is Unroutable.ARGUMENTS
+    assert bench.run(returns, payload_version=2).reason is UnroutableReason.NEWER_VERSION
+    assert bench.run(returns, 1, 2, 3).reason is UnroutableReason.ARGUMENTS
     assert isinstance(bench.run(returns, payload="no json"), e.AttemptUndecodable)
 
 
@@ -380,7 +380,7 @@ class BadText:
 def test_a_logged_object_without_a_text_form_costs_nothing(bench, monkeypatch):
     monkeypatch.setattr(logging, "raiseExceptions", False)
     factory = logging.getLogRecordFactory()
-    keep_log_lines()
+    install_job_log_capture()
     try:
         ended = bench.run(logs_odd)
     finally:
@@ -396,7 +396,7 @@ def test_failure_to_close_does_not_fail_the_job(bench, monkeypatch, caplog):
         raise ConnectionError("the cache is gone")
 
     monkeypatch.setattr("backwave_django.pumps.attempts.scope.close_caches", broken)
-    monkeypatch.setattr(bench.attempts._scopes, "_closes_caches", True)
+    monkeypatch.setattr(bench.attempts._scopes, "_should_close_caches", True)
     assert isinstance(bench.run(returns, "done"), e.AttemptSucceeded)
     assert "could not close the caches of a job" in caplog.text
 

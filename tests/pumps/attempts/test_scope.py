@@ -10,7 +10,7 @@ from django.utils import timezone, translation
 
 import backwave_django as backwave
 from backwave_django.core.driver import events as e
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from tests.pumps.attempting import Bench, body_of, on_a_thread
 from tests.pumps.running import RunningNode
 
@@ -181,7 +181,7 @@ def test_services_are_made_on_demand_and_closed_in_reverse_order():
 def test_workers_have_no_context_variables_of_whoever_started_their_pump():
     def start():
         SHARED.set({"of": "the starter"})
-        with RunningNode(stop=StopRule(when_idle=True)) as running:
+        with RunningNode(stop=PumpStopConditions(when_idle=True)) as running:
             return running.join()
 
     with body_of(lambda: SHARED.get("nothing")) as job:

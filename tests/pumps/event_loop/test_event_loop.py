@@ -11,7 +11,7 @@ import pytest
 from django.utils.decorators import sync_and_async_middleware
 
 import backwave_django as backwave
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.models import Job, Lease, Outcome
 from backwave_django.pumps.event_loop.loops import EventLoops
 from tests.pumps.marks import BEGUN, GO, SEEN
@@ -20,7 +20,7 @@ from tests.support.waiting import until
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True)]
 
-DRAIN = StopRule(when_idle=True)
+DRAIN = PumpStopConditions(when_idle=True)
 AT_ONCE = backwave.Retry(max_attempts=3, initial=timedelta(0), maximum=timedelta(0), jitter=0)
 ONCE = backwave.Retry(max_attempts=1)
 #: All its jobs have to wait there at the same time. One loop runs them, so they can share it.
@@ -273,7 +273,7 @@ def test_shutdown_waits_until_the_answer_of_a_paid_call_is_saved():
     with RunningNode(SHUTDOWN_TIMEOUT=3) as running:
         BEGUN.wait(30)
         running.node.drain()
-        until(lambda: running.node.pumps[0].vitals.draining)
+        until(lambda: running.node.pumps[0].health_tracker.draining)
         GO.set()
         assert running.join() == 0
     assert handle.refresh().state == "scheduled"

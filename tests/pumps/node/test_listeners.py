@@ -7,7 +7,7 @@ from django.db import connection
 from django.db.backends.signals import connection_created
 
 from backwave_django.pumps.node import listeners
-from backwave_django.store.hints import CHANNEL, Hint, encode
+from backwave_django.store.hints import CHANNEL, Hint, encode_hint
 from tests.pumps.pump.test_pump import note
 from tests.pumps.running import RunningNode
 from tests.support.factories import JobFactory
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.vendor("postgresql", "sqlite"), pytest.mark.django_db(
 
 def test_pump_polls_once_its_process_listens(monkeypatch):
     enqueued = threading.Event()
-    for kind in (listeners.PostgresListener, listeners.FileWatch):
+    for kind in (listeners.PostgresListener, listeners.SqliteFileWatcher):
 
         def run_late(listener, tell, run=kind.run):
             enqueued.wait(60)
@@ -37,7 +37,7 @@ def test_pump_polls_once_its_process_listens(monkeypatch):
 
 @pytest.mark.vendor("postgresql")
 def test_listener_of_resting_pumps_loses_no_notification():
-    listener, heard = listeners.PostgresListener(using="default", is_resting=lambda: True), []
+    listener, heard = listeners.PostgresListener(using="default", is_backing_off=lambda: True), []
     sent = [*(Hint(f"queue-{number}") for number in range(50)), Hint(None, cancel=True)]
     thread = threading.Thread(target=listener.run, args=(heard.append,))
     thread.start()
@@ -45,7 +45,7 @@ def test_listener_of_resting_pumps_loses_no_notification():
         until(lambda: heard)
         with connection.cursor() as cursor:
             for hint in sent:
-                cursor.execute("SELECT pg_notify(%s, %s)", [CHANNEL, encode(hint)])
+                cursor.execute("SELECT pg_notify(%s, %s)", [CHANNEL, encode_hint(hint)])
         until(lambda: heard[1:] == sent)
     finally:
         listener.close()
@@ -71,7 +71,7 @@ def test_listener_closes_a_connection_on_which_it_may_not_listen(monkeypatch):
 
 @pytest.mark.vendor("postgresql")
 def test_listener_leaves_a_server_that_has_become_read_only(monkeypatch):
-    monkeypatch.setattr(listeners, "SILENCE_SECONDS", 0.01)
+    monkeypatch.setattr(listeners, "PRIMARY_CHECK_AFTER_SECONDS", 0.01)
     monkeypatch.setattr(listeners, "FIRST_BACKOFF_SECONDS", 0.01)
     listener, opened, heard = listeners.PostgresListener(using="default"), [], []
 

@@ -20,12 +20,16 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.lifecycle.leases import PumpStatus
-from backwave_django.core.limits.keys import Cap, Declared, Limits
+from backwave_django.core.limits.keys import DeclaredLimits, LimitSpec, LimitTable
 from backwave_django.core.limits.rates import Rate
 from backwave_django.pumps.pump.health import HealthTracker
-from backwave_django.pumps.pump.store_client import StoreClient, Turn, merge_turns
+from backwave_django.pumps.pump.store_client import (
+    ReportAndClaim,
+    StoreClient,
+    merge_reports_with_claims,
+)
 from backwave_django.pumps.reporting.counts import AttemptCounter
-from backwave_django.pumps.reporting.progress import ProgressBoard
+from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.testing.clock import VirtualClock
 from tests.memory import MemoryStore
 from tests.support.builders import PUMP, T0, new_job, pump_info, uid
@@ -41,7 +45,9 @@ KEYS = 3
 class VirtualPump:
     """A driver with a reference store; ``costs`` is how long each call to the store takes."""
 
-    def __init__(self, limits: Limits, *, slots: int, costs: timedelta, takes: timedelta) -> None:
+    def __init__(
+        self, limits: LimitTable, *, slots: int, costs: timedelta, takes: timedelta
+    ) -> None:
         ids = count(10**6)
         self.clock, self.done = VirtualClock(T0), 0
         self._costs, self._takes = costs, takes
@@ -51,21 +57,21 @@ class VirtualPump:
             store=store,  # type: ignore[arg-type]  # it has no connection to close
             clock=self.clock,
             info=pump_info(),
-            vitals=HealthTracker(
+            health_tracker=HealthTracker(
                 name="virtual", clock=self.clock, heartbeat_interval=timedelta(hours=1)
             ),
             status=PumpStatus,
-            progress=ProgressBoard(),
-            tally=AttemptCounter(),
+            progress=ProgressBuffer(),
+            attempt_counter=AttemptCounter(),
         )
         self._exchange.register()
         config = DriverConfig(
-            pump_id=PUMP, queues=("default",), pool_size=slots, declared=Declared(limits)
+            pump_id=PUMP, queues=("default",), pool_size=slots, declared=DeclaredLimits(limits)
         )
         self._driver = Driver(config, now=T0)
         self._coming: list[tuple[datetime, int, e.Event]] = []
         self._order = count()
-        self._pending: deque[c.Command | Turn | e.Event] = deque()
+        self._pending: deque[c.Command | ReportAndClaim | e.Event] = deque()
 
     def happens(self, at: datetime, event: e.Event) -> None:
         """Let something happen."""
@@ -96,20 +102,22 @@ class VirtualPump:
         while self._pending:
             self._obey(self._pending.popleft())
 
-    def _obey(self, step: c.Command | Turn | e.Event) -> None:
+    def _obey(self, step: c.Command | ReportAndClaim | e.Event) -> None:
         if isinstance(step, c.Execute):
             for job in step.jobs:
                 self._begin(job.lease_id)
-        elif isinstance(step, Turn | c.StoreCommand):
+        elif isinstance(step, ReportAndClaim | c.StoreCommand):
             # The answer says what was true when the call began.
             self.clock.move_to(self.clock.now() + self._costs)
             answers = (
-                self._exchange.turn(step) if isinstance(step, Turn) else (self._exchange.ask(step),)
+                self._exchange.turn(step)
+                if isinstance(step, ReportAndClaim)
+                else (self._exchange.run_command(step),)
             )
             self._pending.extendleft(reversed([one for one in answers if one is not None]))
         else:
             commands = self._driver.step(step, now=self.clock.now())  # type: ignore[arg-type]  # what is left is an event
-            self._pending.extendleft(reversed(merge_turns(commands)))
+            self._pending.extendleft(reversed(merge_reports_with_claims(commands)))
 
     def _begin(self, lease_id: UUID) -> None:
         # Some take half as long as others, so that they do not all end at once.
@@ -120,18 +128,18 @@ class VirtualPump:
         self.done += 1
 
 
-def done(limits: Limits, *, hints: int = 0, **dials: object) -> int:
+def done(limits: LimitTable, *, hints: int = 0, **dials: object) -> int:
     """Return how many jobs a pump starts while so many notifications a second come in."""
     pump = VirtualPump(limits, **dials)  # type: ignore[arg-type]  # see the strategies
     for number in range(hints * (ENDS - T0) // timedelta(seconds=1)):
-        hint = e.DueHinted(queue="default", priority=number % 2)
+        hint = e.JobsDueHinted(queue="default", priority=number % 2)
         pump.happens(T0 + timedelta(seconds=number / hints), hint)
     return pump.run()
 
 
 numbers = st.none() | st.integers(1, 8)
 rates = st.none() | st.sampled_from(("50/second", "400/second")).map(Rate.parse)
-caps = st.builds(Cap, numbers, rates)
+caps = st.builds(LimitSpec, numbers, rates)
 
 
 @pytest.mark.long
@@ -143,12 +151,12 @@ caps = st.builds(Cap, numbers, rates)
     costs=st.integers(1, 5).map(lambda number: number * MILLISECOND),
     takes=st.sampled_from((1, 10, 40)).map(lambda number: number * MILLISECOND),
 )
-@example({"queue:default": Cap(5)}, 200, 20, 2 * MILLISECOND, 10 * MILLISECOND)
-@example({"key:*": Cap(1)}, 3000, 20, 2 * MILLISECOND, 10 * MILLISECOND)
+@example({"queue:default": LimitSpec(5)}, 200, 20, 2 * MILLISECOND, 10 * MILLISECOND)
+@example({"key:*": LimitSpec(1)}, 3000, 20, 2 * MILLISECOND, 10 * MILLISECOND)
 def test_more_notifications_never_mean_fewer_jobs(
-    limits: dict[str, Cap], hints: int, slots: int, costs: timedelta, takes: timedelta
+    limits: dict[str, LimitSpec], hints: int, slots: int, costs: timedelta, takes: timedelta
 ) -> None:
     dials: dict[str, Any] = {"slots": slots, "costs": costs, "takes": takes}
-    without = done(Limits(limits), **dials)
+    without = done(LimitTable(limits), **dials)
     # A claim that finds nothing takes its time; it may hold up an end now and then.
-    assert done(Limits(limits), hints=hints, **dials) >= 0.9 * without - 2
+    assert done(LimitTable(limits), hints=hints, **dials) >= 0.9 * without - 2

@@ -17,12 +17,12 @@ requests, theirs = socket.socketpair()
 socket.send_fds(requests, [b"c"], [far_talk.fileno(), far_life.fileno(), 2])
 talk.close()
 server = _ForkServer(theirs, may_fork=True)
-server._on_request()
+server._handle_start_request()
 os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)
 life.close()
 ((hung_up, _),) = server._selector.select()
-server._wake.send(b".")
-server._reap()
+server._wakeup_writer.send(b".")
+server._reap_children()
 hung_up.data()
 """
 
@@ -35,9 +35,9 @@ def test_fork_server_survives_an_order_for_a_child_that_has_just_ended(child_env
 SHARED_MEMORY = """
 import multiprocessing, django
 django.setup()
-from backwave_django.pumps.own_process.forkserver import _shared_files
+from backwave_django.pumps.own_process.forkserver import _iter_fork_unsafe_files
 value = multiprocessing.Value("i", 0)  # as django-q2 makes when it is imported
-assert [*_shared_files(besides=0)] == []
+assert [*_iter_fork_unsafe_files(besides=0)] == []
 """
 
 

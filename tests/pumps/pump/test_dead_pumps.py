@@ -6,17 +6,17 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from backwave_django.core.lifecycle.leases import DIED
-from backwave_django.pumps.identity import this_process
+from backwave_django.core.lifecycle.leases import PUMP_DIED_MESSAGE
+from backwave_django.pumps.identity import get_process_identity
 from backwave_django.pumps.pump.dead_pumps import recover_jobs
 from tests.support import factories as f
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize(("timeout", "problem"), [(60, ""), (3600, DIED)])
+@pytest.mark.parametrize(("timeout", "problem"), [(60, ""), (3600, PUMP_DIED_MESSAGE)])
 def test_end_after_the_timeout_of_the_group_is_not_a_death(settings, timeout, problem):
     settings.BACKWAVE = {"GROUPS": {"mail": {"QUEUES": ["mail"], "TIMEOUT": timeout}}}
-    here = this_process()
+    here = get_process_identity()
     host = {"boot_id": here.boot_id, "pid_namespace": here.pid_namespace}
     pump = f.PumpFactory(group="mail", pid=os.getpid(), **host)
     job = f.JobFactory(state="leased", run=1, queue="mail")

@@ -14,9 +14,9 @@ import pytest
 from django.db import connection, connections, transaction
 
 import backwave_django as backwave
-from backwave_django.core.lifecycle.states import TERMINAL
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
 from backwave_django.models import Job, Lease, Outcome, Pump
-from backwave_django.pumps.reporting.tracebacks import describe
+from backwave_django.pumps.reporting.tracebacks import failure_from_exception
 from tests.pumps.marks import GO
 from tests.pumps.running import RunningNode
 from tests.support.waiting import until
@@ -126,7 +126,7 @@ def counts(ctx: backwave.JobContext = backwave.context()) -> None:
 
 
 def all_ended() -> bool:
-    return not Job.objects.exclude(state__in=TERMINAL).exists()
+    return not Job.objects.exclude(state__in=TERMINAL_JOB_STATES).exists()
 
 
 def test_twenty_mistakes_end_their_own_jobs_and_halt_no_pump(caplog):
@@ -184,7 +184,9 @@ def test_failures_on_the_same_path_keep_their_own_messages_and_causes():
     for text in ("a", "b", "C"):
         with pytest.raises(KeyError) as raised:
             fail(text)
-        assert describe(raised.value).traceback == "".join(traceback.format_exception(raised.value))
+        assert failure_from_exception(raised.value).traceback == "".join(
+            traceback.format_exception(raised.value)
+        )
 
 
 def test_job_that_awaits_a_cancelled_task_stops_no_other():

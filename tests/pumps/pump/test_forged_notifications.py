@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.vendor("postg
 def test_no_forged_notification_stops_a_pump_or_its_listener(caplog):
     with RunningNode(POLL_INTERVAL=600) as running:
         until(Pump.objects.exists)
-        until(lambda: all(pump.vitals.is_well() for pump in running.node.pumps))
+        until(lambda: all(pump.health_tracker.is_healthy() for pump in running.node.pumps))
         for number, payload in enumerate(FORGED):
             with connection.cursor() as cursor:
                 cursor.execute("SELECT pg_notify(%s, %s)", [CHANNEL, payload])

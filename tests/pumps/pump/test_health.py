@@ -23,7 +23,7 @@ class Hands(SystemClock):
 
     at = 0.0
 
-    def mark(self):
+    def monotonic(self):
         return self.at
 
 
@@ -33,7 +33,7 @@ def clock():
 
 
 @pytest.fixture
-def vitals(clock):
+def health_tracker(clock):
     return HealthTracker(name="pump", clock=clock, heartbeat_interval=timedelta(seconds=10))
 
 
@@ -41,36 +41,36 @@ def said(caplog):
     return [record.levelname for record in caplog.records]
 
 
-def test_a_pump_is_well_while_the_store_answers_in_time(vitals, clock):
-    assert not vitals.is_well()
-    vitals.note_answer(BEAT)
+def test_a_pump_is_well_while_the_store_answers_in_time(health_tracker, clock):
+    assert not health_tracker.is_healthy()
+    health_tracker.record_store_success(BEAT)
     clock.at = 20
-    assert vitals.is_well()
+    assert health_tracker.is_healthy()
     clock.at = 22
-    assert not vitals.is_well()
-    vitals.note_answer(CLAIM)
-    assert vitals.is_well()
-    vitals.over = True
-    assert not vitals.is_well()
+    assert not health_tracker.is_healthy()
+    health_tracker.record_store_success(CLAIM)
+    assert health_tracker.is_healthy()
+    health_tracker.over = True
+    assert not health_tracker.is_healthy()
 
 
-def test_outage_is_logged_once_at_its_start_and_end(vitals, caplog):
+def test_outage_is_logged_once_at_its_start_and_end(health_tracker, caplog):
     caplog.set_level("INFO", logger="backwave.pump")
     for _ in range(3):
-        vitals.note_fault((CLAIM,), "connection refused")
-        vitals.note_answer(BEAT)
-    status = vitals.status(executing=1, abandoned=0)
+        health_tracker.record_store_failure((CLAIM,), "connection refused")
+        health_tracker.record_store_success(BEAT)
+    status = health_tracker.status(executing=1, abandoned=0)
     assert (status.health, status.problem) == (PumpHealth.DEGRADED, "connection refused")
-    vitals.note_answer(CLAIM)
+    health_tracker.record_store_success(CLAIM)
     assert said(caplog) == ["WARNING", "INFO"]
-    assert vitals.status(executing=1, abandoned=0).health is PumpHealth.HEALTHY
+    assert health_tracker.status(executing=1, abandoned=0).health is PumpHealth.HEALTHY
 
 
-def test_outage_is_logged_every_half_minute_with_its_duration(vitals, clock, caplog):
+def test_outage_is_logged_every_half_minute_with_its_duration(health_tracker, clock, caplog):
     caplog.set_level("INFO", logger="backwave.pump")
     for clock.at in range(0, 181, 10):
-        vitals.note_fault((BEAT,), "no route")
-    vitals.note_answer(BEAT)
+        health_tracker.record_store_failure((BEAT,), "no route")
+    health_tracker.record_store_success(BEAT)
     assert [record.getMessage() for record in caplog.records] == [
         "pump: database call failed, retrying: no route",
         *(
@@ -81,26 +81,26 @@ def test_outage_is_logged_every_half_minute_with_its_duration(vitals, clock, cap
     ]
 
 
-def test_fault_of_an_unrepeated_command_clears_after_a_clean_interval(vitals):
-    vitals.note_fault((PURGE,), "lock time-out")
-    vitals.note_answer(BEAT)
-    assert vitals.degraded
-    vitals.note_answer(BEAT)
-    assert not vitals.degraded
+def test_fault_of_an_unrepeated_command_clears_after_a_clean_interval(health_tracker):
+    health_tracker.record_store_failure((PURGE,), "lock time-out")
+    health_tracker.record_store_success(BEAT)
+    assert health_tracker.degraded
+    health_tracker.record_store_success(BEAT)
+    assert not health_tracker.degraded
 
 
-def test_failed_maintenance_is_named_until_that_step_succeeds(vitals):
-    vitals.note_fault((PURGE,), "lock time-out")
+def test_failed_maintenance_is_named_until_that_step_succeeds(health_tracker):
+    health_tracker.record_store_failure((PURGE,), "lock time-out")
     for _ in range(3):
-        vitals.note_answer(BEAT)
-    vitals.note_fault((PURGE,), "lock time-out")
-    status = vitals.status(executing=0, abandoned=0)
+        health_tracker.record_store_success(BEAT)
+    health_tracker.record_store_failure((PURGE,), "lock time-out")
+    status = health_tracker.status(executing=0, abandoned=0)
     assert status.health is PumpHealth.HEALTHY
     assert status.problem == "it could not purge old jobs: lock time-out"
-    vitals.note_answer(PURGE)
-    assert vitals.status(executing=0, abandoned=0).problem == ""
+    health_tracker.record_store_success(PURGE)
+    assert health_tracker.status(executing=0, abandoned=0).problem == ""
 
 
-def test_draining_pump_reports_it(vitals):
-    vitals.draining = True
-    assert vitals.status(executing=0, abandoned=0).health is PumpHealth.DRAINING
+def test_draining_pump_reports_it(health_tracker):
+    health_tracker.draining = True
+    assert health_tracker.status(executing=0, abandoned=0).health is PumpHealth.DRAINING

@@ -14,7 +14,7 @@ import pytest
 
 import backwave_django as backwave
 from backwave_django.models import Job, Lease
-from backwave_django.pumps.own_process.client import OwnProcesses
+from backwave_django.pumps.own_process.client import OwnProcessRunner
 from backwave_django.pumps.pump.workers import Workers
 from tests.processes.app import jobs as field_jobs
 from tests.pumps.running import RunningNode
@@ -26,9 +26,14 @@ pytestmark = pytest.mark.django_db(transaction=True)
 PACKAGE = str(Path(backwave.__file__).parent)
 ONCE = backwave.Retry(max_attempts=1)
 #: The functions below which a job is on its way from a claim to a report.
-ROOTS = {"Workers.execute", "Workers._work", "Workers._arun", "EventLoop._begin"}
+ROOTS = {
+    "Workers.execute",
+    "Workers._run_worker_loop",
+    "Workers._run_async_attempt",
+    "EventLoop._create_attempt_tasks",
+}
 #: These run between jobs, or after the last one.
-IDLE = {"Workers._next", "Workers._give_up", "BaseConnectionHandler.close_all"}
+IDLE = {"Workers._wait_for_assignment", "Workers._halt_pump", "BaseConnectionHandler.close_all"}
 
 
 @backwave.job("errors.plain", retry=ONCE)
@@ -60,7 +65,7 @@ class Injector:
     """Notes the calls that our code makes, also into C. Raises ``OSError`` in place of one."""
 
     def __init__(self, kind="plain"):
-        self.roots = {"_Loop._handle"} if kind == "pump" else ROOTS
+        self.roots = {"_PumpLoop._process_event"} if kind == "pump" else ROOTS
         self.seen, self.target, self.has_struck = {}, None, False
 
     def __call__(self, frame, event, function):
@@ -101,7 +106,7 @@ def processes(child_environ, monkeypatch):
     environ = child_environ | {"DJANGO_SETTINGS_MODULE": "tests.processes.app.settings"}
     for name in ("DATABASE_URL", "DJANGO_SETTINGS_MODULE", "SHOP_VAR_DIR"):
         monkeypatch.setenv(name, environ[name])
-    shared = OwnProcesses(by_command_line=False)
+    shared = OwnProcessRunner(by_command_line=False)
     close = shared.close
     shared.close = lambda: None  # One fork server serves all nodes of a test.
     yield shared
@@ -116,7 +121,7 @@ def attempt(job_type, injector, processes, *, seconds=60):
     (pump,) = running.node.pumps
 
     def result():
-        if pump.ending is not None and pump.ending.problem:
+        if pump.exit_result is not None and pump.exit_result.problem:
             return "halted"
         is_over = Job.objects.filter(run__gt=0).exists() and not Lease.objects.exists()
         return is_over and not pump.executing and "ended"
@@ -159,9 +164,11 @@ def test_injection_catches_a_worker_that_dies_in_silence(processes, monkeypatch)
 
     tracer = Injector()
     attempt(plain, tracer, processes)
-    monkeypatch.setattr(Workers, "_lose", die)
-    monkeypatch.setattr(Workers, "_give_up", die)
+    monkeypatch.setattr(Workers, "_log_and_build_lost_event", die)
+    monkeypatch.setattr(Workers, "_halt_pump", die)
     injector = Injector()
-    injector.target = next(call for call in tracer.seen if call[2] == "AttemptRunner._run")
+    injector.target = next(
+        call for call in tracer.seen if call[2] == "AttemptRunner._run_on_this_thread"
+    )
     with pytest.raises(AssertionError, match="the attempt ends"):
         attempt(plain, injector, processes, seconds=1)

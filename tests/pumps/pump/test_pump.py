@@ -6,10 +6,10 @@ from django.contrib.auth.models import Group
 from django.db import connection, transaction
 
 import backwave_django as backwave
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.models import Job, Lease, Outcome, Pump
 from backwave_django.monitor import database_clock
-from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED
+from backwave_django.pumps.node.shutdown import EXIT_DRAINED, EXIT_JOBS_ABANDONED
 from backwave_django.pumps.pump import load
 from tests.pumps.attempting import body_of
 from tests.pumps.marks import BEGUN, GO
@@ -20,7 +20,7 @@ from tests.support.waiting import until
 
 pytestmark = [pytest.mark.each_database, pytest.mark.django_db(transaction=True)]
 
-DRAIN = StopRule(when_idle=True)
+DRAIN = PumpStopConditions(when_idle=True)
 ONCE = backwave.Retry(max_attempts=1)
 AT_ONCE = backwave.Retry(max_attempts=3, initial=timedelta(0), maximum=timedelta(0), jitter=0)
 
@@ -82,7 +82,7 @@ def state(handle: backwave.JobHandle) -> str:
 def test_everything_that_is_due_runs_once():
     handles = note.enqueue_many([(number,) for number in range(100)])
     with RunningNode(stop=DRAIN) as running:
-        assert running.join() == DRAINED
+        assert running.join() == EXIT_DRAINED
     assert sorted(RAN) == list(range(100))
     assert {state(handle) for handle in handles} == {"succeeded"}
     assert not Lease.objects.exists()
@@ -91,15 +91,15 @@ def test_everything_that_is_due_runs_once():
 def test_healthy_pump_that_renews_leases_between_reports_warns_of_nothing(caplog):
     note.enqueue_many([(number,) for number in range(500)])
     with RunningNode(stop=DRAIN, HEARTBEAT_INTERVAL=0.02) as running:
-        assert running.join() == DRAINED
+        assert running.join() == EXIT_DRAINED
     assert [r.getMessage() for r in caplog.records if r.levelname != "INFO"] == []
 
 
 @pytest.fixture
 def _all_short(monkeypatch):
     """Each job type counts as short from its first attempt on, however slow this machine is."""
-    monkeypatch.setattr(load, "_SHORT_SECONDS", 600.0)
-    monkeypatch.setattr(load, "_WINDOW_SECONDS", 0.0)
+    monkeypatch.setattr(load, "_SINGLE_THREAD_JOB_MAX_SECONDS", 600.0)
+    monkeypatch.setattr(load, "_SAMPLE_WINDOW_SECONDS", 0.0)
 
 
 @pytest.mark.usefixtures("_all_short")
@@ -127,7 +127,7 @@ def test_outputs_are_kept():
 def test_a_failing_job_is_tried_again_and_then_dead_lettered():
     handle = fail.enqueue()
     with RunningNode(stop=DRAIN) as running:
-        assert running.join() == DRAINED
+        assert running.join() == EXIT_DRAINED
     assert state(handle) == "dead_lettered"
     outcomes = Outcome.objects.filter(job_id=handle.id)
     assert [outcome.kind for outcome in outcomes.order_by("run")] == ["failed"] * 3
@@ -136,15 +136,15 @@ def test_a_failing_job_is_tried_again_and_then_dead_lettered():
 
 def test_once_ends_after_one_claim():
     note.enqueue_many([(number,) for number in range(10)])
-    with RunningNode(stop=StopRule(once=True)) as running:
-        assert running.join() == DRAINED
+    with RunningNode(stop=PumpStopConditions(once=True)) as running:
+        assert running.join() == EXIT_DRAINED
     assert len(RAN) == 4
 
 
 def test_max_jobs_ends_after_so_many_attempts():
     note.enqueue_many([(number,) for number in range(10)])
-    with RunningNode(stop=StopRule(max_jobs=6)) as running:
-        assert running.join() == DRAINED
+    with RunningNode(stop=PumpStopConditions(max_jobs=6)) as running:
+        assert running.join() == EXIT_DRAINED
     assert len(RAN) == 6
 
 
@@ -152,7 +152,7 @@ def test_a_job_enqueued_while_pumps_idle_is_hinted_to_them():
     # The next poll is far away: only the hint can bring it forward.
     with RunningNode(POLL_INTERVAL=600) as running:
         until(Pump.objects.exists, what="the pump registers")
-        until(lambda: all(pump.vitals.is_well() for pump in running.node.pumps))
+        until(lambda: all(pump.health_tracker.is_healthy() for pump in running.node.pumps))
         note.enqueue("hinted")
         until(lambda: RAN == ["hinted"])
 
@@ -165,7 +165,7 @@ def test_drain_waits_for_running_jobs():
         until(lambda: all(pump.driver and pump.driver.draining for pump in running.node.pumps))
         note.enqueue("too late")
         GO.set()
-        assert running.join() == DRAINED
+        assert running.join() == EXIT_DRAINED
     assert state(handle) == "succeeded"
     assert RAN == []
 
@@ -176,7 +176,7 @@ def test_a_waiting_job_function_is_released_when_the_pump_shuts_down():
     with RunningNode() as running:
         BEGUN.wait(30)
         running.node.drain()
-        assert running.join() == DRAINED
+        assert running.join() == EXIT_DRAINED
     job = Job.objects.get(pk=handle.id)
     assert (job.state, job.spent, job.run, job.due_at) == ("scheduled", 0, 1, due_at)
     assert RAN == []
@@ -187,12 +187,12 @@ def test_job_that_outlives_the_grace_is_released_without_using_an_attempt():
     with RunningNode(SHUTDOWN_TIMEOUT=0.5) as running:
         BEGUN.wait(30)
         running.node.drain()
-        assert running.join() == ABANDONED
+        assert running.join() == EXIT_JOBS_ABANDONED
     job = Job.objects.get(pk=handle.id)
     assert (job.state, job.spent, job.run) == ("scheduled", 0, 1)
     GO.set()
     with RunningNode(stop=DRAIN) as running:
-        assert running.join() == DRAINED
+        assert running.join() == EXIT_DRAINED
     assert handle.refresh().output == 1
 
 
@@ -251,7 +251,7 @@ def test_a_body_knows_whether_its_lease_lasts():
 def test_pumps_register_and_retire():
     with RunningNode(PUMPS=2) as running:
         until(lambda: Pump.objects.filter(health="healthy").count() == 2)
-    assert running.code == DRAINED
+    assert running.code == EXIT_DRAINED
     assert set(Pump.objects.values_list("health", flat=True)) == {"stopped"}
 
 
@@ -294,7 +294,7 @@ def test_a_halted_pump_starts_again_and_works_once_its_database_is_right(tmp_pat
             cursor.execute(f"ALTER TABLE {old} RENAME TO {new}")
 
     with RunningNode() as running:
-        until(lambda: all(pump.vitals.is_well() for pump in running.node.pumps))
+        until(lambda: all(pump.health_tracker.is_healthy() for pump in running.node.pumps))
         rename("backwave_lease", "elsewhere")
         try:
             until(lambda: Pump.objects.filter(health="halted").exists())
@@ -302,7 +302,7 @@ def test_a_halted_pump_starts_again_and_works_once_its_database_is_right(tmp_pat
             rename("elsewhere", "backwave_lease")
         handle = note.enqueue(1)
         until(lambda: handle.refresh().state == "succeeded")
-    assert running.code == DRAINED
+    assert running.code == EXIT_DRAINED
     file, *_ = tmp_path.glob("backwave-halt-*")
     assert file.stat().st_mode & 0o077 == 0
     steps = list(replay(read(file)))

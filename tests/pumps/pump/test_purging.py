@@ -6,7 +6,7 @@ import pytest
 
 import backwave_django as backwave
 from backwave_django import operations
-from backwave_django.core.lifecycle.states import TERMINAL
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
 from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.support import factories as f
@@ -22,7 +22,7 @@ def fine(number: int) -> int:
 def test_every_ended_state_is_purged_and_no_other():
     with Harness(raises=False) as harness:
         then = harness.now - timedelta(days=60)
-        for state in TERMINAL:
+        for state in TERMINAL_JOB_STATES:
             f.JobFactory.create(state=state, terminal_at=then)
         live = {
             f.JobFactory.create(state="scheduled", due_at=then, created_at=then).pk,

@@ -10,9 +10,13 @@ from backwave_django.core.driver import events as e
 from backwave_django.models import Pump
 from backwave_django.pumps.node.node import Node
 from backwave_django.pumps.plans import plan_node
-from backwave_django.pumps.pump.store_client import StoreClient, Turn, merge_turns
+from backwave_django.pumps.pump.store_client import (
+    ReportAndClaim,
+    StoreClient,
+    merge_reports_with_claims,
+)
 from backwave_django.pumps.reporting.counts import AttemptCounter
-from backwave_django.pumps.reporting.progress import ProgressBoard
+from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.store import open_pump_store
 from tests.support.waiting import until
 
@@ -45,10 +49,10 @@ def exchange(pump, transactional_db):
         store=store,
         clock=pump._clock,
         info=pump.info,
-        vitals=pump.vitals,
-        status=pump._status,
-        progress=ProgressBoard(),
-        tally=AttemptCounter(),
+        health_tracker=pump.health_tracker,
+        status=pump._build_status,
+        progress=ProgressBuffer(),
+        attempt_counter=AttemptCounter(),
     )
     exchange.start()
     yield exchange
@@ -67,7 +71,7 @@ def claim(pump, *, limit=10):
 
 
 def has_claimed(exchange, pump):
-    answered = exchange.ask(claim(pump))
+    answered = exchange.run_command(claim(pump))
     assert isinstance(answered, e.Claimed)
     return bool(answered.answer.jobs)
 
@@ -79,9 +83,9 @@ def test_a_clock_that_is_hours_off_is_measured_before_a_lease_is_trusted(
     note.enqueue()
     clock = pump._clock
     there = clock.now()
-    mark = clock.mark()
-    clock.adopt(there + hours, sent_at=mark, received_at=mark)
-    answered = exchange.ask(claim(pump))
+    mark = clock.monotonic()
+    clock.set_to_database_time(there + hours, sent_at=mark, received_at=mark)
+    answered = exchange.run_command(claim(pump))
     assert isinstance(answered, e.Claimed)
     assert abs(clock.now() - there) < timedelta(minutes=1)
     assert "database's clock moved by" in caplog.text
@@ -89,7 +93,7 @@ def test_a_clock_that_is_hours_off_is_measured_before_a_lease_is_trusted(
 
 def test_a_registry_row_that_is_gone_is_written_again(exchange, pump):
     Pump.objects.all().delete()
-    answered = exchange.ask(c.Heartbeat(leases=()))
+    answered = exchange.run_command(c.Heartbeat(leases=()))
     assert isinstance(answered, e.HeartbeatReturned)
     assert Pump.objects.get().id == pump.info.id
 
@@ -97,15 +101,15 @@ def test_a_registry_row_that_is_gone_is_written_again(exchange, pump):
 def test_dead_pumps_are_retired_once_their_leases_are_ended(exchange, pump):
     note.enqueue()
     until(lambda: has_claimed(exchange, pump))
-    answered = exchange.ask(c.Dispose(pumps=(pump.info.id,)))
-    assert isinstance(answered, e.Swept)
+    answered = exchange.run_command(c.ExpireDeadPumpLeases(pumps=(pump.info.id,)))
+    assert isinstance(answered, e.SweepReturned)
     assert answered.answer.count == 1
     assert Pump.objects.get().problem == "its process has died"
 
 
 def test_a_report_is_merged_with_the_claim_right_after_it(pump):
     report, asked, beat = c.Report(outcomes=()), claim(pump), c.Heartbeat(leases=())
-    turn = Turn(report=report, claim=asked)
-    assert merge_turns((report, asked, asked)) == [turn, asked]
-    assert merge_turns((report, beat, asked)) == [report, beat, asked]
-    assert merge_turns((asked, report)) == [asked, report]
+    turn = ReportAndClaim(report=report, claim=asked)
+    assert merge_reports_with_claims((report, asked, asked)) == [turn, asked]
+    assert merge_reports_with_claims((report, beat, asked)) == [report, beat, asked]
+    assert merge_reports_with_claims((asked, report)) == [asked, report]

@@ -4,7 +4,7 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.models import Job
 from backwave_django.monitor import alerts
 from backwave_django.testing import Harness
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.django_db
 
 def next_run(cron: str, zone: str, *, after: str) -> datetime | None:
     instant = datetime.fromisoformat(after)
-    return Rule(cron=cron, timezone=zone).timetable(anchor=instant).next_after(instant)
+    return ScheduleRule(cron=cron, timezone=zone).timetable(anchor=instant).next_after(instant)
 
 
 def test_misspelled_time_zone_stops_its_own_schedule_only():

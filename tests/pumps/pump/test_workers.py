@@ -72,7 +72,7 @@ def test_held_back_pieces_take_turns_and_all_begin_when_they_are_stuck():
     over.wait(2 * STALL_SECONDS)
     assert busy == ["a", "free"]
 
-    assert queue.watch() is None
+    assert queue.release_stalled_jobs() is None
     until(lambda: sorted(busy) == ["a", "b", "c", "free"])
     over.set()
     queue.put([None] * 4)

@@ -18,7 +18,12 @@ from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.models import AttemptCount, Job, Pump
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.joblog import JobFilter
-from backwave_django.pumps.reporting.attempt_log import FIELDS, MAX_LINES, AttemptEnd, AttemptLogger
+from backwave_django.pumps.reporting.attempt_log import (
+    JOB_LOG_FIELDS,
+    MAX_LOG_LINES_PER_SECOND,
+    AttemptEnd,
+    AttemptLogger,
+)
 from backwave_django.pumps.reporting.counts import AttemptCounter
 from backwave_django.store import default_store
 from tests.pumps.attempting import Bench, leased
@@ -80,25 +85,25 @@ def test_log_lines_of_a_job_function_name_their_job(lines):
     pump = Pump.objects.get()
     expected = [str(handle.id), "activity.pack", "default", "1", "test", str(pump.pk), "a" * 32]
     found = [line for line in lines() if line.get("job_id") == str(handle.id)]
-    assert [[str(line[name]) for name in FIELDS] for line in found] == [expected] * 2
+    assert [[str(line[name]) for name in JOB_LOG_FIELDS] for line in found] == [expected] * 2
     assert [str(line.get("order")) for line in found] == ["7", "None"]
 
 
 def test_a_busy_pump_logs_the_first_lines_of_a_second_and_counts_the_rest(caplog):
     caplog.set_level("INFO", logger="backwave.job")
-    activity, many = AttemptLogger(), 10 * MAX_LINES
+    attempt_logger, many = AttemptLogger(), 10 * MAX_LOG_LINES_PER_SECOND
     end = AttemptEnd(leased("activity.pack"), OutcomeKind.SUCCEEDED, T0, T0)
     began = int(time.perf_counter())
     for _ in range(many):
-        activity.ended(end)
+        attempt_logger.ended(end)
     until(lambda: int(time.perf_counter()) > began + 1)
-    activity.catch_up()
-    activity.catch_up()
+    attempt_logger.log_suppressed_count()
+    attempt_logger.log_suppressed_count()
     said = [record.getMessage() for record in caplog.records]
     single = [line for line in said if "succeeded" in line]
     left_out = [int(line.split()[0]) for line in said if "more jobs" in line]
     assert len(single) + sum(left_out) == many
-    assert len(single) <= 2 * MAX_LINES
+    assert len(single) <= 2 * MAX_LOG_LINES_PER_SECOND
 
 
 def test_every_way_to_end_is_one_line_and_one_count(caplog):

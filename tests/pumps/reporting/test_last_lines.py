@@ -6,7 +6,7 @@ import pytest
 
 import backwave_django as backwave
 from backwave_django.models import Lease
-from backwave_django.pumps.reporting.progress import MAX_LOGS, ProgressBoard
+from backwave_django.pumps.reporting.progress import MAX_ATTEMPTS_PER_HEARTBEAT, ProgressBuffer
 from tests.pumps.running import RunningNode
 from tests.support.factories import uuid7
 from tests.support.waiting import until
@@ -31,9 +31,9 @@ def test_lease_has_the_last_ten_lines_however_many_there_were():
 
 
 def test_heartbeat_takes_a_bounded_number_of_logs_and_none_of_ended_attempts():
-    board = ProgressBoard()
-    for number in range(MAX_LOGS + 2):
-        board.note_lines(uuid7(number), ["a", "b"])
-    assert len(board.take_logs()) == MAX_LOGS
-    board.forget(uuid7(MAX_LOGS))
-    assert board.take_logs() == ((uuid7(MAX_LOGS + 1), "a\nb"),)
+    board = ProgressBuffer()
+    for number in range(MAX_ATTEMPTS_PER_HEARTBEAT + 2):
+        board.set_log_lines(uuid7(number), ["a", "b"])
+    assert len(board.take_logs()) == MAX_ATTEMPTS_PER_HEARTBEAT
+    board.forget(uuid7(MAX_ATTEMPTS_PER_HEARTBEAT))
+    assert board.take_logs() == ((uuid7(MAX_ATTEMPTS_PER_HEARTBEAT + 1), "a\nb"),)

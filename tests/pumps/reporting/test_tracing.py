@@ -19,10 +19,10 @@ from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.driver.events import AttemptSucceeded
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.observers import ObserverRegistry, observers
-from backwave_django.jobs.validators import actor_of
+from backwave_django.jobs.validators import build_actor
 from backwave_django.models import Job
 from backwave_django.pumps.attempts.assignment import Assignment
-from backwave_django.pumps.reporting.tracing import Tracing
+from backwave_django.pumps.reporting.tracing import TracingObserver
 from backwave_django.store import default_store
 from tests.pumps.attempting import Bench, body_of, leased
 from tests.pumps.running import RunningNode
@@ -86,10 +86,10 @@ def test_one_trace_shows_the_request_the_enqueue_and_each_attempt(spans):
 
 
 def test_attempts_that_lose_their_lease_or_time_out_end_their_spans_once(spans):
-    bench = Bench(observers=(Tracing(group="test"),))
+    bench = Bench(observers=(TracingObserver(group="test"),))
 
     def lose() -> None:
-        lost.void = True
+        lost.has_lost_lease = True
 
     def time_out() -> None:
         bench.attempts.timed_out(late)
@@ -110,7 +110,7 @@ def test_jobs_succeed_although_a_sampler_is_broken(monkeypatch, caplog):
     provider = TracerProvider(sampler=Broken(Decision.DROP), shutdown_on_exit=False)
     monkeypatch.setattr("opentelemetry.trace._TRACER_PROVIDER", provider)
     with body_of(lambda: None) as job:
-        event = Bench(observers=(Tracing(group="test"),)).run(job)
+        event = Bench(observers=(TracingObserver(group="test"),)).run(job)
     assert isinstance(event, AttemptSucceeded)
     assert "could not trace an attempt" in caplog.text
 
@@ -138,7 +138,7 @@ def test_job_of_a_schedule_shares_a_trace_with_its_retry_and_its_observer(spans,
         name="nightly", wire_name=charge.wire_name, payload=charge.encode((CARD,), {}), owner=None
     )
     store = default_store()
-    store.trigger_schedule("nightly", actor=actor_of("ada", ""), now=store.clock())
+    store.trigger_schedule("nightly", actor=build_actor("ada", ""), now=store.clock())
     with RunningNode():
         until(lambda: Job.objects.filter(state="succeeded").count() == 2)
     first, *_, last = found = spans()

@@ -10,7 +10,7 @@ import pytest
 
 import backwave_django as backwave
 from backwave_django.core.driver import events as e
-from backwave_django.pumps.sessions.pool import Sessions
+from backwave_django.pumps.sessions.pool import SessionPools
 from tests.pumps.attempting import Bench
 
 Body = Callable[[], object]
@@ -31,7 +31,7 @@ def output_of(ended: e.AttemptEnded) -> Any:
 class Slot:
     """A worker that runs one attempt after the other."""
 
-    def __init__(self, sessions: Sessions | None) -> None:
+    def __init__(self, sessions: SessionPools | None) -> None:
         self._thread = ThreadPoolExecutor(1)
         self._bench = self._thread.submit(Bench, sessions=sessions).result(30)
 
@@ -56,20 +56,20 @@ class Slot:
 def patient_reset() -> Iterator[pytest.MonkeyPatch]:
     """Keep a session even if a busy server is slow to reset it."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("backwave_django.pumps.sessions.postgresql._WAIT_SECONDS", 20)
+        patch.setattr("backwave_django.pumps.sessions.postgresql._RESET_TIMEOUT_SECONDS", 20)
         yield patch
 
 
 @pytest.fixture
-def sessions() -> Iterator[Sessions]:
+def sessions() -> Iterator[SessionPools]:
     """What a process keeps."""
-    sessions = Sessions()
+    sessions = SessionPools()
     yield sessions
     sessions.close()
 
 
 @pytest.fixture
-def slots(transactional_db: None, sessions: Sessions) -> Iterator[list[Slot]]:
+def slots(transactional_db: None, sessions: SessionPools) -> Iterator[list[Slot]]:
     """The slots of a pump with ``CONNECTIONS = "fresh"``."""
     slots = [Slot(sessions) for _ in range(10)]
     yield slots
@@ -78,7 +78,7 @@ def slots(transactional_db: None, sessions: Sessions) -> Iterator[list[Slot]]:
 
 
 @pytest.fixture
-def slot(transactional_db: None, sessions: Sessions) -> Iterator[Slot]:
+def slot(transactional_db: None, sessions: SessionPools) -> Iterator[Slot]:
     """The only slot of a pump with ``CONNECTIONS = "fresh"``."""
     slot = Slot(sessions)
     yield slot

@@ -10,13 +10,13 @@ from django.db import connection, transaction
 from django.db.backends.signals import connection_created
 
 import backwave_django as backwave
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from tests.pumps.marks import SEEN
 from tests.pumps.running import RunningNode
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
-DRAIN = StopRule(when_idle=True)
+DRAIN = PumpStopConditions(when_idle=True)
 ONCE = backwave.Retry(max_attempts=1)
 
 

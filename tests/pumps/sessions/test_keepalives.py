@@ -1,14 +1,14 @@
 import pytest
 from django.db import connection, connections
 
-from backwave_django.pumps.sessions.connections import limit_waits
+from backwave_django.pumps.sessions.connections import set_default_network_timeouts
 
 
 @pytest.mark.vendor("postgresql")
 @pytest.mark.django_db
 def test_connections_get_timeouts_where_the_project_sets_none(monkeypatch):
     monkeypatch.setitem(connection.settings_dict, "OPTIONS", {"connect_timeout": 3})
-    limit_waits()
+    set_default_network_timeouts()
     ours = connections.create_connection("default")
     ours.ensure_connection()
     parameters = ours.connection.info.get_parameters()
@@ -21,5 +21,5 @@ def test_connections_get_timeouts_where_the_project_sets_none(monkeypatch):
 @pytest.mark.vendor("sqlite")
 def test_sqlite_needs_none():
     before = dict(connection.settings_dict["OPTIONS"])
-    limit_waits()
+    set_default_network_timeouts()
     assert connection.settings_dict["OPTIONS"] == before

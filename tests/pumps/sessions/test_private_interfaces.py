@@ -20,11 +20,11 @@ from django.db.utils import ConnectionHandler
 from django.utils import autoreload
 
 from backwave_django.jobs.framework import TaskResultStatus
-from backwave_django.jobs.tasks.results import _result, keep_return_value
+from backwave_django.jobs.tasks.results import _build_task_result, set_return_value
 from backwave_django.pumps.sessions import backoff, postgresql
 from backwave_django.pumps.sessions import connections as attempt_connections
 from backwave_django.store.backends.postgresql import connection as pump_connection
-from backwave_django.store.sql.connecting import log_fallback
+from backwave_django.store.sql.connecting import log_changed_interface_once
 from tests.pumps.sessions.conftest import Slot
 from tests.pumps.sessions.dirty_postgresql import pid
 from tests.tasks.declared import add
@@ -34,7 +34,7 @@ on_postgresql = pytest.mark.vendor("postgresql")
 
 @pytest.fixture(autouse=True)
 def _nothing_logged_yet():
-    log_fallback.cache_clear()
+    log_changed_interface_once.cache_clear()
 
 
 @pytest.fixture
@@ -69,26 +69,26 @@ def test_psycopg_generators_execute_returns_the_results(raw):
 
 @on_postgresql
 def test_psycopg_vars_show_all_and_use_changes_only_autocommit_and_begin_statement(raw):
-    assert vars(raw).keys() >= postgresql._VISIBLE
-    before = postgresql._state(raw)
+    assert vars(raw).keys() >= postgresql._REQUIRED_ATTRIBUTES
+    before = postgresql._snapshot_client_state(raw)
     raw.autocommit = False
     raw.execute("SELECT 1")
     raw.commit()
-    assert postgresql._state(raw) == before
+    assert postgresql._snapshot_client_state(raw) == before
 
 
 @on_postgresql
 def test_psycopg_passes_on_the_words_of_a_full_server(raw):
     raw.execute("CREATE ROLE crowded LOGIN PASSWORD 'crowded' CONNECTION LIMIT 0")
     try:
-        with pytest.raises(psycopg.OperationalError, match="|".join(backoff._FULL)):
+        with pytest.raises(psycopg.OperationalError, match="|".join(backoff._SERVER_FULL_PHRASES)):
             psycopg.connect(raw.info.dsn, user="crowded", password="crowded")  # noqa: S106
     finally:
         raw.execute("DROP ROLE crowded")
 
 
 def test_django_makes_connections_by_create_connection():
-    assert attempt_connections._watch_connections()
+    assert attempt_connections._install_connection_hook()
 
 
 def test_django_calls_get_new_connection_of_the_object(wrapper):
@@ -144,8 +144,8 @@ def test_django_autoreload_iter_all_python_module_files_lists_paths():
 
 def test_django_task_result_reads_return_value():
     values = {"id": "1", "enqueued_at": None, "args": [], "kwargs": {}, "backend": "default"}
-    result = _result(add, status=TaskResultStatus.SUCCESSFUL, **values)
-    keep_return_value(result, 7)
+    result = _build_task_result(add, status=TaskResultStatus.SUCCESSFUL, **values)
+    set_return_value(result, 7)
     assert result.return_value == 7
 
 
@@ -162,7 +162,9 @@ def test_asgiref_finds_executors_by_context_to_thread_executor_and_thread_sensit
 
 @on_postgresql
 def test_with_other_vars_no_session_is_kept(slot, monkeypatch, caplog):
-    monkeypatch.setattr(postgresql, "_VISIBLE", postgresql._VISIBLE | {"_renamed"})
+    monkeypatch.setattr(
+        postgresql, "_REQUIRED_ATTRIBUTES", postgresql._REQUIRED_ATTRIBUTES | {"_renamed"}
+    )
     assert len({slot.output(pid) for _ in range(3)}) == 3
     assert caplog.text.count("vars(connection) has changed") == 1
 
@@ -174,8 +176,8 @@ def test_without_create_connection_attempts_share_nothing(
         def __getitem__(self, alias):
             return object()
 
-    watch = attempt_connections._watch_connections.__wrapped__
-    monkeypatch.setattr(attempt_connections, "_watch_connections", watch)
+    watch = attempt_connections._install_connection_hook.__wrapped__
+    monkeypatch.setattr(attempt_connections, "_install_connection_hook", watch)
     monkeypatch.setattr(attempt_connections, "ConnectionHandler", Changed)
     monkeypatch.delitem(vars(connections), "create_connection", raising=False)
     slot = Slot(sessions)

@@ -114,7 +114,7 @@ def test_session_ends_with_its_age_and_without_work(slot, sessions, set_up, monk
     kept = slot.output(pid)
     sessions.close_idle()
     assert slot.output(pid) == kept
-    monkeypatch.setattr(pool, "REST_SECONDS", 0)
+    monkeypatch.setattr(pool, "MAX_IDLE_SECONDS", 0)
     sessions.close_idle()
     assert slot.output(pid) != kept
     set_up(CONN_MAX_AGE=1e-9)

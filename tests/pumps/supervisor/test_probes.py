@@ -14,8 +14,8 @@ from django.core.management import CommandError, call_command
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
 from backwave_django.models import Pump
-from backwave_django.pumps.node.systemd import ServiceManager
-from backwave_django.pumps.supervisor.probes import Probes, serving
+from backwave_django.pumps.node.systemd import SystemdNotifier
+from backwave_django.pumps.supervisor.probes import HealthProbes, serving_probes
 from tests.pumps.running import RunningNode
 from tests.support.waiting import until
 
@@ -35,8 +35,8 @@ def answer(port, path):
 @pytest.mark.django_db(transaction=True)
 def test_a_process_is_ready_while_all_its_pumps_are_well():
     with RunningNode() as running:
-        probes = Probes(pids=running.node.pids, pumps=1)
-        with serving(probes, ("127.0.0.1", 0)) as port:
+        probes = HealthProbes(pids=running.node.pids, pumps=1)
+        with serving_probes(probes, ("127.0.0.1", 0)) as port:
             until(lambda: answer(port, "/readyz") == (200, "1 of 1 pumps are running\n"))
             status, text = answer(port, "/metrics")
             families = {family.name for family in text_string_to_metric_families(text)}
@@ -54,7 +54,7 @@ def test_an_address_that_cannot_be_used_is_refused_by_name():
         address = taken.getsockname()
         with (
             pytest.raises(Exception, match=f"--http-bind 127.0.0.1:{address[1]} cannot be used"),
-            serving(Probes(pids=lambda: (), pumps=1), address),
+            serving_probes(HealthProbes(pids=lambda: (), pumps=1), address),
         ):
             pass
 
@@ -73,7 +73,10 @@ def test_slow_clients_have_a_deadline_and_a_limit(monkeypatch):
     monkeypatch.setattr(
         "backwave_django.pumps.supervisor.probes.REQUEST_TIME", timedelta(seconds=3)
     )
-    with serving(Probes(pids=lambda: (), pumps=1), ("127.0.0.1", 0)) as port, ExitStack() as stack:
+    with (
+        serving_probes(HealthProbes(pids=lambda: (), pumps=1), ("127.0.0.1", 0)) as port,
+        ExitStack() as stack,
+    ):
         *slow, extra = (
             stack.enter_context(socket.create_connection(("127.0.0.1", port), 30)) for _ in range(3)
         )
@@ -94,7 +97,7 @@ def test_requests_that_wait_for_the_database_do_not_block_livez(monkeypatch):
         meanwhile.extend(probes.answer(path).status for path in ("/readyz", "/livez"))
         return ()
 
-    probes = Probes(pids=pids, pumps=0)
+    probes = HealthProbes(pids=pids, pumps=0)
     assert [probes.answer("/readyz").status for _ in range(2)] == [200, 200]
     assert meanwhile == [503, 200] * 2
 
@@ -124,4 +127,4 @@ def test_systemd_is_notified_when_pumps_are_ready_and_when_they_stop(tmp_path, m
 
 def test_without_systemd_nothing_is_sent(monkeypatch):
     monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
-    ServiceManager().ready()
+    SystemdNotifier().ready()

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.outcomes import Failure, Unroutable
-from backwave_django.core.limits.keys import own_keys
+from backwave_django.core.lifecycle.outcomes import Failure, UnroutableReason
+from backwave_django.core.limits.keys import job_limit_keys
 from tests.simulation.plans import Behaviour, JobPlan
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ class Body:
     left: float = 0.0
     asked: CancelReason | None = None
     stopping: bool = False
-    void: bool = False
+    discarded: bool = False
     replaced: bool = False
     #: Grows when the end is moved, so that the old one is recognised.
     version: int = 0
@@ -69,7 +69,7 @@ class Body:
         """Whether it ends because it was asked to."""
         return self.heeds and (self.asked is not None or self.stopping)
 
-    def ends(self, *, now: datetime) -> e.AttemptReported:
+    def ends(self, *, now: datetime) -> e.ReportableAttemptEnd:
         """The event that the worker puts into the inbox."""
         lease = self.job.lease_id
         kind = "cancel" if self.began and self.gives_in else self.kind
@@ -81,11 +81,14 @@ class Body:
             return e.AttemptReleased(lease_id=lease, started_at=self.started_at, ran=True)
         return self._other(kind, now=now)
 
-    def _other(self, kind: str, *, now: datetime) -> e.AttemptReported:
+    def _other(self, kind: str, *, now: datetime) -> e.ReportableAttemptEnd:
         lease, began = self.job.lease_id, self.started_at
         match kind:
             case "unknown" | "arguments":
-                reasons = {"unknown": Unroutable.UNKNOWN_TYPE, "arguments": Unroutable.ARGUMENTS}
+                reasons = {
+                    "unknown": UnroutableReason.UNKNOWN_TYPE,
+                    "arguments": UnroutableReason.ARGUMENTS,
+                }
                 return e.AttemptUnroutable(
                     lease_id=lease, started_at=began, reason=reasons[kind], failure=OOPS
                 )
@@ -114,7 +117,7 @@ class Body:
                     gave_up=final,
                     holds=tuple(
                         (key, timedelta(seconds=1))
-                        for key in own_keys(self.job.limit_key)[-1:]
+                        for key in job_limit_keys(self.job.limit_key)[-1:]
                         if kind == "retry after"
                     ),
                 )

@@ -13,14 +13,14 @@ from uuid import UUID
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.lifecycle.checkpoints import Checkpoint, Setbacks
+from backwave_django.core.lifecycle.checkpoints import Checkpoint, FailureCounts
 from backwave_django.core.signals import Cancelled, Released
 from backwave_django.jobs.payload.codec import decode
-from backwave_django.jobs.runtime.calls import Calls
+from backwave_django.jobs.runtime.calls import RememberedCalls
 from backwave_django.jobs.runtime.checkpoints import Checkpoints
 
 if TYPE_CHECKING:
-    from backwave_django.jobs.runtime.cancellation import Signals
+    from backwave_django.jobs.runtime.cancellation import AttemptSignals
     from tests.simulation.cluster.bodies import Body
     from tests.simulation.cluster.nodes import Node
     from tests.simulation.cluster.world import World
@@ -56,7 +56,9 @@ class Saver:
         #: What the open transaction has written, and what becomes of its commit.
         self._written: list[int] = []
         self._luck = 0.0
-        self._checkpoints = Checkpoints(self, cast("Signals", self), setbacks=body.job.setbacks)
+        self._checkpoints = Checkpoints(
+            self, cast("AttemptSignals", self), failure_counts=body.job.failure_counts
+        )
 
     # What the body sees of its pump
 
@@ -95,9 +97,9 @@ class Saver:
         """Do the next thing; tell whether all is done."""
         job_id, watch = self._body.job.job_id, self._world.watch
         if self._steps == 1:
-            calls = Calls(self._checkpoints)
+            calls = RememberedCalls(self._checkpoints)
             if (call := calls.begin(CHARGE, site=(0,))).saved is None:
-                with calls.calling(call):
+                with calls.track_execution(call):
                     watch.paid(job_id)
                 calls.keep(CHARGE, self._body.job.run)
             return False
@@ -131,7 +133,7 @@ class Saver:
     def reconnect(self, _error, **_how):
         return False
 
-    def save(self, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> bool:
+    def save(self, checkpoint: Checkpoint, *, failure_counts: FailureCounts | None) -> bool:
         world, job, now = self._world, self._body.job, self._node.now()
         if self._luck < FAILS:
             raise LostConnectionError
@@ -143,7 +145,7 @@ class Saver:
             lambda: world.store.save_checkpoint(
                 checkpoint,
                 lease_id=job.lease_id,
-                setbacks=setbacks,
+                failure_counts=failure_counts,
                 max_wait=timedelta(seconds=world.max_wait),
                 now=now,
             ),
@@ -152,9 +154,9 @@ class Saver:
         )
         if saved and checkpoint.name == CHARGE:
             world.watch.kept.add(job.job_id)
-        if saved and setbacks is not None:
+        if saved and failure_counts is not None:
             world.reached("checkpoint: attempts counted anew")
-            self._node.tell(e.ProgressSaved(lease_id=job.lease_id, setbacks=setbacks))
+            self._node.tell(e.ProgressSaved(lease_id=job.lease_id, failure_counts=failure_counts))
         return saved
 
     def _check_connection(self) -> None:

@@ -10,11 +10,11 @@ from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import PumpInfo
-from backwave_django.core.lifecycle.retries import Retry, RetryTable
-from backwave_django.core.limits.keys import Cap, Declared, Limits
+from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
+from backwave_django.core.limits.keys import DeclaredLimits, LimitSpec, LimitTable
 from tests.simulation.cluster import checkpoints
 from tests.simulation.cluster.bodies import Body, behaviour
 from tests.simulation.cluster.transactions import begin
@@ -34,7 +34,7 @@ MOST_TURNS = 400
 #: How long a held-back job waits for a thread. Each fourth seed has such jobs.
 HELD_BACK = 0.04
 
-RETRIES = RetryTable(
+RETRIES = RetryPolicies(
     default=Retry(max_attempts=3, initial=timedelta(seconds=1), multiplier=2.0),
     own={
         "once": Retry(max_attempts=1),
@@ -105,7 +105,7 @@ class Node:
             world.after(0.5, self.start)
             return
         self.life += 1
-        crashed = self.driver is not None and not self.driver.over
+        crashed = self.driver is not None and not self.driver.has_stopped
         self._begin_anew()
         self.alive, self.frozen, self.born_at = True, False, world.time
         self.offset = world.database_offset
@@ -187,9 +187,11 @@ class Node:
         )
 
     @property
-    def declared(self) -> Declared:
+    def declared(self) -> DeclaredLimits:
         """What this node's code says of limits."""
-        return Declared(Limits({key: Cap(maximum) for key, maximum in self.plan.declares.items()}))
+        return DeclaredLimits(
+            LimitTable({key: LimitSpec(maximum) for key, maximum in self.plan.declares.items()})
+        )
 
     def _config(self) -> DriverConfig:
         group, maximum = self.group, self.group.most_poll
@@ -210,8 +212,8 @@ class Node:
             timeouts=self.timeouts,
             on_loop=frozenset(self.world.plan.on_loop),
             job_versions=dict.fromkeys(group.knows, 1),
-            news_interval=timedelta(seconds=self.world.plan.heartbeat / 2),
-            stop=StopRule(when_idle=self._runs_until_idle()),
+            progress_interval=timedelta(seconds=self.world.plan.heartbeat / 2),
+            stop=PumpStopConditions(when_idle=self._runs_until_idle()),
         )
 
     def _runs_until_idle(self) -> bool:
@@ -322,7 +324,7 @@ class Node:
             case c.SignalStopping():
                 for body in self.bodies.values():
                     self._ask(body, None)
-            case c.SignalCancel() | c.Abandon() | c.ReplaceSlot():
+            case c.SignalCancel() | c.AbandonAttempt() | c.ReplaceSlot():
                 # A body that has just ended is gone from here; its end waits in the inbox.
                 if command.lease_id in self.bodies:
                     self._signal(self.bodies[command.lease_id], command)
@@ -331,14 +333,16 @@ class Node:
             case _:
                 self._send(command)
 
-    def _signal(self, body: Body, command: c.SignalCancel | c.Abandon | c.ReplaceSlot) -> None:
+    def _signal(
+        self, body: Body, command: c.SignalCancel | c.AbandonAttempt | c.ReplaceSlot
+    ) -> None:
         match command:
             case c.SignalCancel(reason=reason):
                 self.world.watch.vigil.signalled(self, body, reason)
                 self._ask(body, reason)
-            case c.Abandon():
+            case c.AbandonAttempt():
                 self.world.reached("attempt abandoned")
-                body.void = True
+                body.discarded = True
             case c.ReplaceSlot():
                 self.world.reached("slot replaced")
                 body.replaced = True

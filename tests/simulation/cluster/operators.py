@@ -86,12 +86,12 @@ class Operators:
         """Act on a schedule. A save returns the row before and after it."""
         store, name = self._world.store, action.target
         if action.kind == "delete schedule":
-            return store.drop_schedule(name, owner="saved")
+            return store.delete_runtime_schedule(name, owner="saved")
         if action.kind != "save schedule":
             return getattr(store, SCHEDULE_VERBS[action.kind])(name, actor=ACTOR, now=now)
         (plan,) = (each for each in self._world.plan.schedules if each.name == name)
         before = store.tables.schedules.get(name)
-        store.put_schedule(spec_of(plan), owner="saved", now=now)
+        store.save_runtime_schedule(spec_of(plan), owner="saved", now=now)
         return before, store.tables.schedules[name]
 
     def _bound(self, action: Action, *, now: datetime) -> None:

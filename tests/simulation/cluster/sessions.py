@@ -9,9 +9,9 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from backwave_django.core.contract import ReportAnswer
+from backwave_django.core.contract import ReportResult
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.outcomes import Outcome, Reported, Verdict
+from backwave_django.core.lifecycle.outcomes import Outcome, ReportedOutcome, ReportStatus
 
 if TYPE_CHECKING:
     from tests.simulation.cluster.nodes import Node
@@ -58,7 +58,11 @@ class Session:
         self.over = False
 
     def fence(
-        self, outcome: Outcome, *, max_wait: float, reply: Callable[[Reported | None], object]
+        self,
+        outcome: Outcome,
+        *,
+        max_wait: float,
+        reply: Callable[[ReportedOutcome | None], object],
     ) -> None:
         """Apply an outcome; reply with what came of it, or ``None`` if it was waited too long."""
         world = self._world
@@ -66,7 +70,7 @@ class Session:
         if self.over or max_wait < 0:
             reply(None)
         elif lease is None:
-            reply(Reported(outcome.lease_id, Verdict.STALE))
+            reply(ReportedOutcome(outcome.lease_id, ReportStatus.STALE))
         elif world.store.tables.is_held(lease.id, lease.job_id):
             left = max_wait - LOCK_TRIED_EVERY
             world.reached("atomic: waited for a lock")
@@ -74,7 +78,7 @@ class Session:
         else:
             self.outcomes = (outcome,)
             self._lock(lease.id, lease.job_id)
-            reply(Reported(outcome.lease_id, Verdict.APPLIED, outcome.state))
+            reply(ReportedOutcome(outcome.lease_id, ReportStatus.APPLIED, outcome.state))
 
     def commit(
         self, *, node: "Node", now: datetime, reply: Callable[[bool | None], object]
@@ -89,11 +93,11 @@ class Session:
         )
         reply(True)  # noqa: FBT003 - an answer, not an option
 
-    def _committed(self, now: datetime) -> ReportAnswer:
+    def _committed(self, now: datetime) -> ReportResult:
         store = self._world.store
         self._world.watch.ledger[self.job_id][self._run] += 1
-        rows = [store.report_inside(one, max_wait=None, now=now) for one in self.outcomes]
-        return ReportAnswer(rows=tuple(rows), clock=self._world.database_clock())
+        rows = [store.report_in_transaction(one, max_wait=None, now=now) for one in self.outcomes]
+        return ReportResult(rows=tuple(rows), clock=self._world.database_clock())
 
     def roll_back(self) -> None:
         """None of it was ever there."""

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from backwave_django.core.driver import atomic
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.lifecycle.outcomes import Outcome, Reported
+from backwave_django.core.lifecycle.outcomes import Outcome, ReportedOutcome
 from tests.simulation.cluster.statements import REFUSAL, Act, Statement
 
 if TYPE_CHECKING:
@@ -64,8 +64,8 @@ class Transaction:
         self.ending = True
         ended = body.ends(now=now)
         timed_out = body.asked is CancelReason.TIMEOUT
-        outcome = atomic.after_function(
-            ended, job=body.job, counts=not (body.void or timed_out), now=now
+        outcome = atomic.decide_commit_or_rollback(
+            ended, job=body.job, counts=not (body.discarded or timed_out), now=now
         )
         if not isinstance(outcome, Outcome):
             how = "timed out" if timed_out else UNDONE.get(type(outcome), "failed")
@@ -76,12 +76,12 @@ class Transaction:
         fence = partial(self._session.fence, outcome, max_wait=world.max_wait)
         self._statement("Fence", fence, partial(self._fenced, outcome)).leave()
 
-    def _fenced(self, outcome: Outcome, row: Reported | None) -> None:
+    def _fenced(self, outcome: Outcome, row: ReportedOutcome | None) -> None:
         if row is None:
             self._world.reached("atomic: given back unapplied")
-            self._undone(atomic.after_fault(outcome))
+            self._undone(atomic.release_event_for_outcome(outcome))
             return
-        undone = atomic.after_fence(outcome, row)
+        undone = atomic.release_event_if_not_applied(outcome, row)
         if undone is not None:
             self._world.reached("atomic: stale, rolled back")
             self._undone(undone)
@@ -99,7 +99,7 @@ class Transaction:
     def _look(self) -> None:
         """Ask, on another connection, what became of the commit."""
         job = self._body.job
-        ask = partial(self._world.store.is_recorded, job_id=job.job_id, run=job.run)
+        ask = partial(self._world.store.has_run_succeeded, job_id=job.job_id, run=job.run)
         look = Statement(
             self._world,
             self._node,
@@ -115,12 +115,12 @@ class Transaction:
         seen = {None: "not seen", True: "committed", False: "not committed"}[recorded]
         self._world.reached(f"atomic: answer lost, {seen}")
         known, lease_id = bool(recorded), self._body.job.lease_id
-        ended = atomic.after_unanswered_commit(
+        ended = atomic.resolve_unconfirmed_commit(
             lease_id, started_at=self._body.started_at, recorded=known
         )
         self._tell(ended, known=known)
 
-    def _undone(self, ended: e.AttemptReported) -> None:
+    def _undone(self, ended: e.ReportableAttemptEnd) -> None:
         self._sever()
         self._world.watch.body_ended(self._body, ended)
         self._tell(ended, known=False)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.lifecycle.leases import Beat
+from backwave_django.core.lifecycle.leases import HeartbeatRequest
 
 if TYPE_CHECKING:
     from tests.simulation.cluster.nodes import Node
@@ -137,11 +137,11 @@ class Trip:
             c.Report: e.ReportReturned,
             c.Release: e.ReportReturned,
             c.Heartbeat: e.HeartbeatReturned,
-            c.Recover: e.Swept,
-            c.Dispose: e.Swept,
-            c.ExpireLeases: e.Swept,
-            c.Settle: e.Swept,
-            c.Purge: e.Swept,
+            c.ReleaseUnknownLeases: e.SweepReturned,
+            c.ExpireDeadPumpLeases: e.SweepReturned,
+            c.ExpireLeases: e.SweepReturned,
+            c.SettleJobs: e.SweepReturned,
+            c.Purge: e.SweepReturned,
             c.LoadSchedules: e.SchedulesLoaded,
             c.LoadDueSchedules: e.SchedulesLoaded,
             c.EnqueueRuns: e.RunsEnqueued,
@@ -157,9 +157,11 @@ class Trip:
                 return lambda: store.report(command.outcomes, now=now)
             case c.Heartbeat():
                 return lambda: self._beat(command)
-            case c.Recover():
-                return lambda: store.recover(pump_id=pump_id, held=command.held, now=now)
-            case c.Dispose():
+            case c.ReleaseUnknownLeases():
+                return lambda: store.release_unknown_leases(
+                    pump_id=pump_id, held=command.held, now=now
+                )
+            case c.ExpireDeadPumpLeases():
                 return lambda: self._dispose(command)
             case _:
                 return self._sweep(command)
@@ -169,7 +171,7 @@ class Trip:
         match command:
             case c.ExpireLeases(limit=limit):
                 return lambda: store.expire_leases(limit=limit, now=now)
-            case c.Settle(limit=limit):
+            case c.SettleJobs(limit=limit):
                 return lambda: store.settle(limit=limit, now=now)
             case c.Purge(limit=limit):
                 return lambda: store.purge(limit=limit, now=now)
@@ -184,7 +186,7 @@ class Trip:
 
     def _beat(self, command: c.Heartbeat) -> Any:
         store, info = self._world.store, self._info
-        beat = Beat(
+        beat = HeartbeatRequest(
             pump_id=info.id,
             leases=command.leases,
             lease_duration=info.lease_duration,
@@ -195,8 +197,8 @@ class Trip:
             store.register(info, now=self._now)
         return answer
 
-    def _dispose(self, command: c.Dispose) -> Any:
-        answer = self._world.store.dispose(pumps=command.pumps, now=self._now)
+    def _dispose(self, command: c.ExpireDeadPumpLeases) -> Any:
+        answer = self._world.store.expire_dead_pump_leases(pumps=command.pumps, now=self._now)
         for pump_id in command.pumps:
             self._world.store.retire(pump_id=pump_id, problem="its process is gone", now=self._now)
         return answer

@@ -15,12 +15,12 @@ from backwave_django.core.errors import WaitTimeout
 from backwave_django.core.lifecycle.checkpoints import WaitKind
 from backwave_django.core.lifecycle.job import Debounce, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
-from backwave_django.core.lifecycle.states import TERMINAL, JobState
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from backwave_django.core.signals import Cancelled, Released, Suspended
 from backwave_django.jobs import ports
-from backwave_django.jobs.runtime.calls import Calls
+from backwave_django.jobs.runtime.calls import RememberedCalls
 from backwave_django.jobs.runtime.checkpoints import Checkpoints
-from backwave_django.jobs.runtime.durable.waits import Waits
+from backwave_django.jobs.runtime.durable.waits import DurableWaits
 from tests.simulation.cluster.checkpoints import FAILS, UNHEARD, LostConnectionError
 from tests.simulation.cluster.operators import ACTOR
 from tests.simulation.oracles.invariants import invariant
@@ -145,8 +145,8 @@ class Waiter:
         self.cancel_reason = body.asked
         wired = ports.wire(SimpleNamespace(intake=self, ancestors=self))
         try:
-            checkpoints = Checkpoints(self, self, setbacks=self._job.setbacks)
-            self._function(Waits(checkpoints, Calls(checkpoints), wire_name="w"))
+            checkpoints = Checkpoints(self, self, failure_counts=self._job.failure_counts)
+            self._function(DurableWaits(checkpoints, RememberedCalls(checkpoints), wire_name="w"))
             body.kind = "return"
         except Suspended as suspended:
             body.kind, body.ends = "snooze", partial(_snoozes, body.ends, suspended.delay)
@@ -180,7 +180,7 @@ class Waiter:
         self._at = WaitKind.GATHER
         calls = (SimpleNamespace(new_step=partial(waiting.new_job, n)) for n in range(3))
         ids = [part.id for part in waits.wait(waits.begin_gather("parts", calls))]
-        over = all(self._world.store.tables.state_of(each) in TERMINAL for each in ids)
+        over = all(self._world.store.tables.state_of(each) in TERMINAL_JOB_STATES for each in ids)
         require(
             "gather-waits-for-all", over and ids == waiting.children[job_id], f"job {job_id.int}"
         )
@@ -209,16 +209,18 @@ class Waiter:
     def refuse_transaction(self):
         pass
 
-    def save(self, checkpoint, *, setbacks):
+    def save(self, checkpoint, *, failure_counts):
         how = {"lease_id": self._job.lease_id, "max_wait": None, "now": self.now()}
         store = self._world.store
         saved = self._perform(
-            "Save", partial(store.save_checkpoint, checkpoint, setbacks=setbacks, **how)
+            "Save", partial(store.save_checkpoint, checkpoint, failure_counts=failure_counts, **how)
         )
         if saved and checkpoint.name == WaitKind.SNOOZE.key("pause"):
             self._waiting.reached.setdefault(self._job.job_id, self.now())
-        if saved and setbacks is not None:
-            self._node.tell(e.ProgressSaved(lease_id=self._job.lease_id, setbacks=setbacks))
+        if saved and failure_counts is not None:
+            self._node.tell(
+                e.ProgressSaved(lease_id=self._job.lease_id, failure_counts=failure_counts)
+            )
         return saved
 
     def await_jobs(self, gathered):
@@ -246,7 +248,7 @@ def jobs_in_line_wait_their_turn(step):
     for job in step.answer.jobs if step.kind == "Claim" else ():
         line = step.watch.waiting.lines.get(step.tables.jobs[job.job_id].new.unique_key, [])
         for before in line[: line.index(job.job_id)] if line else ():
-            if step.tables.state_of(before) not in {None, *TERMINAL}:
+            if step.tables.state_of(before) not in {None, *TERMINAL_JOB_STATES}:
                 yield f"job {job.job_id.int} starts before job {before.int} has ended"
 
 
@@ -272,5 +274,5 @@ def events_and_children_wake_their_job(step):
             if kind is WaitKind.EVENT and job_id in waiting.sent and job.due_at > step.now:
                 yield f"job {job_id.int} has its event, and is due at {job.due_at}"
             children = waiting.children[job_id] if kind is WaitKind.GATHER else ()
-            if any(step.tables.state_of(each) not in TERMINAL for each in children):
+            if any(step.tables.state_of(each) not in TERMINAL_JOB_STATES for each in children):
                 yield f"job {job_id.int} is scheduled before its children have ended"

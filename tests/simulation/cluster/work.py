@@ -9,7 +9,7 @@ from uuid import UUID
 from backwave_django.core.driver import events as e
 from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate, LeasedJob, NewJob
 from backwave_django.core.lifecycle.workflows import NewWorkflow
-from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import ScheduleSpec
 from tests.simulation.oracles.turns import share_of
 from tests.simulation.plans import JobPlan, SchedulePlan
@@ -30,7 +30,7 @@ def workflow_id(batch: int) -> UUID:
 def spec_of(plan: SchedulePlan) -> ScheduleSpec:
     return ScheduleSpec(
         name=plan.name,
-        rule=Rule(every_seconds=plan.every),
+        rule=ScheduleRule(every_seconds=plan.every),
         wire_name=plan.wire_name,
         queue=plan.queue,
         payload="{}",
@@ -58,7 +58,9 @@ class Work:
         specs = [spec_of(plan) for plan in world.plan.schedules if not plan.is_saved]
         for plan in world.plan.schedules:
             if plan.is_saved:
-                world.store.put_schedule(spec_of(plan), owner="saved", now=world.database_clock())
+                world.store.save_runtime_schedule(
+                    spec_of(plan), owner="saved", now=world.database_clock()
+                )
         world.store.declare_schedules(
             specs, owner="shop", only_missing=True, now=world.database_clock()
         )
@@ -100,7 +102,7 @@ class Work:
             if not answer.created:
                 world.reached("unique key answered with its holder")
         for (queue, priority), count in Counter((job.queue, job.priority) for job in jobs).items():
-            self._announce(e.DueHinted(queue=queue, priority=priority, jobs=count))
+            self._announce(e.JobsDueHinted(queue=queue, priority=priority, jobs=count))
 
     def _new(self, number: int) -> NewJob:
         plan, clock = self._world.plan.jobs[number], self._world.database_clock()

@@ -9,7 +9,7 @@ from functools import partial
 from uuid import UUID
 
 from backwave_django.core.driver import events as e
-from backwave_django.core.lifecycle.states import TERMINAL
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
 from backwave_django.core.store_settings import StoreSettings
 from tests.memory import MemoryStore
 from tests.simulation.cluster.nodes import Node
@@ -232,7 +232,7 @@ class World:
 
 
 def is_over(state: object) -> bool:
-    return state in TERMINAL
+    return state in TERMINAL_JOB_STATES
 
 
 def run(plan: Plan) -> Report:

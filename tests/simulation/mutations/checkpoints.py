@@ -17,13 +17,13 @@ CHECKPOINTS = (
     ),
     Mutation(
         "a stored answer is not looked for",
-        "jobs.runtime.calls:Calls.begin",
+        "jobs.runtime.calls:RememberedCalls.begin",
         "checkpoints.take(name)",
         "None",
     ),
     Mutation(
         "the position of an earlier attempt is not looked for",
-        "jobs.runtime.checkpoints:Checkpoints._position",
+        "jobs.runtime.checkpoints:Checkpoints._get_saved_position",
         "saved = self.take(name)",
         "saved = None",
     ),

@@ -49,19 +49,19 @@ REACTIONS = (
     ),
     Mutation(
         "a suspect shares a process",
-        "lifecycle.crashes:SuspectTracker.is_suspect",
+        "lifecycle.crashes:CrashSuspectTracker.needs_own_process",
         "if job.lost or job.crashed:",
         "if False:",
     ),
     Mutation(
         "what must not start twice is started again after a loss",
-        "lifecycle.crashes:after_loss",
+        "lifecycle.crashes:next_state_after_loss",
         "if loss.at_most_once:",
         "if False:",
     ),
     Mutation(
         "what must not start twice is started again after a shutdown",
-        "driver.verdicts:judge_release",
+        "driver.verdicts:outcome_for_release",
         "if ran and job.at_most_once:",
         "if False:",
     ),

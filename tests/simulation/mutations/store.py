@@ -13,7 +13,7 @@ STORE = (
     Mutation(
         "an attempt is not counted",
         "memory.endings:end_lease",
-        "job.spent += record.kind in SPENDING",
+        "job.spent += record.kind in ATTEMPT_USING_KINDS",
         "job.spent += 0",
     ),
     Mutation(
@@ -25,15 +25,15 @@ STORE = (
     Mutation(
         "a key's limit is not looked at",
         "memory.claims:MemoryTables._capacity",
-        "keys_of(lease.queue, lease.limit_key)",
-        "keys_of(lease.queue, lease.limit_key)[:1]",
+        "queue_and_limit_keys(lease.queue, lease.limit_key)",
+        "queue_and_limit_keys(lease.queue, lease.limit_key)[:1]",
         first=81,
     ),
     Mutation(
         "only the first of several limits is looked at",
         "memory.claims:MemoryTables._capacity",
-        "keys_of(lease.queue, lease.limit_key)",
-        "keys_of(lease.queue, lease.limit_key)[:2]",
+        "queue_and_limit_keys(lease.queue, lease.limit_key)",
+        "queue_and_limit_keys(lease.queue, lease.limit_key)[:2]",
     ),
     Mutation(
         "a hold is not looked at",
@@ -109,7 +109,7 @@ STORE = (
     Mutation(
         "a parent's failure releases its dependents",
         "memory.endings:_settle_edge",
-        "if is_dead(edge.mode, tables.state_of(edge.parent)):",
+        "if is_dependency_failed(edge.mode, tables.state_of(edge.parent)):",
         "if False:",
     ),
     Mutation(
@@ -193,8 +193,8 @@ STORE = (
     Mutation(
         "a lost job loses its place",
         "memory.endings:lapse",
-        "Loss(job.id, job.due_at,",
-        "Loss(job.id, now,",
+        "LostAttempt(job.id, job.due_at,",
+        "LostAttempt(job.id, now,",
     ),
     Mutation(
         "a recovery takes what was claimed after it",
@@ -205,7 +205,7 @@ STORE = (
     ),
     Mutation(
         "each save starts a schedule again",
-        "memory.schedules:put_schedule",
+        "memory.schedules:save_runtime_schedule",
         "tables.schedules.get(spec.name)",
         "None",
     ),

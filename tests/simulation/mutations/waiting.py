@@ -2,7 +2,7 @@
 
 from tests.simulation.mutations.driver import Mutation
 
-WAITS = "jobs.runtime.durable.waits:Waits."
+WAITS = "jobs.runtime.durable.waits:DurableWaits."
 WAITING = (
     Mutation(
         "a job does not wait its turn",
@@ -27,7 +27,7 @@ WAITING = (
     ),
     Mutation(
         "a sleep ends early",
-        WAITS + "_end_of",
+        WAITS + "_resolve_end_time",
         "as_delay(duration, option=option)",
         "duration / 2",
     ),
@@ -46,8 +46,8 @@ WAITING = (
     Mutation(
         "a timeout is not saved",
         WAITS + "finish",
-        "self._time_out(event_key(wait.name))",
-        "TIMED_OUT",
+        "self._record_event_timeout(event_key(wait.name))",
+        "EVENT_TIMED_OUT",
     ),
     Mutation(
         "a job polls for its children",

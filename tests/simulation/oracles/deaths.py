@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from backwave_django.core.driver import events as e
-from backwave_django.core.lifecycle.crashes import MAX_LOSSES, PROMPT_LOSSES
+from backwave_django.core.lifecycle.crashes import MAX_LOSSES, MAX_LOSSES_WITHOUT_BACKOFF
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from tests.simulation.oracles.invariants import invariant
 from tests.simulation.plans import JobPlan, Plan
@@ -44,10 +44,10 @@ class Starts:
         """Note a start; tell whether there could be one."""
         return self._last.setdefault(body.job.job_id, body.job.run) == body.job.run
 
-    def ended(self, body: "Body", event: e.AttemptReported) -> None:
+    def ended(self, body: "Body", event: e.ReportableAttemptEnd) -> None:
         """Forget a start whose function asked for the next one itself."""
         again = isinstance(event, e.AttemptFailed) and event.retry_after is not None
-        if (again or isinstance(event, e.AttemptSnoozed)) and not body.void:
+        if (again or isinstance(event, e.AttemptSnoozed)) and not body.discarded:
             self.forget(body.job.job_id)
 
     def forget(self, job_id: UUID) -> None:
@@ -85,7 +85,7 @@ def losses_cost_nothing(step: "Step") -> Iterator[str]:
             if row.next_due_at is None:
                 continue
             kept = row.next_due_at == before.due_at
-            if kept is not (before.lost < PROMPT_LOSSES) or after.lost >= MAX_LOSSES:
+            if kept is not (before.lost < MAX_LOSSES_WITHOUT_BACKOFF) or after.lost >= MAX_LOSSES:
                 yield f"job {job_id.int}, lost {after.lost} times, is due at {row.next_due_at}"
 
 

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from backwave_django.core.lifecycle.outcomes import OutcomeKind, Verdict
+from backwave_django.core.lifecycle.outcomes import OutcomeKind, ReportStatus
 from backwave_django.core.lifecycle.states import JobState
 from tests.simulation.oracles.invariants import invariant
 
@@ -31,9 +31,9 @@ def the_fence_holds(step: "Step") -> Iterator[str]:
     living = {lease.id for lease in step.leases}
     for outcome, row in zip(step.request.outcomes, step.answer.rows, strict=True):
         was_there = outcome.lease_id in step.leases_before
-        if not was_there and row.verdict is not Verdict.STALE:
+        if not was_there and row.verdict is not ReportStatus.STALE:
             yield f"{row.verdict} without its lease: {outcome.kind} of job {outcome.job_id.int}"
-        if was_there and (row.verdict is Verdict.APPLIED) == (outcome.lease_id in living):
+        if was_there and (row.verdict is ReportStatus.APPLIED) == (outcome.lease_id in living):
             yield f"{row.verdict}, and the lease {'stays' if row.state is None else 'is gone'}"
     reported = {step.leases_before[o.lease_id].job_id for o in step.request.outcomes if o.lease_id
                 in step.leases_before}  # fmt: skip

@@ -5,11 +5,11 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from backwave_django.core.lifecycle.dependencies import is_dead
+from backwave_django.core.lifecycle.dependencies import is_dependency_failed
 from backwave_django.core.lifecycle.job import EdgeMode
-from backwave_django.core.lifecycle.outcomes import SPENDING, OutcomeKind
-from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
-from backwave_django.core.limits.keys import own_keys, queue_key
+from backwave_django.core.lifecycle.outcomes import ATTEMPT_USING_KINDS, OutcomeKind
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
+from backwave_django.core.limits.keys import job_limit_keys, queue_key
 from tests.simulation.cluster.bodies import REPORTED
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ MOVES: dict[str, set[tuple[JobState | None, JobState]]] = {
     "Claim": {(JobState.SCHEDULED, JobState.LEASED)},
     "requeue": {
         (state, after)
-        for state in TERMINAL - {JobState.SUCCEEDED}
+        for state in TERMINAL_JOB_STATES - {JobState.SUCCEEDED}
         for after in (JobState.SCHEDULED, JobState.AWAITING)
     },
     "EnqueueRuns": {(None, JobState.SCHEDULED)},
@@ -45,7 +45,7 @@ SETTLING = {
     (JobState.AWAITING, JobState.SCHEDULED),
     (JobState.AWAITING, JobState.CANCELLED),
 }
-ENDS = {(JobState.LEASED, state) for state in (*TERMINAL, JobState.SCHEDULED)} - {
+ENDS = {(JobState.LEASED, state) for state in (*TERMINAL_JOB_STATES, JobState.SCHEDULED)} - {
     (JobState.LEASED, JobState.EXPIRED)
 }
 for _kind in ("Report", "Release", "Recover", "ExpireLeases", "Dispose"):
@@ -57,7 +57,9 @@ MOVES["Release"] |= MOVES["Report"]
 MOVES["Commit"] = SETTLING | {(JobState.LEASED, JobState.SUCCEEDED)}
 MOVES["cancel workflow"] = MOVES["cancel"]
 MOVES["retry workflow"] = {
-    (state, after) for state in TERMINAL for after in (JobState.SCHEDULED, JobState.AWAITING)
+    (state, after)
+    for state in TERMINAL_JOB_STATES
+    for after in (JobState.SCHEDULED, JobState.AWAITING)
 }
 MOVES["restart workflow"] = {
     (None, state) for state in (JobState.SCHEDULED, JobState.AWAITING, JobState.CANCELLED)
@@ -138,7 +140,7 @@ def attempts_are_spent_by_failures(step: "Step") -> Iterator[str]:
     for job_id, before, after in step.changed:
         if step.kind == "Save":
             continue  # progress: the count begins anew
-        spends = sum(row.kind in SPENDING for row in step.rows(job_id))
+        spends = sum(row.kind in ATTEMPT_USING_KINDS for row in step.rows(job_id))
         was = 0 if before is None or step.kind in REVIVALS else before.spent
         if after.spent != was + spends:
             yield f"job {job_id.int} spent {was}, then {spends} ends, now {after.spent}"
@@ -152,7 +154,7 @@ def attempts_are_spent_by_failures(step: "Step") -> Iterator[str]:
 def releases_spend_nothing(step: "Step") -> Iterator[str]:
     for job_id, before, after in step.changed:
         rows = step.rows(job_id)
-        spends = any(row.kind in SPENDING for row in rows)
+        spends = any(row.kind in ATTEMPT_USING_KINDS for row in rows)
         if before and rows and not spends and after.spent > before.spent:
             yield f"job {job_id.int}: {rows[-1].kind} spent an attempt"
         if before and step.kind == "Recover" and after.spent > before.spent:
@@ -162,7 +164,7 @@ def releases_spend_nothing(step: "Step") -> Iterator[str]:
 @invariant("terminal-stable")
 def terminal_jobs_stay(step: "Step") -> Iterator[str]:
     for job_id, before, after in step.changed:
-        if before and before.state in TERMINAL and step.kind not in REVIVALS:
+        if before and before.state in TERMINAL_JOB_STATES and step.kind not in REVIVALS:
             stays = before._replace(pending=after.pending, rows=after.rows) == after
             if not stays or before.rows != after.rows:
                 yield f"job {job_id.int} was {before}, is {after} by {step.kind}"
@@ -173,7 +175,7 @@ def terminal_jobs_say_why(step: "Step") -> Iterator[str]:
     for job_id, _, after in step.changed:
         stamped = after.cause is not None and after.terminal_at is not None
         bare = after.cause is None and after.terminal_at is None
-        if not (stamped if after.state in TERMINAL else bare):
+        if not (stamped if after.state in TERMINAL_JOB_STATES else bare):
             yield f"job {job_id.int} is {after.state} with {after.cause}, {after.terminal_at}"
 
 
@@ -222,8 +224,8 @@ def queue_limits_hold(step: "Step") -> Iterator[str]:
 def key_limits_hold(step: "Step") -> Iterator[str]:
     if step.kind != "Claim":
         return
-    for key in {key for job in step.answer.jobs for key in own_keys(job.limit_key)}:
-        count = sum(key in own_keys(lease.limit_key) for lease in step.leases)
+    for key in {key for job in step.answer.jobs for key in job_limit_keys(job.limit_key)}:
+        count = sum(key in job_limit_keys(lease.limit_key) for lease in step.leases)
         limit = step.cap_of(key).number
         if limit is not None and count > limit:
             yield f"key {key} has {count} leases"
@@ -279,7 +281,7 @@ def ends_reach_all_dependents(step: "Step") -> Iterator[str]:
         return
     for parent, children in step.tables.children.items():
         state = step.tables.state_of(parent)
-        if state is None or state in TERMINAL:
+        if state is None or state in TERMINAL_JOB_STATES:
             left = [child for child, edge in children.items() if not edge.settled]
             heard = [child.int for child in left if child not in step.watch.held_until]
             if heard:
@@ -294,7 +296,7 @@ def _unfailed(step: "Step", parent: UUID, state: JobState | None) -> Iterator[st
     for child, edge in step.tables.children[parent].items():
         wanted = edge.mode is EdgeMode.ON_SUCCESS and state is not JobState.SUCCEEDED
         settled_now = wanted and child in step.settled_now and edge.settled
-        if settled_now and step.tables.state_of(child) not in TERMINAL:
+        if settled_now and step.tables.state_of(child) not in TERMINAL_JOB_STATES:
             yield f"job {child.int} goes on although job {parent.int} is {state}"
 
 
@@ -349,7 +351,9 @@ def keys_have_one_live_holder(step: "Step") -> Iterator[str]:
     live = Counter(
         job.new.unique_key
         for job in step.tables.jobs.values()
-        if job.new.unique_key is not None and job.state not in TERMINAL and not job.is_followed
+        if job.new.unique_key is not None
+        and job.state not in TERMINAL_JOB_STATES
+        and not job.is_followed
     )
     yield from (f"{key!r} is held {count} times" for key, count in live.items() if count > 1)
 
@@ -367,14 +371,20 @@ def operators_leave_a_trace(step: "Step") -> Iterator[str]:
 def requeues_strand_no_dependent(step: "Step") -> Iterator[str]:
     tables = step.tables
     for parent, before, after in step.changed if step.kind == "requeue" else ():
-        if before is None or before.state not in TERMINAL or after.state in TERMINAL:
+        if (
+            before is None
+            or before.state not in TERMINAL_JOB_STATES
+            or after.state in TERMINAL_JOB_STATES
+        ):
             continue
         for child, edge in tables.children.get(parent, {}).items():
             job = tables.jobs.get(child)
             if job is None or job.cause != "parent" or edge.mode is not EdgeMode.ON_SUCCESS:
                 continue
             edges = tables.parents[child].values()
-            doomed = any(is_dead(each.mode, tables.state_of(each.parent)) for each in edges)
+            doomed = any(
+                is_dependency_failed(each.mode, tables.state_of(each.parent)) for each in edges
+            )
             if not doomed and job.new.unique_key not in tables.live_keys:
                 yield f"job {child.int} stays cancelled although job {parent.int} is back"
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from backwave_django.core.limits.keys import keys_of, own_keys, queue_key
+from backwave_django.core.limits.keys import job_limit_keys, queue_and_limit_keys, queue_key
 from backwave_django.core.limits.rates import Rate
 from tests.simulation.oracles.invariants import invariant
 
@@ -26,13 +26,17 @@ def rates_hold(step: "Step") -> Iterator[str]:
     for kind, name, rate in _rates(step):
         seen = starts.setdefault((kind, name), [])
         key = queue_key(name) if kind == "queue rate" else name
-        seen += [step.now for job in step.answer.jobs if key in keys_of(job.queue, job.limit_key)]
+        seen += [
+            step.now
+            for job in step.answer.jobs
+            if key in queue_and_limit_keys(job.queue, job.limit_key)
+        ]
         if not step.watch.has_faults(CLOCK_FAULTS) and _most_over(seen, rate) > 0:
             yield f"{kind} {rate} of {name}: too many starts by {step.now}"
 
 
 def _rates(step: "Step") -> Iterator[tuple[str, str, Rate]]:
-    keys = {key for job in step.answer.jobs for key in own_keys(job.limit_key)}
+    keys = {key for job in step.answer.jobs for key in job_limit_keys(job.limit_key)}
     names = [("queue rate", queue, queue_key(queue)) for queue in sorted(step.claimed_queues)]
     for kind, name, key in names + [("key rate", key, key) for key in sorted(keys)]:
         rate = step.cap_of(key).rate

@@ -8,8 +8,8 @@ from uuid import UUID
 
 from backwave_django.core.actions import ActionResult
 from backwave_django.core.lifecycle.job import NewJob
-from backwave_django.core.lifecycle.observers import Ended
-from backwave_django.core.lifecycle.states import CANCELLABLE, TERMINAL, JobState
+from backwave_django.core.lifecycle.observers import EndedJob
+from backwave_django.core.lifecycle.states import CANCELLABLE_STATES, TERMINAL_JOB_STATES, JobState
 from tests.simulation.oracles.invariants import MARK, invariant
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ class Audience:
         self.states = frozenset(map(JobState, states))
         self._new_id = new_id
 
-    def jobs(self, ended: Ended) -> tuple[NewJob, ...]:
+    def jobs(self, ended: EndedJob) -> tuple[NewJob, ...]:
         if ended.state not in self.states or MARK in json.loads(ended.tags):
             return ()
         mark = json.dumps({MARK: str(ended.job_id)})
@@ -42,7 +42,9 @@ def observed_by(job: NewJob) -> UUID | None:
 def ended_now(step: "Step") -> Iterator[UUID]:
     """The jobs that this step brought to an end."""
     for job_id, before, after in step.changed:
-        if after.state in TERMINAL and (before is None or before.state not in TERMINAL):
+        if after.state in TERMINAL_JOB_STATES and (
+            before is None or before.state not in TERMINAL_JOB_STATES
+        ):
             yield job_id
 
 
@@ -72,7 +74,7 @@ def a_cancelled_workflow_comes_to_rest(step: "Step") -> Iterator[str]:
         if job.new.workflow is None or job.new.workflow != step.answer.workflow_id:
             continue
         lease = step.tables.lease_of.get(job.id)
-        if job.state in CANCELLABLE or (lease is not None and not lease.cancel_requested):
+        if job.state in CANCELLABLE_STATES or (lease is not None and not lease.cancel_requested):
             yield f"job {job.id.int} goes on although its workflow was cancelled"
 
 

@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.lifecycle.leases import LeaseHealth
-from backwave_django.core.lifecycle.outcomes import OutcomeKind, Verdict
+from backwave_django.core.lifecycle.leases import RenewalStatus
+from backwave_django.core.lifecycle.outcomes import OutcomeKind, ReportStatus
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.limits.keys import queue_key
 from tests.simulation.oracles import deaths, reactions
@@ -229,9 +229,9 @@ def _of_claim(step: "Step") -> Iterator[str]:
 
 def _of_report(step: "Step") -> Iterator[str]:
     for outcome, row in zip(step.request.outcomes, step.answer.rows, strict=True):
-        if row.verdict is Verdict.STALE:
+        if row.verdict is ReportStatus.STALE:
             yield "stale outcome fenced"
-        if row.verdict is Verdict.BUSY:
+        if row.verdict is ReportStatus.BUSY:
             yield "busy outcome kept"
         lease = step.leases_before.get(outcome.lease_id)
         if lease is not None and lease.cancel_requested and row.state is JobState.SUCCEEDED:
@@ -257,5 +257,5 @@ def hear(world: "World", event: e.Event) -> None:
     if isinstance(event, e.HeartbeatReturned):
         if event.answer.drain_requested:
             world.reached("drain asked for in the database")
-        if any(one.health is LeaseHealth.LOST for one in event.answer.renewals):
+        if any(one.health is RenewalStatus.LOST for one in event.answer.renewals):
             world.reached("lease lost")

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.core.limits.keys import Cap
+from backwave_django.core.limits.keys import LimitSpec
 from tests.memory.rows import LeaseRow, OutcomeRow
 from tests.memory.tables import Tables
 
@@ -108,7 +108,7 @@ class Step:
     def claimed_queues(self) -> set[str]:
         return {job.queue for job in self.answer.jobs} if self.kind == "Claim" else set()
 
-    def cap_of(self, key: str) -> Cap:
+    def cap_of(self, key: str) -> LimitSpec:
         """What limits a key for the pump that claims."""
         return self.tables.cap_of(key, self.request.request.declared)
 

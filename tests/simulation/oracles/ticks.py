@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from backwave_django.core.lifecycle.states import TERMINAL
-from backwave_django.core.schedules.schedule import RunResult
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
+from backwave_django.core.schedules.schedule import ScheduledRunStatus
 from tests.simulation.oracles.invariants import invariant
 
 if TYPE_CHECKING:
@@ -16,11 +16,11 @@ def each_tick_makes_one_job(step: "Step") -> Iterator[str]:
     if step.kind != "EnqueueRuns":
         return
     for decision, row in zip(step.request.decisions, step.answer.rows, strict=True):
-        if row.result is RunResult.MINTED:
-            tick = (row.name, decision.tick)
-            if tick in step.watch.minted:
-                yield f"{row.name} was minted twice for {decision.tick}"
-            step.watch.minted.add(tick)
+        if row.result is ScheduledRunStatus.ENQUEUED:
+            scheduled_time = (row.name, decision.scheduled_time)
+            if scheduled_time in step.watch.minted:
+                yield f"{row.name} was minted twice for {decision.scheduled_time}"
+            step.watch.minted.add(scheduled_time)
 
 
 @invariant("same-save-changes-nothing")
@@ -43,7 +43,7 @@ def no_tick_overlaps_a_job(step: "Step") -> Iterator[str]:
         live = [
             other.int
             for other, seen in step.before.items()
-            if jobs[other].new.schedule == schedule and seen.state not in TERMINAL
+            if jobs[other].new.schedule == schedule and seen.state not in TERMINAL_JOB_STATES
         ]
         if live:
             yield f"{schedule} made job {job_id.int} beside {live}"

@@ -6,7 +6,7 @@ from random import Random  # noqa: TID251 - the type of what is passed in
 from typing import TYPE_CHECKING
 
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.limits.keys import own_key
+from backwave_django.core.limits.keys import non_queue_limit_key
 from tests.simulation.oracles.invariants import invariant
 from tests.support.values import replace
 
@@ -52,4 +52,4 @@ def _turn(job: "JobRow") -> tuple[str, int, str]:
 def _could_start(job: "JobRow", step: "Step") -> bool:
     """Tell whether nothing but its share, or a limit that holds for all alike, kept a job back."""
     is_late = job.deadline is not None and job.deadline <= step.now
-    return job.due_at <= step.now and not is_late and own_key(job.new.limit_key) is None
+    return job.due_at <= step.now and not is_late and non_queue_limit_key(job.new.limit_key) is None

@@ -6,14 +6,14 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from backwave_django.core.bounds import EXIT_GRACE, SLOT_GRACE
+from backwave_django.core.bounds import EXIT_GRACE, TIMEOUT_GRACE_PERIOD
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.driver.batching import GATHER
-from backwave_django.core.lifecycle.leases import LeaseHealth
-from backwave_django.core.lifecycle.outcomes import Verdict
+from backwave_django.core.driver.batching import OUTCOME_BATCH_WINDOW
+from backwave_django.core.lifecycle.leases import RenewalStatus
+from backwave_django.core.lifecycle.outcomes import ReportStatus
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.limits.keys import UNLIMITED, keys_of
+from backwave_django.core.limits.keys import UNLIMITED, queue_and_limit_keys
 
 if TYPE_CHECKING:
     from tests.simulation.cluster.bodies import Body
@@ -67,7 +67,7 @@ class Vigil:
         self._require("work-conserving", whole, f"{node} claims from {request.queues} only")
         notes.hasty = notes.hasty + 1 if time - notes.polled_at < group.poll / 2 else 0
         notes.polled_at = time
-        if node.driver is not None and node.driver._pacing.resting:
+        if node.driver is not None and node.driver._pacing.contention_backoff:
             self._world.reached("resting pump polled")
         self._require("idle-pacing", notes.hasty <= MOST_HASTY_POLLS, f"{node} polls in haste")
         if group.weights is None:
@@ -88,19 +88,19 @@ class Vigil:
             node.notes.answered.add(lease_id)
         match event:
             case e.ReportReturned(answer=answer):
-                done = (row.lease_id for row in answer.rows if row.verdict is not Verdict.BUSY)
+                done = (row.lease_id for row in answer.rows if row.verdict is not ReportStatus.BUSY)
                 node.notes.answered.update(done)
-            case e.Claimed(answer=answer) if answer.short and not answer.jobs:
+            case e.Claimed(answer=answer) if answer.exhausted and not answer.jobs:
                 return
             case e.HeartbeatReturned(answer=answer):
                 for one in answer.renewals:
-                    lost = one.health is LeaseHealth.LOST
+                    lost = one.health is RenewalStatus.LOST
                     node.notes.lost |= {one.lease_id} if lost else set()
                     node.notes.cancelled |= {one.lease_id} if one.cancel_requested else set()
                 return
             case e.InboxEmpty() | e.Ticked():
                 return
-            case e.Swept(answer=answer) if not answer.count:
+            case e.SweepReturned(answer=answer) if not answer.count:
                 return
         node.notes.hasty = 0
 
@@ -125,8 +125,8 @@ class Vigil:
         assert driver is not None
         kept = driver._held.buffered
         excused = driver._contact.retry_at is not None or driver._has_released
-        if kept and driver.awaited_ends and not excused:
-            soon = driver.wake_at <= node.now() + GATHER + timedelta(milliseconds=10)
+        if kept and driver.attempts_to_await and not excused:
+            soon = driver.wake_at <= node.now() + OUTCOME_BATCH_WINDOW + timedelta(milliseconds=10)
             once = self._world.plan.at_most_once
             jobs = self._world.store.tables.jobs
             at_stake = any(
@@ -147,9 +147,9 @@ class Vigil:
         driver, notes = node.driver, node.notes
         assert driver is not None
         for lease_id, attempt in driver._held.running.items():
-            heeded = attempt.void or lease_id not in notes.lost
+            heeded = attempt.discarded or lease_id not in notes.lost
             self._require("lost-lease-abandoned", heeded, f"{node}: {attempt.job.job_id.int}")
-            heard = attempt.void or attempt.signalled or lease_id not in notes.cancelled
+            heard = attempt.discarded or attempt.signalled or lease_id not in notes.cancelled
             self._require("cancel-heard", bool(heard), f"{node}: job {attempt.job.job_id.int}")
 
     def _long(self, node: "Node") -> float:
@@ -167,18 +167,18 @@ class Vigil:
             lost = lease_id not in self._world.store.tables.leases
             if lost and self._watch.ledger[body.job.job_id][body.job.run]:
                 continue  # an atomic body that is committed ended its lease itself
-            if lost and attempt is not None and not attempt.void:
+            if lost and attempt is not None and not attempt.discarded:
                 old = (node.now() - body.started_at).total_seconds() > self._world.plan.lease
                 self._require("lost-lease-abandoned", not old, f"{node}: {body.job.job_id.int}")
 
     def _body_in_time(self, node: "Node", body: "Body") -> None:
         limit = node.timeouts.get(body.job.wire_name)
-        if limit is None or body.void:
+        if limit is None or body.discarded:
             return
         late = node.now() - body.started_at - limit - timedelta(seconds=2 * self._world.max_wait)
         asked = body.asked is not None or late < timedelta(seconds=1)
         self._require("time-out-signalled", asked, f"{node}: job {body.job.job_id.int}")
-        replaced = body.replaced or late < SLOT_GRACE + timedelta(seconds=1)
+        replaced = body.replaced or late < TIMEOUT_GRACE_PERIOD + timedelta(seconds=1)
         self._require("slot-replaced", replaced, f"{node}: job {body.job.job_id.int}")
 
     def _leases_in_time(self, node: "Node") -> None:
@@ -200,7 +200,7 @@ class Vigil:
             self._require("orphan-recovered", known, f"{node}: job {lease.job_id.int}")
             body, asked_at = node.bodies.get(lease.id), world.operators.cancelled_at
             late = asked_at.get(lease.job_id, world.time) < world.time - 2 * self._long(node)
-            if lease.cancel_requested and body is not None and not body.void and late:
+            if lease.cancel_requested and body is not None and not body.discarded and late:
                 heard = body.asked is not None
                 self._require("cancel-heard", heard, f"{node}: job {lease.job_id.int}")
 
@@ -233,7 +233,7 @@ class Vigil:
         held = self._watch.held_until.get(job.id, -1e9) >= self._world.time - 60
         limited = any(
             tables.cap_of(key, node.declared) != UNLIMITED or key in tables.holds
-            for key in keys_of(job.new.queue, job.new.limit_key)
+            for key in queue_and_limit_keys(job.new.queue, job.new.limit_key)
             for node in self._world.nodes
         )
         return switched or moved or held or limited

@@ -7,11 +7,11 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from backwave_django.core.contract import SweepAnswer
+from backwave_django.core.contract import SweepResult
 from backwave_django.core.driver import events as e
-from backwave_django.core.lifecycle.checkpoints import POSITION
+from backwave_django.core.lifecycle.checkpoints import POSITION_CHECKPOINT
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
-from backwave_django.core.lifecycle.states import TERMINAL
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
 from tests.memory.rows import LeaseRow
 from tests.simulation.cluster import checkpoints
 from tests.simulation.cluster.bodies import Body
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 #: Steps that, when they changed no job, changed nothing else either.
 QUIET_STEPS = {"Report", "Release", "Recover", "ExpireLeases", "Dispose", "Settle", "Purge"}
 
-WITNESSED: dict[type[e.AttemptReported], set[OutcomeKind]] = {
+WITNESSED: dict[type[e.ReportableAttemptEnd], set[OutcomeKind]] = {
     e.AttemptSucceeded: {OutcomeKind.SUCCEEDED},
     e.AttemptFailed: {OutcomeKind.FAILED, OutcomeKind.GAVE_UP},
     e.AttemptOutputRefused: {OutcomeKind.OUTPUT_REFUSED},
@@ -47,7 +47,7 @@ def _tells(kind: str, answer: Any) -> bool:
     """Whether a step is worth a look. What an idle one did in secret comes out at the next."""
     if kind == "Claim":
         return bool(answer.jobs)
-    return kind != "Heartbeat" and not (isinstance(answer, SweepAnswer) and answer.count == 0)
+    return kind != "Heartbeat" and not (isinstance(answer, SweepResult) and answer.count == 0)
 
 
 #: Steps that may end leases.
@@ -208,7 +208,7 @@ class Watch:
     def wrote(self, job_id: UUID, row: int) -> None:
         """A checkpoint was committed, with a row."""
         self.rows[job_id][row] += 1
-        saved = load_checkpoint(self._world.store, job_id, POSITION)
+        saved = load_checkpoint(self._world.store, job_id, POSITION_CHECKPOINT)
         wrong = checkpoints.amiss(self, job_id, saved)
         self.require("row-written-once", not wrong, wrong)
 
@@ -217,8 +217,8 @@ class Watch:
         """The job types whose bodies are atomic."""
         return self._world.plan.atomic
 
-    def body_ended(self, body: Body, event: e.AttemptReported) -> None:
-        if not body.void:
+    def body_ended(self, body: Body, event: e.ReportableAttemptEnd) -> None:
+        if not body.discarded:
             self.truth[body.job.lease_id] = WITNESSED[type(event)]
         self.functions.ended(body, event)
 
@@ -234,6 +234,6 @@ class Watch:
         stuck = [
             f"{parent.int} to {child.int}"
             for (parent, child), settled in look_at_edges(tables).items()
-            if not settled and tables.state_of(parent) in TERMINAL
+            if not settled and tables.state_of(parent) in TERMINAL_JOB_STATES
         ]
         self.require("cascade-complete", not stuck, f"edges {', '.join(stuck)}")

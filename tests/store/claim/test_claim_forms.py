@@ -8,7 +8,7 @@ from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.models import Job
 from backwave_django.store import PumpStore
 from backwave_django.store.claim.postgresql import lease_unlimited
-from backwave_django.store.report.unroutable import LeftToOthers
+from backwave_django.store.report.unroutable import SkippedJobTypes
 from tests.conformance.subjects import held_row
 from tests.support.builders import ACTOR, MINUTE, T0, claim_request, new_job, uid
 
@@ -48,7 +48,7 @@ def test_jobs_come_in_order(claimed: Claim) -> None:
     ids=" ".join,
 )
 def test_job_is_passed_over(store: PumpStore, claimed: Claim, change: dict[str, object]) -> None:
-    store.memory(LeftToOthers)._until[claim_request().pump_id, "unknown 1"] = T0 + MINUTE
+    store.get_state(SkippedJobTypes)._skip_until[claim_request().pump_id, "unknown 1"] = T0 + MINUTE
     Job.objects.filter(id=uid(1)).update(**change)
     assert [claimed(), claimed()] == [[2, 3], []]
 

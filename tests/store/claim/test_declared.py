@@ -1,7 +1,7 @@
 """Declared limits among many pumps: they hold for all, and nobody has written them down."""
 
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.limits.keys import Cap
+from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.core.limits.rates import Rate
 from backwave_django.models import Lease, Limit, Queue
 from backwave_django.store import PumpStore, default_store
@@ -9,7 +9,7 @@ from tests.store.claim.test_races import in_threads
 from tests.store.conftest import OpenStore
 from tests.support.builders import ACTOR, T0, claim_request, declared, new_job, uid
 
-SAYS = declared({"queue:default": Cap(3, Rate.parse("9/minute"))}, {"default": "always"})
+SAYS = declared({"queue:default": LimitSpec(3, Rate.parse("9/minute"))}, {"default": "always"})
 
 
 def claim_together(stores: list[PumpStore]) -> list[LeasedJob]:

@@ -6,14 +6,14 @@ from datetime import timedelta
 from backwave_django.core.claim.tables import Level, Survey
 from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.store import PumpStore, default_store
-from backwave_django.store.claim.fast_path import KnownLevels
+from backwave_django.store.claim.fast_path import FastPathCache
 from tests.support.builders import SECOND, T0, claim_request, new_job, uid
 
 MS = timedelta(milliseconds=1)
 
 
-def learn(memory, queues, *levels, limited=frozenset(), cost=MS):
-    memory.learn(queues, Survey(levels, limited, clock=T0), cost=cost, now=T0)
+def store_survey(memory, queues, *levels, limited=frozenset(), cost=MS):
+    memory.store_survey(queues, Survey(levels, limited, clock=T0), cost=cost, now=T0)
 
 
 def plain(queue: str = "a", priority: int = 0) -> Level:
@@ -21,79 +21,81 @@ def plain(queue: str = "a", priority: int = 0) -> Level:
 
 
 def remembered(
-    memory: KnownLevels, *queues: str, at: timedelta = MS, hints: Sequence[tuple[str, int]] = ()
+    memory: FastPathCache, *queues: str, at: timedelta = MS, hints: Sequence[tuple[str, int]] = ()
 ) -> list[tuple[str, int]]:
-    return [(each.queue, each.priority) for each in memory.known(queues, hints, now=T0 + at)]
+    return [
+        (each.queue, each.priority) for each in memory.cached_subqueues(queues, hints, now=T0 + at)
+    ]
 
 
 def test_levels_come_in_the_order_of_the_queues_and_then_urgent_first() -> None:
-    memory = KnownLevels()
-    learn(memory, ("a", "b"), plain("a", 5), plain("a", -5), plain("b", 0))
+    memory = FastPathCache()
+    store_survey(memory, ("a", "b"), plain("a", 5), plain("a", -5), plain("b", 0))
     assert remembered(memory, "b", "a") == [("b", 0), ("a", -5), ("a", 5)]
 
 
 def test_levels_are_trusted_for_a_second() -> None:
-    memory = KnownLevels()
-    learn(memory, ("a",), plain())
+    memory = FastPathCache()
+    store_survey(memory, ("a",), plain())
     assert remembered(memory, "a", at=SECOND - MS) == [("a", 0)]
     assert remembered(memory, "a", at=SECOND) == []
 
 
 def test_levels_are_trusted_for_longer_when_looking_is_dear() -> None:
-    memory = KnownLevels()
-    learn(memory, ("a",), plain(), cost=SECOND)
+    memory = FastPathCache()
+    store_survey(memory, ("a",), plain(), cost=SECOND)
     assert remembered(memory, "a", at=20 * SECOND - MS) == [("a", 0)]
     assert remembered(memory, "a", at=20 * SECOND) == []
 
 
 def test_unknown_queue_wants_a_survey() -> None:
-    memory = KnownLevels()
-    learn(memory, ("a",), plain())
+    memory = FastPathCache()
+    store_survey(memory, ("a",), plain())
     assert remembered(memory, "a", "b") == []
 
 
 def test_limits_and_keys_want_a_survey() -> None:
-    memory = KnownLevels()
-    learn(memory, ("a",), plain(), limited=frozenset({"a"}))
+    memory = FastPathCache()
+    store_survey(memory, ("a",), plain(), limited=frozenset({"a"}))
     assert remembered(memory, "a") == []
-    learn(memory, ("a",), plain(), Level("a", 1, keyed_until=T0))
+    store_survey(memory, ("a",), plain(), Level("a", 1, keyed_until=T0))
     assert remembered(memory, "a") == []
-    learn(memory, ("a",), plain())
+    store_survey(memory, ("a",), plain())
     assert remembered(memory, "a") == [("a", 0)]
 
 
 def test_idle_pump_wants_a_survey_until_a_hint_comes() -> None:
-    memory = KnownLevels()
-    learn(memory, ("a",), Level("a", 0, next_due=T0 + SECOND))
+    memory = FastPathCache()
+    store_survey(memory, ("a",), Level("a", 0, next_due=T0 + SECOND))
     assert remembered(memory, "a") == []
     assert remembered(memory, "a", hints=[("b", 0)]) == []
     assert remembered(memory, "a", hints=[("a", 7), ("b", 0)]) == [("a", -7), ("a", 0)]
 
 
 def test_idle_pump_believes_one_hint_however_old_the_survey_is() -> None:
-    memory = KnownLevels()
-    learn(memory, ("a", "b"))
+    memory = FastPathCache()
+    store_survey(memory, ("a", "b"))
     assert remembered(memory, "a", "b", at=60 * SECOND, hints=[("a", 7)]) == [("a", -7)]
     assert remembered(memory, "a", "b", at=60 * SECOND, hints=[("a", 7)]) == []
 
 
 def test_busy_pump_wants_a_survey_in_time_whatever_hints_say() -> None:
-    memory = KnownLevels()
-    learn(memory, ("a", "b"), plain("a"))
+    memory = FastPathCache()
+    store_survey(memory, ("a", "b"), plain("a"))
     assert remembered(memory, "a", "b", hints=[("b", 7)]) == [("a", 0), ("b", -7)]
     assert remembered(memory, "a", "b", at=60 * SECOND, hints=[("b", 7)]) == []
 
 
 def test_floor_is_the_last_claimed_row_until_the_next_survey() -> None:
-    memory = KnownLevels()
-    learn(memory, ("a",), plain())
-    lowest = memory.floor(Subqueue("a", 0))
+    memory = FastPathCache()
+    store_survey(memory, ("a",), plain())
+    lowest = memory.last_claimed_position(Subqueue("a", 0))
     memory.floors["a", 0] = (T0, uid(7))
-    assert memory.floor(Subqueue("a", 0)) == (T0, uid(7))
+    assert memory.last_claimed_position(Subqueue("a", 0)) == (T0, uid(7))
     assert remembered(memory, "a", hints=[("a", 0)]) == [("a", 0)]
-    assert memory.floor(Subqueue("a", 0)) == (T0, uid(7))
-    learn(memory, ("a",), plain())
-    assert memory.floor(Subqueue("a", 0)) == lowest
+    assert memory.last_claimed_position(Subqueue("a", 0)) == (T0, uid(7))
+    store_survey(memory, ("a",), plain())
+    assert memory.last_claimed_position(Subqueue("a", 0)) == lowest
 
 
 def test_keyed_job_ends_the_fast_path_as_soon_as_a_plain_one_would_be_found(store: PumpStore):

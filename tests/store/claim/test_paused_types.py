@@ -36,8 +36,8 @@ KINDS = {
 
 @pytest.fixture
 def small_batches(monkeypatch):
-    monkeypatch.setattr(parking, "BATCH", 4)
-    monkeypatch.setattr(paused_types, "BATCH", 4)
+    monkeypatch.setattr(parking, "PARKING_BATCH_SIZE", 4)
+    monkeypatch.setattr(paused_types, "PARKING_BATCH_SIZE", 4)
 
 
 def enqueue(numbers, *, kind="plain", **fields):
@@ -62,7 +62,7 @@ def drain(store, *, now=NOW):
     for _ in range(500):
         answer = store.claim(claim_request(), now=now)
         numbers += [job.job_id.int for job in answer.jobs]
-        if answer.short:
+        if answer.exhausted:
             return numbers
     pytest.fail("the claims never came to an end")
 
@@ -119,7 +119,9 @@ def test_pump_on_the_fast_path_obeys_a_pause_at_its_next_claim(store):
     second = store.claim(claim_request(), now=NOW).jobs
     assert len(first) == len(second) == 10
     pause(now=NOW)
-    _report, answer = store.turn([succeeded(job) for job in second], claim_request(), now=NOW)
+    _report, answer = store.report_and_claim(
+        [succeeded(job) for job in second], claim_request(), now=NOW
+    )
     assert [job.job_id.int for job in answer.jobs] == [40]
 
 

@@ -7,10 +7,10 @@ from collections.abc import Callable
 import pytest
 from django.db import connection, transaction
 
-from backwave_django.core.contract import ReportAnswer
-from backwave_django.core.lifecycle.job import Enqueued, IfDuplicate, LeasedJob
-from backwave_django.core.lifecycle.leases import LeaseHealth
-from backwave_django.core.lifecycle.outcomes import Outcome, Verdict
+from backwave_django.core.contract import ReportResult
+from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, LeasedJob
+from backwave_django.core.lifecycle.leases import RenewalStatus
+from backwave_django.core.lifecycle.outcomes import Outcome, ReportStatus
 from backwave_django.models import Job, Lease
 from backwave_django.store import PumpStore, default_store
 from backwave_django.store.sql.statements import Statement
@@ -51,17 +51,17 @@ def drain(store: PumpStore, pump: int, taken: list[LeasedJob], **options: object
     request = claim_request(pump_id=uid(pump), **options)
     claimed = store.claim(request, now=T0)
     buffered: list[Outcome] = []
-    while claimed.jobs or buffered or not claimed.short or claimed.next_due is not None:
+    while claimed.jobs or buffered or not claimed.exhausted or claimed.next_due is not None:
         taken += claimed.jobs
         buffered += map(succeeded, claimed.jobs)
-        reported, claimed = store.turn(buffered, request, now=T0)
+        reported, claimed = store.report_and_claim(buffered, request, now=T0)
         # Another pump may hold a row for a moment that it has just failed to claim.
         buffered = still_busy(buffered, reported)
 
 
-def still_busy(outcomes: list[Outcome], reported: ReportAnswer) -> list[Outcome]:
+def still_busy(outcomes: list[Outcome], reported: ReportResult) -> list[Outcome]:
     rows = zip(outcomes, reported.rows, strict=True)
-    return [outcome for outcome, row in rows if row.verdict is Verdict.BUSY]
+    return [outcome for outcome, row in rows if row.verdict is ReportStatus.BUSY]
 
 
 def test_two_thousand_jobs_go_to_eight_pumps_once_each(open_store: OpenStore) -> None:
@@ -126,7 +126,7 @@ def test_saturated_limit_hides_no_other_work(store: PumpStore) -> None:
 
 def test_one_key_goes_to_one_of_many_enqueuers(transactional_db: None) -> None:
     together = threading.Barrier(ENQUEUERS)
-    answers: dict[int, list[Enqueued]] = {turn: [] for turn in range(ROUNDS)}
+    answers: dict[int, list[EnqueueResult]] = {turn: [] for turn in range(ROUNDS)}
 
     def work(number: int) -> None:
         try:
@@ -147,7 +147,7 @@ def test_one_key_goes_to_one_of_many_enqueuers(transactional_db: None) -> None:
 
 @pytest.mark.vendor("postgresql", "mysql")
 def test_enqueuer_that_waited_for_a_key_finds_its_holder(transactional_db: None) -> None:
-    answers: list[Enqueued] = []
+    answers: list[EnqueueResult] = []
     inserted, begun = threading.Event(), threading.Event()
 
     def second() -> None:
@@ -183,20 +183,20 @@ def test_rows_of_an_open_transaction_stop_no_pump(store: PumpStore) -> None:
             lease = first[1].lease_id.hex
             cursor.execute(f"SELECT * FROM backwave_lease WHERE id = %s {share}", [lease])  # noqa: S608
         rows = store.report([succeeded(job) for job in first], now=T0).rows
-        assert [row.verdict for row in rows] == [Verdict.BUSY, Verdict.BUSY]
+        assert [row.verdict for row in rows] == [ReportStatus.BUSY, ReportStatus.BUSY]
         claimed = store.claim(claim_request(), now=T0)
         assert [job.job_id for job in claimed.jobs] == [uid(4)]
-        assert (claimed.short, claimed.next_due) == (True, T0)
+        assert (claimed.exhausted, claimed.next_due) == (True, T0)
         beaten = store.heartbeat(beat(*(job.lease_id for job in first)), now=T0)
         assert [renewal.health for renewal in beaten.renewals] == [
-            LeaseHealth.RENEWED,
-            LeaseHealth.BUSY,
+            RenewalStatus.RENEWED,
+            RenewalStatus.BUSY,
         ]
     finally:
         other.rollback()
         other.close()
     rows = store.report([succeeded(job) for job in first], now=T0).rows
-    assert [row.verdict for row in rows] == [Verdict.APPLIED, Verdict.APPLIED]
+    assert [row.verdict for row in rows] == [ReportStatus.APPLIED, ReportStatus.APPLIED]
 
 
 def test_expired_leases_are_ended_once_by_many_sweepers(open_store: OpenStore) -> None:
@@ -224,7 +224,7 @@ def test_enqueue_that_a_deadlock_undoes_is_tried_again(open_store: OpenStore) ->
     waiters = Statement(
         "SELECT 1 FROM pg_locks WHERE pg_backend_pid() = ANY(pg_blocking_pids(pid))"
     )
-    answers: list[Enqueued] = []
+    answers: list[EnqueueResult] = []
 
     def work() -> None:
         connection.cursor().execute("SET deadlock_timeout = '3s'")  # It looks only once.

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from backwave_django.core.contract import ClaimAnswer, TurnFailed
+from backwave_django.core.contract import ClaimFailedAfterReport, ClaimResult
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.lifecycle.outcomes import Verdict
+from backwave_django.core.lifecycle.outcomes import ReportStatus
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job, Lease, Outcome, SettleQueue
 from backwave_django.store import PumpStore, default_store
@@ -26,7 +26,7 @@ from tests.support.builders import (
 )
 
 
-def numbers(answer: ClaimAnswer) -> list[int]:
+def numbers(answer: ClaimResult) -> list[int]:
     return [job.job_id.int for job in answer.jobs]
 
 
@@ -37,10 +37,10 @@ def test_turn_reports_and_claims(store: PumpStore) -> None:
     while claimed.jobs:
         seen += numbers(claimed)
         outcomes = [succeeded(job, output="1") for job in claimed.jobs]
-        reported, claimed = store.turn(outcomes, claim_request(limit=3), now=T0)
-        assert {row.verdict for row in reported.rows} == {Verdict.APPLIED}
+        reported, claimed = store.report_and_claim(outcomes, claim_request(limit=3), now=T0)
+        assert {row.verdict for row in reported.rows} == {ReportStatus.APPLIED}
     assert seen == list(range(1, 8))
-    assert (claimed.short, claimed.next_due) == (True, None)
+    assert (claimed.exhausted, claimed.next_due) == (True, None)
     assert (Job.objects.filter(state="succeeded").count(), Lease.objects.count()) == (7, 0)
     assert Outcome.objects.count() == 7
 
@@ -48,7 +48,7 @@ def test_turn_reports_and_claims(store: PumpStore) -> None:
 def test_turn_settles_dependents(store: PumpStore) -> None:
     store.enqueue([new_job(1), new_job(2, parents=after(1)), *map(new_job, range(3, 9))])
     first = store.claim(claim_request(limit=2), now=T0)
-    store.turn([succeeded(job) for job in first.jobs], claim_request(limit=2), now=T0)
+    store.report_and_claim([succeeded(job) for job in first.jobs], claim_request(limit=2), now=T0)
     assert Job.objects.get(pk=uid(2)).pending_parents == 0
     # The row that the enqueue made is the sweep's; none is left of the turn's own.
     assert SettleQueue.objects.count() == 1
@@ -58,7 +58,7 @@ def test_turn_cascades_a_failure(store: PumpStore) -> None:
     store.enqueue([new_job(1), new_job(2, parents=after(1)), new_job(3, parents=after(2))])
     store.enqueue([new_job(number) for number in range(4, 9)])
     first = store.claim(claim_request(limit=2), now=T0)
-    store.turn([failed(job) for job in first.jobs], claim_request(limit=2), now=T0)
+    store.report_and_claim([failed(job) for job in first.jobs], claim_request(limit=2), now=T0)
     states = dict(Job.objects.values_list("id", "state"))
     assert [states[uid(n)] for n in (1, 2, 3)] == ["dead_lettered", "cancelled", "cancelled"]
 
@@ -69,7 +69,7 @@ def test_turn_isolates_a_refused_row(store: PumpStore, database_vendor: str) -> 
     first = store.claim(claim_request(limit=4), now=T0)
     bad, *good = first.jobs
     outcomes = [succeeded(bad, output=refused), *(succeeded(job) for job in good)]
-    reported, claimed = store.turn(outcomes, claim_request(limit=4), now=T0)
+    reported, claimed = store.report_and_claim(outcomes, claim_request(limit=4), now=T0)
     assert [row.state for row in reported.rows] == [
         JobState.DEAD_LETTERED,
         *[JobState.SUCCEEDED] * 3,
@@ -86,9 +86,9 @@ def test_claim_that_fails_after_the_report_says_so(
     store.enqueue([new_job(1)])
     (job,) = store.claim(claim_request(), now=T0).jobs
     monkeypatch.setattr(tables, "survey", broken)
-    with pytest.raises(TurnFailed) as caught:
-        store.turn([succeeded(job)], claim_request(), now=T0)
-    assert caught.value.answer.rows[0].verdict is Verdict.APPLIED
+    with pytest.raises(ClaimFailedAfterReport) as caught:
+        store.report_and_claim([succeeded(job)], claim_request(), now=T0)
+    assert caught.value.answer.rows[0].verdict is ReportStatus.APPLIED
     assert isinstance(caught.value.fault, StoreUnavailable)
     assert Job.objects.get().state == "succeeded"
 
@@ -120,7 +120,7 @@ def test_claim_that_is_cut_short_answers_what_it_leased(
         return  # a survey comes first there: nothing is leased before it
     monkeypatch.setattr(tables, "survey", broken)
     answer = store.claim(claim_request(limit=9), now=T0)
-    assert (numbers(answer), answer.short, answer.next_due) == ([2, 3, 4], False, T0)
+    assert (numbers(answer), answer.exhausted, answer.next_due) == ([2, 3, 4], False, T0)
 
 
 def test_job_below_the_floor_is_found_within_a_second(store: PumpStore) -> None:
@@ -138,7 +138,7 @@ def test_short_claim_has_looked_below_the_floor(store: PumpStore) -> None:
     store.enqueue([new_job(1, due_at=T0)])
     answer = store.claim(claim_request(limit=9), now=T0 + MINUTE)
     assert sorted(numbers(answer)) == [1, 15, 16, 17, 18, 19]
-    assert answer.short
+    assert answer.exhausted
 
 
 def test_hinted_lane_is_claimed_though_no_survey_saw_it(store: PumpStore) -> None:
@@ -156,7 +156,7 @@ def test_lane_that_runs_dry_is_followed_by_the_next_at_once(store: PumpStore) ->
     for moment in range(7):
         answer = store.claim(claim_request(limit=5), now=T0 + moment * SECOND / 10)
         found.append(numbers(answer))
-        assert answer.short == (moment == 6)
+        assert answer.exhausted == (moment == 6)
     assert [len(each) for each in found] == [5, 5, 5, 5, 5, 5, 3]
     assert [number for each in found for number in each] == [*range(10, 23), *range(30, 50)]
 
@@ -165,7 +165,7 @@ def test_lane_that_runs_dry_is_followed_by_the_next_at_once(store: PumpStore) ->
 def test_hint_wakes_an_idle_pump_for_one_statement(
     store: PumpStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert store.claim(claim_request(), now=T0).short
+    assert store.claim(claim_request(), now=T0).exhausted
     default_store().enqueue([new_job(1, priority=50), new_job(2, priority=9)])
     asked: list[Statement[Any]] = []
     fetch = store.executor.fetch
@@ -176,7 +176,7 @@ def test_hint_wakes_an_idle_pump_for_one_statement(
 
     monkeypatch.setattr(store.executor, "fetch", watched)
     answer = store.claim(claim_request(hinted=(("default", 50),)), now=T0 + MINUTE)
-    assert (numbers(answer), len(asked), answer.short) == ([1], 1, False)
+    assert (numbers(answer), len(asked), answer.exhausted) == ([1], 1, False)
     # The next one looks everywhere, whatever it was told meanwhile.
     answer = store.claim(claim_request(hinted=(("default", 50),)), now=T0 + MINUTE)
     assert numbers(answer) == [2]

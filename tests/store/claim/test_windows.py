@@ -36,7 +36,7 @@ def test_queue_that_was_unlimited_a_moment_ago_is_claimed_with_care(
     change(store)
     outcomes = [succeeded(job) for job in second]
     if merged:
-        jobs = store.turn(outcomes, request, now=T0)[1].jobs
+        jobs = store.report_and_claim(outcomes, request, now=T0)[1].jobs
     else:
         store.report(outcomes, now=T0)
         jobs = store.claim(request, now=T0).jobs

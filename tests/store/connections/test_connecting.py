@@ -9,7 +9,7 @@ from django.db.backends.signals import connection_created
 
 import backwave_django as backwave
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.pumps.node.listeners import PostgresListener
 from backwave_django.store.sql.statements import Statement
 from tests.pumps.running import RunningNode
@@ -34,7 +34,7 @@ def add_one(number: int) -> int:
 def outputs_of_four(setting):
     """Run jobs in turn, so that the later ones get a session that was kept."""
     handles = [show.enqueue(setting) for _ in range(4)]
-    with RunningNode(stop=StopRule(when_idle=True), POOL_SIZE=1) as node:
+    with RunningNode(stop=PumpStopConditions(when_idle=True), POOL_SIZE=1) as node:
         node.join()
     return [handle.refresh().output for handle in handles]
 
@@ -117,6 +117,6 @@ def test_pump_reads_all_rows_whatever_limit_its_session_begins_with(monkeypatch)
     handles = [add_one.enqueue(number) for number in range(4)]
     options = {**connection.settings_dict["OPTIONS"], "init_command": "SET sql_select_limit = 1"}
     monkeypatch.setitem(connection.settings_dict, "OPTIONS", options)
-    with RunningNode(stop=StopRule(when_idle=True)) as node:
+    with RunningNode(stop=PumpStopConditions(when_idle=True)) as node:
         node.join()
     assert [handle.refresh().output for handle in handles] == [1, 2, 3, 4]

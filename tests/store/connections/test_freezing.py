@@ -9,7 +9,7 @@ from django.db import Error, connection, transaction
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.models import Lease
 from backwave_django.store import default_store
-from backwave_django.store.upkeep.heartbeat import SEEN
+from backwave_django.store.maintenance.heartbeat import UPDATE_PUMP_STATUS
 from tests.store.conftest import OpenStore
 from tests.support.builders import HOUR, T0, beat, claim_request, new_job, succeeded
 from tests.support.waiting import until
@@ -37,15 +37,15 @@ def test_job_is_recovered_from_a_pump_that_is_frozen_in_its_heartbeat(
     other.enqueue([new_job(1)])
     (job,) = other.claim(claim_request(), now=T0).jobs
     executor: Any = frozen.executor
-    run = executor._run
+    run = executor._run_statement
 
     def freeze(statement: object, parameters: object, *, place: int = 0) -> object:
-        if statement is SEEN:
+        if statement is UPDATE_PUMP_STATUS:
             until(is_locked)
             until(lambda: other.expire_leases(limit=1, now=T0 + HOUR).count, seconds=30)
         return run(statement, parameters, place=place)
 
-    monkeypatch.setattr(executor, "_run", freeze)
+    monkeypatch.setattr(executor, "_run_statement", freeze)
     with pytest.raises(StoreUnavailable):
         frozen.heartbeat(beat(job.lease_id), now=T0)
     assert not Lease.objects.exists()
@@ -60,7 +60,7 @@ def test_atomic_job_is_recovered_from_a_process_that_is_frozen_before_the_commit
 
     @transaction.atomic
     def freeze() -> None:
-        default_store().report_inside(succeeded(job), max_wait=timedelta(seconds=2), now=T0)
+        default_store().report_in_transaction(succeeded(job), max_wait=timedelta(seconds=2), now=T0)
         until(lambda: other.expire_leases(limit=1, now=T0 + HOUR).count, seconds=20)
 
     with pytest.raises((Error, StoreUnavailable)):

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 from django.db import connection, transaction
 
-from backwave_django.core.lifecycle.job import Enqueued
+from backwave_django.core.lifecycle.job import EnqueueResult
 from backwave_django.models import Job
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
@@ -28,7 +28,7 @@ def test_enqueues_under_the_same_keys_find_each_other(
         monkeypatch.setitem(connection.settings_dict["OPTIONS"], "isolation_level", level)
     else:
         monkeypatch.setenv("PGOPTIONS", r"-c default_transaction_isolation=repeatable\ read")
-    answers: list[Enqueued] = []
+    answers: list[EnqueueResult] = []
 
     def work(number: int) -> None:
         try:

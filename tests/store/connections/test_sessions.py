@@ -8,8 +8,8 @@ import pytest
 from django.db import connection, transaction
 from opentelemetry.instrumentation.psycopg import PsycopgInstrumentor
 
-from backwave_django.store.backends import database_of
-from backwave_django.store.backends.postgresql.connection import PostgresPump
+from backwave_django.store.backends import backend_for_alias
+from backwave_django.store.backends.postgresql.connection import PostgresPumpConnection
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.faults import is_transient
 from backwave_django.store.sql.statements import Statement
@@ -47,7 +47,7 @@ def test_connection_notices_a_dead_server_within_a_sixth_of_the_lease(
 ) -> None:
     executor = open_store(lease_duration=MINUTE).executor
     executor.fetch(Statement("SELECT 1"), {})
-    assert isinstance(executor, PostgresPump)
+    assert isinstance(executor, PostgresPumpConnection)
     assert executor._connection is not None
     said = executor._connection.info.get_parameters()
     watched = ("connect_timeout", "keepalives_idle", "keepalives_interval", "tcp_user_timeout")
@@ -94,10 +94,10 @@ def test_statements_are_prepared(open_store: OpenStore) -> None:
 @pytest.mark.vendor("postgresql")
 @pytest.mark.django_db(transaction=True)
 def test_behind_a_pooler_settings_are_local_and_nothing_is_prepared() -> None:
-    executor = database_of("default").open_pump(
+    executor = backend_for_alias("default").open_pump_connection(
         "default", application_name="backwave:test", lease_duration=MINUTE, pooler=True
     )
-    assert isinstance(executor, PostgresPump)
+    assert isinstance(executor, PostgresPumpConnection)
     try:
         with executor.transaction():
             inside = settings_of(executor)
@@ -192,7 +192,7 @@ def test_session_that_cannot_be_set_up_is_closed(
 ) -> None:
     monkeypatch.setitem(connection.settings_dict, "OPTIONS", {"assume_role": "nobody_at_all"})
     executor = open_store().executor
-    assert isinstance(executor, PostgresPump)
+    assert isinstance(executor, PostgresPumpConnection)
     for _ in range(2):
         with pytest.raises(psycopg.errors.InvalidParameterValue, match="nobody_at_all"):
             executor.fetch(Statement("SELECT 1"), {})

@@ -9,9 +9,9 @@ from typing import Any, Final, NamedTuple
 
 from django.db import connection
 
-from backwave_django.core.bounds import PURGE_BATCH, SCHEDULE_BATCH, SWEEP_BATCH
-from backwave_django.core.contract import SweepAnswer
-from backwave_django.core.schedules.schedule import DueQuery, decide
+from backwave_django.core.bounds import PURGE_BATCH, SCHEDULE_EDIT_CHECK_BATCH, SWEEP_BATCH
+from backwave_django.core.contract import SweepResult
+from backwave_django.core.schedules.schedule import DueSchedulesQuery, decide_schedule_run
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.models import Job
 from backwave_django.store import PumpStore, open_pump_store
@@ -129,9 +129,12 @@ def _maintain(
     yield "heartbeat", meter.take(1)
     store.find_predecessors(pump_id=PUMP, since=NOW - MINUTE)
     store.retry_unroutable(["queue-0"], now=NOW)
-    store.recover(pump_id=PUMP, held=leases, now=NOW)
+    store.release_unknown_leases(pump_id=PUMP, held=leases, now=NOW)
     yield "start of a pump", meter.take(1)
-    yield "lease of a dead pump", meter.take(store.dispose(pumps=[DEAD_PUMP], now=NOW).count)
+    yield (
+        "lease of a dead pump",
+        meter.take(store.expire_dead_pump_leases(pumps=[DEAD_PUMP], now=NOW).count),
+    )
     yield "expired lease", meter.take(_work_off(expire))
     yield "settled parent or late job", meter.take(_work_off(settle))
     yield "purged job", meter.take(_work_off(purge))
@@ -139,14 +142,14 @@ def _maintain(
     for _ in range(2):  # The first round passes the index entries of the rows that were changed.
         meter.take(1)
         assert _enqueue_runs(store) + expire().count + settle().count == 0
-        store.load_schedules(after="", limit=SCHEDULE_BATCH)
+        store.load_schedules(after="", limit=SCHEDULE_EDIT_CHECK_BATCH)
     yield "idle round of sweeps", meter.take(1)
     assert purge().count == 0
     kept = Job.objects.filter(workflow=production.UNFINISHED, state="succeeded").count()
     yield "job kept past its retention", meter.take(kept)
 
 
-def _work_off(sweep: Callable[[], SweepAnswer]) -> int:
+def _work_off(sweep: Callable[[], SweepResult]) -> int:
     total = 0
     while (answer := sweep()).count or answer.full:
         total += answer.count
@@ -156,9 +159,13 @@ def _work_off(sweep: Callable[[], SweepAnswer]) -> int:
 def _enqueue_runs(store: PumpStore) -> int:
     total, after = 0, None
     while True:
-        query = DueQuery(limit=SCHEDULE_BATCH, known=("shop.nightly",), after=after)
+        query = DueSchedulesQuery(
+            limit=SCHEDULE_EDIT_CHECK_BATCH, known=("shop.nightly",), after=after
+        )
         page = store.load_due_schedules(query, now=NOW)
-        if decisions := [one for row in page.schedules if (one := decide(row, now=NOW))]:
+        if decisions := [
+            one for row in page.schedules if (one := decide_schedule_run(row, now=NOW))
+        ]:
             total += sum(bool(row.job_id) for row in store.enqueue_runs(decisions, now=NOW).rows)
         if not page.full:
             return total

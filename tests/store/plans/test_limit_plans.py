@@ -10,11 +10,15 @@ from django.db import connection
 
 from backwave_django import models
 from backwave_django.store import PumpStore, default_store
-from backwave_django.store.claim.capacity import MEASURE
-from backwave_django.store.claim.postgresql import CLAIM, LEASE
-from backwave_django.store.claim.subqueues import LIST_SUBQUEUES, READ_JOBS, READ_PAGE
-from backwave_django.store.claim.survey import SURVEY
-from backwave_django.store.sql.session import _TRY_LOCKS
+from backwave_django.store.claim.capacity import SELECT_LIMIT_USAGE
+from backwave_django.store.claim.postgresql import LEASE_JOBS_PER_SUBQUEUE, LEASE_UNLIMITED_JOBS
+from backwave_django.store.claim.subqueues import (
+    LIST_SUBQUEUES,
+    SELECT_CLAIMABLE_JOBS,
+    SELECT_DUE_JOBS_PAGE,
+)
+from backwave_django.store.claim.survey import SELECT_QUEUE_LEVELS
+from backwave_django.store.sql.session import _TRY_LOCK_LIMIT_KEYS
 from backwave_django.store.sql.statements import Statement
 from tests.store.plans.test_plans import indexes, kept_plan, nodes, sqlite_steps, unbounded
 from tests.support.builders import ACTOR, DAY, MINUTE, T0, claim_request, new_job
@@ -117,7 +121,7 @@ def test_limits_are_read_by_keys_though_planned_over_empty_tables(store: PumpSto
     store.set_limit("a", number=5, actor=ACTOR, now=T0)
     store.enqueue([new_job(1, limit_key="a")])
     assert len(store.claim(claim_request(), now=T0).jobs) == 1
-    scans = [node for node in kept_plan(store, MEASURE) if "Relation Name" in node]
+    scans = [node for node in kept_plan(store, SELECT_LIMIT_USAGE) if "Relation Name" in node]
     assert [node for node in scans if "Index Cond" in node]
     # Patterns have an index of their own, which holds nothing else.
     rest = {node["Index Name"] for node in scans if "Index Cond" not in node}
@@ -152,12 +156,12 @@ def test_each_read_of_keyed_jobs_has_its_own_index_whatever_the_statistics_say(
     default_store().enqueue([new_job(n, share=f"{n % 3}" * share_length) for n in range(2, 100)])
     assert len(store.claim(claim_request(), now=T0).jobs) == 10
     expected = {
-        SURVEY: {"claim", "claim_due"},
-        READ_PAGE: {"claim_due"},
+        SELECT_QUEUE_LEVELS: {"claim", "claim_due"},
+        SELECT_DUE_JOBS_PAGE: {"claim_due"},
         LIST_SUBQUEUES: {"claim_shares"},
-        READ_JOBS: {"claim", "claim_shares"},
-        CLAIM: {"claim", "claim_due"},
-        LEASE: {"claim", "claim_shares"},
+        SELECT_CLAIMABLE_JOBS: {"claim", "claim_shares"},
+        LEASE_UNLIMITED_JOBS: {"claim", "claim_due"},
+        LEASE_JOBS_PER_SUBQUEUE: {"claim", "claim_shares"},
     }
     for statement, names in expected.items():
         plan = kept_plan(store, statement)
@@ -169,7 +173,7 @@ def test_each_read_of_keyed_jobs_has_its_own_index_whatever_the_statistics_say(
 
 @pytest.mark.vendor("sqlite")
 def test_sqlite_reads_limits_by_their_keys(store: PumpStore) -> None:
-    steps = sqlite_steps(store, MEASURE)
+    steps = sqlite_steps(store, SELECT_LIMIT_USAGE)
     scans = [step for step in steps if step.startswith(("SCAN c", "SCAN b", "SCAN l"))]
     assert [step for step in scans if "backwave_limit_pattern" not in step] == []
 
@@ -197,7 +201,7 @@ def test_unlimited_work_asks_for_no_limits(store: PumpStore) -> None:
     with Recorder(store) as recorder:
         assert len(store.claim(claim_request("default", "mail"), now=T0).jobs) == 2
     asked = {statement for statement, _parameters in recorder.kept}
-    assert asked.isdisjoint({MEASURE, _TRY_LOCKS})
+    assert asked.isdisjoint({SELECT_LIMIT_USAGE, _TRY_LOCK_LIMIT_KEYS})
 
 
 def test_claim_that_finds_all_limits_full_locks_nothing_and_begins_no_transaction(
@@ -208,7 +212,7 @@ def test_claim_that_finds_all_limits_full_locks_nothing_and_begins_no_transactio
     assert len(store.claim(claim_request(), now=T0).jobs) == 1
     with Recorder(store) as recorder, patch.object(store.executor, "transaction", None):
         assert store.claim(claim_request(), now=T0).jobs == ()
-    assert _TRY_LOCKS not in {statement for statement, _parameters in recorder.kept}
+    assert _TRY_LOCK_LIMIT_KEYS not in {statement for statement, _parameters in recorder.kept}
 
 
 @pytest.mark.vendor("postgresql")
@@ -218,7 +222,9 @@ def test_claim_locks_no_more_keys_than_it_takes_jobs(store: PumpStore) -> None:
     default_store().enqueue([new_job(n, limit_key=f"tenant:{n:03}") for n in range(1, 201)])
     with Recorder(store) as recorder:
         assert len(store.claim(claim_request(limit=7), now=T0).jobs) == 7
-    locked = [given["keys"] for statement, given in recorder.kept if statement is _TRY_LOCKS]
+    locked = [
+        given["keys"] for statement, given in recorder.kept if statement is _TRY_LOCK_LIMIT_KEYS
+    ]
     assert [len(keys) for keys in locked] == [7]
 
 
@@ -235,7 +241,7 @@ def test_a_backlog_of_one_key_or_share_is_stepped_over_in_one_step(
         cursor.execute("VACUUM ANALYZE backwave_job")
     with Recorder(store) as recorder:
         store.claim(claim_request(), now=T0)
-    looks = [each for each in recorder.kept if each[0] in {LIST_SUBQUEUES, READ_PAGE}]
+    looks = [each for each in recorder.kept if each[0] in {LIST_SUBQUEUES, SELECT_DUE_JOBS_PAGE}]
     assert looks
     # Three or four pages for each of a hundred keys; the backlog alone has more than a hundred.
     assert max(pages(store, *look) for look in looks) < 1_500
@@ -248,7 +254,7 @@ def test_sqlite_steps_over_it_too(store: PumpStore, kind: str) -> None:
     default_store().enqueue([*backlog, new_job(5_001, **{kind: "b"})])
     parameters = {"queue": "default", "limit": 257}
     hundreds: list[None] = []
-    sqlite = store.executor._open()  # type: ignore[attr-defined]  # the only way to count
+    sqlite = store.executor._ensure_connection()  # type: ignore[attr-defined]  # the only way to count
     sqlite.set_progress_handler(lambda: hundreds.append(None), 100)
     assert len(store.executor.fetch(LIST_SUBQUEUES, parameters)) == 2
     sqlite.set_progress_handler(None, 0)
@@ -267,6 +273,6 @@ def test_idle_claim_reads_the_same_beside_thousands_of_keys_that_are_due_later(
         default_store().enqueue([new_job(n, limit_key=f"k{n}", due_at=T0 + DAY) for n in numbers])
         with Recorder(store) as recorder:
             answer = store.claim(claim_request(), now=T0 + MINUTE)
-        assert (answer.jobs, answer.short, answer.next_due) == ((), True, T0 + DAY)
+        assert (answer.jobs, answer.exhausted, answer.next_due) == ((), True, T0 + DAY)
         costs.append([visited(store, *each) for each in recorder.kept])
     assert costs[0] == costs[1]

@@ -12,22 +12,31 @@ from django.db import connection
 from backwave_django import store as store_package
 from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.jobs.ids import new_id
-from backwave_django.monitor.failures import MESSAGES, PARTS
+from backwave_django.monitor.failures import SELECT_FAILURE_MESSAGES, SELECT_HOURLY_FAILURE_COUNTS
 from backwave_django.store import PumpStore, default_store
-from backwave_django.store.claim.fast_path import KnownLevels
-from backwave_django.store.claim.lease import LOCK_KEYED, LOCK_PLAIN
-from backwave_django.store.claim.postgresql import claim_query
-from backwave_django.store.claim.subqueues import LIST_SUBQUEUES, READ_JOBS, READ_PAGE
-from backwave_django.store.claim.survey import SURVEY
-from backwave_django.store.enqueue.unique_keys import LAST
-from backwave_django.store.report.postgresql import report_query
-from backwave_django.store.report.unroutable import RETRY_UNROUTABLE
+from backwave_django.store.claim.fast_path import FastPathCache
+from backwave_django.store.claim.lease import LOCK_FIRST_KEYED_JOBS, LOCK_FIRST_PLAIN_JOBS
+from backwave_django.store.claim.postgresql import build_claim_query
+from backwave_django.store.claim.subqueues import (
+    LIST_SUBQUEUES,
+    SELECT_CLAIMABLE_JOBS,
+    SELECT_DUE_JOBS_PAGE,
+)
+from backwave_django.store.claim.survey import SELECT_QUEUE_LEVELS
+from backwave_django.store.enqueue.unique_keys import SELECT_LAST_ENDED_PER_KEY
+from backwave_django.store.maintenance.deadlines import TRY_LOCK_JOBS_PAST_DEADLINE
+from backwave_django.store.maintenance.expired import SELECT_EXPIRED_LEASES, TRY_LOCK_ORPHANED_JOBS
+from backwave_django.store.maintenance.heartbeat import (
+    RENEW_LEASES,
+    SELECT_DRAIN_REQUEST_AND_PEERS,
+    SELECT_OWNED_LEASES,
+    UPDATE_PUMP_STATUS,
+)
+from backwave_django.store.maintenance.purge import SELECT_OLDEST_ROW_TIMES, SELECT_PURGE_CANDIDATES
+from backwave_django.store.report.postgresql import build_report_query
+from backwave_django.store.report.unroutable import MAKE_UNROUTABLE_JOBS_DUE
 from backwave_django.store.sql.rows import ANY_LEASE
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.upkeep.deadlines import LATE
-from backwave_django.store.upkeep.expired import LAPSED, ORPHANS
-from backwave_django.store.upkeep.heartbeat import NEWS, OWNED, RENEW, SEEN
-from backwave_django.store.upkeep.purge import OLD, OLDEST
 from tests.support.builders import SECOND, T0, beat, claim_request, new_job, succeeded
 from tests.support.factories import JobFactory
 from tests.support.values import replace
@@ -73,7 +82,7 @@ def plan(
 def kept_plan(store: PumpStore, statement: Statement[Any]) -> list[dict[str, Any]]:
     """Return the nodes of the plan that this session made when it first ran the statement."""
     prepared = Statement("SELECT name, statement FROM pg_prepared_statements")
-    reading = statement.on(store.database)
+    reading = statement.render(store.database)
     text = reading.numbered.decode()
     ((name, _),) = [row for row in store.executor.fetch(prepared, {}) if row[1] == text]
     nothing = f"({', '.join(['NULL'] * len(reading.names))})" if reading.names else ""
@@ -84,7 +93,7 @@ def kept_plan(store: PumpStore, statement: Statement[Any]) -> list[dict[str, Any
 
 def sqlite_steps(store: PumpStore, statement: Statement[Any]) -> list[str]:
     """Return the steps of SQLite's plan for a statement."""
-    reading = statement.on(store.database)
+    reading = statement.render(store.database)
     explain = Statement(f"EXPLAIN QUERY PLAN {reading.named}")
     return [row[3] for row in store.executor.fetch(explain, dict.fromkeys(reading.names, "[]"))]
 
@@ -131,7 +140,7 @@ of_levels = pytest.mark.parametrize(
 
 def known_levels(store: PumpStore, queues: tuple[str, ...]) -> list[Subqueue]:
     """Return what the store knows of queues in which it has just looked: a level in each."""
-    levels = store.memory(KnownLevels).known(queues, now=T0 + 60 * SECOND)
+    levels = store.get_state(FastPathCache).cached_subqueues(queues, now=T0 + 60 * SECOND)
     assert [level.queue for level in levels] == list(queues)
     return levels
 
@@ -146,7 +155,9 @@ def test_claim_reads_one_index_range_per_level(backlog: PumpStore, queues: tuple
     assert len(levels) == len(queues)
     found = plan(
         backlog,
-        *claim_query(backlog, request, levels, limit=32, keyed_after=T0, now=T0 + 60 * SECOND),
+        *build_claim_query(
+            backlog, request, levels, limit=32, keyed_after=T0, now=T0 + 60 * SECOND
+        ),
     )
     assert walks(found) == []
     assert indexes(found) == CLAIM_INDEXES
@@ -157,14 +168,17 @@ def test_last_job_of_a_unique_key_is_one_entry_of_an_index(store: PumpStore) -> 
     ended = {"state": "succeeded", "unique_key": "k", "unique_live": None}
     JobFactory.create_batch(300, **ended)
     last = JobFactory.create(**ended)
-    found = store.executor.fetch(LAST, {"keys": ["k", "none"]})
+    found = store.executor.fetch(SELECT_LAST_ENDED_PER_KEY, {"keys": ["k", "none"]})
     assert [row.id for row in found] == [last.pk]
     if store.database.name == "sqlite":
-        assert any("backwave_job_unique_last" in step for step in sqlite_steps(store, LAST))
+        assert any(
+            "backwave_job_unique_last" in step
+            for step in sqlite_steps(store, SELECT_LAST_ENDED_PER_KEY)
+        )
         return
     with connection.cursor() as cursor:
         cursor.execute("ANALYZE backwave_job")
-    nodes_found = plan(store, LAST, {"keys": ["k", "none"]})
+    nodes_found = plan(store, SELECT_LAST_ENDED_PER_KEY, {"keys": ["k", "none"]})
     assert walks(nodes_found) == []
     assert "Sort" not in {node["Node Type"] for node in nodes_found}
     assert indexes(nodes_found) == {"backwave_job_unique_last", "backwave_job_pkey"}
@@ -174,7 +188,7 @@ def test_last_job_of_a_unique_key_is_one_entry_of_an_index(store: PumpStore) -> 
 def test_report_touches_its_rows_alone(backlog: PumpStore) -> None:
     jobs = backlog.claim(claim_request(limit=32), now=T0 + 60 * SECOND).jobs
     outcomes = [succeeded(job) for job in jobs]
-    found = plan(backlog, *report_query(outcomes, fence=ANY_LEASE, now=T0))
+    found = plan(backlog, *build_report_query(outcomes, fence=ANY_LEASE, now=T0))
     assert walks(found) == []
     assert indexes(found) == {"backwave_job_pkey"}
 
@@ -187,8 +201,8 @@ def turn_plans(store: PumpStore, queues: tuple[str, ...]) -> list[dict[str, Any]
     jobs = store.claim(request, now=now).jobs
     levels = known_levels(store, queues)
     queries = (
-        report_query(list(map(succeeded, jobs)), fence=ANY_LEASE, now=now),
-        claim_query(store, request, levels, limit=32, keyed_after=T0, now=now),
+        build_report_query(list(map(succeeded, jobs)), fence=ANY_LEASE, now=now),
+        build_claim_query(store, request, levels, limit=32, keyed_after=T0, now=now),
     )
     store.executor.fetch_all(*queries)
     return [node for statement, _ in queries for node in kept_plan(store, statement)]
@@ -227,13 +241,20 @@ def test_heartbeat_that_was_planned_over_empty_tables_reads_by_keys(store: PumpS
     with connection.cursor() as cursor:
         cursor.execute("VACUUM ANALYZE backwave_job, backwave_lease")
     store.heartbeat(beat(), now=T0)
-    for statement in (RENEW, SEEN, OWNED, NEWS):
+    for statement in (
+        RENEW_LEASES,
+        UPDATE_PUMP_STATUS,
+        SELECT_OWNED_LEASES,
+        SELECT_DRAIN_REQUEST_AND_PEERS,
+    ):
         assert unbounded(kept_plan(store, statement)) == []
 
 
 @postgres
 def test_survey_steps_from_level_to_level(backlog: PumpStore) -> None:
-    found = plan(backlog, SURVEY, {"queues": ["default"], "now": T0, "environment": ""})
+    found = plan(
+        backlog, SELECT_QUEUE_LEVELS, {"queues": ["default"], "now": T0, "environment": ""}
+    )
     assert walks(found) == []
     assert indexes(found) == {"backwave_job_claim", "backwave_job_claim_due"}
 
@@ -247,7 +268,7 @@ def test_purge_steps_from_queue_to_queue(store: PumpStore) -> None:
             "'id', gen_random_uuid()))).* FROM backwave_job j, generate_series(1, 70)"
         )
         cursor.execute("ANALYZE")
-    found = plan(store, OLDEST, {})
+    found = plan(store, SELECT_OLDEST_ROW_TIMES, {})
     assert walks(found) == []
     assert indexes(found) == {"backwave_job_retention"}
 
@@ -256,21 +277,21 @@ def test_purge_steps_from_queue_to_queue(store: PumpStore) -> None:
 @pytest.mark.parametrize(
     ("statement", "index"),
     [
-        (SURVEY, "backwave_job_claim"),
-        (SURVEY, "backwave_job_claim_due"),
-        (READ_JOBS, "backwave_job_claim_shares"),
-        (READ_PAGE, "backwave_job_claim_due"),
+        (SELECT_QUEUE_LEVELS, "backwave_job_claim"),
+        (SELECT_QUEUE_LEVELS, "backwave_job_claim_due"),
+        (SELECT_CLAIMABLE_JOBS, "backwave_job_claim_shares"),
+        (SELECT_DUE_JOBS_PAGE, "backwave_job_claim_due"),
         (LIST_SUBQUEUES, "backwave_job_claim_shares"),
-        (LOCK_PLAIN, "backwave_job_claim"),
-        (LOCK_KEYED, "backwave_job_claim_shares"),
-        (LATE, "backwave_job_deadline"),
-        (RETRY_UNROUTABLE, "backwave_job_unroutable"),
-        (ORPHANS, "backwave_job_leased"),
-        (OLD, "backwave_job_retention"),
-        (OLDEST, "backwave_job_retention"),
-        (LAPSED, "backwave_lease_expires"),
-        (PARTS, "backwave_job_failing"),
-        (MESSAGES, "backwave_job_failing"),
+        (LOCK_FIRST_PLAIN_JOBS, "backwave_job_claim"),
+        (LOCK_FIRST_KEYED_JOBS, "backwave_job_claim_shares"),
+        (TRY_LOCK_JOBS_PAST_DEADLINE, "backwave_job_deadline"),
+        (MAKE_UNROUTABLE_JOBS_DUE, "backwave_job_unroutable"),
+        (TRY_LOCK_ORPHANED_JOBS, "backwave_job_leased"),
+        (SELECT_PURGE_CANDIDATES, "backwave_job_retention"),
+        (SELECT_OLDEST_ROW_TIMES, "backwave_job_retention"),
+        (SELECT_EXPIRED_LEASES, "backwave_lease_expires"),
+        (SELECT_HOURLY_FAILURE_COUNTS, "backwave_job_failing"),
+        (SELECT_FAILURE_MESSAGES, "backwave_job_failing"),
     ],
 )
 def test_sqlite_uses_the_partial_indexes(
@@ -296,7 +317,7 @@ def statements_of_the_store() -> dict[str, Statement[Any]]:
 def test_sqlite_reads_neither_the_backlog_nor_all_ended_jobs(fresh_backlog: PumpStore) -> None:
     wasteful = re.compile(r"SEARCH (j|backwave_job) USING (AUTOMATIC|INDEX \w+ \(state=\?\))")
     statements = statements_of_the_store()
-    assert SURVEY in statements.values()
+    assert SELECT_QUEUE_LEVELS in statements.values()
 
     def wasteful_steps() -> list[tuple[str, str]]:
         return [
@@ -320,14 +341,14 @@ def test_sqlite_reads_neither_the_backlog_nor_all_ended_jobs(fresh_backlog: Pump
 @postgres
 def test_unroutable_jobs_are_found_without_the_others(backlog: PumpStore) -> None:
     backlog.retry_unroutable(["default"], now=T0)
-    assert "backwave_job_unroutable" in indexes(kept_plan(backlog, RETRY_UNROUTABLE))
+    assert "backwave_job_unroutable" in indexes(kept_plan(backlog, MAKE_UNROUTABLE_JOBS_DUE))
 
 
 @postgres
 def test_failures_are_counted_without_the_jobs_that_do_not_fail(backlog: PumpStore) -> None:
     for found in (
-        plan(backlog, PARTS, {"now": T0}),
-        plan(backlog, MESSAGES, {"failures": [1, 2], "most": 10_000}),
+        plan(backlog, SELECT_HOURLY_FAILURE_COUNTS, {"now": T0}),
+        plan(backlog, SELECT_FAILURE_MESSAGES, {"failures": [1, 2], "most": 10_000}),
     ):
         assert [scan for scan in unbounded(found) if JOBS in scan] == []
         assert "backwave_job_failing" in indexes(found)

@@ -6,38 +6,41 @@ import pytest
 from django.db import connection
 
 from backwave_django.store import PumpStore
-from backwave_django.store.operators.requeue import CANCELLED_BELOW
+from backwave_django.store.maintenance.deadlines import SELECT_AWAITED_PARENTS
+from backwave_django.store.operators.requeue import SELECT_CANCELLED_DESCENDANTS
 from backwave_django.store.report.dependents import (
-    _APPEND,
-    _CANCEL,
-    _CHILDREN,
-    _COUNT,
-    _MARK,
-    _QUEUE_OPEN,
-    _RELEASE,
-    OPEN,
+    _CANCEL_JOBS,
+    _DECREMENT_PENDING_PARENTS,
+    _INSERT_CANCELLED_OUTCOMES,
+    _MARK_EDGES_SETTLED,
+    _QUEUE_PARENTS_WITH_OPEN_EDGES,
+    _SCHEDULE_CHILDREN,
+    _TRY_LOCK_CHILDREN,
+    SELECT_OPEN_EDGES,
 )
-from backwave_django.store.report.failing import _FAILING, _WORKED
-from backwave_django.store.report.portable import HELD
+from backwave_django.store.report.failure_groups import (
+    _SELECT_KNOWN_FAILURES,
+    _SELECT_RECENT_SUCCESS,
+)
+from backwave_django.store.report.portable import TRY_LOCK_LEASES_AND_JOBS
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.upkeep.deadlines import PARENTS
 from tests.store.plans.test_plans import kept_plan, sqlite_steps, unbounded
 from tests.support.builders import T0, uid
 
 JOBS = [uid(1), uid(2)]
 STATEMENTS: dict[str, tuple[Statement[Any], dict[str, object]]] = {
-    "edges": (OPEN, {"parents": JOBS, "limit": 1_001}),
-    "children": (_CHILDREN, {"children": JOBS}),
-    "parents": (PARENTS, {"after": uid(1), "limit": 500}),
-    "dependents": (CANCELLED_BELOW, {"jobs": JOBS, "trial": "trial"}),
-    "marks": (_MARK, {"edges": [1, 2]}),
-    "counts": (_COUNT, {"jobs": JOBS, "settled": 1}),
-    "releases": (_RELEASE, {"jobs": JOBS, "due": T0}),
-    "queue": (_QUEUE_OPEN, {"parents": JOBS}),
-    "cancels": (_CANCEL, {"jobs": JOBS, "cause": "operator", "now": T0}),
-    "failures": (_FAILING, {"jobs": JOBS, "fingerprints": ["ab12", "cd34"]}),
-    "successes": (_WORKED, {"wire_name": "shop.pack", "last_at": T0}),
-    "history": (_APPEND, {"jobs": JOBS, "cause": "operator", "now": T0}),
+    "edges": (SELECT_OPEN_EDGES, {"parents": JOBS, "limit": 1_001}),
+    "children": (_TRY_LOCK_CHILDREN, {"children": JOBS}),
+    "parents": (SELECT_AWAITED_PARENTS, {"after": uid(1), "limit": 500}),
+    "dependents": (SELECT_CANCELLED_DESCENDANTS, {"jobs": JOBS, "trial": "trial"}),
+    "marks": (_MARK_EDGES_SETTLED, {"edges": [1, 2]}),
+    "counts": (_DECREMENT_PENDING_PARENTS, {"jobs": JOBS, "settled": 1}),
+    "releases": (_SCHEDULE_CHILDREN, {"jobs": JOBS, "due": T0}),
+    "queue": (_QUEUE_PARENTS_WITH_OPEN_EDGES, {"parents": JOBS}),
+    "cancels": (_CANCEL_JOBS, {"jobs": JOBS, "cause": "operator", "now": T0}),
+    "failures": (_SELECT_KNOWN_FAILURES, {"jobs": JOBS, "fingerprints": ["ab12", "cd34"]}),
+    "successes": (_SELECT_RECENT_SUCCESS, {"wire_name": "shop.pack", "last_at": T0}),
+    "history": (_INSERT_CANCELLED_OUTCOMES, {"jobs": JOBS, "cause": "operator", "now": T0}),
 }
 
 
@@ -78,9 +81,9 @@ def test_settling_that_was_planned_over_empty_tables_reads_by_keys(
 @pytest.mark.parametrize(
     ("statement", "index"),
     [
-        (OPEN, "backwave_dependency_open"),
-        (_QUEUE_OPEN, "backwave_dependency_open"),
-        (HELD, "backwave_dependency_open"),
+        (SELECT_OPEN_EDGES, "backwave_dependency_open"),
+        (_QUEUE_PARENTS_WITH_OPEN_EDGES, "backwave_dependency_open"),
+        (TRY_LOCK_LEASES_AND_JOBS, "backwave_dependency_open"),
     ],
     ids=["edges", "queue", "report"],
 )
@@ -93,5 +96,5 @@ def test_sqlite_enters_edges_by_their_parents(
 
 @pytest.mark.vendor("sqlite")
 def test_sqlite_finds_the_dependents_of_a_requeue_by_keys(store: PumpStore) -> None:
-    steps = sqlite_steps(store, CANCELLED_BELOW)
+    steps = sqlite_steps(store, SELECT_CANCELLED_DESCENDANTS)
     assert not {"SCAN j", "SCAN d", "SCAN c"} & {step[:6] for step in steps if "json" not in step}

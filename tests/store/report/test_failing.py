@@ -47,7 +47,7 @@ def test_job_counts_as_failing_until_it_succeeds(store: PumpStore) -> None:
     later = T0 + MINUTE
     store.report([failed(first, due_at=later), failed(second), succeeded(fourth)], now=T0)
     too_long = Failure("backwave_django.JobTimedOut", "exceeded its timeout of 5 s")
-    store.turn([timed_out(third)._replace(failure=too_long)], claim_request(), now=T0)
+    store.report_and_claim([timed_out(third)._replace(failure=too_long)], claim_request(), now=T0)
     assert counts() == [("builtins.ValueError", 1, 1), ("backwave_django.JobTimedOut", 1, 0)]
     (again,) = claim(store, at=later)
     assert counts()[0] == ("builtins.ValueError", 1, 1)

@@ -14,9 +14,9 @@ from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store import default_store, open_pump_store
 from backwave_django.store.opening import project_transaction
 from backwave_django.store.sql.faults import (
-    is_duplicate,
     is_refused_data,
     is_transient,
+    is_unique_violation,
     sqlstate,
     translate_error,
 )
@@ -125,8 +125,8 @@ def test_missing_table_of_sqlite_is_broken() -> None:
 def test_taken_key_of_sqlite_is_a_duplicate() -> None:
     table = ("CREATE TABLE t (a UNIQUE)", "INSERT INTO t VALUES (1)", "INSERT INTO t VALUES (1)")
     error = sqlite_fault(*table)
-    assert (is_duplicate(error), is_transient(error)) == (True, False)
-    assert is_duplicate(wrapped(psycopg.errors.UniqueViolation("taken")))
+    assert (is_unique_violation(error), is_transient(error)) == (True, False)
+    assert is_unique_violation(wrapped(psycopg.errors.UniqueViolation("taken")))
 
 
 def run_held(hold: Callable[[threading.Event, threading.Event], None]) -> threading.Event:

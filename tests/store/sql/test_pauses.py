@@ -27,8 +27,8 @@ def ended(transactional_db: None, monkeypatch: pytest.MonkeyPatch) -> list[int]:
             other.execute("BEGIN IMMEDIATE")
             found.extend(other.execute("SELECT count(terminal_at) FROM backwave_job").fetchone())
 
-    monkeypatch.setattr(pauses, "WORK_SECONDS", 0)
-    monkeypatch.setattr(pauses, "_pause", write)
+    monkeypatch.setattr(pauses, "MAX_SECONDS_BETWEEN_PAUSES", 0)
+    monkeypatch.setattr(pauses, "_sleep", write)
     monkeypatch.setattr(bounds, "PURGE_BATCH", 2)
     monkeypatch.setattr(bounds, "MAX_BATCH", 2)
     return found

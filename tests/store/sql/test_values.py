@@ -8,7 +8,7 @@ import pytest
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
 from backwave_django.store import PumpStore
-from backwave_django.store.sql.values import TextValues, Values
+from backwave_django.store.sql.values import StringValueConverter, ValueConverter
 from tests.support.builders import T0, claim_request, new_job, uid
 
 BERN = ZoneInfo("Europe/Zurich")
@@ -17,24 +17,24 @@ SUMMER = datetime(2030, 7, 1, 12, 30, 15, 250, tzinfo=UTC)
 
 @pytest.mark.parametrize("zone", [UTC, ZoneInfo("UTC"), BERN, timezone(timedelta(hours=-3))])
 def test_instants_come_back_as_they_were(zone: tzinfo) -> None:
-    values = TextValues(zone)
+    values = StringValueConverter(zone)
     for instant in (SUMMER, T0, SUMMER.replace(microsecond=0)):
         assert values.instant(values.write(instant)) == instant
 
 
 def test_instants_are_kept_as_django_keeps_them() -> None:
-    assert TextValues().write(SUMMER.astimezone(BERN)) == "2030-07-01 12:30:15.000250"
-    assert TextValues(BERN).write(SUMMER) == "2030-07-01 14:30:15.000250"
+    assert StringValueConverter().write(SUMMER.astimezone(BERN)) == "2030-07-01 12:30:15.000250"
+    assert StringValueConverter(BERN).write(SUMMER) == "2030-07-01 14:30:15.000250"
 
 
 def test_values_of_djangos_cursors_are_read_too() -> None:
-    assert TextValues().instant(SUMMER.replace(tzinfo=None)) == SUMMER
-    assert Values().instant(SUMMER.replace(tzinfo=None)) == SUMMER
+    assert StringValueConverter().instant(SUMMER.replace(tzinfo=None)) == SUMMER
+    assert ValueConverter().instant(SUMMER.replace(tzinfo=None)) == SUMMER
 
 
 def test_lists_become_json() -> None:
     given = {"ids": [uid(1), None], "state": JobState.LEASED, "more": uid(2)}
-    bound = TextValues().bound(given, ("ids", "state"))
+    bound = StringValueConverter().bind_parameters(given, ("ids", "state"))
     assert bound == {"ids": f'["{uid(1).hex}", null]', "state": "leased"}
     assert type(bound["state"]) is str
 

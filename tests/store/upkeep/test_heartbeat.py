@@ -3,7 +3,7 @@
 import pytest
 from django.db import transaction
 
-from backwave_django.core.lifecycle.leases import LeaseHealth, Progress, PumpStatus
+from backwave_django.core.lifecycle.leases import Progress, PumpStatus, RenewalStatus
 from backwave_django.models import Job, Lease, Pump
 from backwave_django.store import PumpStore
 from tests.support.builders import ACTOR, MINUTE, PUMP, T0, beat, claim_request, new_job, pump_info
@@ -17,7 +17,7 @@ def test_registry_row_that_an_operator_holds_stops_no_heartbeat(store: PumpStore
     with transaction.atomic():
         Pump.objects.select_for_update().get(pk=PUMP)
         answer = store.heartbeat(beat(job.lease_id), now=T0 + MINUTE)
-    assert (answer.registered, answer.renewals[0].health) == (True, LeaseHealth.RENEWED)
+    assert (answer.registered, answer.renewals[0].health) == (True, RenewalStatus.RENEWED)
     assert Lease.objects.get().expires_at == T0 + 2 * MINUTE
     assert Pump.objects.get().seen_at == T0
     store.heartbeat(beat(job.lease_id), now=T0 + MINUTE)

@@ -9,7 +9,7 @@ from django.utils import timezone
 
 from backwave_django import operations
 from backwave_django.checks import databases
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.models import Job, Lease, Pump
 from tests.pumps.pump.test_pump import note
 from tests.pumps.running import RunningNode
@@ -102,6 +102,8 @@ def test_pumps_that_run_now_and_then_recover_a_lost_job(minutes_ago, is_recovere
         at = now - timedelta(minutes=minutes)
         PumpFactory.create(started_at=at, seen_at=at, stopped_at=at, health="stopped")
     note.enqueue(1)
-    with RunningNode(stop=StopRule(max_jobs=1), HEARTBEAT_INTERVAL=20, LEASE_DURATION=60) as node:
+    with RunningNode(
+        stop=PumpStopConditions(max_jobs=1), HEARTBEAT_INTERVAL=20, LEASE_DURATION=60
+    ) as node:
         until(lambda: node.code is not None)
     assert Lease.objects.exists() is not is_recovered

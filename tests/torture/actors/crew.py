@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from backwave_django.pumps.clock import SystemClock
-from backwave_django.pumps.node.shutdown import DYING
+from backwave_django.pumps.node.shutdown import EXIT_CHILDREN_KEEP_DYING
 from tests.torture.actors.children import SHOW_STACKS, Child, runpumps
 from tests.torture.actors.enqueuers import Enqueuer
 from tests.torture.actors.loops import Random, Stop, stream
@@ -127,7 +127,9 @@ class Crew:
         place.codes.append(code)
         place.child = None
         # A child of --processes may find no database at its start, while its parent shuts down.
-        if code not in EXPECTED_CODES and not (place.is_parent and code == DYING):
+        if code not in EXPECTED_CODES and not (
+            place.is_parent and code == EXIT_CHILDREN_KEEP_DYING
+        ):
             self._broke(place, f"it ended with {code}")
 
     def _broke(self, place: Place, how: str) -> None:
@@ -146,10 +148,10 @@ class Crew:
             if place.child is not None:
                 place.child.signal(signal.SIGCONT)
                 place.child.signal(signal.SIGTERM)
-        ends_at = self._clock.mark() + PATIENCE_SECONDS
+        ends_at = self._clock.monotonic() + PATIENCE_SECONDS
         for place in places:
             while place.child is not None and place.child.poll() is None:
-                if self._clock.mark() > ends_at:
+                if self._clock.monotonic() > ends_at:
                     self._broke(place, "it does not end")
                     place.child.kill()
                 self._pause.wait(0.02)

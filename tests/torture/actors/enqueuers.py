@@ -11,7 +11,7 @@ from django.db import connection, transaction
 import backwave_django as backwave
 from backwave_django.core.errors import UnknownParent
 from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate, NewJob
-from backwave_django.core.lifecycle.states import TERMINAL
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.store import default_store
@@ -42,7 +42,7 @@ Handle = backwave.JobHandle[Any]
 
 def has_room(backlog: int) -> bool:
     """Tell whether fewer jobs than that live: pumps have to come to rest in the end."""
-    live = tried(lambda: Job.objects.exclude(state__in=TERMINAL).count())
+    live = tried(lambda: Job.objects.exclude(state__in=TERMINAL_JOB_STATES).count())
     return live is not None and live < backlog
 
 

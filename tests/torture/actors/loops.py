@@ -30,13 +30,13 @@ class Stop:
     def __init__(self, *, seconds: float = float("inf")) -> None:
         self._asked = threading.Event()
         self._clock = SystemClock()
-        self._until = self._clock.mark() + seconds
+        self._until = self._clock.monotonic() + seconds
         signal.signal(signal.SIGTERM, lambda *_: self._asked.set())
 
     def pause(self, seconds: float) -> bool:
         """Wait; return whether to go on."""
-        left = max(0.0, min(seconds, self._until - self._clock.mark()))
-        return not self._asked.wait(left) and self._clock.mark() < self._until
+        left = max(0.0, min(seconds, self._until - self._clock.monotonic()))
+        return not self._asked.wait(left) and self._clock.monotonic() < self._until
 
 
 def rounds(stop: Stop, rng: Random, *, longest: float) -> Iterator[int]:

@@ -10,7 +10,7 @@ from django.db.models import QuerySet
 import backwave_django as backwave
 from backwave_django import operations
 from backwave_django.core.actions import ActionAnswer, Actor
-from backwave_django.core.lifecycle.states import REQUEUEABLE, TERMINAL
+from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, TERMINAL_JOB_STATES
 from backwave_django.models import Job, Pump
 from backwave_django.monitor import database_clock
 from tests.torture import jobs
@@ -99,13 +99,13 @@ class Operator:
 
     def cancel(self) -> None:
         """Cancel some that live; some will have ended by then."""
-        ids = self._pick(Job.objects.exclude(state__in=TERMINAL), 10)
+        ids = self._pick(Job.objects.exclude(state__in=TERMINAL_JOB_STATES), 10)
         self._on_jobs("cancel", ids, operations.cancel)
 
     def requeue(self) -> None:
         """Bring some back."""
         if has_room(self._backlog):
-            ids = self._pick(Job.objects.filter(state__in=REQUEUEABLE), 8)
+            ids = self._pick(Job.objects.filter(state__in=REQUEUEABLE_STATES), 8)
             self._on_jobs("requeue", ids, operations.requeue)
 
     def run_now(self) -> None:

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from backwave_django import models
 from backwave_django.core.lifecycle.observers import OutcomeEvent
-from backwave_django.core.lifecycle.states import TERMINAL
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
 from backwave_django.jobs.payload.codec import decode_call
 from tests.torture.actors.operators import TORTURER
 from tests.torture.jobs import MOURN
@@ -121,7 +121,7 @@ class Evidence:
 
 def is_over(row: Row) -> bool:
     """Whether a job, or what an outcome made of it, is terminal."""
-    return row["state"] in TERMINAL
+    return row["state"] in TERMINAL_JOB_STATES
 
 
 def gather(entries: list[Entry], *, server_log: str) -> Evidence:

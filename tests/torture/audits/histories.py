@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from backwave_django.core.lifecycle.outcomes import SPENDING
-from backwave_django.core.lifecycle.states import TERMINAL, JobState
+from backwave_django.core.lifecycle.outcomes import ATTEMPT_USING_KINDS
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from tests.torture.audits.evidence import Evidence, Row, is_over
 from tests.transitions import is_legal
 
@@ -88,7 +88,7 @@ def spending(evidence: Evidence) -> Found:
                 spent = 0  # it was brought back in between, or has saved progress
             if row["attempt"] != spent + 1:
                 yield "unspent-release", f"{job_id}: {_show(row)} after {spent} spent"
-            spent += row["kind"] in SPENDING
+            spent += row["kind"] in ATTEMPT_USING_KINDS
             over = is_over(row)
         if over == is_over(job) and job["spent"] != spent:
             yield "unspent-release", f"{job_id}: spent {job['spent']}, its history says {spent}"
@@ -145,7 +145,7 @@ def rest(evidence: Evidence) -> Found:
     for job_id, job in evidence.jobs.items():
         if job["state"] == "awaiting":
             yield "no-orphan-awaiting", f"{job_id}: waits for {job['pending_parents']} parents"
-        elif job["state"] not in TERMINAL:
+        elif job["state"] not in TERMINAL_JOB_STATES:
             yield "every-job-terminates", f"{job_id}: {job['state']} in {job['queue']}"
 
 

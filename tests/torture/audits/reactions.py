@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Iterator
 
-from backwave_django.jobs.tags import OBSERVES
+from backwave_django.jobs.tags import OBSERVED_JOB_TAG
 from tests.torture.audits.evidence import End, Evidence
 from tests.torture.jobs import OBSERVED
 
@@ -39,7 +39,7 @@ def silence(evidence: Evidence) -> Found:
 def marks(evidence: Evidence) -> Found:
     """An observer's job, and no other, carries the id of the job that it is about."""
     for job_id, job in evidence.jobs.items():
-        end, mark = evidence.heard.get(job_id), job["tags"].get(OBSERVES)
+        end, mark = evidence.heard.get(job_id), job["tags"].get(OBSERVED_JOB_TAG)
         if mark != (None if end is None else end.job_id):
             yield "observer-is-marked", f"{job_id}: marked with {mark}, was told of {end}"
 

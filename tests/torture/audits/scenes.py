@@ -4,8 +4,8 @@ from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any
 
-from backwave_django.core.lifecycle.states import TERMINAL
-from backwave_django.jobs.tags import OBSERVES
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
+from backwave_django.jobs.tags import OBSERVED_JOB_TAG
 from tests.support.builders import SECOND, T0
 from tests.torture.actors.operators import TORTURER
 from tests.torture.audits.evidence import End, Evidence
@@ -88,7 +88,7 @@ class Scene:
         spends = kind in {"failed", "crashed", "timed_out", "gave_up", "output_refused"}
         job.update(state=state, cause=cause, spent=job["spent"] + spends)
         job["run"] = max(job["run"], run or 0)
-        job["terminal_at"] = T0 + SECOND if state in TERMINAL else None
+        job["terminal_at"] = T0 + SECOND if state in TERMINAL_JOB_STATES else None
         if kind in {"succeeded", "failed", "lapsed", "cancelled"} and run is not None:
             self.say("body.started", job=name, run=run, queue="plain")
         if kind == "succeeded":
@@ -100,7 +100,7 @@ class Scene:
     def tell(self, end: End) -> str:
         """Add an observer's job, which has succeeded, for an end."""
         name = f"observer-{len(self.heard)}"
-        self.job(name, wire_name=MOURN, tags={OBSERVES: end.job_id})
+        self.job(name, wire_name=MOURN, tags={OBSERVED_JOB_TAG: end.job_id})
         del self.entries[-2:]  # nobody asked for it
         self.heard[name] = end
         self.end(name, "succeeded", 1, "succeeded", "succeeded")

@@ -5,7 +5,7 @@ from typing import Any
 
 from django.db import connection
 
-from backwave_django.core.limits.keys import own_keys
+from backwave_django.core.limits.keys import job_limit_keys
 from backwave_django.models import Job, Lease
 from tests.torture import jobs
 from tests.torture.actors.loops import Random, Stop, rounds, tried
@@ -69,7 +69,7 @@ def problems(rows: list[tuple[Any, ...]]) -> list[tuple[str, str]]:
     capped = sum(row[3] == "capped" for row in rows)
     if capped > jobs.CAPPED_LIMIT:
         found.append(("limit-never-exceeded", f"{capped} leases of the queue"))
-    keyed = sum(jobs.GATEWAY in own_keys(row[4]) for row in rows)
+    keyed = sum(jobs.GATEWAY in job_limit_keys(row[4]) for row in rows)
     if os.environ.get("TORTURE_OTHER_RELEASE") in BEFORE_SEVERAL_LIMITS:
         # As the guide to upgrades says, such a pump counts only the leases with this one key.
         alone = sum(row[4] == jobs.GATEWAY for row in rows)

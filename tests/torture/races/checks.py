@@ -10,8 +10,8 @@ from django.db import connection
 
 from backwave_django import models
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.lifecycle.leases import LeaseHealth
-from backwave_django.core.lifecycle.outcomes import Verdict
+from backwave_django.core.lifecycle.leases import RenewalStatus
+from backwave_django.core.lifecycle.outcomes import ReportStatus
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.models import Job, Lease
@@ -56,7 +56,7 @@ def late_outcome_changes_nothing() -> None:
         later = T0 + 2 * MINUTE
         (held,) = store.claim(claim_request(pump_id=OTHER_PUMP), now=later).jobs
         (row,) = store.report([succeeded(lost, at=later)], now=later).rows
-        assert row.verdict is Verdict.STALE
+        assert row.verdict is ReportStatus.STALE
         assert Lease.objects.filter(id=held.lease_id).exists()
 
 
@@ -80,7 +80,7 @@ def report_steps_over_a_held_lease() -> None:
                 rows = store.report([succeeded(job)], now=T0).rows
             except StoreUnavailable as error:
                 raise AssertionError("it waited") from error
-        assert [row.verdict for row in rows] == [Verdict.BUSY]
+        assert [row.verdict for row in rows] == [ReportStatus.BUSY]
 
 
 #: The statement that leases jobs under a limit.
@@ -267,7 +267,7 @@ def lease_of_another_pump_is_lost() -> None:
         (job,) = store.claim(claim_request(), now=T0).jobs
         later = T0 + timedelta(seconds=1)
         answer = store.heartbeat(beat(job.lease_id, pump_id=OTHER_PUMP), now=later)
-        assert [renewal.health for renewal in answer.renewals] == [LeaseHealth.LOST]
+        assert [renewal.health for renewal in answer.renewals] == [RenewalStatus.LOST]
         assert Lease.objects.get().expires_at == job.expires_at
 
 

@@ -48,7 +48,7 @@ class Interposed:
 
     @contextmanager
     def _at(self, statement: Statement[Any]) -> Iterator[None]:
-        text = " ".join(statement.on(self._inner.database).named.split())
+        text = " ".join(statement.render(self._inner.database).named.split())
         act = self._act if re.search(self.pattern, text) else None
         if act is None:
             yield

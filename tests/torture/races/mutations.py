@@ -13,15 +13,15 @@ from datetime import timedelta
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
-from backwave_django.core.claim.ledger import Ledger
+from backwave_django.core.claim.ledger import CapacityLedger
 from backwave_django.core.lifecycle.job import NewJob
-from backwave_django.core.lifecycle.observers import Ended
+from backwave_django.core.lifecycle.observers import EndedJob
 from backwave_django.jobs.observers import ObserverRegistry
 from backwave_django.store.backends.base import Database
 from backwave_django.store.claim import fast_path
 from backwave_django.store.report import observers
 from backwave_django.store.sql import statements
-from backwave_django.store.sql.statements import Reading, Statement
+from backwave_django.store.sql.statements import RenderedSql, Statement
 from backwave_django.store.store import DatabaseStore
 from tests.torture.races import checks
 
@@ -53,7 +53,7 @@ class Mutant:
         #: Whether any statement had the words.
         self.has_spread = False
 
-    def read(self, text: str, database: Database) -> Reading:
+    def read(self, text: str, database: Database) -> RenderedSql:
         """Read a text as the store does, and with the bug in it."""
         healthy = _flat(_READ(text, database).named)
         changed = healthy
@@ -64,7 +64,7 @@ class Mutant:
         return _READ(changed.replace("{", "{{").replace("}", "}}"), database)
 
 
-_READ = statements.read
+_READ = statements.render_sql
 
 
 def _flat(text: str) -> str:
@@ -75,7 +75,7 @@ def _forget_readings() -> None:
     """Let every statement be read anew."""
     for found in gc.get_objects():
         if isinstance(found, Statement):
-            found._readings.clear()
+            found._rendered.clear()
 
 
 @contextmanager
@@ -84,7 +84,7 @@ def mutated(swaps: tuple[Swap, ...]) -> Iterator[Mutant]:
     mutant = Mutant(swaps)
     _forget_readings()
     try:
-        with patch.object(statements, "read", mutant.read):
+        with patch.object(statements, "render_sql", mutant.read):
             yield mutant
     finally:
         _forget_readings()
@@ -93,19 +93,19 @@ def mutated(swaps: tuple[Swap, ...]) -> Iterator[Mutant]:
 @contextmanager
 def limits_counted_before_they_are_locked() -> Iterator[None]:
     """Believe the first count, which was made before anybody was kept out."""
-    healthy = Ledger._read
+    healthy = CapacityLedger._read_capacities
 
-    def once(ledger: Ledger, keys: Any) -> None:
+    def once(ledger: CapacityLedger, keys: Any) -> None:
         healthy(ledger, [key for key in keys if key not in ledger.capacities])
 
-    with patch.object(Ledger, "_read", once):
+    with patch.object(CapacityLedger, "_read_capacities", once):
         yield
 
 
 @contextmanager
 def floors_trusted_for_ever() -> Iterator[None]:
     """Never look below the last row again, while batches are full."""
-    with patch.object(fast_path, "TRUST_FOR", timedelta(days=1)):
+    with patch.object(fast_path, "FAST_PATH_CACHE_TTL", timedelta(days=1)):
         yield
 
 
@@ -114,7 +114,7 @@ def observers_told_twice() -> Iterator[None]:
     """Make two jobs of an observer for one end."""
     healthy = ObserverRegistry.jobs
 
-    def twice(self: ObserverRegistry, ended: Ended) -> tuple[NewJob, ...]:
+    def twice(self: ObserverRegistry, ended: EndedJob) -> tuple[NewJob, ...]:
         return (*healthy(self, ended), *healthy(self, ended))
 
     with patch.object(ObserverRegistry, "jobs", twice):
@@ -124,7 +124,7 @@ def observers_told_twice() -> Iterator[None]:
 @contextmanager
 def observers_told_after_the_commit() -> Iterator[None]:
     """Insert the jobs of observers when their outcomes are in, in a transaction of their own."""
-    insert, report = observers._insert, DatabaseStore.report
+    insert, report = observers._enqueue_observer_jobs, DatabaseStore.report
     later: list[tuple[Any, Any]] = []
 
     def remember(room: Any, ends: Any) -> None:
@@ -137,7 +137,7 @@ def observers_told_after_the_commit() -> Iterator[None]:
         return answer
 
     with (
-        patch.object(observers, "_insert", remember),
+        patch.object(observers, "_enqueue_observer_jobs", remember),
         patch.object(DatabaseStore, "report", report_first),
     ):
         yield

@@ -11,7 +11,7 @@ import pytest
 from django.db import connection, transaction
 
 from backwave_django import models
-from backwave_django.core.lifecycle.outcomes import Outcome, Verdict
+from backwave_django.core.lifecycle.outcomes import Outcome, ReportStatus
 from backwave_django.core.limits.keys import queue_key
 from backwave_django.store.opening import PumpStore
 from backwave_django.store.sql.faults import is_deadlock
@@ -50,8 +50,8 @@ def report(store: PumpStore, outcomes: list[Outcome]) -> None:
     """Report, and again what is busy: another may hold a row that it has just failed to claim."""
     while outcomes:
         rows = patiently(partial(store.report, outcomes, now=T0)).rows
-        assert Verdict.STALE not in {row.verdict for row in rows}
-        busy = {row.lease_id for row in rows if row.verdict is Verdict.BUSY}
+        assert ReportStatus.STALE not in {row.verdict for row in rows}
+        busy = {row.lease_id for row in rows if row.verdict is ReportStatus.BUSY}
         outcomes = [outcome for outcome in outcomes if outcome.lease_id in busy]
 
 

@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager
 import pytest
 from django.db import connection
 
-from backwave_django.store.backends import database_of
+from backwave_django.store.backends import backend_for_alias
 from backwave_django.store.sql.statements import Statement
 from tests.torture.races import checks, telling
 from tests.torture.races.mutations import (
@@ -79,12 +79,12 @@ def _clear() -> None:
 
 
 def test_mutations_are_gone_afterwards() -> None:
-    database = database_of("default")
+    database = backend_for_alias("default")
     before = Statement("SELECT 1 FROM {job} WHERE 1 = %(one)s")
-    healthy = before.on(database)
+    healthy = before.render(database)
     with mutated((Swap(r"1 = %\(one\)s", "2 = %(two)s"),)) as mutant:
-        assert before.on(database).names == ("two",)
-        assert Statement("SELECT 1 = %(one)s").on(database).names == ("two",)
+        assert before.render(database).names == ("two",)
+        assert Statement("SELECT 1 = %(one)s").render(database).names == ("two",)
         assert mutant.has_spread
-    assert before.on(database) == healthy
-    assert Statement("SELECT 1 = %(one)s").on(database).names == ("one",)
+    assert before.render(database) == healthy
+    assert Statement("SELECT 1 = %(one)s").render(database).names == ("one",)

@@ -50,7 +50,7 @@ class Storm:
     """Who takes part: each method is one of them, and works until the time is over."""
 
     def __init__(self) -> None:
-        self._ends_at = _clock.mark() + STORM_SECONDS
+        self._ends_at = _clock.monotonic() + STORM_SECONDS
         self._numbers = count(1)
         self.counts = dict.fromkeys(("enqueued", "reported", "purged", "operated"), 0)
 
@@ -59,7 +59,7 @@ class Storm:
         rng = stream(38, str(next(self._numbers)))
 
         def work() -> None:
-            while _clock.mark() < self._ends_at:
+            while _clock.monotonic() < self._ends_at:
                 act(rng)
 
         return work
@@ -83,7 +83,7 @@ class Storm:
         rng = stream(38, f"pump {next(self._numbers)}")
         request = claim_request(pump_id=new_id(), limit=20, retry=Retry(max_attempts=2))
         with own_store() as store:
-            while _clock.mark() < self._ends_at:
+            while _clock.monotonic() < self._ends_at:
                 now = _clock.now()
                 jobs = patiently(partial(store.claim, request, now=now)).jobs
                 outcomes = [self._end(rng, job) for job in jobs]
@@ -98,7 +98,7 @@ class Storm:
 
     def purge(self) -> None:
         with own_store(StoreSettings(retention=AT_ONCE)) as store:
-            while _clock.mark() < self._ends_at:
+            while _clock.monotonic() < self._ends_at:
                 purged = patiently(lambda: store.purge(limit=500, now=_clock.now()))
                 self.counts["purged"] += purged.count
 

@@ -11,8 +11,8 @@ from django.db import transaction
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.checkpoints import (
-    TIMED_OUT,
-    WAITING,
+    EVENT_TIMED_OUT,
+    WAITING_CHECKPOINT,
     Checkpoint,
     Wait,
     WaitKind,
@@ -64,7 +64,7 @@ def beside(act):
 
 
 def save(store, job, name, value):
-    how = {"lease_id": job.lease_id, "setbacks": None, "max_wait": None, "now": T0}
+    how = {"lease_id": job.lease_id, "failure_counts": None, "max_wait": None, "now": T0}
     with store.executor.transaction():
         return store.save_checkpoint(Checkpoint(name, value), **how)
 
@@ -76,7 +76,7 @@ def send(store):
 def waiting(store, kind):
     store.enqueue([new_job(1)])
     (job,) = claim(store)
-    save(store, job, WAITING, Wait(kind, "go").encode())
+    save(store, job, WAITING_CHECKPOINT, Wait(kind, "go").encode())
     return job
 
 
@@ -187,7 +187,7 @@ def test_next_job_starts_if_the_holder_ends_while_it_is_enqueued(moment, is_atom
         def end():
             if is_atomic:
                 with other.executor.transaction():
-                    return other.report_inside(outcome, max_wait=None, now=T0)
+                    return other.report_in_transaction(outcome, max_wait=None, now=T0)
             return other.report([outcome], now=T0)
 
         with beside(end) as (start, _):
@@ -201,13 +201,15 @@ def test_next_job_starts_if_the_holder_ends_while_it_is_enqueued(moment, is_atom
 def test_event_and_timeout_at_the_same_time_give_one_result(event_is_first):
     with stores(2) as (one, other):
         job = waiting(one, WaitKind.EVENT)
-        acts = [send, lambda store: save(store, job, EVENT, TIMED_OUT)]
+        acts = [send, lambda store: save(store, job, EVENT, EVENT_TIMED_OUT)]
         first, second = acts if event_is_first else reversed(acts)
         with beside(partial(second, other)) as (start, results), one.executor.transaction():
             assert first(one) in {"done", True}
             start()
         saved = load_checkpoint(one, uid(1), EVENT).value
-        assert (saved, results) == (("1", [False]) if event_is_first else (TIMED_OUT, ["conflict"]))
+        assert (saved, results) == (
+            ("1", [False]) if event_is_first else (EVENT_TIMED_OUT, ["conflict"])
+        )
 
 
 @ROW_LOCKS

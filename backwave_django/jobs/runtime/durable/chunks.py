@@ -25,21 +25,21 @@ from django.db.models.lookups import Exact, IsNull
 from django.db.models.query import ModelIterable
 from django.db.models.sql.where import WhereNode
 
-from backwave_django.core.bounds import MAX_ANSWER_NAME_CHARS
+from backwave_django.core.bounds import MAX_CHECKPOINT_NAME_CHARS
 from backwave_django.core.errors import InvalidOption, UsageError
 from backwave_django.core.lifecycle.checkpoints import (
     LOOP_PREFIX,
-    POSITION,
+    POSITION_CHECKPOINT,
     Checkpoint,
-    Mark,
-    keys_of_step,
+    ReplayMarker,
+    checkpoint_names_for_step,
 )
-from backwave_django.core.texts import is_storable
+from backwave_django.core.strings import is_storable
 from backwave_django.jobs.payload.codec import decode, encode
-from backwave_django.jobs.payload.extended_types import NotedInt
-from backwave_django.jobs.runtime.calls import running_call
-from backwave_django.jobs.runtime.checkpoints import DIGEST, Checkpoints
-from backwave_django.jobs.runtime.durable.fingerprints import Fingerprint
+from backwave_django.jobs.payload.extended_types import IntWithMetadata
+from backwave_django.jobs.runtime.calls import current_remembered_call
+from backwave_django.jobs.runtime.checkpoints import CHUNKS_DIGEST_KEY, Checkpoints
+from backwave_django.jobs.runtime.durable.fingerprints import RowFingerprint
 from backwave_django.logs import warn_in_job as warn
 
 #: Chunks, each with the position after it.
@@ -53,7 +53,7 @@ _RowKey: TypeAlias = "Callable[[Any], object] | str | int"
 _ROW_COUNT_KEY: Final = "rows"
 _LAST_PK_KEY: Final = "after"
 _NAMED_LOOP_PREFIX: Final = f"{LOOP_PREFIX}name="
-_MAX_NAME_CHARS: Final = MAX_ANSWER_NAME_CHARS - len(_NAMED_LOOP_PREFIX)
+_MAX_NAME_CHARS: Final = MAX_CHECKPOINT_NAME_CHARS - len(_NAMED_LOOP_PREFIX)
 #: Values whose text is the same in each process.
 _STABLE_SCALAR_TYPES: Final = (
     str,
@@ -124,7 +124,7 @@ class ChunkLoops:
         is_named = position_key.startswith(_NAMED_LOOP_PREFIX)
         position, digest = self._checkpoints.position_and_digest(position_key)
         saved = self._checkpoints.saved.rows
-        is_finished = Mark.FINISHED.key(position_key) in saved
+        is_finished = ReplayMarker.FINISHED.key(position_key) in saved
         # The source only tells several loops without names apart, and it may have changed since.
         is_unambiguous = is_named or f"{LOOP_PREFIX}2" not in saved
         if isinstance(rows, QuerySet):
@@ -151,7 +151,9 @@ class ChunkLoops:
             done = _parse_loop_position(position, _ROW_COUNT_KEY) or 0
             if isinstance(rows, set | frozenset):
                 rows = _sort_set_items(rows, lacks_saved_digest=bool(done) and digest is None)
-            offset_chunks = _read_counted(rows, size, done=done, saved_digest=digest, key=key)
+            offset_chunks = _iter_chunks_by_offset(
+                rows, size, done=done, saved_digest=digest, key=key
+            )
             chunks = _close_source_on_usage_error(rows, offset_chunks)
             total = cache(lambda: len(rows) if isinstance(rows, Sized) else None)
             if is_finished:
@@ -168,18 +170,22 @@ class ChunkLoops:
 
         This passes over the numbers of loops that this replay skips.
         """
-        checkpoints, call = self._checkpoints, running_call.get()
+        checkpoints, call = self._checkpoints, current_remembered_call.get()
         while True:
             self._unnamed_count += 1
-            name = POSITION if self._unnamed_count == 1 else f"{LOOP_PREFIX}{self._unnamed_count}"
-            enclosing_call_marker = checkpoints.take(key := Mark.WITHIN.key(name))
+            name = (
+                POSITION_CHECKPOINT
+                if self._unnamed_count == 1
+                else f"{LOOP_PREFIX}{self._unnamed_count}"
+            )
+            enclosing_call_marker = checkpoints.take(key := ReplayMarker.WITHIN.key(name))
             if enclosing_call_marker is None:
                 if call is not None:
-                    checkpoints.mark([Checkpoint(key, encode(call, where="name"))])
+                    checkpoints.queue_markers([Checkpoint(key, encode(call, where="name"))])
                 return name
             enclosing_call = str(decode(enclosing_call_marker.value))
             if enclosing_call == call or checkpoints.saved.rows.keys().isdisjoint(
-                keys_of_step(enclosing_call)
+                checkpoint_names_for_step(enclosing_call)
             ):
                 return name
 
@@ -197,7 +203,7 @@ class ChunkLoops:
         self, chunks: _ChunksWithPositions, *, name: str
     ) -> Iterator[AbstractContextManager[list[Any]]]:
         checkpoints = self._checkpoints
-        with checkpoints.refusing_misuse():
+        with checkpoints.end_attempt_on_usage_error():
             if checkpoints.in_loop:
                 # A later attempt skips saved outer chunks, with their unfinished inner loop.
                 message = "loops of chunks() cannot be nested: make the outer one a plain loop"
@@ -207,11 +213,11 @@ class ChunkLoops:
             try:
                 for chunk, position in chunks:
                     yield checkpoints.checkpoint(position, chunk, name=name)
-                    checkpoints.check_used()
+                    checkpoints.check_last_checkpoint_entered()
             finally:
                 checkpoints.in_loop = False
         checkpoints.has_left_loop = had_left_loop
-        checkpoints.mark([Checkpoint(Mark.FINISHED.key(name), "null")])
+        checkpoints.queue_markers([Checkpoint(ReplayMarker.FINISHED.key(name), "null")])
 
 
 def _iter_with_progress(
@@ -305,7 +311,7 @@ def _compute_row_key(row: Any, key: _RowKey) -> str:
     return "\0".join(map(_get_row_identity, parts))
 
 
-def _read_counted(
+def _iter_chunks_by_offset(
     rows: Iterable[Any],
     size: int,
     *,
@@ -313,7 +319,7 @@ def _read_counted(
     saved_digest: int | None,
     key: _RowKey | None = None,
 ) -> _ChunksWithPositions:
-    iterator, fingerprint = iter(rows), Fingerprint(rows)
+    iterator, fingerprint = iter(rows), RowFingerprint(rows)
     count = digest = 0
     are_rows_scalar = True
 
@@ -341,13 +347,13 @@ def _read_counted(
     while chunk:
         for row in chunk:
             add_to_digests(row)
-        stored_digest = digest if are_rows_scalar else NotedInt(digest, fingerprint.state())
-        yield chunk, {_ROW_COUNT_KEY: count, DIGEST: stored_digest}
+        stored_digest = digest if are_rows_scalar else IntWithMetadata(digest, fingerprint.state())
+        yield chunk, {_ROW_COUNT_KEY: count, CHUNKS_DIGEST_KEY: stored_digest}
         chunk = list(islice(iterator, size))
 
 
 def _verify_compound_rows(
-    fingerprint: Fingerprint, saved_digest: int | None, *, next_rows: list[Any], done: int
+    fingerprint: RowFingerprint, saved_digest: int | None, *, next_rows: list[Any], done: int
 ) -> None:
     """Compare the compound rows of a resumed loop with the saved checksum.
 
@@ -355,8 +361,8 @@ def _verify_compound_rows(
     tell.
     """
     uncertainty: str | None = "the position has no digest of these rows"
-    if isinstance(saved_digest, NotedInt):
-        uncertainty = fingerprint.doubt(saved_digest.note, next_rows)
+    if isinstance(saved_digest, IntWithMetadata):
+        uncertainty = fingerprint.compare_with_saved(saved_digest.note, next_rows)
     if uncertainty is None:
         raise UsageError(
             f"{_ROWS_CHANGED_MESSAGE}; if only their values have changed, {_ROW_KEY_HINT}"
@@ -444,7 +450,10 @@ def _iter_chunks_by_primary_key(
         rows_yielded = None if rows_yielded is None else rows_yielded + len(chunk)
         yield (
             chunk,
-            {_LAST_PK_KEY: last_pk, DIGEST: NotedInt(digest, {_ROW_COUNT_KEY: rows_yielded})},
+            {
+                _LAST_PK_KEY: last_pk,
+                CHUNKS_DIGEST_KEY: IntWithMetadata(digest, {_ROW_COUNT_KEY: rows_yielded}),
+            },
         )
     if rows_yielded and (missed := ordered.filter(pk__lte=last_pk).count() - rows_yielded) > 0:
         warn(

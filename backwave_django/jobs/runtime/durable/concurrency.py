@@ -1,7 +1,8 @@
 """The steps of an async job, which may run concurrently in several tasks.
 
-A step that cannot continue yet suspends, or *parks*, its task. The ``Conductor`` lets one parked
-task continue at a time, and waits until the other tasks have reacted. It chooses in this order:
+A step that cannot continue yet suspends, or *parks*, its task. The ``StepScheduler`` lets one
+parked task continue at a time, and waits until the other tasks have reacted. It chooses in this
+order:
 
 1. steps that an earlier attempt has finished, in the order in which they were saved, so that the
    first of two events is also the first in each replay;
@@ -26,32 +27,37 @@ from msgspec import Struct
 
 from backwave_django.compat import private_apis
 from backwave_django.core.errors import UsageError
-from backwave_django.core.lifecycle.checkpoints import MARK_PREFIXES, WAITING, Checkpoint, Mark
+from backwave_django.core.lifecycle.checkpoints import (
+    REPLAY_MARKER_PREFIXES,
+    WAITING_CHECKPOINT,
+    Checkpoint,
+    ReplayMarker,
+)
 from backwave_django.core.signals import CancelReason
 from backwave_django.jobs.runtime.calls import (
-    Call,
     CallCancelled,
-    Calls,
-    Site,
-    running_call,
-    warn_of_dropped_answer,
+    CallSite,
+    RememberedCall,
+    RememberedCalls,
+    current_remembered_call,
+    warn_about_unsaved_result,
 )
-from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.durable import tasks
 from backwave_django.jobs.runtime.durable.tasks import Task
-from backwave_django.jobs.runtime.durable.waits import Begun, Waits
+from backwave_django.jobs.runtime.durable.waits import DurableWaits, PendingWait
 from backwave_django.logs import warn_in_job as warn
 
 T = TypeVar("T")
 
 #: A task that works this long without a step counts as a background task, and blocks no other
 #: task.
-BACKGROUND_SECONDS = 5.0
+BACKGROUND_TASK_AFTER_SECONDS = 5.0
 #: The attempt fails if its waits are still blocked by such a task after this long.
-HELD_UP_SECONDS = 30.0
+MAX_BLOCKED_WAIT_SECONDS = 30.0
 #: How often events and gathered jobs are read while a call is running.
-_LOOK_SECONDS: Final = 1.0
+_POLL_INTERVAL_SECONDS: Final = 1.0
 _FIRST_PAUSE_SECONDS: Final = 0.001
 #: The end of a task reaches those that wait for it within this many iterations of the loop.
 _SETTLE_LOOP_ITERATIONS: Final = 6
@@ -60,22 +66,27 @@ _SETTLE_LOOP_ITERATIONS: Final = 6
 class _ParkedStep(Struct, eq=False):
     """A suspended step of an async job.
 
-    The step continues when the future ``go`` is done. ``saved_as`` is the ID of its saved row.
+    The step continues when the future ``resume_future`` is done. ``saved_row_id`` is the ID of its
+    saved row.
     """
 
-    go: asyncio.Future[None]
-    saved_as: int | None
-    wait: Begun | None
+    resume_future: asyncio.Future[None]
+    saved_row_id: int | None
+    wait: PendingWait | None
 
 
-class Conductor:
+class StepScheduler:
     """Orders the concurrent steps of one async attempt.
 
     This gives each replay the same order.
     """
 
     def __init__(
-        self, checkpoints: Checkpoints, calls: Calls, waits: Callable[[], Waits], signals: Signals
+        self,
+        checkpoints: Checkpoints,
+        calls: RememberedCalls,
+        waits: Callable[[], DurableWaits],
+        signals: AttemptSignals,
     ) -> None:
         self.loop: Final = asyncio.get_running_loop()
         self._checkpoints = checkpoints
@@ -99,24 +110,26 @@ class Conductor:
         self._has_replayed = False
         self._has_cancelled = False
 
-    async def remember(self, name: str, make_call: Callable[[], Awaitable[T]], site: Site) -> Any:
+    async def remember(
+        self, name: str, make_call: Callable[[], Awaitable[T]], site: CallSite
+    ) -> Any:
         """Return the saved result of ``name``, or await ``make()`` and save its result."""
         with self._propagate_attempt_end():
             return await self._replay_or_run_call(name, make_call, site)
 
-    async def wait(self, begin: Callable[[], Begun]) -> Any:
+    async def wait(self, begin: Callable[[], PendingWait]) -> Any:
         """Run a durable wait, such as ``ctx.asnooze``, and return its result.
 
         ``begin`` starts the wait.
         """
         with self._propagate_attempt_end():
-            pending, waits = await self._begin(begin), self._waits()
+            pending, waits = await self._begin_step(begin), self._waits()
             if not self._is_only_running_task():
-                key = Mark.OVER.key(pending.wait.name)
+                key = ReplayMarker.OVER.key(pending.wait.name)
                 saved = self._checkpoints.saved.rows.get(key)
                 await self._park_until_resumed(saved and saved.id, pending)
                 if saved is None:
-                    self._checkpoints.mark([Checkpoint(key, "null")])
+                    self._checkpoints.queue_markers([Checkpoint(key, "null")])
             elif pending.ended_at(waits.now()) is None:
                 self._reject_enclosing_timeouts([pending], {_get_current_task()})
                 raise await self._run_database_call(waits.suspend, [pending])
@@ -136,7 +149,7 @@ class Conductor:
         try:
             yield
         except BaseException as error:
-            if error is not self._checkpoints.ending or self._job_task in {
+            if error is not self._checkpoints.ending_error or self._job_task in {
                 None,
                 _get_current_task(),
             }:
@@ -151,13 +164,13 @@ class Conductor:
                 task.cancel()
 
     async def _replay_or_run_call(
-        self, name: str, make_call: Callable[[], Awaitable[T]], site: Site
+        self, name: str, make_call: Callable[[], Awaitable[T]], site: CallSite
     ) -> Any:
-        call = await self._begin(self._calls.begin, name, site)
+        call = await self._begin_step(self._calls.begin, name, site)
         can_run_now = call.saved is None and (
             self._has_replayed or not self._checkpoints.saved.rows
         )
-        if not (can_run_now or running_call.get() or self._is_only_running_task()):
+        if not (can_run_now or current_remembered_call.get() or self._is_only_running_task()):
             await self._park_until_resumed(call.saved and call.saved.id, None)
         task = _get_current_task()
         self._tasks_in_remembered_call.add(task)
@@ -167,18 +180,20 @@ class Conductor:
                     return self._calls.replay(call)
                 except CallCancelled as cancelled:
                     # The job function will cancel it again, unless its code has changed.
-                    await asyncio.sleep(cancelled.args[0] + BACKGROUND_SECONDS)
+                    await asyncio.sleep(cancelled.args[0] + BACKGROUND_TASK_AFTER_SECONDS)
                 return await self._replay_or_run_call(name, make_call, site)
             return await self._signals.shield(
-                self._call(call, make_call), is_ending=self._is_attempt_ending
+                self._run_call_and_save(call, make_call), is_ending=self._is_attempt_ending
             )
         finally:
             self._tasks_in_remembered_call.discard(task)
             self._signal_state_change()
 
-    async def _call(self, call: Call, make_call: Callable[[], Awaitable[T]]) -> T:
+    async def _run_call_and_save(
+        self, call: RememberedCall, make_call: Callable[[], Awaitable[T]]
+    ) -> T:
         try:
-            with self._calls.calling(call):
+            with self._calls.track_execution(call):
                 returned: object = make_call()
                 # A plain function has had its effect by now, which a retry must not repeat.
                 result = cast("T", await returned if isawaitable(returned) else returned)
@@ -186,7 +201,7 @@ class Conductor:
             if not (self._signals.stopping or self._signals.cancel_reason):
                 self._calls.cancelled(call, began_at=self._began_at)
             elif self._signals.cancel_reason is not CancelReason.OPERATOR:
-                warn_of_dropped_answer(call.name)
+                warn_about_unsaved_result(call.name)
             raise
         await self._run_database_call(self._calls.keep, call.name, result)
         return result
@@ -196,8 +211,8 @@ class Conductor:
         if self._has_cancelled and self._job_task is not None:
             self._job_task.uncancel()
 
-    async def _begin(self, begin: Callable[..., T], *args: object) -> T:
-        with self._checkpoints.refusing_misuse():
+    async def _begin_step(self, begin: Callable[..., T], *args: object) -> T:
+        with self._checkpoints.end_attempt_on_usage_error():
             return await self._run_database_call(begin, *args)
 
     async def _run_database_call(self, call: Callable[..., T], *args: object) -> T:
@@ -220,14 +235,17 @@ class Conductor:
             raise cancelled
         return database_task.result()
 
-    async def _park_until_resumed(self, saved_as: int | None, wait: Begun | None) -> None:
-        task, parked = _get_current_task(), _ParkedStep(self.loop.create_future(), saved_as, wait)
+    async def _park_until_resumed(self, saved_row_id: int | None, wait: PendingWait | None) -> None:
+        task, parked = (
+            _get_current_task(),
+            _ParkedStep(self.loop.create_future(), saved_row_id, wait),
+        )
         self._parked[task] = parked
         self._signal_state_change()
         if self._scheduler_task is None or self._scheduler_task.done():
             self._scheduler_task = asyncio.ensure_future(self._run_scheduler_or_end_attempt())
         try:
-            await parked.go
+            await parked.resume_future
         finally:
             self._parked.pop(task, None)
             self._signal_state_change()
@@ -243,7 +261,7 @@ class Conductor:
         return not self._parked and sum(not task.done() for task in self._get_job_tasks()) == 1
 
     def _is_attempt_ending(self) -> bool:
-        return self._checkpoints.ending is not None
+        return self._checkpoints.ending_error is not None
 
     def _has_function_ended(self) -> bool:
         return self._job_task is not None and self._signals.task is None
@@ -270,13 +288,13 @@ class Conductor:
             self._changed.clear()
             if self._has_function_ended() or not self._parked:
                 return
-            if self._checkpoints.ending is not None:
-                raise self._checkpoints.ending
+            if self._checkpoints.ending_error is not None:
+                raise self._checkpoints.ending_error
             if not self._tasks_in_database_call and (
                 chosen := self._choose_tasks_to_resume(busy_tasks)
             ):
                 for task in chosen:
-                    self._parked.pop(task).go.set_result(None)
+                    self._parked.pop(task).resume_future.set_result(None)
                 pause = _FIRST_PAUSE_SECONDS
             elif (
                 self._tasks_in_database_call
@@ -284,8 +302,8 @@ class Conductor:
                 or busy_tasks
                 or self._is_blocked_by_background_task()
             ):
-                await self._pause(pause, busy_tasks)
-                pause = min(2 * pause, _LOOK_SECONDS)
+                await self._wait_for_state_change(pause, busy_tasks)
+                pause = min(2 * pause, _POLL_INTERVAL_SECONDS)
             else:
                 waits = [step.wait for step in self._parked.values() if step.wait is not None]
                 self._reject_enclosing_timeouts(
@@ -322,10 +340,10 @@ class Conductor:
             - self._tasks_in_remembered_call
             - self._background_tasks
         ):
-            blocker = tasks.blocker_of(task)
+            blocker = tasks.get_awaited_future(task)
             if blocker is not None and self._blocker_by_idle_task.get(task) is blocker:
                 continue
-            if tasks.waits_for_tasks(task, job_tasks):
+            if tasks.is_waiting_for_tasks(task, job_tasks):
                 self._blocker_by_idle_task[task] = blocker
             elif not task.done():
                 busy_tasks.add(task)
@@ -336,11 +354,15 @@ class Conductor:
 
         Replayed steps come first, then new calls, and then waits.
         """
-        parked = {task: step for task, step in self._parked.items() if not step.go.done()}
+        parked = {
+            task: step for task, step in self._parked.items() if not step.resume_future.done()
+        }
         if busy_tasks and not self._has_replayed and self._is_replay_order_significant():
             return []
         tasks_by_row_id = {
-            step.saved_as: task for task, step in parked.items() if step.saved_as is not None
+            step.saved_row_id: task
+            for task, step in parked.items()
+            if step.saved_row_id is not None
         }
         if tasks_by_row_id:
             return [tasks_by_row_id[min(tasks_by_row_id)]]
@@ -357,7 +379,9 @@ class Conductor:
         It does if the job has saved waits or marker rows.
         """
         rows = self._checkpoints.saved.rows
-        return WAITING in rows or any(name.startswith(MARK_PREFIXES) for name in rows)
+        return WAITING_CHECKPOINT in rows or any(
+            name.startswith(REPLAY_MARKER_PREFIXES) for name in rows
+        )
 
     def _choose_earliest_ended_wait(
         self, parked: dict[Task, _ParkedStep], *, is_idle: bool
@@ -373,13 +397,15 @@ class Conductor:
         ended_at, *_ties, task = min(ended_waits)
         if not is_idle and self._last_wait_end is not None:
             # A job that wakes late gives the first of two waits the lead that it really had.
-            lead_seconds = (ended_at - self._last_wait_end[0]).total_seconds() or _LOOK_SECONDS
+            lead_seconds = (
+                ended_at - self._last_wait_end[0]
+            ).total_seconds() or _POLL_INTERVAL_SECONDS
             if self.loop.time() - self._last_wait_end[1] < lead_seconds:
                 return []
         self._last_wait_end = ended_at, self.loop.time()
         return [task]
 
-    async def _pause(self, seconds: float, busy_tasks: set[Task]) -> None:
+    async def _wait_for_state_change(self, seconds: float, busy_tasks: set[Task]) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._changed.wait()
@@ -387,12 +413,12 @@ class Conductor:
         if (
             self._tasks_in_remembered_call
             or self._tasks_in_database_call
-            or any(map(tasks.is_on_thread, busy_tasks))
+            or any(map(tasks.is_awaiting_sync_call, busy_tasks))
         ):
             self._changed_at = now
-        if now - self._changed_at > BACKGROUND_SECONDS:
+        if now - self._changed_at > BACKGROUND_TASK_AFTER_SECONDS:
             self._background_tasks |= busy_tasks
-        if now - self._polled_at > _LOOK_SECONDS:
+        if now - self._polled_at > _POLL_INTERVAL_SECONDS:
             self._polled_at = now
             await self._poll_pending_waits()
 
@@ -401,7 +427,7 @@ class Conductor:
         if waits and not self._has_function_ended():
             now = self._waits().now()
             unfinished = [pending for pending in waits if pending.ended_at(now) is None]
-            await sync_to_async(self._waits().look_again)(unfinished)
+            await sync_to_async(self._waits().refresh_pending_waits)(unfinished)
 
     def _is_blocked_by_background_task(self) -> bool:
         """Return whether the job is awaiting a background task.
@@ -416,28 +442,29 @@ class Conductor:
             if candidate is self._job_task or tasks.is_awaited(candidate)
         ]
         job_tasks = self._get_job_tasks()
-        awaited = [task for task in awaited if not tasks.waits_for_tasks(task, job_tasks)]
-        if awaited and self.loop.time() - self._changed_at > HELD_UP_SECONDS:
+        awaited = [task for task in awaited if not tasks.is_waiting_for_tasks(task, job_tasks)]
+        if awaited and self.loop.time() - self._changed_at > MAX_BLOCKED_WAIT_SECONDS:
             raise UsageError(
-                f"a task has been running beside a wait for {HELD_UP_SECONDS:g} s, and the job "
+                f"a task has been running beside a wait for {MAX_BLOCKED_WAIT_SECONDS:g} s, "
+                "and the job "
                 "cannot sleep meanwhile: put long work into ctx.aremember(), and use "
                 "ctx.asnooze() instead of asyncio.sleep()"
             )
         return bool(awaited)
 
-    def _reject_enclosing_timeouts(self, waits: list[Begun], job_tasks: set[Task]) -> None:
+    def _reject_enclosing_timeouts(self, waits: list[PendingWait], job_tasks: set[Task]) -> None:
         """Raise if a durable wait is inside a shorter asyncio timeout.
 
         Each replay would reset that timeout.
         """
-        timeout_seconds, now = tasks.next_timeout(job_tasks), self._waits().now()
+        timeout_seconds, now = tasks.seconds_until_next_timeout(job_tasks), self._waits().now()
         remaining_seconds = [
             (pending.wait.until - now).total_seconds()
             for pending in waits
             if pending.wait.until is not None
         ]
         if timeout_seconds is not None and timeout_seconds < min(remaining_seconds, default=inf):
-            raise self._checkpoints.refuse(
+            raise self._checkpoints.fail_replay(
                 f"a timeout of asyncio is around the wait {waits[0].wait.name!r}, and does not "
                 "run while the job sleeps: pass timeout= to the wait, or wait beside ctx.asnooze()"
             )

@@ -29,7 +29,7 @@ _CSV_READER_NAMES: Final = frozenset({"DictReader", "reader"})
 _SOURCES_WITHOUT_COUNTER: Final = _CSV_READER_NAMES | {"QuerySet._iterator"}
 
 
-class Fingerprint:
+class RowFingerprint:
     """Checksums of the rows that ``ctx.chunks`` has read.
 
     A later attempt uses them to recognize the same rows.
@@ -42,15 +42,15 @@ class Fingerprint:
         # Reading ahead in any other source could run its code before the chunk is committed.
         self._indexable_source = list(source) if isinstance(source, MappingView | deque) else source
         self._count = 0
-        self._fields: list[int] = []
+        self._field_digests: list[int] = []
         self._recent_rows: deque[list[str]] = deque(maxlen=_KEY_SEARCH_SAMPLE_ROWS)
 
     def add(self, row: object) -> None:
         """Add the next row of the loop to the checksums."""
         fields = _row_to_field_strings(row)
-        pairs = zip_longest(fields, self._fields)
-        self._fields = [
-            _digest(field or "", previous_digest or 0) for field, previous_digest in pairs
+        pairs = zip_longest(fields, self._field_digests)
+        self._field_digests = [
+            _crc32_of_string(field or "", previous_digest or 0) for field, previous_digest in pairs
         ]
         self._recent_rows.append(fields)
         self._count += 1
@@ -63,25 +63,27 @@ class Fingerprint:
         next_rows_digest = None
         if isinstance(self._indexable_source, list | tuple):
             rows = self._indexable_source[self._count : self._count + _NEIGHBOR_ROWS_COMPARED]
-            next_rows_digest = _digest(repr([_row_to_field_strings(row) for row in rows]))
-        last_rows_digest = _digest(repr(list(self._recent_rows)[-_NEIGHBOR_ROWS_COMPARED:]))
+            next_rows_digest = _crc32_of_string(repr([_row_to_field_strings(row) for row in rows]))
+        last_rows_digest = _crc32_of_string(
+            repr(list(self._recent_rows)[-_NEIGHBOR_ROWS_COMPARED:])
+        )
         return {
-            "fields": self._fields,
+            "fields": self._field_digests,
             "last": last_rows_digest,
             "next": next_rows_digest,
             "length": self._length,
         }
 
-    def doubt(self, saved: Mapping[str, Any], following: Sequence[Any]) -> str | None:
+    def compare_with_saved(self, saved: Mapping[str, Any], next_rows: Sequence[Any]) -> str | None:
         """Compare the rows read so far with the checksums that an earlier attempt has ``saved``.
 
         Returns ``""`` if they are the same rows, ``None`` if they are not, and otherwise the reason
-        why that is uncertain. ``following`` are the rows with which the loop would continue.
+        why that is uncertain. ``next_rows`` are the rows with which the loop would continue.
         """
         current = self.state()
         rows = [
             *self._recent_rows,
-            *map(_row_to_field_strings, following[:_KEY_SEARCH_SAMPLE_ROWS]),
+            *map(_row_to_field_strings, next_rows[:_KEY_SEARCH_SAMPLE_ROWS]),
         ]
         columns = list(zip_longest(*rows, fillvalue=""))
         key_columns = [
@@ -114,7 +116,7 @@ class Fingerprint:
         return None
 
 
-def _digest(text: str, previous_digest: int = 0) -> int:
+def _crc32_of_string(text: str, previous_digest: int = 0) -> int:
     return crc32(f"{text}\0".encode(errors="replace"), previous_digest)
 
 

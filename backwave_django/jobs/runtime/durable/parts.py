@@ -14,9 +14,9 @@ from typing import Any, Final, cast
 
 from msgspec import Struct
 
-from backwave_django.core.bounds import MAX_GATHERED
+from backwave_django.core.bounds import MAX_GATHERED_JOBS
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.checkpoints import Checkpoint, Mark
+from backwave_django.core.lifecycle.checkpoints import Checkpoint, ReplayMarker
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.payload.codec import decode, encode
@@ -27,33 +27,33 @@ from backwave_django.jobs.runtime.checkpoints import Checkpoints
 _MAX_SNAPSHOT_PIECE_CHARS: Final = 256 * 1024
 
 
-def new_jobs(calls: Iterable[Any]) -> list[NewJob]:
+def build_gather_jobs(calls: Iterable[Any]) -> list[NewJob]:
     """Build the unsaved jobs for the signatures in ``calls``. Raises ``InvalidOption``."""
     hint = "must be calls, such as (resize.s(pk) for pk in photo_ids)"
     try:
         iterator = iter(calls)
     except TypeError:
         raise InvalidOption("calls", type(calls).__name__, hint) from None
-    signatures = list(islice(iterator, MAX_GATHERED + 1))
-    if len(signatures) > MAX_GATHERED:
-        hint = f"must be at most {MAX_GATHERED:,}: give each job several items"
-        raise InvalidOption("calls", f"more than {MAX_GATHERED:,}", hint)
+    signatures = list(islice(iterator, MAX_GATHERED_JOBS + 1))
+    if len(signatures) > MAX_GATHERED_JOBS:
+        hint = f"must be at most {MAX_GATHERED_JOBS:,}: give each job several items"
+        raise InvalidOption("calls", f"more than {MAX_GATHERED_JOBS:,}", hint)
     for call in signatures:
         if not hasattr(call, "new_step"):
             raise InvalidOption("calls", type(call).__name__, hint)
     return [call.new_step() for call in signatures]
 
 
-def skip_batch(calls: Iterable[Any]) -> dict[int, object]:
+def consume_replayed_slices(calls: Iterable[Any]) -> dict[int, object]:
     """Consume any ``islice`` in a replayed gather's ``calls``, as the first attempt did.
 
     The next gather then starts at the right item. Returns the other iterators that ``calls`` reads
     from, by their ``id()``. They are not advanced.
     """
-    unconsumed = iterators_of(calls)
+    unconsumed = find_source_iterators(calls)
     for source in getgeneratorlocals(calls).values() if isgenerator(calls) else [calls]:
         if isinstance(source, islice):
-            consumed = iterators_of(source)
+            consumed = find_source_iterators(source)
             unconsumed = {
                 key: iterator for key, iterator in unconsumed.items() if key not in consumed
             }
@@ -61,7 +61,7 @@ def skip_batch(calls: Iterable[Any]) -> dict[int, object]:
     return unconsumed
 
 
-def iterators_of(calls: object, depth: int = 3) -> dict[int, object]:
+def find_source_iterators(calls: object, depth: int = 3) -> dict[int, object]:
     """Return the iterators that a generator of calls would read from.
 
     The keys of the result are their ``id()`` values.
@@ -73,11 +73,11 @@ def iterators_of(calls: object, depth: int = 3) -> dict[int, object]:
     for referent in referents:
         # ``zip`` and ``map`` hold their sources in a tuple.
         for source in referent if type(referent) is tuple else [referent]:
-            iterators |= iterators_of(source, depth - 1)
+            iterators |= find_source_iterators(source, depth - 1)
     return iterators
 
 
-class EndedParts(Struct, frozen=True):
+class GatherSnapshot(Struct, frozen=True):
     """A snapshot of the jobs of a ``ctx.gather``.
 
     It is needed because operators may later requeue or delete these jobs.
@@ -92,18 +92,19 @@ class EndedParts(Struct, frozen=True):
         )
         for number, start in enumerate(range(0, len(text), _MAX_SNAPSHOT_PIECE_CHARS), start=1):
             yield Checkpoint(
-                Mark.PARTS.key(self.name, number), text[start : start + _MAX_SNAPSHOT_PIECE_CHARS]
+                ReplayMarker.PARTS.key(self.name, number),
+                text[start : start + _MAX_SNAPSHOT_PIECE_CHARS],
             )
 
 
-def read_ended_parts(checkpoints: Checkpoints, name: str) -> list[JobRecord] | None:
+def read_gather_snapshot(checkpoints: Checkpoints, name: str) -> list[JobRecord] | None:
     """Return the saved snapshot of a gather's jobs.
 
     Returns ``None`` until a later step has been saved.
     """
     pieces = []
     for number in count(1):
-        if (piece := checkpoints.take(Mark.PARTS.key(name, number))) is None:
+        if (piece := checkpoints.take(ReplayMarker.PARTS.key(name, number))) is None:
             break
         pieces.append(piece.value)
     if not pieces:

@@ -2,7 +2,7 @@
 
 asyncio has no public way to tell, so this reads the private attributes in
 ``private_apis.TASK_STATE``. Without them, a waiting task looks like a working one, so callers
-require them first. Only ``next_timeout`` has a fallback.
+require them first. Only ``seconds_until_next_timeout`` has a fallback.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any, Final, TypeAlias
 
 from django.apps import apps
 
-from backwave_django.jobs.runtime.libraries import is_library_file, package_of
+from backwave_django.jobs.runtime.libraries import get_top_level_package, is_library_file
 
 Task: TypeAlias = "asyncio.Task[Any]"
 
@@ -25,7 +25,7 @@ _TASK_COORDINATION_MODULES: Final = frozenset(
 )
 
 
-def blocker_of(task: Task) -> asyncio.Future[Any] | None:
+def get_awaited_future(task: Task) -> asyncio.Future[Any] | None:
     """Return the future that a task is suspended on.
 
     Returns ``None`` if the task is ready to run.
@@ -34,12 +34,12 @@ def blocker_of(task: Task) -> asyncio.Future[Any] | None:
     return None if future is None or future.done() else future
 
 
-def waits_for_tasks(task: Task, tasks: Set[Task]) -> bool:
+def is_waiting_for_tasks(task: Task, tasks: Set[Task]) -> bool:
     """Return whether ``task`` is waiting only for other ``tasks``.
 
     The result is false if it is waiting for I/O or a timer.
     """
-    if (blocker := blocker_of(task)) is None:
+    if (blocker := get_awaited_future(task)) is None:
         return False
     awaited = (
         [blocker] if isinstance(blocker, asyncio.Task) else getattr(blocker, "_children", None)
@@ -61,7 +61,7 @@ def waits_for_tasks(task: Task, tasks: Set[Task]) -> bool:
     return all(future in tasks or future.done() for future in awaited)
 
 
-def is_on_thread(task: Task) -> bool:
+def is_awaiting_sync_call(task: Task) -> bool:
     """Return whether a task awaits ``sync_to_async``, whose call cannot be cancelled."""
     return any(
         _get_module_name(frame) == "asgiref.sync" for frame in _get_coroutine_frames(task)[-1:]
@@ -77,7 +77,7 @@ def is_awaited(task: Task) -> bool:
     return any(getattr(callback, "__name__", "") != "discard" for callback, _context in callbacks)
 
 
-def next_timeout(tasks: Collection[Task]) -> float | None:
+def seconds_until_next_timeout(tasks: Collection[Task]) -> float | None:
     """Return the seconds until the next asyncio timeout around any of ``tasks``, or ``None``.
 
     The result is also ``None`` if the event loop does not show its timers, as with uvloop.
@@ -89,7 +89,7 @@ def next_timeout(tasks: Collection[Task]) -> float | None:
 
 
 def _iter_timeout_seconds(tasks: Collection[Task]) -> Iterator[float]:
-    loop, blockers = asyncio.get_running_loop(), {blocker_of(task) for task in tasks}
+    loop, blockers = asyncio.get_running_loop(), {get_awaited_future(task) for task in tasks}
     for timer in loop._scheduled:  # type: ignore[attr-defined]  # noqa: SLF001 - no public API
         callback, arguments = timer._callback, timer._args  # noqa: SLF001 - asyncio has no API
         owner = getattr(callback, "__self__", None)
@@ -116,12 +116,12 @@ def _get_module_name(frame: FrameType) -> str:
 
 
 def _is_stdlib_frame(frame: FrameType) -> bool:
-    return package_of(_get_module_name(frame)) in sys.stdlib_module_names
+    return get_top_level_package(_get_module_name(frame)) in sys.stdlib_module_names
 
 
 def _is_third_party_frame(frame: FrameType) -> bool:
-    app_packages = (package_of(app.name) for app in apps.get_app_configs())
+    app_packages = (get_top_level_package(app.name) for app in apps.get_app_configs())
     return (
         is_library_file(frame.f_code.co_filename)
-        and package_of(_get_module_name(frame)) not in app_packages
+        and get_top_level_package(_get_module_name(frame)) not in app_packages
     )

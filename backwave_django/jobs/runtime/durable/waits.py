@@ -18,12 +18,12 @@ from backwave_django.core.bounds import MAX_WORKFLOW_CHARS
 from backwave_django.core.durations import ZERO, as_delay
 from backwave_django.core.errors import JobGone, UsageError, WaitTimeout
 from backwave_django.core.lifecycle.checkpoints import (
-    TIMED_OUT,
+    EVENT_TIMED_OUT,
     Checkpoint,
-    SavedValue,
+    StoredCheckpoint,
     Wait,
     WaitKind,
-    encode_end,
+    encode_wait_deadline,
     encode_waits,
     event_key,
 )
@@ -35,16 +35,16 @@ from backwave_django.jobs.handles import JobHandle, set_record
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.ports import JobRecord
-from backwave_django.jobs.runtime.calls import Calls, running_call
+from backwave_django.jobs.runtime.calls import RememberedCalls, current_remembered_call
 from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.durable.parts import (
-    EndedParts,
-    iterators_of,
-    new_jobs,
-    read_ended_parts,
-    skip_batch,
+    GatherSnapshot,
+    build_gather_jobs,
+    consume_replayed_slices,
+    find_source_iterators,
+    read_gather_snapshot,
 )
-from backwave_django.jobs.tags import carrier
+from backwave_django.jobs.tags import carry_hooks
 from backwave_django.jobs.validators import check_wait_name, validate_instant
 
 R_co = TypeVar("R_co", covariant=True)
@@ -59,7 +59,7 @@ _DESCRIPTIONS_BY_WAIT_KIND: Final = {
 }
 
 
-class Call(Protocol[R_co]):
+class GatherableSignature(Protocol[R_co]):
     """A job with its arguments, such as ``resize.s(42)``, as ``ctx.gather`` takes it."""
 
     def enqueue(self) -> JobHandle[R_co]:
@@ -77,16 +77,17 @@ class _WaitStore(Protocol):
     def await_jobs(self, gathered: Sequence[UUID]) -> None: ...
 
 
-class Begun(Struct, eq=False):
+class PendingWait(Struct, eq=False):
     """A durable wait that the job function has reached, with the event or jobs that may end it.
 
-    ``parts`` are the jobs of a gather, as last read, or from a saved snapshot if ``is_fixed``.
+    ``parts`` are the jobs of a gather, as last read, or from a saved snapshot if
+    ``is_from_snapshot``.
     """
 
     wait: Wait
-    event: SavedValue | None = None
+    event: StoredCheckpoint | None = None
     parts: Sequence[JobRecord] = ()
-    is_fixed: bool = False
+    is_from_snapshot: bool = False
 
     def ended_at(self, now: datetime) -> datetime | None:
         """Return when the wait ended, or ``None`` if it is still going on."""
@@ -94,17 +95,17 @@ class Begun(Struct, eq=False):
             end_times = [part.terminal_at for part in self.parts]
             return None if None in end_times else max(filter(None, end_times), default=now)
         if self.event is not None:
-            return self.wait.until if self.event.value == TIMED_OUT else self.event.saved_at
+            return self.wait.until if self.event.value == EVENT_TIMED_OUT else self.event.saved_at
         return self.wait.until if self.wait.until <= now else None
 
 
-class Waits:
+class DurableWaits:
     """Runs one attempt's ``snooze``, ``wait_for`` and ``gather``.
 
     These are not available in a function that is called directly.
     """
 
-    def __init__(self, checkpoints: Checkpoints, calls: Calls, *, wire_name: str) -> None:
+    def __init__(self, checkpoints: Checkpoints, calls: RememberedCalls, *, wire_name: str) -> None:
         if not isinstance(checkpoints.store, _WaitStore):
             raise UsageError(
                 f"{wire_name} was called directly, so it cannot wait and start again: enqueue it; "
@@ -118,61 +119,66 @@ class Waits:
         self._unconsumed_iterators: dict[int, object] = {}
         self.now: Final = self._store.now
 
-    def begin_snooze(self, name: str, until: object) -> Begun:
+    def begin_snooze(self, name: str, until: object) -> PendingWait:
         """Save and return the wait for a ``ctx.snooze`` call.
 
         A replay gets the wait that was saved before.
         """
-        saved = self._begin(WaitKind.SNOOZE, name)
+        saved = self._begin_wait_step(WaitKind.SNOOZE, name)
         if saved is not None:
-            return Begun(_restore_timed_wait(WaitKind.SNOOZE, name, saved))
-        wait = Wait(WaitKind.SNOOZE, name, self._end_of("until", until))
+            return PendingWait(_restore_timed_wait(WaitKind.SNOOZE, name, saved))
+        wait = Wait(WaitKind.SNOOZE, name, self._resolve_end_time("until", until))
         with self._checkpoints.saving():
             self._save_wait_end_time(wait)
-        return Begun(wait)
+        return PendingWait(wait)
 
-    def begin_wait_for(self, name: str, timeout: object) -> Begun:
+    def begin_wait_for(self, name: str, timeout: object) -> PendingWait:
         """Start the wait for a ``ctx.wait_for`` call.
 
         A replay gets the wait that an earlier attempt started.
         """
-        saved = self._begin(WaitKind.EVENT, name)
+        saved = self._begin_wait_step(WaitKind.EVENT, name)
         event = self._checkpoints.take(event_key(name))
         if saved is not None:
-            return Begun(_restore_timed_wait(WaitKind.EVENT, name, saved), event)
-        wait = Wait(WaitKind.EVENT, name, self._end_of("timeout", timeout))
+            return PendingWait(_restore_timed_wait(WaitKind.EVENT, name, saved), event)
+        wait = Wait(WaitKind.EVENT, name, self._resolve_end_time("timeout", timeout))
         with self._checkpoints.saving():
             self._save_wait_end_time(wait)
             # The job is late. Had it been on time, the sender would have got a conflict.
             if event and isinstance(timeout, datetime) and event.saved_at > timeout:
-                event = event._replace(value=TIMED_OUT)
-                timed_out = Checkpoint(event.name, TIMED_OUT, saves=event.saves)
+                event = event._replace(value=EVENT_TIMED_OUT)
+                timed_out = Checkpoint(event.name, EVENT_TIMED_OUT, saves=event.saves)
                 self._checkpoints.save(timed_out, differs=False)
-        return Begun(wait, event)
+        return PendingWait(wait, event)
 
-    def begin_gather(self, name: str, calls: Iterable[Any]) -> Begun:
+    def begin_gather(self, name: str, calls: Iterable[Any]) -> PendingWait:
         """Enqueue the jobs of a ``ctx.gather`` call.
 
         A replay gets the jobs that an earlier attempt enqueued.
         """
-        saved = self._begin(WaitKind.GATHER, name)
+        saved = self._begin_wait_step(WaitKind.GATHER, name)
         wait = Wait(WaitKind.GATHER, name)
         if saved is None:
             if self._unconsumed_iterators and not self._unconsumed_iterators.keys().isdisjoint(
-                iterators_of(calls)
+                find_source_iterators(calls)
             ):
-                raise self._checkpoints.refuse(
+                raise self._checkpoints.fail_replay(
                     f"the gather {name!r} shares an iterator with an earlier one, and would get "
                     "the same items after a replay: pass lists"
                 )
-            return Begun(wait, parts=_read_gathered_jobs(self._start(name, new_jobs(calls))))
-        self._unconsumed_iterators |= skip_batch(calls)
-        if (snapshot := read_ended_parts(self._checkpoints, name)) is not None:
-            return Begun(wait, parts=snapshot, is_fixed=True)
+            return PendingWait(
+                wait,
+                parts=_read_gathered_jobs(
+                    self._enqueue_gathered_jobs(name, build_gather_jobs(calls))
+                ),
+            )
+        self._unconsumed_iterators |= consume_replayed_slices(calls)
+        if (snapshot := read_gather_snapshot(self._checkpoints, name)) is not None:
+            return PendingWait(wait, parts=snapshot, is_from_snapshot=True)
         ids = [UUID(hex_id) for hex_id in cast("list[str]", decode(saved.value))]
-        return Begun(wait, parts=_read_gathered_jobs(ids))
+        return PendingWait(wait, parts=_read_gathered_jobs(ids))
 
-    def wait(self, pending: Begun) -> Any:
+    def wait(self, pending: PendingWait) -> Any:
         """Return the result of a wait in a sync job.
 
         If the wait is not over, this ends the attempt.
@@ -181,7 +187,7 @@ class Waits:
             raise self.suspend([pending])
         return self.finish(pending)
 
-    def look_again(self, waits: Sequence[Begun]) -> None:
+    def refresh_pending_waits(self, waits: Sequence[PendingWait]) -> None:
         """Refresh each of ``waits`` with its event or gathered jobs from the database."""
         event_waits = {
             event_key(candidate.wait.name): candidate
@@ -193,23 +199,25 @@ class Waits:
         for pending in waits:
             pending.parts = _read_gathered_jobs([part.id for part in pending.parts])
 
-    def finish(self, pending: Begun) -> Any:
+    def finish(self, pending: PendingWait) -> Any:
         """Return the result of a wait that is over, or raise ``WaitTimeout``."""
         wait = pending.wait
         if wait.kind is WaitKind.GATHER:
-            if pending.parts and not pending.is_fixed:
-                self._checkpoints.mark(EndedParts(wait.name, pending.parts))
+            if pending.parts and not pending.is_from_snapshot:
+                self._checkpoints.queue_markers(GatherSnapshot(wait.name, pending.parts))
             return [set_record(JobHandle(record.id), record) for record in pending.parts]
         if wait.kind is WaitKind.SNOOZE:
             return None
         value = (
-            self._time_out(event_key(wait.name)) if pending.event is None else pending.event.value
+            self._record_event_timeout(event_key(wait.name))
+            if pending.event is None
+            else pending.event.value
         )
-        if value == TIMED_OUT:
+        if value == EVENT_TIMED_OUT:
             raise WaitTimeout(f"event {wait.name!r} was not sent by {wait.until}")
         return decode(value)
 
-    def suspend(self, waits: Sequence[Begun]) -> Suspended:
+    def suspend(self, waits: Sequence[PendingWait]) -> Suspended:
         """Save what the job waits for, and return the exception that ends its attempt."""
         checkpoints, saved_waits = (
             self._checkpoints,
@@ -234,34 +242,36 @@ class Waits:
         )
         return checkpoints.end(Suspended(max(delay, ZERO), ", and ".join(descriptions)))
 
-    def _begin(self, kind: WaitKind, name: str) -> SavedValue | None:
+    def _begin_wait_step(self, kind: WaitKind, name: str) -> StoredCheckpoint | None:
         checkpoints = self._checkpoints
         checkpoints.begin_step(check_wait_name(name))
-        if (call := running_call.get()) is not None:
-            raise checkpoints.refuse(
+        if (call := current_remembered_call.get()) is not None:
+            raise checkpoints.fail_replay(
                 f"the wait {name!r} is inside the remembered call {call!r}, which would be made "
                 "twice: wait before or after ctx.remember()"
             )
         if checkpoints.has_left_loop:
-            raise checkpoints.refuse(
+            raise checkpoints.fail_replay(
                 f"the wait {name!r} follows a loop of chunks() that was left before its end, and "
                 "a later attempt would continue that loop: to pause it, raise backwave.Snooze"
             )
-        self._calls.reach_wait()
+        self._calls.mark_errors_handled_at_wait()
         saved = checkpoints.take(kind.key(name))
         if saved is None:
-            checkpoints.check_continues()
-            checkpoints.end_if_cancelled()
+            checkpoints.raise_if_cannot_continue()
+            checkpoints.raise_if_cancel_requested()
         return saved
 
-    def _start(self, name: str, jobs: Sequence[NewJob]) -> list[UUID]:
+    def _enqueue_gathered_jobs(self, name: str, jobs: Sequence[NewJob]) -> list[UUID]:
         """Enqueue the jobs of a gather, and return their IDs.
 
         The IDs are saved in the same transaction.
         """
         workflow_name = f"{self._wire_name} {name}"[-MAX_WORKFLOW_CHARS:]
         flow = NewWorkflow(id=new_id(), name=workflow_name, steps={})
-        insert = carrier.guarded(partial(ports.get_ports().intake.start_workflow, flow))
+        insert = carry_hooks.with_tenant_key_check(
+            partial(ports.get_ports().intake.start_workflow, flow)
+        )
         with self._checkpoints.saving():
             members = [replace(job, workflow=flow.id) for job in jobs]
             ids = [enqueued.id for enqueued in telemetry.send(members, insert)] if jobs else []
@@ -272,7 +282,7 @@ class Waits:
                 self._store.await_jobs(ids)
         return ids
 
-    def _end_of(self, option: str, value: object) -> datetime:
+    def _resolve_end_time(self, option: str, value: object) -> datetime:
         if isinstance(value, datetime):
             return validate_instant(option, value)
         # "The time that is left" is negative for a job that starts late.
@@ -281,27 +291,27 @@ class Waits:
 
     def _save_wait_end_time(self, wait: Wait) -> None:
         assert wait.until is not None, "only a gather has no end time"
-        self._save_wait(wait.kind, wait.name, encode_end(wait.until))
+        self._save_wait(wait.kind, wait.name, encode_wait_deadline(wait.until))
 
     def _save_wait(self, kind: WaitKind, name: str, encoded: str) -> None:
         self._checkpoints.save(Checkpoint(kind.key(name), encoded), differs=True)
 
-    def _time_out(self, key: str) -> str:
+    def _record_event_timeout(self, key: str) -> str:
         """Record that an event has timed out, unless the event arrived first.
 
         Returns the value that ends up saved: the timeout marker or the event's value.
         """
         checkpoints = self._checkpoints
         # As progress, this would lock the job, which a sender does before it saves its event.
-        with checkpoints.saving(with_marks=False):
-            if checkpoints.try_save(Checkpoint(key, TIMED_OUT), differs=False):
-                return TIMED_OUT
+        with checkpoints.saving(with_markers=False):
+            if checkpoints.try_save(Checkpoint(key, EVENT_TIMED_OUT), differs=False):
+                return EVENT_TIMED_OUT
         for event in checkpoints.store.read([key]):
             return event.value
         raise checkpoints.end(Released("nothing was saved: the lease is lost"))
 
 
-def _restore_timed_wait(kind: WaitKind, name: str, saved: SavedValue) -> Wait:
+def _restore_timed_wait(kind: WaitKind, name: str, saved: StoredCheckpoint) -> Wait:
     """Return a wait with the end time that it got when the job first reached it."""
     return Wait(kind, name, datetime.fromisoformat(str(decode(saved.value))))
 
@@ -313,7 +323,7 @@ def _read_gathered_jobs(ids: Sequence[UUID]) -> Sequence[JobRecord]:
     return records
 
 
-def _attach_last_pending_job(pending: Begun) -> Wait:
+def _attach_last_pending_job(pending: PendingWait) -> Wait:
     """Return the wait with ``part`` set to the job that will probably end last.
 
     The wait is unchanged if it has no unfinished gathered jobs.

@@ -16,17 +16,17 @@ from django.db import transaction
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.signals import GiveUp
 from backwave_django.store.sql.connecting import connect_as_django
-from backwave_django.store.sql.executor import OwnConnection, R
+from backwave_django.store.sql.executor import PumpConnection, R
 from backwave_django.store.sql.faults import (
     MYSQL_NO_SAVEPOINT,
     database_errors,
-    error_number,
     is_outage,
     is_transient,
+    mysql_error_number,
 )
 from backwave_django.store.sql.statements import Dialect, Statement
 from backwave_django.store.sql.transactions import atomic_keeping_error
-from backwave_django.store.sql.values import TextValues, Values
+from backwave_django.store.sql.values import StringValueConverter, ValueConverter
 
 #: A healthy server gives up on a lock before its client gives up on the server, and reports why.
 _SERVER_TIMEOUT_FRACTION: Final = 0.8
@@ -39,7 +39,7 @@ _IN_TRANSACTION_ERRNO: Final = 1568
 _NO_SELECT_LIMIT: Final = 2**64 - 1
 
 
-class MySQLValues(TextValues):
+class MySQLValueConverter(StringValueConverter):
     """Converts values for MySQL.
 
     A list becomes a tuple for ``IN``, or JSON for ``name.json``. The driver returns sums as
@@ -50,7 +50,9 @@ class MySQLValues(TextValues):
         super().__init__()
         self.converters = {**self.converters, int: int}
 
-    def bound(self, parameters: Mapping[str, object], names: Sequence[str]) -> Mapping[str, Any]:
+    def bind_parameters(
+        self, parameters: Mapping[str, object], names: Sequence[str]
+    ) -> Mapping[str, Any]:
         """Return the ``parameters`` listed in ``names``, converted for the driver."""
         converted: dict[str, Any] = {}
         for name in names:
@@ -65,7 +67,7 @@ class MySQLValues(TextValues):
         return converted
 
 
-VALUES: Final = MySQLValues()
+MYSQL_CONVERTER: Final = MySQLValueConverter()
 
 
 def has_begun(raw: Any) -> bool:
@@ -77,13 +79,13 @@ def has_begun(raw: Any) -> bool:
         # The server refuses this inside a transaction. Otherwise the COMMIT takes it back.
         raw.query("SET TRANSACTION READ WRITE")
     except raw.Error as error:
-        return error_number(error) == _IN_TRANSACTION_ERRNO
+        return mysql_error_number(error) == _IN_TRANSACTION_ERRNO
     raw.commit()
     return False
 
 
 @contextmanager
-def one_at_a_time(connection: Any, row: int) -> Iterator[None]:
+def hold_named_lock(connection: Any, row: int) -> Iterator[None]:
     """Hold a named lock in the block, so that one connection at a time waits to insert ``row``.
 
     If a row is rolled back or purged, all inserts that wait for it get a lock on its gap, and two
@@ -104,7 +106,7 @@ def one_at_a_time(connection: Any, row: int) -> Iterator[None]:
             raw.query(f"DO RELEASE_LOCK({name})")
 
 
-def isolation_problem(connection: Any) -> ConfigurationError | None:
+def find_isolation_error(connection: Any) -> ConfigurationError | None:
     """Return an error if the connection is not really at READ COMMITTED, otherwise ``None``."""
     is_old_mariadb = connection.mysql_is_mariadb and connection.mysql_version < (11, 1)
     with connection.cursor() as cursor:
@@ -121,25 +123,25 @@ def isolation_problem(connection: Any) -> ConfigurationError | None:
     )
 
 
-def whole_seconds(seconds: float) -> int:
+def round_up_timeout(seconds: float) -> int:
     """Round a timeout up to whole seconds, at least 1, as MySQL requires."""
     return max(math.ceil(seconds), 1)
 
 
-class MySQLPump(OwnConnection):
+class MySQLPumpConnection(PumpConnection):
     """A pump's own connection to MySQL or MariaDB, opened with Django's settings."""
 
     def __init__(self, using: str, database: Dialect, *, lease_duration: timedelta) -> None:
         super().__init__(using, database)
-        self._max_wait_seconds = whole_seconds(
+        self._max_wait_seconds = round_up_timeout(
             lease_duration.total_seconds() / 6 * _SERVER_TIMEOUT_FRACTION
         )
         self._cursor: Any = None
         #: The error that may have ended the open transaction. Later statements would each commit.
         self._transaction_error: Exception | None = None
-        self.values: Values = VALUES
+        self.values: ValueConverter = MYSQL_CONVERTER
 
-    def command(self, text: str) -> object:
+    def execute_raw(self, text: str) -> object:
         """Run a statement without values and rows, like BEGIN.
 
         A frozen pump must not keep its locks, but MySQL has no timeout for idle transactions. So
@@ -172,8 +174,8 @@ class MySQLPump(OwnConnection):
         """Run one statement and return how many rows it changed."""
         if statement.steps is not None:
             return len(statement.steps(self, parameters))
-        rendered = statement.on(self.database)
-        bound = self.values.bound(parameters, rendered.names)
+        rendered = statement.render(self.database)
+        bound = self.values.bind_parameters(parameters, rendered.names)
         return int(self._call_with_cursor(lambda cursor: cursor.execute(rendered.named, bound)))
 
     def execute_many(
@@ -184,8 +186,8 @@ class MySQLPump(OwnConnection):
             for row in parameters:
                 statement.steps(self, row)
         elif parameters:
-            rendered = statement.on(self.database)
-            bound = [self.values.bound(row, rendered.names) for row in parameters]
+            rendered = statement.render(self.database)
+            bound = [self.values.bind_parameters(row, rendered.names) for row in parameters]
             self._call_with_cursor(lambda cursor: cursor.executemany(rendered.named, bound))
 
     def drop(self) -> None:
@@ -203,7 +205,7 @@ class MySQLPump(OwnConnection):
         try:
             return call(self._cursor)
         except database_errors() as error:
-            if self._inside and is_outage(error):
+            if self._in_transaction and is_outage(error):
                 self._transaction_error = error
             raise
 
@@ -214,7 +216,7 @@ class MySQLPump(OwnConnection):
             with super().transaction():
                 yield
         finally:
-            if not self._inside:
+            if not self._in_transaction:
                 self._transaction_error = None
 
     def _connect(self) -> Any:
@@ -252,7 +254,7 @@ class MySQLPump(OwnConnection):
 
 
 #: Limits waits and idleness in the rest of a job's transaction. These settings outlive it.
-LIMIT_WAITS: Final = """
+SET_TIMEOUTS_SQL: Final = """
 SET @backwave_idle = COALESCE(@backwave_idle, @@wait_timeout),
   @backwave_wait = COALESCE(@backwave_wait, @@innodb_lock_wait_timeout),
   wait_timeout = %(seconds)s, innodb_lock_wait_timeout = %(seconds)s

@@ -10,16 +10,16 @@ from backwave_django.core.limits.keys import queue_key
 from backwave_django.store.backends.base import Database
 from backwave_django.store.backends.mysql import operations
 from backwave_django.store.backends.mysql.connection import (
-    VALUES,
-    MySQLPump,
+    MYSQL_CONVERTER,
+    MySQLPumpConnection,
     has_begun,
     job_transaction,
 )
 from backwave_django.store.claim import mysql as claim_mysql
 from backwave_django.store.sql import time_limits
 from backwave_django.store.sql.executor import Executor
-from backwave_django.store.sql.statements import Delete, Word
-from backwave_django.store.sql.values import Values
+from backwave_django.store.sql.statements import DeletePlaceholder, SqlPlaceholder
+from backwave_django.store.sql.values import ValueConverter
 
 
 def _json_table_sql(parameter: str, columns: str) -> str:
@@ -43,45 +43,45 @@ class MySQL(Database):
     """
 
     name = "mysql"
-    words = {
+    placeholders = {
         # MariaDB has no OF, so these lock the rows of all joined tables.
-        "skip_locked": Word("FOR UPDATE SKIP LOCKED"),
-        "skip_locked_no_key": Word("FOR UPDATE SKIP LOCKED"),
-        "lock": Word("FOR UPDATE"),
-        "any": Word("IN %(?)s"),
-        "each": Word("= %(?)s"),
-        "texts": Word(
+        "skip_locked": SqlPlaceholder("FOR UPDATE SKIP LOCKED"),
+        "skip_locked_no_key": SqlPlaceholder("FOR UPDATE SKIP LOCKED"),
+        "lock": SqlPlaceholder("FOR UPDATE"),
+        "any": SqlPlaceholder("IN %(?)s"),
+        "each": SqlPlaceholder("= %(?)s"),
+        "texts": SqlPlaceholder(
             _json_table_sql("?", f"value varchar(255) {_EXACT_COLLATION} PATH '$'") + " AS s"
         ),
-        "ids": Word(_json_table_sql("?", _ID_COLUMNS) + " AS o"),
-        "key_of": Word(f"CONCAT('{queue_key('')}', ?)"),
+        "ids": SqlPlaceholder(_json_table_sql("?", _ID_COLUMNS) + " AS o"),
+        "key_of": SqlPlaceholder(f"CONCAT('{queue_key('')}', ?)"),
         "spared": f"(SELECT p.id AS pump, u.until FROM {_json_table_sql('pumps', _ID_COLUMNS)} p"  # noqa: S608 - constants
         f" JOIN {_json_table_sql('untils', _TIME_COLUMNS)} u ON u.place = p.place) AS s",
-        "instant": Word("%(?)s"),
+        "instant": SqlPlaceholder("%(?)s"),
         "now": "NULL",
         "clock": "UTC_TIMESTAMP(6)",
-        "hours_since": Word("TIMESTAMPDIFF(HOUR, ?, %(now)s)"),
+        "hours_since": SqlPlaceholder("TIMESTAMPDIFF(HOUR, ?, %(now)s)"),
         "true": "1",
         "false": "0",
-        "open": Word("?.settled = 0"),
-        "json": Word("%(?)s"),
-        "text": Word("?"),
-        "bytewise": Word("?"),
-        "steps_since": Word("TIMESTAMPDIFF(SECOND, ?, %(now)s) DIV %(step)s"),
-        "name": Word("`?`"),
-        "index": Word(" FORCE INDEX (?)"),
+        "open": SqlPlaceholder("?.settled = 0"),
+        "json": SqlPlaceholder("%(?)s"),
+        "text": SqlPlaceholder("?"),
+        "bytewise": SqlPlaceholder("?"),
+        "steps_since": SqlPlaceholder("TIMESTAMPDIFF(SECOND, ?, %(now)s) DIV %(step)s"),
+        "name": SqlPlaceholder("`?`"),
+        "index": SqlPlaceholder(" FORCE INDEX (?)"),
         # With IN, both servers scan a small table despite the hint, and wait for all its rows.
-        "delete": Delete(
+        "delete": DeletePlaceholder(
             f"DELETE t FROM {_json_table_sql('{ids}', _ID_COLUMNS)} AS o"
             " STRAIGHT_JOIN {table} t FORCE INDEX (PRIMARY) ON t.id = o.id"
         ),
         "in_index_order": "",
         "join_in_order": "STRAIGHT_JOIN",
-        "or_update": Word("ON DUPLICATE KEY UPDATE"),
-        "or_nothing": Word("ON DUPLICATE KEY UPDATE `?` = `?`"),
-        "new": Word("VALUES(?)"),
+        "or_update": SqlPlaceholder("ON DUPLICATE KEY UPDATE"),
+        "or_nothing": SqlPlaceholder("ON DUPLICATE KEY UPDATE `?` = `?`"),
+        "new": SqlPlaceholder("VALUES(?)"),
         # The index has plain jobs too. Filtering them out could read any number of them.
-        "by_due_time": Word("?.state = 'scheduled'"),
+        "by_due_time": SqlPlaceholder("?.state = 'scheduled'"),
         "bigint": "signed",
         "varchar": "char",
         "length": "char_length",
@@ -90,18 +90,18 @@ class MySQL(Database):
     }
     quote = "`"
     is_stepwise = True
-    loses_transactions = True
+    deadlock_ends_transaction = True
     read_only = "SET TRANSACTION READ ONLY"
 
-    insert = staticmethod(operations.insert)
-    claim_known = staticmethod(claim_mysql.claim_known)
-    lock_keys = staticmethod(operations.lock_keys)
-    hold_keys = staticmethod(operations.hold_keys)
-    try_locks = staticmethod(operations.try_locks)
+    insert = staticmethod(operations.insert_jobs)
+    claim_by_fast_path = staticmethod(claim_mysql.claim_by_fast_path)
+    lock_unique_keys = staticmethod(operations.lock_unique_keys)
+    lock_key_holders = staticmethod(operations.lock_key_holders)
+    try_lock_limit_keys = staticmethod(operations.try_lock_limit_keys)
     lock_lease = staticmethod(operations.lock_lease)
-    save = staticmethod(operations.save)
+    save_checkpoint_row = staticmethod(operations.save_checkpoint_row)
     job_transaction = staticmethod(job_transaction)
-    time_limit = staticmethod(time_limits.by_variable)
+    time_limit = staticmethod(time_limits.mysql_time_limit)
     has_begun = staticmethod(has_begun)
     timeouts = {"connect_timeout": 10}
 
@@ -109,7 +109,7 @@ class MySQL(Database):
         """Return the collation for exact comparisons of computed strings."""
         return "utf8mb4_nopad_bin" if connection.mysql_is_mariadb else "utf8mb4_0900_bin"
 
-    def problem(self, connection: BaseDatabaseWrapper) -> ConfigurationError | None:
+    def find_settings_error(self, connection: BaseDatabaseWrapper) -> ConfigurationError | None:
         """Return an error if the connection's settings would give wrong results, or ``None``."""
         setting, options = f'DATABASES["{connection.alias}"]', connection.settings_dict["OPTIONS"]
         if str(options.get("isolation_level", "read committed")).lower() != "read committed":
@@ -129,13 +129,15 @@ class MySQL(Database):
             )
         return None
 
-    def values(self, zone: tzinfo | None) -> Values:  # noqa: ARG002 - it is UTC
+    def values(self, zone: tzinfo | None) -> ValueConverter:  # noqa: ARG002 - it is UTC
         """Return the object that converts UUIDs, times and lists to and from MySQL's forms."""
-        return VALUES
+        return MYSQL_CONVERTER
 
-    def open_pump(self, using: str, *, lease_duration: timedelta, **_unused: object) -> Executor:
+    def open_pump_connection(
+        self, using: str, *, lease_duration: timedelta, **_unused: object
+    ) -> Executor:
         """Return a pump's own connection.
 
         The other options apply only to PostgreSQL.
         """
-        return MySQLPump(using, self, lease_duration=lease_duration)
+        return MySQLPumpConnection(using, self, lease_duration=lease_duration)

@@ -24,16 +24,16 @@ from django.db import connections
 
 from backwave_django.core.bounds import ENQUEUE_CHUNK
 from backwave_django.store.backends.mysql.connection import (
-    LIMIT_WAITS,
-    isolation_problem,
-    one_at_a_time,
-    whole_seconds,
+    SET_TIMEOUTS_SQL,
+    find_isolation_error,
+    hold_named_lock,
+    round_up_timeout,
 )
 from backwave_django.store.report import portable
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Id, Statement
-from backwave_django.store.sql.steps import in_parts, in_turn, lock_found
+from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.steps import chain_statements, chunked_statement, lock_by_ids_sql
 
 #: The distance between the fixed rows, as in ``migrations._mysql``.
 _FIXED_ROW_SPACING: Final = 2**53
@@ -44,22 +44,22 @@ _DELETE_LOCK_ROWS: Final = Statement("{delete:backwave_lock ids}")
 _LOCK_ROWS_SQL: Final = "SELECT id FROM backwave_lock{index:PRIMARY} WHERE id {any:ids}"
 _SELECT_LOCK_ROWS: Final = Statement(_LOCK_ROWS_SQL)
 _TRY_LOCK_ROWS: Final = Statement(_LOCK_ROWS_SQL + " {skip_locked}")
-_SELECT_KEY_HOLDERS: Final = in_parts(
+_SELECT_KEY_HOLDERS: Final = chunked_statement(
     "SELECT unique_live, id, run FROM {job} WHERE unique_live {any:keys}"
 )
-_LOCK_JOBS: Final = in_parts(lock_found("job", among="jobs", how="lock"))
+_LOCK_JOBS: Final = chunked_statement(lock_by_ids_sql("job", among="jobs", lock_mode="lock"))
 # This finds and locks nothing, unless the caller has set its transaction to read from a snapshot.
-_SELECT_CURRENTLY_HELD_KEYS: Final = in_parts(
+_SELECT_CURRENTLY_HELD_KEYS: Final = chunked_statement(
     # With only the index's own columns, the server might scan all of it.
     "SELECT unique_live FROM {job}{index:backwave_job_live_key}"
     " WHERE unique_live {any:keys} AND run >= 0 LOCK IN SHARE MODE"
 )
 _INITIAL_COUNTERS: Final = {"run": 0, "spent": 0, "pending_parents": 0}
-_SET_TIMEOUTS: Final = Statement(LIMIT_WAITS)
+_SET_TIMEOUTS: Final = Statement(SET_TIMEOUTS_SQL)
 _JOB_OF_LEASE_SQL: Final = "SELECT job_id AS id FROM {lease} WHERE id = %(lease)s"
 # Nobody ends a lease without the lock of its job, and heartbeats do not need that lock.
-_LOCK_JOB_OF_LEASE: Final = in_turn(
-    _JOB_OF_LEASE_SQL, lock_found("job", how="lock"), _JOB_OF_LEASE_SQL, rows=Id
+_LOCK_JOB_OF_LEASE: Final = chain_statements(
+    _JOB_OF_LEASE_SQL, lock_by_ids_sql("job", lock_mode="lock"), _JOB_OF_LEASE_SQL, rows=IdRow
 )
 _UPDATE_CHECKPOINT: Final = Statement(
     """
@@ -82,16 +82,16 @@ def _hash_lock_key(key: str) -> int:
     return int.from_bytes(blake2b(key.encode(), digest_size=8).digest()) >> 1
 
 
-def lock_keys(executor: Executor, keys: Collection[str]) -> None:
+def lock_unique_keys(executor: Executor, keys: Collection[str]) -> None:
     """Lock unique keys in sorted order until the transaction ends, waiting if necessary."""
     ids = [_hash_lock_key(key) | 1 for key in sorted(keys)]
     # A deadlock ends the caller's transaction, which the store cannot repeat. So enqueues of a
     # single key, which most are, wait their turn.
-    needs_named_lock = executor.guards_statements and len(ids) == 1
+    needs_named_lock = executor.is_shared_with_caller and len(ids) == 1
     for start in range(0, len(ids), ENQUEUE_CHUNK):
         chunk = ids[start : start + ENQUEUE_CHUNK]
         with (
-            one_at_a_time(connections[executor.using], chunk[0])
+            hold_named_lock(connections[executor.using], chunk[0])
             if needs_named_lock
             else nullcontext()
         ):
@@ -99,7 +99,7 @@ def lock_keys(executor: Executor, keys: Collection[str]) -> None:
         executor.execute(_DELETE_LOCK_ROWS, {"ids": chunk})
 
 
-def hold_keys(executor: Executor, keys: Collection[str], *, started: bool) -> set[str]:
+def lock_key_holders(executor: Executor, keys: Collection[str], *, started: bool) -> set[str]:
     """Lock the job that holds each unique key, or else the key itself. Return the locked keys.
 
     A holder that has already run is locked only if ``started`` is true. If a holder changes
@@ -114,8 +114,8 @@ def hold_keys(executor: Executor, keys: Collection[str], *, started: bool) -> se
     # From a snapshot, the holders would never seem to change, and the caller would try forever.
     if (
         keys
-        and executor.guards_statements
-        and (problem := isolation_problem(connections[executor.using]))
+        and executor.is_shared_with_caller
+        and (problem := find_isolation_error(connections[executor.using]))
     ):
         raise problem
     current, changed_keys = read_holders(), keys
@@ -125,14 +125,14 @@ def hold_keys(executor: Executor, keys: Collection[str], *, started: bool) -> se
         if jobs := [job_id for key in changed_keys if (job_id := previous.get(key))]:
             executor.fetch(_LOCK_JOBS, {"jobs": sorted(jobs)})
         unheld_keys = {key for key in changed_keys if key not in previous} - locked
-        lock_keys(executor, unheld_keys)
+        lock_unique_keys(executor, unheld_keys)
         locked |= unheld_keys
         current = read_holders()
         changed_keys = [key for key in keys if current.get(key, key) != previous.get(key, key)]
     return locked | {key for key, job_id in current.items() if job_id}
 
 
-def try_locks(executor: Executor, keys: Sequence[str]) -> set[str]:
+def try_lock_limit_keys(executor: Executor, keys: Sequence[str]) -> set[str]:
     """Try to lock limit keys until the transaction ends.
 
     Return the keys that were locked.
@@ -151,7 +151,7 @@ def try_locks(executor: Executor, keys: Sequence[str]) -> set[str]:
     return {key for key, row_id in row_ids.items() if row_id in locked}
 
 
-def insert(
+def insert_jobs(
     session: Session, rows: Sequence[Mapping[str, Any]], *, keyed: bool
 ) -> dict[UUID, datetime]:
     """Insert the jobs whose unique keys are free. Return their creation times by ID.
@@ -188,7 +188,7 @@ def _build_job_insert(columns: tuple[str, ...]) -> Statement[Any]:
 def _set_session_timeouts(executor: Executor, max_wait: timedelta | None) -> None:
     """Limit lock waits and idle time to ``max_wait`` for the rest of a job's transaction."""
     if max_wait is not None:
-        executor.execute(_SET_TIMEOUTS, {"seconds": whole_seconds(max_wait.total_seconds())})
+        executor.execute(_SET_TIMEOUTS, {"seconds": round_up_timeout(max_wait.total_seconds())})
 
 
 def lock_lease(session: Session, lease_id: UUID, *, max_wait: timedelta | None) -> None:
@@ -197,7 +197,9 @@ def lock_lease(session: Session, lease_id: UUID, *, max_wait: timedelta | None) 
     portable.lock_lease(session, lease_id, max_wait=max_wait)
 
 
-def save(session: Session, values: Mapping[str, Any], *, max_wait: timedelta | None) -> UUID | None:
+def save_checkpoint_row(
+    session: Session, values: Mapping[str, Any], *, max_wait: timedelta | None
+) -> UUID | None:
     """Save a checkpoint while its job is locked.
 
     Return the job's ID, or ``None`` if refused.

@@ -16,10 +16,10 @@ from psycopg.pq import Format
 from psycopg.rows import tuple_row
 
 from backwave_django.logs import SafeLogger
-from backwave_django.store.sql.connecting import connect_as_django, log_fallback
-from backwave_django.store.sql.executor import OwnConnection, Query, R
+from backwave_django.store.sql.connecting import connect_as_django, log_changed_interface_once
+from backwave_django.store.sql.executor import PumpConnection, Query, R
 from backwave_django.store.sql.statements import Dialect, Statement
-from backwave_django.store.sql.values import Values
+from backwave_django.store.sql.values import ValueConverter
 
 if TYPE_CHECKING:
     from psycopg.abc import PQGen
@@ -29,7 +29,7 @@ logger = SafeLogger("backwave.pump")
 #: The claim and report statements must never scan the backlog. They are planned once for each
 #: connection, because planning takes longer than a small batch. Their plans must therefore not
 #: depend on how full the tables are.
-PLANNER: Final = {
+PLANNER_SETTINGS: Final = {
     "jit": "off",
     "enable_seqscan": "off",
     "enable_bitmapscan": "off",
@@ -37,7 +37,7 @@ PLANNER: Final = {
 }
 #: How the server ends a session whose client the network has cut off. By default it keeps it for
 #: hours, and the locks of its transaction as long.
-ENDS_WHEN_CUT: Final = {
+SERVER_KEEPALIVE_SETTINGS: Final = {
     "tcp_keepalives_idle": "30",
     "tcp_keepalives_interval": "10",
     "tcp_keepalives_count": "3",
@@ -78,7 +78,7 @@ def connect(
         def wait(gen: PQGen[Any], *args: Any, **kwargs: Any) -> Any:
             nonlocal is_timeout_installed
             is_timeout_installed = True
-            return original_wait(with_timeout(gen, max_wait_seconds), *args, **kwargs)
+            return original_wait(with_socket_timeout(gen, max_wait_seconds), *args, **kwargs)
 
         with suppress(AttributeError):
             original_wait = connection.wait
@@ -90,7 +90,9 @@ def connect(
     # psycopg changes this in wait(), so it is also the probe.
     connection.autocommit = True
     if not is_timeout_installed:
-        log_fallback("psycopg's Connection.wait", "only TCP notices a server that hangs")
+        log_changed_interface_once(
+            "psycopg's Connection.wait", "only TCP notices a server that hangs"
+        )
     return connection
 
 
@@ -103,7 +105,9 @@ def is_behind_pooler(connection: psycopg.Connection[Any]) -> bool:
     return _query_backend_pid(connection) != connection.info.backend_pid
 
 
-def keeps_session(connection: psycopg.Connection[Any], *, other: psycopg.Connection[Any]) -> bool:
+def has_dedicated_session(
+    connection: psycopg.Connection[Any], *, other: psycopg.Connection[Any]
+) -> bool:
     """Return whether a pooler seems to keep the session of ``connection`` for it alone.
 
     A client cannot ask a pooler for its mode, so this only checks what the project has stated. A
@@ -127,7 +131,7 @@ def _query_backend_pid(connection: psycopg.Connection[Any]) -> int:
     return int(pid)
 
 
-def with_timeout(gen: PQGen[Any], seconds: float) -> PQGen[Any]:
+def with_socket_timeout(gen: PQGen[Any], seconds: float) -> PQGen[Any]:
     """Wrap psycopg's wait generator, and raise if the socket is silent for over ``seconds``."""
     send = gen.send
     try:
@@ -144,14 +148,14 @@ def with_timeout(gen: PQGen[Any], seconds: float) -> PQGen[Any]:
         return done.value
 
 
-class PostgresPump(OwnConnection):
+class PostgresPumpConnection(PumpConnection):
     """A pump's own connection to PostgreSQL, opened with Django's settings.
 
-    It uses prepared statements, binary values and the ``PLANNER`` settings. Behind a pooler, other
-    clients may get the same server session. The pump then prepares nothing, and makes its settings
-    for one transaction at a time. Each new connection checks for a pooler, unless ``pooler`` says
-    that there is one. With ``is_named_direct``, the project states that any pooler is in session
-    mode, which needs no such care.
+    It uses prepared statements, binary values and the ``PLANNER_SETTINGS`` settings. Behind a
+    pooler, other clients may get the same server session. The pump then prepares nothing, and makes
+    its settings for one transaction at a time. Each new connection checks for a pooler, unless
+    ``pooler`` says that there is one. With ``is_named_direct``, the project states that any pooler
+    is in session mode, which needs no such care.
     """
 
     # A claim must count the leases that exist now, whatever level the database is set to.
@@ -178,12 +182,12 @@ class PostgresPump(OwnConnection):
         #: One for each statement and place in a pipeline. A cursor that repeats itself keeps its
         #: converters, where psycopg would otherwise build one for each parameter and column.
         self._cursors: dict[tuple[Statement[Any], int], psycopg.Cursor[Any]] = {}
-        self.values = Values()
+        self.values = ValueConverter()
 
-    def command(self, text: str) -> object:
+    def execute_raw(self, text: str) -> object:
         """Run a statement without values and rows, like BEGIN."""
         try:
-            return self._open().execute(text.encode())
+            return self._ensure_cursor().execute(text.encode())
         except ServerSilent as error:
             if (
                 self._is_behind_pooler and text == self.begin
@@ -196,15 +200,18 @@ class PostgresPump(OwnConnection):
         if self._needs_transaction():
             with self.transaction():
                 return self.fetch(statement, parameters)
-        return self.values.rows(statement, self._run(statement, parameters))
+        return self.values.rows(statement, self._run_statement(statement, parameters))
 
     def fetch_all(self, *queries: Query) -> list[list[Any]]:
         """Run statements in order, in one round trip and at one commit; return the rows of each."""
-        if self._inside or self._needs_transaction() or not psycopg.Pipeline.is_supported():
+        if self._in_transaction or self._needs_transaction() or not psycopg.Pipeline.is_supported():
             return super().fetch_all(*queries)
         # Between two syncs the server makes all statements one transaction.
-        with self._open().connection.pipeline():
-            cursors = [self._run(*query, place=position) for position, query in enumerate(queries)]
+        with self._ensure_cursor().connection.pipeline():
+            cursors = [
+                self._run_statement(*query, place=position)
+                for position, query in enumerate(queries)
+            ]
         return [
             self.values.rows(statement, cursor)
             for cursor, (statement, _) in zip(cursors, queries, strict=True)
@@ -215,7 +222,7 @@ class PostgresPump(OwnConnection):
         if self._needs_transaction():
             with self.transaction():
                 return self.execute(statement, parameters)
-        return self._run(statement, parameters).rowcount
+        return self._run_statement(statement, parameters).rowcount
 
     def execute_many(
         self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
@@ -225,9 +232,9 @@ class PostgresPump(OwnConnection):
             with self.transaction():
                 self.execute_many(statement, parameters)
         elif parameters:
-            rendered = statement.on(self.database)
+            rendered = statement.render(self.database)
             *rows, last = ([row[name] for name in rendered.names] for row in parameters)
-            cursor = self._open()
+            cursor = self._ensure_cursor()
             if rows:
                 cursor.executemany(rendered.numbered, rows)
             # The last row goes outside the pipeline. After a pipeline, the server forgets its idle
@@ -243,31 +250,32 @@ class PostgresPump(OwnConnection):
             with suppress(psycopg.Error, OSError):
                 connection.close()
 
-    def _run(
+    def _run_statement(
         self, statement: Statement[Any], parameters: Mapping[str, object], *, place: int = 0
     ) -> psycopg.Cursor[Any]:
         cursor = self._cursors.get((statement, place))
         if cursor is None:
             if len(self._cursors) >= _MAX_PREPARED_STATEMENTS:
                 self._cursors.clear()
-            cursor = self._cursors[statement, place] = _cursor(self._open().connection)
-        rendered = statement.on(self.database)
+            cursor = self._cursors[statement, place] = _cursor(self._ensure_cursor().connection)
+        rendered = statement.render(self.database)
         values = [parameters[name] for name in rendered.names]
         return cursor.execute(
-            rendered.numbered, [array(value) if type(value) is list else value for value in values]
+            rendered.numbered,
+            [format_array_literal(value) if type(value) is list else value for value in values],
         )
 
     def _needs_transaction(self) -> bool:
         """Return whether a statement must open a transaction to get the pump's settings."""
         if self._cursor is None and not self._is_behind_pooler:
-            self._open()
-        return self._is_behind_pooler and not self._inside
+            self._ensure_cursor()
+        return self._is_behind_pooler and not self._in_transaction
 
     def _on_begin(self) -> None:
         if self._is_behind_pooler:
-            self._apply_session_settings(self._open(), local=True)
+            self._apply_session_settings(self._ensure_cursor(), local=True)
 
-    def _open(self) -> psycopg.Cursor[Any]:
+    def _ensure_cursor(self) -> psycopg.Cursor[Any]:
         if self._cursor is None:
             self._connection = connection = self._connect()
             cursor = _cursor(connection)
@@ -290,7 +298,7 @@ class PostgresPump(OwnConnection):
         if self._is_named_direct:
             # A full pool has no second session, and then the statement cannot be checked.
             with suppress(psycopg.OperationalError), closing(self._connect()) as other:
-                if keeps_session(connection, other=other):
+                if has_dedicated_session(connection, other=other):
                     return False
         if not self._is_behind_pooler:
             logger.warning(
@@ -317,7 +325,7 @@ class PostgresPump(OwnConnection):
     def _apply_session_settings(self, cursor: psycopg.Cursor[Any], *, local: bool) -> None:
         max_wait = f"{int(self._max_wait_ms * _SERVER_TIMEOUT_FRACTION)}ms"
         settings = {
-            **PLANNER,
+            **PLANNER_SETTINGS,
             # Not an option of the connection, which PgBouncer would leave on its server sessions.
             "application_name": self._application_name,
             "TimeZone": "UTC",
@@ -331,7 +339,7 @@ class PostgresPump(OwnConnection):
             # that is frozen there keeps its leases locked, and nobody can recover its jobs.
             settings["transaction_timeout"] = f"{min(6 * self._max_wait_ms, _MAX_TIMEOUT_MS)}ms"
         if not local:
-            settings.update(ENDS_WHEN_CUT)
+            settings.update(SERVER_KEEPALIVE_SETTINGS)
         role = connections[self.using].settings_dict["OPTIONS"].get("assume_role")
         if role and local:  # Django has set it for the session
             settings["role"] = role
@@ -343,7 +351,7 @@ class PostgresPump(OwnConnection):
         cursor.execute(f"SELECT {calls}", values)
 
 
-def array(items: list[Any]) -> str:
+def format_array_literal(items: list[Any]) -> str:
     """Return a list as the text of a PostgreSQL array.
 
     psycopg would call a dumper for each item, which took a quarter of the pump's own time.

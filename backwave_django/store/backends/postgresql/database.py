@@ -6,85 +6,95 @@ from datetime import timedelta, tzinfo
 from typing import Any, Final
 
 from backwave_django.store import insert
-from backwave_django.store.backends.base import COMMON_WORDS, Database
+from backwave_django.store.backends.base import COMMON_PLACEHOLDERS, Database
 from backwave_django.store.claim import postgresql as claim_postgresql
 from backwave_django.store.report import postgresql as report_postgresql
 from backwave_django.store.sql import time_limits
 from backwave_django.store.sql.executor import Executor
-from backwave_django.store.sql.statements import Delete, Statement, Word, table
-from backwave_django.store.sql.values import DjangosValues, Values
+from backwave_django.store.sql.statements import (
+    DeletePlaceholder,
+    SqlPlaceholder,
+    Statement,
+    quoted_table_name,
+)
+from backwave_django.store.sql.values import DjangoValueConverter, ValueConverter
 
 #: libpq's states of a transaction: active, open, failed.
 _IN_TRANSACTION_STATUSES: Final = range(1, 4)
 #: How long PostgreSQL may take to end a session; it takes a millisecond.
 _CLOSE_WAIT_SECONDS: Final = 0.25
 _LOCK_GATHERS: Final = Statement(
-    f"SELECT 1 FROM pg_advisory_xact_lock('{table('dependency')}'::regclass::oid::int, 0)"  # noqa: S608 - a constant
+    "SELECT 1 FROM pg_advisory_xact_lock("  # noqa: S608 - a constant
+    f"'{quoted_table_name('dependency')}'::regclass::oid::int, 0)"
 )
-_DJANGO_CONVERTER: Final = DjangosValues()
+_DJANGO_CONVERTER: Final = DjangoValueConverter()
 
 
 class PostgreSQL(Database):
     """The backend for PostgreSQL, which runs each frequent operation in one statement."""
 
     name = "postgresql"
-    words = COMMON_WORDS | {
-        "skip_locked": Word("FOR UPDATE OF ? SKIP LOCKED"),
-        "skip_locked_no_key": Word("FOR NO KEY UPDATE OF ? SKIP LOCKED"),
-        "lock": Word("FOR UPDATE OF ?"),
+    placeholders = COMMON_PLACEHOLDERS | {
+        "skip_locked": SqlPlaceholder("FOR UPDATE OF ? SKIP LOCKED"),
+        "skip_locked_no_key": SqlPlaceholder("FOR NO KEY UPDATE OF ? SKIP LOCKED"),
+        "lock": SqlPlaceholder("FOR UPDATE OF ?"),
         # Follows a table that is read with ORDER BY and LIMIT, and makes the planner use the index
         # that has this order. Statistics often say that no job is scheduled. Sorting then looks
         # free, and the planner may read and sort a whole backlog from any index that contains it.
         # This join has one row, but the planner expects 1,000, so a sort always looks expensive.
         # Turning off ``enable_sort`` would spoil the plans of the connection's other statements.
         "in_index_order": "CROSS JOIN generate_series(1, (SELECT 1)) AS one_row",
-        "any": Word("= ANY(%(?)s)"),
-        "delete": Delete("DELETE FROM {table} WHERE id = ANY(%({ids})s)"),
-        "texts": Word("unnest(%(?)s::text[]) AS s(value)"),
-        "ids": Word("unnest(%(?)s::uuid[]) WITH ORDINALITY AS o(id, place)"),
+        "any": SqlPlaceholder("= ANY(%(?)s)"),
+        "delete": DeletePlaceholder("DELETE FROM {table} WHERE id = ANY(%({ids})s)"),
+        "texts": SqlPlaceholder("unnest(%(?)s::text[]) AS s(value)"),
+        "ids": SqlPlaceholder("unnest(%(?)s::uuid[]) WITH ORDINALITY AS o(id, place)"),
         # Those keys that this transaction has to itself until it ends.
-        "locked": Word(
+        "locked": SqlPlaceholder(
             "unnest(%(?)s::text[]) AS k(key) WHERE pg_try_advisory_xact_lock("
-            f"'{table('limit')}'::regclass::oid::int, hashtext(k.key))"
+            f"'{quoted_table_name('limit')}'::regclass::oid::int, hashtext(k.key))"
         ),
         "spared": "unnest(%(pumps)s::uuid[], %(untils)s::timestamptz[]) AS s(pump, until)",
-        "instant": Word("%(?)s::timestamptz"),
+        "instant": SqlPlaceholder("%(?)s::timestamptz"),
         "now": "statement_timestamp()",
         "clock": "clock_timestamp()",
         # Whole hours up to %(now)s.
-        "hours_since": Word("floor(date_part('epoch', %(now)s::timestamptz - ?) / 3600)::int"),
+        "hours_since": SqlPlaceholder(
+            "floor(date_part('epoch', %(now)s::timestamptz - ?) / 3600)::int"
+        ),
         "true": "true",
         "false": "false",
-        "open": Word("NOT ?.settled"),
-        "json": Word("%(?)s::jsonb"),
-        "text": Word("?::text"),
-        "bytewise": Word('? COLLATE "C"'),
-        "steps_since": Word("floor(date_part('epoch', %(now)s::timestamptz - ?) / %(step)s)::int"),
+        "open": SqlPlaceholder("NOT ?.settled"),
+        "json": SqlPlaceholder("%(?)s::jsonb"),
+        "text": SqlPlaceholder("?::text"),
+        "bytewise": SqlPlaceholder('? COLLATE "C"'),
+        "steps_since": SqlPlaceholder(
+            "floor(date_part('epoch', %(now)s::timestamptz - ?) / %(step)s)::int"
+        ),
         # A stored retry policy, or NULL if it is none: a cast that fails would end the claim.
-        "policy": Word("substring(? FROM '^([0-9]{1,5}(;[0-9.e+-]+){4})')"),
+        "policy": SqlPlaceholder("substring(? FROM '^([0-9]{1,5}(;[0-9.e+-]+){4})')"),
     }
     has_lateral = True
     environment_is_loaded = (
         "EXISTS (SELECT FROM pg_index i"
         " WHERE i.indrelid = 'backwave_environment'::regclass AND i.indisprimary)"
     )
-    has_now = True
+    has_sql_clock = True
     notify = Statement("SELECT pg_notify(%(channel)s, %(payload)s)")
-    wait_for_limit = Statement(
+    lock_limit_key_with_timeout = Statement(
         "SELECT set_config('lock_timeout', '250ms', true),"
         " pg_advisory_xact_lock('{limit}'::regclass::oid::int, hashtext(%(key)s))"
     )
     read_only = "SET TRANSACTION READ ONLY"
     read_committed = Statement("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
 
-    insert = staticmethod(insert.insert_at_once)
-    claim_known = staticmethod(claim_postgresql.claim_known)
+    insert = staticmethod(insert.insert_jobs_in_bulk)
+    claim_by_fast_path = staticmethod(claim_postgresql.claim_by_fast_path)
     lease = staticmethod(claim_postgresql.lease)
     lease_unlimited = staticmethod(claim_postgresql.lease_unlimited)
-    apply = staticmethod(report_postgresql.apply)
+    apply_outcomes = staticmethod(report_postgresql.apply_outcomes)
     lock_lease = staticmethod(report_postgresql.lock_lease)
-    time_limit = staticmethod(time_limits.by_timeout)
-    turn = staticmethod(claim_postgresql.turn)
+    time_limit = staticmethod(time_limits.postgresql_time_limit)
+    report_and_claim = staticmethod(claim_postgresql.report_and_claim)
     # Nothing here limits how long a statement takes: a server that works on it answers.
     timeouts = {
         "connect_timeout": 10,
@@ -110,11 +120,11 @@ class PostgreSQL(Database):
                     while other_end.recv(4096):
                         continue
 
-    def values(self, zone: tzinfo | None) -> Values:  # noqa: ARG002 - instants know their own
+    def values(self, zone: tzinfo | None) -> ValueConverter:  # noqa: ARG002 - instants know their own
         """Return the object that converts values read from Django's PostgreSQL connection."""
         return _DJANGO_CONVERTER
 
-    def open_pump(
+    def open_pump_connection(
         self,
         using: str,
         *,
@@ -128,9 +138,9 @@ class PostgreSQL(Database):
         ``pooler`` is true behind a transaction pooler.
         """
         # This import is late, because a project on SQLite has no psycopg.
-        from backwave_django.store.backends.postgresql.connection import PostgresPump  # noqa: PLC0415
+        from backwave_django.store.backends.postgresql.connection import PostgresPumpConnection  # noqa: PLC0415
 
-        return PostgresPump(
+        return PostgresPumpConnection(
             using,
             self,
             application_name=application_name,

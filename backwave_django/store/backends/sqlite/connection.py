@@ -11,18 +11,18 @@ from typing import Any
 from django.db import connections
 
 from backwave_django.store.sql.connecting import connect_as_django
-from backwave_django.store.sql.executor import OwnConnection, R
+from backwave_django.store.sql.executor import PumpConnection, R
 from backwave_django.store.sql.statements import Dialect, Statement
-from backwave_django.store.sql.values import TextValues, Values
+from backwave_django.store.sql.values import StringValueConverter, ValueConverter
 
 _SHORT_BUSY_TIMEOUT_MS = 100
 
 
 #: One for each zone, since it learns how rows are read.
-sqlite_values = cache(TextValues)
+get_sqlite_converter = cache(StringValueConverter)
 
 
-class SqlitePump(OwnConnection):
+class SqlitePumpConnection(PumpConnection):
     """A pump's own connection to SQLite, opened with Django's settings."""
 
     #: The write lock is taken immediately, because a transaction that began by reading cannot wait
@@ -34,11 +34,11 @@ class SqlitePump(OwnConnection):
         self._max_wait_seconds = lease_duration.total_seconds() / 6
         self._wait_seconds = self._max_wait_seconds
         self._connection: sqlite3.Connection | None = None
-        self.values: Values = sqlite_values(connections[using].timezone)
+        self.values: ValueConverter = get_sqlite_converter(connections[using].timezone)
 
-    def command(self, text: str) -> object:
+    def execute_raw(self, text: str) -> object:
         """Run a statement without values and rows, like BEGIN."""
-        return self._open().execute(text)
+        return self._ensure_connection().execute(text)
 
     def limit_lock_wait(self, seconds: float | None) -> None:
         """Limit waits for the write lock to ``seconds``, rounded up to half a second."""
@@ -67,18 +67,18 @@ class SqlitePump(OwnConnection):
     ) -> None:
         """Run one statement for each of ``parameters``."""
         if parameters:
-            rendered = statement.on(self.database)
-            bound = [self.values.bound(row, rendered.names) for row in parameters]
-            self._open().executemany(rendered.colons, bound)
+            rendered = statement.render(self.database)
+            bound = [self.values.bind_parameters(row, rendered.names) for row in parameters]
+            self._ensure_connection().executemany(rendered.colons, bound)
 
-    def try_many(
+    def try_execute_many(
         self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
     ) -> bool:
         """Run a statement for each of ``parameters``. Return false if locked out for 100 ms.
 
         A job may hold the write lock for a long time, and its pump has other things to do.
         """
-        self.command(f"PRAGMA busy_timeout = {_SHORT_BUSY_TIMEOUT_MS}")
+        self.execute_raw(f"PRAGMA busy_timeout = {_SHORT_BUSY_TIMEOUT_MS}")
         try:
             with self.transaction():
                 self.execute_many(statement, parameters)
@@ -87,7 +87,7 @@ class SqlitePump(OwnConnection):
                 raise
             return False
         finally:
-            self.command(self._busy_timeout_pragma())
+            self.execute_raw(self._busy_timeout_pragma())
         return True
 
     def drop(self) -> None:
@@ -102,12 +102,14 @@ class SqlitePump(OwnConnection):
         self, statement: Statement[Any], parameters: Mapping[str, object]
     ) -> sqlite3.Cursor:
         connection, rendered = (
-            self._connection or self._open(),
-            statement.on(self.database),
+            self._connection or self._ensure_connection(),
+            statement.render(self.database),
         )
-        return connection.execute(rendered.colons, self.values.bound(parameters, rendered.names))
+        return connection.execute(
+            rendered.colons, self.values.bind_parameters(parameters, rendered.names)
+        )
 
-    def _open(self) -> sqlite3.Connection:
+    def _ensure_connection(self) -> sqlite3.Connection:
         if self._connection is not None:
             return self._connection
         commands = connections[self.using].settings_dict["OPTIONS"].get("init_command", "")

@@ -111,18 +111,21 @@ def test_more_busy_outcomes_than_slots_hold_slots():
 def test_a_full_answer_is_followed_by_a_claim_at_once():
     driver = rested(pool_size=4, max_claim_batch=2)
     assert driver.step(TICK, now=at(1)) == (claim(2),)
-    assert driver.step(claimed(*jobs(1, 2), short=False), now=at(1)) == (execute(1, 2), claim(2))
+    assert driver.step(claimed(*jobs(1, 2), exhausted=False), now=at(1)) == (
+        execute(1, 2),
+        claim(2),
+    )
 
 
 def test_a_claim_carries_the_lanes_that_hints_spoke_of():
     driver = rested(pool_size=2)
-    hinted = e.DueHinted(queue="default", priority=5)
+    hinted = e.JobsDueHinted(queue="default", priority=5)
     assert driver.step(hinted, now=T0) == (claim(2, hinted=(("default", 5),)),)
 
 
 def test_a_hint_about_a_queue_of_others_is_ignored():
     driver = rested(pool_size=2)
-    assert driver.step(e.DueHinted(queue="mail", priority=5), now=T0) == ()
+    assert driver.step(e.JobsDueHinted(queue="mail", priority=5), now=T0) == ()
 
 
 def test_weighted_groups_claim_once_per_queue_and_fall_through():
@@ -135,7 +138,7 @@ def test_weighted_claims_in_flight_reserve_their_slots():
     assert driver.step(TICK, now=at(1)) == (claim(2, "b", "a"), claim(2, "a", "b"))
     assert driver.step(claimed(*jobs(1, 2)), now=at(1)) == (execute(1, 2),)
     driver.step(returned(1), now=at(1))
-    assert driver.step(claimed(*jobs(3, 4), short=False), now=at(1)) == (execute(3, 4),)
+    assert driver.step(claimed(*jobs(3, 4), exhausted=False), now=at(1)) == (execute(3, 4),)
 
 
 def test_an_applied_outcome_asks_for_a_poll_at_once():

@@ -85,7 +85,7 @@ def test_a_clock_set_back_keeps_a_busy_outcome_waiting_as_long():
 
 def test_a_clock_set_back_keeps_an_echo_as_far_away():
     driver = rested(pool_size=2)
-    driver.step(e.DueHinted(queue="default", priority=0), now=T0)
+    driver.step(e.JobsDueHinted(queue="default", priority=0), now=T0)
     driver.step(claimed(), now=T0)
     driver.step(TICK, now=at(-50))
     assert at(-49.99) <= due(driver.wake_at) <= at(-49.98)

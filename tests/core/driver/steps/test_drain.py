@@ -191,7 +191,7 @@ def test_an_abandoned_job_function_does_not_hold_up_the_exit():
     driver = rested(*jobs(1), pool_size=1)
     driver.step(TICK, now=at(20))
     driver.step(beaten(lost=(1,)), now=at(20))
-    driver.step(e.Swept(answer=settled().answer), now=at(20))
+    driver.step(e.SweepReturned(answer=settled().answer), now=at(20))
     driver.step(settled(), now=at(20))
     assert driver.step(DRAIN, now=at(20)) == (STOPPING, c.Exit(abandoned=1, unrecorded=0))
 
@@ -204,7 +204,7 @@ def test_buffered_outcomes_flush_after_an_outage_in_a_drain():
     assert driver.step(DRAIN, now=T0) == (STOPPING,)
     assert driver.step(TICK, now=at(1)) == (heartbeat(2, 1),)
     driver.step(beaten(), now=at(1))
-    assert driver.step(e.Swept(answer=settled().answer), now=at(1)) == (report(1),)
+    assert driver.step(e.SweepReturned(answer=settled().answer), now=at(1)) == (report(1),)
 
 
 def test_drains_shorter_than_the_notice_ask_at_once():

@@ -32,7 +32,7 @@ from tests.core.drivers import (
     swept,
 )
 
-DISPOSE = c.Dispose(pumps=(UUID(int=99),))
+DISPOSE = c.ExpireDeadPumpLeases(pumps=(UUID(int=99),))
 
 
 def outage(*running, **settings):
@@ -46,7 +46,7 @@ def outage(*running, **settings):
 def test_after_a_fault_nothing_is_asked_before_the_tick():
     driver = outage(job(1), pool_size=2)
     assert driver.step(IDLE, now=at(1.5)) == ()
-    assert driver.step(e.DueHinted(queue="default", priority=0), now=at(1.5)) == ()
+    assert driver.step(e.JobsDueHinted(queue="default", priority=0), now=at(1.5)) == ()
     assert driver.wake_at == at(2)
 
 
@@ -197,7 +197,7 @@ def test_leases_of_dead_pumps_are_ended_without_that_wait():
 def test_disposed_work_is_polled_for_at_once():
     driver = rested(pool_size=1)
     driver.step(e.DeadPumpsFound(pumps=DISPOSE.pumps), now=T0)
-    assert driver.step(e.Swept(answer=swept(3)), now=T0) == (claim(1),)
+    assert driver.step(e.SweepReturned(answer=swept(3)), now=T0) == (claim(1),)
 
 
 def test_a_faulted_disposal_comes_after_heartbeat_and_recovery():
@@ -217,7 +217,7 @@ def test_a_fatal_fault_signals_all_job_functions_and_halts():
         cancel(2, c.CancelReason.HALT),
         c.Halt(reason="connection lost"),
     )
-    assert driver.over
+    assert driver.has_stopped
     assert driver.wake_at is None
 
 
@@ -249,9 +249,9 @@ def test_purges_come_round_once_a_minute():
     driver.step(TICK, now=at(60))
     asked = driver.step(beaten(), now=at(60))
     assert asked == (c.Purge(limit=1_000),)
-    assert driver.step(e.Swept(answer=swept(1_000, full=True)), now=at(60)) == ()
+    assert driver.step(e.SweepReturned(answer=swept(1_000, full=True)), now=at(60)) == ()
     assert driver.step(IDLE, now=at(60)) == asked
-    assert driver.step(e.Swept(answer=swept(3)), now=at(60)) == ()
+    assert driver.step(e.SweepReturned(answer=swept(3)), now=at(60)) == ()
 
 
 def test_swept_leases_are_polled_for_at_once():

@@ -4,8 +4,8 @@ import pytest
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.groups import StopRule
-from backwave_django.core.lifecycle.retries import RetryTable
+from backwave_django.core.groups import PumpStopConditions
+from backwave_django.core.lifecycle.retries import RetryPolicies
 from tests.core.drivers import DRAIN, T0, applied, claimed, job, lease, rested
 from tests.support.values import replace
 
@@ -14,11 +14,13 @@ PACK = frozenset({"shop.pack"})
 
 def load(driver):
     """Tell the driver what a worker does that has imported the type of job 1."""
-    config = replace(driver.config, retries=RetryTable(at_most_once=PACK), own_process=PACK)
+    config = replace(driver.config, retries=RetryPolicies(at_most_once=PACK), own_process=PACK)
     return driver.step(e.AttemptReleased(lease_id=lease(1), started_at=T0, config=config), now=T0)
 
 
-@pytest.mark.parametrize("stop", [StopRule(), StopRule(once=True), StopRule(max_jobs=1)])
+@pytest.mark.parametrize(
+    "stop", [PumpStopConditions(), PumpStopConditions(once=True), PumpStopConditions(max_jobs=1)]
+)
 def test_released_job_is_claimed_again_with_the_options_of_its_type(stop):
     driver = rested(job(1), stop=stop)
     _report, claim = load(driver)

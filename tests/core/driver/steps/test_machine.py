@@ -9,11 +9,11 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
-from backwave_django.core.contract import ClaimAnswer, ReportAnswer, SweepAnswer
+from backwave_django.core.contract import ClaimResult, ReportResult, SweepResult
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.lifecycle.leases import BeatAnswer, LeaseHealth, Renewal
-from backwave_django.core.lifecycle.outcomes import Reported, Unroutable, Verdict
+from backwave_django.core.lifecycle.leases import HeartbeatResult, LeaseRenewal, RenewalStatus
+from backwave_django.core.lifecycle.outcomes import ReportedOutcome, ReportStatus, UnroutableReason
 from tests.core.driver_model import Watched
 from tests.core.drivers import OOPS, SECOND, config, job
 
@@ -34,7 +34,9 @@ ENDS = st.sampled_from(
     ("returned", "raised", "gave in", "snoozed", "refused", "lost", "odd", "back", "in", "dead")
 )
 WIRE_NAMES = st.sampled_from(("shop.pack", "shop.hurry"))
-VERDICTS = st.sampled_from((Verdict.APPLIED, Verdict.APPLIED, Verdict.STALE, Verdict.BUSY))
+VERDICTS = st.sampled_from(
+    (ReportStatus.APPLIED, ReportStatus.APPLIED, ReportStatus.STALE, ReportStatus.BUSY)
+)
 FATES = st.sampled_from(("renewed", "renewed", "renewed", "lost", "cancelled", "busy"))
 
 
@@ -47,7 +49,7 @@ def ended(number: UUID, kind: str, watched: Watched) -> e.AttemptEnded:
         "gave in": e.AttemptCancelled(**told),
         "snoozed": e.AttemptSnoozed(**told, delay=SECOND),
         "refused": e.AttemptOutputRefused(**told, failure=OOPS),
-        "lost": e.AttemptUnroutable(**span, reason=Unroutable.UNKNOWN_TYPE, failure=OOPS),
+        "lost": e.AttemptUnroutable(**span, reason=UnroutableReason.UNKNOWN_TYPE, failure=OOPS),
         "odd": e.AttemptUndecodable(**span, failure=OOPS),
         "back": e.AttemptReleased(**span),
         "in": e.AttemptCommitted(lease_id=number),
@@ -129,7 +131,7 @@ class Histories(RuleBasedStateMachine):
     @running
     @rule(queue=st.sampled_from(("a", "b", "c")), priority=st.integers(0, 2))
     def due_hinted(self, queue, priority):
-        self.watched.tell(e.DueHinted(queue=queue, priority=priority))
+        self.watched.tell(e.JobsDueHinted(queue=queue, priority=priority))
 
     @running
     @rule()
@@ -192,9 +194,9 @@ class Histories(RuleBasedStateMachine):
         due = None if next_due is None else now + timedelta(seconds=next_due)
         self.watched.tell(
             e.Claimed(
-                answer=ClaimAnswer(
+                answer=ClaimResult(
                     jobs=tuple(job(number, wire_name=wire_name) for number in numbers),
-                    short=count < claim.request.limit,
+                    exhausted=count < claim.request.limit,
                     next_due=due,
                     clock=now,
                 )
@@ -206,9 +208,9 @@ class Histories(RuleBasedStateMachine):
     def report_answered(self, data):
         (report, *_) = self.watched.in_flight
         assert isinstance(report, c.Report | c.Release)
-        rows = [Reported(one.lease_id, data.draw(VERDICTS)) for one in report.outcomes]
+        rows = [ReportedOutcome(one.lease_id, data.draw(VERDICTS)) for one in report.outcomes]
         self.watched.tell(
-            e.ReportReturned(answer=ReportAnswer(rows=tuple(rows), clock=self.watched.now))
+            e.ReportReturned(answer=ReportResult(rows=tuple(rows), clock=self.watched.now))
         )
 
     @precondition(lambda self: self.watched.end is None and self.asks(c.Heartbeat))
@@ -217,10 +219,10 @@ class Histories(RuleBasedStateMachine):
         (heartbeat, *_) = self.watched.in_flight
         assert isinstance(heartbeat, c.Heartbeat)
         renewals = tuple(
-            Renewal(
+            LeaseRenewal(
                 lease_id,
-                {"lost": LeaseHealth.LOST, "busy": LeaseHealth.BUSY}.get(
-                    fate := data.draw(FATES), LeaseHealth.RENEWED
+                {"lost": RenewalStatus.LOST, "busy": RenewalStatus.BUSY}.get(
+                    fate := data.draw(FATES), RenewalStatus.RENEWED
                 ),
                 cancel_requested=fate == "cancelled",
             )
@@ -230,7 +232,7 @@ class Histories(RuleBasedStateMachine):
 
     def beat(self, renewals, *, unlisted, drain):
         return e.HeartbeatReturned(
-            answer=BeatAnswer(
+            answer=HeartbeatResult(
                 renewals=renewals,
                 unlisted=(UUID(int=5),) if unlisted else (),
                 drain_requested=drain,
@@ -243,8 +245,8 @@ class Histories(RuleBasedStateMachine):
     @rule(count=st.integers(0, 2), full=st.booleans())
     def sweep_answered(self, count, full):
         if isinstance(self.watched.in_flight[0], c.Sweep):
-            answer = SweepAnswer(count=count, full=full, clock=self.watched.now)
-            self.watched.tell(e.Swept(answer=answer))
+            answer = SweepResult(count=count, full=full, clock=self.watched.now)
+            self.watched.tell(e.SweepReturned(answer=answer))
 
     @asked
     @rule(fatal=st.integers(0, 30))
@@ -258,8 +260,10 @@ class Histories(RuleBasedStateMachine):
             case c.Claim():
                 self.claim_answered(0, "shop.pack", None)
             case c.Report() | c.Release():
-                rows = tuple(Reported(one.lease_id, Verdict.APPLIED) for one in command.outcomes)
-                self.watched.tell(e.ReportReturned(answer=ReportAnswer(rows=rows, clock=now)))
+                rows = tuple(
+                    ReportedOutcome(one.lease_id, ReportStatus.APPLIED) for one in command.outcomes
+                )
+                self.watched.tell(e.ReportReturned(answer=ReportResult(rows=rows, clock=now)))
             case c.Heartbeat():
                 self.watched.tell(self.beat((), unlisted=False, drain=False))
             case _:

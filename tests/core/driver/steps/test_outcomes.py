@@ -1,6 +1,6 @@
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.lifecycle.outcomes import Verdict
+from backwave_django.core.lifecycle.outcomes import ReportStatus
 from tests.core.drivers import (
     DRAIN,
     EXPIRE,
@@ -119,7 +119,7 @@ def test_one_long_job_function_does_not_hold_up_short_ones():
 def test_a_stale_outcome_is_forgotten():
     driver = rested(job(1), pool_size=2)
     driver.step(returned(1), now=T0)
-    driver.step(answered((1, Verdict.STALE)), now=T0)
+    driver.step(answered((1, ReportStatus.STALE)), now=T0)
     driver.step(claimed(), now=T0)
     assert driver.step(TICK, now=at(20)) == (heartbeat(),)
 

@@ -24,7 +24,7 @@ from tests.core.drivers import (
 )
 
 SECOND = at(1) - T0
-HINT = e.DueHinted(queue="default", priority=0)
+HINT = e.JobsDueHinted(queue="default", priority=0)
 
 
 def polls(driver: Driver, *, until: float, **answer: Any) -> list[float]:

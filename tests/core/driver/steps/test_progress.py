@@ -15,7 +15,7 @@ from tests.core.drivers import (
     returned,
 )
 
-SLOW = {"news_interval": SECOND, "pool_size": 1, "poll_interval": 100 * SECOND}
+SLOW = {"progress_interval": SECOND, "pool_size": 1, "poll_interval": 100 * SECOND}
 NEWS = c.Heartbeat(leases=(lease(1),), renews=False)
 
 

@@ -2,7 +2,7 @@ import pytest
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from tests.core.drivers import (
     EXPIRE,
     SETTLE,
@@ -39,7 +39,7 @@ def polled(*found, stop, **answer):
 
 def worked_off():
     """A driver that stops when idle, and has sent a claim after its only job."""
-    driver, _ = polled(stop=StopRule(when_idle=True))
+    driver, _ = polled(stop=PumpStopConditions(when_idle=True))
     driver.step(returned(0), now=at(1))
     driver.step(applied(0), now=at(1))
     return driver
@@ -51,7 +51,7 @@ def test_until_idle_ends_when_nothing_is_due_and_nothing_runs():
         assert driver.step(claimed(next_due=at(9)), now=at(1)) == (SETTLE,)
         assert driver.step(settled(), now=at(1)) == (claim(3),)
     assert driver.step(claimed(next_due=at(9)), now=at(1)) == (DONE,)
-    assert driver.over
+    assert driver.has_stopped
 
 
 def test_until_idle_sweeps_once_a_poll_while_sweeps_have_work_and_release_no_job():
@@ -62,7 +62,7 @@ def test_until_idle_sweeps_once_a_poll_while_sweeps_have_work_and_release_no_job
         assert driver.step(claimed(), now=at(second)) == ()
         assert driver.step(TICK, now=at(second + 1)) == (claim(3),)
     oblige(driver, [claim(3)], now=at(3))
-    assert driver.over
+    assert driver.has_stopped
 
 
 def test_until_idle_waits_until_it_may_expire_the_leases_of_lost_jobs():
@@ -70,7 +70,7 @@ def test_until_idle_waits_until_it_may_expire_the_leases_of_lost_jobs():
     driver.step(e.LostJobsFound(), now=at(1))
     oblige(driver, [claim(3)], now=at(1))
     quiet(driver, 10, 19)
-    assert not driver.over
+    assert not driver.has_stopped
     assert driver.step(TICK, now=at(20)) == (heartbeat(),)
     assert driver.step(beaten(), now=at(20)) == (claim(3),)
     assert driver.step(claimed(), now=at(20)) == (EXPIRE,)
@@ -83,11 +83,11 @@ def test_until_idle_ends_if_another_pump_has_expired_the_leases():
     driver.step(e.LostJobsFound(), now=at(1))
     oblige(driver, [claim(3)], now=at(1))
     oblige(driver, driver.step(TICK, now=at(20)), now=at(20))
-    assert driver.over
+    assert driver.has_stopped
 
 
 def test_until_idle_goes_on_while_something_runs():
-    driver, done = polled(stop=StopRule(when_idle=True))
+    driver, done = polled(stop=PumpStopConditions(when_idle=True))
     assert done == ()
     assert driver.step(TICK, now=at(2)) == (claim(2),)
 
@@ -102,7 +102,7 @@ def test_until_idle_goes_on_while_due_work_is_withheld():
 
 
 def test_once_ends_after_what_one_claim_brought():
-    driver = rested(*jobs(1, 2), pool_size=3, stop=StopRule(once=True))
+    driver = rested(*jobs(1, 2), pool_size=3, stop=PumpStopConditions(once=True))
     assert driver.step(TICK, now=at(1)) == ()
     driver.step(returned(1), now=at(1))
     assert driver.step(returned(2), now=at(1)) == (report(1, 2),)
@@ -110,22 +110,22 @@ def test_once_ends_after_what_one_claim_brought():
 
 
 def test_once_tries_again_when_its_claim_faulted():
-    driver = rested(job(1), pool_size=3, stop=StopRule(max_jobs=9))
+    driver = rested(job(1), pool_size=3, stop=PumpStopConditions(max_jobs=9))
     asked = driver.step(TICK, now=at(1))
     driver.step(fault(*asked), now=at(1))
     quiet(driver, 2)
-    assert not driver.over
+    assert not driver.has_stopped
 
 
 def test_a_pump_that_finds_nothing_once_exits():
-    assert rested(pool_size=3, stop=StopRule(once=True)).over
+    assert rested(pool_size=3, stop=PumpStopConditions(once=True)).has_stopped
 
 
 def test_claims_are_cut_to_the_jobs_that_are_left():
-    driver = rested(*jobs(1), pool_size=5, stop=StopRule(max_jobs=3))
+    driver = rested(*jobs(1), pool_size=5, stop=PumpStopConditions(max_jobs=3))
     (command,) = driver.step(TICK, now=at(1))
-    assert command == claim(2, first_turn=command.request.first_turn)
-    assert driver.step(claimed(*jobs(2, 3), short=False), now=at(1)) == (execute(2, 3),)
+    assert command == claim(2, turn_offset=command.request.turn_offset)
+    assert driver.step(claimed(*jobs(2, 3), exhausted=False), now=at(1)) == (execute(2, 3),)
     assert driver.step(TICK, now=at(2)) == ()
     for number in (1, 2):
         driver.step(returned(number), now=at(2))
@@ -134,19 +134,19 @@ def test_claims_are_cut_to_the_jobs_that_are_left():
 
 
 def test_a_stopped_pump_still_renews_and_sweeps():
-    driver = rested(*jobs(1), pool_size=3, stop=StopRule(once=True))
+    driver = rested(*jobs(1), pool_size=3, stop=PumpStopConditions(once=True))
     assert driver.wake_at == at(5)
 
 
 def test_a_rule_of_no_jobs_is_refused():
     with pytest.raises(AssertionError):
-        StopRule(max_jobs=0)
+        PumpStopConditions(max_jobs=0)
 
 
 def test_no_rule_means_for_ever():
     driver = rested(pool_size=3)
     quiet(driver, 1, 2, 3)
-    assert not driver.over
+    assert not driver.has_stopped
     assert driver.step(TICK, now=T0) == ()
 
 

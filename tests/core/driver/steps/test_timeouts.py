@@ -68,7 +68,7 @@ def test_a_lost_lease_abandons_the_attempt():
     driver = rested(*jobs(1, 2), pool_size=2)
     assert beat(driver, now=at(0.5), lost=(1,)) == (
         cancel(1, c.CancelReason.LEASE_LOST),
-        c.Abandon(lease_id=lease(1)),
+        c.AbandonAttempt(lease_id=lease(1)),
     )
 
 
@@ -185,7 +185,7 @@ def test_a_timeout_of_the_job_goes_before_that_of_its_type(timeouts):
 
 def test_a_timeout_is_final_where_the_job_type_says_so():
     final = frozenset({"shop.pack"})
-    driver = rested(job(1), pool_size=1, timeouts=HURRY, final_timeouts=final)
+    driver = rested(job(1), pool_size=1, timeouts=HURRY, no_retry_on_timeout=final)
     driver.step(TICK, now=at(3))
     outcome = told(driver.step(e.InboxEmpty(), now=at(3)))
     assert (outcome.state, outcome.cause) == (JobState.DEAD_LETTERED, Cause.TIMED_OUT)
@@ -292,7 +292,7 @@ def test_runaway_job_functions_that_ended_are_forgiven():
     driver.step(returned(1), now=at(9))
     quiet(driver, 11)
     assert driver.step(TICK, now=at(16))[0] == c.ReplaceSlot(lease_id=lease(2))
-    assert not driver.over
+    assert not driver.has_stopped
 
 
 def test_a_halt_signals_the_job_functions_that_run():

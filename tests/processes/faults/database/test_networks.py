@@ -16,8 +16,8 @@ pytestmark = [pytest.mark.vendor("postgresql"), pytest.mark.long]
 NOTICED_SECONDS = 60
 LISTEN = """
 from backwave_django.pumps.node.listeners import PostgresListener
-from backwave_django.pumps.sessions.connections import limit_waits
-limit_waits()
+from backwave_django.pumps.sessions.connections import set_default_network_timeouts
+set_default_network_timeouts()
 PostgresListener(using="default").run(lambda hint: print("heard", hint.queue, flush=True))
 """
 

@@ -11,7 +11,7 @@ import psycopg
 import pytest
 
 from backwave_django.models import Job, Lease, Outcome, Pump
-from backwave_django.store.backends.postgresql.connection import keeps_session
+from backwave_django.store.backends.postgresql.connection import has_dedicated_session
 from tests.processes.app import jobs as field_jobs
 from tests.processes.faults import jobs
 from tests.processes.faults.closing import Bounds
@@ -229,7 +229,7 @@ def test_two_clients_that_have_a_session_each_notice_transaction_mode(start_pool
     with connect() as first, connect() as second:
         with second.transaction():
             first.execute("SELECT 1")
-        assert not keeps_session(first, other=second)
+        assert not has_dedicated_session(first, other=second)
 
 
 def fill_the_pool(field, pooler):

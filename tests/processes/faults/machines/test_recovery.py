@@ -178,7 +178,7 @@ def test_a_wrong_guess_about_who_is_dead_is_harmless(field, ledger, closed):
     process = field.ready(**ENDLESS)
     until(lambda: ledger.of("start"))
     (pump_id,) = Pump.objects.values_list("id", flat=True)
-    default_store().dispose(pumps=[pump_id], now=database_clock())
+    default_store().expire_dead_pump_leases(pumps=[pump_id], now=database_clock())
     until(lambda: handle.refresh().state == "succeeded")
     assert Outcome.objects.filter(job_id=handle.id).count() == 2
     field.open_gate()

@@ -12,7 +12,7 @@ import pytest
 from django.db import transaction
 
 import backwave_django as backwave
-from backwave_django.admin.display.redaction import values_of
+from backwave_django.admin.display.redaction import render_masked_values
 from backwave_django.jobs.payload.codec import decode, encode_output
 from tests.jobs.flowing import work
 
@@ -42,7 +42,7 @@ def gathered(steps):
 CASES = {
     "payload, kB": (100, rows, work.enqueue),
     "output, kB": (100, rows, lambda value: decode(encode_output(value))),
-    "page of a deep payload, kB": (40, deep, values_of),
+    "page of a deep payload, kB": (40, deep, render_masked_values),
     "refused payload, MB": (100, lambda size: ["x" * 100_000] * 10 * size, refused),
     "tags": (
         30,

@@ -16,26 +16,30 @@ from backwave_django.core.bounds import SWEEP_BATCH
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.groups import StopRule
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import PumpStatus
 from backwave_django.core.lifecycle.retries import Retry
-from backwave_django.pumps.identity import this_process
+from backwave_django.pumps.identity import get_process_identity
 from backwave_django.pumps.plans import driver_config, pump_info
 from backwave_django.pumps.pump.health import HealthTracker
-from backwave_django.pumps.pump.store_client import StoreClient, Turn, merge_turns
+from backwave_django.pumps.pump.store_client import (
+    ReportAndClaim,
+    StoreClient,
+    merge_reports_with_claims,
+)
 from backwave_django.pumps.reporting.counts import AttemptCounter
-from backwave_django.pumps.reporting.progress import ProgressBoard
+from backwave_django.pumps.reporting.progress import ProgressBuffer
 
 if TYPE_CHECKING:
     from backwave_django.store.store import DatabaseStore
     from backwave_django.testing.clock import VirtualClock
 
-Run: TypeAlias = "Callable[[LeasedJob, UUID], tuple[e.Event, ...] | None]"
-_PendingItem: TypeAlias = "c.Command | Turn | e.Event"
+AttemptFunction: TypeAlias = "Callable[[LeasedJob, UUID], tuple[e.Event, ...] | None]"
+_PendingItem: TypeAlias = "c.Command | ReportAndClaim | e.Event"
 
 #: More attempts than this without virtual time moving mean that a job enqueues itself forever.
-MAX_ATTEMPTS_AT_ONCE = 10_000
+MAX_ATTEMPTS_PER_INSTANT = 10_000
 
 
 def harness_group() -> GroupSettings:
@@ -44,7 +48,7 @@ def harness_group() -> GroupSettings:
     return groups.get("default") or next(iter(groups.values()))
 
 
-def groups_for(queues: tuple[str, ...]) -> list[GroupSettings]:
+def groups_by_retry_policy(queues: tuple[str, ...]) -> list[GroupSettings]:
     """Return one worker group for each different ``RETRY`` that these queues have."""
     default_group = harness_group()
     groups = (default_group, *get_config().groups.values())
@@ -58,7 +62,7 @@ def groups_for(queues: tuple[str, ...]) -> list[GroupSettings]:
     ]
 
 
-class Round:
+class InlinePump:
     """A pump that starts, runs jobs until none is due at this virtual time, and stops.
 
     ``run`` runs one attempt for the pump with the given ID, and returns the events for that pump.
@@ -72,28 +76,30 @@ class Round:
         clock: VirtualClock,
         group: GroupSettings,
         attempts: int,
-        run: Run,
-        progress: ProgressBoard,
+        run: AttemptFunction,
+        progress: ProgressBuffer,
     ) -> None:
-        info = pump_info(group, this_process(), now=clock.now())
+        info = pump_info(group, get_process_identity(), now=clock.now())
         info = structs.replace(info, node="harness", boot_id="", pid_namespace="", settings={})
-        config = driver_config(group, pump_id=info.id, stop=StopRule())
+        config = driver_config(group, pump_id=info.id, stop=PumpStopConditions())
         # The driver does not run beside a job function here, so it cannot interrupt one.
         self._driver = Driver(
-            replace(config, timeout=None, timeouts={}, news_interval=None), now=clock.now()
+            replace(config, timeout=None, timeouts={}, progress_interval=None), now=clock.now()
         )
         self._client = StoreClient(
             store=store,
             clock=clock,
             info=info,
-            vitals=HealthTracker(name="harness", clock=clock, heartbeat_interval=timedelta(days=1)),
+            health_tracker=HealthTracker(
+                name="harness", clock=clock, heartbeat_interval=timedelta(days=1)
+            ),
             status=PumpStatus,
             progress=progress,
-            tally=AttemptCounter(),
+            attempt_counter=AttemptCounter(),
         )
         self._store = store
         self._clock = clock
-        self._run = run
+        self._run_attempt = run
         self._pump_id = info.id
         self._pending: deque[_PendingItem] = deque()
         self._attempt_count = attempts
@@ -105,9 +111,9 @@ class Round:
         # The driver would wait until its peers have had the time to renew; here there are none.
         while self._store.expire_leases(limit=SWEEP_BATCH, now=self._clock.now()).full:
             continue
-        self._handle(e.InboxEmpty())
+        self._handle_event(e.InboxEmpty())
         while self._has_work():
-            self._handle(e.InboxEmpty())
+            self._handle_event(e.InboxEmpty())
         if not self._has_crashed:
             self._client.retire(problem="")
         return self._attempt_count
@@ -116,14 +122,14 @@ class Round:
         wake_at = self._driver.wake_at
         return not self._has_crashed and wake_at is not None and wake_at <= self._clock.now()
 
-    def _handle(self, event: e.Event) -> None:
+    def _handle_event(self, event: e.Event) -> None:
         self._pending.append(event)
         while self._pending and not self._has_crashed:
             self._process_item(self._pending.popleft())
 
     def _process_item(self, item: _PendingItem) -> None:
         match item:
-            case Turn():
+            case ReportAndClaim():
                 first, second = self._client.turn(item)
                 if second is not None:
                     self._pending.appendleft(second)
@@ -132,7 +138,13 @@ class Round:
                 self._execute_jobs(jobs)
             case c.Halt(reason=problem) | e.StoreFaulted(problem=problem):
                 raise RuntimeError(f"the harness's pump cannot continue: {problem}")
-            case c.SignalStopping() | c.SignalCancel() | c.Abandon() | c.ReplaceSlot() | c.Exit():
+            case (
+                c.SignalStopping()
+                | c.SignalCancel()
+                | c.AbandonAttempt()
+                | c.ReplaceSlot()
+                | c.Exit()
+            ):
                 raise AssertionError(f"{item}: no body runs while the driver is asked")
             case _:
                 self._pending.extendleft(reversed(self._dispatch_to_store_or_driver(item)))
@@ -141,19 +153,19 @@ class Round:
         self, item: c.StoreCommand | e.Event
     ) -> Sequence[_PendingItem]:
         if isinstance(item, c.StoreCommand):
-            return (self._client.ask(item),)
-        return merge_turns(self._driver.step(item, now=self._clock.now()))
+            return (self._client.run_command(item),)
+        return merge_reports_with_claims(self._driver.step(item, now=self._clock.now()))
 
     def _execute_jobs(self, jobs: tuple[LeasedJob, ...]) -> None:
         ended: list[_PendingItem] = []
         for job in jobs:
             self._attempt_count += 1
-            if self._attempt_count > MAX_ATTEMPTS_AT_ONCE:
+            if self._attempt_count > MAX_ATTEMPTS_PER_INSTANT:
                 raise RuntimeError(
-                    f"over {MAX_ATTEMPTS_AT_ONCE:,} attempts and still no end: "
+                    f"over {MAX_ATTEMPTS_PER_INSTANT:,} attempts and still no end: "
                     "a job enqueues itself, or a job of a schedule waits until its next run"
                 )
-            events = self._run(job, self._pump_id)
+            events = self._run_attempt(job, self._pump_id)
             if events is None:
                 self._has_crashed = True
             else:

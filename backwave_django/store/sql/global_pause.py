@@ -3,7 +3,7 @@
 from backwave_django.core.bounds import ALL_QUEUES
 
 
-def unless_all_paused(now: str = "%(now)s") -> str:
+def not_globally_paused_sql(now: str = "%(now)s") -> str:
     """Return SQL that is true unless all queues are paused.
 
     ``now`` is the SQL expression for the current time.

@@ -14,22 +14,22 @@ from uuid import UUID
 from msgspec import Struct
 
 from backwave_django.core.bounds import SWEEP_BATCH
-from backwave_django.core.contract import SweepAnswer
+from backwave_django.core.contract import SweepResult
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.store.maintenance.due import Sweep, get_cached_pending_sweeps
 from backwave_django.store.report.dependents import (
-    Queued,
-    leave_queue,
-    queue_parents,
+    SettleQueueRow,
+    add_to_settle_queue,
+    delete_settle_queue_rows,
     settle_dependents,
 )
-from backwave_django.store.report.history import APPEND, END, line
-from backwave_django.store.report.observers import observe_ends
-from backwave_django.store.sql.pauses import give_way
+from backwave_django.store.report.history import INSERT_OUTCOME, MARK_JOB_ENDED, build_outcome_row
+from backwave_django.store.report.observers import enqueue_observers_for_jobs
+from backwave_django.store.sql.pauses import yield_to_other_writers
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import lock_found
-from backwave_django.store.upkeep.due import Sweep, find_due_sweep
+from backwave_django.store.sql.steps import lock_by_ids_sql
 
 #: No id comes before it.
 _LOWEST_UUID: Final = UUID(int=0)
@@ -45,7 +45,7 @@ class _SettleQueueStatusRow(NamedTuple):
     has_ended: bool
 
 
-QUEUED: Final = Statement(
+SELECT_SETTLE_QUEUE_PAGE: Final = Statement(
     f"""
 SELECT s.id, COALESCE((SELECT p.state IN {{terminal}} FROM {{job}} p WHERE p.id = s.parent_id),
   {{true}}) AS has_ended
@@ -54,7 +54,9 @@ ORDER BY s.id LIMIT {SWEEP_BATCH}
 """,  # noqa: S608 - a constant
     _SettleQueueStatusRow,
 )
-LOCK_QUEUED: Final = Statement(lock_found("settle", columns=", t.parent_id"), Queued)
+TRY_LOCK_SETTLE_ROWS: Final = Statement(
+    lock_by_ids_sql("settle", columns=", t.parent_id"), SettleQueueRow
+)
 
 
 class _ParentRow(NamedTuple):
@@ -64,7 +66,7 @@ class _ParentRow(NamedTuple):
     gone: bool
 
 
-PARENTS: Final = Statement(
+SELECT_AWAITED_PARENTS: Final = Statement(
     """
 SELECT d.parent_id AS id, (SELECT p.id FROM {job} p WHERE p.id = d.parent_id) IS NULL AS gone
 FROM {dependency} d{index:backwave_dependency_open}
@@ -91,7 +93,7 @@ class _JobPastDeadlineRow(NamedTuple):
     spent: int
 
 
-LATE: Final = Statement(
+TRY_LOCK_JOBS_PAST_DEADLINE: Final = Statement(
     """
 SELECT j.id, j.run, j.spent FROM {job} j{index:backwave_job_deadline} WHERE j.state = 'scheduled'
   AND j.deadline IS NOT NULL AND j.deadline <= %(now)s
@@ -101,9 +103,9 @@ ORDER BY j.deadline, j.id LIMIT %(limit)s {skip_locked:j}
 )
 
 
-def settle(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
+def settle(session: Session, *, limit: int, now: datetime) -> SweepResult:
     """Update the children of ended parents, and end jobs past deadlines; see ``Store.settle``."""
-    pending = find_due_sweep(session, Sweep.SETTLE, now=now)
+    pending = get_cached_pending_sweeps(session, Sweep.SETTLE, now=now)
     deleted_parents = _find_deleted_parents(session, limit=limit) if pending.linked else []
     is_queued, last_row_id = pending.last_queued is not None, pending.last_queued or 0
     unsettled_rows = (
@@ -112,10 +114,10 @@ def settle(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
         else []
     )
     if not (unsettled_rows or pending.late or deleted_parents):
-        return SweepAnswer(count=0, full=False, clock=pending.clock)
+        return SweepResult(count=0, full=False, clock=pending.clock)
     with session.executor.transaction():
         if deleted_parents:
-            queue_parents(session, deleted_parents)
+            add_to_settle_queue(session, deleted_parents)
             unsettled_rows = _find_settle_rows_of_ended_parents(
                 session, last_row_id=last_row_id, limit=limit
             )
@@ -128,14 +130,14 @@ def settle(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
         jobs = _expire_jobs_past_deadline(session, limit=limit, now=now)
     full = limit in {edges, jobs}
     if full:
-        give_way(session)
-    return SweepAnswer(count=edges + jobs, full=full, clock=session.clock())
+        yield_to_other_writers(session)
+    return SweepResult(count=edges + jobs, full=full, clock=session.clock())
 
 
 def _find_deleted_parents(session: Session, *, limit: int) -> list[UUID]:
     """Check the next ``limit`` open dependencies, and return their parents that were deleted."""
-    scan = session.memory(_SettleScanPosition)
-    parents = session.executor.fetch(PARENTS, {"after": scan.after, "limit": limit})
+    scan = session.get_state(_SettleScanPosition)
+    parents = session.executor.fetch(SELECT_AWAITED_PARENTS, {"after": scan.after, "limit": limit})
     scan.after = parents[-1].id if len(parents) == limit else _LOWEST_UUID
     return list(dict.fromkeys(parent.id for parent in parents if parent.gone))
 
@@ -147,7 +149,7 @@ def _find_settle_rows_of_ended_parents(
 
     ``last_row_id`` is the highest ID in the queue.
     """
-    scan = _SettleScanPosition() if session.exact else session.memory(_SettleScanPosition)
+    scan = _SettleScanPosition() if session.exact else session.get_state(_SettleScanPosition)
     old = _rescan_old_settle_rows(session, scan, limit=limit) if scan.new_after else []
     new: list[int] = []
     for _end, ended in _iter_settle_queue_pages(session, after=scan.new_after, until=_MAX_ROW_ID):
@@ -184,7 +186,7 @@ def _iter_settle_queue_pages(
     Each item has the page's last ID (0 for the final page), and the rows of its ended parents.
     """
     while True:
-        page = session.executor.fetch(QUEUED, {"after": after, "until": until})
+        page = session.executor.fetch(SELECT_SETTLE_QUEUE_PAGE, {"after": after, "until": until})
         after = page[-1].id if len(page) == SWEEP_BATCH else 0
         yield after, [row.id for row in page if row.has_ended]
         if not after:
@@ -194,20 +196,20 @@ def _iter_settle_queue_pages(
 def _settle_queued_parents(
     session: Session, row_ids: list[int], *, limit: int, now: datetime
 ) -> int:
-    rows = session.executor.fetch(LOCK_QUEUED, {"found": row_ids})[:limit]
+    rows = session.executor.fetch(TRY_LOCK_SETTLE_ROWS, {"found": row_ids})[:limit]
     if rows:
         # A parent that cannot be settled now goes back into the queue as a new row.
-        leave_queue(session, [row.id for row in rows])
+        delete_settle_queue_rows(session, [row.id for row in rows])
         settle_dependents(session, list(dict.fromkeys(row.parent_id for row in rows)), now=now)
     return len(rows)
 
 
 def _expire_jobs_past_deadline(session: Session, *, limit: int, now: datetime) -> int:
-    jobs = session.executor.fetch(LATE, {"now": now, "limit": limit})
+    jobs = session.executor.fetch(TRY_LOCK_JOBS_PAST_DEADLINE, {"now": now, "limit": limit})
     if not jobs:
         return 0
     outcome_rows = [
-        line(
+        build_outcome_row(
             job=job.id,
             spent=job.spent,
             kind=OutcomeKind.EXPIRED,
@@ -217,9 +219,11 @@ def _expire_jobs_past_deadline(session: Session, *, limit: int, now: datetime) -
         )
         for job in jobs
     ]
-    session.executor.execute_many(END, outcome_rows)
-    session.executor.execute_many(APPEND, outcome_rows)
+    session.executor.execute_many(MARK_JOB_ENDED, outcome_rows)
+    session.executor.execute_many(INSERT_OUTCOME, outcome_rows)
     ended = [job.id for job in jobs]
-    observe_ends(session, ended, among=(JobState.EXPIRED, JobState.DEAD_LETTERED), now=now)
+    enqueue_observers_for_jobs(
+        session, ended, among=(JobState.EXPIRED, JobState.DEAD_LETTERED), now=now
+    )
     settle_dependents(session, ended, now=now)
     return len(jobs)

@@ -12,11 +12,11 @@ from collections.abc import Callable, Collection, Mapping
 from difflib import get_close_matches
 from typing import Any, Final, TypeAlias, TypeVar
 
-Habits: TypeAlias = Mapping[str, str]
+SuggestionTable: TypeAlias = Mapping[str, str]
 C = TypeVar("C", bound=type)
 
 _ATTEMPT_OPTION_NAMES: Final = "max_attempts retries max_retries"
-_COMMON_OPTION_SUGGESTIONS: Final[Habits] = {
+_COMMON_OPTION_SUGGESTIONS: Final[SuggestionTable] = {
     "queue_name routing_key cluster": "pass queue=",
     "time_limit soft_time_limit job_timeout": "pass timeout=",
     "queueing_lock": "pass unique=",
@@ -30,7 +30,7 @@ _COMMON_OPTION_SUGGESTIONS: Final[Habits] = {
     "retry_backoff retry_backoff_max retry_jitter default_retry_delay initial multiplier maximum "
     "jitter": "pass retry=backwave.Retry(initial=..., multiplier=..., maximum=..., jitter=...)",
 }
-JOB_OPTIONS: Final[Habits] = {
+JOB_OPTION_SUGGESTIONS: Final[SuggestionTable] = {
     **_COMMON_OPTION_SUGGESTIONS,
     f"{_ATTEMPT_OPTION_NAMES} retry_kwargs": (
         "pass retry=backwave.Retry(max_attempts=...), the first included"
@@ -45,7 +45,7 @@ JOB_OPTIONS: Final[Habits] = {
     "delay due_at after depends_on": "pass delay=, due_at= or after= to options() when you enqueue",
     "cron run_every schedule": "put @backwave.schedule(...) above @backwave.job",
 }
-ENQUEUE_OPTIONS: Final[Habits] = {
+ENQUEUE_OPTION_SUGGESTIONS: Final[SuggestionTable] = {
     **_COMMON_OPTION_SUGGESTIONS,
     _ATTEMPT_OPTION_NAMES: "pass max_attempts=, the first included",
     "run_after": "pass due_at= for a datetime, or delay= for a duration",
@@ -60,19 +60,19 @@ ENQUEUE_OPTIONS: Final[Habits] = {
     "sync": "call the job like a function",
     "repeat repeats": "use backwave.save_schedule()",
 }
-RETRY: Final[Habits] = {
+RETRY_OPTION_SUGGESTIONS: Final[SuggestionTable] = {
     "max retries max_retries": "pass max_attempts=, the first included",
     "interval wait delay linear_wait": "pass initial=",
     "backoff exponential_wait": "pass multiplier=",
     "retry_exceptions": "pass retry_on= to @backwave.job",
 }
-CALL: Final[Habits] = {
+ENQUEUE_METHOD_SUGGESTIONS: Final[SuggestionTable] = {
     "delay defer send delay_on_commit": "use enqueue(), which is part of your transaction",
     "apply_async apply_async_on_commit schedule": "use options(delay=...).enqueue()",
     "defer_async": "use aenqueue()",
 }
-JOB: Final[Habits] = {
-    **CALL,
+JOB_ATTRIBUTE_SUGGESTIONS: Final[SuggestionTable] = {
+    **ENQUEUE_METHOD_SUGGESTIONS,
     "using configure": "use options()",
     "call acall call_local apply run func": "call the job like a function",
     "si signature subtask": "use s()",
@@ -83,17 +83,17 @@ JOB: Final[Habits] = {
     "request update_state": "add the parameter ctx=backwave.context()",
     "revoke": "call cancel() on the handles from backwave.find_jobs(type=...)",
 }
-SIGNATURE: Final[Habits] = {
+SIGNATURE_ATTRIBUTE_SUGGESTIONS: Final[SuggestionTable] = {
     "delay apply_async": "use enqueue()",
     "set options": "set options first: job.options(...).s(...)",
     "link link_error on_error then": "use backwave.chain() or @backwave.on_outcome",
 }
-TASK: Final[Habits] = {
-    **CALL,
+TASK_ATTRIBUTE_SUGGESTIONS: Final[SuggestionTable] = {
+    **ENQUEUE_METHOD_SUGGESTIONS,
     "apply_async schedule": "use using(run_after=...).enqueue()",
     "options s enqueue_many on_commit": "call it on backwave.job_of(task)",
 }
-HANDLE: Final[Habits] = {
+HANDLE_ATTRIBUTE_SUGGESTIONS: Final[SuggestionTable] = {
     "result return_value latest_result": "use refresh().output",
     "get join": "use wait(timeout).output",
     "status get_status ready is_ready is_finished is_failed is_queued is_started successful "
@@ -109,13 +109,13 @@ HANDLE: Final[Habits] = {
     "finished_at ended_at date_done": "use refresh().record.terminal_at",
     "name func_name task queue": "use record.wire_name or record.queue",
 }
-WORKFLOW_HANDLE: Final[Habits] = {
+WORKFLOW_HANDLE_ATTRIBUTE_SUGGESTIONS: Final[SuggestionTable] = {
     "state ready successful failed": "use refresh().status",
     "get join wait result results output": "use the handles in steps, or those from flow.add()",
     "completed_count": "use refresh().counts",
     "revoke": "use cancel(actor=...)",
 }
-CONTEXT: Final[Habits] = {
+CONTEXT_ATTRIBUTE_SUGGESTIONS: Final[SuggestionTable] = {
     "id request job task": "use job_id, wire_name, attempt or queue",
     "retries attempts": "use attempt, which counts from 1",
     "max_retries": "use max_attempts",
@@ -124,7 +124,7 @@ CONTEXT: Final[Habits] = {
     "should_abort is_aborted abort_reason": "use cancelled or raise_if_cancelled()",
     "sleep": "use wait() or snooze()",
 }
-PACKAGE: Final[Habits] = {
+PACKAGE_ATTRIBUTE_SUGGESTIONS: Final[SuggestionTable] = {
     "task shared_task db_task on_commit_task app Celery": "use @backwave.job",
     "periodic periodic_task db_periodic_task crontab": 'use @backwave.schedule("0 2 * * *")',
     "async_task send_task get_queue Queue": "use job.enqueue(), or backwave.enqueue(wire_name)",
@@ -143,7 +143,7 @@ PACKAGE: Final[Habits] = {
     "Harness": "import it from backwave_django.testing",
 }
 _DEFAULT_GROUP_SETTING: Final = 'BACKWAVE["GROUPS"]["default"]'
-SETTINGS: Final[Habits] = {
+SETTING_SUGGESTIONS: Final[SuggestionTable] = {
     "WORKERS CONCURRENCY WORKER_CONCURRENCY THREADS CONSUMER": (
         f'Set {_DEFAULT_GROUP_SETTING}["POOL_SIZE"].'
     ),
@@ -161,7 +161,7 @@ SETTINGS: Final[Habits] = {
     "RECYCLE MAX_RSS": "Pass --max-jobs or --max-memory to runpumps.",
     "IMPORTS IMPORT_PATHS": "Import these modules in the jobs module of an installed app.",
 }
-FLAGS: Final[Habits] = {
+COMMAND_FLAG_SUGGESTIONS: Final[SuggestionTable] = {
     "-c -w --concurrency --workers --autoscale": f'set {_DEFAULT_GROUP_SETTING}["POOL_SIZE"]',
     "-P -k --pool --worker-type --worker-class --num-workers": "pass --processes N",
     "Queues -Q -q -X --queue-name --exclude-queues": "pass --queues A,B with the queues to serve",
@@ -183,7 +183,7 @@ FLAGS: Final[Habits] = {
 }
 
 
-def advice_for(name: str, suggestions: Habits) -> str | None:
+def find_suggestion(name: str, suggestions: SuggestionTable) -> str | None:
     """Return what replaces ``name`` from another task queue.
 
     Return ``None`` if ``suggestions`` has no entry for it.
@@ -191,27 +191,33 @@ def advice_for(name: str, suggestions: Habits) -> str | None:
     return next((advice for names, advice in suggestions.items() if name in names.split()), None)
 
 
-def not_an_option(name: str, valid: Collection[str], suggestions: Habits) -> str:
+def unknown_option_hint(name: str, valid: Collection[str], suggestions: SuggestionTable) -> str:
     """Return the hint for an unknown option.
 
     The hint names the option's replacement, or else a similar option, or else all valid ones.
     """
     close_matches = [f"did you mean {option}?" for option in get_close_matches(name, valid, n=1)]
     fallback = close_matches[0] if close_matches else f"valid options: {', '.join(valid)}"
-    return f"is not an option; {advice_for(name, suggestions) or fallback}"
+    return f"is not an option; {find_suggestion(name, suggestions) or fallback}"
 
 
-def with_flag_advice(message: str) -> str:
+def append_flag_suggestions(message: str) -> str:
     """Return argparse's ``message``, with advice for each flag known from other task queues."""
     if not message.startswith("unrecognized arguments"):
         return message
     # RQ takes its queues without a flag.
     flags = re.findall(r"(?<!\S)(--[\w-]+|-\w)", message) or ["Queues"]
-    flag_by_advice = {advice: flag for flag in flags if (advice := advice_for(flag, FLAGS))}
+    flag_by_advice = {
+        advice: flag
+        for flag in flags
+        if (advice := find_suggestion(flag, COMMAND_FLAG_SUGGESTIONS))
+    }
     return "\n".join([message, *(f"{flag}: {advice}" for advice, flag in flag_by_advice.items())])
 
 
-def explaining(suggestions: Habits, *, private: Collection[str] = ()) -> Callable[[C], C]:
+def suggest_on_attribute_error(
+    suggestions: SuggestionTable, *, private: Collection[str] = ()
+) -> Callable[[C], C]:
     """Return a class decorator whose ``AttributeError`` says what replaces other queues' names.
 
     ``suggestions`` maps those names to the advice. Each name in ``private`` is an old name that
@@ -219,7 +225,7 @@ def explaining(suggestions: Habits, *, private: Collection[str] = ()) -> Callabl
     """
 
     def getattr_with_suggestion(self: object, name: str) -> Any:
-        if advice := advice_for(name, suggestions):
+        if advice := find_suggestion(name, suggestions):
             message = f"{type(self).__name__!r} object has no attribute {name!r}: {advice}"
             raise AttributeError(message, name=name)
         # This raises Python's own error, or the one that a property has raised.

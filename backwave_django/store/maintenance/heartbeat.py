@@ -11,12 +11,18 @@ from uuid import UUID
 
 from msgspec.structs import asdict
 
-from backwave_django.core.lifecycle.leases import Beat, BeatAnswer, LeaseHealth, Progress, Renewal
-from backwave_django.core.texts import make_storable
-from backwave_django.store.sql.own_environment import IS_FOREIGN, own_environment
+from backwave_django.core.lifecycle.leases import (
+    HeartbeatRequest,
+    HeartbeatResult,
+    LeaseRenewal,
+    Progress,
+    RenewalStatus,
+)
+from backwave_django.core.strings import make_storable
+from backwave_django.store.sql.own_environment import IS_FOREIGN, environment_parameters
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Id, Statement
-from backwave_django.store.sql.steps import in_turn
+from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.steps import chain_statements
 
 
 class _OwnedLeaseRow(NamedTuple):
@@ -45,25 +51,25 @@ AND (l.pump_id = %(pump)s) IS TRUE
 
 def _build_update_skipping_locked(
     update: str, condition: str, *, lock: str, suffix: str = ""
-) -> Statement[Id]:
+) -> Statement[IdRow]:
     """Return an UPDATE of the rows that meet ``condition``.
 
     It skips the rows that the SELECT ``lock`` finds locked.
     """
     return Statement(
         f"{update} {condition} AND id IN ({lock}){suffix}",
-        Id,
-        stepwise=in_turn(lock, update + " id {any:found}", rows=Id),
+        IdRow,
+        stepwise=chain_statements(lock, update + " id {any:found}", rows=IdRow),
     )
 
 
-RENEW: Final = _build_update_skipping_locked(
+RENEW_LEASES: Final = _build_update_skipping_locked(
     "UPDATE {lease} SET expires_at = %(expires)s WHERE",
     "id {any:leases}",
     lock=_LOCK_RENEWABLE_LEASES_SQL,
     suffix="\nRETURNING id",
 )
-SEEN: Final = _build_update_skipping_locked(
+UPDATE_PUMP_STATUS: Final = _build_update_skipping_locked(
     """
 UPDATE {pump} SET seen_at = %(now)s, health = %(health)s, problem = %(problem)s,
   executing = %(executing)s, abandoned = %(abandoned)s, succeeded = %(succeeded)s,
@@ -74,11 +80,11 @@ WHERE""",
     lock="\n  SELECT p.id FROM {pump} p WHERE p.id = %(pump)s {skip_locked:p}",
     suffix="\nRETURNING id",
 )
-OWNED: Final = Statement(
+SELECT_OWNED_LEASES: Final = Statement(
     "SELECT l.id, l.cancel_requested FROM {lease} l WHERE l.pump_id = %(pump)s", _OwnedLeaseRow
 )
 # A pump shuts down when the database gets another name, because it could claim no more jobs.
-NEWS: Final = Statement(
+SELECT_DRAIN_REQUEST_AND_PEERS: Final = Statement(
     """
 SELECT (SELECT p.drain_requested OR IS_FOREIGN
     FROM {pump} p WHERE p.id = %(pump)s) AS drain_requested,
@@ -106,19 +112,22 @@ _UPDATE_LEASE_LOG: Final = _build_update_skipping_locked(
 _MAX_PROGRESS_MESSAGE_CHARS: Final = 200
 
 
-def heartbeat(session: Session, beat: Beat, *, now: datetime) -> BeatAnswer:
+def heartbeat(session: Session, beat: HeartbeatRequest, *, now: datetime) -> HeartbeatResult:
     """Renew the listed leases and exchange status; see ``Store.heartbeat``."""
     if not beat.renews:
         return _heartbeat_without_renewal(session, beat, now=now)
-    parameters = _heartbeat_to_parameters(beat, now=now) | own_environment(session)
+    parameters = _heartbeat_to_parameters(beat, now=now) | environment_parameters(session)
     renewed, _updated, owned, (signals,) = session.executor.fetch_all(
-        (RENEW, parameters), (SEEN, parameters), (OWNED, parameters), (NEWS, parameters)
+        (RENEW_LEASES, parameters),
+        (UPDATE_PUMP_STATUS, parameters),
+        (SELECT_OWNED_LEASES, parameters),
+        (SELECT_DRAIN_REQUEST_AND_PEERS, parameters),
     )
     renewed_ids = {lease.id for lease in renewed}
     for statement, rows in _iter_progress_and_log_updates(beat, lease_ids=renewed_ids, now=now):
         session.executor.execute_many(statement, rows)
     cancel_requests = {lease.id: lease.cancel_requested for lease in owned}
-    return BeatAnswer(
+    return HeartbeatResult(
         renewals=tuple(
             _build_lease_renewal(lease, cancel_requests, renewed=renewed_ids)
             for lease in beat.leases
@@ -126,37 +135,43 @@ def heartbeat(session: Session, beat: Beat, *, now: datetime) -> BeatAnswer:
         unlisted=tuple(lease for lease in cancel_requests if lease not in beat.leases),
         drain_requested=bool(signals.drain_requested),
         registered=signals.drain_requested is not None,
-        clock=session.clock_of(signals.clock),
+        clock=session.record_clock(signals.clock),
         peers=signals.peers,
     )
 
 
-def _heartbeat_without_renewal(session: Session, beat: Beat, *, now: datetime) -> BeatAnswer:
+def _heartbeat_without_renewal(
+    session: Session, beat: HeartbeatRequest, *, now: datetime
+) -> HeartbeatResult:
     """Handle a heartbeat that renews no leases.
 
     It only reads stop requests, and stores progress and logs.
     """
     executor, pump = session.executor, {"pump": beat.pump_id}
-    cancel_requests = dict(executor.fetch(OWNED, pump))
-    (signals,) = executor.fetch(NEWS, {**pump, "since": now, **own_environment(session)})
+    cancel_requests = dict(executor.fetch(SELECT_OWNED_LEASES, pump))
+    (signals,) = executor.fetch(
+        SELECT_DRAIN_REQUEST_AND_PEERS, {**pump, "since": now, **environment_parameters(session)}
+    )
     updates = _iter_progress_and_log_updates(
         beat, lease_ids=cancel_requests.keys() & beat.leases, now=now
     )
-    return BeatAnswer(
+    return HeartbeatResult(
         renewals=tuple(
-            Renewal(lease, LeaseHealth.BUSY, cancel_requests.get(lease, False))
+            LeaseRenewal(lease, RenewalStatus.BUSY, cancel_requests.get(lease, False))
             for lease in beat.leases
         ),
         unlisted=(),
         drain_requested=bool(signals.drain_requested),
         registered=signals.drain_requested is not None,
-        clock=session.clock_of(signals.clock),
-        stored=all(executor.try_many(statement, rows) for statement, rows in updates if rows),
+        clock=session.record_clock(signals.clock),
+        stored=all(
+            executor.try_execute_many(statement, rows) for statement, rows in updates if rows
+        ),
     )
 
 
 def _iter_progress_and_log_updates(
-    beat: Beat, *, lease_ids: Collection[UUID], now: datetime
+    beat: HeartbeatRequest, *, lease_ids: Collection[UUID], now: datetime
 ) -> Iterator[tuple[Statement[Any], list[dict[str, object]]]]:
     """Yield the statements that store progress and log lines, each with its rows."""
     yield (
@@ -173,14 +188,16 @@ def _iter_progress_and_log_updates(
 
 def _build_lease_renewal(
     lease: UUID, owned: Mapping[UUID, bool], *, renewed: Collection[UUID]
-) -> Renewal:
+) -> LeaseRenewal:
     if lease not in owned:
-        return Renewal(lease, LeaseHealth.LOST)
-    health = LeaseHealth.RENEWED if lease in renewed else LeaseHealth.BUSY
-    return Renewal(lease, health, owned[lease])
+        return LeaseRenewal(lease, RenewalStatus.LOST)
+    health = RenewalStatus.RENEWED if lease in renewed else RenewalStatus.BUSY
+    return LeaseRenewal(lease, health, owned[lease])
 
 
-def _progress_to_parameters(progress: Progress, beat: Beat, now: datetime) -> dict[str, object]:
+def _progress_to_parameters(
+    progress: Progress, beat: HeartbeatRequest, now: datetime
+) -> dict[str, object]:
     return {
         "now": now,
         "lease": progress.lease_id,
@@ -191,7 +208,7 @@ def _progress_to_parameters(progress: Progress, beat: Beat, now: datetime) -> di
     }
 
 
-def _heartbeat_to_parameters(beat: Beat, *, now: datetime) -> dict[str, Any]:
+def _heartbeat_to_parameters(beat: HeartbeatRequest, *, now: datetime) -> dict[str, Any]:
     status = beat.status
     return asdict(status) | {
         "pump": beat.pump_id,

@@ -3,36 +3,41 @@
 from collections.abc import Sequence
 from datetime import datetime
 
-from backwave_django.core.contract import ClaimAnswer, ClaimRequest, ReportAnswer, TurnFailed
+from backwave_django.core.contract import (
+    ClaimFailedAfterReport,
+    ClaimRequest,
+    ClaimResult,
+    ReportResult,
+)
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind
-from backwave_django.store.claim.claim import claim, complete
-from backwave_django.store.report.failing import remember_failures
-from backwave_django.store.report.observers import is_watched
-from backwave_django.store.report.report import report, settle_applied
-from backwave_django.store.sql.edits import repair_and_retry
+from backwave_django.store.claim.claim import claim, finish_claim
+from backwave_django.store.report.failure_groups import record_failure_groups
+from backwave_django.store.report.observers import may_trigger_observers
+from backwave_django.store.report.report import report, settle_dependents_of_results
 from backwave_django.store.sql.faults import database_errors, is_refused_data, translate_error
+from backwave_django.store.sql.manual_edits import repair_edited_jobs_and_retry
 from backwave_django.store.sql.session import Session
 
 
-def turn(
+def report_and_claim(
     session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
-) -> tuple[ReportAnswer, ClaimAnswer]:
-    """Record ``outcomes``, then claim jobs, and return both results; see ``Store.turn``."""
+) -> tuple[ReportResult, ClaimResult]:
+    """Record ``outcomes``, and then claim jobs; see ``Store.report_and_claim``."""
     combined = _try_report_and_claim_together(session, outcomes, request, now=now)
     reported, jobs = combined or (report(session, outcomes, now=now), None)
     try:
         if jobs is None:
             return reported, claim(session, request, now=now, has_freed_slots=True)
-        return reported, complete(session, request, jobs, now=now, has_freed_slots=True)
+        return reported, finish_claim(session, request, jobs, now=now, has_freed_slots=True)
     except database_errors() as error:
-        raise TurnFailed(reported, translate_error(error)) from error
+        raise ClaimFailedAfterReport(reported, translate_error(error)) from error
 
 
-@repair_and_retry
+@repair_edited_jobs_and_retry
 def _try_report_and_claim_together(
     session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
-) -> tuple[ReportAnswer, list[LeasedJob]] | None:
+) -> tuple[ReportResult, list[LeasedJob]] | None:
     """Record outcomes and claim in one transaction, or return ``None`` if that is impossible."""
     has_unique_leases = len({outcome.lease_id for outcome in outcomes}) == len(outcomes)
     # Unroutable and snoozed jobs, and holds, need statements of their own.
@@ -40,11 +45,13 @@ def _try_report_and_claim_together(
         not (candidate.unroutable or candidate.holds or candidate.kind is OutcomeKind.SNOOZED)
         for candidate in outcomes
     )
-    if not (outcomes and has_unique_leases and are_simple) or is_watched(session, outcomes):
+    if not (outcomes and has_unique_leases and are_simple) or may_trigger_observers(
+        session, outcomes
+    ):
         return None
-    remember_failures(session, outcomes, now=now)
+    record_failure_groups(session, outcomes, now=now)
     try:
-        combined = session.database.turn(session, outcomes, request, now=now)
+        combined = session.database.report_and_claim(session, outcomes, request, now=now)
     except Exception as error:
         if not is_refused_data(error):
             raise
@@ -53,6 +60,6 @@ def _try_report_and_claim_together(
         return None
     results, jobs = combined
     rows = tuple(result.reported for result in results)
-    reported = ReportAnswer(rows=rows, clock=session.last_clock or now)
-    settle_applied(session, results, now=now)
+    reported = ReportResult(rows=rows, clock=session.last_clock or now)
+    settle_dependents_of_results(session, results, now=now)
     return reported, jobs

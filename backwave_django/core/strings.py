@@ -15,24 +15,24 @@ _UNSTORABLE_CHARS_PATTERN: Final = "[\0\ud800-\udfff]"
 _CONTROL_CHARS_PATTERN: Final = r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
 
 
-def trim(text: str) -> str:
+def strip_invisible(text: str) -> str:
     """Strip whitespace, byte order marks and zero-width spaces, which copying often adds."""
     return text.strip().strip("\ufeff\u200b").strip()
 
 
-def same_word(text: str, words: Iterable[str]) -> str | None:
+def match_ignoring_case(text: str, words: Iterable[str]) -> str | None:
     """Return the one of ``words`` that ``text`` matches, ignoring case and outer whitespace.
 
     Return ``None`` if there is no match, or more than one.
     """
-    candidates, word = set(words), trim(text)
+    candidates, word = set(words), strip_invisible(text)
     if word in candidates:
         return word
     matches = [candidate for candidate in candidates if candidate.lower() == word.lower()]
     return matches[0] if len(matches) == 1 else None
 
 
-def printable(text: str) -> str:
+def escape_control_chars(text: str) -> str:
     r"""Escape the control characters in ``text``, as in ``\x1b``.
 
     The result is safe to print as one line of a terminal or log.
@@ -40,12 +40,12 @@ def printable(text: str) -> str:
     return re.sub(_CONTROL_CHARS_PATTERN, lambda match: ascii(match[0])[1:-1], text)
 
 
-def shell_word(text: str) -> str:
+def quote_for_shell(text: str) -> str:
     """Quote ``text`` as one shell argument, for a command that people copy.
 
     Control characters are escaped.
     """
-    if printable(text) == text:
+    if escape_control_chars(text) == text:
         return shlex.quote(text)
     quoted = text.replace("\\", "\\\\").replace("'", "\\'")
     escaped = re.sub(
@@ -56,7 +56,7 @@ def shell_word(text: str) -> str:
     return f"$'{escaped}'"
 
 
-def flaw(text: str) -> str | None:
+def describe_unstorable_char(text: str) -> str | None:
     """Describe the first character in ``text`` that databases refuse, or return ``None``."""
     if text.isascii() and _NUL not in text:
         return None  # nearly every string, and this is all it costs
@@ -69,7 +69,7 @@ def flaw(text: str) -> str | None:
 
 def is_storable(text: str) -> bool:
     """Return whether every supported database can store ``text``."""
-    return flaw(text) is None
+    return describe_unstorable_char(text) is None
 
 
 def make_storable(text: str) -> str:
@@ -77,17 +77,17 @@ def make_storable(text: str) -> str:
     return re.sub(_UNSTORABLE_CHARS_PATTERN, lambda match: ascii(match[0])[1:-1], text)
 
 
-def object_in(value: object) -> dict[str, Any]:
+def dict_or_empty(value: object) -> dict[str, Any]:
     """Return ``value`` if it is a JSON object, otherwise an empty one."""
     return value if isinstance(value, dict) else {}
 
 
-def names_in(value: object) -> list[str]:
+def strings_in_list(value: object) -> list[str]:
     """Return the strings in ``value`` if it is a JSON list, otherwise none."""
     return [item for item in value if isinstance(item, str)] if isinstance(value, list) else []
 
 
-def without_passwords(text: str) -> str:
+def mask_passwords(text: str) -> str:
     """Return a database error message without the passwords in the URLs and options it quotes."""
     text = re.sub(r"(://[^\s:/@]*:)\S*@", r"\1***@", text)
     return re.sub(r"(?i)(password\s*=\s*)('[^']*'|[^\s&\"]+)", r"\1***", text)

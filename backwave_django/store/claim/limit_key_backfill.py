@@ -6,11 +6,11 @@ from uuid import UUID
 
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Id, Statement
-from backwave_django.store.sql.steps import lock_found
+from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.steps import lock_by_ids_sql
 
 
-class Neighbour(NamedTuple):
+class FollowingJobRow(NamedTuple):
     """A scheduled job with the same queue, priority and limit key as a claimed job."""
 
     id: UUID
@@ -32,32 +32,35 @@ SELECT j.id, j.wire_name FROM {{job}} j{{index:{index}}} WHERE j.state = 'schedu
   AND j.queue = %(queue)s AND j.priority = %(priority)s AND j.due_at >= %(due_at)s
 ORDER BY j.due_at, j.id LIMIT %(limit)s
 """
-BEHIND: Final = Statement(
-    _FOLLOWING_JOBS_SQL.format(index="backwave_job_claim", key="j.limit_key IS NULL"), Neighbour
+SELECT_FOLLOWING_PLAIN_JOBS: Final = Statement(
+    _FOLLOWING_JOBS_SQL.format(index="backwave_job_claim", key="j.limit_key IS NULL"),
+    FollowingJobRow,
 )
-BEHIND_IN_KEY: Final = Statement(
+SELECT_FOLLOWING_KEYED_JOBS: Final = Statement(
     _FOLLOWING_JOBS_SQL.format(
         index="backwave_job_claim_keyed", key="j.limit_key IS NOT NULL AND j.limit_key = %(key)s"
     ),
-    Neighbour,
+    FollowingJobRow,
 )
 _SELECT_STORED_CALLS: Final = Statement(
     "SELECT j.id, j.wire_name, j.payload, j.payload_version, {text:j.tags} AS tags"
     " FROM {job} j WHERE j.id {any:jobs}",
     StoredCall,
 )
-_TRY_LOCK_JOBS: Final = Statement(lock_found("job", among="jobs"), Id)
+_TRY_LOCK_JOBS: Final = Statement(lock_by_ids_sql("job", among="jobs"), IdRow)
 _UPDATE_LIMIT_KEY: Final = Statement("UPDATE {job} SET limit_key = %(key)s WHERE id {any:jobs}")
 
 
-def read_behind(session: Session, job: LeasedJob, *, limit: int) -> list[Neighbour]:
+def read_following_jobs(session: Session, job: LeasedJob, *, limit: int) -> list[FollowingJobRow]:
     """Return the next scheduled jobs with the queue, priority and limit key of a claimed one."""
     subqueue = {"queue": job.queue, "priority": job.priority, "key": job.limit_key}
-    statement = BEHIND if job.limit_key is None else BEHIND_IN_KEY
+    statement = (
+        SELECT_FOLLOWING_PLAIN_JOBS if job.limit_key is None else SELECT_FOLLOWING_KEYED_JOBS
+    )
     return session.executor.fetch(statement, {**subqueue, "due_at": job.due_at, "limit": limit})
 
 
-def read_calls(session: Session, job_ids: Sequence[UUID]) -> list[StoredCall]:
+def read_stored_calls(session: Session, job_ids: Sequence[UUID]) -> list[StoredCall]:
     """Return the arguments and tags of jobs."""
     return session.executor.fetch(_SELECT_STORED_CALLS, {"jobs": list(job_ids)})
 

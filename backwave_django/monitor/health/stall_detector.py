@@ -19,35 +19,35 @@ from django.db.models import F, Max, OuterRef, Q, Subquery
 from backwave_django.conf import get_config
 from backwave_django.conf.queues import ANY_QUEUE
 from backwave_django.core.bounds import ALL_QUEUES
-from backwave_django.core.durations import stored_duration
-from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, PERIOD
+from backwave_django.core.durations import clamp_seconds_to_duration
+from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, COUNT_PERIOD
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
-from backwave_django.core.limits.keys import UNLIMITED, is_pattern, own_keys
+from backwave_django.core.limits.keys import UNLIMITED, is_pattern, job_limit_keys
 from backwave_django.core.limits.rates import Rate
-from backwave_django.core.limits.windows import Window, stored_window
+from backwave_django.core.limits.windows import Window, parse_stored_window
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import AttemptCount, Checkpoint, Job, Lease, OperatorAction
 from backwave_django.models.queue import JobTypePause
-from backwave_django.monitor.limits import LimitView, limit_views
-from backwave_django.monitor.pumps import ENDED, PumpView
+from backwave_django.monitor.limits import LimitView, read_limit_views
+from backwave_django.monitor.pumps import ENDED_PUMP_STATES, PumpView
 from backwave_django.monitor.queues import QueueView
-from backwave_django.monitor.stats.counts import CAP
+from backwave_django.monitor.stats.counts import COUNT_LIMIT
 from backwave_django.monitor.type_pauses import paused_types
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
 
 #: How long jobs may stall, unless a timeout, earlier run times or ``MAX_WAIT`` allow more.
 #: A hung job looks like a slow one, and a false alarm teaches people to ignore the health check.
-PATIENCE: Final = timedelta(hours=1)
+DEFAULT_STALL_THRESHOLD: Final = timedelta(hours=1)
 #: A job may take this many times as long as the longest successes of its type.
-_MARGIN: Final = 2
+_HUNG_RUN_TIME_FACTOR: Final = 2
 #: The maximum number of limit keys that are read in each queue, the longest waiting first.
 _MAX_LIMIT_KEYS_PER_QUEUE: Final = 200
 #: The maximum number of running jobs that are read.
 _MAX_RUNNING_JOBS_READ: Final = 20_000
 
 
-class Running(NamedTuple):
+class RunningJob(NamedTuple):
     """A running job, with the times of its last signs of progress.
 
     ``active_at`` is when it last reported progress or logged a line. ``saved_at`` is when it last
@@ -72,7 +72,7 @@ class Running(NamedTuple):
         return max(filter(None, (self.acquired_at, self.active_at, self.saved_at)))
 
 
-class Cause(Enum):
+class StallCause(Enum):
     """Why the due jobs of a queue have waited too long."""
 
     #: Hung jobs hold all slots, or the whole capacity of a limit.
@@ -85,16 +85,16 @@ class Cause(Enum):
     BACKLOG = auto()
 
 
-class Standstill(NamedTuple):
+class QueueStall(NamedTuple):
     """A queue whose due jobs have waited too long.
 
     ``holders`` are the running jobs that block them.
     """
 
     queue: QueueView
-    cause: Cause
+    cause: StallCause
     waited: timedelta
-    holders: Sequence[Running]
+    holders: Sequence[RunningJob]
 
 
 class _DueJobGroup(NamedTuple):
@@ -120,7 +120,7 @@ def _build_due_job_groups_query(queue_count: int) -> Statement[_DueJobGroup]:
         " min(due_at) AS due_at, min(created_at) AS created_at, count(*) AS jobs FROM"
         f" (SELECT queue, limit_key, wire_name, due_at, created_at FROM {{job}}{{index:{index}}}"
         f" WHERE state = 'scheduled' AND limit_key IS {null} AND queue = %(queue{number})s"
-        f" AND due_at <= %(now)s ORDER BY {order}priority, due_at LIMIT {CAP}) AS due"
+        f" AND due_at <= %(now)s ORDER BY {order}priority, due_at LIMIT {COUNT_LIMIT}) AS due"
         f" WHERE (wire_name {{any:paused{number}}}) IS NOT TRUE"
         f" GROUP BY queue, limit_key ORDER BY min(due_at)"
         f" LIMIT {_MAX_LIMIT_KEYS_PER_QUEUE}) AS lanes"
@@ -133,18 +133,18 @@ def _build_due_job_groups_query(queue_count: int) -> Statement[_DueJobGroup]:
     return Statement(" UNION ALL ".join(parts), _DueJobGroup)
 
 
-def max_wait_of(queue: str) -> timedelta | None:
+def get_queue_max_wait(queue: str) -> timedelta | None:
     """Return the ``MAX_WAIT`` setting of a queue, or ``None`` if it has none."""
     limits = get_config().max_wait
     return limits.get(queue, limits.get(ANY_QUEUE))
 
 
-def by_type(jobs: Iterable[Running]) -> list[str]:
+def job_names_by_frequency(jobs: Iterable[RunningJob]) -> list[str]:
     """Return the wire names of ``jobs``, the most frequent first."""
     return [name for name, _count in Counter(job.wire_name for job in jobs).most_common()]
 
 
-class Movement:
+class StallDetector:
     """A detector of hung jobs and stalled queues at the time ``clock``.
 
     It caches what it reads from the database, so that each fact is read at most once.
@@ -159,7 +159,7 @@ class Movement:
         self._alias = get_config().database
 
     @cached_property
-    def hung(self) -> frozenset[Running]:
+    def hung(self) -> frozenset[RunningJob]:
         """The running jobs that have shown no progress for too long.
 
         Jobs that a timeout will still end are left out.
@@ -178,11 +178,11 @@ class Movement:
             job
             for job in silent_jobs
             if (self._clock - job.silent_since).total_seconds()
-            > _MARGIN * longest_seconds_by_type.get(job.wire_name, 0)
+            > _HUNG_RUN_TIME_FACTOR * longest_seconds_by_type.get(job.wire_name, 0)
         )
 
-    def standstills(self) -> Iterator[Standstill]:
-        """Yield a ``Standstill`` for each queue that has pumps, but whose jobs wait too long."""
+    def find_stalled_queues(self) -> Iterator[QueueStall]:
+        """Yield a ``QueueStall`` for each queue that has pumps, but whose jobs wait too long."""
         for view, job_groups in self._read_due_job_groups(
             [*filter(self._may_be_stalled, self._queues)]
         ):
@@ -191,7 +191,7 @@ class Movement:
             ) or self._find_stall_from_other_causes(view, job_groups):
                 yield standstill
 
-    def startable(self, views: Sequence[QueueView]) -> Iterator[tuple[str, int]]:
+    def count_startable_jobs(self, views: Sequence[QueueView]) -> Iterator[tuple[str, int]]:
         """Yield each queue's name, and how many of its due jobs fit under their keys' limits."""
         for view, job_groups in self._read_due_job_groups(views):
             unread_count = max(
@@ -213,12 +213,12 @@ class Movement:
             _build_due_job_groups_query(len(views)), parameters
         )
         job_type_by_key = {
-            key: group.wire_name for group in job_groups for key in own_keys(group.limit_key)
+            key: group.wire_name for group in job_groups for key in job_limit_keys(group.limit_key)
         }
         limits: Mapping[str, LimitView] = {}
         if job_type_by_key:
-            running = Counter(key for job in self.running for key in own_keys(job.limit_key))
-            limits = limit_views(
+            running = Counter(key for job in self.running for key in job_limit_keys(job.limit_key))
+            limits = read_limit_views(
                 list(job_type_by_key), clock=self._clock, job_types=job_type_by_key, running=running
             )
         for view in views:
@@ -226,7 +226,7 @@ class Movement:
             yield (
                 view,
                 [
-                    (group, [limits[key] for key in own_keys(group.limit_key)])
+                    (group, [limits[key] for key in job_limit_keys(group.limit_key)])
                     for group in queue_groups
                 ],
             )
@@ -235,12 +235,14 @@ class Movement:
         oldest = view.counts.oldest_due
         if oldest is None or not view.pumps or view.is_held:
             return False
-        threshold = min(max_wait_of(view.name) or PATIENCE, PATIENCE)
+        threshold = min(
+            get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD, DEFAULT_STALL_THRESHOLD
+        )
         return self._clock - oldest > threshold
 
     def _find_stall_from_hung_jobs(
         self, view: QueueView, job_groups: Sequence[tuple[_DueJobGroup, Sequence[LimitView]]]
-    ) -> Standstill | None:
+    ) -> QueueStall | None:
         """Return the queue's stall if hung jobs cause it, or ``None``.
 
         They cause it if they use up the slots or the limits that the queue's due jobs need.
@@ -251,11 +253,17 @@ class Movement:
         has_no_slot = all(hung_counts[pump] >= size for pump, size in slots_by_pump.items())
         for group, limits in job_groups:
             is_held = any(each.cap.number == 0 or each.next_start or each.hold for each in limits)
-            if is_held or self._waited(group) <= (max_wait_of(view.name) or PATIENCE):
+            if is_held or self._wait_duration(group) <= (
+                get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD
+            ):
                 continue
             hung_in_queue = [job for job in self.hung if job.queue == view.name]
             hung_per_limit = [
-                [hung_job for hung_job in self.hung if each.key in own_keys(hung_job.limit_key)]
+                [
+                    hung_job
+                    for hung_job in self.hung
+                    if each.key in job_limit_keys(hung_job.limit_key)
+                ]
                 for each in limits
             ]
             for holders, is_full in (
@@ -267,12 +275,12 @@ class Movement:
                 ),
             ):
                 if holders and is_full:
-                    return Standstill(view, Cause.HUNG, self._waited(group), holders)
+                    return QueueStall(view, StallCause.HUNG, self._wait_duration(group), holders)
         return None
 
     def _find_stall_from_other_causes(
         self, view: QueueView, job_groups: Sequence[tuple[_DueJobGroup, Sequence[LimitView]]]
-    ) -> Standstill | None:
+    ) -> QueueStall | None:
         """Return the queue's stall if its due jobs have waited too long, or ``None``.
 
         A wait that a limit explains is not a stall.
@@ -280,17 +288,19 @@ class Movement:
         slots_by_pump = {each.pump.pk: each.pump.pool_size for each in view.pumps}
         holders = [job for job in self.running if job.pump_id in slots_by_pump]
         is_full = len(holders) >= sum(slots_by_pump.values())
-        max_wait = max_wait_of(view.name)
-        threshold = max(max_wait or PATIENCE, PATIENCE)
-        is_idle = not self._has_moved(view, within=threshold)
+        max_wait = get_queue_max_wait(view.name)
+        threshold = max(max_wait or DEFAULT_STALL_THRESHOLD, DEFAULT_STALL_THRESHOLD)
+        is_idle = not self._has_run_jobs_recently(view, within=threshold)
         unblocked_groups = (
             group
             for group, limits in job_groups
             if not any(
-                self._was_key_recently_held_or_changed(each, within=max_wait or PATIENCE)
+                self._was_key_recently_held_or_changed(
+                    each, within=max_wait or DEFAULT_STALL_THRESHOLD
+                )
                 for each in limits
             )
-            and _may_start(
+            and _limits_allow_start(
                 view.limit,
                 *limits,
                 is_full=is_full,
@@ -298,17 +308,19 @@ class Movement:
                 and not any(each.key in self._limit_keys_of_active_queues for each in limits),
             )
         )
-        waited = max(map(self._waited, unblocked_groups), default=timedelta(0))
-        if waited <= (max_wait or PATIENCE) or self._was_held(view, within=max_wait or PATIENCE):
+        waited = max(map(self._wait_duration, unblocked_groups), default=timedelta(0))
+        if waited <= (max_wait or DEFAULT_STALL_THRESHOLD) or self._was_queue_recently_blocked(
+            view, within=max_wait or DEFAULT_STALL_THRESHOLD
+        ):
             return None
         if waited <= threshold or not is_idle:
-            return Standstill(view, Cause.BACKLOG, waited, holders)
+            return QueueStall(view, StallCause.BACKLOG, waited, holders)
         if is_full or self._is_higher_priority_queue_busy(view):
-            return Standstill(view, Cause.STARVED, waited, holders)
+            return QueueStall(view, StallCause.STARVED, waited, holders)
         has_polled = any(each.pump.call_rate for each in view.pumps)
-        return Standstill(view, Cause.UNCLAIMED, waited, holders) if has_polled else None
+        return QueueStall(view, StallCause.UNCLAIMED, waited, holders) if has_polled else None
 
-    def finishing(self, queue: str) -> Sequence[Running]:
+    def find_jobs_on_exiting_pumps(self, queue: str) -> Sequence[RunningJob]:
         """Return the jobs running on those pumps of ``queue`` that exit once their jobs end."""
         pump_ids = {
             pump_id
@@ -332,21 +344,21 @@ class Movement:
         return any(
             other.name in earlier_queues
             and other.counts.due
-            and self._has_moved(other, within=PERIOD)
+            and self._has_run_jobs_recently(other, within=COUNT_PERIOD)
             for other in self._queues
         )
 
-    def _waited(self, group: _DueJobGroup) -> timedelta:
+    def _wait_duration(self, group: _DueJobGroup) -> timedelta:
         # A job may have been enqueued with a time in the past.
         return self._clock - max(group.due_at, group.created_at)
 
-    def _was_held(self, view: QueueView, *, within: timedelta) -> bool:
+    def _was_queue_recently_blocked(self, view: QueueView, *, within: timedelta) -> bool:
         """Return whether a pause, window or limit may have held a queue back until recently."""
         since = self._clock - within
-        ended_at = view.switches and view.switches.paused_until
+        ended_at = view.queue_row and view.queue_row.paused_until
         if ended_at and ended_at > since:
             return True
-        window = stored_window(view.window) if view.window else None
+        window = parse_stored_window(view.window) if view.window else None
         if isinstance(window, Window) and (window.next_change(since) or self._clock) < self._clock:
             return True
         return any(
@@ -363,7 +375,7 @@ class Movement:
             if kind == "limit_key" and changed_at > since
         )
 
-    def _has_moved(self, view: QueueView, *, within: timedelta) -> bool:
+    def _has_run_jobs_recently(self, view: QueueView, *, within: timedelta) -> bool:
         """Return whether the queue ran a job recently, or its pumps are too new to tell."""
         since = self._clock - within
         # One long job does not count as progress if it keeps the other slots of its pump idle.
@@ -385,26 +397,26 @@ class Movement:
             for candidate in self._pumps.values()
             if view.name in candidate.pump.queues
         )
-        if not any(pump.started_at <= since < pump.seen_at + PERIOD for pump in queue_pumps):
+        if not any(pump.started_at <= since < pump.seen_at + COUNT_PERIOD for pump in queue_pumps):
             return True
         last_period = self._last_active_period_by_queue.get(view.name)
-        return last_period is not None and last_period + PERIOD > since
+        return last_period is not None and last_period + COUNT_PERIOD > since
 
-    def _is_silent_too_long(self, job: Running) -> bool:
+    def _is_silent_too_long(self, job: RunningJob) -> bool:
         silent_for = self._clock - job.silent_since
-        if silent_for <= PATIENCE or (job.has_reported and job.active_at is None):
+        if silent_for <= DEFAULT_STALL_THRESHOLD or (job.has_reported and job.active_at is None):
             return False  # Pumps of earlier releases store progress and logs without their time.
-        timeout = self._time_limit(job)
-        return timeout is None or self._clock - job.acquired_at > timeout + PERIOD
+        timeout = self._get_job_timeout(job)
+        return timeout is None or self._clock - job.acquired_at > timeout + COUNT_PERIOD
 
-    def _time_limit(self, job: Running) -> timedelta | None:
+    def _get_job_timeout(self, job: RunningJob) -> timedelta | None:
         """Return the timeout of a running job, or ``None`` if it has none."""
         if job.timeout_seconds is not None:
-            return stored_duration(job.timeout_seconds)
+            return clamp_seconds_to_duration(job.timeout_seconds)
         with suppress(Exception):  # Finding one of Django's tasks imports the project's code.
             job_type = registry.find(job.wire_name)
             payloads = Job.objects.using(self._alias).filter(pk=job.job_id).values_list("payload")
-            if job_type and (limit := job_type._time_limit(lambda: payloads.get()[0])):  # noqa: SLF001
+            if job_type and (limit := job_type._get_job_timeout(lambda: payloads.get()[0])):  # noqa: SLF001
                 return limit
         group = get_config().groups.get(self._pumps[job.pump_id].pump.group)
         return None if group is None else group.timeout
@@ -414,7 +426,11 @@ class Movement:
         """The limit keys of the due jobs in queues that have run a job recently."""
         served_queues = (view for view in self._queues if view.counts.due and view.pumps)
         active_queues = self._read_due_job_groups(
-            [view for view in served_queues if self._has_moved(view, within=PATIENCE)]
+            [
+                view
+                for view in served_queues
+                if self._has_run_jobs_recently(view, within=DEFAULT_STALL_THRESHOLD)
+            ]
         )
         return frozenset(
             limit.key
@@ -424,10 +440,12 @@ class Movement:
         )
 
     @cached_property
-    def running(self) -> Sequence[Running]:
+    def running(self) -> Sequence[RunningJob]:
         """The running jobs with an unexpired lease, on pumps that have not ended."""
         live_pump_ids = [
-            pump_id for pump_id, view in self._pumps.items() if view.pulse not in ENDED
+            pump_id
+            for pump_id, view in self._pumps.items()
+            if view.liveness not in ENDED_PUMP_STATES
         ]
         saves = Checkpoint.objects.filter(job_id=OuterRef("job_id")).order_by("-saved_at")
         leases = Lease.objects.using(self._alias).filter(
@@ -440,33 +458,39 @@ class Movement:
             timeout_seconds=F("job__own_timeout_seconds"),
             saved_at=Subquery(saves.values("saved_at")[:1]),
         )
-        return [*map(Running._make, rows.values_list(*Running._fields)[:_MAX_RUNNING_JOBS_READ])]
+        return [
+            *map(RunningJob._make, rows.values_list(*RunningJob._fields)[:_MAX_RUNNING_JOBS_READ])
+        ]
 
     @cached_property
-    def _since(self) -> datetime:
-        return self._clock - max([PATIENCE, *get_config().max_wait.values()]) - PERIOD
+    def _lookback_start(self) -> datetime:
+        return (
+            self._clock
+            - max([DEFAULT_STALL_THRESHOLD, *get_config().max_wait.values()])
+            - COUNT_PERIOD
+        )
 
     def _find_recently_paused_types(self, view: QueueView) -> list[str]:
         """Return the job types whose jobs in a queue may have waited for long due to a pause."""
-        since = self._clock - (max_wait_of(view.name) or PATIENCE)
+        since = self._clock - (get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD)
         pauses = self._type_pauses.items()
         return [name for name, pause in pauses if (pause.paused_until or self._clock) > since]
 
     @cached_property
     def _type_pauses(self) -> Mapping[str, JobTypePause]:
-        return paused_types(clock=self._since)
+        return paused_types(clock=self._lookback_start)
 
     @cached_property
     def _last_active_period_by_queue(self) -> Mapping[str, datetime]:
         """By queue, the start of the last statistics period in which an attempt ended."""
-        rows = AttemptCount.objects.using(self._alias).filter(period__gte=self._since)
+        rows = AttemptCount.objects.using(self._alias).filter(period__gte=self._lookback_start)
         return dict(rows.values_list("queue").annotate(last=Max("period")))
 
     @cached_property
     def _last_operator_change_times(self) -> Mapping[tuple[str, str], datetime]:
         """When operators last changed each queue and each limit key, by kind and name."""
         rows = OperatorAction.objects.using(self._alias).filter(
-            at__gte=self._since, target_kind__in=("queue", "limit_key")
+            at__gte=self._lookback_start, target_kind__in=("queue", "limit_key")
         )
         changes = rows.values_list("target_kind", "target").annotate(last=Max("at")).order_by()
         return {(kind, target): changed_at for kind, target, changed_at in changes}
@@ -496,10 +520,10 @@ def _count_jobs_within_limits(
 
 
 def _has_very_low_rate(limit: LimitView) -> bool:
-    return isinstance(limit.cap.rate, Rate) and limit.cap.rate.interval >= PATIENCE
+    return isinstance(limit.cap.rate, Rate) and limit.cap.rate.interval >= DEFAULT_STALL_THRESHOLD
 
 
-def _may_start(*limits: LimitView | None, is_full: bool, is_unused: bool) -> bool:
+def _limits_allow_start(*limits: LimitView | None, is_full: bool, is_unused: bool) -> bool:
     """Return whether ``limits`` would allow due jobs to start.
 
     A limit that is in use briefly has capacity between two jobs. So any limit counts as blocking,

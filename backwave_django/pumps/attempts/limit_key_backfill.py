@@ -16,17 +16,27 @@ from uuid import UUID
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.limits.keys import own_keys
-from backwave_django.jobs.declare.registry import CannotRun, declared_limits, registry, route
-from backwave_django.jobs.enqueue.limits import Limit, keys_by_limit, stored_key
-from backwave_django.jobs.runtime.carried import applied
-from backwave_django.jobs.tags import CARRIED
+from backwave_django.core.limits.keys import job_limit_keys
+from backwave_django.jobs.declare.registry import (
+    UnrunnableJob,
+    declared_limits,
+    registry,
+    resolve_stored_job,
+)
+from backwave_django.jobs.enqueue.limits import Limit, join_limit_keys, match_stored_keys_to_limits
+from backwave_django.jobs.runtime.carried import apply_carried_values
+from backwave_django.jobs.tags import CARRY_TAG_PREFIX
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.clock import Clock
 from backwave_django.store import default_store
-from backwave_django.store.claim.capacity import return_tokens
-from backwave_django.store.claim.refiling import StoredCall, read_behind, read_calls, set_limit_keys
+from backwave_django.store.claim.capacity import refund_rate_tokens
+from backwave_django.store.claim.limit_key_backfill import (
+    StoredCall,
+    read_following_jobs,
+    read_stored_calls,
+    set_limit_keys,
+)
 from backwave_django.store.sql.faults import database_errors
 from backwave_django.store.sql.session import Session
 
@@ -47,7 +57,7 @@ _backfill_lock: Final = threading.Lock()
 def missing_limits(wire_name: str, limit_key: str | None) -> list[Limit]:
     """Return the job type's limits for which a job's stored ``limit_key`` has no key yet."""
     limits = _get_declared_limits(wire_name)
-    present = keys_by_limit(limits, limit_key)
+    present = match_stored_keys_to_limits(limits, limit_key)
     return [limit for limit in limits if limit.key not in present]
 
 
@@ -56,24 +66,24 @@ def _get_declared_limits(wire_name: str) -> tuple[Limit, ...]:
     return () if job_type is None else job_type.limits
 
 
-def refile(assignment: Assignment, clock: Clock) -> bool:
+def backfill_limit_keys(assignment: Assignment, clock: Clock) -> bool:
     """Store the limit keys that a claimed job lacks. Return whether it lacked any."""
     job, config = assignment.job, assignment.config
-    timeout = None if config is None else config.timeout_of(job)
+    timeout = None if config is None else config.resolve_timeout(job)
     seconds = _MAX_BACKFILL_SECONDS
     if timeout is not None:
         seconds = min(seconds, timeout.total_seconds() * _MAX_FRACTION_OF_TIMEOUT)
-    deadline = clock.mark() + seconds
+    deadline = clock.monotonic() + seconds
     key = _compute_backfilled_key(job, job.limit_key)
     if key is None:
         return False
     try:
         store = default_store()
         claimed_at = clock.now() if config is None else job.expires_at - config.lease_duration
-        while not return_tokens(
+        while not refund_rate_tokens(
             store, declared_limits(), job, claimed_at=claimed_at, now=clock.now()
         ):
-            if clock.mark() >= deadline or assignment.signals.wait(_REFUND_RETRY_SECONDS):
+            if clock.monotonic() >= deadline or assignment.signals.wait(_REFUND_RETRY_SECONDS):
                 break
         if not set_limit_keys(store, {job.job_id: key}):
             assignment.signals.wait(seconds)  # Another transaction holds the job.
@@ -92,7 +102,7 @@ def refile(assignment: Assignment, clock: Clock) -> bool:
 def _backfill_following_jobs(
     store: Session, job: LeasedJob, clock: Clock, *, deadline: float
 ) -> int:
-    following = read_behind(store, job, limit=_MAX_JOBS_TO_BACKFILL)
+    following = read_following_jobs(store, job, limit=_MAX_JOBS_TO_BACKFILL)
     limits = {
         name: missing_limits(name, job.limit_key) for name in {row.wire_name for row in following}
     }
@@ -109,11 +119,13 @@ def _backfill_following_jobs(
             row.id: key for row in batch if (key := constant_keys.get(row.wire_name))
         }
         ids_to_compute = [row.id for row in batch if row.id not in keys]
-        for call in read_calls(store, ids_to_compute) if ids_to_compute else ():
-            if clock.mark() < deadline and (key := _compute_backfilled_key(call, job.limit_key)):
+        for call in read_stored_calls(store, ids_to_compute) if ids_to_compute else ():
+            if clock.monotonic() < deadline and (
+                key := _compute_backfilled_key(call, job.limit_key)
+            ):
                 keys[call.id] = key
         count += set_limit_keys(store, keys)
-        if clock.mark() >= deadline:
+        if clock.monotonic() >= deadline:
             break
     return count
 
@@ -138,25 +150,25 @@ def _merge_limit_keys(
 
     Returns ``None`` if none of them is new.
     """
-    if {*added_keys.values()} <= {None, *own_keys(current_key)}:
+    if {*added_keys.values()} <= {None, *job_limit_keys(current_key)}:
         return None
     limits = _get_declared_limits(wire_name)
-    keys = keys_by_limit(limits, current_key) | added_keys
+    keys = match_stored_keys_to_limits(limits, current_key) | added_keys
     try:
-        return stored_key((limit, keys[limit.key]) for limit in limits)
+        return join_limit_keys((limit, keys[limit.key]) for limit in limits)
     except InvalidOption as error:
         message = "a stored job of %s counts under the patterns of its limits, because %s"
         logger.warning(message, wire_name, error.hint)
-        return stored_key((limit, limit.key) for limit in limits)
+        return join_limit_keys((limit, limit.key) for limit in limits)
 
 
 def _compute_key_for_limit(job: LeasedJob | StoredCall, limit: Limit) -> str | None:
     if limit.by is None:
         return limit.key
     try:
-        with applied(job.tags) if CARRIED in job.tags else nullcontext():
-            resolved = route(job.wire_name, job.payload, job.payload_version)
-            if isinstance(resolved, CannotRun):
+        with apply_carried_values(job.tags) if CARRY_TAG_PREFIX in job.tags else nullcontext():
+            resolved = resolve_stored_job(job.wire_name, job.payload, job.payload_version)
+            if isinstance(resolved, UnrunnableJob):
                 return None  # Its attempt reports that, and starts nothing.
             job_type, call = resolved
             return limit.key_of(job_type.parameters, *call)

@@ -27,14 +27,14 @@ from django.db.transaction import TransactionManagementError, atomic
 
 from backwave_django import telemetry
 from backwave_django.celery_broker.connections import (
+    call_with_reconnect,
     is_autocommit_off,
     jobs_connection,
-    reconnecting,
 )
-from backwave_django.celery_broker.messages import Message, shorten
+from backwave_django.celery_broker.messages import Message, shorten_with_hash
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.jobs import ports
-from backwave_django.jobs.runtime.carried import as_operator
+from backwave_django.jobs.runtime.carried import switch_to_public_schema
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.store import celery_results as tables
 
@@ -52,13 +52,13 @@ def insert_jobs(jobs: list[NewJob]) -> None:
     telemetry.send(jobs, ports.get_ports().intake.enqueue)
 
 
-def exists(job_id: UUID | None) -> bool:
+def job_exists(job_id: UUID | None) -> bool:
     """Return whether the job ``job_id`` exists, as seen from this thread's connection."""
-    with as_operator():  # The jobs of Celery's messages carry no tenant.
+    with switch_to_public_schema():  # The jobs of Celery's messages carry no tenant.
         return job_id is not None and ports.get_ports().monitor.read_record(job_id) is not None
 
 
-def end_mark(job_id: UUID) -> str:
+def task_ended_key(job_id: UUID) -> str:
     """Return the key that marks a job's task as ended, with its next steps enqueued."""
     return f"ended:{job_id}"
 
@@ -68,7 +68,7 @@ def has_next_steps(request: Any) -> bool:
     return any(request.request_dict.get(key) for key in ("chain", "chord", "callbacks"))
 
 
-class Step:
+class TaskAttempt:
     """One attempt of a Celery task.
 
     It holds back some outgoing messages until the attempt ends.
@@ -82,23 +82,23 @@ class Step:
         self.has_returned = False
         #: Whether the task has passed new ``headers`` to ``retry``.
         self.changes_headers = False
-        self.held: list[tuple[NewJob, Message]] = []
+        self.held_messages: list[tuple[NewJob, Message]] = []
         #: The calls that publish the task's replacement.
         self.replacements: list[Callable[[], object]] = []
         self.is_ending = False
         #: The job of the last message that was written on the task's own connection.
-        self.last_sent: UUID | None = None
+        self.last_sent_job_id: UUID | None = None
         #: The calls of the result backend that wait for the hooks. ``None`` outside the tracer.
-        self.postponed: list[Callable[[], object]] | None = None
-        #: ``last_sent``, if the task has succeeded and left its commit to a hook.
+        self.postponed_backend_calls: list[Callable[[], object]] | None = None
+        #: ``last_sent_job_id``, if the task has succeeded and left its commit to a hook.
         self._uncommitted_job_id: UUID | None = None
         #: Whether the function has ended in a transaction that a hook began, and may roll back.
-        self.awaits_hook = False
+        self.is_in_hook_transaction = False
         self._initial_atomic_depth = len(jobs_connection().atomic_blocks)
         if self.has_next_steps:
             _patch_chord_counting(request.task.backend)
 
-    def without_open_transaction(self, call: Callable[[], object]) -> object:
+    def call_and_close_open_transaction(self, call: Callable[[], object]) -> object:
         """Call the task. If it leaves autocommit off, close its connection, as Celery does.
 
         Otherwise, nothing would commit the result and the next steps. Raises
@@ -108,45 +108,45 @@ class Step:
             try:  # A hook has begun a transaction, so another one ends it.
                 value = call()
             finally:
-                self.awaits_hook = True
-            if is_autocommit_off() and exists(self.last_sent):
-                self._uncommitted_job_id = self.last_sent
+                self.is_in_hook_transaction = True
+            if is_autocommit_off() and job_exists(self.last_sent_job_id):
+                self._uncommitted_job_id = self.last_sent_job_id
             return value
         sent_job_id = None
         try:
             value = call()
-            if is_autocommit_off() and exists(self.last_sent):
-                sent_job_id = self.last_sent
+            if is_autocommit_off() and job_exists(self.last_sent_job_id):
+                sent_job_id = self.last_sent_job_id
         finally:
             if is_autocommit_off():
                 jobs_connection().close()
-        if sent_job_id is not None and not exists(sent_job_id):
+        if sent_job_id is not None and not job_exists(sent_job_id):
             raise TransactionManagementError(_UNCOMMITTED_TASKS_MESSAGE)
         return value
 
-    def after_hooks(self, trace: Callable[[], T]) -> T:
+    def trace_then_run_postponed(self, trace: Callable[[], T]) -> T:
         """Run a task with Celery's tracer, then make the result backend calls that were delayed.
 
         A hook may begin a transaction that a later hook rolls back. That must not undo the task's
         result, its errbacks, its next steps or what later hooks send.
         """
-        calls = self.postponed = []
+        calls = self.postponed_backend_calls = []
         try:
             traced = trace()
         finally:
-            self.postponed = None
+            self.postponed_backend_calls = None
             if is_autocommit_off():
                 jobs_connection().close()
         # The project may turn autocommit off for each new connection.
         if calls and not jobs_connection().in_atomic_block:
-            reconnecting(lambda: jobs_connection().set_autocommit(True))
-        if self._uncommitted_job_id is not None and not exists(self._uncommitted_job_id):
+            call_with_reconnect(lambda: jobs_connection().set_autocommit(True))
+        if self._uncommitted_job_id is not None and not job_exists(self._uncommitted_job_id):
             raise TransactionManagementError(_UNCOMMITTED_TASKS_MESSAGE)
         for call in calls:
             call()
         return traced
 
-    def holds(self, job: NewJob, message: Message) -> bool:
+    def hold_back_message(self, job: NewJob, message: Message) -> bool:
         """Delay a retry or follow-up message until the task ends.
 
         Return whether it was delayed.
@@ -154,7 +154,7 @@ class Step:
         is_retry = message.headers["id"] == self.request.id
         is_held = not self.is_ending and (is_retry or (self.has_returned and self.has_next_steps))
         if is_held:
-            self.held.append((job, message))
+            self.held_messages.append((job, message))
         return is_held
 
     def end(self, store_result: Callable[[], object] = bool, *, is_final: bool = True) -> None:
@@ -163,11 +163,11 @@ class Step:
         ``is_final`` is false for a failure, because an operator may requeue the job.
         """
         calls = [store_result, *self.replacements]
-        jobs = [job for job, _message in self.held]
+        jobs = [job for job, _message in self.held_messages]
 
         def commit() -> None:
             with tables.transaction():
-                if is_final and not tables.mark(end_mark(self.ctx.job_id)):
+                if is_final and not tables.set_marker(task_ended_key(self.ctx.job_id)):
                     return
                 for call in calls:
                     call()
@@ -176,20 +176,22 @@ class Step:
                 if jobs_connection().needs_rollback:  # Django would roll back without a word.
                     raise TransactionManagementError("a query failed while the task was ending")
 
-        self.held, self.replacements, self.has_returned = [], [], False
+        self.held_messages, self.replacements, self.has_returned = [], [], False
         self.is_ending = True
         try:
-            reconnecting(commit)
+            call_with_reconnect(commit)
         finally:
             self.is_ending = False
 
 
-current_step: Final[ContextVar[Step | None]] = ContextVar("backwave_celery_step", default=None)
+current_task_attempt: Final[ContextVar[TaskAttempt | None]] = ContextVar(
+    "backwave_celery_step", default=None
+)
 
 
-def step_of(task_id: object) -> Step | None:
+def get_running_attempt(task_id: object) -> TaskAttempt | None:
     """Return the Celery attempt that is running here if it has this task ID, or ``None``."""
-    step = current_step.get()
+    step = current_task_attempt.get()
     return step if step is not None and step.request.id == task_id else None
 
 
@@ -197,10 +199,12 @@ def _patch_chord_counting(backend: Any) -> None:
     model = getattr(backend, "TaskModel", None)
     is_django_db = model is not None and model.__module__.startswith(f"{_DJANGO_RESULTS_APP}.")
     if is_django_db and "on_chord_part_return" not in vars(backend):
-        backend.on_chord_part_return = partial(_count, backend, backend.on_chord_part_return)
+        backend.on_chord_part_return = partial(
+            _count_chord_member_once, backend, backend.on_chord_part_return
+        )
 
 
-def _count(
+def _count_chord_member_once(
     backend: Any,
     original: Callable[..., object],
     request: Any,
@@ -212,8 +216,8 @@ def _count(
 
     After a failure, this keeps a copy of the chord's header, because the backend deletes it.
     """
-    name = shorten(f"header:{request.group}")
-    saved_header = tables.read([name]).get(name)
+    name = shorten_with_hash(f"header:{request.group}")
+    saved_header = tables.read_stored_values([name]).get(name)
     if saved_header is None and state == states.SUCCESS:
         original(request, state, *args, **kwargs)
         return
@@ -229,10 +233,10 @@ def _count(
         if (
             counter is None or header != saved_header
         ):  # Without a counter, members serialize on this row.
-            tables.write(name, header, is_final=False, keep_for=tables.REMEMBERED_FOR)
+            tables.write_value(name, header, is_final=False, keep_for=tables.MARKER_RETENTION)
         number, _space, members = header.decode().partition(" ")
         chord = f"{request.group}:{number}"
-        is_new = tables.mark(shorten(f"counted:{chord}:{request.id}"))
+        is_new = tables.set_marker(shorten_with_hash(f"counted:{chord}:{request.id}"))
         if counter is not None:
             counter.count -= is_new
             if counter.count:
@@ -242,7 +246,7 @@ def _count(
         results = model(group_id=request.group, sub_tasks=members).group_result(backend.app)
         is_ready = results.ready()
         outcome = "succeeded" if is_ready and results.successful() else "failed"
-        is_due = is_ready and tables.mark(shorten(f"{outcome}:{chord}"))
+        is_due = is_ready and tables.set_marker(shorten_with_hash(f"{outcome}:{chord}"))
     if is_due:
         trigger = symbol_by_name(f"{_DJANGO_RESULTS_APP}.backends.database:trigger_callback")
         trigger(backend.app, maybe_signature(request.chord, app=backend.app), results)

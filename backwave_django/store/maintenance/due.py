@@ -9,8 +9,8 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct, field
 
-from backwave_django.store.sql.own_environment import IS_OWN, own_environment
-from backwave_django.store.sql.pause_of_all import unless_all_paused
+from backwave_django.store.sql.global_pause import not_globally_paused_sql
+from backwave_django.store.sql.own_environment import IS_OWN, environment_parameters
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -68,12 +68,14 @@ SELECT EXISTS (SELECT 1 FROM {lease} l WHERE l.expires_at <= COALESCE({instant:n
   (SELECT s.next_at FROM {schedule} s WHERE s.enabled = {true} AND s.retired_at IS NULL
     AND s.next_at IS NOT NULL AND MAY_START ORDER BY s.next_at LIMIT 1) AS first_run,
   {clock} AS clock
-""".replace("MAY_START", unless_all_paused("COALESCE({instant:now}, {now})") + f" AND {IS_OWN}"),
+""".replace(
+        "MAY_START", not_globally_paused_sql("COALESCE({instant:now}, {now})") + f" AND {IS_OWN}"
+    ),
     PendingSweeps,
 )
 
 
-class DueSweeps(Struct):
+class PendingSweepsCache(Struct):
     """The cached result of the last query for pending work.
 
     Each sweep may use it once.
@@ -83,7 +85,7 @@ class DueSweeps(Struct):
     at: datetime | None = None
     unused: set[Sweep] = field(default_factory=set)
 
-    def use(self, sweep: Sweep, *, now: datetime) -> PendingSweeps | None:
+    def take_if_fresh(self, sweep: Sweep, *, now: datetime) -> PendingSweeps | None:
         """Return the cached check for work.
 
         Return ``None`` if it is stale, or if ``sweep`` has already used it.
@@ -94,22 +96,29 @@ class DueSweeps(Struct):
         return self.pending
 
 
-def find_due_sweeps(
+def query_pending_sweeps(
     session: Session, *, used_by: Sweep | None = None, now: datetime | None
 ) -> PendingSweeps:
     """Query which sweeps have work at ``now``, which defaults to the database's time."""
-    parameters = {"now": session.present() if now is None else now, **own_environment(session)}
+    parameters = {
+        "now": session.clock_unless_in_sql() if now is None else now,
+        **environment_parameters(session),
+    }
     (pending,) = session.executor.fetch(_SELECT_PENDING_SWEEPS, parameters)
-    pending = pending._replace(clock=session.clock_of(pending.clock))
-    cache = session.memory(DueSweeps)
+    pending = pending._replace(clock=session.record_clock(pending.clock))
+    cache = session.get_state(PendingSweepsCache)
     cache.pending, cache.at, cache.unused = pending, now or pending.clock, set(Sweep) - {used_by}
     return pending
 
 
-def find_due_sweep(session: Session, sweep: Sweep, *, now: datetime) -> PendingSweeps:
+def get_cached_pending_sweeps(session: Session, sweep: Sweep, *, now: datetime) -> PendingSweeps:
     """Return which sweeps have work.
 
     ``sweep`` may reuse a check from the last second, once.
     """
-    cached = None if session.exact else session.memory(DueSweeps).use(sweep, now=now)
-    return cached or find_due_sweeps(session, used_by=sweep, now=now)
+    cached = (
+        None
+        if session.exact
+        else session.get_state(PendingSweepsCache).take_if_fresh(sweep, now=now)
+    )
+    return cached or query_pending_sweeps(session, used_by=sweep, now=now)

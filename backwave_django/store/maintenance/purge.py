@@ -8,19 +8,24 @@ from uuid import UUID
 
 from msgspec import Struct, field
 
-from backwave_django.core.bounds import KEEP_ENDED_FOR, PURGE_BATCH, PURGE_INTERVAL
-from backwave_django.core.contract import SweepAnswer
+from backwave_django.core.bounds import HOLD_AND_RESERVATION_RETENTION, PURGE_BATCH, PURGE_INTERVAL
+from backwave_django.core.contract import SweepResult
 from backwave_django.core.lifecycle.checkpoints import HANDLE_PREFIX
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.models.choices import TERMINAL_STATES
 from backwave_django.store.repeats import find_repeats
-from backwave_django.store.report.attempt_counts import forget_attempts
+from backwave_django.store.report.attempt_counts import delete_old_attempt_counts
 from backwave_django.store.sql.executor import Executor
-from backwave_django.store.sql.faults import database_errors, is_still_referenced
-from backwave_django.store.sql.pauses import give_way
+from backwave_django.store.sql.faults import database_errors, is_foreign_key_violation
+from backwave_django.store.sql.pauses import yield_to_other_writers
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Id, Statement
-from backwave_django.store.sql.steps import SkipScan, delete_found, delete_where, in_turn
+from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.steps import (
+    SkipScan,
+    chain_statements,
+    delete_found_ids_sql,
+    delete_where,
+)
 
 
 class _OldestRecordRow(NamedTuple):
@@ -58,7 +63,7 @@ UNION ALL SELECT 'dead_pumps', '', min(p.seen_at), {clock} FROM {pump} p
 # The oldest ended job of each state and queue. Mostly nothing is past its retention, and this shows
 # it without a transaction. It skips from queue to queue in the index. >= and <= stand for "=", with
 # which the planner might choose another index while there are few queues.
-OLDEST: Final = Statement(
+SELECT_OLDEST_ROW_TIMES: Final = Statement(
     f"""
 WITH RECURSIVE ended(state, queue) AS (
   SELECT s.state, (SELECT j.queue FROM {{job}} j {{in_index_order}}
@@ -109,14 +114,16 @@ _AFTER_LAST_ROW_SQL: Final = (
     "  AND j.terminal_at >= %(at)s AND (j.terminal_at > %(at)s OR j.id > %(id)s)\n"
 )
 _OLDEST_FIRST_SQL: Final = "ORDER BY j.terminal_at, j.id LIMIT %(limit)s"
-OLD: Final = Statement(_PURGE_CANDIDATES_SQL + _OLDEST_FIRST_SQL, _PurgeCandidateRow)
+SELECT_PURGE_CANDIDATES: Final = Statement(
+    _PURGE_CANDIDATES_SQL + _OLDEST_FIRST_SQL, _PurgeCandidateRow
+)
 _SELECT_MORE_PURGE_CANDIDATES: Final = Statement(
     _PURGE_CANDIDATES_SQL + _AFTER_LAST_ROW_SQL + _OLDEST_FIRST_SQL, _PurgeCandidateRow
 )
 _SELECT_UNFINISHED_WORKFLOWS: Final = Statement(
     "SELECT DISTINCT w.workflow AS id FROM {job} w{index:backwave_job_workflow}"
     " WHERE w.workflow {any:flows} AND w.state NOT IN {terminal}",
-    Id,
+    IdRow,
 )
 
 
@@ -200,7 +207,7 @@ _SELECT_HANDLE_REFERENCES: Final = _build_keep_reasons_query(
     index="backwave_checkpoint_by_name",
 )
 #: Without this bound, an endless chain would keep all its jobs.
-GENERATIONS: Final = 100
+MAX_DEPENDENCY_DEPTH: Final = 100
 _POSTPONE_PURGE: Final = Statement("UPDATE {job} SET kept_until = %(until)s WHERE id {any:jobs}")
 # While a later success with the same tags stays, a busy key need not be searched. See ``LAST``.
 # IS TRUE hides the indexes of ended jobs, which look empty to a planner with old statistics.
@@ -227,18 +234,18 @@ _SUCCEEDED_KEYS_BY_RANGE_SQL: Final = _SUCCEEDED_KEYS_SQL.replace(
 )
 _SELECT_JOBS_SHARING_SUCCEEDED_KEYS: Final = Statement(
     _SUCCEEDED_KEYS_BY_RANGE_SQL + _LATERAL_JOBS_OF_KEY_SQL,
-    Id,
+    IdRow,
     without_lateral=_SUCCEEDED_KEYS_SQL + _JOIN_JOBS_OF_KEY_SQL,
 )
 _TRY_LOCK_JOBS: Final = Statement(
-    "SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} {skip_locked:j}", Id
+    "SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} {skip_locked:j}", IdRow
 )
 _SELECT_JOBS_WITH_SAME_KEYS: Final = Statement(
     """
 SELECT s.id FROM {job} s{index:PRIMARY} WHERE s.id {any:jobs}
   AND s.unique_key IN (SELECT j.unique_key FROM {job} j{index:PRIMARY} WHERE j.id {any:ids})
 """,
-    Id,
+    IdRow,
 )
 _MARK_KEY_SUCCEEDED: Final = Statement(
     "UPDATE {job} SET key_has_succeeded = {true} WHERE id {any:jobs}"
@@ -273,13 +280,13 @@ _OLD_AUDIT_ENTRIES_SQL: Final = (
 _DELETE_RECORDS_BY_KIND: Final = {
     "operator_actions": Statement(
         f"DELETE FROM {{action}} WHERE id IN ({_OLD_AUDIT_ENTRIES_SQL})",  # noqa: S608 - a constant
-        stepwise=in_turn(_OLD_AUDIT_ENTRIES_SQL, delete_found("action")),
+        stepwise=chain_statements(_OLD_AUDIT_ENTRIES_SQL, delete_found_ids_sql("action")),
     ),
     "dead_pumps": delete_where(
         "pump",
         "seen_at < %(horizon)s"
         " AND NOT EXISTS (SELECT 1 FROM {lease} l WHERE l.pump_id = {pump}.id)",
-        still="t.seen_at < %(horizon)s",
+        extra_condition="t.seen_at < %(horizon)s",
     ),
 }
 
@@ -304,8 +311,8 @@ _LIMIT_STATE_CLEANUPS: Final = tuple(
     )
     for table, end, kept_for in (
         ("{bucket}", "full_at", PURGE_INTERVAL),
-        ("{hold}", "until", KEEP_ENDED_FOR),
-        ("{reservation}", "until", KEEP_ENDED_FOR),
+        ("{hold}", "until", HOLD_AND_RESERVATION_RETENTION),
+        ("{reservation}", "until", HOLD_AND_RESERVATION_RETENTION),
     )
 )
 # As long as jobs fail like that, people want to know since when.
@@ -314,7 +321,7 @@ _DELETE_OLD_FAILURE_GROUPS: Final = delete_where(
     """last_at < %(horizon)s AND (
   SELECT 1 FROM {job} j{index:backwave_job_failing} WHERE j.wire_name = {failure}.wire_name
     AND j.fingerprint = {failure}.fingerprint AND j.state IN {may_fail} LIMIT 1) IS NULL""",
-    still="t.last_at < %(horizon)s",
+    extra_condition="t.last_at < %(horizon)s",
 )
 
 
@@ -329,34 +336,34 @@ class _PurgeTarget(NamedTuple):
     horizon: datetime
 
 
-def past_retention(
+def find_purge_targets(
     executor: Executor, retention: Retention, *, now: datetime
 ) -> tuple[list[_PurgeTarget], datetime]:
     """Return the kinds of rows and the queues with rows to purge, and the database's time."""
-    rows = executor.fetch(OLDEST, {})
+    rows = executor.fetch(SELECT_OLDEST_ROW_TIMES, {})
     targets = []
     for kind, queue, oldest, _clock in rows:
-        cutoff = retention.horizon(kind, queue=queue, now=now)
+        cutoff = retention.purge_cutoff(kind, queue=queue, now=now)
         if oldest is not None and cutoff is not None and oldest < cutoff:
             targets.append(_PurgeTarget(kind, queue, cutoff))
     return targets, rows[0].clock
 
 
-def purge(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
+def purge(session: Session, *, limit: int, now: datetime) -> SweepResult:
     """Delete rows past their retention; see ``Store.purge``."""
     for statement, kept_for in _LIMIT_STATE_CLEANUPS:
         session.executor.execute(statement, {"horizon": now - kept_for, "most": PURGE_BATCH})
-    counted_until = session.settings.retention.horizon("attempt_counts", now=now)
+    counted_until = session.settings.retention.purge_cutoff("attempt_counts", now=now)
     if counted_until is not None:
-        forget_attempts(session, before=counted_until)
+        delete_old_attempt_counts(session, before=counted_until)
     _delete_old_failure_groups(session, now=now)
-    targets, clock = past_retention(session.executor, session.settings.retention, now=now)
+    targets, clock = find_purge_targets(session.executor, session.settings.retention, now=now)
     if not targets:
-        return SweepAnswer(count=0, full=False, clock=session.clock_of(clock))
+        return SweepResult(count=0, full=False, clock=session.record_clock(clock))
     count, full = _purge_batch_halving_on_fk_error(session, targets, limit=limit, now=now)
     if full:
-        give_way(session)
-    return SweepAnswer(count=count, full=full, clock=session.clock())
+        yield_to_other_writers(session)
+    return SweepResult(count=count, full=full, clock=session.clock())
 
 
 class _ReducedBatchSize(Struct):
@@ -373,13 +380,13 @@ def _purge_batch_halving_on_fk_error(
     A foreign key of the project may refuse the commit, without saying for which jobs. The batch is
     then halved until it succeeds or has a single job, which stays for a day.
     """
-    batch = session.memory(_ReducedBatchSize)
+    batch = session.get_state(_ReducedBatchSize)
     size, is_referenced = min(batch.reduced or limit, limit), False
     while True:
         try:
             count, kept = _purge_batch(session, targets, limit=size, keep=is_referenced, now=now)
         except database_errors() as error:
-            if is_referenced or not is_still_referenced(error):
+            if is_referenced or not is_foreign_key_violation(error):
                 raise
             size, is_referenced = max(size // 2, 1), size == 1
         else:
@@ -411,14 +418,14 @@ def _purge_batch(
 def _archive_pump_names(session: Session, *, before: datetime, now: datetime) -> None:
     """Keep the names of pumps that are about to be deleted, for as long as the audit log."""
     session.executor.execute(_ARCHIVE_PUMP_NAMES, {"horizon": before})
-    cutoff = session.settings.retention.horizon("operator_actions", now=now)
+    cutoff = session.settings.retention.purge_cutoff("operator_actions", now=now)
     if cutoff is not None:
         session.executor.execute(_DELETE_OLD_PUMP_NAMES, {"horizon": cutoff})
 
 
 def _delete_old_failure_groups(session: Session, *, now: datetime) -> None:
     """Delete records of failures that are older than the audit log's retention."""
-    cutoff = session.settings.retention.horizon("operator_actions", now=now)
+    cutoff = session.settings.retention.purge_cutoff("operator_actions", now=now)
     if cutoff is not None:
         # A failure is remembered just before its first job is written.
         latest = now - PURGE_INTERVAL
@@ -432,7 +439,7 @@ def _purge_jobs(
 
     Return how many were deleted, and how many stay for a day because others need them.
     """
-    scan = _PurgeScanPosition() if session.exact else session.memory(_PurgeScanPosition)
+    scan = _PurgeScanPosition() if session.exact else session.get_state(_PurgeScanPosition)
     chosen = _choose_jobs_to_purge(session, targets, scan, limit=limit, now=now)
     if not chosen:
         return 0, 0
@@ -522,11 +529,12 @@ def _find_purge_candidates(
     unfinished = set[UUID]()
     first = {"at": since, "id": UUID(int=0)}
     page = session.executor.fetch(
-        OLD if since is None else _SELECT_MORE_PURGE_CANDIDATES, parameters | first
+        SELECT_PURGE_CANDIDATES if since is None else _SELECT_MORE_PURGE_CANDIDATES,
+        parameters | first,
     )
     while True:
         workflows = {job.workflow for job in page if job.workflow} - finished - unfinished
-        unfinished |= find_unfinished(session, workflows)
+        unfinished |= find_unfinished_workflows(session, workflows)
         finished |= workflows - unfinished
         candidates += [job for job in page if job.workflow not in unfinished]
         if not page or len(page) < limit or len(candidates) >= limit:
@@ -535,7 +543,7 @@ def _find_purge_candidates(
         page = session.executor.fetch(_SELECT_MORE_PURGE_CANDIDATES, parameters | after)
 
 
-def find_unfinished(session: Session, workflows: Iterable[UUID | None]) -> set[UUID]:
+def find_unfinished_workflows(session: Session, workflows: Iterable[UUID | None]) -> set[UUID]:
     """Return the ``workflows`` with a job that has not ended.
 
     This reads each workflow once. As a condition on jobs, it would do so for each of its jobs.
@@ -559,7 +567,7 @@ def _find_jobs_still_needed(
     needed, visited, rows = set[UUID](), set[UUID](), list[_KeepReasonRow]()
     batch_ids = {job.id for job in jobs}
     frontier, fetch = {key for job in jobs for key in job if key}, session.executor.fetch
-    for _ in range(GENERATIONS):
+    for _ in range(MAX_DEPENDENCY_DEPTH):
         visited |= frontier
         cached = (frontier - batch_ids) & known.keys()
         needed |= {key for key in cached if known[key]}
@@ -576,11 +584,13 @@ def _find_jobs_still_needed(
         ]
         rows += reasons
         for job_id, state, queue, ended_at, _key in reasons:
-            cutoff = ended_at and session.settings.retention.horizon(state, queue=queue, now=now)
+            cutoff = ended_at and session.settings.retention.purge_cutoff(
+                state, queue=queue, now=now
+            )
             if ended_at is None or (state != "succeeded" and ended_at >= (cutoff or ended_at)):
                 needed.add(job_id)
         frontier = {row.id for row in reasons} - visited - needed
-    for _ in range(GENERATIONS if needed else 0):
+    for _ in range(MAX_DEPENDENCY_DEPTH if needed else 0):
         needed |= {row.needed for row in rows if row.id in needed}
     if not frontier:  # A search that was cut short says nothing about its last generations.
         known.update({key: key in needed for key in visited - batch_ids})

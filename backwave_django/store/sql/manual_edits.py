@@ -11,10 +11,10 @@ from functools import wraps
 from typing import Concatenate, Final, ParamSpec, TypeVar
 
 from backwave_django.logs import SafeLogger
-from backwave_django.store.sql.faults import database_errors, is_duplicate
+from backwave_django.store.sql.faults import database_errors, is_unique_violation
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Id, Statement
-from backwave_django.store.sql.steps import in_turn, lock_found
+from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.steps import chain_statements, lock_by_ids_sql
 
 logger = SafeLogger("backwave.store")
 
@@ -35,18 +35,18 @@ _STALE_JOBS_SQL: Final = """
   WHERE j.state = 'scheduled' OR j.run < l.run"""
 _SYNC_JOBS_WITH_LEASES: Final = Statement(
     f"{_SYNC_JOB_SQL}IN ({_STALE_JOBS_SQL}) RETURNING id",
-    Id,
-    stepwise=in_turn(
+    IdRow,
+    stepwise=chain_statements(
         _STALE_JOBS_SQL,
-        lock_found("job", how="lock"),
+        lock_by_ids_sql("job", lock_mode="lock"),
         _STALE_JOBS_SQL.replace("l.job_id FROM", "j.id FROM") + " HAVING id {any:found}",
         _SYNC_JOB_SQL + "{any:found}",
-        rows=Id,
+        rows=IdRow,
     ),
 )
 
 
-def repair_and_retry(
+def repair_edited_jobs_and_retry(
     method: Callable[Concatenate[Session, P], R],
 ) -> Callable[Concatenate[Session, P], R]:
     """Decorate a function, so that it survives jobs that were edited by hand.
@@ -59,7 +59,7 @@ def repair_and_retry(
         try:
             return method(session, *args, **kwargs)
         except database_errors() as error:
-            if not is_duplicate(error):
+            if not is_unique_violation(error):
                 raise
         with session.executor.transaction():
             session.executor.execute(_RENUMBER_LEASE_RUNS, {})

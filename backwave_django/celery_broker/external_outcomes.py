@@ -15,16 +15,16 @@ from celery import VERSION, exceptions, signals, states
 from celery.backends.base import DisabledBackend
 from msgspec.structs import replace
 
-from backwave_django.celery_broker.apps import BrokerOptions, main_app
+from backwave_django.celery_broker.apps import BrokerOptions, primary_celery_app
 from backwave_django.celery_broker.job_type import CeleryJob
-from backwave_django.celery_broker.messages import Message, revocation, termination
+from backwave_django.celery_broker.messages import Message, revocation_key, termination_signal_key
 from backwave_django.celery_broker.publishing import publish
-from backwave_django.celery_broker.steps import (
-    Step,
-    current_step,
-    end_mark,
+from backwave_django.celery_broker.task_attempts import (
+    TaskAttempt,
+    current_task_attempt,
     has_next_steps,
     insert_jobs,
+    task_ended_key,
 )
 from backwave_django.core.errors import BackwaveError, UndecodablePayload
 from backwave_django.core.lifecycle.observers import OutcomeEvent
@@ -38,11 +38,11 @@ from backwave_django.store import celery_results as tables
 _PROCESS_EXIT_ERRORS: Final = {"SystemExit", "KeyboardInterrupt"}
 
 
-def settle(event: OutcomeEvent) -> None:
+def report_outcome_to_celery(event: OutcomeEvent) -> None:
     """Report a job that ended outside Celery's tracer (as by a timeout) to Celery's handlers."""
     history = ports.get_ports().monitor.read_history(event.job_id)
     is_requeued = history is not None and history.record.state is not event.state
-    if history is None or is_requeued or tables.read([end_mark(event.job_id)]):
+    if history is None or is_requeued or tables.read_stored_values([task_ended_key(event.job_id)]):
         return
     try:
         message = Message.from_payload(history.payload)
@@ -50,7 +50,11 @@ def settle(event: OutcomeEvent) -> None:
         return  # Without its ID, there is no result to store.
     job_type = registry.find(event.wire_name)
     is_known = isinstance(job_type, CeleryJob)
-    task = job_type.task if isinstance(job_type, CeleryJob) else main_app().tasks["celery.map"]
+    task = (
+        job_type.task
+        if isinstance(job_type, CeleryJob)
+        else primary_celery_app().tasks["celery.map"]
+    )
     retries = (message.headers.get("retries") or 0) + max(event.attempt - 1, 0)
     try:
         request = message.request(task, event.job_id, retries=retries)
@@ -58,7 +62,7 @@ def settle(event: OutcomeEvent) -> None:
         task.backend.mark_as_failure(message.headers.get("id", str(event.job_id)), error)
         return
     report = (
-        (_time_out if event.cause is Cause.TIMED_OUT else _report_failure)
+        (_report_time_limit if event.cause is Cause.TIMED_OUT else _report_failure)
         if is_known
         else _report_unregistered_task
     )
@@ -89,16 +93,16 @@ def _report_and_enqueue_follow_ups(
 
     ctx = current()
     assert ctx is not None, "an observer has a context"
-    step, request.on_reject = Step(ctx, request), on_reject
-    token = current_step.set(step)
+    step, request.on_reject = TaskAttempt(ctx, request), on_reject
+    token = current_task_attempt.set(step)
     try:
         report(request, event)
     finally:
-        current_step.reset(token)
-        if step.held:
+        current_task_attempt.reset(token)
+        if step.held_messages:
             with tables.transaction():
-                if tables.mark(end_mark(event.job_id)):
-                    insert_jobs([job for job, _message in step.held])
+                if tables.set_marker(task_ended_key(event.job_id)):
+                    insert_jobs([job for job, _message in step.held_messages])
 
 
 def _report_revoked(request: Any, event: OutcomeEvent) -> None:
@@ -107,7 +111,7 @@ def _report_revoked(request: Any, event: OutcomeEvent) -> None:
     reason = "expired" if is_expired else "terminated" if is_terminated else "revoked"
     signum = _read_termination_signal(event) if is_terminated else None
     request._announce_revoked(reason, is_terminated, signum, is_expired)  # noqa: SLF001 - as a worker does
-    tables.delete(revocation(request.id))  # Without this, nobody could requeue the job.
+    tables.delete_value(revocation_key(request.id))  # Without this, nobody could requeue the job.
     if is_terminated:
         request.on_failure(_make_exception_info(exceptions.Terminated(signum)))
 
@@ -117,8 +121,8 @@ def _read_termination_signal(event: OutcomeEvent) -> int:
 
     As in Celery, it is an enum member if there is one for its number.
     """
-    name = termination(event.job_id)
-    stored = tables.read([name]).get(name)
+    name = termination_signal_key(event.job_id)
+    stored = tables.read_stored_values([name]).get(name)
     number = signal.SIGTERM if stored is None else int(stored.split()[0])
     return next((member for member in signal.Signals if member == number), number)
 
@@ -128,7 +132,7 @@ def _report_unregistered_task(request: Any, _event: OutcomeEvent) -> None:
     request.task.backend.mark_as_failure(request.id, error, request=request._context)  # noqa: SLF001 - as a worker does
 
 
-def _time_out(request: Any, _event: OutcomeEvent) -> None:
+def _report_time_limit(request: Any, _event: OutcomeEvent) -> None:
     seconds = request.time_limits[0] or request.task.time_limit
     info = _make_exception_info(error := exceptions.TimeLimitExceeded(seconds))
     # In a worker, both calls store the failure, and so the errbacks are called twice.

@@ -8,23 +8,28 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import replace
 
-from backwave_django.core.contract import SweepAnswer
-from backwave_django.core.lifecycle.attempt_counts import Counts
-from backwave_django.core.lifecycle.crashes import Loss, NextState, after_loss
-from backwave_django.core.lifecycle.outcomes import LOST, Outcome, OutcomeKind, Verdict
+from backwave_django.core.contract import SweepResult
+from backwave_django.core.lifecycle.attempt_counts import AttemptCountAccumulator
+from backwave_django.core.lifecycle.crashes import LostAttempt, NextState, next_state_after_loss
+from backwave_django.core.lifecycle.outcomes import (
+    LOST_ATTEMPT_FAILURE,
+    Outcome,
+    OutcomeKind,
+    ReportStatus,
+)
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.store.hints import announce_any
-from backwave_django.store.pumps import running_pumps
-from backwave_django.store.report.attempt_counts import add_attempts
+from backwave_django.store.hints import announce_any_queue
+from backwave_django.store.maintenance.due import Sweep, get_cached_pending_sweeps
+from backwave_django.store.pumps import list_running_pumps
+from backwave_django.store.report.attempt_counts import add_attempt_counts
 from backwave_django.store.report.dependents import settle_dependents
-from backwave_django.store.report.history import APPEND, line
-from backwave_django.store.report.observers import observe_ends
-from backwave_django.store.report.report import apply
-from backwave_django.store.sql.rows import ANY_LEASE, Fence
+from backwave_django.store.report.history import INSERT_OUTCOME, build_outcome_row
+from backwave_django.store.report.observers import enqueue_observers_for_jobs
+from backwave_django.store.report.report import record_outcomes
+from backwave_django.store.sql.rows import ANY_LEASE, LeaseConditions
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Id, Statement
-from backwave_django.store.sql.steps import delete_found, in_turn, lock_found
-from backwave_django.store.upkeep.due import Sweep, find_due_sweep
+from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.steps import chain_statements, delete_found_ids_sql, lock_by_ids_sql
 
 
 class _LeaseRow(NamedTuple):
@@ -51,7 +56,7 @@ WHERE l.expires_at <= %(now)s AND NOT EXISTS (
   SELECT 1 FROM {spared} WHERE s.pump = l.pump_id AND l.expires_at > s.until)
 """
 )
-LAPSED: Final = Statement(
+SELECT_EXPIRED_LEASES: Final = Statement(
     _EXPIRED_LEASES_SQL + "ORDER BY l.expires_at, l.job_id LIMIT %(limit)s", _LeaseRow
 )
 # The index has only this order. For any other, each batch of a backlog would sort all of it.
@@ -87,13 +92,13 @@ SELECT j.id, j.spent FROM {job} j WHERE j.state = 'leased'
   AND NOT EXISTS (SELECT 1 FROM {lease} l WHERE l.job_id = j.id)
 ORDER BY j.id LIMIT %(limit)s
 """
-ORPHANS: Final = Statement(
+TRY_LOCK_ORPHANED_JOBS: Final = Statement(
     _ORPHANED_JOBS_SQL + "{skip_locked:j}",
     _OrphanedJobRow,
-    stepwise=in_turn(
+    stepwise=chain_statements(
         # With old statistics, MariaDB would read all jobs in the order of their IDs.
         _ORPHANED_JOBS_SQL.replace("{job} j", "{job} j{index:backwave_job_ended}"),
-        lock_found("job", columns=", t.spent"),
+        lock_by_ids_sql("job", columns=", t.spent"),
         rows=_OrphanedJobRow,
     ),
 )
@@ -120,7 +125,7 @@ WHERE id {any:jobs} AND state = 'leased'
 _RESET_ORPHANED_JOBS: Final = Statement(
     _RESET_JOBS_SQL + _STILL_ORPHANED_SQL + "RETURNING id, at_most_once",
     _ResetJobRow,
-    stepwise=in_turn(
+    stepwise=chain_statements(
         "SELECT id, at_most_once FROM {job}" + _STILL_ORPHANED_SQL,  # noqa: S608 - constants
         _RESET_JOBS_SQL + "WHERE id {any:found}",
         rows=_ResetJobRow,
@@ -130,18 +135,22 @@ _RESET_ORPHANED_JOBS: Final = Statement(
 _JOBLESS_LEASES_SQL: Final = """
   SELECT l.id FROM {lease} l WHERE (SELECT j.id FROM {job} j WHERE j.id = l.job_id) IS NULL
   ORDER BY l.id LIMIT %(limit)s"""
-JOBLESS: Final = Statement(
+DELETE_JOBLESS_LEASES: Final = Statement(
     # PostgreSQL may run a plain subquery again for each row, and it would find more each time.
     "DELETE FROM {lease} WHERE id IN (WITH picked AS MATERIALIZED ("  # noqa: S608 - constants
     + _JOBLESS_LEASES_SQL
     + " {skip_locked:l}) SELECT id FROM picked) RETURNING id",
-    Id,
-    stepwise=in_turn(_JOBLESS_LEASES_SQL, lock_found("lease"), delete_found("lease"), rows=Id),
+    IdRow,
+    stepwise=chain_statements(
+        _JOBLESS_LEASES_SQL, lock_by_ids_sql("lease"), delete_found_ids_sql("lease"), rows=IdRow
+    ),
 )
 
 
-def recover(session: Session, *, pump_id: UUID, held: Sequence[UUID], now: datetime) -> SweepAnswer:
-    """Release this pump's leases that are not among ``held``; see ``Store.recover``."""
+def release_unknown_leases(
+    session: Session, *, pump_id: UUID, held: Sequence[UUID], now: datetime
+) -> SweepResult:
+    """Release this pump's leases, except ``held``; see ``Store.release_unknown_leases``."""
     held_ids = set(held)
     leases = session.executor.fetch(_SELECT_LEASES_OF_PUMPS, {"pumps": [pump_id]})
     outcomes = [
@@ -151,16 +160,18 @@ def recover(session: Session, *, pump_id: UUID, held: Sequence[UUID], now: datet
     ]
     # No job function ran here, so ``unroutable_since`` stays unchanged.
     ended, clock = _end_leases_with_outcomes(
-        session, outcomes, fence=Fence(keeps_clock=True), now=now
+        session, outcomes, fence=LeaseConditions(keeps_unroutable_since=True), now=now
     )
-    return SweepAnswer(count=len(ended), full=False, clock=clock)
+    return SweepResult(count=len(ended), full=False, clock=clock)
 
 
-def dispose(session: Session, *, pumps: Sequence[UUID], now: datetime) -> SweepAnswer:
-    """End the leases of dead pumps as expired; see ``Store.dispose``."""
+def expire_dead_pump_leases(
+    session: Session, *, pumps: Sequence[UUID], now: datetime
+) -> SweepResult:
+    """End the leases of dead pumps as expired; see ``Store.expire_dead_pump_leases``."""
     leases = session.executor.fetch(_SELECT_LEASES_OF_PUMPS, {"pumps": list(pumps)})
     count, clock = _end_leases_as_expired(session, leases, fence=ANY_LEASE, now=now)
-    return SweepAnswer(count=count, full=False, clock=clock)
+    return SweepResult(count=count, full=False, clock=clock)
 
 
 class _ExpiredLeaseBacklog(Struct):
@@ -169,38 +180,46 @@ class _ExpiredLeaseBacklog(Struct):
     remains: bool = False
 
 
-def expire_leases(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
+def expire_leases(session: Session, *, limit: int, now: datetime) -> SweepResult:
     """End expired leases, and reschedule leased jobs without one; see ``Store.expire_leases``."""
-    backlog, count = session.memory(_ExpiredLeaseBacklog), 0
+    backlog, count = session.get_state(_ExpiredLeaseBacklog), 0
     # The check for work reads all leases, so it is not repeated for each batch of a backlog.
     if backlog.remains and not session.exact:
         expired = _find_expired_leases(session, _SELECT_MORE_EXPIRED_LEASES, limit=limit, now=now)
-        count, clock = _end_leases_as_expired(session, expired, fence=Fence(lapsed_by=now), now=now)
+        count, clock = _end_leases_as_expired(
+            session, expired, fence=LeaseConditions(expired_by=now), now=now
+        )
         if count == limit:
-            return SweepAnswer(count=count, full=True, clock=clock)
+            return SweepResult(count=count, full=True, clock=clock)
     result = _expire_leases_if_pending(session, limit=limit - count, now=now)
     backlog.remains = result.full
     return replace(result, count=count + result.count)
 
 
-def _expire_leases_if_pending(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
-    pending = find_due_sweep(session, Sweep.EXPIRE, now=now)
-    deleted = len(session.executor.fetch(JOBLESS, {"limit": limit})) if pending.jobless else 0
+def _expire_leases_if_pending(session: Session, *, limit: int, now: datetime) -> SweepResult:
+    pending = get_cached_pending_sweeps(session, Sweep.EXPIRE, now=now)
+    deleted = (
+        len(session.executor.fetch(DELETE_JOBLESS_LEASES, {"limit": limit}))
+        if pending.jobless
+        else 0
+    )
     if deleted:
-        announce_any(session)  # The leases of deleted jobs have freed slots under limits.
+        announce_any_queue(session)  # The leases of deleted jobs have freed slots under limits.
     if not (pending.lapsed or pending.orphaned):
-        return SweepAnswer(count=deleted, full=deleted >= limit, clock=pending.clock)
-    expired = _find_expired_leases(session, LAPSED, limit=limit, now=now)
-    count, clock = _end_leases_as_expired(session, expired, fence=Fence(lapsed_by=now), now=now)
+        return SweepResult(count=deleted, full=deleted >= limit, clock=pending.clock)
+    expired = _find_expired_leases(session, SELECT_EXPIRED_LEASES, limit=limit, now=now)
+    count, clock = _end_leases_as_expired(
+        session, expired, fence=LeaseConditions(expired_by=now), now=now
+    )
     if pending.orphaned and len(expired) < limit:
         count += _reschedule_orphaned_jobs(session, limit=limit - len(expired), now=now)
-    return SweepAnswer(count=count + deleted, full=limit in {count, deleted}, clock=clock)
+    return SweepResult(count=count + deleted, full=limit in {count, deleted}, clock=clock)
 
 
 def _find_expired_leases(
     session: Session, query: Statement[_LeaseRow], *, limit: int, now: datetime
 ) -> list[_LeaseRow]:
-    running = running_pumps(session, now=now)
+    running = list_running_pumps(session, now=now)
     # A running pump may still renew its leases, for one further duration.
     grace_cutoffs = [now - pump.lease_duration for pump in running]
     parameters = {"now": now, "pumps": [pump.id for pump in running], "untils": grace_cutoffs}
@@ -208,21 +227,21 @@ def _find_expired_leases(
 
 
 def _end_leases_with_outcomes(
-    session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
+    session: Session, outcomes: Sequence[Outcome], *, fence: LeaseConditions, now: datetime
 ) -> tuple[set[UUID], datetime]:
     """Record the outcomes.
 
     Return the IDs of the leases that ended, and the database's time.
     """
-    rows, clock = apply(session, outcomes, fence=fence, now=now)
-    ended = {row.lease_id for row in rows if row.verdict is Verdict.APPLIED}
+    rows, clock = record_outcomes(session, outcomes, fence=fence, now=now)
+    ended = {row.lease_id for row in rows if row.verdict is ReportStatus.APPLIED}
     if ended and any(outcome.due_at is not None and outcome.due_at <= now for outcome in outcomes):
-        announce_any(session)  # the sweeping pump may serve other queues, or be full
+        announce_any_queue(session)  # the sweeping pump may serve other queues, or be full
     return ended, clock
 
 
 def _end_leases_as_expired(
-    session: Session, leases: Sequence[_LeaseRow], *, fence: Fence, now: datetime
+    session: Session, leases: Sequence[_LeaseRow], *, fence: LeaseConditions, now: datetime
 ) -> tuple[int, datetime]:
     """End leases as expired, and count their attempts.
 
@@ -238,7 +257,7 @@ def _end_leases_as_expired(
         fence=fence,
         now=now,
     )
-    counts = Counts()
+    counts = AttemptCountAccumulator()
     for lease, job in lost:
         if lease.id in ended:
             counts.add(
@@ -249,7 +268,7 @@ def _end_leases_as_expired(
                 started_at=lease.acquired_at,
                 finished_at=now,
             )
-    add_attempts(session, counts.take())
+    add_attempt_counts(session, counts.take())
     return len(ended), clock
 
 
@@ -267,10 +286,12 @@ def _build_outcome(
 
 
 def _build_lost_attempt_outcome(lease: _LeaseRow, job: _LostJobRow, *, now: datetime) -> Outcome:
-    next_state = after_loss(
-        Loss(job.id, job.due_at, job.lost, job.at_most_once, lease.retry), now=now
+    next_state = next_state_after_loss(
+        LostAttempt(job.id, job.due_at, job.lost, job.at_most_once, lease.retry), now=now
     )
-    return _build_outcome(lease, OutcomeKind.LAPSED, next_state, now=now)._replace(failure=LOST)
+    return _build_outcome(lease, OutcomeKind.LAPSED, next_state, now=now)._replace(
+        failure=LOST_ATTEMPT_FAILURE
+    )
 
 
 def _reschedule_orphaned_jobs(session: Session, *, limit: int, now: datetime) -> int:
@@ -279,14 +300,14 @@ def _reschedule_orphaned_jobs(session: Session, *, limit: int, now: datetime) ->
     Return how many.
     """
     with session.executor.transaction():
-        spent = dict(session.executor.fetch(ORPHANS, {"limit": limit}))
+        spent = dict(session.executor.fetch(TRY_LOCK_ORPHANED_JOBS, {"limit": limit}))
         if not spent:
             return 0
         reset_jobs = session.executor.fetch(_RESET_ORPHANED_JOBS, {"jobs": list(spent), "now": now})
         if reset_jobs:
-            announce_any(session)
+            announce_any_queue(session)
         outcome_rows = [
-            line(
+            build_outcome_row(
                 job=job.id,
                 spent=spent[job.id],
                 kind=OutcomeKind.RELEASED,
@@ -297,9 +318,9 @@ def _reschedule_orphaned_jobs(session: Session, *, limit: int, now: datetime) ->
             )
             for job in reset_jobs
         ]
-        session.executor.execute_many(APPEND, outcome_rows)
+        session.executor.execute_many(INSERT_OUTCOME, outcome_rows)
         ended = [job.id for job in reset_jobs if job.at_most_once]
         if ended:
-            observe_ends(session, ended, among=(JobState.DEAD_LETTERED,), now=now)
+            enqueue_observers_for_jobs(session, ended, among=(JobState.DEAD_LETTERED,), now=now)
             settle_dependents(session, ended, now=now)
         return len(reset_jobs)

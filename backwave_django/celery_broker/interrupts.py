@@ -14,19 +14,19 @@ from celery.exceptions import SoftTimeLimitExceeded
 from django.db import Error as DatabaseError
 from django.db import connections
 
-from backwave_django.celery_broker.connections import in_harness
-from backwave_django.celery_broker.messages import termination
+from backwave_django.celery_broker.connections import is_in_harness
+from backwave_django.celery_broker.messages import termination_signal_key
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.signals import Cancelled
-from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.runtime.context import JobContext
-from backwave_django.pumps.attempts.interruption import Interruption
+from backwave_django.pumps.attempts.interruption import InterruptGuard
 from backwave_django.store import celery_results as tables
 
 T = TypeVar("T")
 
 
-def until_terminated(call: Callable[[], T], ctx: JobContext) -> T:
+def run_until_terminated(call: Callable[[], T], ctx: JobContext) -> T:
     """Return the result of ``call``, but interrupt it if the job of ``ctx`` is cancelled."""
     signals, terminator = ctx.signals, _TaskTerminator(ctx.job_id)
     previous_handler = signals.interrupt
@@ -51,9 +51,9 @@ class _TaskTerminator:
 
     def __init__(self, job_id: UUID) -> None:
         self._job_id = job_id
-        self._signals = Signals()
+        self._signals = AttemptSignals()
         self._is_on_main_thread = threading.current_thread() is threading.main_thread()
-        self.guard = Interruption(self._signals, Cancelled)
+        self.guard = InterruptGuard(self._signals, Cancelled)
         self.is_over = False
 
     def begin(self) -> None:
@@ -61,7 +61,7 @@ class _TaskTerminator:
 
         This never blocks, because the pump's thread calls it.
         """
-        if in_harness():
+        if is_in_harness():
             self._signals.cancel(CancelReason.TIMEOUT)
         else:
             threading.Thread(
@@ -73,18 +73,18 @@ class _TaskTerminator:
 
         It keeps polling, because SIGKILL may follow SIGTERM.
         """
-        name, sent, never_set = termination(self._job_id), None, threading.Event()
+        name, sent, never_set = termination_signal_key(self._job_id), None, threading.Event()
         while not self.is_over:
             requested = sent or b"%d" % signal.SIGTERM
             with suppress(DatabaseError):
-                requested = tables.read([name]).get(name, requested)
+                requested = tables.read_stored_values([name]).get(name, requested)
             connections.close_all()
             if requested != sent and not self.is_over:
-                self._send(int(requested.split()[0]))
+                self._send_signal(int(requested.split()[0]))
             sent = requested
             never_set.wait(1.0)
 
-    def _send(self, number: int) -> None:
+    def _send_signal(self, number: int) -> None:
         if self._is_on_main_thread and (
             number == signal.SIGKILL or _has_project_signal_handler(number)
         ):
@@ -101,14 +101,16 @@ def _has_project_signal_handler(number: int) -> bool:
     return callable(handler) and not str(getattr(handler, "__module__", "")).startswith("backwave_")
 
 
-def within_soft_limit(call: Callable[[], T], seconds: float, announce: Callable[[], object]) -> T:
+def run_with_soft_time_limit(
+    call: Callable[[], T], seconds: float, announce: Callable[[], object]
+) -> T:
     """Run ``call``. After ``seconds``, call ``announce`` and raise ``SoftTimeLimitExceeded`` in it.
 
     Only a signal interrupts a call into C, and only the main thread of a process gets signals.
     """
     if threading.current_thread() is threading.main_thread() and hasattr(signal, "SIGUSR1"):
         return _run_with_sigusr1_limit(call, seconds, announce)
-    stop_signals = Signals()
+    stop_signals = AttemptSignals()
     timer = threading.Timer(
         seconds,
         _announce_and_interrupt,
@@ -117,7 +119,7 @@ def within_soft_limit(call: Callable[[], T], seconds: float, announce: Callable[
     timer.daemon = True
     timer.start()
     try:
-        return Interruption(stop_signals, SoftTimeLimitExceeded).run(call)
+        return InterruptGuard(stop_signals, SoftTimeLimitExceeded).run(call)
     finally:
         timer.cancel()
 

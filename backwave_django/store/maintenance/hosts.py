@@ -17,7 +17,9 @@ class HostPump(NamedTuple):
     pid: int
 
 
-def pumps_of_host(*, using: str, boot_id: str, pid_namespace: str) -> tuple[HostPump, ...]:
+def list_unstopped_pumps_on_host(
+    *, using: str, boot_id: str, pid_namespace: str
+) -> tuple[HostPump, ...]:
     """Return the pumps registered under one boot of one host that have not stopped.
 
     Returns nothing if the host cannot be identified.
@@ -36,7 +38,7 @@ def has_expired_leases(*, using: str, besides: Collection[UUID], now: datetime) 
     return leases.exclude(pump_id__in=besides).exists()
 
 
-def held_by(pumps: Collection[UUID], *, using: str) -> list[tuple[Any, ...]]:
+def list_jobs_leased_by(pumps: Collection[UUID], *, using: str) -> list[tuple[Any, ...]]:
     """Return a row for each job that ``pumps`` have leased.
 
     It has the job's name, own timeout, start time and stop request, and the pump's group.
@@ -47,7 +49,9 @@ def held_by(pumps: Collection[UUID], *, using: str) -> list[tuple[Any, ...]]:
     return list(leases.values_list(*columns, group))
 
 
-def renew_leases_of(pumps: Collection[UUID], *, until: datetime, using: str, now: datetime) -> bool:
+def renew_leases_of_pumps(
+    pumps: Collection[UUID], *, until: datetime, using: str, now: datetime
+) -> bool:
     """Renew the pumps' leases, except those asked to stop.
 
     Return whether any was renewed.

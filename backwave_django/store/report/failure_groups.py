@@ -7,14 +7,14 @@ from uuid import UUID
 
 from backwave_django.core.lifecycle.failure_groups import (
     KnownFailure,
-    fingerprint_of,
-    is_worth_noting,
-    may_be_back,
+    failure_fingerprint,
+    is_possible_regression,
+    should_record_failure,
 )
 from backwave_django.core.lifecycle.outcomes import Outcome
-from backwave_django.core.texts import make_storable
+from backwave_django.core.strings import make_storable
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Id, Statement
+from backwave_django.store.sql.statements import IdRow, Statement
 
 
 class _FailingJobRow(NamedTuple):
@@ -29,7 +29,7 @@ class _FailingJobRow(NamedTuple):
 
 
 # The limit keeps PostgreSQL 14 from reading all jobs in the order of their types, for the join.
-_FAILING: Final = Statement(
+_SELECT_KNOWN_FAILURES: Final = Statement(
     """
 SELECT j.id, j.wire_name, j.spent, f.fingerprint, f.last_at, f.acknowledged_at
 FROM (SELECT id, wire_name, spent FROM {job} WHERE id {any:jobs} LIMIT 2147483647) j
@@ -39,7 +39,7 @@ LEFT JOIN {failure} f ON f.wire_name = j.wire_name AND f.fingerprint {any:finger
 )
 # Reads only the newest jobs, because the question is whether the type works again. >= and <= stand
 # for "=", with which the planner might scan the primary key through the jobs of all types.
-_WORKED: Final = Statement(
+_SELECT_RECENT_SUCCESS: Final = Statement(
     """
 SELECT n.id FROM (
   SELECT j.id, j.state, j.terminal_at FROM {job} j{index:backwave_job_type}
@@ -47,7 +47,7 @@ SELECT n.id FROM (
   ORDER BY j.wire_name DESC, j.id DESC LIMIT 100) n
 WHERE n.state = 'succeeded' AND n.terminal_at > %(last_at)s LIMIT 1
 """,
-    Id,
+    IdRow,
 )
 _UPSERT_FAILURE_GROUP: Final = Statement(
     """
@@ -60,7 +60,7 @@ VALUES (%(wire_name)s, %(fingerprint)s, %(error_class)s, %(now)s, %(now)s, '', '
 )
 
 
-def remember_failures(session: Session, outcomes: Sequence[Outcome], *, now: datetime) -> None:
+def record_failure_groups(session: Session, outcomes: Sequence[Outcome], *, now: datetime) -> None:
     """Record when each kind of failure in ``outcomes`` was seen.
 
     Successes cost no query.
@@ -68,12 +68,14 @@ def remember_failures(session: Session, outcomes: Sequence[Outcome], *, now: dat
     failed = {
         outcome.job_id: (make_storable(fingerprint), outcome.failure)
         for outcome in outcomes
-        if (fingerprint := fingerprint_of(outcome)) is not None
+        if (fingerprint := failure_fingerprint(outcome)) is not None
     }
     if not failed:
         return
     fingerprints = sorted({fingerprint for fingerprint, _failure in failed.values()})
-    rows = session.executor.fetch(_FAILING, {"jobs": list(failed), "fingerprints": fingerprints})
+    rows = session.executor.fetch(
+        _SELECT_KNOWN_FAILURES, {"jobs": list(failed), "fingerprints": fingerprints}
+    )
     known = {
         (row.wire_name, row.fingerprint): KnownFailure(row.last_at, row.acknowledged_at is not None)
         for row in rows
@@ -83,7 +85,7 @@ def remember_failures(session: Session, outcomes: Sequence[Outcome], *, now: dat
     for row in rows:
         fingerprint, failure = failed[row.id]
         key = (row.wire_name, fingerprint)
-        if key in upserts or not is_worth_noting(known.get(key), now=now):
+        if key in upserts or not should_record_failure(known.get(key), now=now):
             continue
         upserts[key] = {
             "wire_name": row.wire_name,
@@ -103,7 +105,7 @@ def _is_regression(
     session: Session, job: _FailingJobRow, known: KnownFailure | None, *, now: datetime
 ) -> bool:
     """Return whether a failure recurs after it was acknowledged, or after jobs succeeded."""
-    if known is None or not may_be_back(known, spent=job.spent, now=now):
+    if known is None or not is_possible_regression(known, spent=job.spent, now=now):
         return False
     parameters = {"wire_name": job.wire_name, "last_at": known.last_at}
-    return known.is_acknowledged or bool(session.executor.fetch(_WORKED, parameters))
+    return known.is_acknowledged or bool(session.executor.fetch(_SELECT_RECENT_SUCCESS, parameters))

@@ -14,7 +14,7 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from backwave_django.admin.base.pages import ReadOnlyAdmin
 from backwave_django.admin.display import cells
-from backwave_django.jobs.ids import as_id
+from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import OperatorAction
 from backwave_django.monitor.formats import format_number
 
@@ -44,9 +44,9 @@ class OperatorActionAdmin(ReadOnlyAdmin):
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[KeysetChangeList]:
         """Return the class of the list, which reads pages by key instead of by offset."""
-        from backwave_django.admin.base.changelist import LogChangeList  # noqa: PLC0415
+        from backwave_django.admin.base.changelist import AuditLogChangeList  # noqa: PLC0415
 
-        return LogChangeList
+        return AuditLogChangeList
 
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[OperatorAction], search_term: str
@@ -56,13 +56,13 @@ class OperatorActionAdmin(ReadOnlyAdmin):
         if not term:
             return queryset, False
         kinds = ("job", "failure", "queue", "pump", "limit_key", "schedule", "workflow", "job_type")
-        targets = {search_term, term, str(as_id(term) or term)}
+        targets = {search_term, term, str(parse_id_or_none(term) or term)}
         return queryset.filter(target_kind__in=kinds, target__in=targets), False
 
     @admin.display(description=gettext_lazy("when"))
     def at_text(self, entry: OperatorAction) -> SafeString | str:
         """Return the time of the entry."""
-        return cells.instant(entry.at)
+        return cells.relative_time_html(entry.at)
 
     @admin.display(description=gettext_lazy("target"))
     def what(self, entry: OperatorAction) -> SafeString | str:

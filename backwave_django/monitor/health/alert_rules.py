@@ -1,0 +1,91 @@
+"""The order, severity and audience of each alert code, in one table."""
+
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from backwave_django.jobs.ports import Alert
+
+
+class Severity(Enum):
+    """How an alert affects the health check and its colour in the admin."""
+
+    #: Work is not being done. The health check fails, unless the alert is mild.
+    CRITICAL = auto()
+    #: Jobs have ended badly. The admin shows that in red, but the health check passes.
+    ERROR = auto()
+    WARNING = auto()
+
+
+class AlertRule(NamedTuple):
+    """The rules for all alerts with one code: their severity, audience and reporting."""
+
+    severity: Severity
+    #: The models that a user must be allowed to view, because the alert names their rows.
+    audience: tuple[str, ...] = ("job", "queue", "pump", "schedule", "limit")
+    #: Whether ``ALERTS`` reports it although the health check passes.
+    is_reported: bool = False
+    #: Whether a read-only database can cause this alert. Then ``read_only`` replaces it.
+    is_read_only_symptom: bool = False
+
+
+_CRITICAL, _ERROR, _WARNING = Severity
+#: Severe alerts come first, and the others follow. Both have the order of this table.
+ALERT_RULES: Final = {
+    "read_only": AlertRule(_CRITICAL, ()),
+    "writers": AlertRule(_CRITICAL, ("pump",)),
+    "gone": AlertRule(_CRITICAL, ("pump",), is_reported=True, is_read_only_symptom=True),
+    "failing": AlertRule(_ERROR, ("job",), is_reported=True),
+    "quarantined": AlertRule(_ERROR, ("job",), is_reported=True),
+    "retrying": AlertRule(_WARNING, ("job",)),
+    "dying": AlertRule(_CRITICAL, ("pump", "job")),
+    "unserved": AlertRule(_CRITICAL, ("queue",), is_read_only_symptom=True),
+    "paused_all": AlertRule(_WARNING, ("queue",)),
+    "paused": AlertRule(_WARNING, ("queue",)),
+    "paused_type": AlertRule(_WARNING, ("jobtype",)),
+    "starved": AlertRule(_CRITICAL, ("queue", "job")),
+    "unclaimed": AlertRule(_CRITICAL, ("queue",)),
+    "backlog": AlertRule(_CRITICAL, ("queue", "job")),
+    "hung": AlertRule(_CRITICAL, ("queue", "job")),
+    "skipped": AlertRule(_CRITICAL, ("schedule", "job")),
+    "unroutable": AlertRule(_CRITICAL, ("queue", "job")),
+    "unreadable": AlertRule(_CRITICAL, ("queue", "limit")),
+    "halted": AlertRule(_CRITICAL, ("pump",), is_reported=True),
+    "degraded": AlertRule(_CRITICAL, ("pump",)),
+    "maintenance": AlertRule(_WARNING, ("pump",), is_reported=True, is_read_only_symptom=True),
+    "outdated": AlertRule(_WARNING, ("pump", "limit"), is_reported=True),
+    "late": AlertRule(_WARNING, ("pump",), is_read_only_symptom=True),
+    "lapsed": AlertRule(_WARNING, (), is_read_only_symptom=True),
+    "schedule": AlertRule(_CRITICAL, ("schedule",)),
+    "overdue": AlertRule(_CRITICAL, ("schedule",), is_read_only_symptom=True),
+    "missed": AlertRule(_WARNING, ("schedule",), is_reported=True),
+    # The admin never shows the following ones. They are from ``ALERTS`` and the doctor.
+    "database": AlertRule(_CRITICAL),
+    "migration": AlertRule(_CRITICAL),
+    "environment": AlertRule(_CRITICAL),
+    "clock": AlertRule(_WARNING),
+    "snapshot": AlertRule(_WARNING),
+    "standby": AlertRule(_WARNING),
+    # Pumps of another release or project may know these jobs.
+    "stranded": AlertRule(_WARNING),
+    "leaseless": AlertRule(_WARNING),
+    "orphan_lease": AlertRule(_WARNING),
+    "dead_edge": AlertRule(_WARNING),
+    "purge": AlertRule(_WARNING),
+}
+
+
+def new_alert(
+    code: str, text: str, remedy: str, about: tuple[str, str] | None = None, *, mild: bool = False
+) -> Alert:
+    """Return an alert with the severity that its code has.
+
+    A ``mild`` alert never fails the health check.
+    """
+    return Alert(
+        code, text, remedy, ALERT_RULES[code].severity is Severity.CRITICAL and not mild, about
+    )
+
+
+def alert_sort_key(alert: Alert) -> tuple[bool, int]:
+    """Return the key that sorts alerts by importance."""
+    return not alert.severe, list(ALERT_RULES).index(alert.code)
