@@ -32,10 +32,10 @@ COMMANDS = (
     "Turn",
     "Release",
     "Heartbeat",
-    "Recover",
+    "ReleaseUnknownLeases",
     "ExpireLeases",
-    "Settle",
-    "Dispose",
+    "SettleJobs",
+    "ExpireDeadPumpLeases",
     "LoadDueSchedules",
     "EnqueueRuns",
 )

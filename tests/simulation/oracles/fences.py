@@ -70,7 +70,7 @@ def outcomes_tell_what_happened(step: "Step") -> Iterator[str]:
 @invariant("outcome-never-lost")
 def outcomes_in_memory_reach_the_store(step: "Step") -> Iterator[str]:
     """A pump that lived on must not let a lease lapse, or recover it, whose body has ended."""
-    if step.kind not in {"Recover", "ExpireLeases"}:
+    if step.kind not in {"ReleaseUnknownLeases", "ExpireLeases"}:
         return
     for lease in step.ended:
         owner = step.watch.owner(lease)
@@ -83,7 +83,7 @@ def outcomes_in_memory_reach_the_store(step: "Step") -> Iterator[str]:
 
 @invariant("healthy-lease-never-taken")
 def healthy_pumps_keep_their_leases(step: "Step") -> Iterator[str]:
-    if step.kind not in {"ExpireLeases", "Recover"}:
+    if step.kind not in {"ExpireLeases", "ReleaseUnknownLeases"}:
         return
     for lease in step.ended:
         owner = step.watch.owner(lease)

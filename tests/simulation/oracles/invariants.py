@@ -33,7 +33,7 @@ MOVES: dict[str, set[tuple[JobState | None, JobState]]] = {
     "EnqueueRuns": {(None, JobState.SCHEDULED)},
     "trigger": {(None, JobState.SCHEDULED)},
     "cancel": {(JobState.SCHEDULED, JobState.CANCELLED)},
-    "Settle": {
+    "SettleJobs": {
         (JobState.SCHEDULED, JobState.EXPIRED),
         (JobState.SCHEDULED, JobState.DEAD_LETTERED),
         # A deadline may have passed by the time that a parent ends.
@@ -48,9 +48,9 @@ SETTLING = {
 ENDS = {(JobState.LEASED, state) for state in (*TERMINAL_JOB_STATES, JobState.SCHEDULED)} - {
     (JobState.LEASED, JobState.EXPIRED)
 }
-for _kind in ("Report", "Release", "Recover", "ExpireLeases", "Dispose"):
+for _kind in ("Report", "Release", "ReleaseUnknownLeases", "ExpireLeases", "ExpireDeadPumpLeases"):
     MOVES[_kind] = ENDS | SETTLING
-for _kind in ("cancel", "Settle"):
+for _kind in ("cancel", "SettleJobs"):
     MOVES[_kind] |= SETTLING
 MOVES["Report"] |= {(JobState.LEASED, JobState.AWAITING)}
 MOVES["Release"] |= MOVES["Report"]
@@ -157,7 +157,7 @@ def releases_spend_nothing(step: "Step") -> Iterator[str]:
         spends = any(row.kind in ATTEMPT_USING_KINDS for row in rows)
         if before and rows and not spends and after.spent > before.spent:
             yield f"job {job_id.int}: {rows[-1].kind} spent an attempt"
-        if before and step.kind == "Recover" and after.spent > before.spent:
+        if before and step.kind == "ReleaseUnknownLeases" and after.spent > before.spent:
             yield f"job {job_id.int}: a recovery spent an attempt"
 
 

@@ -82,7 +82,7 @@ def situations(step: "Step") -> Iterator[str]:
     """Name what a step was an example of."""
     for job_id, before, _ in step.changed:
         if before is None and observed_by(step.tables.jobs[job_id].new) is not None:
-            loss = step.kind in {"ExpireLeases", "Dispose"}
+            loss = step.kind in {"ExpireLeases", "ExpireDeadPumpLeases"}
             yield "observer: told of a loss" if loss else "observer: told"
     yield from _of_observers(step)
     if step.kind.endswith(" workflow"):

@@ -63,7 +63,7 @@ NAMED = (
     "answer lost: Turn",
     "answer lost: Release",
     "answer lost: Heartbeat",
-    "answer lost: Recover",
+    "answer lost: ReleaseUnknownLeases",
     "answer lost: ExpireLeases",
     "clock measured again",
     "hint lost",
@@ -177,7 +177,7 @@ def _of_end(step: "Step", before: JobState | None, cause: Cause | None) -> Itera
         yield BY_CAUSE[cause]
     if cause is Cause.OPERATOR and before is JobState.LEASED:
         yield "operator cancelled a running job"
-    if cause is Cause.EXPIRED and step.kind == "Settle":
+    if cause is Cause.EXPIRED and step.kind == "SettleJobs":
         yield "deadline passed after a run"
     if step.kind == "requeue":
         yield "requeued"
@@ -192,9 +192,9 @@ def _of_kind(step: "Step") -> Iterator[str]:
             yield from _of_claim(step)
         case "Report" | "Release" | "Commit":
             yield from _of_report(step)
-        case "Recover" if step.ended:
+        case "ReleaseUnknownLeases" if step.ended:
             yield "orphan recovered"
-        case "Dispose" if step.ended:
+        case "ExpireDeadPumpLeases" if step.ended:
             yield "dead pump disposed"
 
 

@@ -27,7 +27,15 @@ if TYPE_CHECKING:
     from tests.simulation.cluster.world import World
 
 #: Steps that, when they changed no job, changed nothing else either.
-QUIET_STEPS = {"Report", "Release", "Recover", "ExpireLeases", "Dispose", "Settle", "Purge"}
+QUIET_STEPS = {
+    "Report",
+    "Release",
+    "ReleaseUnknownLeases",
+    "ExpireLeases",
+    "ExpireDeadPumpLeases",
+    "SettleJobs",
+    "Purge",
+}
 
 WITNESSED: dict[type[e.ReportableAttemptEnd], set[OutcomeKind]] = {
     e.AttemptSucceeded: {OutcomeKind.SUCCEEDED},
@@ -51,7 +59,14 @@ def _tells(kind: str, answer: Any) -> bool:
 
 
 #: Steps that may end leases.
-LEASE_ENDERS = {"Report", "Release", "Recover", "ExpireLeases", "Dispose", "cancel"} | {
+LEASE_ENDERS = {
+    "Report",
+    "Release",
+    "ReleaseUnknownLeases",
+    "ExpireLeases",
+    "ExpireDeadPumpLeases",
+    "cancel",
+} | {
     "cancel workflow",
     "Commit",
 }
