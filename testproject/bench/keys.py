@@ -39,11 +39,10 @@ def many_keys(bench: Bench) -> dict[str, Any]:
     found: dict[str, float] = {}
     for body, count in counts.items():
         waiting = max(bench.jobs, count)
-        plain = f"plain_{waiting}_rate"
-        if plain not in found:
-            found[plain] = _rate(bench, "orm", waiting=waiting)
+        # A machine's speed drifts, so each case gets a baseline of its own.
+        plain = found[f"{body}_plain_rate"] = _rate(bench, "orm", waiting=waiting)
         found[f"{body}_rate"] = _rate(bench, body, waiting=waiting)
-        found[body] = found[f"{body}_rate"] / found[plain]
+        found[body] = found[f"{body}_rate"] / plain
     return found
 
 
