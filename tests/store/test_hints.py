@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Iterator
+from contextlib import suppress
 
 import pytest
 from django.db import connection, transaction
@@ -246,3 +247,13 @@ def test_pumps_are_notified_of_jobs_that_had_lost_their_leases(
     Lease.objects.all().delete()
     assert store.expire_leases(limit=10, now=T0).count == 1
     assert heard == [ANY_QUEUE_HINT]
+
+
+def test_pump_drops_the_commit_callbacks_of_a_savepoint_that_is_rolled_back(store) -> None:
+    executor, called = store.executor, []
+    with executor.transaction():
+        executor.on_commit(lambda: called.append("kept"))
+        with suppress(KeyError), executor.transaction():
+            executor.on_commit(lambda: called.append("undone"))
+            raise KeyError
+    assert called == ["kept"]

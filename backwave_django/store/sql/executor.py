@@ -168,11 +168,13 @@ class PumpConnection(Executor):
         self._savepoint_count += 1
         name = f"SAVEPOINT part_{self._savepoint_count}"
         self.execute_raw(name)
+        earlier_callbacks = len(self._commit_callbacks)
         try:
             yield
         except BaseException:
             # The savepoint's writes are undone; the transaction continues if the caller wants it
             # to.
+            del self._commit_callbacks[earlier_callbacks:]
             with suppress(Exception):
                 self.execute_raw(f"ROLLBACK TO {name}")
             raise
