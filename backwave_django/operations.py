@@ -25,7 +25,7 @@ from django.db import transaction
 from django.db.models import F, QuerySet
 
 from backwave_django.compat import deprecation
-from backwave_django.compat.limits import build_deprecated_limit_setter
+from backwave_django.compat import limits as old_limits
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.actions import (
@@ -574,10 +574,10 @@ def lift_hold(key: str, *, actor: Actor, now: datetime) -> bool:
     )
 
 
-limit_queue = build_deprecated_limit_setter(set_limit, "limit_queue")
-rate_queue = build_deprecated_limit_setter(set_limit, "rate_queue")
-limit_key = build_deprecated_limit_setter(set_limit, "limit_key")
-rate_key = build_deprecated_limit_setter(set_limit, "rate_key")
+limit_queue = old_limits.build_deprecated_limit_setter(set_limit, "limit_queue")
+rate_queue = old_limits.build_deprecated_limit_setter(set_limit, "rate_queue")
+limit_key = old_limits.build_deprecated_limit_setter(set_limit, "limit_key")
+rate_key = old_limits.build_deprecated_limit_setter(set_limit, "rate_key")
 
 
 def _build_deprecated_input_function(name: str) -> Callable[..., Any]:

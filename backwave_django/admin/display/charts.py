@@ -6,7 +6,7 @@ Coordinates are strings, because templates would localize numbers.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -268,6 +268,24 @@ HOURS_PER_DAY: Final = 24
 DAY_CHART_HEIGHT: Final = 40
 
 
+def _build_upcoming_run_bars(names: Mapping[int, list[str]], *, begin: datetime) -> tuple[Bar, ...]:
+    """Return a bar for each quarter of an hour after ``begin`` in which ``names`` has schedules."""
+    most_runs = max(map(len, names.values()))
+    bars = []
+    for index, schedule_names in sorted(names.items()):
+        height = max(DAY_CHART_HEIGHT * len(schedule_names) / most_runs, MIN_BAR_HEIGHT)
+        title = f"{format_time_of_day(begin + index * QUARTER_HOUR)}: {_join_names(schedule_names)}"
+        bars.append(
+            make_bar(
+                (index * BAR_PITCH, DAY_CHART_HEIGHT - height),
+                (BAR_PITCH - BAR_GAP, height),
+                "plan",
+                title,
+            )
+        )
+    return tuple(bars)
+
+
 def upcoming_runs_chart(schedules: Iterable[ScheduleView], *, clock: datetime) -> Chart | None:
     """Return the chart of scheduled runs in the next 24 hours; ``None`` without any.
 
@@ -290,20 +308,6 @@ def upcoming_runs_chart(schedules: Iterable[ScheduleView], *, clock: datetime) -
     if not names:
         return None
     busiest_index = max(names, key=lambda index: len(names[index]))
-    bars = []
-    for index, schedule_names in sorted(names.items()):
-        height = max(
-            DAY_CHART_HEIGHT * len(schedule_names) / len(names[busiest_index]), MIN_BAR_HEIGHT
-        )
-        title = f"{format_time_of_day(begin + index * QUARTER_HOUR)}: {_join_names(schedule_names)}"
-        bars.append(
-            make_bar(
-                (index * BAR_PITCH, DAY_CHART_HEIGHT - height),
-                (BAR_PITCH - BAR_GAP, height),
-                "plan",
-                title,
-            )
-        )
     params = {
         "count": len(names[busiest_index]),
         "time": format_time_of_day(begin + busiest_index * QUARTER_HOUR),
@@ -325,7 +329,7 @@ def upcoming_runs_chart(schedules: Iterable[ScheduleView], *, clock: datetime) -
         width=f"{QUARTER_HOURS_PER_DAY * BAR_PITCH}",
         height=f"{DAY_CHART_HEIGHT}",
         label=notes[0],
-        bars=tuple(bars),
+        bars=_build_upcoming_run_bars(names, begin=begin),
         ticks=tuple(
             format_time_of_day(begin + hours * 4 * QUARTER_HOUR)
             for hours in range(0, HOURS_PER_DAY, 6)

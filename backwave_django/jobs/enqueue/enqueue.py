@@ -239,56 +239,42 @@ class BoundOptions(Generic[P, R]):
         A ``delay`` counts from ``now``, the database's clock, because this machine's may be wrong.
         """
         job_type, options = self._target, self._options
-        wire_name = job_type.wire_name
+        wire_name, limits = job_type.wire_name, job_type.limits
         payload = job_type.encode(args, kwargs)
-        limits = job_type.limits
         limit_key = compute_limit_key(limits, job_type.parameters, args, kwargs) if limits else None
-        share_source = job_type.share
-        share = (
-            ""
-            if share_source is None
-            else compute_share(share_source, job_type.parameters, args, kwargs)
-        )
+        source = job_type.share
+        share = "" if source is None else compute_share(source, job_type.parameters, args, kwargs)
         about = options.about or _compute_about(job_type, args, kwargs)
-        has_extra_tags = options.tags or carry_hooks.read is not None or causing_observers.get()
-        tags = (
-            _encode_job_tags(job_type, options, include_carried_values=include_carried_values)
-            if has_extra_tags
-            else job_type.encoded_tags
-        )
-        rule = job_type.unique
-        if options is NO_OPTIONS and rule is None:
-            return NewJob(
-                id=new_id(),
-                wire_name=wire_name,
-                queue=job_type.queue,
-                payload=payload,
-                payload_version=job_type.version,
-                priority=job_type.priority,
-                tags=tags,
-                limit_key=limit_key,
-                share=share,
-                about=about,
+        tags = job_type.encoded_tags
+        if options.tags or carry_hooks.read is not None or causing_observers.get():
+            tags = _encode_job_tags(
+                job_type, options, include_carried_values=include_carried_values
             )
+        rule = job_type.unique
+        fields: dict[str, Any] = {
+            "id": new_id(),
+            "wire_name": wire_name,
+            "payload": payload,
+            "payload_version": job_type.version,
+            "tags": tags,
+            "limit_key": limit_key,
+            "share": share,
+            "about": about,
+        }
+        if options is NO_OPTIONS and rule is None:
+            return NewJob(**fields, queue=job_type.queue, priority=job_type.priority)
         _warn_if_queue_is_unserved(wire_name, options.queue)
         now = now or ports.get_ports().now
         due_at = options.due_at(now)
         return NewJob(
-            id=new_id(),
-            wire_name=wire_name,
+            **fields,
             queue=job_type.queue if options.queue is None else options.queue,
-            payload=payload,
-            payload_version=job_type.version,
             priority=job_type.priority if options.priority is None else options.priority,
             due_at=due_at,
             deadline=options.deadline_at(due_at, now),
-            tags=tags,
-            limit_key=limit_key,
-            share=share,
             own_retry=None if options.retry is None else options.retry.encode(),
             own_attempts=options.max_attempts,
             own_timeout_seconds=options.timeout.total_seconds() if options.timeout else None,
-            about=about,
             unique_key=options.unique or _compute_unique_key(job_type, args, kwargs),
             if_duplicate=options.resolve_if_duplicate(rule),
             debounce=None if rule is None else rule.debounce,

@@ -105,6 +105,14 @@ class Parameters:
         self.ordered: Final = tuple(
             p.name for p in caller_parameters if p.kind in _POSITIONAL_KINDS
         )
+        #: How many parameters come before the first that is filled in by name.
+        self._first_injected_index = next(
+            (index for index, p in enumerate(parameters) if p.name in self.injected), None
+        )
+        self._classify_parameters(caller_parameters)
+
+    def _classify_parameters(self, caller_parameters: list[Parameter]) -> None:
+        """Note how callers may pass each parameter, so that calls can be checked quickly."""
         self._keyword_names = frozenset(
             p.name for p in caller_parameters if p.kind in _KEYWORD_KINDS
         )
@@ -117,10 +125,6 @@ class Parameters:
             p.name for p in caller_parameters if p.kind is Parameter.POSITIONAL_ONLY
         )
         self._has_var_keyword = any(p.kind is Parameter.VAR_KEYWORD for p in caller_parameters)
-        #: How many parameters come before the first that is filled in by name.
-        self._first_injected_index = next(
-            (index for index, p in enumerate(parameters) if p.name in self.injected), None
-        )
         self._are_all_keyword_capable = all(
             parameter.kind in _KEYWORD_KINDS for parameter in caller_parameters
         )
@@ -394,19 +398,27 @@ class Arguments(NamedTuple):
                 if not (name in used_names or position in used_positions)
             ]
             used_names.update(self.positional_names)
+        takes_others = Parameter.VAR_KEYWORD in variadic_kinds
+        kwargs = self._select_keywords(keyword_only_names, used_names, takes_others=takes_others)
+        return Call(tuple(args), kwargs)
+
+    def _select_keywords(
+        self, keyword_only_names: Collection[str], used_names: set[str], *, takes_others: bool
+    ) -> dict[str, Any]:
+        """Select a callback's keyword arguments, and with ``takes_others`` all that are unused."""
         available_names = (
             self.named.keys()
             | self.parameters.wrapper_keyword_defaults.keys()
-            | hidden_positions.keys()
+            | self.parameters.hidden_parameters.keys()
         )
         kwargs = {name: self.get(name) for name in keyword_only_names if name in available_names}
-        if Parameter.VAR_KEYWORD in variadic_kinds:
+        if takes_others:
             job_parameters = self.parameters.signature.parameters.values()
             used_names.update(
                 parameter.name for parameter in job_parameters if parameter.kind in VARIADIC_KINDS
             )
             kwargs |= {name: value for name, value in self.named.items() if name not in used_names}
-        return Call(tuple(args), kwargs)
+        return kwargs
 
 
 @lru_cache(maxsize=1024)

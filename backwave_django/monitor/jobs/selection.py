@@ -564,28 +564,14 @@ class Selection:
                     remaining,
                 )
                 value_rows = map(attrgetter("pk", *JobCategory._fields), matches)
-            for (
-                job_id,
-                name,
-                queue,
-                state,
-                is_parent,
-                has_unique_key,
-                message,
-                *other_flags,
-            ) in value_rows:
-                kind = JobCategory(
-                    name,
-                    queue,
-                    state,
-                    is_parent,
-                    has_unique_key,
-                    normalize_error_message(message),
-                    *other_flags,
-                )
+            for job_id, *values in value_rows:
+                kind = JobCategory(*values)
+                kind = kind._replace(message=normalize_error_message(kind.message))
                 kinds[kind] += 1
                 if len(jobs) < samples:
-                    jobs.append(Job(pk=job_id, wire_name=name, queue=queue, state=state))
+                    jobs.append(
+                        Job(pk=job_id, wire_name=kind.wire_name, queue=kind.queue, state=kind.state)
+                    )
         return kinds, jobs
 
     def ids(self, *, without: Q | None = None) -> Iterator[UUID]:

@@ -200,8 +200,7 @@ def surface():
     for label, module in (("backwave", backwave), ("operations", operations), ("views", views)):
         for name, function in inspect.getmembers(module, inspect.isfunction):
             is_own = function.__module__ == module.__name__ or ".compat." in function.__module__
-            is_factory = name.startswith("old_")
-            if name[0] != "_" and not is_factory and (is_own or module is backwave):
+            if name[0] != "_" and (is_own or module is backwave):
                 names.add(f"{label}.{name}")
     return names
 

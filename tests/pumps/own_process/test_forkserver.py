@@ -37,7 +37,7 @@ import multiprocessing, django
 django.setup()
 from backwave_django.pumps.own_process.forkserver import _iter_fork_unsafe_files
 value = multiprocessing.Value("i", 0)  # as django-q2 makes when it is imported
-assert [*_iter_fork_unsafe_files(besides=0)] == []
+assert [*_iter_fork_unsafe_files(excluded_fd=0)] == []
 """
 
 
