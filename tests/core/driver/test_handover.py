@@ -40,6 +40,16 @@ def test_contact_from_before_an_outage_is_not_inherited():
     assert learns(*others, second=100).reachable_since == at(95)
 
 
+def test_pumps_with_gaps_between_them_inherit_the_silence_of_the_leases():
+    def reachable_since(silence):
+        return inherit_from_earlier_pumps(
+            [], started_at=at(600), heartbeat_interval=INTERVAL, lease_silence=silence, now=at(600)
+        ).reachable_since
+
+    assert reachable_since(300 * SECOND) == at(310)
+    assert reachable_since(29 * SECOND) == at(600)
+
+
 def test_only_the_first_pump_of_a_period_purges():
     assert not learns(lived(101, 102), second=103).purges
     assert learns(lived(104, None), second=103).purges

@@ -10,7 +10,7 @@ from django.db import connection
 
 from backwave_django.models import Limit
 from backwave_django.monitor.health.migrations import find_unapplied
-from keeper.upgrade import describe_schema
+from keeper.upgrade import describe_schema, migrate_as_released
 
 #: What introspection leaves out: exact types, defaults, collations, conditions and storage.
 DETAILS = {
@@ -74,7 +74,7 @@ def main():
     settings.MIGRATION_MODULES = {"keeper": "project_migrations"}
     route = os.environ["ROUTE"]
     if route == "upgraded":
-        migrate("backwave", "0001")
+        migrate_as_released("0001_initial")
     elif route == "rolled back":
         migrate()
         migrate("backwave", "0037")

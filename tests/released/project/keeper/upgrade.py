@@ -29,11 +29,19 @@ CAUSES = (
 )
 
 
+def migrate_as_released(name):
+    """Apply the migrations up to ``name`` one by one, as a release did. Return its models."""
+    executor, target = MigrationExecutor(connection), ("backwave", name)
+    # Django 5.2 cannot migrate an empty database to a migration that a squashed one replaces.
+    executor.loader.replace_migrations = False
+    executor.loader.build_graph()
+    executor.migrate([target])
+    return executor.loader.project_state([target]).apps
+
+
 def load(data):
-    target = ("backwave", data["migration"])
-    MigrationExecutor(connection).migrate([target])
+    old = migrate_as_released(data["migration"])
     Path("schema.txt").write_text("".join(f"{line}\n" for line in sorted(describe_schema())))
-    old = MigrationExecutor(connection).loader.project_state([target]).apps
     with transaction.atomic():
         # A migration makes this row, and the data of each later release has it too.
         old.get_model("backwave", "Limit").objects.filter(pk="backwave.keys|*").delete()
