@@ -22,7 +22,7 @@ from backwave_django.core.lifecycle.dependencies import (
     is_dependency_failed,
 )
 from backwave_django.core.lifecycle.job import EdgeMode
-from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, Cause, JobState
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.report.observers import enqueue_observers_for_jobs
 from backwave_django.store.report.waits import wake_jobs_whose_gather_ended
@@ -49,6 +49,11 @@ class _OpenEdgeRow(NamedTuple):
     mode: EdgeMode
     parent_state: JobState | None
     child: UUID | None
+
+
+class _ParentRow(NamedTuple):
+    id: UUID
+    state: JobState
 
 
 class _ChildJobRow(NamedTuple):
@@ -96,6 +101,11 @@ FROM {ids:parents} {join_in_order} {dependency} d{index:backwave_dependency_open
   ON d.parent_id = o.id AND {open:d}
 ORDER BY o.place, d.child_id LIMIT %(limit)s
 """,
+)
+_TRY_LOCK_PARENTS: Final = Statement(
+    "SELECT j.id, j.state FROM {job} j{index:PRIMARY} WHERE j.id {any:parents}"
+    " ORDER BY j.id {skip_locked_no_key:j}",
+    _ParentRow,
 )
 _TRY_LOCK_CHILDREN: Final = Statement(
     """
@@ -189,14 +199,13 @@ def settle_dependents(
         )
         edges = open_edges[:bound]
         bound -= len(edges)
-        # A parent that ended in an earlier transaction may have been requeued since.
-        edges = [edge for edge in edges if has_parent_ended(edge.parent_state)]
+        edges = _keep_edges_of_ended_parents(session, edges)
         locked = _lock_children(session, edges)
         available = [edge for edge in edges if edge.child is None or edge.child in locked]
         settled = _mark_edges_settled(session, available)
         if len(available) < len(open_edges):
-            # Some parents have more edges than may be settled here, have a locked child, or were
-            # requeued.
+            # Some parents have more edges than may be settled here, have a locked child, or are
+            # being requeued.
             session.executor.execute(_QUEUE_PARENTS_WITH_OPEN_EDGES, {"parents": generation})
         generation = _schedule_or_cancel_children(session, settled, locked, now=now)
 
@@ -222,6 +231,26 @@ def add_to_settle_queue(session: Session, parents: Sequence[UUID]) -> None:
     """Queue ``parents``, so that a sweep schedules or cancels their children once they end."""
     if parents:
         session.executor.execute(_QUEUE_PARENTS, {"parents": list(parents)})
+
+
+def _keep_edges_of_ended_parents(
+    session: Session, edges: Sequence[_OpenEdgeRow]
+) -> list[_OpenEdgeRow]:
+    """Return the edges whose parents have ended, and cannot be requeued before the commit.
+
+    A requeue also restores the children that its job has cancelled. It must therefore wait for
+    their cancellation, or else prevent it.
+    """
+    ended = [edge for edge in edges if has_parent_ended(edge.parent_state)]
+    failed = {edge.parent for edge in ended if edge.parent_state in REQUEUEABLE_STATES}
+    if not failed:
+        return ended
+    locked = dict(session.executor.fetch(_TRY_LOCK_PARENTS, {"parents": sorted(failed)}))
+    return [
+        edge
+        for edge in ended
+        if edge.parent not in failed or locked.get(edge.parent) is edge.parent_state
+    ]
 
 
 def _lock_children(session: Session, edges: Sequence[_OpenEdgeRow]) -> dict[UUID, _ChildJobRow]:

@@ -54,10 +54,11 @@ def test_report_leaves_the_child_of_a_requeued_parent_waiting(store):
     assert_child_runs_after_parent(store)
 
 
-def test_sweep_leaves_the_child_of_a_requeued_parent_waiting(store):
+@pytest.mark.parametrize("statement", ["AS has_ended", "AS parent_state"])
+def test_sweep_leaves_the_child_of_a_requeued_parent_waiting(store, statement):
     # The parent has ended, and has been in the settle queue since its child was enqueued.
     Job.objects.filter(pk=uid(1)).update(state="cancelled", cause="operator", terminal_at=T0)
-    executor = requeue_parent_at("AS has_ended", after=True)
+    executor = requeue_parent_at(statement, after=True)
     executor.store.settle(limit=10, now=T0)
     assert executor.has_fired
     assert_child_runs_after_parent(store)
