@@ -223,5 +223,6 @@ SHARES = (
         "claim.turns:TurnOrder.end_turn",
         "move_to_end(share)",
         "move_to_end(share, last=False)",
+        first=349,
     ),
 )
