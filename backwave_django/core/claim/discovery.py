@@ -309,7 +309,8 @@ class LevelReader:
 
     def _add_found(self) -> None:
         found, self._found = self._found, {}
-        are_many = len(found) >= self._claim.tuning.small_page
+        is_new_backlog = self._discovery.is_large and not self._backlog.heads
+        are_many = is_new_backlog or len(found) >= self._claim.tuning.small_page
         self._discovery.add(found, self._claim, are_many=are_many)
 
     def _remove(self, subqueues: Iterable[Subqueue]) -> None:

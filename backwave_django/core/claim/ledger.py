@@ -52,14 +52,11 @@ class CapacityLedger:
         }:
             measured = self._tables.load_capacities(batch)
             needs_clock = any(capacity.needs_clock() for capacity in measured.values())
-            clock = self._current_time() if needs_clock else self._now
+            # The present is after ``now`` if this claim was slow or had to wait.
+            clock = max(self._now, self._tables.clock()) if needs_clock else self._now
             for capacity in measured.values():
                 capacity.evaluate(clock=clock)
             self.capacities |= measured
-
-    def _current_time(self) -> datetime:
-        """Return the present, which is after ``now`` if this claim was slow or had to wait."""
-        return max(self._now, self._tables.clock())
 
     def free_slots_for(self, subqueue: Subqueue, keys: Iterable[str]) -> int:
         """Return how many jobs of ``subqueue`` may start under the measured ``keys``."""
@@ -146,15 +143,11 @@ class CapacityLedger:
                 if reservation and reservation.is_for(subqueue):
                     ended_reservations[key] = self.capacities[key].reservation = None
                     reserved_starts |= {(subqueue.queue, key), (subqueue.queue, subqueue.key or "")}
-        strict_keys = {
-            key: rate for key, _queue in counts if is_strict(rate := self.capacities[key].cap.rate)
-        }
-        self.charged_strict_rates |= strict_keys
-        clock = self._current_time() if strict_keys else self._now
         for (key, queue), count in counts.items():
-            self.capacities[key].charge(
-                count, queue=queue, at=clock if key in strict_keys else self._now
-            )
+            capacity = self.capacities[key]
+            capacity.charge(count, queue=queue)
+            if is_strict(rate := capacity.cap.rate):
+                self.charged_strict_rates[key] = rate
         if reserved_starts:
             self._tables.save_reservations(ended_reservations)
             self._tables.record_reservation_use(reserved_starts)

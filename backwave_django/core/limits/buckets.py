@@ -159,10 +159,13 @@ def adapt_bucket_to_rate(
     *,
     now: datetime,
     max_lead: timedelta = MAX_RATE_CLOCK_SKEW,
+    by_operator: bool = False,
 ) -> tuple[RateBucket | None, bool]:
     """Express a stored bucket in terms of ``rate``, which may have changed since it was written.
 
-    Starts that the bucket still counts also count under the new rate.
+    Starts that the bucket still counts also count under the new rate. If it was set
+    ``by_operator`` and has a longer period, they expire no later than under the old one. That
+    would not do for a declared rate: pumps with the old code would find their starts forgotten.
 
     The second result says whether the adapted bucket must be stored. That is so if it had to be
     dated ``now``, as after the clock was set back. Otherwise each read would begin its wait again.
@@ -181,7 +184,8 @@ def adapt_bucket_to_rate(
     if previous != rate and bucket.taken_at is not None:
         refilled_at = bucket.taken_at + _refill_time(rate, previous, bucket)
         # A few starts of the last second must not use up a new rate per day.
-        full_at = min(full_at, refilled_at) if rate.period > previous.period else refilled_at
+        is_forgiving = by_operator and rate.period > previous.period
+        full_at = min(full_at, refilled_at) if is_forgiving else refilled_at
     latest_full_at = now + rate.number * rate.interval + MAX_RATE_CLOCK_SKEW
     if full_at > latest_full_at:
         return RateBucket(latest_full_at, str(rate), now, bucket.queue), True

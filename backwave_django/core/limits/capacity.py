@@ -54,6 +54,7 @@ class Capacity(Struct):
     now: datetime
     #: See ``EffectiveLimit``.
     overridden: Rate | None = None
+    is_rate_by_operator: bool = False
     running: int = 0
     queues: set[str] = field(default_factory=set)
     bucket: RateBucket | None = None
@@ -66,18 +67,18 @@ class Capacity(Struct):
     def needs_clock(self) -> bool:
         """Return whether ``evaluate`` will date the bucket, and so needs an up-to-date time."""
         rate = self.cap.rate
-        return (
-            isinstance(rate, Rate)
-            and buckets.adapt_bucket_to_rate(rate, self.bucket, now=self.now)[1]
+        return isinstance(rate, Rate) and self._adapt_bucket(rate, now=self.now)[1]
+
+    def _adapt_bucket(self, rate: Rate, *, now: datetime) -> tuple[RateBucket | None, bool]:
+        return buckets.adapt_bucket_to_rate(
+            rate, self.bucket, now=now, by_operator=self.is_rate_by_operator
         )
 
     def evaluate(self, *, clock: datetime) -> None:
         """Work out ``free`` from the running jobs, the rate and any hold."""
         number, rate = self.cap
         if isinstance(rate, Rate):
-            self.bucket, self.is_unsaved = buckets.adapt_bucket_to_rate(
-                rate, self.bucket, now=clock
-            )
+            self.bucket, self.is_unsaved = self._adapt_bucket(rate, now=clock)
         slots = MAX_CONCURRENCY_LIMIT if number is None else max(0, number - self.running)
         if rate is not None:
             slots = min(slots, buckets.allowed_starts(rate, self.bucket, now=self.now))
@@ -109,12 +110,17 @@ class Capacity(Struct):
         """Return when the rate and any hold allow the next start, at the earliest ``now``."""
         return max(self.next_start_under_rate(), self.held_until or self.now)
 
-    def charge(self, count: int, *, queue: str, at: datetime) -> None:
+    def charge(self, count: int, *, queue: str) -> None:
         """Count the starts of ``count`` jobs of ``queue``."""
         self.free -= count
         self.queues.add(queue)
         if isinstance(self.cap.rate, Rate):
             self.bucket = buckets.consume_tokens(
-                self.cap.rate, self.bucket, count, queue=queue, now=at, overridden=self.overridden
+                self.cap.rate,
+                self.bucket,
+                count,
+                queue=queue,
+                now=self.now,
+                overridden=self.overridden,
             )
             self.is_unsaved = True

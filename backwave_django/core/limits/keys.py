@@ -102,6 +102,11 @@ class EffectiveLimit(NamedTuple):
     rate_from: LimitOrigin | None
     overridden: Rate | None = None
 
+    @property
+    def is_rate_by_operator(self) -> bool:
+        """Whether the rate is an operator's, and so the same for all pumps."""
+        return self.rate_from is not None and self.rate_from.by_operator
+
 
 class LimitTable(Struct, frozen=True, dict=True):
     """The limits that either operators or the code give to keys and patterns."""

@@ -123,7 +123,7 @@ class LimitUsage:
         capacities = {}
         for key in self._keys:
             limit = resolve_limit(key, chosen=self.operator_limits, declared=declared)
-            capacities[key] = Capacity(limit.cap, now, limit.overridden)
+            capacities[key] = Capacity(limit.cap, now, limit.overridden, limit.is_rate_by_operator)
         for row in self._rows:
             _add_usage_to_capacities(capacities, row, now=now)
         return capacities

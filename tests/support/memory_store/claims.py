@@ -193,12 +193,12 @@ class MemoryClaimTables:
             if key in queue_and_limit_keys(lease.queue, lease.limit_key)
         ]
         declared = self._request.declared.limits
+        limit = resolve_limit(key, chosen=LimitTable(tables.limits), declared=declared)
         return Capacity(
             tables.effective_limit(key, self._request.declared),
             now,
-            overridden=resolve_limit(
-                key, chosen=LimitTable(tables.limits), declared=declared
-            ).overridden,
+            overridden=limit.overridden,
+            is_rate_by_operator=limit.is_rate_by_operator,
             running=len(running),
             queues=set(running),
             bucket=tables.buckets.get(key),

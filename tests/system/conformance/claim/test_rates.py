@@ -222,11 +222,15 @@ def test_lifted_rate_lets_all_through(store: Store, observe: Observe) -> None:
     assert rates == ["2/minute", None]
 
 
-def test_pumps_that_declare_different_rates_keep_to_the_higher_one(store: Store) -> None:
+@pytest.mark.parametrize("higher", ["20/day", "20/hour", "20/second"])
+@pytest.mark.parametrize("strict", ["", " strict"])
+def test_pumps_that_declare_different_rates_keep_to_the_higher_one(
+    store: Store, higher: str, strict: str
+) -> None:
     store.enqueue(jobs(1, 60, limit_key="a"))
     started = 0
-    for rate in ("20/day", "2/day") * 6:
-        declared = make_declared_limits({"a": LimitSpec(rate=Rate.parse(rate))})
+    for rate in (higher, "2/day") * 6:
+        declared = make_declared_limits({"a": LimitSpec(rate=Rate.parse(rate + strict))})
         started += len(store.claim(claim_request(limit=5, declared=declared), now=T0).jobs)
     assert started == 20
 
