@@ -27,6 +27,8 @@ Workloads:
   keys-full          claims beside 100,000 jobs under a full key (a tenth of --rows), and none
   paused-type        orm jobs behind 100,000 jobs of a paused type (a tenth of --rows), and none
   fleet              the statements for each job with 1, 8 and 40 processes; needs --postgres
+  endurance          costs, sizes and memory over time, with the purge running and a long snapshot;
+                     the full size is --jobs 5000000 --repeat 1, and it draws a chart
   compute            the rate of jobs that keep a core busy with Python code
   shares             what shares cost, and when each tenant's last job starts
   wake               a durable function that wakes after --jobs steps, and after 10
@@ -64,6 +66,7 @@ Environment variables:
                      the queues that workers serve; the jobs are in bench
   BENCH_IDLE_SECONDS how long idle and keys-idle measure (60)
   BENCH_STATEMENTS   a file for the commonest statements of each measurement of fleet
+  BENCH_CHART        where endurance saves its chart (build/endurance.svg), beside its samples
   BENCH_MAX_TASKS    Celery's worker_max_tasks_per_child
 
 To compare the CPU time of an idle pump with 100,000 saved schedules and with none, run

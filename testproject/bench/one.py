@@ -38,6 +38,8 @@ OURS = (*UNDER_LIMITS, *KEYS, "limited", "shares", "ordered", "gather", "wake", 
 ASYNC = ("await",)
 #: Not among ``all``, because it takes ten minutes.
 FLEET = ("fleet",)
+#: Not among ``all`` either: at its full size, it takes an hour.
+ENDURANCE = ("endurance",)
 FLAT = (
     "flat-backlog",
     "flat-future",
@@ -52,7 +54,7 @@ FLAT = (
 def main() -> None:
     """Prepare, measure, print."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("workload", choices=WORKLOADS + OURS + ASYNC + FLEET + FLAT)
+    parser.add_argument("workload", choices=WORKLOADS + OURS + ASYNC + FLEET + ENDURANCE + FLAT)
     parser.add_argument("--jobs", type=int, required=True)
     parser.add_argument("--slots", type=int, required=True)
     parser.add_argument("--processes", type=int, required=True)
@@ -117,6 +119,10 @@ def _run(workloads: Any, bench: Any, options: argparse.Namespace) -> dict[str, A
         from testproject.bench.fleet import fleet
 
         found = fleet(bench)
+    elif workload in ENDURANCE:
+        from testproject.bench.endurance.run import endurance
+
+        found = endurance(bench)
     elif workload == "await":
         found = workloads.await_answers(bench)
     else:

@@ -35,6 +35,7 @@ HEADLINE = {
     "wake": "growth",
     "await": "share",
     "fleet": "single",
+    "endurance": "last_cpu_ms_ratio",
     "flat-backlog": "flatness",
     "flat-future": "flatness",
     "flat-sleeping": "flatness",

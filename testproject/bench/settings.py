@@ -60,6 +60,8 @@ BACKWAVE = {
         }
     },
 }
+if os.environ.get("BENCH_RETENTION"):
+    BACKWAVE["RETENTION"] = {"SUCCEEDED": int(os.environ["BENCH_RETENTION"])}
 for _name, _value in settings_of(os.environ.get("BENCH_CONTESTANT", "backwave")).items():
     if _name == "INSTALLED_APPS":
         INSTALLED_APPS += [app for app in _value if app not in INSTALLED_APPS]

@@ -4,6 +4,7 @@ from typing import Any
 
 import backwave_django as backwave
 from testproject.bench import bodies
+from testproject.bench.ours import mix  # noqa: F401 - declares its job types
 
 NOOP = backwave.job("bench.noop", queue="bench")(bodies.noop)
 SLEEP = backwave.job("bench.sleep", queue="bench")(bodies.sleep)

@@ -16,7 +16,7 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from testproject import bench
 from testproject.bench.contestants.catalogue import PEERS
-from testproject.bench.one import ASYNC, DRAINS, FLAT, FLEET, OURS, WORKLOADS
+from testproject.bench.one import ASYNC, DRAINS, ENDURANCE, FLAT, FLEET, OURS, WORKLOADS
 from testproject.bench.report import HEADLINE, medians, ratio, table
 from testproject.devmysql import add_options, chosen_mysql
 from testproject.devpostgres import PrivatePostgres
@@ -49,7 +49,7 @@ class Command(BaseCommand):
         parser.add_argument(
             "--workload",
             action="append",
-            choices=[*WORKLOADS, "all", *OURS, *ASYNC, *FLEET, *FLAT, "flat"],
+            choices=[*WORKLOADS, "all", *OURS, *ASYNC, *FLEET, *ENDURANCE, *FLAT, "flat"],
             help="what to measure; may be given several times (default: noop); flat is all large "
             "states of the tables, all is all the others",
         )
