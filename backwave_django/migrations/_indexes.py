@@ -43,6 +43,15 @@ class _Editor:
         return None if row is None else bool(row[0])
 
 
+def replace_index_online(editor, model, index):
+    """Replace the index of the same name with ``index``. Queries can use one of them throughout."""
+    new = index.clone()
+    new.name = f"{index.name}_new"
+    _Editor(editor).add_index(model, new)
+    _Editor(editor).remove_index(model, index)
+    editor.rename_index(model, new, index)
+
+
 class AddIndexOnline(migrations.AddIndex):
     def database_forwards(self, app_label, schema_editor, *states):
         super().database_forwards(app_label, _Editor(schema_editor), *states)

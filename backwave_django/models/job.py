@@ -213,6 +213,7 @@ class Job(PartiallyIndexedModel):
                 fields=["wire_name", "fingerprint", "failed_at", "state"],
                 condition=Q(state__in=FAILING_STATES, fingerprint__isnull=False),
             ),
+            # On PostgreSQL, migration 0049 gives this a condition that is always true.
             models.Index(name="backwave_job_type", fields=["wire_name", "id"]),
             models.Index(
                 name="backwave_job_schedule_live",

@@ -20,6 +20,9 @@ from backwave_django.store.sql.statements import SqlPlaceholder
 from backwave_django.store.sql.transactions import atomic_preserving_exception
 from backwave_django.store.sql.values import ValueConverter
 
+#: The conditions of the indexes ``backwave_job_claim_due`` and ``backwave_job_claim_shelf``.
+BY_DUE_TIME_SQL: Final = "?.state = 'scheduled' AND ?.limit_key IS NOT NULL AND ?.run >= 0"
+BY_SHELF_SQL: Final = "?.state = 'scheduled' AND ?.limit_key IS NOT NULL AND ?.spent >= 0"
 #: The SQL placeholders that PostgreSQL and SQLite share.
 COMMON_PLACEHOLDERS: Final = {
     "key_of": SqlPlaceholder(f"('{queue_key('')}' || ?)"),  # the key of a queue's limit
@@ -32,14 +35,8 @@ COMMON_PLACEHOLDERS: Final = {
     "or_update": SqlPlaceholder("ON CONFLICT (?) DO UPDATE SET"),
     "or_nothing": SqlPlaceholder("ON CONFLICT (?) DO NOTHING"),
     "new": SqlPlaceholder("excluded.?"),
-    # The condition of the index ``backwave_job_claim_due``.
-    "by_due_time": SqlPlaceholder(
-        "?.state = 'scheduled' AND ?.limit_key IS NOT NULL AND ?.run >= 0"
-    ),
-    # The condition of the index ``backwave_job_claim_shelf``.
-    "by_shelf": SqlPlaceholder(
-        "?.state = 'scheduled' AND ?.limit_key IS NOT NULL AND ?.spent >= 0"
-    ),
+    "by_due_time": SqlPlaceholder(BY_DUE_TIME_SQL),
+    "by_shelf": SqlPlaceholder(BY_SHELF_SQL),
     "null_column": SqlPlaceholder(""),  # see ``PostgreSQL.placeholders``
     "bigint": "bigint",
     "varchar": "varchar",

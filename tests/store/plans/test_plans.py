@@ -130,12 +130,21 @@ def walks(found: list[dict[str, Any]]) -> list[str]:
 def unbounded(found: list[dict[str, Any]]) -> list[str]:
     """Scans of a table that grows which no condition on an index or a row's address bounds."""
     return [
-        f"{node['Node Type']} {node['Relation Name']}"
+        f"{node['Node Type']} {node.get('Index Name', node['Relation Name'])}"
         for node in found
         if node.get("Relation Name") in GROWING
         and "Scan" in node["Node Type"]
-        and node.keys().isdisjoint({"Index Cond", "TID Cond"})
+        and not ("TID Cond" in node or _is_bounded_by_first_column(node))
     ]
+
+
+def _is_bounded_by_first_column(scan: dict[str, Any]) -> bool:
+    """Before version 18, PostgreSQL reads the whole index if its first column has no condition."""
+    if "Index Cond" not in scan:
+        return False
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT pg_get_indexdef(%s::regclass, 1, false)", [scan["Index Name"]])
+        return re.search(rf"\b{cursor.fetchone()[0]}\b", scan["Index Cond"]) is not None
 
 
 def indexes(found: list[dict[str, Any]]) -> set[str]:

@@ -16,6 +16,7 @@ from backwave_django.store.report.dependents import (
     _QUEUE_PARENTS_WITH_OPEN_EDGES,
     _SCHEDULE_CHILDREN,
     _TRY_LOCK_CHILDREN,
+    _TRY_LOCK_PARENTS,
     SELECT_OPEN_EDGES,
 )
 from backwave_django.store.report.failure_groups import (
@@ -31,6 +32,7 @@ JOBS = [uid(1), uid(2)]
 STATEMENTS: dict[str, tuple[Statement[Any], dict[str, object]]] = {
     "edges": (SELECT_OPEN_EDGES, {"parents": JOBS, "limit": 1_001}),
     "children": (_TRY_LOCK_CHILDREN, {"children": JOBS}),
+    "failed parents": (_TRY_LOCK_PARENTS, {"parents": JOBS}),
     "parents": (SELECT_AWAITED_PARENTS, {"after": uid(1), "limit": 500}),
     "dependents": (SELECT_CANCELLED_DESCENDANTS, {"jobs": JOBS, "trial": "trial"}),
     "marks": (_MARK_EDGES_SETTLED, {"edges": [1, 2]}),

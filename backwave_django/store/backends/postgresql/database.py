@@ -6,7 +6,12 @@ from datetime import timedelta, tzinfo
 from typing import Any, Final
 
 from backwave_django.store import insert
-from backwave_django.store.backends.base import COMMON_PLACEHOLDERS, Database
+from backwave_django.store.backends.base import (
+    BY_DUE_TIME_SQL,
+    BY_SHELF_SQL,
+    COMMON_PLACEHOLDERS,
+    Database,
+)
 from backwave_django.store.claim import postgresql as claim_postgresql
 from backwave_django.store.report import postgresql as report_postgresql
 from backwave_django.store.sql import time_limits
@@ -28,6 +33,9 @@ _LOCK_GATHERS: Final = Statement(
     f"'{quoted_table_name('dependency')}'::regclass::oid::int, 0)"
 )
 _DJANGO_CONVERTER: Final = DjangoValueConverter()
+# The planner drops a condition that a partial index implies, even on the index's first column. It
+# would then read the whole index. It cannot see through this form, and so keeps it for the search.
+_SEARCHED_BY_STATE_SQL: Final = "?.state = ANY (ARRAY[(SELECT 'scheduled'::text)])"
 
 
 class PostgreSQL(Database):
@@ -44,6 +52,8 @@ class PostgreSQL(Database):
         # This join has one row, but the planner expects 1,000, so a sort always looks expensive.
         # Turning off ``enable_sort`` would spoil the plans of the connection's other statements.
         "in_index_order": "CROSS JOIN generate_series(1, (SELECT 1)) AS one_row",
+        "by_due_time": SqlPlaceholder(f"{BY_DUE_TIME_SQL} AND {_SEARCHED_BY_STATE_SQL}"),
+        "by_shelf": SqlPlaceholder(f"{BY_SHELF_SQL} AND {_SEARCHED_BY_STATE_SQL}"),
         # Begins an ORDER BY. An index has the order only if that also names its NULL columns.
         "null_column": SqlPlaceholder("?, "),
         "any": SqlPlaceholder("= ANY(%(?)s)"),
