@@ -57,7 +57,7 @@ level AS MATERIALIZED (  -- those that no operator holds back by now
         AND k.due_at > %(keyed_after)s AND k.due_at <= %(now)s ORDER BY k.due_at LIMIT 1) keyed)
   ORDER BY l.ord),
 pick AS MATERIALIZED (
-  SELECT j.id, level.ord, gen_random_uuid() AS lease_id
+  SELECT j.id, level.ord
   FROM level CROSS JOIN LATERAL (
     SELECT b.id FROM {job} b
     WHERE b.state = 'scheduled' AND b.limit_key IS NULL AND b.queue = level.queue
@@ -71,7 +71,7 @@ pick AS MATERIALIZED (
 # The read goes further than the count, to get past the jobs that other claims have locked.
 _PICK_JOBS_PER_SUBQUEUE_SQL: Final = """
 WITH pick AS MATERIALIZED (
-  SELECT j.id, s.ord, gen_random_uuid() AS lease_id
+  SELECT j.id, s.ord
   FROM unnest(%(queues)s::text[], %(priorities)s::smallint[], %(shares)s::text[], %(keys)s::text[],
     %(counts)s::int[]) WITH ORDINALITY AS s(queue, priority, share, key, wanted, ord)
   CROSS JOIN LATERAL (
@@ -100,14 +100,18 @@ WITH pick AS MATERIALIZED (
   WHERE IS_OWN
   LIMIT %(size)s),
 """
+# The update is not joined with ``pick``, or a plan could look up the whole batch for each job.
 _LEASE_PICKED_JOBS_SQL: Final = """
+batch AS MATERIALIZED (SELECT array_agg(p.id) AS ids, array_agg(p.ord) AS ords FROM pick p),
 claimed AS (  -- the numbers that govern an attempt are the job's own, its type's, or the group's
   UPDATE {job} j SET state = 'leased', run = LEAST(j.run, 2147483646) + 1, shelf = NULL,
     max_attempts = COALESCE(j.own_attempts, split_part(
       COALESCE({policy:j.own_retry}, %(own)s::jsonb ->> j.wire_name, %(retry)s), ';', 1)::int),
     at_most_once = (j.wire_name = ANY (%(once)s::text[])) IS TRUE
-  FROM pick WHERE j.id = pick.id AND j.id = ANY (ARRAY(SELECT p.id FROM pick p))
-  RETURNING pick.lease_id, pick.ord, j.id, LEASED_COLUMNS, j.max_attempts || ltrim(
+  WHERE j.id = ANY ((SELECT b.ids FROM batch b)::uuid[])
+  RETURNING gen_random_uuid() AS lease_id, j.id,
+    ((SELECT b.ords FROM batch b))[array_position((SELECT b.ids FROM batch b), j.id)] AS ord,
+    LEASED_COLUMNS, j.max_attempts || ltrim(
       COALESCE({policy:j.own_retry}, %(own)s::jsonb ->> j.wire_name, %(retry)s), '0123456789'
     ) AS retry),
 leased AS (
