@@ -69,6 +69,16 @@ def orm(number: int) -> None:
     book.write(END, number)
 
 
+def insert(number: int) -> None:
+    """Insert one row, through Django's ORM."""
+    from testproject.bench.models import Row
+
+    book = ledger()
+    book.write(START, number)
+    Row.objects.create(n=number)
+    book.write(END, number)
+
+
 def mail(number: int) -> None:
     """Read two rows, wait as for a mail server, and write one row."""
     from testproject.bench.models import Row

@@ -31,7 +31,7 @@ WORKLOADS = (
     "recovery",
 )
 #: What no peer has; large states of our own tables are not among ``all``: each takes minutes.
-UNDER_LIMITS = ("orm-1-limit", "orm-3-limits")
+UNDER_LIMITS = ("orm-1-limit", "orm-3-limits", "insert", "insert-5000-keys")
 KEYS = ("keys-many", "keys-idle", "keys-full", "paused-type")
 OURS = (*UNDER_LIMITS, *KEYS, "limited", "shares", "ordered", "gather", "wake", "compute")
 #: What queues have that run async functions on an event loop.

@@ -1,5 +1,6 @@
 """The measured job types of backwave_django itself."""
 
+from collections.abc import Callable
 from typing import Any
 
 import backwave_django as backwave
@@ -11,6 +12,7 @@ SLEEP = backwave.job("bench.sleep", queue="bench")(bodies.sleep)
 AWAIT = backwave.job("bench.await", queue="bench")(bodies.await_answer)
 COMPUTE = backwave.job("bench.compute", queue="bench")(bodies.compute)
 ORM = backwave.job("bench.orm", queue="bench")(bodies.orm)
+INSERT = backwave.job("bench.insert", queue="bench")(bodies.insert)
 OWN_PROCESS = backwave.job("bench.own_process", queue="bench", own_process=True)(bodies.orm)
 MAIL = backwave.job("bench.mail", queue="bench")(bodies.mail)
 NAP = backwave.job("bench.nap", queue="bench")(bodies.nap)
@@ -31,9 +33,9 @@ FULL = backwave.job("bench.full", queue="bench", limit=backwave.Limit("bench.ful
 KEY_COUNTS, SHARE_COUNTS = (1, 5_000, 50_000), (5_000, 50_000)
 
 
-def _with_keys(count: int) -> backwave.JobType[[int], None]:
+def _with_keys(count: int, body: Callable[[int], None]) -> backwave.JobType[[int], None]:
     limit = backwave.Limit("bench.tenant:*", 10_000, by=lambda number: number % count)
-    return backwave.job(f"bench.keys_{count}", queue="bench", limit=limit)(bodies.orm)
+    return backwave.job(f"bench.{body.__name__}_keys_{count}", queue="bench", limit=limit)(body)
 
 
 def _with_shares(count: int) -> backwave.JobType[[int], None]:
@@ -96,6 +98,8 @@ TYPES: dict[str, backwave.JobType[[int], Any]] = {
     "orm-3-limits": THREE_LIMITS,
     "ordered": ORDERED,
     "full": FULL,
-    **{f"keys_{count}": _with_keys(count) for count in KEY_COUNTS},
+    **{f"keys_{count}": _with_keys(count, bodies.orm) for count in KEY_COUNTS},
+    "insert": INSERT,
+    "insert-5000-keys": _with_keys(5_000, bodies.insert),
     **{f"shares_{count}": _with_shares(count) for count in SHARE_COUNTS},
 }
