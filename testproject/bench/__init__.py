@@ -22,6 +22,7 @@ Workloads:
   all                all of the above
   orm-1-limit, orm-3-limits
                      the rate of orm jobs under limits that never bind
+  keys-insert        jobs that insert a row, with 5,000 keys that never bind, relative to plain
   keys-many          orm jobs with up to 50,000 keys or shares that never bind, relative to plain
   keys-idle          an idle pump beside 20,000 keys that are due next week, relative to 100
   keys-full          claims beside 100,000 jobs under a full key (a tenth of --rows), and none
@@ -46,6 +47,7 @@ Workloads:
 Peers:
   procrastinate, pgqueuer, awa, oban
                      also have the workload await; oban needs Python 3.12
+  huey               with its PostgreSQL storage
   django-tasks-db, django-ox
                      need Python 3.12
   dramatiq           needs Redis at REDIS_URL (redis://127.0.0.1:6379/9)
@@ -66,6 +68,7 @@ Environment variables:
                      the queues that workers serve; the jobs are in bench
   BENCH_IDLE_SECONDS how long idle and keys-idle measure (60)
   BENCH_STATEMENTS   a file for the commonest statements of each measurement of fleet
+  BENCH_AWA_CLAIMERS Awa's claimers (1)
   BENCH_CHART        where endurance saves its chart (build/endurance.svg), beside its samples
   BENCH_MAX_TASKS    Celery's worker_max_tasks_per_child
 

@@ -17,7 +17,7 @@ from backwave_django.store import default_store
 from testproject.bench.machine import cpu_seconds, server_pid
 from testproject.bench.ours.jobs import KEY_COUNTS, SHARE_COUNTS, TYPES
 from testproject.bench.states import CLAIM_SIZE, CLAIMS, drained, settle, time_claims
-from testproject.bench.workloads import Bench
+from testproject.bench.workloads import Bench, drain
 
 FEW_KEYS, MANY_KEYS = 100, 20_000
 #: A pump has started by then, and polls as seldom as it ever will.
@@ -44,6 +44,12 @@ def many_keys(bench: Bench) -> dict[str, Any]:
         found[f"{body}_rate"] = _rate(bench, body, waiting=waiting)
         found[body] = found[f"{body}_rate"] / plain
     return found
+
+
+def inserts_with_keys(bench: Bench) -> dict[str, Any]:
+    """Jobs per second that insert a row, without keys and with 5,000 of them."""
+    plain, keyed = (drain(bench, body)["rate_to_body"] for body in ("insert", "insert-5000-keys"))
+    return {"rate": keyed, "rate_plain": plain, "of_plain": keyed / plain}
 
 
 def _rate(bench: Bench, body: str, *, waiting: int) -> float:

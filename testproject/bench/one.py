@@ -16,6 +16,7 @@ import django
 from django.conf import settings
 from django.core.management import call_command
 from django.db import connection
+from django.utils.module_loading import import_string
 
 DRAINS = ("noop", "sleep", "orm", "mail", "mixed", "own_process")
 WORKLOADS = (
@@ -31,8 +32,8 @@ WORKLOADS = (
     "recovery",
 )
 #: What no peer has; large states of our own tables are not among ``all``: each takes minutes.
-UNDER_LIMITS = ("orm-1-limit", "orm-3-limits", "insert", "insert-5000-keys")
-KEYS = ("keys-many", "keys-idle", "keys-full", "paused-type")
+UNDER_LIMITS = ("orm-1-limit", "orm-3-limits")
+KEYS = ("keys-insert", "keys-many", "keys-idle", "keys-full", "paused-type")
 OURS = (*UNDER_LIMITS, *KEYS, "limited", "shares", "ordered", "gather", "wake", "compute")
 #: What queues have that run async functions on an event loop.
 ASYNC = ("await",)
@@ -49,6 +50,12 @@ FLAT = (
     "flat-snapshot",
     "flat-stale",
 )
+#: The workloads that are not the function of their name in ``workloads``.
+_FUNCTIONS = {
+    "await": "testproject.bench.workloads.await_answers",
+    "endurance": "testproject.bench.endurance.run.endurance",
+    "fleet": "testproject.bench.fleet.fleet",
+}
 
 
 def main() -> None:
@@ -115,18 +122,9 @@ def _run(workloads: Any, bench: Any, options: argparse.Namespace) -> dict[str, A
         found = measure(bench, workload)
     elif workload in (*DRAINS, *UNDER_LIMITS, "compute"):
         found = workloads.drain(bench, workload)
-    elif workload in FLEET:
-        from testproject.bench.fleet import fleet
-
-        found = fleet(bench)
-    elif workload in ENDURANCE:
-        from testproject.bench.endurance.run import endurance
-
-        found = endurance(bench)
-    elif workload == "await":
-        found = workloads.await_answers(bench)
     else:
-        found = getattr(workloads, workload)(bench)
+        default = f"testproject.bench.workloads.{workload}"
+        found = import_string(_FUNCTIONS.get(workload, default))(bench)
     return found
 
 
@@ -146,6 +144,8 @@ def _keys(bench: Any, options: argparse.Namespace) -> dict[str, Any]:
         return paused.paused_type(bench, paused=options.rows // 10)
     if options.workload == "keys-full":
         return keys.full_key(bench, blocked=options.rows // 10)
+    if options.workload == "keys-insert":
+        return keys.inserts_with_keys(bench)
     return keys.many_keys(bench) if options.workload == "keys-many" else keys.idle_keys(bench)
 
 

@@ -24,6 +24,7 @@ HEADLINE = {
     "recovery": "recovered_s",
     "orm-1-limit": "rate_to_body",
     "orm-3-limits": "rate_to_body",
+    "keys-insert": "of_plain",
     "keys-many": "keys_5000",
     "keys-idle": "growth",
     "keys-full": "growth",

@@ -1,6 +1,7 @@
-"""Awa, whose runtime is written in Rust, with uvloop and its defaults."""
+"""Awa, whose runtime is written in Rust, with uvloop."""
 
 import asyncio
+import os
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -58,7 +59,8 @@ async def _serve(slots: int) -> None:
     async def run(job: Any) -> None:
         await ASYNC_BODIES[job.args.body](job.args.number)
 
-    await client.start([("bench", slots)])
+    claimers = int(os.environ.get("BENCH_AWA_CLAIMERS", "1"))
+    await client.start([{"name": "bench", "max_workers": slots, "claimers": claimers}])
     await asyncio.Event().wait()
 
 

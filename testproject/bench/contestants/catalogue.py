@@ -11,6 +11,7 @@ MODULES = {
     "pgqueuer": "pgqueuer",
     "oban": "oban",
     "awa": "awa",
+    "huey": "huey",
     "django-tasks-db": "django_tasks_db",
     "django-ox": "django_ox",
     "dramatiq": "dramatiq",
@@ -43,6 +44,14 @@ def settings_of(name: str) -> dict[str, Any]:
         "django-ox": {
             "INSTALLED_APPS": ["django_ox"],
             "TASKS": {"default": {"BACKEND": "django_ox.backend.OxBackend"}},
+        },
+        "huey": {
+            "INSTALLED_APPS": ["huey.contrib.djhuey"],
+            "HUEY": {
+                "name": "bench",
+                "huey_class": "huey.PostgresHuey",
+                "connection": {"dsn": os.environ.get("DATABASE_URL")},
+            },
         },
         "dramatiq": {
             "INSTALLED_APPS": ["django_dramatiq"],

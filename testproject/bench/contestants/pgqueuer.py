@@ -35,7 +35,7 @@ class Contestant:
         self._queries: SyncQueries | None = None
 
     def prepare(self) -> None:
-        """Let its own command install the schema."""
+        """Let its own command install the schema, and tune autovacuum."""
         values = connection.settings_dict
         environ = {
             **os.environ,
@@ -44,8 +44,9 @@ class Contestant:
             "PGUSER": values["USER"],
             "PGDATABASE": values["NAME"],
         }
-        command = [str(Path(sys.executable).parent / "pgq"), "install"]
-        subprocess.run(command, env=environ, check=False, capture_output=True)
+        for step in ("install", "autovac"):
+            command = [str(Path(sys.executable).parent / "pgq"), step]
+            subprocess.run(command, env=environ, check=False, capture_output=True)
 
     def clear(self) -> None:
         """Empty the tables."""
@@ -99,8 +100,8 @@ async def _serve(slots: int) -> None:
     async with queuer() as pgq:
         for name in ASYNC_BODIES:
             pgq.entrypoint(name)(_run)
-        # pgqueuer needs room for two batches, and its default batch is 10.
-        await pgq.run(max_concurrent_tasks=slots, batch_size=max(1, min(10, slots // 2)))
+        # Its documentation advises large batches for short jobs, and it needs room for two.
+        await pgq.run(max_concurrent_tasks=slots, batch_size=max(1, slots // 2))
 
 
 def main() -> None:

@@ -23,11 +23,12 @@ from testproject.devpostgres import PrivatePostgres
 
 ROOT = Path(__file__).resolve().parents[4]
 #: The first round of these does not count: it starts the workers, or compiles modules.
-_WARMED = (*DRAINS, "start", "setup")
+_WARMED = (*DRAINS, "keys-insert", "start", "setup")
 _GROUPS = {"all": WORKLOADS, "flat": FLAT}
 SERVER_SETTINGS = {
     "shared_preload_libraries": "pg_stat_statements",
     "shared_buffers": "512MB",
+    "max_connections": "400",
     "fsync": "on",
     "synchronous_commit": "on",
 }
