@@ -3,15 +3,17 @@
 import re
 from collections.abc import Iterator
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from django.apps import apps
 from django.core import checks
 from django.db import connections
 from django.utils.module_loading import import_string
+from msgspec.structs import replace
 
 from backwave_django import conf
-from backwave_django.checks.settings import CheckMessages, register_check, register_config_check
+from backwave_django.checks.settings import CHECK_TAG, CheckMessages, register_check, register_config_check
 from backwave_django.compat.limits import ConstantKeyFunction
 from backwave_django.conf import get_config
 from backwave_django.core.api_suggestions import (
@@ -21,6 +23,7 @@ from backwave_django.core.api_suggestions import (
     spell_key_source,
 )
 from backwave_django.core.errors import ConfigurationError, UsageError
+from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.jobs.declare.registry import AnyJobType, registry
 from backwave_django.jobs.schedules import schedules
 from backwave_django.pumps.limitations import IS_LINUX, SQLITE_ONE_PUMP_HINT, SUPPORTS_OWN_PROCESS
@@ -139,6 +142,32 @@ def check_declared_schedules() -> CheckMessages:
             hint="Fix the arguments of @backwave.schedule or backwave.add_schedule.",
             id="backwave.E033",
         )
+
+
+@checks.register(CHECK_TAG, deploy=True)
+def check_rare_schedules_that_skip_runs(**_kwargs: object) -> list[checks.CheckMessage]:
+    """Point out daily or rarer schedules that would lose a run to a short outage by default."""
+    try:
+        specs = schedules.specs_with_default_catch_up()
+    except UsageError:  # check_declared_schedules reports it.
+        return []
+    return [
+        checks.Info(
+            f"Schedule {spec.name!r} runs daily or less often, and skips a run if no worker is "
+            "running for 5 minutes.",
+            hint='Pass catch_up="coalesce" to run it late, or catch_up="skip" to confirm this.',
+            id="backwave.I003",
+        )
+        for spec in specs
+        if _runs_at_most_daily(spec.rule)
+    ]
+
+
+def _runs_at_most_daily(rule: ScheduleRule) -> bool:
+    """Count the runs of a whole year, because those of a cron expression can be uneven."""
+    since, days = datetime(2025, 1, 1, tzinfo=UTC), 365
+    timetable = replace(rule, start_at=None, end_at=None).timetable(anchor=since)
+    return timetable.count(since=since, before=since + timedelta(days), maximum=days + 1) <= days
 
 
 @register_config_check

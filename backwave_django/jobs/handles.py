@@ -119,7 +119,9 @@ class JobHandle(Generic[R_co]):
     def __init__(
         self, job_id: UUID | str, *, state: JobState | None = None, created: bool = False
     ) -> None:
+        #: The job's ID.
         self.id = parse_id(job_id, option="job_id")
+        #: Whether the call that returned this handle created the job.
         self.created = created
         self._state = state
         self._created_at: datetime | None = None

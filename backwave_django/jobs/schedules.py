@@ -68,7 +68,8 @@ class DeclaredSchedule(Struct, frozen=True, kw_only=True):
     timezone: str | None
     start_at: ScheduleDate | None
     end_at: ScheduleDate | None
-    catch_up: CatchUp
+    #: ``None`` if the declaration leaves it unset.
+    catch_up: CatchUp | None
     no_overlap: bool
     call: Signature
 
@@ -85,7 +86,7 @@ class DeclaredSchedule(Struct, frozen=True, kw_only=True):
         return self.call.schedule_spec(
             self.name,
             rule=add_dates(rule, start_at=self.start_at, end_at=self.end_at),
-            catch_up=self.catch_up,
+            catch_up=self.catch_up or CatchUp.SKIP,
             no_overlap=self.no_overlap,
             include_carried_values=include_carried_values,
         )
@@ -114,6 +115,11 @@ class ScheduleRegistry:
         return any(
             (declared.name or declared.call.wire_name) == name for declared in self._declared
         )
+
+    def specs_with_default_catch_up(self) -> list[ScheduleSpec]:
+        """Return the schedules that leave ``catch_up`` unset. Raises as ``specs`` does."""
+        registry.load()
+        return [declared.spec() for declared in tuple(self._declared) if declared.catch_up is None]
 
     def specs(self) -> tuple[ScheduleSpec, ...]:
         """Return the schedules to store, sorted by name. Call this when Django is ready.
@@ -146,7 +152,7 @@ def schedule(
     start_at: ScheduleDate | None = None,
     end_at: ScheduleDate | None = None,
     name: str | None = None,
-    catch_up: CatchUp | CatchUpName = CatchUp.SKIP,
+    catch_up: CatchUp | CatchUpName | None = None,
     no_overlap: bool = False,
 ) -> Callable[[JobOrTask], JobOrTask]:
     """Run a job type periodically. Put this above ``@backwave.job`` or ``@task``.
@@ -163,8 +169,8 @@ def schedule(
       ``datetime``, a ``date`` or a string such as ``"2027-01-08 09:00"``. With a start, an interval
       of whole days keeps its local time when the clocks change.
     * ``name`` is the name of the schedule. The default is the name of the job type.
-    * ``catch_up`` controls runs that were missed while no pump was running: ``"skip"`` drops them,
-      and ``"coalesce"`` enqueues one job for all of them.
+    * ``catch_up`` controls runs that were missed while no pump was running: ``"skip"``, the
+      default, drops them, and ``"coalesce"`` enqueues one job for all of them.
     * ``no_overlap=True`` skips a run if an earlier job of the schedule is unfinished.
 
     Raises ``InvalidOption``.
@@ -203,7 +209,7 @@ def add_schedule(
     timezone: str | tzinfo | None = None,
     start_at: ScheduleDate | None = None,
     end_at: ScheduleDate | None = None,
-    catch_up: CatchUp | CatchUpName = CatchUp.SKIP,
+    catch_up: CatchUp | CatchUpName | None = None,
     no_overlap: bool = False,
 ) -> None:
     """Run a job with arguments on a schedule. Call this at the top level of a ``jobs`` module.
@@ -388,7 +394,7 @@ def build_declared_schedule(
     timezone: str | tzinfo | None,
     start_at: ScheduleDate | None = None,
     end_at: ScheduleDate | None = None,
-    catch_up: CatchUp | str,
+    catch_up: CatchUp | str | None,
     no_overlap: bool = False,
 ) -> DeclaredSchedule:
     """Validate the arguments of ``add_schedule``, and return a declaration.
@@ -530,12 +536,13 @@ def _get_timezone_name(timezone: object) -> str | None:
     raise InvalidOption("timezone", timezone, 'must be an IANA name like "Europe/Zurich"')
 
 
-def _validate_name_and_catch_up(name: object, catch_up: object) -> tuple[str | None, CatchUp]:
+def _validate_name_and_catch_up(name: object, catch_up: object) -> tuple[str | None, CatchUp | None]:
     if name is not None:
         check_key("name", name, cap=MAX_SCHEDULE_CHARS)
-    if catch_up not in tuple(CatchUp):
+    if catch_up not in (*CatchUp, None):
         raise InvalidOption("catch_up", catch_up, "must be 'skip' or 'coalesce'")
-    return (None if name is None else str(name)), CatchUp(str(catch_up))
+    policy = None if catch_up is None else CatchUp(str(catch_up))
+    return (None if name is None else str(name)), policy
 
 
 def _is_reloaded_schedule(new: DeclaredSchedule, old: DeclaredSchedule) -> bool:

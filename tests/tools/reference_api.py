@@ -46,6 +46,8 @@ PAGES = {
 }
 #: Attributes of instances that only Backwave reads.
 HIDDEN = {"encoded_tags", "module"}
+#: Methods that were released by accident. They keep working, but nobody should begin to use them.
+UNLISTED = {"names_group", "new_step", "retries", "takes", "wait_from"}
 INTRODUCTION = "These names are in `backwave_django`. [Python API](../api.md) sets up the examples."
 WIDTH = 88
 
@@ -132,7 +134,7 @@ def _render_members(name: str, kind: type, backwave_bases: list[type]) -> Iterat
             *vars(base),
             *_final_instance_attributes(base),
         )
-        if not member.startswith("_") and not INTERNAL.search(f".{member}")
+        if not member.startswith("_") and not INTERNAL.search(f".{member}") and member not in UNLISTED
     }
     attributes, methods, declared = [], [], _attribute_annotations(kind)
     for member, value in members.items():
@@ -167,9 +169,10 @@ def _render_attribute(name: str, annotation: str, doc: str) -> str:
 
 
 def _doc_comment(kind: type, name: str) -> str:
-    """Return the one-line ``#:`` comment above an attribute that ``__init__`` sets, if any."""
+    """Return the one-line ``#:`` comment above an attribute that ``__init__`` or the class sets."""
     source = inspect.getsource(kind) if "__init__" in vars(kind) else ""
-    match = re.search(rf"(?m)^ *[^# \n].*\n+ *#: (.*)\n *self\.{name}: Final", source)
+    assignment = rf"(?: *self\.{name}(?:: Final| =)|    {name} =)"
+    match = re.search(rf"(?m)^ *[^# \n].*\n+ *#: (.*)\n{assignment}", source)
     return match[1].replace("``", "`") if match else ""
 
 
