@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import Any
 
 HERE = Path(__file__).parent
+#: These only keep old links working.
+MOVED_PAGES = {"explanation/query-plans", "explanation/shortcuts"}
 
 project = "Backwave"
 author = "The Backwave authors"
@@ -39,12 +41,14 @@ def add_navigation(_app: Any, name: str, source: list[str]) -> None:
     """Build the sidebar from the links of the indexes, so that the pages stay plain Markdown."""
     if name == "index":
         parts = ["tutorial/first-job", "how-to/index", "reference/index", "explanation/index"]
-        source[0] += _contents([*parts, "glossary", "changelog"])
+        source[0] += _contents([*parts, "glossary", "changelog", "internals/index"])
         for group in (HERE / "how-to/index.md").read_text().split("\n## ")[1:]:
             guides = [posixpath.normpath(f"how-to/{page}") for page in _linked(group)]
             source[0] += _contents(guides, caption=group.partition("\n")[0])
-    elif name in {"reference/index", "explanation/index"}:
+    elif name in {"reference/index", "explanation/index", "internals/index"}:
         source[0] += _contents(_linked(source[0]))
+    elif name in MOVED_PAGES:
+        source[0] = f"---\norphan: true\nnosearch: true\n---\n{source[0]}"
     elif name == "reference/api":
         source[0] += _contents([page for page in _linked(source[0]) if page.startswith("api/")])
 

@@ -25,7 +25,7 @@ class Actor:
     """The person or program that requested an operator action, and where the request came from.
 
     ``source`` is ``admin``, ``command``, ``api``, ``code`` or ``trial``; ``user_id`` is the key of
-    a user as a string, when there is one. ``part_of`` is the audit log entry that summarises an
+    a user as a string, when there is one. ``part_of`` is the audit log entry that summarizes an
     action on many jobs.
 
     >>> from backwave_django import operations

@@ -162,13 +162,13 @@ class BlockerFinder:
 
     def _describe_full_limit(self, view: LimitView) -> str:
         assert view.effective.number_from is not None
-        text, holders = describe_reached_concurrency_limit(view), self._read_holders(view.key)
-        params = {"text": text, "jobs": ", ".join(map(str, holders[:MAX_HOLDERS]))}
+        sentences, holders = [describe_reached_concurrency_limit(view)], self._read_holders(view.key)
+        params = {"jobs": ", ".join(map(str, holders[:MAX_HOLDERS]))}
         if len(holders) > MAX_HOLDERS:
-            text = _("%(text)s Held by %(jobs)s and others.") % params
+            sentences.append(_("Held by %(jobs)s and others.") % params)
         elif holders:
-            text = _("%(text)s Held by %(jobs)s.") % params
-        return f"{text} {describe_limit_source(view.key, view.effective.number_from)}"
+            sentences.append(_("Held by %(jobs)s.") % params)
+        return " ".join([*sentences, describe_limit_source(view.key, view.effective.number_from)])
 
 
 def is_paused(queue: Queue, *, now: datetime) -> bool:

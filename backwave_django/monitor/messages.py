@@ -193,7 +193,7 @@ def iter_secret_payloads(job_ids: Collection[UUID]) -> Iterator[tuple[UUID, str,
 def mask_quoted_secrets(error: str | None, *, wire_name: str, payload: str | None) -> str:
     """Return a stored error without the secrets in its job's ``payload``.
 
-    Pass the whole error, because a part of a secret is not recognised.
+    Pass the whole error, because a part of a secret is not recognized.
     """
     return JobSecrets(wire_name, payload).mask_quotes(error) if error and payload else error or ""
 

@@ -116,7 +116,7 @@ class JobSecrets:
         """Return ``text`` without the declared secrets, before it is cut to ``max_chars``.
 
         A text that must be cut also loses the long values that are masked by name, because a part
-        of one could not be recognised later.
+        of one could not be recognized later.
         """
         secrets = self._declared_strings
         if len(text) > max_chars:

@@ -28,7 +28,9 @@ from tests.support.paths import ROOT
 GUIDES = ROOT / "docs/how-to"
 FENCE = re.compile(r"^( *)```(\w*)\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
 #: The first line of a block may name its file: ``# orders/jobs.py`` or ``# orders/jobs.py: add``.
-FILE = re.compile(r"# ([\w/]+)\.py(: add)?\n")
+FILE = re.compile(r"# ([\w/]+)\.py(: add.*)?\n")
+#: The first line of each block that changes ``BACKWAVE``.
+ADD_TO_SETTINGS = "# settings.py: add below BACKWAVE = {}\n"
 MANAGE = "python manage.py "
 #: What differs from run to run in an output: IDs, clock times and durations.
 VARYING = re.compile(r"\b[0-9a-f]{8}-[\w…-]+|\d\d:\d\d(:\d\d)?|\b\d+(\.\d+)? m?s\b( \(.*?\))?")
@@ -151,6 +153,8 @@ class Project:
         # These names may be taken by the test run itself.
         name = f"config.{name}" if name in {"settings", "conftest"} else name
         module = self.module(name, **names)
+        if block.startswith(ADD_TO_SETTINGS):
+            vars(module).setdefault("BACKWAVE", {})
         # A real file, because Backwave reads the source of some functions.
         path = self._folder / f"{len(list(self._folder.iterdir()))}_{name}.py"
         path.write_text(block)

@@ -36,6 +36,13 @@ def test_transitions_are_those_that_the_audits_enforce():
     assert documented == {(old, new) for old, allowed in TRANSITIONS.items() for new in allowed}
 
 
+def test_diagram_has_each_state_and_only_real_transitions():
+    diagram = (ROOT / "docs/images/states.svg").read_text()
+    arrows = re.findall(r'data-from="(\w*)" data-to="(\w+)"', diagram)
+    assert {new for _, new in arrows} == set(backwave.JobState)
+    assert [(old, new) for old, new in arrows if new not in TRANSITIONS[old or None]] == []
+
+
 def test_each_cause_is_listed():
     rows = table_of_states_page("| State | Cause | When |")
     assert {cause for _, (cause,), _ in rows} == {cause.value for cause in backwave.Cause}

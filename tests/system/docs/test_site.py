@@ -10,6 +10,7 @@ import pytest
 from tests.support.browser import launch_browser
 from tests.support.paths import ROOT
 from tests.system.released.test_released import CONTRADICTIONS
+from tests.tools.reference_api import UNLISTED
 
 pytestmark = pytest.mark.ci
 
@@ -49,7 +50,8 @@ def assert_lists_the_public_surface(site):
     wanted = {name for name in names if not re.search(r"\.[A-Z_]+$|\.models\.\w+\.", name)}
     same = {f"backwave_django.tasks.{name}" for name in ("job_of", "job_options")}
     assert len(wanted) > 300
-    assert wanted - same - set(objects) == set()
+    missing = wanted - same - set(objects)
+    assert {name for name in missing if name.rpartition(".")[2] not in UNLISTED} == set()
     rows = re.findall(r"(?m)^\| `[A-Z_]+` \|", (ROOT / "docs/reference/settings.md").read_text())
     assert sum(kind == "std:setting" for kind, _ in objects.values()) == len(rows)
     for _, address in objects.values():
@@ -57,11 +59,18 @@ def assert_lists_the_public_surface(site):
         assert f'id="{anchor}"' in (site / page).read_text(), address
 
 
+def assert_keeps_released_links(site):
+    links = (ROOT / "tests/system/released/links.txt").read_text().split()
+    for page, _, anchor in (link.partition("#") for link in links):
+        assert f'id="{anchor}"' in (site / f"{page}.html").read_text(), (page, anchor)
+
+
 def test_site_lists_each_public_name_and_its_search_finds_guides_first(tmp_path, need_program):
     site = tmp_path / "site"
     build = [sys.executable, "-m", "sphinx", "-qW", "--keep-going", ROOT / "docs", site]
     subprocess.run(build, check=True)
     assert_lists_the_public_surface(site)
+    assert_keeps_released_links(site)
     assert "until you run backwave_resume --all" in (site / "reference/commands.html").read_text()
     with launch_browser(need_program("chromium"), tmp_path) as page:
         page.open(f"{site.as_uri()}/index.html")

@@ -124,7 +124,7 @@ def test_the_line_installs_what_its_section_needs(  # noqa: PLR0917 - fixtures
     if "CELERY_" in settings:
         project.append("shop/__init__.py", CELERY_APP)
     secrets = {"JOB_KEY": f"{'A' * 43}=", "DATABASE_PASSWORD": ""}
-    project.append("shop/settings.py", f"import os; os.environ.update({secrets})")
+    project.append("shop/settings.py", f"import os; os.environ.update({secrets})\nBACKWAVE = {{}}")
     project.append(
         "shop/settings.py",
         f"{settings.replace('[..., ', '[*INSTALLED_APPS, ')}\n"

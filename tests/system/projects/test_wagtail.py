@@ -69,7 +69,7 @@ def test_published_page_is_found_once_the_pumps_have_run(python, tmp_path):
     run(python.with_name("wagtail"), "start", "site_", ".", cwd=tmp_path)
     site = Project(python, tmp_path)
     site.append("site_/settings/base.py", SETTINGS)
-    site.append("site_/settings/base.py", GUIDE.block("JOB_OPTIONS"))
+    site.append("site_/settings/base.py", "BACKWAVE = {}\n" + GUIDE.block("JOB_OPTIONS"))
     assert "backwave.W020" not in site.manage("check", "--fail-level=WARNING", "--tag=backwave")
     site.manage("migrate")
     site.shell(PUBLISH)

@@ -1,5 +1,6 @@
 """A simulated incident: dead letters, retrying jobs, a killed pump and a failed workflow."""
 
+import json
 from datetime import timedelta
 from itertools import count
 from typing import Any
@@ -91,6 +92,8 @@ class Incident:
         at = self.now - age
         number = next(self._numbers)
         defaults = {"queue": TYPES.get(wire_name, LONG_NAME[:100]), "created_at": at, "due_at": at}
+        # The admin hides the positional arguments of a type that it does not know, such as these.
+        defaults["payload"] = json.dumps({"args": [], "kwargs": {"customer_id": 1_000 + number}})
         job = f.JobFactory.build(wire_name=wire_name, **{**defaults, **values})
         job.id = UUID(int=f.uuid7(0, at=at).int + number)
         job.terminal_at = job.terminal_at and at + MINUTE

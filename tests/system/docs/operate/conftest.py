@@ -12,6 +12,7 @@ from tests.system.docs.pages import MANAGE
 SETTINGS = """
 SECRET_KEY = "for tests"
 INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "backwave_django"]
+BACKWAVE = {}
 """
 
 

@@ -119,7 +119,8 @@ def test_429_stops_one_customer_until_an_operator_lifts_the_hold(billing, harnes
 
 
 def test_limits_of_queues(project, settings, plain):
-    settings.BACKWAVE = project.run(GUIDE.block('"LIMITS"')).BACKWAVE
+    groups = {"GROUPS": {"default": {"QUEUES": ["mail", "crawl"]}}}
+    settings.BACKWAVE = project.run(GUIDE.block('"LIMITS"'), BACKWAVE=groups).BACKWAVE
     with Harness() as harness:
         manage(GUIDE.command("--queue mail"))
         for queue in ("mail", "crawl"):
@@ -128,7 +129,8 @@ def test_limits_of_queues(project, settings, plain):
 
 
 def test_window_and_an_operators_window(project, settings, plain):
-    settings.BACKWAVE = project.run(GUIDE.block('"WINDOWS"')).BACKWAVE
+    groups = {"GROUPS": {"default": {"QUEUES": ["reports"]}}}
+    settings.BACKWAVE = project.run(GUIDE.block('"WINDOWS"'), BACKWAVE=groups).BACKWAVE
     saturday = datetime(2025, 3, 1, 19, tzinfo=ZoneInfo("Europe/Zurich"))
     with Harness(now=saturday) as harness:
         plain.options(queue="reports").enqueue()

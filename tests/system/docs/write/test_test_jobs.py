@@ -35,14 +35,15 @@ def test_with_djangos_runner(folder):
     assert_shows(command.shown, output)
 
 
-@pytest.mark.long
 def test_with_pytest(folder):
     for block in (
         GUIDE.block("pytest_plugins"),
         GUIDE.block("def test_reminder("),
         GUIDE.block("def test_reminder_is_enqueued"),
         GUIDE.block("def test_wrong_address"),
+        GUIDE.block("def end_trial"),
+        GUIDE.block("class UserFactory"),
     ):
         write(block, folder)
     command = f"{sys.executable} -m pytest --ds settings"
-    assert "4 passed" in run(command, place=folder, environ=os.environ)
+    assert "5 passed" in run(command, place=folder, environ=os.environ)

@@ -5,7 +5,7 @@ import environ
 
 from tests.system.docs.pages import Guide
 
-_RECIPE: dict[str, Any] = {}
+_RECIPE: dict[str, Any] = {"BACKWAVE": {}}
 exec(Guide("integrate/carry-context.md").block("current_schema"), _RECIPE)  # noqa: S102 - our own documentation
 
 SECRET_KEY = "for tests"  # noqa: S105
