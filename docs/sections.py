@@ -36,7 +36,9 @@ def _read_sections(app: Any, page_name: str) -> Iterator[dict[str, str]]:
 def write_sections(app: Any, error: Exception | None) -> None:
     """Write all sections to a script, because a page that is opened from disk cannot fetch JSON."""
     if error is None and app.builder.format == "html":
-        pages = sorted(page for page in app.env.found_docs if "nosearch" not in app.env.metadata[page])
+        pages = sorted(
+            page for page in app.env.found_docs if "nosearch" not in app.env.metadata[page]
+        )
         sections = [section for page in pages for section in _read_sections(app, page)]
         Path(app.outdir, "_static", SCRIPT).write_text(f"var SECTIONS = {json.dumps(sections)};")
 

@@ -13,7 +13,12 @@ from django.utils.module_loading import import_string
 from msgspec.structs import replace
 
 from backwave_django import conf
-from backwave_django.checks.settings import CHECK_TAG, CheckMessages, register_check, register_config_check
+from backwave_django.checks.settings import (
+    CHECK_TAG,
+    CheckMessages,
+    register_check,
+    register_config_check,
+)
 from backwave_django.compat.limits import ConstantKeyFunction
 from backwave_django.conf import get_config
 from backwave_django.core.api_suggestions import (

@@ -491,7 +491,10 @@ def build_schedule_spec(
     rule = add_dates(_parse_schedule_rule(cron, every, timezone), start_at=start_at, end_at=end_at)
     name_and_catch_up = _validate_name_and_catch_up(name, catch_up)
     return call.schedule_spec(
-        name_and_catch_up[0], rule=rule, catch_up=name_and_catch_up[1], no_overlap=no_overlap
+        name_and_catch_up[0],
+        rule=rule,
+        catch_up=name_and_catch_up[1] or CatchUp.SKIP,
+        no_overlap=no_overlap,
     )
 
 
@@ -536,7 +539,9 @@ def _get_timezone_name(timezone: object) -> str | None:
     raise InvalidOption("timezone", timezone, 'must be an IANA name like "Europe/Zurich"')
 
 
-def _validate_name_and_catch_up(name: object, catch_up: object) -> tuple[str | None, CatchUp | None]:
+def _validate_name_and_catch_up(
+    name: object, catch_up: object
+) -> tuple[str | None, CatchUp | None]:
     if name is not None:
         check_key("name", name, cap=MAX_SCHEDULE_CHARS)
     if catch_up not in (*CatchUp, None):

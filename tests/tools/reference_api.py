@@ -134,7 +134,9 @@ def _render_members(name: str, kind: type, backwave_bases: list[type]) -> Iterat
             *vars(base),
             *_final_instance_attributes(base),
         )
-        if not member.startswith("_") and not INTERNAL.search(f".{member}") and member not in UNLISTED
+        if not member.startswith("_")
+        and not INTERNAL.search(f".{member}")
+        and member not in UNLISTED
     }
     attributes, methods, declared = [], [], _attribute_annotations(kind)
     for member, value in members.items():

@@ -52,7 +52,7 @@ def endurance(bench: Bench) -> dict[str, Any]:
     draw_chart(run.samples, chart)
     sys.stderr.write(f"\n{format_sizes(run.samples)}\nThe chart is in {chart}.\n")
     summary = summarize(run.samples, recovery_seconds=RECOVERY_SECONDS * scale)
-    return {**summary, "ran_once": _has_each_run_once(bench, run.enqueued)}
+    return {"jobs": run.enqueued, **summary, "ran_once": _has_each_run_once(bench, run.enqueued)}
 
 
 @dataclass

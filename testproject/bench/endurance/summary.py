@@ -30,7 +30,6 @@ def summarize(samples: Sequence[Sample], *, recovery_seconds: float) -> dict[str
         if usual_value
     }
     return {
-        "jobs": samples[-1].jobs,
         "minutes": samples[-1].at / 60,
         **usual._asdict(),
         **ratios,

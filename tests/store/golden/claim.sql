@@ -12,11 +12,11 @@ level AS MATERIALIZED (
     AND (SELECT c.key FROM "backwave_limit" c WHERE c.key = ('queue:' || l.queue)) IS NULL
     AND NOT EXISTS (SELECT FROM asked a CROSS JOIN LATERAL (
       SELECT FROM "backwave_job" k CROSS JOIN generate_series(1, (SELECT 1)) AS one_row
-      WHERE k.state = 'scheduled' AND k.limit_key IS NOT NULL AND k.run >= 0 AND k.queue = a.queue AND k.priority = a.priority
+      WHERE k.state = 'scheduled' AND k.limit_key IS NOT NULL AND k.run >= 0 AND k.state = ANY (ARRAY[(SELECT 'scheduled'::text)]) AND k.queue = a.queue AND k.priority = a.priority
         AND k.due_at > %(keyed_after)s AND k.due_at <= %(now)s ORDER BY k.due_at LIMIT 1) keyed)
   ORDER BY l.ord),
 pick AS MATERIALIZED (
-  SELECT j.id, level.ord, gen_random_uuid() AS lease_id
+  SELECT j.id, level.ord
   FROM level CROSS JOIN LATERAL (
     SELECT b.id FROM "backwave_job" b
     WHERE b.state = 'scheduled' AND b.limit_key IS NULL AND b.queue = level.queue
@@ -27,13 +27,16 @@ pick AS MATERIALIZED (
       AND (b.wire_name = ANY(%(paused)s)) IS NOT TRUE
     ORDER BY b.due_at, b.id LIMIT %(size)s FOR UPDATE SKIP LOCKED) j LIMIT %(size)s),
 
+batch AS MATERIALIZED (SELECT array_agg(p.id) AS ids, array_agg(p.ord) AS ords FROM pick p),
 claimed AS (
   UPDATE "backwave_job" j SET state = 'leased', run = LEAST(j.run, 2147483646) + 1, shelf = NULL,
     max_attempts = COALESCE(j.own_attempts, split_part(
       COALESCE(substring(j.own_retry FROM '^([0-9]{1,5}(;[0-9.e+-]+){4})'), %(own)s::jsonb ->> j.wire_name, %(retry)s), ';', 1)::int),
     at_most_once = (j.wire_name = ANY (%(once)s::text[])) IS TRUE
-  FROM pick WHERE j.id = pick.id AND j.id = ANY (ARRAY(SELECT p.id FROM pick p))
-  RETURNING pick.lease_id, pick.ord, j.id, j.wire_name, j.queue, j.run, j.spent, j.payload, j.payload_version, j.tags, j.due_at, j.deadline, j.limit_key, j.unroutable_since, j.schedule, j.scheduled_for, j.workflow, j.trace, j.created_at, j.own_timeout_seconds, j.priority, j.lost, j.crashed, j.at_most_once, j.interrupted, j.blamed, j.max_attempts || ltrim(
+  WHERE j.id = ANY ((SELECT b.ids FROM batch b)::uuid[])
+  RETURNING gen_random_uuid() AS lease_id, j.id,
+    ((SELECT b.ords FROM batch b))[array_position((SELECT b.ids FROM batch b), j.id)] AS ord,
+    j.wire_name, j.queue, j.run, j.spent, j.payload, j.payload_version, j.tags, j.due_at, j.deadline, j.limit_key, j.unroutable_since, j.schedule, j.scheduled_for, j.workflow, j.trace, j.created_at, j.own_timeout_seconds, j.priority, j.lost, j.crashed, j.at_most_once, j.interrupted, j.blamed, j.max_attempts || ltrim(
       COALESCE(substring(j.own_retry FROM '^([0-9]{1,5}(;[0-9.e+-]+){4})'), %(own)s::jsonb ->> j.wire_name, %(retry)s), '0123456789'
     ) AS retry),
 leased AS (

@@ -1,5 +1,5 @@
 WITH pick AS MATERIALIZED (
-  SELECT j.id, s.ord, gen_random_uuid() AS lease_id
+  SELECT j.id, s.ord
   FROM unnest(%(queues)s::text[], %(priorities)s::smallint[], %(shares)s::text[], %(keys)s::text[],
     %(counts)s::int[]) WITH ORDINALITY AS s(queue, priority, share, key, wanted, ord)
   CROSS JOIN LATERAL (
@@ -32,13 +32,16 @@ WITH pick AS MATERIALIZED (
   WHERE NOT EXISTS (SELECT 1 FROM "backwave_environment" e WHERE e.name <> %(environment)s) AND EXISTS (SELECT FROM pg_index i WHERE i.indrelid = 'backwave_environment'::regclass AND i.indisprimary)
   LIMIT %(size)s),
 
+batch AS MATERIALIZED (SELECT array_agg(p.id) AS ids, array_agg(p.ord) AS ords FROM pick p),
 claimed AS (
   UPDATE "backwave_job" j SET state = 'leased', run = LEAST(j.run, 2147483646) + 1, shelf = NULL,
     max_attempts = COALESCE(j.own_attempts, split_part(
       COALESCE(substring(j.own_retry FROM '^([0-9]{1,5}(;[0-9.e+-]+){4})'), %(own)s::jsonb ->> j.wire_name, %(retry)s), ';', 1)::int),
     at_most_once = (j.wire_name = ANY (%(once)s::text[])) IS TRUE
-  FROM pick WHERE j.id = pick.id AND j.id = ANY (ARRAY(SELECT p.id FROM pick p))
-  RETURNING pick.lease_id, pick.ord, j.id, j.wire_name, j.queue, j.run, j.spent, j.payload, j.payload_version, j.tags, j.due_at, j.deadline, j.limit_key, j.unroutable_since, j.schedule, j.scheduled_for, j.workflow, j.trace, j.created_at, j.own_timeout_seconds, j.priority, j.lost, j.crashed, j.at_most_once, j.interrupted, j.blamed, j.max_attempts || ltrim(
+  WHERE j.id = ANY ((SELECT b.ids FROM batch b)::uuid[])
+  RETURNING gen_random_uuid() AS lease_id, j.id,
+    ((SELECT b.ords FROM batch b))[array_position((SELECT b.ids FROM batch b), j.id)] AS ord,
+    j.wire_name, j.queue, j.run, j.spent, j.payload, j.payload_version, j.tags, j.due_at, j.deadline, j.limit_key, j.unroutable_since, j.schedule, j.scheduled_for, j.workflow, j.trace, j.created_at, j.own_timeout_seconds, j.priority, j.lost, j.crashed, j.at_most_once, j.interrupted, j.blamed, j.max_attempts || ltrim(
       COALESCE(substring(j.own_retry FROM '^([0-9]{1,5}(;[0-9.e+-]+){4})'), %(own)s::jsonb ->> j.wire_name, %(retry)s), '0123456789'
     ) AS retry),
 leased AS (
