@@ -47,7 +47,7 @@ PAGES = {
 #: Attributes of instances that only Backwave reads.
 HIDDEN = {"encoded_tags", "module"}
 #: Methods that were released by accident. They keep working, but nobody should begin to use them.
-UNLISTED = {"names_group", "new_step", "retries", "takes", "wait_from"}
+UNLISTED = {"names_group", "new_step", "takes", "wait_from"}
 INTRODUCTION = "These names are in `backwave_django`. [Python API](../api.md) sets up the examples."
 WIDTH = 88
 
