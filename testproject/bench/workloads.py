@@ -63,6 +63,12 @@ class Bench:
             self._standing.append(self.cleanup.enter_context(self.workers(self.processes)))
         return self._standing[0]
 
+    def end_round(self) -> None:
+        """Stop the standing workers of a contestant that cannot be left suspended."""
+        if not getattr(self.contestant, "can_be_suspended", True):
+            self.cleanup.close()
+            self._standing.clear()
+
     def workers(self, count: int) -> Any:
         """Start ``count`` worker processes."""
         return running(self.contestant.worker(slots=self.slots), count=count, log=self.log)
@@ -103,6 +109,7 @@ def drain(bench: Bench, body: str) -> dict[str, Any]:
         )
         time.sleep(0.05)  # Nobody is suspended in the middle of a transaction.
     after = workers.cpu(), cpu_seconds(postgres) if postgres else 0.0, workers.switches()
+    bench.end_round()
     entries = list(bench.ledger.entries())
     first = min(entry.at for entry in entries if entry.kind == START)
     last = max(entry.at for entry in entries if entry.kind == END)

@@ -23,6 +23,8 @@ class Contestant:
     """One event loop per worker."""
 
     vendors = ("postgresql",)
+    #: An idle worker truncates its tables in turn, and would keep their locks while suspended.
+    can_be_suspended = False
 
     def prepare(self) -> None:
         """Install its tables."""
