@@ -31,6 +31,7 @@ def names(transactional_db):
     with Harness() as harness:
         yield {
             "__name__": "shop.tasks",
+            "BACKWAVE": {},
             "harness": harness,
             "backwave": backwave,
             "backwave_django": backwave,
