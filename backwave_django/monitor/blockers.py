@@ -162,10 +162,8 @@ class BlockerFinder:
 
     def _describe_full_limit(self, view: LimitView) -> str:
         assert view.effective.number_from is not None
-        sentences, holders = (
-            [describe_reached_concurrency_limit(view)],
-            self._read_holders(view.key),
-        )
+        sentences = [describe_reached_concurrency_limit(view)]
+        holders = self._read_holders(view.key)
         params = {"jobs": ", ".join(map(str, holders[:MAX_HOLDERS]))}
         if len(holders) > MAX_HOLDERS:
             sentences.append(_("Held by %(jobs)s and others.") % params)
