@@ -52,7 +52,7 @@ def test_new_project_deploys(postgres_server, tmp_path):
         assert shell(f"python manage.py shell -v0 -c '{TRY_OUT}'").strip() == "200"
     assert mail.recipients == [["ada@example.com"]]
     assert "can run" in shell(GUIDE.command("backwave_preflight").line)
-    assert "(orders.charge) succeeded" in shell(f"{GUIDE.command('runpumps').line} --drain")
+    assert "(orders.charge) succeeded" in shell("python manage.py runpumps --drain")
     # Unlike a server with the default settings, that of the tests trades durability for speed.
     silence = 'SILENCED_SYSTEM_CHECKS = ["backwave.W090", "backwave.W091"]'
     write(f"# shop/settings.py: add\n{silence}", tmp_path)
