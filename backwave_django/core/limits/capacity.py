@@ -9,7 +9,7 @@ from backwave_django.core.bounds import MAX_CONCURRENCY_LIMIT, STARVING_AFTER
 from backwave_django.core.limits import buckets
 from backwave_django.core.limits.buckets import RateBucket
 from backwave_django.core.limits.keys import LimitSpec
-from backwave_django.core.limits.rates import Rate
+from backwave_django.core.limits.rates import Rate, parse_stored_rate
 from backwave_django.core.limits.subqueues import Subqueue
 
 
@@ -73,6 +73,21 @@ class Capacity(Struct):
         return buckets.adapt_bucket_to_rate(
             rate, self.bucket, now=now, by_operator=self.is_rate_by_operator
         )
+
+    def find_rate_with_forgotten_starts(self) -> Rate | None:
+        """Return the stored bucket's rate if it counts more starts than the declared one can.
+
+        A token bucket counts at most its rate's number. After the next start, a pump that still
+        declares the stored rate could use the rest again. Call this before ``evaluate``.
+        """
+        rate, bucket = self.cap.rate, self.bucket
+        if not bucket or not isinstance(rate, Rate) or rate.strict or self.is_rate_by_operator:
+            return None
+        stored = None if bucket.rate == str(rate) else parse_stored_rate(bucket.rate)
+        if not isinstance(stored, Rate):
+            return None
+        used = stored.number - buckets.allowed_starts(stored, bucket, now=self.now)
+        return stored if used > rate.number else None
 
     def evaluate(self, *, clock: datetime) -> None:
         """Work out ``free`` from the running jobs, the rate and any hold."""

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Mapping
 from datetime import datetime
+from functools import cache
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -23,10 +24,13 @@ from backwave_django.core.limits.keys import (
 )
 from backwave_django.core.limits.rates import Rate, UnreadableRate, parse_stored_rate
 from backwave_django.core.limits.subqueues import Subqueue
+from backwave_django.logs import SafeLogger
 from backwave_django.store.claim.reservations import read_reservations
 from backwave_django.store.claim.survey import log_invalid_value_once
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
+
+logger = SafeLogger("backwave.store")
 
 
 class _LimitUsageRow(NamedTuple):
@@ -152,10 +156,25 @@ def load_capacities(
             log_invalid_value_once(
                 f"nothing starts under {key}", f"rate {rate.text!r}", rate.problem
             )
+        elif rate and (previous := capacity.find_rate_with_forgotten_starts()):
+            warn_of_lowered_rate_once(previous, rate)
     reserved = usage.list_reserved_keys(now=now)
     for key, reservation in read_reservations(session, reserved, now=now).items():
         capacities[key].reservation = reservation
     return capacities
+
+
+@cache
+def warn_of_lowered_rate_once(previous: Rate, rate: Rate) -> None:
+    """Warn that pumps with the ``previous`` rate will find some of their starts forgotten."""
+    logger.warning(
+        "a declared rate has changed from %s to %s, which remembers only %d recent starts, so "
+        "workers that still declare the old rate can exceed it; stop them, or set the new rate "
+        "with backwave_limit until they are gone",
+        previous,
+        rate,
+        rate.number,
+    )
 
 
 def _add_usage_to_capacities(

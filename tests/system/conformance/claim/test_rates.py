@@ -10,6 +10,7 @@ from backwave_django.core.contract import Store
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.core.limits.rates import Rate
+from backwave_django.store.claim.capacity import warn_of_lowered_rate_once
 from tests.support.builders import (
     ACTOR,
     HOUR,
@@ -233,6 +234,36 @@ def test_pumps_that_declare_different_rates_keep_to_the_higher_one(
         declared = make_declared_limits({"a": LimitSpec(rate=Rate.parse(rate + strict))})
         started += len(store.claim(claim_request(limit=5, declared=declared), now=T0).jobs)
     assert started == 20
+
+
+@pytest.mark.on_databases
+@pytest.mark.parametrize(
+    ("old", "new", "source", "warnings"),
+    [
+        ("20/day", "2/hour", "code", 1),
+        ("20/day", "2/day", "code", 1),
+        ("20/day strict", "2/hour", "code", 1),
+        ("20/day", "2/hour", "operator", 0),
+        ("20/day", "5/hour", "code", 0),
+        ("20/day strict", "2/hour strict", "code", 0),
+        ("20/hour", "99/day", "code", 0),
+    ],
+)
+def test_declared_rate_that_forgets_starts_of_the_old_code_is_reported_once(
+    store: Store, caplog, *, old: str, new: str, source: str, warnings: int
+) -> None:
+    def claim(rate: str) -> None:
+        declared = make_declared_limits({"a:*": LimitSpec(rate=Rate.parse(rate))})
+        store.claim(claim_request(declared=declared), now=T0)
+
+    warn_of_lowered_rate_once.cache_clear()
+    store.enqueue([*jobs(1, 5, limit_key="a:1"), *jobs(6, 10, limit_key="a:2")])
+    claim(old)
+    if source == "operator":
+        store.set_limit("a:*", rate=Rate.parse(new), actor=ACTOR, now=T0)
+    store.enqueue([new_job(11, limit_key="a:1"), new_job(12, limit_key="a:2")])
+    claim(new)
+    assert caplog.text.count(f"has changed from {old} to {new}") == warnings
 
 
 def test_slower_rate_holds_from_the_next_claim_on(store: Store) -> None:
