@@ -68,7 +68,6 @@ Environment variables:
                      the queues that workers serve; the jobs are in bench
   BENCH_IDLE_SECONDS how long idle and keys-idle measure (60)
   BENCH_STATEMENTS   a file for the commonest statements of each measurement of fleet
-  BENCH_AWA_CLAIMERS Awa's claimers (1)
   BENCH_CHART        where endurance saves its chart (build/endurance.svg), beside its samples
   BENCH_MAX_TASKS    Celery's worker_max_tasks_per_child
 

@@ -47,3 +47,8 @@ class Ledger:
     def entries(self) -> Iterator[Entry]:
         """Iterate over all records in the order they were written."""
         return map(Entry._make, RECORD.iter_unpack(self.path.read_bytes()))
+
+    def has_each_run_once(self, count: int) -> bool:
+        """Return whether ``count`` jobs have ended, and none of them twice."""
+        ends = [entry.job for entry in self.entries() if entry.kind == END]
+        return len(ends) == count == len(set(ends))

@@ -65,7 +65,7 @@ class Bench:
 
     def end_round(self) -> None:
         """Stop the standing workers of a contestant that cannot be left suspended."""
-        if not getattr(self.contestant, "can_be_suspended", True):
+        if not self.contestant.can_be_suspended:
             self.cleanup.close()
             self._standing.clear()
 
@@ -121,7 +121,7 @@ def drain(bench: Bench, body: str) -> dict[str, Any]:
         "worker_cpu_s_per_1000": (after[0] - before[0]) * per_thousand,
         "server_cpu_s_per_1000": (after[1] - before[1]) * per_thousand if postgres else None,
         "switches_per_job": (after[2] - before[2]) / bench.jobs,
-        "ran_once": _ran_once(bench),
+        "ran_once": bench.ledger.has_each_run_once(bench.jobs),
     }
 
 
@@ -154,7 +154,7 @@ def await_answers(bench: Bench) -> dict[str, Any]:
         "memory_mib": full,
         "memory_kib_per_job": (full - empty) * 1024 / bench.slots,
         "worker_cpu_s_per_1000": cpu * 1000 / bench.jobs,
-        "ran_once": _ran_once(bench),
+        "ran_once": bench.ledger.has_each_run_once(bench.jobs),
     }
 
 
@@ -400,7 +400,7 @@ def _proportion(bench: Bench, begin: Callable[[int], object]) -> dict[str, Any]:
             each.append(1000 * (time.perf_counter() - began) / count)
     few, many = each
     found = {"jobs": bench.jobs, "ms_per_job": many, "ms_per_job_of_tenth": few}
-    return {**found, "growth": many / few, "ran_once": _ran_once(bench)}
+    return {**found, "growth": many / few, "ran_once": bench.ledger.has_each_run_once(bench.jobs)}
 
 
 def _limited(bench: Bench) -> float:
@@ -425,11 +425,6 @@ def _warm(bench: Bench, workers: Workers) -> None:
     wait_until(lambda: bench.contestant.unfinished() == 0, seconds=60, what="warm-up commit")
     workers.check()
     time.sleep(1)
-
-
-def _ran_once(bench: Bench) -> bool:
-    ends = [entry.job for entry in bench.ledger.entries() if entry.kind == END]
-    return len(ends) == bench.jobs == len(set(ends))
 
 
 def _analyse() -> None:

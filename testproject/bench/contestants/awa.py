@@ -1,7 +1,6 @@
 """Awa, whose runtime is written in Rust, with uvloop."""
 
 import asyncio
-import os
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -10,6 +9,7 @@ from typing import Any
 import awa
 
 from testproject.bench.bodies import ASYNC_BODIES
+from testproject.bench.contestants import protocol
 from testproject.bench.machine import postgres_url
 
 
@@ -19,7 +19,7 @@ class Run:
     number: int
 
 
-class Contestant:
+class Contestant(protocol.Contestant):
     """One event loop per worker."""
 
     vendors = ("postgresql",)
@@ -61,8 +61,7 @@ async def _serve(slots: int) -> None:
     async def run(job: Any) -> None:
         await ASYNC_BODIES[job.args.body](job.args.number)
 
-    claimers = int(os.environ.get("BENCH_AWA_CLAIMERS", "1"))
-    await client.start([{"name": "bench", "max_workers": slots, "claimers": claimers}])
+    await client.start([{"name": "bench", "max_workers": slots}])
     await asyncio.Event().wait()
 
 

@@ -5,12 +5,13 @@ from collections.abc import Sequence
 
 from django.db import connection
 
+from testproject.bench.contestants import protocol
 from testproject.bench.ours.jobs import TYPES
 
 TABLES = ("outcome", "lease", "dependency", "settlequeue", "checkpoint", "workflow", "job", "pump")
 
 
-class Contestant:
+class Contestant(protocol.Contestant):
     """One ``runpumps`` process per worker; all settings from the benchmark's."""
 
     vendors = ("postgresql", "sqlite", "mysql")

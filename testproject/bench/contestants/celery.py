@@ -13,6 +13,7 @@ import redis
 from celery import Celery
 
 from testproject.bench import bodies
+from testproject.bench.contestants import protocol
 from testproject.bench.workers import wait_until
 
 app = Celery("bench")
@@ -20,7 +21,7 @@ app.config_from_object("django.conf:settings", namespace="CELERY")
 TASKS = {name: app.task(body, name=f"bench.{name}") for name, body in bodies.BODIES.items()}
 
 
-class Contestant:
+class Contestant(protocol.Contestant):
     """``celery worker`` at its defaults, with a private Redis at its defaults."""
 
     vendors = ("postgresql", "sqlite", "mysql")

@@ -6,6 +6,7 @@ from django.db import connection
 from django.tasks import task
 
 from testproject.bench import bodies
+from testproject.bench.contestants import protocol
 
 
 @task(queue_name="default")
@@ -41,7 +42,7 @@ def nap(number: int) -> None:
 TASKS = {"noop": noop, "sleep": sleep, "orm": orm, "mail": mail, "nap": nap}
 
 
-class DjangoTasks:
+class DjangoTasks(protocol.Contestant):
     """Enqueues through ``django.tasks``; ``table`` holds its results."""
 
     vendors: tuple[str, ...] = ("postgresql", "sqlite", "mysql")

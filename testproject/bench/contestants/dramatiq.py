@@ -9,6 +9,7 @@ import dramatiq
 import redis
 
 from testproject.bench import bodies
+from testproject.bench.contestants import protocol
 
 URL = os.environ.get("REDIS_URL", "redis://127.0.0.1:6379/9")
 ACTORS = {
@@ -17,7 +18,7 @@ ACTORS = {
 }
 
 
-class Contestant:
+class Contestant(protocol.Contestant):
     """``rundramatiq`` with one process."""
 
     vendors = ("postgresql", "sqlite", "mysql")

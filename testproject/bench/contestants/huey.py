@@ -6,11 +6,12 @@ from collections.abc import Sequence
 from huey.contrib.djhuey import HUEY, db_task
 
 from testproject.bench import bodies
+from testproject.bench.contestants import protocol
 
 TASKS = {name: db_task(name=f"bench.{name}")(body) for name, body in bodies.BODIES.items()}
 
 
-class Contestant:
+class Contestant(protocol.Contestant):
     """``run_huey`` with a thread for each slot."""
 
     vendors = ("postgresql",)

@@ -10,6 +10,7 @@ from oban import Oban, worker
 from oban.schema import install_sql
 
 from testproject.bench.bodies import ASYNC_BODIES
+from testproject.bench.contestants import protocol
 from testproject.bench.machine import postgres_url
 
 
@@ -19,7 +20,7 @@ class Run:
         await ASYNC_BODIES[job.args["body"]](job.args["number"])
 
 
-class Contestant:
+class Contestant(protocol.Contestant):
     """One event loop per worker."""
 
     vendors = ("postgresql",)

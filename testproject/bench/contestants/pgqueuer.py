@@ -14,6 +14,7 @@ from pgqueuer.adapters.drivers.psycopg import SyncPsycopgDriver
 from pgqueuer.adapters.persistence.queries import SyncQueries
 
 from testproject.bench.bodies import ASYNC_BODIES
+from testproject.bench.contestants import protocol
 
 
 def _conninfo() -> dict[str, Any]:
@@ -26,7 +27,7 @@ def _conninfo() -> dict[str, Any]:
     }
 
 
-class Contestant:
+class Contestant(protocol.Contestant):
     """One event loop per worker; a body that blocks would block it, so the bodies are its own."""
 
     vendors = ("postgresql",)
@@ -46,7 +47,7 @@ class Contestant:
         }
         for step in ("install", "autovac"):
             command = [str(Path(sys.executable).parent / "pgq"), step]
-            subprocess.run(command, env=environ, check=False, capture_output=True)
+            subprocess.run(command, env=environ, check=True, stdout=subprocess.DEVNULL)
 
     def clear(self) -> None:
         """Empty the tables."""

@@ -7,6 +7,7 @@ from django.db import connection
 from procrastinate.contrib.django import app
 
 from testproject.bench import bodies
+from testproject.bench.contestants import protocol
 
 TASKS = {
     name: app.task(name=f"bench.{name}", queue="bench")(body)
@@ -14,7 +15,7 @@ TASKS = {
 }
 
 
-class Contestant:
+class Contestant(protocol.Contestant):
     """``procrastinate worker``, jobs kept after success as by default."""
 
     vendors = ("postgresql",)

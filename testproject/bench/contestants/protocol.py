@@ -11,6 +11,8 @@ class Contestant(Protocol):
     """
 
     vendors: tuple[str, ...]
+    #: Whether its workers may stay up, suspended, while another contestant runs its round.
+    can_be_suspended: bool = True
 
     def prepare(self) -> None:
         """Make what it stores its jobs in. Called once, after ``migrate``."""

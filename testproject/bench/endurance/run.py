@@ -16,7 +16,6 @@ from testproject.bench.endurance.samples import (
     take_sample,
 )
 from testproject.bench.endurance.summary import format_sizes, summarize
-from testproject.bench.ledger import END
 from testproject.bench.ours import mix
 from testproject.bench.workers import Workers, wait_until
 from testproject.bench.workloads import Bench
@@ -52,7 +51,8 @@ def endurance(bench: Bench) -> dict[str, Any]:
     draw_chart(run.samples, chart)
     sys.stderr.write(f"\n{format_sizes(run.samples)}\nThe chart is in {chart}.\n")
     summary = summarize(run.samples, recovery_seconds=RECOVERY_SECONDS * scale)
-    return {"jobs": run.enqueued, **summary, "ran_once": _has_each_run_once(bench, run.enqueued)}
+    ran_once = bench.ledger.has_each_run_once(run.enqueued)
+    return {"jobs": run.enqueued, **summary, "ran_once": ran_once}
 
 
 @dataclass
@@ -105,10 +105,3 @@ class _Run:
         )
         sys.stderr.write(f"\r{line}" if sys.stderr.isatty() else f"{line}\n")
         sys.stderr.flush()
-
-
-def _has_each_run_once(bench: Bench, count: int) -> bool:
-    runs = bytearray(count)
-    for entry in bench.ledger.entries():
-        runs[entry.job] += entry.kind == END
-    return runs.count(1) == count
