@@ -107,6 +107,7 @@ class Pump:
             job = new_job(next(self.numbers), due_at=self.now - commit_takes, **options)
             default_store().enqueue([job])
             before()
+            _remove_dead_rows()
             with _counting(self.store) as costs:
                 started = self.poll(hinted=(("default", 0),))
             assert [each.job_id for each in started] == [job.id]
@@ -134,7 +135,6 @@ class Pump:
         for _ in range(2):
             self.now += 11 * SECOND
             assert self.poll() == []
-        _remove_dead_rows()
 
     def _close(self, keys, kind):
         if kind == "full key" and not models.Lease.objects.exists():
@@ -153,9 +153,12 @@ class Pump:
 
 
 def _remove_dead_rows():
+    """Vacuum, because a scan counts dead rows while any database has an older transaction."""
     if connection.vendor == "postgresql":
         with connection.cursor() as cursor:
-            cursor.execute("VACUUM (INDEX_CLEANUP ON) backwave_job")
+            names = connection.introspection.table_names(cursor)
+            tables = ", ".join(name for name in names if name.startswith("backwave_"))
+            cursor.execute(f"VACUUM (INDEX_CLEANUP ON) {tables}")
 
 
 _COUNT_ON_POSTGRESQL = Statement(
