@@ -11,7 +11,7 @@ from datetime import timedelta
 from tests.system.start_order.capacity import Capacity
 from tests.system.start_order.claim_review import RESERVES_AFTER, ClaimReview, Waiter
 from tests.system.start_order.lines import Line
-from tests.system.start_order.workloads import POLL_INTERVAL, SECOND, Job, Workload
+from tests.system.start_order.workloads import POLL_INTERVAL, SECOND, START, Job, Workload
 
 #: Each bound on overtaking and turns allows this many further claims of each pump.
 SPARE_BATCHES = 2
@@ -25,6 +25,8 @@ YIELDS_TO_PRIORITY_FOR = 5 * SECOND
 SLOTS_LOST_PER_QUEUE = 1
 #: This many claims in a row may find nothing, without being exhausted, while a job can start.
 MAX_EMPTY_CLAIMS = 20
+#: A pump reads this many jobs of a backlog in each claim.
+BACKLOG_PAGE = 2_000
 
 
 class Rule(ABC):
@@ -61,12 +63,30 @@ class LimitsRule(Rule):
 
 
 class PriorityRule(Rule):
-    """Among the jobs of a queue that can start, a higher priority starts first."""
+    """Among the jobs of a queue that can start, a higher priority starts first.
+
+    The only exception is for the claims in which new pumps read the priority's large backlog.
+    """
 
     name = "priority"
 
+    def __init__(self, workload: Workload, capacity: Capacity) -> None:
+        super().__init__(workload, capacity)
+        backlogs = Counter(
+            (job.queue, job.priority) for job in workload.jobs if job.keys and job.due_at <= START
+        )
+        self._reading_claims = {
+            (queue, priority): self.pumps[queue] * (jobs // BACKLOG_PAGE)
+            for (queue, priority), jobs in backlogs.items()
+        }
+        self._claims: Counter[str] = Counter()
+
     def judge(self, review: ClaimReview) -> Iterator[str]:
+        self._claims.update(review.claim.queues)
         for waiter in review.waiters:
+            queue, priority = waiter.job.queue, waiter.job.priority
+            if self._claims[queue] <= self._reading_claims.get((queue, priority), 0):
+                continue
             for other in waiter.passed_by:
                 if other.priority < waiter.job.priority:
                     yield f"{waiter.job} could start, but {other} did"

@@ -7,7 +7,7 @@ import pytest
 from tests.system.start_order.checker import broken_rules
 from tests.system.start_order.generator import generate
 from tests.system.start_order.log import Arrived, Claimed, Ended
-from tests.system.start_order.rules import MAX_EMPTY_CLAIMS
+from tests.system.start_order.rules import BACKLOG_PAGE, MAX_EMPTY_CLAIMS
 from tests.system.start_order.workloads import (
     MILLISECOND,
     SECOND,
@@ -73,6 +73,16 @@ def test_start_under_a_hold_is_rejected():
     held = (*arrive(refused, second), *run_in_turn([refused]))
     assert broken(*held, HoldLifted(SECOND, "api"), Claimed(SECOND, (second,))) == set()
     assert broken(*held, Claimed(SECOND, (second,))) == {"limits"}
+
+
+@pytest.mark.parametrize(("blocked", "allowed"), [(BACKLOG_PAGE - 1, 0), (BACKLOG_PAGE, 1)])
+def test_lower_priority_may_start_first_only_while_a_backlog_is_read(blocked, allowed):
+    backlog = jobs(blocked, first=10, priority=10, keys=("stopped",))
+    urgent, lower = Job(number=9, priority=10), jobs(2)
+    workload = Workload(jobs=backlog, lasts_for=WEEK, limits={"stopped": Limit(0)}, groups=GROUPS)
+    for starts in (allowed, allowed + 1):
+        log = (*arrive(urgent, *lower), *run_in_turn(lower[:starts]))
+        assert ("priority" in broken_rules(workload, log)) == (starts > allowed)
 
 
 def test_start_before_the_due_time_is_rejected():
