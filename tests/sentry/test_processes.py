@@ -72,11 +72,12 @@ def test_a_project_without_sentry_imports_nothing_of_it(studio):
         "import sys; from django.core.management import call_command\n"
         "jobs.charge.enqueue(), jobs.charge_task.enqueue(), tasks.flaky.delay()\n"
         "call_command('runpumps', '--drain')\n"
-        "print([name for name in sys.modules if 'sentry' in name])"
+        "print(sorted(name for name in sys.modules if 'sentry' in name))"
     )
     assert Job.objects.filter(state="dead_lettered").count() == 3
-    # The store's hook has no imports of its own.
-    assert "['backwave_django.store.report.sentry']" in output
+    # These two only find out whether the project has imported the SDK.
+    hooks = ["backwave_django.pumps.integrations.sentry", "backwave_django.store.report.sentry"]
+    assert str(hooks) in output
 
 
 def test_jobs_in_a_web_process_have_the_tags_of_the_project_but_not_of_a_request(studio, inbox):

@@ -48,7 +48,8 @@ def test_pumps_run_through_pgbouncer_and_listen_past_it(site, pooler, database_u
     start = (
         f"import environ\nDATABASES = {{'default': environ.Env.db_url_config({database_url!r})}}"
     )
-    settings = f"{start}\n{recipe}"
+    # The server of the tests trades durability for speed.
+    settings = f"{start}\n{recipe}\nSILENCED_SYSTEM_CHECKS = ['backwave.W091']"
     assert "no issues" in site("check", settings=settings)
     assert "WARNING" not in site("runpumps --drain", settings=settings)
     connect = (

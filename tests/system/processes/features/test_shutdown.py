@@ -116,7 +116,7 @@ WRONG = {
     "bad setting": ([], {"FIELD_SETTINGS": '{"POOL_SIZE": "many"}'}, '["POOL_SIZE"]'),
     "no file": ([], {"DATABASE_URL": "sqlite:////no/such/place"}, "Cannot use database"),
     "no server": ([], {"DATABASE_URL": "postgres://u:hunter2@127.0.0.1:1/d"}, "refused"),
-    "no tables": ([], {"DATABASE_URL": "sqlite://:memory:"}, "Run manage.py migrate"),
+    "no tables": ([], {"DATABASE_URL": "sqlite://:memory:"}, "run manage.py migrate"),
 }
 
 
