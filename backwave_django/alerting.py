@@ -10,7 +10,6 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
-from functools import partial
 from inspect import iscoroutinefunction
 from socket import gethostname
 from time import perf_counter
@@ -50,10 +49,10 @@ ALERT_POLL_SECONDS: Final = 60.0
 WEB_TAKEOVER_DELAY: Final = timedelta(minutes=3)
 
 
-def check_and_send_alerts(*, late: timedelta = timedelta(0)) -> None:
+def check_and_send_alerts(*, late: timedelta = timedelta(0)) -> bool:
     """Send alerts for new problems, if the next check has been due for at least ``late``.
 
-    If the delivery fails, the following check sends the alerts again.
+    Return whether it was. If the delivery fails, the following check sends the alerts again.
     """
     now = ports.get_ports().now()
     with notices.try_acquire_alert_check(late=late, now=now) as is_elected:
@@ -63,6 +62,7 @@ def check_and_send_alerts(*, late: timedelta = timedelta(0)) -> None:
             if new_causes := notices.record_and_get_reportable_causes(alerts_by_cause, now=now):
                 _send_alerts([alerts_by_cause[cause] for cause in new_causes])
                 notices.mark_reported(new_causes, now=now)
+    return is_elected
 
 
 def _send_alerts(alerts: list[Alert]) -> None:
@@ -174,22 +174,27 @@ def checking_alerts_in_background() -> Iterator[None]:
 class _AlertCheckReceiver:
     """A ``request_finished`` receiver that checks for alerts.
 
-    The check runs on a background thread, at most once a minute.
+    The check runs on a background thread, at most once a minute. A process that has taken over
+    goes on checking on time, until another one is quicker.
     """
 
     next_poll_at = float("-inf")
+    has_taken_over = False
 
     def __call__(self, sender: object, **_kwargs: object) -> None:
         # Django's test client sends the signal without a sender.
         if sender is not None and (now := perf_counter()) >= self.next_poll_at:
             self.next_poll_at = now + ALERT_POLL_SECONDS
-            check_if_overdue = partial(check_and_send_alerts, late=WEB_TAKEOVER_DELAY)
             threading.Thread(
                 target=_run_check_and_log_errors,
-                args=(check_if_overdue,),
+                args=(self._check_if_due,),
                 name="backwave-alerts",
                 daemon=True,
             ).start()
+
+    def _check_if_due(self) -> None:
+        late = timedelta(0) if self.has_taken_over else WEB_TAKEOVER_DELAY
+        self.has_taken_over = check_and_send_alerts(late=late)
 
 
 check_alerts_after_request: Final = _AlertCheckReceiver()

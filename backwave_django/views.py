@@ -9,6 +9,7 @@ from django.contrib.auth.decorators import login_not_required
 from django.db import connections, transaction
 from django.http import HttpRequest, HttpResponse
 from django.utils.crypto import constant_time_compare
+from django.utils.log import log_response
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
 
@@ -31,11 +32,20 @@ def _exempt_from_atomic_requests(
     return view
 
 
+def _respond_with_failure(request: HttpRequest, text: str) -> HttpResponse:
+    """Return a 503 that is logged as a warning, because Django mails each error to ``ADMINS``."""
+    response = HttpResponse(f"{text}\n", status=503, content_type=_PLAIN_TEXT_CONTENT_TYPE)
+    log_response(
+        "Service Unavailable: %s", request.path, response=response, request=request, level="warning"
+    )
+    return response
+
+
 @_exempt_from_atomic_requests
 @login_not_required  # Monitors take the redirect to a login page for a success.
 @require_safe
 @never_cache
-def health(request: HttpRequest) -> HttpResponse:  # noqa: ARG001 - a view has one
+def health(request: HttpRequest) -> HttpResponse:
     """Respond with 200 while jobs are being run, and otherwise with 503 and the alerts' codes.
 
     This matches the exit code of ``backwave_status``. The response names no queue, job or pump.
@@ -47,12 +57,10 @@ def health(request: HttpRequest) -> HttpResponse:  # noqa: ARG001 - a view has o
     try:
         alerts = read_with_timeout(lambda clock: monitor.compute_alerts(clock=clock))
     except DATABASE_UNAVAILABLE_ERRORS:
-        return HttpResponse("database\n", status=503, content_type=_PLAIN_TEXT_CONTENT_TYPE)
-    severe_codes = sorted({alert.code for alert in alerts if alert.severe})
-    body = "\n".join(severe_codes or ["ok"])
-    return HttpResponse(
-        f"{body}\n", status=503 if severe_codes else 200, content_type=_PLAIN_TEXT_CONTENT_TYPE
-    )
+        return _respond_with_failure(request, "database")
+    if severe_codes := sorted({alert.code for alert in alerts if alert.severe}):
+        return _respond_with_failure(request, "\n".join(severe_codes))
+    return HttpResponse("ok\n", content_type=_PLAIN_TEXT_CONTENT_TYPE)
 
 
 def metrics(*, token: str | None) -> Callable[[HttpRequest], HttpResponse]:
@@ -87,8 +95,6 @@ def metrics(*, token: str | None) -> Callable[[HttpRequest], HttpResponse]:
         try:
             return HttpResponse(render_metrics(), content_type=CONTENT_TYPE)
         except DATABASE_UNAVAILABLE_ERRORS:
-            return HttpResponse(
-                "no response from the database\n", status=503, content_type=_PLAIN_TEXT_CONTENT_TYPE
-            )
+            return _respond_with_failure(request, "no response from the database")
 
     return view if token is None else login_not_required(view)

@@ -103,6 +103,7 @@ PRIVATE_NAMES: Final = (
         "the transaction of a TestCase counts as one of the project's",
         "django.db.transaction:Atomic._from_testcase",
     ),
+    *_apis_from_paths("the health and metrics views fail", "django.utils.log.log_response"),
     *_apis_from_paths(
         "ctx.chunks() fails for querysets", "django.db.models:QuerySet._iterable_class"
     ),

@@ -252,12 +252,19 @@ def test_web_process_takes_over_a_late_check(transactional_db, monkeypatch):
 
     monkeypatch.setattr(alerting, "ALERT_POLL_SECONDS", 3600)
     monkeypatch.setattr(alerting, "WEB_TAKEOVER_DELAY", timedelta(hours=1))
+    monkeypatch.setattr(alerting.check_alerts_after_request, "has_taken_over", False)
     idle.enqueue()
     alerting.check_and_send_alerts()
     assert request(late=0) == 0
     assert request(late=2, is_time=False) == 0
     assert request(late=2, sender=None) == 0  # the test client
     assert request(late=2) == 1
+    # It goes on checking on time, until a pump has been quicker.
+    Notice.objects.update(reported_at=None)
+    assert request(late=0) == 2
+    Notice.objects.update(reported_at=None)
+    assert request(late=-1) == 2
+    assert request(late=0) == 2
 
 
 def test_checks_report_alerts_that_reach_nobody(set_alerts, db):

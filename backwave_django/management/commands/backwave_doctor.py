@@ -7,6 +7,7 @@ from django.utils import timezone
 
 from backwave_django import monitor
 from backwave_django.management.base import DatabaseCommand, print_alerts
+from backwave_django.monitor.pumps import read_pump_views
 
 
 class Command(DatabaseCommand):
@@ -26,3 +27,6 @@ class Command(DatabaseCommand):
             self.stdout.write("No problems found.")
         if any(alert.severe for alert in alerts):
             sys.exit(1)
+        # This is no problem while no job is due, as between two runs from cron.
+        if not read_pump_views(clock=monitor.database_clock(), gone=False):
+            self.stdout.write("No pump is running. To start one: python manage.py runpumps")

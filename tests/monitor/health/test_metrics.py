@@ -4,6 +4,7 @@ import re
 from datetime import timedelta
 from io import StringIO
 
+import django
 import pytest
 from django.core.management import call_command
 from django.db import OperationalError, connection
@@ -196,6 +197,24 @@ def test_health_is_bad_while_work_is_not_being_done_and_recovers(clock):
     assert health() == (503, "unserved\n")
     PumpFactory.create(seen_at=clock)
     assert health() == (200, "ok\n")
+
+
+@pytest.mark.urls(__name__)
+def test_failing_health_check_sends_no_error_mail(client, settings, mailoutbox):
+    settings.ADMINS = ["ada@example.com" if django.VERSION >= (6, 0) else ("", "ada@example.com")]
+    JobFactory.create()
+    assert (client.get("/health").status_code, mailoutbox) == (503, [])
+
+
+def test_doctor_says_that_no_pump_is_running(clock):
+    def doctor():
+        call_command("backwave_doctor", stdout=(output := StringIO()))
+        return output.getvalue()
+
+    PumpFactory.create(seen_at=clock, stopped_at=clock)
+    assert "No pump is running" in doctor()
+    PumpFactory.create(seen_at=clock)
+    assert "No pump is running" not in doctor()
 
 
 def test_a_halted_pump_is_not_a_problem_once_it_was_replaced(clock):
