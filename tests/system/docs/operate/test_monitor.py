@@ -41,7 +41,7 @@ def test_max_wait_is_set_for_each_queue(project, settings):
     settings.BACKWAVE = project.run(GUIDE.block("MAX_WAIT")).BACKWAVE
     assert (get_queue_max_wait("mail"), get_queue_max_wait("other")) == (
         timedelta(minutes=5),
-        timedelta(hours=2),
+        timedelta(minutes=15),
     )
 
 

@@ -3,6 +3,7 @@
 import os
 import re
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import django
@@ -11,35 +12,30 @@ import pytest
 from tests.mail.conftest import FakeSmtpServer, running_smtp_server
 from tests.system.docs.pages import Guide, assert_shows
 from tests.system.docs.test_tutorial import run, write
+from tests.system.processes.processes import ProcessRunner
 
 GUIDE = Guide("operate/production.md")
-JOBS = """# orders/jobs.py
-import backwave_django as backwave
-
-@backwave.job
-def charge(): ...
-"""
 TRY_OUT = """
-from django.core.mail import mail_admins
 from django.test import Client
-from orders.jobs import charge
+from orders.jobs import send_invoices
 
-mail_admins("Test", "")
 print(Client(SERVER_NAME="shop.example.com").get("/backwave/health").status_code)
-charge.enqueue()
+send_invoices.enqueue()
 """
 
 
 @pytest.mark.ci
 @pytest.mark.vendor("postgresql")
 def test_new_project_deploys(postgres_server, tmp_path):
+    environ = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+
     def shell(line):
-        environ = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
         return run(line, place=tmp_path, environ=environ)
 
     shell("python -m django startproject shop . && python -m django startapp orders")
     older_django = [GUIDE.block("django.VERSION")] if django.VERSION < (6, 1) else []
-    for block in (GUIDE.block("import environ"), *older_django, GUIDE.block("views.health"), JOBS):
+    code = (GUIDE.block("views.health"), GUIDE.block("send_invoices"))
+    for block in (GUIDE.block("import environ"), *older_django, *code):
         write(block, tmp_path)
     with running_smtp_server(FakeSmtpServer()) as mail:
         values = GUIDE.block("SECRET_KEY", "ini")
@@ -48,13 +44,16 @@ def test_new_project_deploys(postgres_server, tmp_path):
         (tmp_path / ".env").write_text(values)
         warnings = re.findall(r"\((\w+\.\w+)\)", shell(GUIDE.command("check --deploy").line))
         assert warnings == ["security.W004", "security.W008"]  # HSTS and redirects
+        assert "can run" in shell(GUIDE.command("backwave_preflight").line)
         shell(GUIDE.command("migrate").line)
+        shell(GUIDE.command("sendtestemail").line)
         assert shell(f"python manage.py shell -v0 -c '{TRY_OUT}'").strip() == "200"
-    assert mail.recipients == [["ada@example.com"]]
-    assert "can run" in shell(GUIDE.command("backwave_preflight").line)
-    assert "(orders.charge) succeeded" in shell("python manage.py runpumps --drain")
+    assert mail.recipients == [["ada@example.com", "grace@example.com"]]
     # Unlike a server with the default settings, that of the tests trades durability for speed.
     silence = 'SILENCED_SYSTEM_CHECKS = ["backwave.W090", "backwave.W091"]'
     write(f"# shop/settings.py: add\n{silence}", tmp_path)
     doctor = GUIDE.command("backwave_doctor")
-    assert_shows(doctor.shown, shell(doctor.line))
+    with closing(ProcessRunner(environ=environ, directory=tmp_path)) as runner:
+        worker = runner.start(sys.executable, str(tmp_path / "manage.py"), "runpumps")
+        runner.until(lambda: "(orders.send_invoices) succeeded" in worker.log)
+        assert_shows(doctor.shown, shell(doctor.line))
