@@ -36,7 +36,7 @@ from backwave_django.monitor.jobs.checkpoints import MAX_RESULT_PREVIEW_CHARS
 LabelledValue: TypeAlias = "tuple[str, object]"
 
 _BEFORE_LAST_WORD: Final = re.compile(r'(?s).*[\s"](?=[^\s"]{0,200}\Z)|.*')
-_BEFORE_UNCLOSED_STRING: Final = re.compile(r'(?:[^"]|"(?:[^"\\]|\\.)*+")*+')
+_BEFORE_UNCLOSED_STRING: Final = re.compile(r'(?:[^"]++|"(?>(?:[^"\\]++|\\.)*)")*')
 
 
 class DisplayedPayloadOrOutput(Struct, frozen=True):

@@ -19,21 +19,21 @@ from backwave_django.jobs.payload.extended_types import MASK
 _MAX_ESCAPE_DEPTH: Final = 8
 _NAME_PATTERN: Final = re.compile(
     r"""(?x)
-      (?: \A | [{,] ) \s*+ b? (?P<key> "(?:[^"\\\n]|\\.)*+" | '[^'\n]*+' ) \s*+ : \s*+
+      (?: \A | [{,] ) \s*+ b? (?P<key> "(?>(?:[^"\\\n]++|\\.)*)" | '[^'\n]*+' ) \s*+ : \s*+
     | [\[(] \s*+ b? (?P<pair> "[\w-]++" | '[\w-]++' ) \s*+ , \s*+
     | (?<![\w.%\[\]-]) (?P<parameter> [\w.%\[\]-]++ ) (?: [ ]++=[ ]*+ | = ) (?!=)
     """
 )
 #: A string in JSON or in Python. If it was cut off, it extends to the end.
-_QUOTED: Final = r""""(?:[^"\\]|\\.|"")*+"?|'(?:[^'\\]|\\.|'')*+'?"""
+_QUOTED: Final = r""""(?>(?:[^"\\]++|\\.|"")*)"?|'(?>(?:[^'\\]++|\\.|'')*)'?"""
 _QUOTED_PATTERN: Final = re.compile(f"(?s)b?(?:{_QUOTED})")
 _BRACKET_PATTERN: Final = re.compile(rf"(?s){_QUOTED}|(?P<open>[\[{{(<])|(?P<close>[\]}})>])")
 _CONTAINER_START_PATTERN: Final = re.compile(r"[\w.]*\(|[\[{<]")
-_JSON_STRING_PATTERN: Final = re.compile(r'(?:\A|[:,=\[(])\s*+"(?P<content>(?:[^"\\]|\\.)*+)')
+_JSON_STRING_PATTERN: Final = re.compile(r'(?:\A|[:,=\[(])\s*+"(?P<content>(?:[^"\\]++|\\.)*)')
 #: The quote that closes the string around a value.
 _CLOSING_QUOTE: Final = r"""["'](?:[\s,:)\]}]|\Z)"""
 _PERCENT_ENCODED_PATTERN: Final = re.compile(r"[\w.~+*/%-]*")
-_ODBC_BRACES_PATTERN: Final = re.compile(r"\{(?:[^}]|\}\})*+\}")
+_ODBC_BRACES_PATTERN: Final = re.compile(r"\{(?>(?:[^}]++|\}\})*)\}")
 _SCALAR_PATTERN: Final = re.compile(r"[^\s,)\]}]*")
 _QUERY_VALUE_PATTERN: Final = re.compile(rf"(?:(?!{_CLOSING_QUOTE})[^\s&])*")
 #: A value in ``a=1;b=2``, where it may contain spaces.

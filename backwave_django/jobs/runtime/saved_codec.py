@@ -25,7 +25,7 @@ from backwave_django.logs import warn_in_job as warn
 
 #: White space before a string that is safe. JSON escapes these characters inside of strings.
 _SAFE_STRING_MARKER: Final = "\r\t\r"
-_MARKED_SAFE_STRING: Final = re.compile(_SAFE_STRING_MARKER + r'("(?:[^"\\]|\\.)*+")')
+_MARKED_SAFE_STRING: Final = re.compile(_SAFE_STRING_MARKER + r'("(?>(?:[^"\\]++|\\.)*)")')
 
 
 def encode_checkpoint_value(value: object, *, where: str, limit: int) -> str:

@@ -38,6 +38,13 @@ def named(path: Path) -> str:
     return str(path.relative_to(ROOT))
 
 
+def test_no_regex_repeats_a_group_possessively():
+    """Python before 3.11.5, as in Debian 12, matches ``(?:x)*+`` wrongly. Write ``(?>(?:x)*)``."""
+    possessive = re.compile(r"\)(?:[*+?]|\{[\d,]+\})\+")
+    found = [path for path in sources("backwave_django") if possessive.search(path.read_text())]
+    assert list(map(named, found)) == []
+
+
 def test_functions_are_short():
     too_long = [
         f"{named(path)}:{function.lineno} {function.name}"

@@ -278,7 +278,7 @@ _EARLY_COMMIT_MESSAGE: Final = (
 )
 #: A statement that commits before it runs, and so even if it fails.
 _IMPLICIT_COMMIT_PATTERN: Final = re.compile(
-    r"(?:\s|/\*.*?\*/|(?:--|#)[^\n]*\n)*+"
+    r"(?>(?:\s|/\*.*?\*/|(?:--|#)[^\n]*\n)*)"
     r"(?:ALTER|ANALYZE|BEGIN|COMMIT|LOCK|OPTIMIZE|RENAME|REPAIR|START|TRUNCATE"
     r"|(?:CREATE|DROP)(?!\s+(?:OR\s+REPLACE\s+)?TEMPORARY))\b",
     re.IGNORECASE | re.DOTALL,
