@@ -156,7 +156,8 @@ def test_page_takes_as_many_queries_for_one_failure_as_for_many(login_with):
         with CaptureQueriesContext(connection) as queries:
             checked_html(client.get(PAGE))
         numbers.append(len(queries))
-    assert numbers[0] == numbers[1] <= 12
+    # MySQL finds the failures and counts their jobs in two statements.
+    assert numbers[0] == numbers[1] <= (13 if connection.vendor == "mysql" else 12)
 
 
 @pytest.mark.django_db(transaction=True)
