@@ -2,7 +2,6 @@
 
 from collections.abc import Collection, Mapping
 from datetime import datetime
-from functools import cache
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -31,6 +30,9 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
 logger = SafeLogger("backwave.store")
+
+#: The rates that were warned of. A pattern's rate differs for all its keys, but one is enough.
+reported_rate_conflicts: set[tuple[Rate, Rate]] = set()
 
 
 class _LimitUsageRow(NamedTuple):
@@ -157,21 +159,24 @@ def load_capacities(
                 f"nothing starts under {key}", f"rate {rate.text!r}", rate.problem
             )
         elif rate and (previous := capacity.find_rate_with_forgotten_starts()):
-            warn_of_lowered_rate_once(previous, rate)
+            _warn_of_rate_conflict(key, previous, rate)
     reserved = usage.list_reserved_keys(now=now)
     for key, reservation in read_reservations(session, reserved, now=now).items():
         capacities[key].reservation = reservation
     return capacities
 
 
-@cache
-def warn_of_lowered_rate_once(previous: Rate, rate: Rate) -> None:
-    """Warn that pumps with the ``previous`` rate will find some of their starts forgotten."""
+def _warn_of_rate_conflict(key: str, stored: Rate, rate: Rate) -> None:
+    """Warn that pumps with the ``stored`` rate will find some of their starts forgotten."""
+    if (stored, rate) in reported_rate_conflicts:
+        return
+    reported_rate_conflicts.add((stored, rate))
     logger.warning(
-        "a declared rate has changed from %s to %s, which remembers only %d recent starts, so "
-        "workers that still declare the old rate can exceed it; stop them, or set the new rate "
-        "with backwave_limit until they are gone",
-        previous,
+        "the limit %r was last used with the rate %s, but this worker declares %s, which "
+        "remembers only %d recent starts; while workers with both rates are running, they can "
+        "exceed them, so finish the deploy or set one rate with backwave_limit",
+        key,
+        stored,
         rate,
         rate.number,
     )

@@ -1,5 +1,6 @@
 """Rates: so many starts in a period, whoever claims and however often."""
 
+import re
 from collections.abc import Callable
 from datetime import timedelta
 
@@ -10,7 +11,7 @@ from backwave_django.core.contract import Store
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.core.limits.rates import Rate
-from backwave_django.store.claim.capacity import warn_of_lowered_rate_once
+from backwave_django.store.claim.capacity import reported_rate_conflicts
 from tests.support.builders import (
     ACTOR,
     HOUR,
@@ -256,14 +257,16 @@ def test_declared_rate_that_forgets_starts_of_the_old_code_is_reported_once(
         declared = make_declared_limits({"a:*": LimitSpec(rate=Rate.parse(rate))})
         store.claim(claim_request(declared=declared), now=T0)
 
-    warn_of_lowered_rate_once.cache_clear()
+    reported_rate_conflicts.clear()
     store.enqueue([*jobs(1, 5, limit_key="a:1"), *jobs(6, 10, limit_key="a:2")])
     claim(old)
     if source == "operator":
         store.set_limit("a:*", rate=Rate.parse(new), actor=ACTOR, now=T0)
     store.enqueue([new_job(11, limit_key="a:1"), new_job(12, limit_key="a:2")])
     claim(new)
-    assert caplog.text.count(f"has changed from {old} to {new}") == warnings
+    assert (
+        len(re.findall(f"limit 'a:.' .* rate {old}, .* declares {new},", caplog.text)) == warnings
+    )
 
 
 def test_slower_rate_holds_from_the_next_claim_on(store: Store) -> None:
