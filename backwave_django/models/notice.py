@@ -7,7 +7,8 @@ class Notice(models.Model):
     """A problem, when a check last saw it, and when it was reported. ``cause`` is a hash.
 
     The row with an empty cause elects the process that checks for alerts next. Its ``seen_at`` is
-    the time of the last check, and no other row has ``next_check_at``.
+    the time of the last check. In other rows, ``next_check_at`` is when a problem that has
+    returned is reported again.
     """
 
     cause = models.CharField(primary_key=True, max_length=64)

@@ -107,6 +107,15 @@ def test_problem_is_new_after_a_quarter_of_an_hour_without_it(checks, harness, m
     assert len(checks(2)) == number
 
 
+def test_problem_that_returns_sooner_is_reported_again_if_it_stays(checks, harness):
+    idle.enqueue()
+    checks(2)
+    harness.run_until_idle()
+    checks()
+    idle.enqueue()
+    assert [len(checks(minutes)) for minutes in (15, 1, 30)] == [1, 2, 2]
+
+
 def test_no_failure_and_no_queue_is_left_out(checks, harness, set_alerts):
     set_alerts(f"{__name__}.page")
     for job_type in broken:

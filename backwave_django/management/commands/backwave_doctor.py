@@ -6,8 +6,10 @@ from typing import Any
 from django.utils import timezone
 
 from backwave_django import monitor
+from backwave_django.conf import get_config
 from backwave_django.management.base import DatabaseCommand, print_alerts
 from backwave_django.monitor.pumps import read_pump_views
+from backwave_django.monitor.remedies import start_pumps_command
 
 
 class Command(DatabaseCommand):
@@ -28,5 +30,8 @@ class Command(DatabaseCommand):
         if any(alert.severe for alert in alerts):
             sys.exit(1)
         # This is no problem while no job is due, as between two runs from cron.
-        if not read_pump_views(clock=monitor.database_clock(), gone=False):
-            self.stdout.write("No pump is running. To start one: python manage.py runpumps")
+        pumps = read_pump_views(clock=monitor.database_clock(), gone=False)
+        for group in sorted(get_config().groups.keys() - {view.pump.group for view in pumps}):
+            self.stdout.write(
+                f"Worker group {group} has no running pump. Start one: {start_pumps_command(group)}"
+            )

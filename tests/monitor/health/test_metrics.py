@@ -206,15 +206,12 @@ def test_failing_health_check_sends_no_error_mail(client, settings, mailoutbox):
     assert (client.get("/health").status_code, mailoutbox) == (503, [])
 
 
-def test_doctor_says_that_no_pump_is_running(clock):
-    def doctor():
-        call_command("backwave_doctor", stdout=(output := StringIO()))
-        return output.getvalue()
-
-    PumpFactory.create(seen_at=clock, stopped_at=clock)
-    assert "No pump is running" in doctor()
-    PumpFactory.create(seen_at=clock)
-    assert "No pump is running" not in doctor()
+def test_doctor_names_the_groups_without_a_pump(clock, settings):
+    settings.BACKWAVE = {**settings.BACKWAVE, "GROUPS": GROUPS}
+    PumpFactory.create(group="bulk", seen_at=clock, stopped_at=clock)
+    PumpFactory.create(group="web", seen_at=clock)
+    call_command("backwave_doctor", stdout=(output := StringIO()))
+    assert re.findall(r"Worker group (\w+) has no running pump", output.getvalue()) == ["bulk"]
 
 
 def test_a_halted_pump_is_not_a_problem_once_it_was_replaced(clock):

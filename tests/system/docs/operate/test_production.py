@@ -6,7 +6,6 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
-import django
 import pytest
 
 from tests.mail.conftest import FakeSmtpServer, running_smtp_server
@@ -33,9 +32,8 @@ def test_new_project_deploys(postgres_server, tmp_path):
         return run(line, place=tmp_path, environ=environ)
 
     shell("python -m django startproject shop . && python -m django startapp orders")
-    older_django = [GUIDE.block("django.VERSION")] if django.VERSION < (6, 1) else []
     code = (GUIDE.block("views.health"), GUIDE.block("send_invoices"))
-    for block in (GUIDE.block("import environ"), *older_django, *code):
+    for block in (GUIDE.block("import environ"), GUIDE.block("django.VERSION"), *code):
         write(block, tmp_path)
     with running_smtp_server(FakeSmtpServer()) as mail:
         values = GUIDE.block("SECRET_KEY", "ini")
