@@ -142,6 +142,7 @@ from celery import Celery
 SECRET_KEY = "for a test"
 INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes"]
 OPTIONS = {"transaction_mode": "IMMEDIATE", "init_command": "PRAGMA journal_mode=WAL"}
+OPTIONS["timeout"] = 20
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db", "OPTIONS": OPTIONS}}
 %s
 app = Celery("site")

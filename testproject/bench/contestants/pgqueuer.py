@@ -37,6 +37,8 @@ class Contestant(protocol.Contestant):
 
     def prepare(self) -> None:
         """Let its own command install the schema, and tune autovacuum."""
+        if "pgqueuer" in connection.introspection.table_names():  # from an earlier workload
+            return
         values = connection.settings_dict
         environ = {
             **os.environ,

@@ -15,7 +15,7 @@ class Contestant(Protocol):
     can_be_suspended: bool = True
 
     def prepare(self) -> None:
-        """Make what it stores its jobs in. Called once, after ``migrate``."""
+        """Make what it stores its jobs in. Called for each workload, after ``migrate``."""
 
     def clear(self) -> None:
         """Remove all jobs."""

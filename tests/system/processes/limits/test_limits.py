@@ -8,6 +8,7 @@ from django.db import connection
 from backwave_django.models import Job, Lease, Pump
 from tests.system.processes.app.ledger import now
 from tests.system.processes.limits import jobs
+from tests.system.processes.limits.late import jobs as late
 
 WITH_THE_JOBS = {"FIELD_APPS": "tests.system.processes.limits"}
 #: A queue gets the slot within 3 s, or 60 jobs of the other one. The rest is for a paused process.
@@ -66,16 +67,17 @@ def test_strict_rate_holds_across_two_processes_and_a_kill(runner, ledger):
 @pytest.mark.parametrize(
     "job_type",
     [
-        jobs.LateOnAThread,
-        jobs.LateInAProcess,
-        jobs.LateOnTheLoop,
-        pytest.param(jobs.LateInATransaction, marks=pytest.mark.each_database),
+        late.LateOnAThread,
+        late.LateInAProcess,
+        late.LateOnTheLoop,
+        pytest.param(late.LateInATransaction, marks=pytest.mark.each_database),
     ],
     ids=lambda job_type: job_type.wire_name,
 )
 def test_strict_rate_spreads_out_the_calls_of_jobs_that_start_late(runner, ledger, job_type):
     job_type.enqueue_many([()] * 4)
-    runner.runpumps(environ={**WITH_THE_JOBS, "LIMITS_GATE": str(runner.gate)})
+    app = "tests.system.processes.limits.late"
+    runner.runpumps(environ={"FIELD_APPS": app, "LIMITS_GATE": str(runner.gate)})
     # On SQLite, the first transaction keeps the pump from claiming more.
     is_pump_blocked = job_type.atomic and connection.vendor == "sqlite"
     runner.until(lambda: Lease.objects.count() >= (2 if is_pump_blocked else 4))
