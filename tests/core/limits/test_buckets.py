@@ -9,6 +9,8 @@ from hypothesis import strategies as st
 
 from backwave_django.core.limits import buckets
 from backwave_django.core.limits.buckets import RateBucket, StartCounter
+from backwave_django.core.limits.capacity import Capacity
+from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.core.limits.rates import Rate
 from tests.support.builders import DAY, HOUR, MINUTE, SECOND, T0
 
@@ -45,6 +47,17 @@ def test_daily_quota_is_kept_and_used_with_a_small_bucket(wanted):
     starts, _ = start_all(QUOTA, [(T0 + step * 5 * MINUTE, wanted) for step in range(4 * 288)])
     assert most_in(DAY, starts) == 10_000
     assert len(starts) >= 0.95 * 40_000
+
+
+@pytest.mark.parametrize(
+    ("declared", "is_forgetful"),
+    [("100/hour", True), ("500/hour", False), ("1000/day", False), ("100/hour strict", False)],
+)
+def test_declared_rate_forgets_the_starts_beyond_its_number(declared, is_forgetful):
+    stored = Rate.parse("1000/day")
+    bucket = buckets.consume_tokens(stored, None, 500, queue="default", now=T0)
+    capacity = Capacity(LimitSpec(rate=Rate.parse(declared)), T0, bucket=bucket)
+    assert capacity.find_rate_with_forgotten_starts() == (stored if is_forgetful else None)
 
 
 def test_stored_counters_come_back_and_nonsense_reads_as_none():
