@@ -18,6 +18,7 @@ import shlex
 import sys
 from contextlib import redirect_stdout
 from dataclasses import dataclass
+from importlib.util import spec_from_file_location
 from types import ModuleType
 
 from django.apps import AppConfig, apps
@@ -159,6 +160,9 @@ class Project:
         path = self._folder / f"{len(list(self._folder.iterdir()))}_{name}.py"
         path.write_text(block)
         module.__file__ = str(path)
+        # Python 3.15 warns if a traceback has a module without these.
+        module.__spec__ = spec_from_file_location(name, path)
+        module.__loader__ = module.__spec__.loader
         exec(compile(block, path, "exec"), vars(module))  # noqa: S102 - our own documentation
         return module
 

@@ -52,7 +52,7 @@ def notify_for_three_minutes(charge, harness):
     for _ in range(3):
         manage(GUIDE.command("--notify"), exits=2)
         counts.append(len(mail.outbox))
-        Notice.objects.update(next_check_at=harness.now)
+        Notice.objects.filter(cause="").update(next_check_at=harness.now)
     return counts
 
 

@@ -23,6 +23,6 @@ def test_admins_hear_that_mail_waits_and_a_new_pump_sends_it(child_environ):
     send = "from django.core.mail import send_mail; send_mail('Hi', '', None, ['ada@example.com'])"
     assert manage("shell", "-c", send) == ""
     assert manage("backwave_status", "--notify") == ""
-    Notice.objects.update(next_check_at=Job.objects.get().created_at)
+    Notice.objects.filter(cause="").update(next_check_at=Job.objects.get().created_at)
     assert "1 job is due in queue mail" in manage("backwave_status", "--notify")
     assert manage("runpumps", "--drain", "--skip-checks").count("To: ada@example.com") == 1

@@ -19,7 +19,7 @@ class StartsLate:
         ledger.write(ctx, "start")
 
 
-TWO_PER_SECOND = backwave.Limit("late", rate="2/second", strict=True)
+TWO_PER_SECOND = backwave.Limit("late_calls", rate="2/second", strict=True)
 
 
 @backwave.job("limits.late_on_a_thread", limit=TWO_PER_SECOND)
