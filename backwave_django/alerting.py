@@ -49,20 +49,21 @@ ALERT_POLL_SECONDS: Final = 60.0
 WEB_TAKEOVER_DELAY: Final = timedelta(minutes=3)
 
 
-def check_and_send_alerts(*, late: timedelta = timedelta(0)) -> bool:
+def check_and_send_alerts(*, late: timedelta = timedelta(0)) -> None:
     """Send alerts for new problems, if the next check has been due for at least ``late``.
 
-    Return whether it was. If the delivery fails, the following check sends the alerts again.
+    If the delivery fails, the following check sends the alerts again.
     """
     now = ports.get_ports().now()
     with notices.try_acquire_alert_check(late=late, now=now) as is_elected:
-        if is_elected:
-            with statement_timeout():
-                alerts_by_cause = monitor.alerts_by_cause(clock=now)
-            if new_causes := notices.record_and_get_reportable_causes(alerts_by_cause, now=now):
-                _send_alerts([alerts_by_cause[cause] for cause in new_causes])
-                notices.mark_reported(new_causes, now=now)
-    return is_elected
+        if not is_elected:
+            return
+        with statement_timeout():
+            problems = monitor.problems_by_cause(clock=now)
+        failure_times = {cause: problem.last_failed_at for cause, problem in problems.items()}
+        if causes := notices.record_and_get_reportable_causes(failure_times, now=now):
+            with notices.recording_delivery(causes, now=now):
+                _send_alerts([problems[cause].alert for cause in causes])
 
 
 def _send_alerts(alerts: list[Alert]) -> None:
@@ -171,15 +172,19 @@ def checking_alerts_in_background() -> Iterator[None]:
         stop_event.set()
 
 
+def _check_if_pumps_have_not() -> None:
+    """Check for alerts if the check is overdue, or is due and may confirm a problem."""
+    late = timedelta(0) if notices.has_unreported_problem() else WEB_TAKEOVER_DELAY
+    check_and_send_alerts(late=late)
+
+
 class _AlertCheckReceiver:
     """A ``request_finished`` receiver that checks for alerts.
 
-    The check runs on a background thread, at most once a minute. A process that has taken over
-    goes on checking on time, until another one is quicker.
+    The check runs on a background thread, at most once a minute.
     """
 
     next_poll_at = float("-inf")
-    has_taken_over = False
 
     def __call__(self, sender: object, **_kwargs: object) -> None:
         # Django's test client sends the signal without a sender.
@@ -187,14 +192,10 @@ class _AlertCheckReceiver:
             self.next_poll_at = now + ALERT_POLL_SECONDS
             threading.Thread(
                 target=_run_check_and_log_errors,
-                args=(self._check_if_due,),
+                args=(_check_if_pumps_have_not,),
                 name="backwave-alerts",
                 daemon=True,
             ).start()
-
-    def _check_if_due(self) -> None:
-        late = timedelta(0) if self.has_taken_over else WEB_TAKEOVER_DELAY
-        self.has_taken_over = check_and_send_alerts(late=late)
 
 
 check_alerts_after_request: Final = _AlertCheckReceiver()

@@ -8,7 +8,7 @@ class Notice(models.Model):
 
     The row with an empty cause elects the process that checks for alerts next. Its ``seen_at`` is
     the time of the last check. In other rows, ``next_check_at`` is when a problem that has
-    returned is reported again.
+    returned is reported again. One more row records that the last delivery failed.
     """
 
     cause = models.CharField(primary_key=True, max_length=64)

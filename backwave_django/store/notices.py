@@ -1,6 +1,6 @@
 """The stored state of alert checks: when the next is due, and which problems were reported."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import datetime, timedelta
 from hashlib import sha256
@@ -17,6 +17,10 @@ ALERT_CHECK_INTERVAL: Final = timedelta(seconds=50)
 MAX_ALERT_CHECK_DURATION: Final = timedelta(minutes=5)
 #: A problem counts as new if it was gone for this long, or has returned and lasted this long.
 FORGET_ALERT_AFTER: Final = timedelta(minutes=15)
+#: A failure that keeps happening is reported again, but no more often than this.
+REPEAT_ALERT_AFTER: Final = timedelta(hours=1)
+#: The key of the notice that exists while alerts cannot be delivered.
+_FAILED_DELIVERY: Final = "failed delivery"
 
 
 def _query_notices() -> QuerySet[Notice]:
@@ -47,11 +51,19 @@ def try_acquire_alert_check(*, late: timedelta, now: datetime) -> Iterator[bool]
         election.filter(seen_at=now).update(next_check_at=now + ALERT_CHECK_INTERVAL)
 
 
-def record_and_get_reportable_causes(causes: Iterable[str], *, now: datetime) -> list[str]:
+def has_unreported_problem() -> bool:
+    """Return whether a problem is waiting for its second check, or for its delivery."""
+    return _query_notices().exclude(cause="").filter(reported_at=None).exists()
+
+
+def record_and_get_reportable_causes(
+    causes: Mapping[str, datetime | None], *, now: datetime
+) -> list[str]:
     """Record the causes of alerts that this check sees. Return the causes to report now.
 
-    A cause is reported once, when two checks in a row have seen it. If it goes away and returns
-    before it is forgotten, it is reported again only if it stays.
+    A cause is reported when two checks in a row have seen it. If it goes away and returns before
+    it is forgotten, it is reported again only if it stays. A failure comes with the time at which
+    it last happened, and is also reported again if that is after its last report.
     """
     causes_by_key = {_hash_cause(cause): cause for cause in causes}
     known = _query_notices().filter(pk__in=causes_by_key)
@@ -63,19 +75,34 @@ def record_and_get_reportable_causes(causes: Iterable[str], *, now: datetime) ->
     return [
         cause
         for key, cause in causes_by_key.items()
-        if key in notices and _is_report_due(notices[key], now=now)
+        if key in notices and _is_report_due(notices[key], failed_at=causes[cause], now=now)
     ]
 
 
-def _is_report_due(notice: Notice, *, now: datetime) -> bool:
+def _is_report_due(notice: Notice, *, failed_at: datetime | None, now: datetime) -> bool:
+    if notice.reported_at is None:
+        return True
     has_stayed = notice.next_check_at is not None and notice.next_check_at <= now
-    return notice.reported_at is None or has_stayed
+    has_failed_again = failed_at is not None and failed_at > notice.reported_at
+    return has_stayed or (has_failed_again and notice.reported_at + REPEAT_ALERT_AFTER <= now)
 
 
-def mark_reported(causes: Iterable[str], *, now: datetime) -> None:
-    """Record that these causes of alerts were reported."""
+@contextmanager
+def recording_delivery(causes: Iterable[str], *, now: datetime) -> Iterator[None]:
+    """Record that the block has reported these causes of alerts, or that it failed to."""
+    try:
+        yield
+    except Exception:
+        _query_notices().update_or_create(cause=_FAILED_DELIVERY, defaults={"seen_at": now})
+        raise
     reported = _query_notices().filter(pk__in=[*map(_hash_cause, causes)])
     reported.update(reported_at=now, next_check_at=None)
+    _query_notices().filter(cause=_FAILED_DELIVERY).delete()
+
+
+def has_delivery_failed() -> bool:
+    """Return whether alerts are waiting because their last delivery failed."""
+    return _query_notices().filter(cause=_FAILED_DELIVERY).exists()
 
 
 def _hash_cause(cause: str) -> str:

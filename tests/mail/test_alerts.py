@@ -22,6 +22,7 @@ from backwave_django import alerting
 from backwave_django.checks.mail import check_alert_recipients
 from backwave_django.checks.settings import check_dotted_paths_importable
 from backwave_django.models import FailureGroup, Job, Notice
+from backwave_django.monitor.health.doctor import run_diagnostics
 from backwave_django.store import notices
 from backwave_django.testing import Harness
 from tests.support.factories import PumpFactory
@@ -135,6 +136,21 @@ def test_failure_is_new_when_it_came_back_and_silent_when_acknowledged(checks, h
     assert checks(3) == [["failing"], ["failing"]]
 
 
+def test_later_dead_letters_are_reported_but_at_most_once_an_hour(checks, harness):
+    def fail():
+        harness._clock.move_to(harness.now + timedelta(seconds=1))
+        broken[0].enqueue()
+        harness.run_until_idle()
+
+    fail()
+    assert len(checks(10)) == 1
+    fail()
+    assert [len(checks(minutes)) for minutes in (51, 1, 70)] == [1, 2, 2]
+    assert "2 jobs were dead-lettered" in reports[-1][0].text
+    fail()
+    assert len(checks()) == 3
+
+
 def test_lost_pumps_of_one_group_are_one_problem(checks, harness):
     for _ in range(2):
         last = harness.now - timedelta(minutes=5)
@@ -149,6 +165,25 @@ def test_failed_delivery_is_repeated_at_the_next_check(checks):
     with pytest.raises(backwave.GiveUp):
         checks()
     assert checks(3) == [["unserved"]]
+
+
+@pytest.mark.parametrize("is_solved", [False, True])
+def test_doctor_reports_a_failed_delivery_while_the_alert_is_waiting(checks, harness, is_solved):
+    def is_reported():
+        return "undelivered" in [alert.code for alert in run_diagnostics(node_clock=harness.now)]
+
+    idle.enqueue()
+    checks()
+    assert not is_reported()
+    for _ in range(3):
+        before_report.append(give_up)
+        with pytest.raises(backwave.GiveUp):
+            checks()
+        assert is_reported()
+    if is_solved:
+        harness.run_until_idle()
+    assert len(checks(2 if is_solved else 1)) == (not is_solved)
+    assert not is_reported()
 
 
 def test_second_checker_waits_for_a_slow_delivery(checks):
@@ -251,29 +286,31 @@ def test_process_with_pumps_checks(transactional_db, monkeypatch):
 
 
 def test_web_process_takes_over_a_late_check(transactional_db, monkeypatch):
+    receiver = alerting.check_alerts_after_request
+
     def request(*, late, sender=WSGIHandler, is_time=True):
+        """Return how many problems have been seen, and how many reports were sent."""
         Notice.objects.filter(cause="").update(next_check_at=timezone.now() - timedelta(hours=late))
         if is_time:
-            monkeypatch.setattr(alerting.check_alerts_after_request, "next_poll_at", float("-inf"))
+            monkeypatch.setattr(receiver, "next_poll_at", float("-inf"))
         request_finished.send(sender)
         join_checkers()
-        return len(reports)
+        return Notice.objects.exclude(cause="").count(), len(reports)
 
     monkeypatch.setattr(alerting, "ALERT_POLL_SECONDS", 3600)
     monkeypatch.setattr(alerting, "WEB_TAKEOVER_DELAY", timedelta(hours=1))
-    monkeypatch.setattr(alerting.check_alerts_after_request, "has_taken_over", False)
-    idle.enqueue()
     alerting.check_and_send_alerts()
-    assert request(late=0) == 0
-    assert request(late=2, is_time=False) == 0
-    assert request(late=2, sender=None) == 0  # the test client
-    assert request(late=2) == 1
-    # It goes on checking on time, until a pump has been quicker.
-    Notice.objects.update(reported_at=None)
-    assert request(late=0) == 2
-    Notice.objects.update(reported_at=None)
-    assert request(late=-1) == 2
-    assert request(late=0) == 2
+    idle.enqueue()
+    assert request(late=0) == (0, 0)
+    assert request(late=2, is_time=False) == (0, 0)
+    assert request(late=2, sender=None) == (0, 0)  # the test client
+    assert request(late=2) == (1, 0)
+    # The check that confirms the problem is on time, in whichever web process.
+    vars(receiver).clear()
+    assert request(late=-1) == (1, 0)
+    assert request(late=0) == (1, 1)
+    idle.options(queue="other").enqueue()
+    assert request(late=0) == (1, 1)
 
 
 def test_checks_report_alerts_that_reach_nobody(set_alerts, db):

@@ -45,7 +45,7 @@ QUICK = {"POLL_INTERVAL": 0.02, "MAINTENANCE_INTERVAL": 0.05, "HEARTBEAT_INTERVA
 FOLLOWED: set[str] = set()
 #: These say how things are and ask for nothing, or for something outside of Backwave.
 NOT_FOLLOWED = {
-    *("alert clock", "alert standby", "alert snapshot"),
+    *("alert clock", "alert standby", "alert snapshot", "alert undelivered"),
     *(f"reason {code}" for code in ("ended", "lost", "crashed", "duplicate", "parent", "share")),
     *(f"reason {code}" for code in ("deadline", "not_due", "paused", "window", "limit", "rate")),
     *(f"reason {code}" for code in ("claimable", "unsettled", "no_lease", "lapsed", "pump_gone")),

@@ -63,6 +63,7 @@ ALERT_RULES: Final = {
     # The admin never shows the following ones. They are from ``ALERTS`` and the doctor.
     "database": AlertRule(_CRITICAL),
     "migration": AlertRule(_CRITICAL),
+    "undelivered": AlertRule(_WARNING),
     "clock": AlertRule(_WARNING),
     "snapshot": AlertRule(_WARNING),
     "standby": AlertRule(_WARNING),

@@ -78,6 +78,13 @@ class AlertInputs(NamedTuple):
     show_job_types: bool = True
 
 
+class Problem(NamedTuple):
+    """An alert to report, with the time of the last failure if it is about failed jobs."""
+
+    alert: Alert
+    last_failed_at: datetime | None = None
+
+
 def read_alert_inputs(*, clock: datetime) -> AlertInputs:
     """Read the queues, pumps and schedules, and the job types that fail."""
     pumps, paused = read_pump_views(clock=clock), paused_types(clock=clock)
@@ -109,27 +116,26 @@ def compute_alerts(*, clock: datetime, inputs: AlertInputs | None = None) -> tup
     return tuple(sorted(all_alerts, key=alert_sort_key))
 
 
-def alerts_by_cause(*, clock: datetime) -> dict[str, Alert]:
-    """Return the alerts to send to ``BACKWAVE["ALERTS"]``, each under a key for its cause.
+def problems_by_cause(*, clock: datetime) -> dict[str, Problem]:
+    """Return the problems to report to ``BACKWAVE["ALERTS"]``, each under a key for its cause.
 
     A key stays the same while its problem lasts. Every failure and every queue has its own alert.
     """
     inputs = read_alert_inputs(clock=clock)
     group_by_pump = {("pump", str(view.pump.pk)): view.pump.group for view in inputs.pumps}
-    alerts_by_key: dict[str, Alert] = {}
+    problems: dict[str, Problem] = {}
     for alert in _collect_health_alerts(inputs, clock, combine_queues=False):
         if alert.severe or ALERT_RULES[alert.code].is_reported:
             subject = (
                 group_by_pump.get(alert.about, alert.about[1]) if alert.about else alert.remedy
             )
-            alerts_by_key[f"{alert.code} {subject}"] = alert
+            problems[f"{alert.code} {subject}"] = Problem(alert)
     for row in inputs.failing:
         for alert in () if row.is_acknowledged else _failure_alerts([row], clock):
             if ALERT_RULES[alert.code].is_reported:
-                alerts_by_key[
-                    f"{alert.code} {row.key} {row.back_at and row.back_at.timestamp()}"
-                ] = alert
-    return alerts_by_key
+                cause = f"{alert.code} {row.key} {row.back_at and row.back_at.timestamp()}"
+                problems[cause] = Problem(alert, row.last_at)
+    return problems
 
 
 def _collect_health_alerts(

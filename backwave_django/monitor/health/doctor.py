@@ -22,6 +22,7 @@ from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.health.preflight import find_unrunnable_work
 from backwave_django.monitor.remedies import format_manage_command
 from backwave_django.store.maintenance.purge import find_purge_targets
+from backwave_django.store.notices import has_delivery_failed
 from backwave_django.store.opening import DjangoExecutor, connection
 from backwave_django.store.reads.server import find_oldest_transaction, has_asynchronous_standby
 
@@ -48,6 +49,7 @@ def run_diagnostics(*, node_clock: datetime) -> tuple[Alert, ...]:
         *_asynchronous_standby_alerts(),
         *_old_transaction_alerts(),
         *compute_alerts(clock=clock),
+        *_failed_delivery_alerts(),
         *unfinished_rollout_alerts(),
         *_unrunnable_job_alerts(),
         *_consistency_alerts(),
@@ -105,6 +107,16 @@ def _old_transaction_alerts() -> Iterator[Alert]:
         )
         remedy = _("Let it finish, or end it: SELECT pg_terminate_backend(%(pid)s)")
         yield new_alert("snapshot", text % snapshot._asdict(), remedy % {"pid": snapshot.pid})
+
+
+def _failed_delivery_alerts() -> Iterator[Alert]:
+    if get_config().alerts is not None and has_delivery_failed():
+        text = _("The last alert could not be delivered.")
+        remedy = _(
+            "The error is in the log of your workers or web processes. Fix your email settings, or "
+            'the function in BACKWAVE["ALERTS"]. The delivery is retried automatically.'
+        )
+        yield new_alert("undelivered", text, remedy)
 
 
 def _unrunnable_job_alerts() -> Iterator[Alert]:
