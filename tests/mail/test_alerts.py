@@ -169,21 +169,21 @@ def test_failed_delivery_is_repeated_at_the_next_check(checks):
 
 @pytest.mark.parametrize("is_solved", [False, True])
 def test_doctor_reports_a_failed_delivery_while_the_alert_is_waiting(checks, harness, is_solved):
-    def is_reported():
-        return "undelivered" in [alert.code for alert in run_diagnostics(node_clock=harness.now)]
+    def doctor_alert_codes():
+        return [alert.code for alert in run_diagnostics(node_clock=harness.now)]
 
     idle.enqueue()
     checks()
-    assert not is_reported()
+    assert "undelivered" not in doctor_alert_codes()
     for _ in range(3):
         before_report.append(give_up)
         with pytest.raises(backwave.GiveUp):
             checks()
-        assert is_reported()
+        assert "undelivered" in doctor_alert_codes()
     if is_solved:
         harness.run_until_idle()
     assert len(checks(2 if is_solved else 1)) == (not is_solved)
-    assert not is_reported()
+    assert "undelivered" not in doctor_alert_codes()
 
 
 def test_second_checker_waits_for_a_slow_delivery(checks):
