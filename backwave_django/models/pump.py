@@ -42,7 +42,8 @@ class Pump(models.Model):
     #: On MySQL, the server that has taken all heartbeats from ``server_since`` to ``seen_at``.
     server = models.TextField(null=True)  # noqa: DJ001 - unknown on other databases
     server_since = models.DateTimeField(null=True)
-    #: Older pumps do not know these columns, so their rows get the default.
+    #: See ``core.protocol``. Pumps up to 1.2 leave it empty, and set the flags that they know.
+    protocol = models.SmallIntegerField(null=True)
     enforces_strict_rates = models.BooleanField(default=False, db_default=False)
     obeys_schedule_dates = models.BooleanField(default=False, db_default=False)
 

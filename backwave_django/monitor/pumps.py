@@ -22,6 +22,7 @@ from backwave_django.core.lifecycle.leases import (
     can_run,
     is_pump_running,
 )
+from backwave_django.core.protocol import PumpProtocol
 from backwave_django.logs import warn_once
 from backwave_django.models import Pump
 
@@ -131,18 +132,14 @@ def find_process_older_than_1_0(views: Iterable[PumpView]) -> str | None:
     return next((pump_view.pump.node for pump_view in old_views), None)
 
 
-def find_pumps_older_than_1_1(views: Iterable[PumpView]) -> list[Pump]:
-    """Return the running pumps whose version knows neither strict rates nor paused job types."""
-    return [
-        pump_view.pump
-        for pump_view in views
-        if pump_view.is_claiming and not pump_view.pump.enforces_strict_rates
-    ]
+def find_pumps_older_than(protocol: PumpProtocol, views: Iterable[PumpView]) -> list[Pump]:
+    """Return the running pumps that cannot do what ``protocol`` introduced."""
+    running = (view.pump for view in views if view.is_claiming)
+    return [pump for pump in running if _protocol_of(pump) < protocol]
 
 
-def find_pumps_ignoring_schedule_dates(views: Iterable[PumpView]) -> list[Pump]:
-    """Return the running pumps whose version knows neither the start nor the end of a schedule."""
-    return [view.pump for view in views if view.is_claiming and not view.pump.obeys_schedule_dates]
+def _protocol_of(pump: Pump) -> int:
+    return pump.protocol or pump.enforces_strict_rates + pump.obeys_schedule_dates
 
 
 def find_concurrently_written_servers(views: Iterable[PumpView]) -> list[str]:

@@ -19,20 +19,26 @@ from backwave_django.core.lifecycle.leases import (
     can_run,
     is_pump_running,
 )
+from backwave_django.core.protocol import CURRENT_PROTOCOL
 from backwave_django.core.strings import dict_or_empty, make_storable, strings_in_list
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
+#: The protocol number of the pump ``p``; see ``core.protocol``.
+PUMP_PROTOCOL_SQL: Final = (
+    "COALESCE(p.protocol,"
+    " CASE WHEN p.obeys_schedule_dates THEN 2 WHEN p.enforces_strict_rates THEN 1 ELSE 0 END)"
+)
 _UPSERT_PUMP: Final = Statement(
     """
 INSERT INTO {pump} (id, "group", node, hostname, pid, boot_id, pid_namespace, version, queues,
   wire_names, settings, pool_size, lease_seconds, health, problem, executing, abandoned,
   succeeded, failed, memory_bytes, drain_requested, started_at, seen_at, stopped_at,
-  enforces_strict_rates, obeys_schedule_dates)
+  protocol, enforces_strict_rates, obeys_schedule_dates)
 VALUES (%(id)s, %(group)s, %(node)s, %(hostname)s, %(pid)s, %(boot_id)s, %(pid_namespace)s,
   %(version)s, {json:queues}, {json:wire_names}, {json:settings}, %(pool_size)s,
   %(lease_seconds)s, %(health)s, '', 0, 0, 0, 0, 0, {false}, %(started_at)s, %(now)s, NULL,
-  {true}, {true})
+  %(protocol)s, {true}, {true})
 {or_update:id} "group" = {new:"group"}, node = {new:node},
   hostname = {new:hostname}, pid = {new:pid}, boot_id = {new:boot_id},
   pid_namespace = {new:pid_namespace}, version = {new:version}, queues = {new:queues},
@@ -113,6 +119,7 @@ def register(session: Session, pump: PumpInfo, *, now: datetime) -> datetime:
         "settings": json.dumps(dict(pump.settings)),
         "lease_seconds": pump.lease_duration.total_seconds(),
         "health": PumpHealth.HEALTHY.value,
+        "protocol": CURRENT_PROTOCOL.value,
         "now": now,
     }
     session.executor.execute(_UPSERT_PUMP, row)

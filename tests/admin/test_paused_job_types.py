@@ -208,7 +208,7 @@ def test_jobs_that_a_pause_has_held_raise_no_alarm_during_it_or_just_after_it(se
     settings.BACKWAVE = {**settings.BACKWAVE, "MAX_WAIT": {"default": 60}}
     now = timezone.now()
     long_ago = now - timedelta(minutes=30)
-    PumpFactory.create(queues=["default"], seen_at=now, enforces_strict_rates=True)
+    PumpFactory.create(queues=["default"], seen_at=now)
     JobFactory.create(wire_name=NAME, due_at=long_ago, created_at=long_ago)
     assert "backlog" in [alert.code for alert in alerts()]
     run("backwave_pause", "--type", NAME)
@@ -220,7 +220,7 @@ def test_jobs_that_a_pause_has_held_raise_no_alarm_during_it_or_just_after_it(se
 
 
 def test_pump_that_ignores_the_pause_is_named(login_with):
-    pump = PumpFactory.create(seen_at=timezone.now(), enforces_strict_rates=False)
+    pump = PumpFactory.create(seen_at=timezone.now(), release_1_0=True)
     warning = f"such as {pump}, ignore the pause"
     assert warning in checked_html(login_with(*OPERATOR).get(PAUSE))
     assert warning in run("backwave_pause", "--type", NAME)

@@ -84,7 +84,7 @@ def test_pumps_from_before_1_0_are_warned_of(caplog):
 @pytest.mark.vendor("postgresql", "mysql")
 def test_pumps_without_strict_rates_are_warned_of(settings, caplog):
     settings.BACKWAVE = {"LIMITS": {"default": {"RATE": "9/day", "STRICT": True}}}
-    f.PumpFactory(version="0.1.0", enforces_strict_rates=False, seen_at=timezone.now())
+    f.PumpFactory(version="0.1.0", release_1_0=True, seen_at=timezone.now())
     lifespan(get_asgi_application(), [])
     assert "too old to enforce strict rates" in caplog.text
 

@@ -8,7 +8,14 @@ from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
 from django.utils import timezone
-from factory.declarations import LazyAttribute, LazyFunction, SelfAttribute, Sequence, SubFactory
+from factory.declarations import (
+    LazyAttribute,
+    LazyFunction,
+    SelfAttribute,
+    Sequence,
+    SubFactory,
+    Trait,
+)
 from factory.django import DjangoModelFactory
 
 from backwave_django import models
@@ -89,6 +96,10 @@ class CheckpointFactory(DjangoModelFactory[models.Checkpoint]):
 class PumpFactory(DjangoModelFactory[models.Pump]):
     class Meta:
         model = models.Pump
+
+    class Params:
+        release_1_0 = Trait(obeys_schedule_dates=False, enforces_strict_rates=False)
+        release_1_1 = Trait(obeys_schedule_dates=False)
 
     id = Sequence(lambda n: uuid7(n, at=T0 - timedelta(hours=2)))
     group = "default"

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
+from backwave_django.core.protocol import PumpProtocol
 from backwave_django.jobs.records import Alert
 from backwave_django.models import Pump
 from backwave_django.monitor import remedies
@@ -12,15 +13,15 @@ from backwave_django.monitor.health.alert_rules import new_alert
 from backwave_django.monitor.limits import find_key_with_strict_rate
 from backwave_django.monitor.pumps import (
     PumpView,
-    find_pumps_ignoring_schedule_dates,
-    find_pumps_older_than_1_1,
+    find_pumps_older_than,
 )
 from backwave_django.monitor.schedules import find_schedule_with_dates
 
 
 def outdated_pump_alerts(pumps: Sequence[PumpView]) -> Iterator[Alert]:
     """Yield an alert if a limit has a strict rate that a running pump cannot enforce."""
-    if (old_pumps := find_pumps_older_than_1_1(pumps)) and (key := find_key_with_strict_rate()):
+    old_pumps = find_pumps_older_than(PumpProtocol.V1_1, pumps)
+    if old_pumps and (key := find_key_with_strict_rate()):
         text = ngettext(
             "Pump %(pump)s is too old to enforce strict rates, such as that of %(key)s. "
             "It may exceed them, or start none of their jobs.",
@@ -33,7 +34,7 @@ def outdated_pump_alerts(pumps: Sequence[PumpView]) -> Iterator[Alert]:
 
 def ignored_dates_alerts(pumps: Sequence[PumpView]) -> Iterator[Alert]:
     """Yield an alert if a schedule has a start or an end that a running pump ignores."""
-    old_pumps = find_pumps_ignoring_schedule_dates(pumps)
+    old_pumps = find_pumps_older_than(PumpProtocol.V1_2, pumps)
     if not old_pumps or (schedule := find_schedule_with_dates()) is None:
         return
     text = ngettext(

@@ -1,12 +1,12 @@
 """Warnings about running pumps that are too old to obey this version's limits and schedules."""
 
+from backwave_django.core.protocol import PumpProtocol
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.limits import find_key_with_strict_rate
 from backwave_django.monitor.pumps import (
     find_process_older_than_1_0,
-    find_pumps_ignoring_schedule_dates,
-    find_pumps_older_than_1_1,
+    find_pumps_older_than,
     read_pump_views,
 )
 from backwave_django.monitor.schedules import find_schedule_with_dates
@@ -23,14 +23,15 @@ def warn_of_outdated_pumps() -> None:
             "with several limits: replace all such pumps before you use those features",
             process,
         )
-    if (old_pumps := find_pumps_older_than_1_1(views)) and (key := find_key_with_strict_rate()):
+    old_pumps = find_pumps_older_than(PumpProtocol.V1_1, views)
+    if old_pumps and (key := find_key_with_strict_rate()):
         logger.warning(
             "process %s is too old to enforce strict rates, such as that of %s, so it may exceed "
             "them or start none of their jobs: replace all such pumps",
             old_pumps[0].node,
             key,
         )
-    old_pumps = find_pumps_ignoring_schedule_dates(views)
+    old_pumps = find_pumps_older_than(PumpProtocol.V1_2, views)
     if old_pumps and (schedule := find_schedule_with_dates()):
         logger.warning(
             "process %s is too old to obey the start and end of schedules, such as %r, so it may "

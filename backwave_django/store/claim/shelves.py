@@ -8,12 +8,14 @@ from uuid import UUID
 from backwave_django.core.claim.tables import Level, ShelfPosition
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.durations import clamp_seconds_to_duration
+from backwave_django.core.protocol import PumpProtocol
 from backwave_django.store.claim.counters import try_take_next_number
 from backwave_django.store.claim.indexes import (
     JOBS_BY_SHELF,
     NEWEST_UNSHELVED_JOBS,
     position_parameters,
 )
+from backwave_django.store.pumps import PUMP_PROTOCOL_SQL
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
 from backwave_django.store.sql.steps import chunked_statement, lock_by_ids_sql
@@ -51,10 +53,9 @@ class _PumpRow(NamedTuple):
     lease_seconds: float
 
 
-# Shelves came with the same release as the dates of schedules.
 SELECT_OLDER_PUMPS: Final = Statement(
-    "SELECT p.seen_at, p.stopped_at, p.lease_seconds FROM {pump} p{index:backwave_pump_seen}"
-    " WHERE p.seen_at > %(since)s AND NOT p.obeys_schedule_dates",
+    "SELECT p.seen_at, p.stopped_at, p.lease_seconds FROM {pump} p{index:backwave_pump_seen}"  # noqa: S608 - constants
+    f" WHERE p.seen_at > %(since)s AND {PUMP_PROTOCOL_SQL} < {PumpProtocol.V1_2}",
     _PumpRow,
 )
 

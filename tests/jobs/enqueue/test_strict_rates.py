@@ -126,7 +126,7 @@ def test_admin_says_that_the_code_declares_a_strict_rate(admin_client):
         ("code", {}, True),
         ("operator", {}, True),
         (None, {}, False),
-        ("code", {"enforces_strict_rates": True}, False),
+        ("code", {"release_1_0": False}, False),
         ("code", {"drain_requested": True}, False),
     ],
 )
@@ -134,6 +134,6 @@ def test_old_pump_is_reported_while_a_strict_rate_applies(source, pump, is_repor
     declare(Limit("vendor", rate="9/day", strict=source == "code"))
     if source == "operator":
         set_limit("--key=vendor", "--rate=9/day", "--strict")
-    f.PumpFactory(**{"seen_at": timezone.now(), "enforces_strict_rates": False} | pump)
+    f.PumpFactory(**{"seen_at": timezone.now(), "release_1_0": True} | pump)
     codes = [each.code for each in monitor.compute_alerts(clock=timezone.now())]
     assert ("outdated" in codes) is is_reported

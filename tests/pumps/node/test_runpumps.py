@@ -89,7 +89,7 @@ def test_running_pump_from_before_1_0_is_warned_of(caplog, version, silent_minut
 def test_running_pump_without_strict_rates_is_warned_of(settings, caplog, silent_seconds, warns):
     settings.BACKWAVE = {"LIMITS": {"default": {"RATE": "9/day", "STRICT": True}}}
     seen_at = timezone.now() - timedelta(seconds=silent_seconds)
-    f.PumpFactory(version="0.1.0", enforces_strict_rates=False, seen_at=seen_at)
+    f.PumpFactory(version="0.1.0", release_1_0=True, seen_at=seen_at)
     with suppress(CommandError):  # SQLite refuses a second pump: types of other tests are atomic.
         call_command("runpumps", "--dry-run")
     assert ("too old to enforce strict rates" in caplog.text) is warns

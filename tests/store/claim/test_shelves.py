@@ -195,7 +195,7 @@ def test_job_that_an_earlier_release_has_left_on_its_shelf_starts_after_a_refres
 def test_retry_that_an_earlier_release_has_left_on_its_shelf_starts_once_that_pump_has_ended(
     blocked, stopped_at
 ):
-    older = PumpFactory(obeys_schedule_dates=False, lease_seconds=30, seen_at=T0 + 30 * SECOND)
+    older = PumpFactory(release_1_1=True, lease_seconds=30, seen_at=T0 + 30 * SECOND)
     models.Job.objects.filter(id=uid(3)).update(limit_key="free", due_at=T0 + 2 * MINUTE)
     poll(blocked, T0 + 40 * SECOND)
     models.Pump.objects.filter(pk=older.pk).update(stopped_at=stopped_at)
