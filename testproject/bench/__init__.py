@@ -8,6 +8,23 @@ The command prints a JSON line for each round, then medians and quartiles. The r
 figure divided by the peer's. The database is SQLite, or a private server with durable commits. With
 a mysql:// URL in DATABASE_URL, the benchmark uses temporary databases on that server.
 
+To compare the working tree with earlier commits, from version 1.1 on, run this on an idle machine:
+
+    python testproject/manage.py bench --postgres --compare 96e25ed4 --compare cd3f9502
+
+It takes about 20 minutes. The time ratio is above 1 where the working tree is slower. Such a row
+gets up to five paired rounds, and is marked if three of them are over 20 % slower.
+
+Situations:
+  KIND-ARRIVAL-NEIGHBOUR
+                     a new worker's first 2.5 s. The jobs are plain, limited, strict or shared.
+                     They arrive as single jobs, or wait in a small (500) or large (100,000)
+                     backlog. They run alone, beside two jobs that compute, or behind older jobs:
+                     100,000 that are blocked or paused, or 2,000 that must be rekeyed
+  page-PAGE-SIZE     the job list, a job's page and Failures, if each job has the usual 200 tokens
+                     among its arguments, or tenfold that
+  log-secrets-SIZE   a job that logs a line for each item of such a secret list
+
 Workloads:
   noop, sleep, orm   the rate of jobs that do nothing, wait, or read and update a row
   mail, mixed        jobs that read twice, wait 50 ms and write; nine orm jobs to one of these
@@ -67,6 +84,8 @@ Environment variables:
   BENCH_QUEUES=bench,other
                      the queues that workers serve; the jobs are in bench
   BENCH_IDLE_SECONDS how long idle and keys-idle measure (60)
+  BENCH_WINDOW_SECONDS
+                     how long each worker of --compare runs (2.5)
   BENCH_STATEMENTS   a file for the commonest statements of each measurement of fleet
   BENCH_CHART        where endurance saves its chart (build/endurance.svg), beside its samples
   BENCH_MAX_TASKS    Celery's worker_max_tasks_per_child

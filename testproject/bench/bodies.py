@@ -52,6 +52,17 @@ def compute(number: int) -> None:
     book.write(END, number)
 
 
+def spin(_number: int) -> None:
+    """Keep a core busy until the worker is killed, beside the jobs that are measured."""
+    while True:
+        sum(each * each for each in range(200_000))
+
+
+def occupy(_number: int) -> None:
+    """Hold a slot until the worker is killed."""
+    time.sleep(3600)
+
+
 def limited(number: int) -> None:
     """Do as ``sleep`` does, under a limit."""
     sleep(number)

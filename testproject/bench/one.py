@@ -1,7 +1,8 @@
 """Measure one contestant in a process of its own: ``python -m testproject.bench.one``.
 
 For each line of its input, it measures one round and prints one JSON line. The runner starts it
-with the settings of the contestant in the environment.
+with the settings of the contestant in the environment. In a comparison of releases, each line names
+the situation to measure.
 """
 
 import argparse
@@ -17,6 +18,8 @@ from django.conf import settings
 from django.core.management import call_command
 from django.db import connection
 from django.utils.module_loading import import_string
+
+from testproject.bench.releases.situations import SITUATIONS
 
 DRAINS = ("noop", "sleep", "orm", "mail", "mixed", "own_process")
 WORKLOADS = (
@@ -50,6 +53,7 @@ FLAT = (
     "flat-snapshot",
     "flat-stale",
 )
+RELEASES = "releases"
 #: The workloads that are not the function of their name in ``workloads``.
 _FUNCTIONS = {
     "await": "testproject.bench.workloads.await_answers",
@@ -61,7 +65,9 @@ _FUNCTIONS = {
 def main() -> None:
     """Prepare, measure, print."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("workload", choices=WORKLOADS + OURS + ASYNC + FLEET + ENDURANCE + FLAT)
+    parser.add_argument(
+        "workload", choices=(*WORKLOADS, *OURS, *ASYNC, *FLEET, *ENDURANCE, *FLAT, RELEASES)
+    )
     parser.add_argument("--jobs", type=int, required=True)
     parser.add_argument("--slots", type=int, required=True)
     parser.add_argument("--processes", type=int, required=True)
@@ -101,8 +107,11 @@ def _measure(options: argparse.Namespace) -> Iterator[dict[str, Any]]:
     facts = {**environment(), "debug": settings.DEBUG}
     try:
         with bench.cleanup:
-            for _ in sys.stdin:
-                yield {**_run(workloads, bench, options), "environment": facts}
+            for line in sys.stdin:
+                if options.workload == RELEASES:
+                    yield {"figure": _run_situation(bench, line.strip())}
+                else:
+                    yield {**_run(workloads, bench, options), "environment": facts}
     except workloads.TooSlow as error:
         tail = bench.log.read_text(errors="replace")[-4000:]
         raise SystemExit(f"{error}\n{tail}") from error
@@ -126,6 +135,12 @@ def _run(workloads: Any, bench: Any, options: argparse.Namespace) -> dict[str, A
         default = f"testproject.bench.workloads.{workload}"
         found = import_string(_FUNCTIONS.get(workload, default))(bench)
     return found
+
+
+def _run_situation(bench: Any, name: str) -> float:
+    situation = SITUATIONS[name]
+    measure = import_string(f"testproject.bench.releases.{situation.function}")
+    return float(measure(bench, *situation.arguments))
 
 
 def _flat(bench: Any, options: argparse.Namespace) -> dict[str, Any]:

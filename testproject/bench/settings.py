@@ -60,6 +60,9 @@ BACKWAVE = {
         }
     },
 }
+if os.environ.get("BENCH_SECRET_KEY"):
+    BACKWAVE["SECRET_KEYS"] = [os.environ["BENCH_SECRET_KEY"]]
+    INSTALLED_APPS.append("testproject.bench.releases")
 if os.environ.get("BENCH_RETENTION"):
     BACKWAVE["RETENTION"] = {"SUCCEEDED": int(os.environ["BENCH_RETENTION"])}
 for _name, _value in settings_of(os.environ.get("BENCH_CONTESTANT", "backwave")).items():

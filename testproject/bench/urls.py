@@ -1,7 +1,8 @@
-"""The requests of the ``web`` workload."""
+"""The requests of the ``web`` workload, and the admin."""
 
 import os
 
+from django.contrib import admin
 from django.db import transaction
 from django.http import HttpRequest, HttpResponse
 from django.urls import path
@@ -42,4 +43,7 @@ def _count(number: int) -> None:
     row.save(update_fields=["n"])
 
 
-urlpatterns = [path(f"{view.__name__}/<int:number>", view) for view in (plain, create, enqueue)]
+urlpatterns = [
+    *(path(f"{view.__name__}/<int:number>", view) for view in (plain, create, enqueue)),
+    path("admin/", admin.site.urls),
+]

@@ -20,6 +20,17 @@ NAP = backwave.job("bench.nap", queue="bench")(bodies.nap)
 LIMITED = backwave.job("bench.limited", queue="bench", limit=backwave.Limit("bench.gateway", 5))(
     bodies.limited
 )
+#: The first limit of the guide.
+STRICT = backwave.job(
+    "bench.strict",
+    queue="bench",
+    limit=backwave.Limit("bench.payments", 5, rate="10/second", strict=True),
+)(bodies.sleep)
+SPIN = backwave.job("bench.spin", queue="bench")(bodies.spin)
+#: The first job of this type blocks all others.
+BLOCKED = backwave.job("bench.blocked", queue="bench", limit=backwave.Limit("bench.blocked", 1))(
+    bodies.occupy
+)
 #: Limits that never bind. Ten customers make ten lanes.
 _VENDOR = backwave.Limit("bench.vendor", 10_000)
 _QUOTA = backwave.Limit("bench.quota", rate="1000000/second")
@@ -98,6 +109,8 @@ TYPES: dict[str, backwave.JobType[[int], Any]] = {
     "orm-3-limits": THREE_LIMITS,
     "ordered": ORDERED,
     "full": FULL,
+    "strict": STRICT,
+    "blocked": BLOCKED,
     **{f"keys_{count}": _with_keys(count, bodies.orm) for count in KEY_COUNTS},
     "insert": INSERT,
     "insert-5000-keys": _with_keys(5_000, bodies.insert),

@@ -8,7 +8,10 @@ import subprocess
 import sys
 import tempfile
 from argparse import ArgumentParser, RawDescriptionHelpFormatter
+from base64 import urlsafe_b64encode
 from contextlib import ExitStack, suppress
+from fnmatch import fnmatch
+from functools import partial
 from pathlib import Path
 from typing import IO, Any, cast
 
@@ -16,7 +19,10 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from testproject import bench
 from testproject.bench.contestants.catalogue import PEERS
-from testproject.bench.one import ASYNC, DRAINS, ENDURANCE, FLAT, FLEET, OURS, WORKLOADS
+from testproject.bench.one import ASYNC, DRAINS, ENDURANCE, FLAT, FLEET, OURS, RELEASES, WORKLOADS
+from testproject.bench.releases.rounds import WORKING_TREE, Row, format_header
+from testproject.bench.releases.situations import SITUATIONS
+from testproject.bench.releases.versions import export
 from testproject.bench.report import HEADLINE, medians, ratio, table
 from testproject.devmysql import add_options, chosen_mysql
 from testproject.devpostgres import PrivatePostgres
@@ -35,7 +41,7 @@ SERVER_SETTINGS = {
 
 
 class Command(BaseCommand):
-    """Measures; asserts nothing."""
+    """Measures Backwave beside its peers, or beside its earlier commits."""
 
     help = bench.__doc__ or ""
 
@@ -53,6 +59,19 @@ class Command(BaseCommand):
             choices=[*WORKLOADS, "all", *OURS, *ASYNC, *FLEET, *ENDURANCE, *FLAT, "flat"],
             help="what to measure; may be given several times (default: noop); flat is all large "
             "states of the tables, all is all the others",
+        )
+        parser.add_argument(
+            "--compare",
+            action="append",
+            metavar="COMMIT",
+            help="compare the working tree with this commit in everyday situations, and exit with "
+            "1 if it is slower; may be given several times",
+        )
+        parser.add_argument(
+            "--situation",
+            action="append",
+            metavar="PATTERN",
+            help="compare only these rows, such as 'limited-*' (default: all)",
         )
         parser.add_argument(
             "--rows",
@@ -104,6 +123,11 @@ class Command(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Measure each workload with each contestant in turn, A B A B."""
+        if options["compare"]:
+            self._compare(list(dict.fromkeys(options["compare"])), options)
+            return
+        if options["situation"]:
+            raise CommandError("--situation needs --compare.")
         chosen = options["workload"] or ["noop"]
         workloads = [name for one in chosen for name in _GROUPS.get(one, (one,))]
         contestants = list(dict.fromkeys([options["ours"], *options["peer"]]))
@@ -119,19 +143,33 @@ class Command(BaseCommand):
             )
             self.stdout.write(table(rows))
 
+    def _compare(self, commits: list[str], options: dict[str, Any]) -> None:
+        """Print a row for each situation, and fail if the working tree is slower in any."""
+        if options["workload"] or options["peer"]:
+            raise CommandError("--compare takes --situation instead of --workload or --peer.")
+        rows = _choose_rows(options["situation"] or ["*"])
+        with ExitStack() as stack:
+            processes = _start_versions(stack, [WORKING_TREE, *commits], options)
+
+            def run(situation: str, version: str) -> float:
+                return float(_round(processes[version], version, situation)["figure"])
+
+            self.stdout.write(format_header(commits))
+            for row in rows:
+                row.measure(commits, partial(run, row.name))
+                self.stdout.write(row.format(commits))
+                self.stdout.flush()
+        if worse := [row.name for row in rows if any(map(row.is_worse_than, commits))]:
+            raise CommandError(f"The working tree is slower in: {', '.join(worse)}.")
+
     def _rounds(
         self, workload: str, environments: dict[str, dict[str, str]], options: dict[str, Any]
     ) -> list[list[dict[str, Any]]]:
         """Return the lines of each contestant. Its process stays up for all rounds."""
-        command = [sys.executable, "-m", "testproject.bench.one", workload]
-        for option in ("jobs", "processes", "rows"):
-            command += [f"--{option}", str(options[option])]
-        if options["explain"]:
-            command.append("--explain")
         lines: dict[str, list[dict[str, Any]]] = {name: [] for name in environments}
         with ExitStack() as stack:
             processes = {
-                name: _start(stack, [*command, "--slots", each["BENCH_SLOTS"]], each)
+                name: _start_contestant(stack, workload, each, options)
                 for name, each in environments.items()
             }
             for repeat in range(-1 if workload in _WARMED else 0, options["repeat"]):
@@ -150,6 +188,48 @@ class Command(BaseCommand):
         self.stdout.flush()
 
 
+def _choose_rows(patterns: list[str]) -> list[Row]:
+    names: list[str] = []
+    for pattern in patterns:
+        if not (matches := [name for name in SITUATIONS if fnmatch(name, pattern)]):
+            raise CommandError(f"{pattern!r} matches none of: {', '.join(SITUATIONS)}.")
+        names += matches
+    return [Row(name, SITUATIONS[name].unit) for name in dict.fromkeys(names)]
+
+
+def _start_versions(
+    stack: ExitStack, versions: list[str], options: dict[str, Any]
+) -> dict[str, subprocess.Popen[str]]:
+    """Start a contestant for each version of Backwave, and let it compile its modules."""
+    directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench")))
+    names = {version: f"v{number}-backwave" for number, version in enumerate(versions)}
+    for version, name in names.items():
+        export(version, directory / name)
+    environments = _environments(stack, list(names.values()), directory, options)
+    processes = {}
+    for version, name in names.items():
+        own = {
+            "BENCH_CONTESTANT": "backwave",
+            "BENCH_SECRET_KEY": urlsafe_b64encode(os.urandom(32)).decode(),
+            "PYTHONPATH": str(directory / name),
+        }
+        processes[version] = _start_contestant(stack, RELEASES, environments[name] | own, options)
+        _round(processes[version], version, "plain-small-alone")
+    return processes
+
+
+def _start_contestant(
+    stack: ExitStack, workload: str, environ: dict[str, str], options: dict[str, Any]
+) -> subprocess.Popen[str]:
+    # With -P, only PYTHONPATH decides which version is imported.
+    command = [sys.executable, "-P", "-m", "testproject.bench.one", workload]
+    for option in ("jobs", "processes", "rows"):
+        command += [f"--{option}", str(options[option])]
+    if options["explain"]:
+        command.append("--explain")
+    return _start(stack, [*command, "--slots", environ["BENCH_SLOTS"]], environ)
+
+
 def _start(
     stack: ExitStack, command: list[str], environ: dict[str, str] | None = None
 ) -> subprocess.Popen[str]:
@@ -161,11 +241,11 @@ def _start(
 
 
 def _round(
-    process: subprocess.Popen[str], name: str, workload: str, *, plans_to: str | None
+    process: subprocess.Popen[str], name: str, workload: str, *, plans_to: str | None = None
 ) -> dict[str, Any]:
     requests, answers = cast("IO[str]", process.stdin), cast("IO[str]", process.stdout)
     with suppress(BrokenPipeError):
-        os.write(requests.fileno(), b"\n")
+        os.write(requests.fileno(), f"{workload}\n".encode())
     line = next((each for each in answers if each.startswith("{")), None)
     if line is None:
         raise CommandError(f"{name}, {workload}: the measurement failed, as it says above.")

@@ -1,0 +1,1 @@
+"""The comparison of the working tree with earlier commits, in everyday situations."""

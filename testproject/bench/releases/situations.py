@@ -1,0 +1,40 @@
+"""The rows of the comparison. This module does not import Backwave, whose version varies."""
+
+from itertools import product
+from typing import Final, NamedTuple
+
+#: The job type of each kind of work.
+KINDS: Final = {"plain": "orm", "limited": "limited", "strict": "strict", "shared": "shares_5000"}
+BACKLOGS: Final = {"small": 500, "large": 100_000}
+NEIGHBOURS: Final = ("alone", "compute", "blocked")
+PAGES: Final = ("list", "job", "failures")
+#: How many tokens each job has among its arguments.
+TOKEN_COUNTS: Final = {"usual": 200, "tenfold": 2_000}
+RATE: Final = "starts/s"
+
+
+class Situation(NamedTuple):
+    """A measurement: the name of its function in this package, and the arguments for that."""
+
+    function: str
+    unit: str
+    arguments: tuple[object, ...]
+
+
+def _list_situations() -> dict[str, Situation]:
+    found = {}
+    pairs = [*product(NEIGHBOURS, KINDS), ("paused", "plain"), ("rekeyed", "plain")]
+    for neighbour, kind in pairs:
+        arguments = (KINDS[kind], neighbour)
+        found[f"{kind}-single-{neighbour}"] = Situation("pace.single_jobs", "ms", arguments)
+        for size, count in BACKLOGS.items():
+            name = f"{kind}-{size}-{neighbour}"
+            found[name] = Situation("pace.backlog", RATE, (*arguments, count))
+    for size, count in TOKEN_COUNTS.items():
+        for page in PAGES:
+            found[f"page-{page}-{size}"] = Situation("values.page", "ms", (page, count))
+        found[f"log-secrets-{size}"] = Situation("values.log_lines", "ms", (count,))
+    return found
+
+
+SITUATIONS: Final = _list_situations()
