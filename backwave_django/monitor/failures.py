@@ -20,11 +20,8 @@ from backwave_django.models.choices import FAILING_STATES
 from backwave_django.monitor.labels import outcome_kind_label
 from backwave_django.monitor.messages import (
     extract_exception_lines,
+    group_similar_errors,
     hash_error_message,
-    iter_secret_payloads,
-    mask_quoted_secrets,
-    merge_error_messages,
-    normalize_error_message,
 )
 from backwave_django.monitor.stats.counts import COUNT_LIMIT, ZERO, CappedCount
 from backwave_django.store import default_store
@@ -286,7 +283,7 @@ def read_error_classes(jobs: Sequence[Job]) -> dict[UUID, str]:
 def read_failure_messages(
     rows: Sequence[FailureGroupSummary], *, max_jobs_per_group: int = COUNT_LIMIT
 ) -> dict[str, list[FailureMessageGroup]]:
-    """Map each failure's key to its error messages, the commonest first, in two statements.
+    """Map each failure's key to its error messages, the commonest first.
 
     This reads up to ``COUNT_LIMIT`` jobs in all, so of a large failure only the newest ones. A
     tenant gets no messages, because failures belong to all tenants together.
@@ -301,14 +298,14 @@ def read_failure_messages(
         "failures": [int(row.key) for row in rows],
         "most": max_jobs_per_group,
     }
-    jobs_by_message: dict[tuple[str, str], list[_JobErrorMessage]] = defaultdict(list)
-    for job in _mask_messages(default_store().executor.fetch(SELECT_FAILURE_MESSAGES, parameters)):
-        jobs_by_message[str(job.failure), normalize_error_message(job.message)].append(job)
+    fetched = default_store().executor.fetch(SELECT_FAILURE_MESSAGES, parameters)
+    jobs_by_id = {job.job_id: job for job in fetched}
+    similar = group_similar_errors({job.job_id: (str(job.failure), job.message) for job in fetched})
     messages: dict[str, list[FailureMessageGroup]] = {row.key: [] for row in rows}
-    for (key, normalized), jobs in sorted(
-        jobs_by_message.items(), key=lambda item: (-len(item[1]), item[0])
+    for (key, normalized), (job_ids, text) in sorted(
+        similar.items(), key=lambda item: (-len(item[1].job_ids), item[0])
     ):
-        text = merge_error_messages([job.message for job in jobs])
+        jobs = [jobs_by_id[job_id] for job_id in job_ids]
         dead = sum(job.state in FAILED_STATES for job in jobs)
         attempts = sorted((job.outcome for job in jobs), reverse=True)
         sample_attempts = tuple(attempts[:: len(attempts) // _MAX_SAMPLE_TRACEBACKS + 1])
@@ -318,15 +315,6 @@ def read_failure_messages(
             )
         )
     return messages
-
-
-def _mask_messages(jobs: Sequence[_JobErrorMessage]) -> list[_JobErrorMessage]:
-    by_id = {job.job_id: job for job in jobs}
-    with_message = [job.job_id for job in jobs if job.message]
-    for job_id, wire_name, payload in iter_secret_payloads(with_message):
-        message = mask_quoted_secrets(by_id[job_id].message, wire_name=wire_name, payload=payload)
-        by_id[job_id] = by_id[job_id]._replace(message=message)
-    return list(by_id.values())
 
 
 def read_failure_samples(
@@ -343,16 +331,18 @@ def read_failure_samples(
         for pk in group_messages[0].attempts
     }
     attempts = Outcome.objects.using(get_config().database).filter(pk__in=keys).order_by("pk")
-    samples: dict[str, FailureSample] = {}
+    last_rows = {}
     causes: defaultdict[str, set[str]] = defaultdict(set)
     for row in attempts.values_list(
         "pk", "job_id", "message", "traceback", "job__wire_name", "job__payload"
     ):
-        key, secrets = keys[row[0]], JobSecrets(*row[4:])
+        key = keys[row[0]]
+        last_rows[key] = row
+        causes[key].update(line.partition(":")[0] for line in extract_exception_lines(row[3])[:1])
+    samples = {}
+    for key, row in last_rows.items():
+        secrets = JobSecrets(*row[4:])
         message, traceback = secrets.mask(row[2] or ""), secrets.mask_traceback(row[3] or "")
-        causes[key].update(
-            line.partition(":")[0] for line in extract_exception_lines(traceback)[:1]
-        )
         samples[key] = FailureSample(*row[:2], message, traceback, tuple(sorted(causes[key])))
     return samples
 

@@ -7,11 +7,12 @@ errnos, SQLSTATEs and the names of keys and columns keep them apart. Messages ar
 from __future__ import annotations
 
 import re
-from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import cache
 from hashlib import blake2b
 from itertools import zip_longest
-from typing import Final
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from django.db.models import Case, F, OuterRef, Q, QuerySet, Subquery, When
@@ -48,6 +49,7 @@ _CODE_OR_VALUE_PATTERN: Final = re.compile(
     | (?:\w+:/)?/[^\s'"<>)]+
     | (?<==)\([^)]*\)  # the value of a key in PostgreSQL
     | (?<![-.+])[-\w.+]+ (?:@[-\w.]+|\.(?:com|net|org|io|dev|app|example|test|de|uk)\b)
+    | \*{8}  # a mask
     | (?<=host=')[^']+
     | (?:Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec)[a-z]*(?=\.?\ \d) | [AP]M\b
     | [a-z]{2,5}_(?=\w*[A-Z])\w{8,}
@@ -126,15 +128,26 @@ def normalize_error_message(message: str | None) -> str:
 
     The result is one line, with "…" for each value that differs from job to job.
     """
-    return _replace_codes_and_values(_read_message(message), _replace_value_with_ellipsis)[
-        :_MAX_NORMALIZED_LENGTH
-    ]
+    return _split_message(message)[0]
 
 
-def merge_error_messages(messages: Sequence[str | None]) -> str:
+def _split_message(message: str | None) -> tuple[str, list[str]]:
+    """Return a message in its normalized form, and its codes and values."""
+    values = []
+
+    def replace(text: str, match: re.Match[str]) -> str:
+        values.append(text[match.start() : match.end()])
+        return _replace_value_with_ellipsis(text, match)
+
+    line = _replace_codes_and_values(_read_message(message), replace)
+    return line[:_MAX_NORMALIZED_LENGTH], values
+
+
+def merge_error_messages(messages: Sequence[str | None], *, total: int = 0) -> str:
     """Merge similar error messages into one line.
 
-    Where they differ, the line shows up to three of the values.
+    Where they differ, the line shows up to three of the values. ``total`` is the number of messages
+    that these represent.
     """
     texts = list(map(_read_message, messages))
     values_per_message = (
@@ -143,9 +156,11 @@ def merge_error_messages(messages: Sequence[str | None]) -> str:
     )
     values_per_position = zip_longest(*values_per_message, fillvalue="")
 
+    max_values = min(_MAX_DISTINCT_VALUES_SHOWN, max(total, len(texts)) // 2)
+
     def format_values(text: str, match: re.Match[str]) -> str:
         values = sorted(set(next(values_per_position)))
-        is_few = len(values) == 1 or len(values) <= min(_MAX_DISTINCT_VALUES_SHOWN, len(texts) // 2)
+        is_few = len(values) == 1 or len(values) <= max_values
         return " | ".join(values) if is_few else _replace_value_with_ellipsis(text, match)
 
     return _replace_codes_and_values(texts[0], format_values)
@@ -184,10 +199,11 @@ def secret_payload_expression() -> Case:
     return Case(When(Q(fingerprint__isnull=False) & _may_have_secrets(), then=F("payload")))
 
 
-def iter_secret_payloads(job_ids: Collection[UUID]) -> Iterator[tuple[UUID, str, str]]:
-    """Yield the ID, job name and payload of each of these jobs that may have a secret."""
-    jobs = Job.objects.using(get_config().database).filter(_may_have_secrets(), pk__in=job_ids)
-    yield from jobs.values_list("pk", "wire_name", "payload")
+def iter_payloads(job_ids: Sequence[UUID]) -> Iterator[tuple[UUID, str, str]]:
+    """Yield the ID, job name and payload of each of these jobs."""
+    jobs = Job.objects.using(get_config().database).values_list("pk", "wire_name", "payload")
+    for start in range(0, len(job_ids), bounds.MAX_BATCH):
+        yield from jobs.filter(pk__in=job_ids[start : start + bounds.MAX_BATCH])
 
 
 def mask_quoted_secrets(error: str | None, *, wire_name: str, payload: str | None) -> str:
@@ -196,6 +212,70 @@ def mask_quoted_secrets(error: str | None, *, wire_name: str, payload: str | Non
     Pass the whole error, because a part of a secret is not recognized.
     """
     return JobSecrets(wire_name, payload).mask_quotes(error) if error and payload else error or ""
+
+
+class SimilarErrors(NamedTuple):
+    """The jobs whose messages are similar, and one masked line for all of them."""
+
+    job_ids: list[UUID]
+    text: str
+
+
+def group_similar_errors(
+    messages: Mapping[UUID, tuple[str, str | None]],
+) -> dict[tuple[str, str], SimilarErrors]:
+    """Group jobs, given with their failures and stored messages, by failure and normalized message.
+
+    To mask a message, its job's payload must be read. So only the messages that make up a group's
+    line are masked, unless that reveals a secret in the words by which the group was formed.
+    """
+    masked: dict[UUID, str] = {}
+
+    def mask(job_ids: Iterable[UUID]) -> None:
+        unread = [job_id for job_id in job_ids if job_id not in masked and messages[job_id][1]]
+        for job_id, name, payload in iter_payloads(unread):
+            masked[job_id] = mask_quoted_secrets(
+                messages[job_id][1], wire_name=name, payload=payload
+            )
+
+    def masked_key(job_id: UUID) -> tuple[str, str]:
+        return messages[job_id][0], normalize_error_message(masked.get(job_id))
+
+    unmasked_groups, representatives = _group_unmasked_errors(messages)
+    mask(representatives)
+    groups = {
+        key: job_ids
+        for key, job_ids in unmasked_groups.items()
+        if {masked_key(job_id) for job_id in job_ids if job_id in masked} == {key}
+    }
+    others = [job_id for key, ids in unmasked_groups.items() if key not in groups for job_id in ids]
+    mask(others)
+    for job_id in others:
+        groups.setdefault(masked_key(job_id), []).append(job_id)
+
+    def merge(job_ids: list[UUID]) -> str:
+        texts = [masked[job_id] for job_id in job_ids if job_id in masked]
+        return merge_error_messages(texts or [""], total=len(job_ids))
+
+    return {key: SimilarErrors(job_ids, merge(job_ids)) for key, job_ids in groups.items()}
+
+
+def _group_unmasked_errors(
+    messages: Mapping[UUID, tuple[str, str | None]],
+) -> tuple[dict[tuple[str, str], list[UUID]], set[UUID]]:
+    """Return the groups, and a few jobs of each whose messages merge into the same line as all."""
+    groups: defaultdict[tuple[str, str], list[UUID]] = defaultdict(list)
+    values_by_position: defaultdict[tuple[str, str, int], set[str]] = defaultdict(set)
+    representatives, split = set(), cache(_split_message)
+    for job_id, (failure, message) in messages.items():
+        normalized, values = split(message)
+        groups[failure, normalized].append(job_id)
+        for position, value in enumerate(values):
+            seen = values_by_position[failure, normalized, position]
+            if len(seen) <= _MAX_DISTINCT_VALUES_SHOWN and value not in seen:
+                seen.add(value)
+                representatives.add(job_id)
+    return groups, representatives | {job_ids[0] for job_ids in groups.values()}
 
 
 def sort_by_error_frequency(job_ids: Sequence[UUID]) -> list[UUID]:

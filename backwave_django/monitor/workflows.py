@@ -31,7 +31,7 @@ from backwave_django.jobs.masking.text import mask_text
 from backwave_django.jobs.records import WorkflowRecord
 from backwave_django.models import Dependency, Job, OperatorAction, Outcome, Workflow
 from backwave_django.monitor.jobs.details import MAX_ACTIONS, SENSITIVE_JOB_COLUMNS
-from backwave_django.monitor.messages import iter_secret_payloads, mask_quoted_secrets
+from backwave_django.monitor.messages import iter_payloads, mask_quoted_secrets
 from backwave_django.store.tenant_jobs import other_tenants_job_ids
 
 #: These limits keep the page fast for a workflow of 100,000 jobs.
@@ -271,7 +271,7 @@ def _read_failure_details(
     rows = {row[0]: row for row in outcomes.order_by("id").values_list(*columns)}
     errors = {job_id: row[1] or "" for job_id, row in rows.items()}
     messages = {job_id: row[2] for job_id, row in rows.items() if include_messages and row[2]}
-    for job_id, wire_name, payload in iter_secret_payloads(list(messages)):
+    for job_id, wire_name, payload in iter_payloads(list(messages)):
         messages[job_id] = mask_quoted_secrets(
             messages[job_id], wire_name=wire_name, payload=payload
         )

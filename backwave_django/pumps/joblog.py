@@ -25,7 +25,7 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.core.strings import make_storable
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.masking.quotes import JobSecrets
+from backwave_django.jobs.masking.quotes import JobSecrets, get_attempt_secrets
 from backwave_django.jobs.runtime.libraries import get_top_level_package, is_library_file
 from backwave_django.pumps.reporting.attempt_log import JOB_LOG_FIELDS, job_log_fields
 from backwave_django.pumps.reporting.tracebacks import truncate_middle
@@ -72,11 +72,12 @@ class JobLog:
         """The lease of the attempt."""
         return self._job.lease_id
 
-    def mask_secrets(self, text: str, *, max_chars: int) -> str:
-        """Return ``text`` without the job's declared secrets, before it is cut and stored."""
+    @property
+    def secrets(self) -> JobSecrets:
+        """The secrets of the attempt."""
         if self._secrets is None:
-            self._secrets = JobSecrets(self._job.wire_name, self._job.payload)
-        return self._secrets.mask_for_storage(text, max_chars=max_chars)
+            self._secrets = get_attempt_secrets(self._job)
+        return self._secrets
 
     def add(self, record: logging.LogRecord) -> None:
         """Add ``record`` to the attempt's log, if ``HISTORY`` keeps details.
@@ -89,7 +90,7 @@ class JobLog:
         prefix = f"{timestamp} {record.levelname} {record.name}: "
         try:
             max_chars = _MAX_LINE_CHARS - len(prefix)
-            message = self.mask_secrets(record.getMessage(), max_chars=max_chars)
+            message = self.secrets.mask_for_storage(record.getMessage(), max_chars=max_chars)
         except Exception:  # the handlers report it
             message = "<a message that has no text form>"
         line = truncate_middle(make_storable(prefix + message), maximum=_MAX_LINE_CHARS)
@@ -131,7 +132,7 @@ class JobLog:
         )
         text = "\n".join([*self._lines, *dropped_note])
         if len(text) > MAX_LOG_CHARS:
-            text = self.mask_secrets(text, max_chars=MAX_LOG_CHARS)
+            text = self.secrets.mask_for_storage(text, max_chars=MAX_LOG_CHARS)
         return truncate_middle(text, maximum=MAX_LOG_CHARS)
 
 

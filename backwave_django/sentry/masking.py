@@ -20,7 +20,7 @@ from backwave_django.core.errors import UndecodablePayload
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.declare.registry import MAIL_TYPE
 from backwave_django.jobs.masking.names import is_secret
-from backwave_django.jobs.masking.quotes import JobSecrets
+from backwave_django.jobs.masking.quotes import JobSecrets, get_attempt_secrets
 from backwave_django.jobs.masking.values import mask_call, mask_secrets, name_positional_arguments
 from backwave_django.jobs.payload.codec import decode_call
 from backwave_django.jobs.payload.extended_types import MASK
@@ -48,7 +48,7 @@ _job_names_with_secrets: Final[set[str]] = set()
 def mask_attempt(job: LeasedJob) -> AttemptMasker:
     """Mask the job's secrets in all that is sent from the current scope, and from its forks."""
     # The processors of the current scope run last, after those of Sentry's Celery integration.
-    masker = AttemptMasker(job, JobSecrets(job.wire_name, job.payload))
+    masker = AttemptMasker(job, get_attempt_secrets(job))
     sentry_sdk.get_current_scope().add_event_processor(masker)
     if not masker.secrets.is_empty:
         _job_names_with_secrets.add(job.wire_name)

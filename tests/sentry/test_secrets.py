@@ -54,6 +54,9 @@ PLACES = {
     "by setting": (lambda secret: {"customer_iban": secret}, {}),
     "nested": (lambda secret: {"login": [{"api_key": secret}]}, {}),
     "header": (lambda secret: {"login": [["Authorization", secret]]}, {}),
+    "HTTP/2": (lambda secret: {"login": [[":authority", "x"], ["authorization", secret]]}, {}),
+    "doubtful name": (lambda secret: {"login": {"key": secret}}, {}),
+    "among many": (lambda secret: {"password": [secret, *(f"other-{n}" for n in range(99))]}, {}),
     "JSON": (lambda secret: {"login": json.dumps({"credentials": {"a": secret}})}, {}),
     "query": (lambda secret: {"login": f"https://a.example/?u[password]={quote_plus(secret)}"}, {}),
     "URL": (lambda secret: {"login": f"https://{quote(secret, safe='')}@a.example/"}, {}),
@@ -191,8 +194,8 @@ def run_and_search_outputs(init_with_all_data, inbox, admin_client, caplog, plac
     assert around == {}
 
 
-def fail_quoting(key, ctx: backwave.JobContext = backwave.context()) -> None:
-    text = f"no {key} here"
+def fail_quoting(token, ctx: backwave.JobContext = backwave.context()) -> None:
+    text = f"no {token} here"
     logging.getLogger("shop").warning(text)
     ctx.progress(1, 2, text)
     ctx.output = text
@@ -202,14 +205,14 @@ def fail_quoting(key, ctx: backwave.JobContext = backwave.context()) -> None:
 def test_a_value_that_is_masked_by_name_is_stored_as_it_is(admin_client, settings):
     install_job_log_capture()
     with temporary_job_type(fail_quoting, retry=ONCE) as job, Harness(raises=False) as harness:
-        handle = job.enqueue(key="app")
+        handle = job.enqueue("app")
         harness.advance(seconds=1)
         outcome = Outcome.objects.get()
         assert outcome.message == handle.refresh().progress.message == "no app here"
         assert "no app here" in outcome.log
         assert "no app here" in outcome.traceback
         assert "no app here" not in str(dict(read_pages_and_commands(admin_client, handle.id)))
-        settings.BACKWAVE = {**settings.BACKWAVE, "MASKS": {"SHOW": ["key"]}}
+        settings.BACKWAVE = {**settings.BACKWAVE, "MASKS": {"SHOW": ["token"]}}
         outputs = dict(read_pages_and_commands(admin_client, handle.id))
     for name in (url("job_change", handle.id), url("failuregroup_changelist"), "/admin/backwave/"):
         assert "no app here" in outputs[name]
@@ -243,6 +246,95 @@ def test_a_value_that_is_masked_by_name_is_shown_nowhere_even_if_cut(admin_clien
     own_records = [record for record in caplog.records if record.name.startswith("backwave")]
     outputs["log"] = "\n".join(map(logging.Formatter().format, own_records))
     assert [name for name, text in outputs.items() if "qzjx" in text] == []
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ({"key": "reports/may.csv", "token_count": 500}, "HTTP 500 while reading reports/may.csv"),
+        ({"keys": ["in/2026/Q3_Report-9f8a7b6c.xlsx"]}, "no in/2026/Q3_Report-9f8a7b6c.xlsx"),
+        ({"issue_key": "SHOP-123", "private_ip": "10.0.0.7"}, "no SHOP-123 at 10.0.0.7"),
+        ({"token_type": "Bearer", "auth_method": "basic"}, "expected Bearer, got basic"),
+        ({"credentials": {"region": "eu-west-1", "port": 5432}}, "eu-west-1 has closed 5432"),
+        ({"tokens": 9000}, "9000 is too many: reasoning_tokens=800, token_count=9000"),
+    ],
+)
+def test_an_ordinary_value_with_a_doubtful_name_leaves_an_error_readable(
+    fail_and_read, arguments, message
+):
+    def call(**kwargs) -> None:
+        raise ValueError(message)
+
+    outputs = fail_and_read(call, **arguments)
+    for name in ("log", "sentry", "page", "backwave_failures", url("failuregroup_changelist")):
+        assert message in outputs[name]
+
+
+@pytest.fixture
+def fail_and_read(init_with_all_data, inbox, admin_client, caplog):
+    """Run a function as a job, and return all that is shown or sent about it."""
+
+    def run(function, **arguments):
+        install_job_log_capture()
+        init_with_all_data()
+        with temporary_job_type(function, retry=ONCE) as job, Harness(raises=False) as harness:
+            handle = job.enqueue(**arguments)
+            harness.advance(seconds=5)
+            Job.objects.filter(output=None).update(output="0")  # Otherwise it has no download.
+            outputs = dict(read_pages_and_commands(admin_client, handle.id))
+        sentry_sdk.flush()
+        own_records = [record for record in caplog.records if record.name.startswith("backwave")]
+        return outputs | {
+            "page": outputs[url("job_change", handle.id)],
+            "log": "\n".join(map(logging.Formatter().format, own_records)),
+            "sentry": json.dumps(inbox.items),
+        }
+
+    return run
+
+
+@pytest.mark.parametrize("is_replayed", [False, True])
+@pytest.mark.parametrize(
+    ("name", "result"), [("access_token", MARKER), ("log in", {"access_token": MARKER})]
+)
+def test_a_secret_that_a_step_returns_is_in_no_output(fail_and_read, name, result, is_replayed):
+    def call() -> None:
+        ctx = backwave.current()
+        ctx.remember(name, lambda: result)
+        ctx.remember("reset password", lambda: "refused")
+        if is_replayed:
+            ctx.snooze("pause", 1)
+        leak(MARKER, ctx)
+
+    outputs = fail_and_read(call)
+    assert [name for name, text in outputs.items() if MARKER in text] == []
+    assert f"refused {MASK}" in outputs["page"]
+
+
+def test_a_parent_that_quotes_the_error_of_its_child_shows_no_secret(fail_and_read):
+    def parent() -> None:
+        ctx = backwave.current()
+        (part,) = ctx.gather("parts", [child.s(MARKER)])
+        failure = part.history().attempts[-1].failure
+        ctx.output = failure.traceback
+        raise ValueError(f"the part says {failure.message}")
+
+    with temporary_job_type(fail_quoting, retry=ONCE) as child:
+        outputs = fail_and_read(parent)
+    assert [name for name, text in outputs.items() if MARKER in text] == []
+    assert f"the part says no {MASK} here" in outputs["page"]
+
+
+@pytest.mark.parametrize(
+    "secrets", [["qzjx1"], [f"qzjx{n}" for n in range(9)], ["qzjx", "qzjxy"], ["qzjx", "qzjx1"]]
+)
+def test_errors_that_differ_only_in_their_secrets_are_one_group(secrets):
+    with temporary_job_type(fail_quoting, retry=ONCE) as job, Harness(raises=False) as harness:
+        job.enqueue_many([(secret,) for secret in secrets * 3])
+        harness.advance(seconds=1)
+        ((group,),) = read_failure_messages(read_failure_groups(now=harness.now)).values()
+        assert (group.text, group.dead) == (f"no {MASK} here", 3 * len(secrets))
+        assert len(backwave.find_jobs(message=group.code)) == group.dead
 
 
 def fail_with(message, login):

@@ -12,10 +12,16 @@ from typing import Final
 from uuid import UUID
 
 from django.utils.translation import gettext as _
+from msgspec import Struct
 
 from backwave_django.core.errors import UndecodablePayload
 from backwave_django.jobs.masking.text import mask_text
-from backwave_django.jobs.masking.values import get_celery_kwargsrepr, mask_call, mask_secrets
+from backwave_django.jobs.masking.values import (
+    get_celery_kwargsrepr,
+    mask_call,
+    mask_secrets,
+    mask_top_level,
+)
 from backwave_django.jobs.payload.codec import EXTRA_PAYLOAD_KEYS, decode
 from backwave_django.jobs.payload.encryption import NoDecryptionKey, decrypt
 
@@ -25,7 +31,23 @@ PREVIEW_CHARS: Final = 80
 #: The maximum number of keys that the shape of a dict lists.
 MAX_ITEMS: Final = 50
 
-_ENCODER: Final = json.JSONEncoder(indent=2, ensure_ascii=False, default=str)
+
+class _Unmasked(Struct):
+    """A value that is masked only when an encoder reaches it, because pages show just the start."""
+
+    value: object
+    mask_string: Callable[[str], str] = mask_text
+
+    def mask(self) -> object:
+        mask_string = self.mask_string
+        return mask_top_level(self.value, mask_string, lambda item: _Unmasked(item, mask_string))
+
+
+def _mask_or_format(value: object) -> object:
+    return value.mask() if isinstance(value, _Unmasked) else str(value)
+
+
+_ENCODER: Final = json.JSONEncoder(indent=2, ensure_ascii=False, default=_mask_or_format)
 
 
 def render_types_without_values(encoded: str | None) -> str:
@@ -46,7 +68,7 @@ def render_masked_values(
     """
     return _render_encoded_value(
         text,
-        lambda value: mask_secrets(_extract_call_arguments(value), mask_string),
+        lambda value: _Unmasked(_extract_call_arguments(value), mask_string),
         is_whole=is_whole,
     )
 
@@ -63,7 +85,8 @@ def render_masked_arguments(payload: str | None, wire_name: str, *, is_whole: bo
 def _mask_payload(call: object, wire_name: str) -> object:
     match call:
         case {"args": list(args), "kwargs": dict(kwargs)}:
-            return dict(zip(("args", "kwargs"), mask_call(wire_name, args, kwargs), strict=True))
+            masked = mask_call(wire_name, args, kwargs, _Unmasked)
+            return dict(zip(("args", "kwargs"), masked, strict=True))
         case _:
             return mask_secrets(call)
 
@@ -92,14 +115,12 @@ def render_arguments_preview(payload: str | None, wire_name: str = "") -> str:
         call = None
     if not (isinstance(call, dict) and isinstance(call.get("kwargs"), dict)):
         return "…"
-    _args, named_arguments = mask_call(wire_name, (), call["kwargs"])
-    parts = [
-        f"{name}={json.dumps(value, ensure_ascii=False, default=_format_non_json_value)}"
-        for name, value in named_arguments.items()
-    ]
-    line = _describe_undecoded_celery_call(call) or ", ".join(
-        ["…", *parts] if call.get("args") else parts
-    )
+    _args, named_arguments = mask_call(wire_name, (), call["kwargs"], _Unmasked)
+    line = "…" if call.get("args") else ""
+    for name, value in named_arguments.items():
+        if len(line) <= PREVIEW_CHARS:
+            line += f"{line and ', '}{name}={_encode_start(_PREVIEW_ENCODER, value, PREVIEW_CHARS)}"
+    line = _describe_undecoded_celery_call(call) or line
     return line if len(line) <= PREVIEW_CHARS else f"{line[: PREVIEW_CHARS - 1]}…"
 
 
@@ -116,13 +137,18 @@ def _describe_undecoded_celery_call(call: object, *, shows_values: bool = True) 
     return _("not decoded, kwargsrepr: %(text)s") % {"text": named_arguments}
 
 
-def _format_non_json_value(value: object) -> str:
+def _format_non_json_value(value: object) -> object:
     """Format a value that JSON cannot represent.
 
     A simple value becomes a string. Of a value that could hold secrets, only the type is shown.
     """
+    if isinstance(value, _Unmasked):
+        return value.mask()
     simple = isinstance(value, UUID | Decimal | date | time | timedelta)
     return str(value) if simple else f"<{type(value).__name__}>"
+
+
+_PREVIEW_ENCODER: Final = json.JSONEncoder(ensure_ascii=False, default=_format_non_json_value)
 
 
 def utf8_size(encoded: str | None) -> int:
@@ -146,14 +172,18 @@ def _render_encoded_value(
     if note := _describe_undecoded_celery_call(value, shows_values=shows_values):
         return note if is_whole else _truncate_with_notice(note)
     if is_whole:
-        return json.dumps(transform(value), ensure_ascii=False, default=str)
-    # Indentation multiplies the size of a deep value, so only what is shown gets written.
+        return json.dumps(transform(value), ensure_ascii=False, default=_mask_or_format)
+    return _truncate_with_notice(_encode_start(_ENCODER, transform(value), MAX_CHARS))
+
+
+def _encode_start(encoder: json.JSONEncoder, value: object, max_chars: int) -> str:
+    """Return the JSON of ``value``, but stop as soon as it is longer than ``max_chars``."""
     buffer = StringIO()
-    for piece in _ENCODER.iterencode(transform(value)):
-        buffer.write(piece[: MAX_CHARS + 1])
-        if buffer.tell() > MAX_CHARS:
+    for piece in encoder.iterencode(value):
+        buffer.write(piece[: max_chars + 1])
+        if buffer.tell() > max_chars:
             break
-    return _truncate_with_notice(buffer.getvalue())
+    return buffer.getvalue()
 
 
 def _truncate_with_notice(rendered: str) -> str:

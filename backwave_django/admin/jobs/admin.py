@@ -14,6 +14,7 @@ from django.core.exceptions import PermissionDenied
 from django.db.models import QuerySet
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
 from django.urls import URLPattern, path
+from django.utils import timezone
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
@@ -123,17 +124,19 @@ class JobAdmin(RowActionsAdmin):
             raise PermissionDenied
         job_id, rows = (
             parse_id_or_none(object_id),
-            self.get_queryset(request).only("wire_name", "payload", name),
+            self.get_queryset(request).defer(None),
         )
         job = None if job_id is None else rows.filter(pk=job_id).first()
         if job is None:
             return self.redirect_for_missing_row(request, object_id)
         if getattr(job, name) is None:  # A requeue has discarded the output.
             return HttpResponseRedirect(self.row_url(job.pk))
-        from backwave_django.admin.jobs.detail import render_payload_or_output  # noqa: PLC0415
+        from backwave_django.admin.jobs import detail  # noqa: PLC0415
 
+        steps = monitor.read_saved_steps(job, clock=timezone.now()).steps
+        secrets = detail.collect_secrets(job, steps)
         response = HttpResponse(
-            render_payload_or_output(job, name, is_whole=True), "application/json"
+            detail.render_payload_or_output(job, name, secrets, is_whole=True), "application/json"
         )
         response["Content-Disposition"] = f'attachment; filename="{job.pk}-{name}.json"'
         return response

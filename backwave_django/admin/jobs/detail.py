@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from datetime import datetime
 from typing import Any, Final, TypeAlias
 from uuid import UUID
@@ -26,8 +26,10 @@ from backwave_django.conf import get_config
 from backwave_django.core.limits.keys import job_limit_keys
 from backwave_django.jobs.declare.registry import MAIL_TYPE
 from backwave_django.jobs.ids import parse_id_or_none
+from backwave_django.jobs.masking.names import is_secret
 from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.masking.values import mask_secrets
+from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.jobs.runtime.carried import import_tenants_module
 from backwave_django.jobs.tags import OBSERVED_JOB_TAG
 from backwave_django.models import Job
@@ -101,9 +103,7 @@ class JobPageBuilder:
         self._request = request
         self._detail = detail
         self._may_see_sensitive = can_view_sensitive_data(request)
-        job = detail.job
-        payload = "" if "payload" in job.get_deferred_fields() else job.payload
-        self._secrets = JobSecrets(job.wire_name, payload)
+        self._secrets = collect_secrets(detail.job, detail.saved.steps)
 
     def context(self, *, clock: datetime) -> dict[str, Any]:
         """Return the variables of the template."""
@@ -203,9 +203,7 @@ class JobPageBuilder:
             if step.part and (workflow_id := workflows.get(step.part)):
                 url = f"{self._admin.url('changelist')}?{urlencode({'workflow': str(workflow_id)})}"
                 status = format_html('<a href="{}">{}</a>', url, status)
-            result = (
-                _render_step_result(step.result, self._secrets) if self._may_see_sensitive else ""
-            )
+            result = _render_step_result(step, self._secrets) if self._may_see_sensitive else ""
             yield StepRow(step, cells.relative_time_html(step.at, now=clock), status, result)
 
     def _lease_summary_fields(self, clock: datetime) -> Iterator[LabelledValue]:
@@ -257,7 +255,7 @@ class JobPageBuilder:
         if stored is None or not get_config().expose_sensitive:
             return None
         text = (
-            render_payload_or_output(job, name)
+            render_payload_or_output(job, name, self._secrets)
             if self._may_see_sensitive
             else redaction.render_types_without_values(stored)
         )
@@ -284,19 +282,33 @@ class JobPageBuilder:
         return format_html('<a href="{}">{}</a>', url, workflow_id)
 
 
-def render_payload_or_output(job: Job, name: str, *, is_whole: bool = False) -> str:
+def collect_secrets(job: Job, steps: Iterable[monitor.DurableStepView]) -> JobSecrets:
+    """Return the secrets in a job's arguments and in the results of its steps."""
+    secrets = JobSecrets(
+        job.wire_name, "" if "payload" in job.get_deferred_fields() else job.payload
+    )
+    for step in steps:
+        secrets.add_step_result(step.name, step.result)
+    return secrets
+
+
+def render_payload_or_output(
+    job: Job, name: str, secrets: JobSecrets, *, is_whole: bool = False
+) -> str:
     """Return a job's ``payload`` or ``output``, for a user who may see sensitive data."""
     if name == "payload":
         return redaction.render_masked_arguments(job.payload, job.wire_name, is_whole=is_whole)
     if job.wire_name == MAIL_TYPE:
         return redaction.render_mail_job_output(job.output, is_whole=is_whole)
-    mask = JobSecrets(job.wire_name, job.payload).mask
-    return redaction.render_masked_values(job.output, is_whole=is_whole, mask_string=mask)
+    return redaction.render_masked_values(job.output, is_whole=is_whole, mask_string=secrets.mask)
 
 
-def _render_step_result(prefix: str, secrets: JobSecrets) -> str:
+def _render_step_result(step: monitor.DurableStepView, secrets: JobSecrets) -> str:
+    prefix = step.result
     if prefix in {"", "null"}:
         return ""
+    if is_secret(step.name, int(prefix) if prefix.isdecimal() else prefix):
+        return MASK
     if len(prefix) < MAX_RESULT_PREVIEW_CHARS:
         return redaction.render_masked_values(prefix, mask_string=secrets.mask)
     # A prefix cannot be decoded, so it is shown as it is stored. The cut may be inside a secret,

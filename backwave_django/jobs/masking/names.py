@@ -6,8 +6,12 @@ counts as a secret unless its first part is known to be harmless, because ``stri
 """
 
 import re
-from functools import lru_cache
+from enum import IntEnum
+from functools import cache, lru_cache
 from typing import Final
+
+from django.core.signals import setting_changed
+from django.dispatch import receiver
 
 from backwave_django.conf import get_config
 
@@ -29,36 +33,102 @@ _HARMLESS_NAME_PATTERN: Final = re.compile(
     | bypass | compass | hockey | monkey | turkey
     )\b"""
 )
+#: The words that leave little doubt, unlike ``key``, ``private`` or ``signature`` alone.
+_CREDENTIAL_NAME_PATTERN: Final = re.compile(
+    r"""(?x)
+    pass | pwd | secret | token | credential | cookie | auth | jwt | otp
+    | (?:api|access|private|signing|encryption|master|session|licen[cs]e|ssh)\ ?key
+    """
+)
+_QUANTITY: Final = r"count|limit|length|size|budget|usage|used|cost|ttl|timeout|attempts"
+#: A number under such a name is a quantity, whereas ``token=123456`` may be a one-time code.
+_COUNT_NAME_PATTERN: Final = re.compile(rf"\btokens\b|^(?:n|num|max|min) |\b(?:{_QUANTITY})$")
+#: The last word of a name that describes a secret or goes with one, such as ``token_type``.
+_DETAIL_NAME_PATTERN: Final = re.compile(
+    rf"""(?x) \b(?: {_QUANTITY} | type | kind | name | id | method | mode | scheme | scope | status
+    | provider | backend | version | path | file | user | username | email | host | port | region
+    | at | in | expiry | expires ) s?$"""
+)
 #: Each name that ``_SECRET_NAME_PATTERN`` matches contains one of these.
 _SENSITIVE_NAME_STEMS: Final = (
-    "pass|pwd|secret|token|credential|cookie|signature|auth|private|jwt|key|otp"
+    *("pass", "pwd", "secret", "token", "credential", "cookie"),
+    *("signature", "auth", "private", "jwt", "key", "otp"),
 )
 
 
-def is_secret(name: object) -> bool:
-    """Return whether a value under this name is likely to be a secret."""
-    masks = get_config().masks
-    return isinstance(name, str) and _is_secret_name_cached(name, masks.hide, masks.show)
+class _NameKind(IntEnum):
+    """What a name says about its value."""
+
+    HARMLESS = 0
+    #: A number is harmless, and anything else may be a secret, as in ``token_count``.
+    QUANTITY = 1
+    #: The value may be a secret, as in ``key``.
+    DOUBTFUL = 2
+    #: A number is harmless, and anything else is a secret, as in ``tokens``.
+    QUANTITY_OR_CREDENTIAL = 3
+    #: The value is a secret, as in ``password``.
+    CREDENTIAL = 4
 
 
-@lru_cache(maxsize=1024)
-def _is_secret_name_cached(name: str, hide: tuple[str, ...], show: tuple[str, ...]) -> bool:
-    words = _to_lowercase_words(name)
-    if words in map(_to_lowercase_words, show):
+def is_secret(name: object, value: object = None) -> bool:
+    """Return whether ``value``, or an unknown value, is masked under this name."""
+    if not (isinstance(name, str) and (kind := _classify(name))):
         return False
-    is_listed = any(f" {_to_lowercase_words(hidden_name)} " in f" {words} " for hidden_name in hide)
-    return (
-        is_listed or _SECRET_NAME_PATTERN.search(_HARMLESS_NAME_PATTERN.sub("", words)) is not None
+    is_number = type(value) in {int, float}
+    return not (is_number and kind in {_NameKind.QUANTITY, _NameKind.QUANTITY_OR_CREDENTIAL})
+
+
+def names_a_credential(name: str) -> bool:
+    """Return whether a masked value under this name is a secret, however ordinary it looks."""
+    return _classify(name) >= _NameKind.QUANTITY_OR_CREDENTIAL
+
+
+def names_a_detail(name: str) -> bool:
+    """Return whether a name inside a secret dictionary is one like ``user`` or ``region``."""
+    return bool(_DETAIL_NAME_PATTERN.search(_to_lowercase_words(name))) and not names_a_credential(
+        name
     )
 
 
-def _to_lowercase_words(name: str) -> str:
-    return " ".join(_WORD_PATTERN.findall(_CAMEL_CASE_BOUNDARY.sub(" ", name))).lower()
+def may_contain_secret_name(text: str) -> bool:
+    """Return false if no part of ``text`` is a name that suggests a secret. This is fast."""
+    return any(map(text.lower().__contains__, _list_stems()))
 
 
 def build_secret_stem_regex() -> str:
     """Return a regex that, ignoring case, matches a part of every name that suggests a secret."""
-    hidden_stems = (
-        max(_to_lowercase_words(name).split(), key=len) for name in get_config().masks.hide
-    )
-    return "|".join([_SENSITIVE_NAME_STEMS, *hidden_stems])
+    return "|".join(_list_stems())
+
+
+@lru_cache(maxsize=4096)
+def _classify(name: str) -> _NameKind:
+    if not may_contain_secret_name(name):
+        return _NameKind.HARMLESS
+    masks, words = get_config().masks, _to_lowercase_words(name)
+    if words in map(_to_lowercase_words, masks.show):
+        return _NameKind.HARMLESS
+    if any(f" {_to_lowercase_words(hidden)} " in f" {words} " for hidden in masks.hide):
+        return _NameKind.CREDENTIAL
+    words = _HARMLESS_NAME_PATTERN.sub("", words)
+    if not _SECRET_NAME_PATTERN.search(words):
+        return _NameKind.HARMLESS
+    may_be_count = _COUNT_NAME_PATTERN.search(words)
+    if _CREDENTIAL_NAME_PATTERN.search(words) and not _DETAIL_NAME_PATTERN.search(words):
+        return _NameKind.QUANTITY_OR_CREDENTIAL if may_be_count else _NameKind.CREDENTIAL
+    return _NameKind.QUANTITY if may_be_count else _NameKind.DOUBTFUL
+
+
+@cache
+def _list_stems() -> tuple[str, ...]:
+    hidden = (max(_to_lowercase_words(name).split(), key=len) for name in get_config().masks.hide)
+    return (*_SENSITIVE_NAME_STEMS, *hidden)
+
+
+@receiver(setting_changed)
+def _forget_masks_setting(**_: object) -> None:
+    _classify.cache_clear()
+    _list_stems.cache_clear()
+
+
+def _to_lowercase_words(name: str) -> str:
+    return " ".join(_WORD_PATTERN.findall(_CAMEL_CASE_BOUNDARY.sub(" ", name))).lower()

@@ -11,12 +11,15 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 from urllib.parse import unquote_plus
 
-from backwave_django.jobs.masking.names import is_secret
+from backwave_django.jobs.masking.names import is_secret, may_contain_secret_name
 from backwave_django.jobs.masking.urls import find_url_credentials
 from backwave_django.jobs.payload.extended_types import MASK
 
 #: Text that is escaped more often than this is masked without being read.
 _MAX_ESCAPE_DEPTH: Final = 8
+#: A text without these has no names, no credentials and no escapes.
+_SEPARATOR_PATTERN: Final = re.compile(r"""[=@"']""")
+_NUMBER_PATTERN: Final = re.compile(r"\d{1,12}(?:\.\d++)?(?=\.?(?:[\s;&)\]}]|\Z)|,(?!\w++(?!=)))")
 _NAME_PATTERN: Final = re.compile(
     r"""(?x)
       (?: \A | [{,] ) \s*+ b? (?P<key> "(?>(?:[^"\\\n]++|\\.)*)" | '[^'\n]*+' ) \s*+ : \s*+
@@ -58,7 +61,8 @@ class Finding(NamedTuple):
 
 def mask_text(text: str) -> str:
     """Return ``text`` with the credentials of URLs and the values of secret names masked."""
-    return replace_findings(text, find_secrets(text))
+    findings = find_secrets(text)
+    return replace_findings(text, findings) if findings else text
 
 
 def mask_traceback(text: str) -> str:
@@ -81,7 +85,10 @@ def find_secrets(text: str, depth: int = 0) -> list[Finding]:
     """Return the secrets in ``text``, in no particular order. They may overlap."""
     if depth > _MAX_ESCAPE_DEPTH:
         return [Finding("…", 0, len(text), ())]
-    findings = list(_find_named_values(text, depth))
+    if not _SEPARATOR_PATTERN.search(text):
+        return []
+    may_have_names = "%" in text or "\\" in text or may_contain_secret_name(text)
+    findings = list(_find_named_values(text, depth)) if may_have_names else []
     for start, end in find_url_credentials(text):
         user, _colon, password = text[start:end].partition(":")
         values = (text[start:end], password or user)
@@ -97,7 +104,8 @@ def _find_named_values(text: str, depth: int) -> Iterator[Finding]:
         position = match.end()
         quoted_name = match["key"] or match["pair"]
         name = _unescape(quoted_name[1:-1]) if quoted_name else unquote_plus(match["parameter"])
-        if is_secret(name):
+        number = _NUMBER_PATTERN.match(text, position)
+        if is_secret(name, number and float(number[0])):
             finding = _read_value(text, name, match)
             if finding.end > finding.start:
                 yield finding

@@ -2,16 +2,23 @@
 
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import filterfalse, starmap
 from typing import Any, Final
 
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.masking.names import build_secret_stem_regex, is_secret
+from backwave_django.jobs.masking.names import (
+    build_secret_stem_regex,
+    is_secret,
+    may_contain_secret_name,
+)
 from backwave_django.jobs.masking.text import find_secrets, mask_text
 from backwave_django.jobs.payload.codec import CELERY_MESSAGE_KEY
 from backwave_django.jobs.payload.extended_types import MASK, Secret
 
-_PAIR_NAME_PATTERN: Final = re.compile(r"[\w.\[\]-]{1,100}")
+_TEXT_TYPES: Final = (str, bytes)
+_SEQUENCE_TYPES: Final = (list, tuple)
+_PAIR_NAME_PATTERN: Final = re.compile(r":?[\w.\[\]-]{1,100}")
 
 
 def mask_secrets(value: object, mask_string: Callable[[str], str] = mask_text) -> Any:
@@ -20,16 +27,26 @@ def mask_secrets(value: object, mask_string: Callable[[str], str] = mask_text) -
     The names are those in dictionaries, and in lists of pairs such as HTTP headers. Each string
     goes through ``mask_string``, and so does the ``repr()`` of any other value.
     """
+    return mask_top_level(value, mask_string, lambda item: mask_secrets(item, mask_string))
 
-    def mask_item(name: object, item: object) -> object:
-        return MASK if is_secret(_decode_bytes(name)) else mask_secrets(item, mask_string)
+
+def mask_top_level(
+    value: object, mask_string: Callable[[str], str], mask_nested: Callable[[object], object]
+) -> Any:
+    """Mask a value as ``mask_secrets`` does, but leave the values inside it to ``mask_nested``."""
+
+    def mask_pair(name: object, item: object) -> list[Any]:
+        masked = MASK if is_secret(_decode_bytes(name), item) else mask_nested(item)
+        return [_mask_scalar(name, mask_string), masked]
 
     if isinstance(value, dict):
-        return {mask_secrets(key, mask_string): mask_item(key, item) for key, item in value.items()}
-    if pairs := _as_name_value_pairs(value):
-        return [[name, mask_item(name, item)] for name, item in pairs]
-    if isinstance(value, list | tuple):
-        return [mask_secrets(item, mask_string) for item in value]
+        return dict(starmap(mask_pair, value.items()))
+    if isinstance(value, _SEQUENCE_TYPES):
+        return [mask_pair(*item) if _is_pair(item) else mask_nested(item) for item in value]
+    return _mask_scalar(value, mask_string)
+
+
+def _mask_scalar(value: object, mask_string: Callable[[str], str]) -> object:
     try:
         text = value if isinstance(value, str) else repr(value)
     except Exception:  # Sentry's events may contain any object of the project.
@@ -39,7 +56,10 @@ def mask_secrets(value: object, mask_string: Callable[[str], str] = mask_text) -
 
 
 def mask_call(
-    wire_name: str, args: Sequence[object], kwargs: Mapping[str, object]
+    wire_name: str,
+    args: Sequence[object],
+    kwargs: Mapping[str, object],
+    mask_nested: Callable[[object], object] = mask_secrets,
 ) -> tuple[list[Any], dict[str, Any]]:
     """Return the arguments of a job with their secrets masked.
 
@@ -49,7 +69,7 @@ def mask_call(
     declared = get_declared_secret_names(wire_name)
 
     def mask(name: str, value: object) -> object:
-        return MASK if name in declared or is_secret(name) else mask_secrets(value)
+        return MASK if name in declared or is_secret(name, value) else mask_nested(value)
 
     return (
         [mask(name, value) for name, value in name_positional_arguments(wire_name, args).items()],
@@ -81,18 +101,31 @@ def name_positional_arguments(wire_name: str, args: Sequence[object]) -> dict[st
 
 def iter_masked_items(value: object) -> Iterator[tuple[str, object]]:
     """Yield the name and the value of everything that ``mask_secrets`` masks, at any depth."""
-    if pairs := (list(value.items()) if isinstance(value, dict) else _as_name_value_pairs(value)):
+    pending: list[Any] = [value]
+    while pending:
+        value = pending.pop()
+        pairs: Iterable[Any] = ()
+        if isinstance(value, _TEXT_TYPES):
+            for finding in find_secrets(str(value)):
+                yield finding.name, finding.values
+        elif isinstance(value, dict):
+            pairs = value.items()
+        elif isinstance(value, _SEQUENCE_TYPES):
+            pairs = filter(_is_pair, value)
+            pending += filterfalse(_is_pair, value)
         for name, item in pairs:
-            yield from iter_masked_items(name)
-            if is_secret(_decode_bytes(name)) or isinstance(item, Secret):
+            pending.append(name)
+            if is_secret(_decode_bytes(name), item) or isinstance(item, Secret):
                 yield str(_decode_bytes(name)), item
             else:
-                yield from iter_masked_items(item)
-    elif isinstance(value, list | tuple):
-        for item in value:
-            yield from iter_masked_items(item)
-    elif isinstance(value, str | bytes):
-        yield from ((finding.name, finding.values) for finding in find_secrets(str(value)))
+                pending.append(item)
+
+
+def may_have_masked_items(text: str) -> bool:
+    """Return false if nothing is masked in the value with this JSON or ``repr()``. This is fast."""
+    return may_contain_secret_name(text) or any(
+        mark in text for mark in ("@", "%", "\\u", "$bytes")
+    )
 
 
 def build_masked_json_regex() -> str:
@@ -127,14 +160,10 @@ def _decode_bytes(name: object) -> object:
     return name.decode("latin-1") if isinstance(name, bytes) else name
 
 
-def _as_name_value_pairs(value: object) -> list[Any]:
-    """Return ``value`` if it is a list of names with their values, otherwise an empty list."""
-
-    def is_pair(item: object) -> bool:
-        match item:
-            case [str() | bytes() as name, _]:
-                return _PAIR_NAME_PATTERN.fullmatch(str(_decode_bytes(name))) is not None
-            case _:
-                return False
-
-    return list(value) if isinstance(value, list | tuple) and all(map(is_pair, value)) else []
+def _is_pair(item: object) -> bool:
+    """Return whether an item of a list is a name with its value, such as an HTTP header."""
+    match item:
+        case [str() | bytes() as name, _]:
+            return _PAIR_NAME_PATTERN.fullmatch(str(_decode_bytes(name))) is not None
+        case _:
+            return False

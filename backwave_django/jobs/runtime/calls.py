@@ -142,6 +142,7 @@ class RememberedCalls:
         """Return the saved result of a remembered call, or raise its saved exception."""
         assert call.saved is not None, "only a saved call is replayed"
         if call.saved.name == call.name:
+            self._checkpoints.on_step_result(call.name, call.saved.value)
             return decode_checkpoint_value(call.saved.value)
         try:
             error, lost_names = decode_exception(call.saved.value)
@@ -223,6 +224,7 @@ class RememberedCalls:
         finally:
             if not is_saved:
                 warn_about_unsaved_result(name)
+        self._checkpoints.on_step_result(name, encoded)
 
     def save_skipped_call_names(self, *, is_cancelled: bool) -> None:
         """Save the names of the remembered calls that were skipped.

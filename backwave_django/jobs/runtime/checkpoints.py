@@ -110,6 +110,7 @@ class AttemptCheckpoints:
     """Reads and saves the positions and steps of one attempt. Created at first use.
 
     ``upcast`` converts a position that an older ``version`` of the job type has saved.
+    ``on_step_result`` gets the name and the encoded result of each call that is made or replayed.
     """
 
     def __init__(
@@ -120,7 +121,9 @@ class AttemptCheckpoints:
         failure_counts: FailureCounts | None = None,
         version: int = 1,
         upcast: Callable[[Any, int], Any] = lambda position, _version: position,
+        on_step_result: Callable[[str, str], None] = lambda _name, _encoded: None,
     ) -> None:
+        self.on_step_result: Final = on_step_result
         self.store: Final = store
         self.saved: Final = CheckpointReadCache(store)
         #: The exception that ends this attempt. No step starts once it is set.

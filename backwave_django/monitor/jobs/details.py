@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
-from django.db.models import Exists
+from django.db.models import Case, Exists, When
 from django.db.models.functions import Left
 
 from backwave_django.conf import get_config
@@ -38,7 +38,6 @@ from backwave_django.monitor.jobs.selection import filter_by_current_tenant
 from backwave_django.monitor.messages import (
     last_error_expression,
     mask_quoted_secrets,
-    secret_payload_expression,
 )
 from backwave_django.monitor.pumps import PumpView, build_pump_view
 from backwave_django.store.reads.querysets import order_by_index
@@ -182,17 +181,17 @@ def read_payload_and_error_previews(
         Left("payload", MAX_PAYLOAD_PREVIEW_CHARS + 1),
         last_error_expression("message"),
         "wire_name",
-        secret_payload_expression(),
+        Case(When(fingerprint__isnull=False, then="payload")),
     )
     return {
         pk: (
             payload if len(payload) <= MAX_PAYLOAD_PREVIEW_CHARS else None,
             message
-            and mask_text(mask_quoted_secrets(message, wire_name=name, payload=secret_payload))[
+            and mask_text(mask_quoted_secrets(message, wire_name=name, payload=whole_payload))[
                 :200
             ],
         )
-        for pk, payload, message, name, secret_payload in rows
+        for pk, payload, message, name, whole_payload in rows
     }
 
 

@@ -1,7 +1,7 @@
 """Queries for job handles and job functions: the record, history and ancestors of a job."""
 
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 from uuid import UUID
 
@@ -11,7 +11,9 @@ from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.interruptions import was_interrupted_too_often
 from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.records import JobHistory, JobProgress, JobRecord, PastAttempt
+from backwave_django.jobs.runtime.context import current_context
 from backwave_django.models import Dependency, Job, Lease, Outcome, Workflow
 from backwave_django.store.reads.querysets import ancestor_ids
 from backwave_django.store.tenant_jobs import other_tenants_job_ids
@@ -32,7 +34,8 @@ def read_record(job_id: UUID, *, using: str | None = None) -> JobRecord | None:
 def read_history(job_id: UUID, *, using: str | None = None) -> JobHistory | None:
     """Return the job with its attempts, or ``None`` if it does not exist.
 
-    ``using`` is the alias of another database connection to read from.
+    ``using`` is the alias of another database connection to read from. Another running job gets
+    the errors masked, because nothing would recognize this job's secrets where it quotes them.
     """
     using = using or get_config().database
     job = Job.objects.using(using).filter(pk=job_id).first()
@@ -43,10 +46,15 @@ def read_history(job_id: UUID, *, using: str | None = None) -> JobHistory | None
     # Ends without an attempt have no run.
     outcomes = Outcome.objects.using(using).filter(job_id=job_id, run__lte=job.run - is_running)
     lease = _read_lease(job, using=using)
+    reader = current_context.get()
+    is_other_job = reader is not None and reader.job_id != job_id
+    mask = JobSecrets(job.wire_name, job.payload).mask_quotes if is_other_job else str
     return JobHistory(
         record=to_job_record(job, lease=lease),
         payload=job.payload,
-        attempts=tuple(map(_outcome_to_past_attempt, outcomes.order_by("run").defer("log"))),
+        attempts=tuple(
+            _outcome_to_past_attempt(row, mask) for row in outcomes.order_by("run").defer("log")
+        ),
         pump_id=None if lease is None else lease.pump_id,
         leased_at=None if lease is None else lease.acquired_at,
         is_interrupted_too_often=was_interrupted_too_often(
@@ -64,10 +72,10 @@ def _read_lease(job: Job, *, using: str) -> Lease | None:
     return Lease.objects.using(using).filter(job_id=job.pk).first()
 
 
-def _outcome_to_past_attempt(row: Outcome) -> PastAttempt:
+def _outcome_to_past_attempt(row: Outcome, mask: Callable[[str], str]) -> PastAttempt:
     failure = None
     if row.error_class is not None:
-        failure = Failure(row.error_class, row.message or "", row.traceback or "")
+        failure = Failure(row.error_class, mask(row.message or ""), mask(row.traceback or ""))
     return PastAttempt(
         kind=OutcomeKind(row.kind),
         pump_id=row.pump_id,

@@ -469,6 +469,7 @@ class AttemptRunner:
                 failure_counts=job.failure_counts,
                 version=job_type.version,
                 upcast=job_type.position_from,
+                on_step_result=log.secrets.add_step_result,
             )
 
         return JobContext(
@@ -480,7 +481,7 @@ class AttemptRunner:
                 job.lease_id,
                 done,
                 total,
-                log.mask_secrets(str(message), max_chars=MAX_MESSAGE_CHARS),
+                log.secrets.mask_for_storage(str(message), max_chars=MAX_MESSAGE_CHARS),
             ),
             pump_id=assignment.pump_id,
             lease_left=lambda: self._get_remaining_lease_time(assignment),

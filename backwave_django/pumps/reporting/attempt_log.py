@@ -26,7 +26,7 @@ from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.retries import Retry, RetryDecision
 from backwave_django.core.signals import RetryAfter
-from backwave_django.jobs.masking.quotes import JobSecrets
+from backwave_django.jobs.masking.quotes import get_attempt_secrets
 from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.logs import IS_FINAL_FAILURE, SafeLogger
@@ -151,7 +151,7 @@ class AttemptLogger(AttemptObserver):
         if end.kind in {OutcomeKind.TIMED_OUT, OutcomeKind.UNDECODABLE}:
             fields = failure_log_fields(job, pump=self.pump, is_final=level == logging.ERROR)
         if isinstance(event, e.AttemptUnroutable | e.AttemptUndecodable):
-            secrets = JobSecrets(job.wire_name, job.payload)
+            secrets = get_attempt_secrets(job)
             reason = f": {secrets.mask_quotes(event.failure.message)}"
         # Error trackers group lines by this text, so the words are not an argument.
         message = f"job %s (%s) {phrase}: attempt %d, queue %s, waited %.2f s, ran %.2f s%s"
@@ -185,7 +185,7 @@ class AttemptLogger(AttemptObserver):
         if is_logged or not self._failure_limiter.try_acquire():
             return
         job = end.job
-        traceback = JobSecrets(job.wire_name, job.payload).mask_quotes(failure.traceback)
+        traceback = get_attempt_secrets(job).mask_quotes(failure.traceback)
         # Handlers would fail on text that cannot be encoded as UTF-8, and would print a secret
         # that the traceback masks.
         printable = is_printable(error) and MASK not in traceback

@@ -19,7 +19,7 @@ from backwave_django.core.bounds import (
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.core.strings import is_storable, make_storable
-from backwave_django.jobs.masking.quotes import JobSecrets
+from backwave_django.jobs.masking.quotes import get_attempt_secrets
 
 #: Backwave's own frames show how a job function was called, never why it failed.
 _BACKWAVE_PATH_PREFIX: Final = f"{Path(backwave_django.__file__).resolve().parent}/"
@@ -46,7 +46,7 @@ def failure_from_exception(error: BaseException, job: LeasedJob | None = None) -
         name = class_name(type(error))
         message, traceback_text = _safe_error_message(error), _format_traceback(error)
         if job is not None:
-            mask = JobSecrets(job.wire_name, job.payload).mask_for_storage
+            mask = get_attempt_secrets(job).mask_for_storage
             message = mask(message, max_chars=MAX_MESSAGE_CHARS)
             traceback_text = mask(traceback_text, max_chars=MAX_TRACEBACK_CHARS)
         return Failure(

@@ -11,7 +11,7 @@ from types import CodeType, FrameType, FunctionType, TracebackType
 from typing import Any, Final
 
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.jobs.masking.quotes import JobSecrets
+from backwave_django.jobs.masking.quotes import get_attempt_secrets
 from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.jobs.runtime import function
 from backwave_django.logs import SafeLogger
@@ -31,7 +31,7 @@ def log_error_without_secrets(
     extra: Mapping[str, object] | None = None,
 ) -> None:
     """Log ``error``, but only as a masked traceback if it quotes a secret of ``job``."""
-    secrets = JobSecrets(job.wire_name, job.payload)
+    secrets = get_attempt_secrets(job)
     traceback = secrets.mask_quotes(failure_from_exception(error, job).traceback)
     if MASK in traceback:
         logger.error(f"{message}\n%s", *values, traceback, extra=extra)  # noqa: G004 - it is a format string
@@ -48,7 +48,7 @@ def hide_frame_locals(error: BaseException, job: LeasedJob) -> Iterator[None]:
     job has secret arguments or sends a mail, it hides those of all frames. Files, names and lines
     stay visible.
     """
-    is_secret = JobSecrets(job.wire_name, job.payload).hides_variables
+    is_secret = get_attempt_secrets(job).hides_variables
     descriptor = _BASE_EXCEPTION_DESCRIPTORS["__traceback__"]
     originals = [
         (exception, descriptor.__get__(exception))

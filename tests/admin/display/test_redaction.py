@@ -23,6 +23,26 @@ def test_other_names_are_not_secrets(name):
     assert not is_secret(name)
 
 
+@pytest.mark.parametrize("name", ["tokens", "token_count", "reasoning_tokens", "cachedTokens"])
+def test_a_count_of_tokens_is_shown_but_a_token_under_that_name_is_not(name):
+    assert "4711" in render_masked_values(f'{{"{name}": 4711}}')
+    assert "4711" not in render_masked_values(f'[{{"{name}": "4711"}}, {{"{name}": [4711]}}]')
+
+
+@pytest.mark.parametrize("name", ["token", "otp", "password", "key"])
+def test_a_number_may_be_a_secret(name):
+    assert "4711" not in render_masked_values(f'[{{"{name}": 4711}}, "{name}=4711"]')
+
+
+def test_a_header_is_masked_whatever_else_its_list_contains():
+    assert "hunter" not in render_masked_values('[["a b", 1], null, ["Cookie", "hunter2"], []]')
+
+
+def test_values_are_shown_at_the_greatest_depth():
+    text = render_masked_values('{"a":' * 195 + '{"key": 1}' + "}" * 195, is_whole=True)
+    assert MASK in text
+
+
 def test_secrets_are_masked_however_deep_they_are():
     text = render_masked_values(
         '{"a": [{"token": "hunter2", "b": {"password": {"c": "hunter3"}}}]}'

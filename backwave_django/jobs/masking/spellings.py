@@ -1,0 +1,171 @@
+"""Finds known secrets in a text, however it spells them.
+
+Such text is often escaped, as in a URL, in JSON or in HTML, and each library escapes different
+characters. So the text is decoded and searched for the plain secret, rather than searched for each
+spelling of it.
+"""
+
+import html
+import json
+import re
+from base64 import b64decode
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from string import ascii_letters, digits, whitespace
+from typing import Final
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+from backwave_django.jobs.masking.string_set import StringSet
+from backwave_django.jobs.masking.text import Finding, find_secrets, replace_findings
+from backwave_django.jobs.payload.extended_types import MASK
+
+#: A shorter value, such as ``"us"`` or ``1``, counts only if it is a whole declared secret.
+_MIN_CHARS: Final = 3
+#: A shorter secret is masked only as a whole word, because it is part of many other words.
+_MIN_CHARS_INSIDE_WORDS: Final = 6
+#: A part of a secret, such as the token in ``Bearer <token>``, counts from this length.
+MIN_PART_CHARS: Final = 12
+_MAX_ESCAPE_DEPTH: Final = 3
+_BASE64_RUN_PATTERN: Final = re.compile("[A-Za-z0-9+/]{8,}")
+#: Turns each character that is not a digit of Base64 into its zero.
+_TO_BASE64_DIGITS: Final = bytes(
+    byte if chr(byte) in f"{ascii_letters}{digits}+/" else ord("A") for byte in range(256)
+)
+#: The line of a traceback that says where a frame is. It names only code.
+_FRAME_LOCATION_PATTERN: Final = re.compile(r'(?m)^[ |]+File "[^"\n]*", line \d+, in [\w<>.]+$')
+
+
+def _build_utf8_regex(prefix: str) -> str:
+    """Return a regex for the escaped bytes of one character, each of which follows ``prefix``."""
+    digit = "[0-9a-f]"
+    tail = f"(?:{prefix}[89ab]{digit})"
+    return f"{prefix}(?i:[cd]{digit}{tail}|e{digit}{tail}{{2}}|f{digit}{tail}{{3}}|{digit}{{2}})"
+
+
+def _decode_backslash_escape(escape: str) -> str:
+    if escape[1] == "x":
+        data = bytes.fromhex(escape.replace("\\x", ""))
+        return data.decode("latin-1" if len(data) == 1 else "utf-8", "replace")
+    if escape[1] == "U":
+        return chr(int(escape[2:], 16))
+    return "'" if escape[1] == "'" else str(json.loads(f'"{escape}"'))
+
+
+_BACKSLASH_ESCAPE: Final = (
+    r"\\u(?i:d[89ab][0-9a-f]{2}\\u)?(?i:[0-9a-f]{4})|\\U00(?:0[0-9a-f]|10)[0-9a-f]{4}"
+    r"""|\\["'\\/bfnrt]"""
+)
+#: For each kind of escaping, the regex for one escaped character and its decoder.
+_DECODERS: Final[dict[str, Callable[[str], str]]] = {
+    _build_utf8_regex("%"): unquote,
+    # In the repr() of a string, \xe9 is a character. In that of bytes, it may be part of one.
+    rf"\\x[0-9a-f]{{2}}|{_BACKSLASH_ESCAPE}": _decode_backslash_escape,
+    _build_utf8_regex(r"\\x") + f"|{_BACKSLASH_ESCAPE}": _decode_backslash_escape,
+    r"&(?:amp|lt|gt|quot|apos|#\d{1,6}|#x[0-9a-fA-F]{1,5});": html.unescape,
+}
+
+
+class KnownSecrets:
+    """Masks the secrets that it was given, in a time that grows only with the text."""
+
+    def __init__(self, forms: Iterable[str]) -> None:
+        self._words = StringSet(min_chars=1)
+        self._strings = StringSet(min_chars=_MIN_CHARS_INSIDE_WORDS)
+        self.update(forms)
+
+    def __bool__(self) -> bool:
+        return bool(self._strings or self._words)
+
+    def update(self, forms: Iterable[str]) -> None:
+        """Add the forms of more secrets; see ``list_forms``."""
+        forms = [form.replace("+", " ") for form in forms]
+        self._words.update([form for form in forms if len(form) < _MIN_CHARS_INSIDE_WORDS])
+        self._strings.update([form for form in forms if len(form) >= _MIN_CHARS_INSIDE_WORDS])
+
+    def mask(self, text: str) -> str:
+        """Return ``text`` with the secrets masked, except in the locations of a traceback."""
+        if len(text) < self._strings.shortest and len(text) < self._words.shortest:
+            return text
+        if text in self._strings:
+            return MASK
+        if not (spans := list(self._find(text, depth=0, seen={text}))):
+            return text
+        locations = [(0, 0), *(match.span() for match in _FRAME_LOCATION_PATTERN.finditer(text))]
+        findings = (
+            Finding("", start, end, ())
+            for start, end in spans
+            if end > locations[bisect_right(locations, (start, len(text))) - 1][1]
+        )
+        return replace_findings(text, findings)
+
+    def _find(self, text: str, *, depth: int, seen: set[str]) -> Iterator[tuple[int, int]]:
+        searched = text.replace("+", " ")  # A query may spell a space as a plus sign.
+        yield from self._strings.find(searched)
+        min_run = self._strings.shortest * 4 // 3
+        if len(text) >= min_run and any(
+            len(run) >= min_run for run in _BASE64_RUN_PATTERN.findall(text)
+        ):
+            yield from self._find_in_base64(text)
+        for start, end in self._words.find(searched):
+            if not (text[start - 1 : start].isalnum() or text[end : end + 1].isalnum()):
+                yield start, end
+        if depth == _MAX_ESCAPE_DEPTH or not ("%" in text or "\\" in text or "&" in text):
+            return
+        for regex, decoder in _DECODERS.items():
+            decoded, locate = _decode_escapes(text, regex, decoder)
+            if decoded not in seen:
+                seen.add(decoded)
+                for start, end in self._find(decoded, depth=depth + 1, seen=seen):
+                    yield locate(start), locate(end)
+
+    def _find_in_base64(self, text: str) -> Iterator[tuple[int, int]]:
+        """Decode all of ``text`` four times, because a group of Base64 may start anywhere."""
+        encoded = text.encode("ascii", "replace").translate(_TO_BASE64_DIGITS)
+        for offset in range(4):
+            padded = encoded[offset:] + b"A" * ((offset - len(encoded)) % 4)
+            decoded = b64decode(padded).decode("latin-1").replace("+", " ")
+            for start, end in self._strings.find(decoded):
+                yield offset + start * 4 // 3, offset + (end * 4 + 2) // 3
+
+
+def list_forms(secrets: Iterable[str]) -> list[str]:
+    """Return the strings to search for, in order to find these secrets."""
+    forms = list(secrets)
+    if _may_have_other_forms("".join(forms)):
+        forms = [form for secret in forms for form in _iter_forms(secret)]
+    return [form for form in forms if len(form.strip()) >= _MIN_CHARS]
+
+
+def _may_have_other_forms(text: str) -> bool:
+    return not text.isascii() or any(mark in text for mark in ("://", *"=@\"'", *whitespace))
+
+
+def _iter_forms(secret: str) -> Iterator[str]:
+    """Yield a secret, and the parts of it that are often quoted alone."""
+    yield secret.strip()
+    for finding in find_secrets(secret):
+        yield from finding.values
+    parts = secret.split()
+    if "://" in secret:
+        with suppress(ValueError):
+            url = urlsplit(secret)
+            parts += [url.path, url.query, *(value for _name, value in parse_qsl(url.query))]
+    yield from (part for part in parts if MIN_PART_CHARS <= len(part) < len(secret))
+    if not secret.isascii():
+        yield secret.strip().encode(errors="replace").decode("latin-1")  # as Base64 is decoded
+
+
+def _decode_escapes(
+    text: str, regex: str, decoder: Callable[[str], str]
+) -> tuple[str, Callable[[int], int]]:
+    """Return ``text`` decoded, and a function that maps an index in that to one in ``text``."""
+    indexes, shifts = [], [0]
+
+    def decode(match: re.Match[str]) -> str:
+        character = decoder(match[0])
+        indexes.append(match.start() - shifts[-1])
+        shifts.append(shifts[-1] + len(match[0]) - len(character))
+        return character
+
+    return re.sub(regex, decode, text), lambda index: index + shifts[bisect_left(indexes, index)]

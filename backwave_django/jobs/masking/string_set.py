@@ -1,0 +1,59 @@
+"""Finds any of many strings in a text, in a time that does not grow with their number.
+
+A regex tries its alternatives one by one, and an Aho-Corasick automaton in Python takes longer to
+build than most searches take. So the text is looked up, position by position, in a hash table.
+"""
+
+import sys
+from collections.abc import Collection, Iterator
+from typing import Final
+
+#: Up to this many strings, it is faster to search for each of them.
+_MAX_SEPARATE_SEARCHES: Final = 64
+
+
+class StringSet:
+    """A set of strings, each of at least ``min_chars``. It may grow while other threads search."""
+
+    def __init__(self, *, min_chars: int) -> None:
+        self._prefix_chars = min_chars
+        self._strings: set[str] = set()
+        self._prefixes: set[str] = set()
+        self._lengths: set[int] = set()
+        #: The length of the shortest string.
+        self.shortest = sys.maxsize
+
+    def __bool__(self) -> bool:
+        return bool(self._strings)
+
+    def __contains__(self, string: str) -> bool:
+        return string in self._strings
+
+    def update(self, strings: Collection[str]) -> None:
+        """Add strings to the set."""
+        self._strings.update(strings)
+        self._prefixes.update([string[: self._prefix_chars] for string in strings])
+        self._lengths.update(map(len, strings))
+        self.shortest = min(self._lengths, default=sys.maxsize)
+
+    def find(self, text: str) -> Iterator[tuple[int, int]]:
+        """Yield the start and the end of each of the strings in ``text``. They may overlap."""
+        if len(self._strings) > _MAX_SEPARATE_SEARCHES:
+            return self._find_by_prefix(text)
+        return self._find_separately(text)
+
+    def _find_separately(self, text: str) -> Iterator[tuple[int, int]]:
+        for string in tuple(self._strings):
+            end = 0
+            while (start := text.find(string, end)) >= 0:
+                end = start + len(string)
+                yield start, end
+
+    def _find_by_prefix(self, text: str) -> Iterator[tuple[int, int]]:
+        width, prefixes = self._prefix_chars, self._prefixes
+        for start in range(len(text) - self.shortest + 1):
+            if text[start : start + width] in prefixes:
+                for length in tuple(self._lengths):
+                    end = start + length
+                    if end <= len(text) and text[start:end] in self._strings:
+                        yield start, end

@@ -1,0 +1,82 @@
+"""A job's secrets in text that repeats them."""
+
+import sys
+from base64 import b64encode
+
+import pytest
+
+from backwave_django.admin.display.redaction import render_masked_values
+from backwave_django.jobs.masking.quotes import JobSecrets
+from backwave_django.jobs.payload.codec import encode, encode_call
+from tests.support.pumps.attempts import temporary_job_type
+
+pytestmark = pytest.mark.peripheral
+
+MASK = "********"
+
+
+def secrets_of(wire_name="any", **arguments):
+    return JobSecrets(wire_name, encode_call([], arguments))
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        *((name, "letmein") for name in ("password", "db_pass", "api_key", "auth", "tokens")),
+        ("otp", 471108),
+        ("key", "hunter2"),
+        ("key", "AKIAIOSFODNNEXAMPLE"),
+        ("key", "wJalrXUtnFEMI/KMDENG/bPxRfiCY"),
+        ("key", "01234567-89ab-cdef-0123-456789abcdef"),
+        ("key", "A1B2C-3D4E5-F6G7H"),
+        ("stripe_key", "sk_live_4eC39Hq"),
+        ("signature", "eyJhbGci.eyJzdWIi.SflKxwRJSMeKKF2Q"),
+    ],
+)
+def test_a_password_or_a_generated_value_is_masked_without_its_name(name, value):
+    assert secrets_of(**{name: value}).mask(f"refused {value}!") == f"refused {MASK}!"
+
+
+@pytest.mark.parametrize("others", [0, 100])
+@pytest.mark.parametrize("secret", ["hunter", "hünter+2 ?>"])
+def test_a_secret_is_masked_at_any_position_in_base64(secret, others):
+    secrets = secrets_of(passwords=[secret, *(f"other-{n}" for n in range(others))])
+    for user in ("", "a", "ab"):
+        for indent in range(4):
+            masked = secrets.mask(" " * indent + b64encode(f"{user}{secret}".encode()).decode())
+            assert masked.rstrip("=")[indent + len(user) :] == MASK
+
+
+def count_calls(function, *args):
+    calls = []
+    sys.setprofile(lambda *_: calls.append(None))
+    try:
+        function(*args)
+    finally:
+        sys.setprofile(None)
+    return len(calls)
+
+
+def show_a_row_for_each(tokens):
+    output = encode([{"sent": f"to {token}"} for token in tokens], where="it")
+    shown = render_masked_values(
+        output, is_whole=True, mask_string=secrets_of(device_tokens=tokens).mask
+    )
+    assert shown.count(f'"to {MASK}"') == len(tokens)
+
+
+def store_a_line_for_each(tokens):
+    def notify(devices) -> None:
+        """Has a list of secrets."""
+
+    with temporary_job_type(notify, secret=["devices"]) as job_type:
+        secrets = secrets_of(job_type.wire_name, devices=tokens)
+        lines = {secrets.mask_for_storage(f"to {token}", max_chars=99) for token in tokens}
+    assert lines == {f"to {MASK}"}
+
+
+@pytest.mark.parametrize("template", ["PushToken[{:024x}]", "{:04}"])
+@pytest.mark.parametrize("mask", [show_a_row_for_each, store_a_line_for_each])
+def test_the_work_grows_in_proportion_to_the_number_of_secrets(mask, template):
+    few, many = ([template.format(n) for n in range(count)] for count in (100, 500))
+    assert count_calls(mask, many) < 6 * count_calls(mask, few)
