@@ -12,6 +12,7 @@ from backwave_django.core.limits.permits import LEAD_TIME, CallWindow
 from backwave_django.core.signals import Released
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.runtime.function import TimeoutGuard
+from backwave_django.pumps.attempts.switch_interval import short_switch_interval
 from backwave_django.pumps.clock import Clock
 
 T = TypeVar("T")
@@ -46,17 +47,19 @@ class CallPermit:
 
     def fetch(self) -> CallWindow | None:
         """Ask for a new permit, and return its window, or ``None`` if the job is to be released."""
-        self._send_request()
-        while self._is_waiting():
-            wait([self.answer], timeout=_STOP_CHECK_SECONDS)
+        with short_switch_interval:
+            self._send_request()
+            while self._is_waiting():
+                wait([self.answer], timeout=_STOP_CHECK_SECONDS)
         return self._read_answer()
 
     def wait(self, clock: Clock) -> bool:
         """Wait until the job function may be called. Return false if it may not."""
         while not self.is_valid(clock):
             if seconds := self._seconds_until_valid(clock):
-                if self._signals.wait(seconds):
-                    return False
+                with short_switch_interval:
+                    if self._signals.wait(seconds):
+                        return False
             elif not self.fetch():
                 return False
         return True
@@ -64,14 +67,15 @@ class CallPermit:
     async def await_(self, clock: Clock) -> bool:
         """``wait`` for async attempts. Other tasks run meanwhile."""
         while not self.is_valid(clock):
-            if seconds := self._seconds_until_valid(clock):
-                if await self._signals.asleep(seconds):
-                    return False
-                continue
-            self._send_request()
-            answer = asyncio.wrap_future(self.answer)
-            while self._is_waiting():
-                await asyncio.wait([answer], timeout=_STOP_CHECK_SECONDS)
+            with short_switch_interval:
+                if seconds := self._seconds_until_valid(clock):
+                    if await self._signals.asleep(seconds):
+                        return False
+                    continue
+                self._send_request()
+                answer = asyncio.wrap_future(self.answer)
+                while self._is_waiting():
+                    await asyncio.wait([answer], timeout=_STOP_CHECK_SECONDS)
             if not self._read_answer():
                 return False
         return True
