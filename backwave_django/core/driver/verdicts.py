@@ -184,6 +184,7 @@ def outcome_for_release(
             retry=Retry.decode(job.retry),
             failure=failure or SHUTDOWN_FAILURE,
             is_blameless=not is_blamed,
+            deadline=job.deadline,
         )
         next_state, failure = decide_after_interruption(interruption, now=now)
     return _build_outcome_finishing_now(

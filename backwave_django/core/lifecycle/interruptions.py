@@ -67,6 +67,7 @@ class Interruption(NamedTuple):
     retry: Retry
     failure: Failure
     is_blameless: bool = False
+    deadline: datetime | None = None
 
 
 def decide_after_interruption(
@@ -88,13 +89,20 @@ def decide_after_interruption(
         return NextState(JobState.SCHEDULED, interruption.due_at), None
     if count >= limit:
         return dead_lettered, interruption.failure
-    delay = interruption.retry.delay(
-        job_id=interruption.job_id, attempt=max(1, count - MAX_INTERRUPTIONS_WITHOUT_BACKOFF)
-    )
-    # Past the usual limit, the waits add up to almost three days.
-    min_delay = MIN_INTERRUPTION_BACKOFF * max(1, count - MAX_INTERRUPTIONS + 1) ** 2
-    due_at = now + max(delay, min_delay)
+    due_at = now + _choose_backoff(interruption, count, now=now)
     return NextState(JobState.SCHEDULED, due_at), interruption.failure
+
+
+def _choose_backoff(interruption: Interruption, count: int, *, now: datetime) -> timedelta:
+    # Past the usual limit, the waits add up to almost three days.
+    delay = MIN_INTERRUPTION_BACKOFF * max(1, count - MAX_INTERRUPTIONS + 1) ** 2
+    if not interruption.is_blameless:
+        attempt = max(1, count - MAX_INTERRUPTIONS_WITHOUT_BACKOFF)
+        delay = max(delay, interruption.retry.delay(job_id=interruption.job_id, attempt=attempt))
+    if interruption.deadline is not None and interruption.deadline > now:
+        # The job has not failed, so the wait must leave it time to start.
+        return min(delay, (interruption.deadline - now) / 2)
+    return delay
 
 
 def was_interrupted_too_often(

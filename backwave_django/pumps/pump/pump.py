@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import datetime
 from typing import Final, TypeAlias
 from uuid import UUID
@@ -17,6 +17,7 @@ from django.db import connections
 from msgspec import Struct
 from msgspec.structs import replace
 
+from backwave_django.core.contract import ReportResult
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
@@ -31,7 +32,8 @@ from backwave_django.core.lifecycle.leases import (
     PumpStatus,
     RenewalStatus,
 )
-from backwave_django.core.lifecycle.outcomes import ReportStatus
+from backwave_django.core.lifecycle.outcomes import Outcome, ReportStatus
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.runner import AttemptRunner
@@ -112,6 +114,7 @@ class Pump:
         self.info = info
         self.inbox = inbox
         self.attempts = attempts
+        self.dead_lettered_by_shutdown: Final[set[UUID]] = set()
         self.exit_result: PumpExit | None = None
         self.health_tracker = HealthTracker(
             name=name, clock=clock, heartbeat_interval=config.heartbeat_interval
@@ -267,9 +270,9 @@ class Pump:
         jobs_by_consequence: dict[str, list[str]] = {}
         for job_id, assignment in running.items():
             name = f"{assignment.job.wire_name} {job_id}"
-            jobs_by_consequence.setdefault(_describe_unfinished_job_fate(assignment), []).append(
-                name
-            )
+            is_dead = job_id in self.dead_lettered_by_shutdown
+            fate = _describe_unfinished_job_fate(assignment, is_dead=is_dead, now=self._clock.now())
+            jobs_by_consequence.setdefault(fate, []).append(name)
         for job_id in self.driver.unrecorded_job_ids if self.driver is not None else ():
             if job_id not in running:
                 jobs_by_consequence.setdefault(_MAY_RUN_AGAIN_MESSAGE, []).append(str(job_id))
@@ -319,8 +322,11 @@ class Pump:
         )
 
 
-def _describe_unfinished_job_fate(assignment: Assignment) -> str:
+def _describe_unfinished_job_fate(assignment: Assignment, *, is_dead: bool, now: datetime) -> str:
     """Return the log text for what happens to a job that still runs when its pump exits."""
+    job = assignment.job
+    if is_dead:
+        return "they were dead-lettered"
     if assignment.is_withdrawn:
         return "they had not begun, and will run later"
     if assignment.signals.timed_out:
@@ -329,7 +335,9 @@ def _describe_unfinished_job_fate(assignment: Assignment) -> str:
         return "they had lost their leases"
     if assignment.signals.cancel_reason is c.CancelReason.OPERATOR:
         return "an operator has cancelled them"
-    return _WILL_BE_DEAD_LETTERED_MESSAGE if assignment.job.at_most_once else "they will run again"
+    if job.deadline is not None and job.deadline <= now:
+        return "they are past their deadlines and will be dead-lettered"
+    return _WILL_BE_DEAD_LETTERED_MESSAGE if job.at_most_once else "they will run again"
 
 
 class _PumpLoop:
@@ -445,7 +453,23 @@ class _PumpLoop:
                 event = self._client.run_command(command)
                 if isinstance(event, e.HeartbeatReturned):
                     self._record_renewed_leases(event.answer, sent_at=sent_at)
+                elif isinstance(event, e.ReportReturned) and self._driver.draining:
+                    assert isinstance(command, c.Report | c.Release)
+                    self._log_dead_letters_of_shutdown(command.outcomes, event.answer)
                 self._handle_store_result(event)
+
+    def _log_dead_letters_of_shutdown(
+        self, outcomes: Iterable[Outcome], result: ReportResult
+    ) -> None:
+        dead = {row.lease_id for row in result.rows if row.state is JobState.DEAD_LETTERED}
+        for outcome in outcomes:
+            if outcome.is_interruption and outcome.lease_id in dead:
+                self._pump.dead_lettered_by_shutdown.add(outcome.job_id)
+                job_logger.warning(
+                    "job %s was dead-lettered at the shutdown, because it %s",
+                    outcome.job_id,
+                    "was interrupted too often" if outcome.failure else "is at_most_once",
+                )
 
     def _record_renewed_leases(self, result: HeartbeatResult, *, sent_at: datetime) -> None:
         renewed = [r.lease_id for r in result.renewals if r.health is RenewalStatus.RENEWED]

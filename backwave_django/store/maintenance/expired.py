@@ -118,13 +118,14 @@ class _InterruptedJobRow(NamedTuple):
     at_most_once: bool
     interrupted: int
     blamed: int
+    deadline: datetime | None
 
 
 # Checked again under the lock: a claim may have committed meanwhile.
 _SELECT_STILL_ORPHANED_JOBS: Final = Statement(
     """
 SELECT j.id, j.at_most_once, COALESCE(j.interrupted, 0) AS interrupted,
-  COALESCE(j.blamed, 0) AS blamed
+  COALESCE(j.blamed, 0) AS blamed, j.deadline
 FROM {job} j{index:PRIMARY}
 WHERE j.id {any:jobs} AND j.state = 'leased'
   AND NOT EXISTS (SELECT 1 FROM {lease} l WHERE l.job_id = j.id)
@@ -334,7 +335,14 @@ def _build_orphan_row(job: _InterruptedJobRow, *, spent: int, now: datetime) -> 
     """Return the column values for a job without a lease, and for its outcome."""
     # The job's own retry policy was stored in the lease.
     interruption = Interruption(
-        job.id, now, job.interrupted, job.blamed, job.at_most_once, Retry(), LEASE_GONE_FAILURE
+        job.id,
+        now,
+        job.interrupted,
+        job.blamed,
+        job.at_most_once,
+        Retry(),
+        LEASE_GONE_FAILURE,
+        deadline=job.deadline,
     )
     next_state, failure = decide_after_interruption(interruption, now=now)
     return build_outcome_row(

@@ -51,6 +51,19 @@ def test_blameless_interruptions_use_up_none_of_the_ten(blameless):
     assert waits_until_dead(seconds=60, interrupted=blameless) == [timedelta(seconds=1)] * 9
 
 
+@pytest.mark.parametrize(
+    ("ran_for", "time_left", "wait"),
+    [(1, None, 1), (1, 300, 1), (1, 1, 0.5), (60, None, 600), (60, 300, 150), (60, -1, 600)],
+)
+def test_only_blame_brings_the_retry_delay_and_no_wait_reaches_the_deadline(
+    ran_for, time_left, wait
+):
+    retry, deadline = Retry(initial=600, jitter=0).encode(), time_left and at(ran_for + time_left)
+    leased = job(1, interrupted=3, retry=retry, deadline=deadline)
+    outcome = outcome_for_release(leased, started_at=T0, ran=True, now=at(ran_for))
+    assert outcome.due_at == at(ran_for + wait)
+
+
 def test_blamed_interruptions_use_up_none_of_the_hundred():
     assert len(waits_until_dead(seconds=1, interrupted=9, blamed=9)) == 99
 

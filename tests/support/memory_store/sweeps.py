@@ -218,7 +218,14 @@ def _reschedule_orphaned_job(tables: Tables, job: JobRow, *, now: datetime) -> N
     """
     (state, due_at, cause), failure = decide_after_interruption(
         Interruption(
-            job.id, now, job.interrupted, job.blamed, job.at_most_once, Retry(), LEASE_GONE_FAILURE
+            job.id,
+            now,
+            job.interrupted,
+            job.blamed,
+            job.at_most_once,
+            Retry(),
+            LEASE_GONE_FAILURE,
+            deadline=job.deadline,
         ),
         now=now,
     )

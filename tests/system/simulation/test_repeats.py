@@ -27,7 +27,7 @@ def test_job_that_is_always_released_ends_after_ten_runs_and_no_attempt():
     "mutation",
     [
         Mutation("no end", DECISION, "if interruption.is_blameless", "if True"),
-        Mutation("no backoff", DECISION, "max(delay, min_delay)", "0 * delay"),
+        Mutation("no backoff", DECISION, "now + _choose", "now + 0 * _choose"),
         Mutation("no cause", DECISION, "due_at), interruption.failure", "due_at), None"),
     ],
     ids=lambda mutation: mutation.name,

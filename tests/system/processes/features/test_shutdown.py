@@ -3,11 +3,13 @@
 import os
 import signal
 import sys
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 from django.utils import timezone
 
+from backwave_django import Retry
 from backwave_django.core.actions import Actor
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job, Outcome, Pump
@@ -59,6 +61,22 @@ def test_a_job_that_deploys_keep_interrupting_backs_off_and_ends(runner, ledger)
         outcome = Outcome.objects.latest("id")
         assert "the worker shut down" in outcome.message
         assert job.terminal_at or job.due_at > outcome.finished_at
+        assert ("will run again" in process.log) == (state == "scheduled")
+        assert (f"job {handle.id} was dead-lettered" in process.log) == (state != "scheduled")
+
+
+def test_a_rolling_deploy_does_not_make_a_job_miss_its_deadline(runner, ledger):
+    deadline = timezone.now() + timedelta(minutes=5)
+    jobs.until.options(retry=Retry(initial=600), deadline=deadline).enqueue(str(runner.gate))
+    Job.objects.update(interrupted=3)
+    process = runner.runpumps(SHUTDOWN_TIMEOUT=0.1)
+    runner.until(lambda: ledger.of("start"))
+    process.terminate()
+    assert process.wait() == 4
+    assert Job.objects.get().due_at < deadline
+    runner.open_gate()
+    runner.runpumps()
+    runner.until(lambda: Job.objects.get().state == "succeeded")
 
 
 @pytest.mark.long
