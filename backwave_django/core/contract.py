@@ -52,6 +52,7 @@ from backwave_django.core.lifecycle.retries import RetryPolicies
 from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
 from backwave_django.core.limits.keys import DeclaredLimits, LimitChange
 from backwave_django.core.limits.permits import PermitRequest, PermitResult, StrictRate
+from backwave_django.core.limits.refunds import Charge
 from backwave_django.core.schedules.schedule import (
     DueSchedulesQuery,
     EnqueueRunsResult,
@@ -163,7 +164,9 @@ class Store(Protocol):
         - A job gets a permit under all of its rates, or under none.
         - A missed permit no longer counts. The caller must give it back only once.
         - The claims count a job whose call is late from its permit's ``admitted_at``.
-        - If another transaction is using one of the keys, nothing changes.
+        - If another transaction is using one of the keys, no permit is granted or given back.
+        - The refunds come first, in a transaction of their own. All pumps can then use those
+          starts. The caller must send each only once, unless it comes back as busy.
         """
 
     def report(self, outcomes: Sequence[Outcome], *, now: datetime) -> ReportResult:
@@ -672,6 +675,7 @@ class ClaimResult(Struct, frozen=True, kw_only=True):
     ``start_immediately`` has the leases of the jobs that must start without delay, because they
     count under a strict rate, or because other jobs wait for their key. ``strict_rates`` has those
     rates by lease. The functions of these jobs need permits: see ``Store.grant_permits``.
+    ``charges`` has the starts that were counted under any rate, for refunds.
     """
 
     jobs: tuple[LeasedJob, ...]
@@ -681,6 +685,7 @@ class ClaimResult(Struct, frozen=True, kw_only=True):
     next_opening: datetime | None = None
     start_immediately: frozenset[UUID] = frozenset()
     strict_rates: Mapping[UUID, tuple[StrictRate, ...]] = {}
+    charges: Mapping[UUID, tuple[Charge, ...]] = {}
     awaits_operator: bool = False
 
 

@@ -16,7 +16,8 @@ from backwave_django.core.bounds import MAX_CONCURRENCY_LIMIT
 from backwave_django.core.claim.tables import ClaimTables
 from backwave_django.core.limits.capacity import BlockedSubqueue, Capacity
 from backwave_django.core.limits.keys import UNLIMITED, job_limit_keys
-from backwave_django.core.limits.rates import Rate, is_strict
+from backwave_django.core.limits.rates import Rate
+from backwave_django.core.limits.refunds import Charge
 from backwave_django.core.limits.reservations import plan_reservations
 from backwave_django.core.limits.subqueues import QueueAndKey, Subqueue
 
@@ -34,7 +35,7 @@ class CapacityLedger:
         self._now = now
         self.capacities: dict[str, Capacity] = {}
         self.busy: set[str] = set()
-        self.charged_strict_rates: dict[str, Rate] = {}
+        self.charges: dict[str, Charge] = {}
         self._subqueue_by_key: dict[str, Subqueue] = {}
         self._locked_keys: set[str] = set()
         self._key_to_wait_for: str | None = None
@@ -146,8 +147,8 @@ class CapacityLedger:
         for (key, queue), count in counts.items():
             capacity = self.capacities[key]
             capacity.charge(count, queue=queue)
-            if is_strict(rate := capacity.cap.rate):
-                self.charged_strict_rates[key] = rate
+            if isinstance(rate := capacity.cap.rate, Rate):
+                self.charges[key] = Charge(key, rate, capacity.now)
         if reserved_starts:
             self._tables.save_reservations(ended_reservations)
             self._tables.record_reservation_use(reserved_starts)

@@ -16,7 +16,8 @@ from backwave_django.core.claim.tuning import ClaimTuning
 from backwave_django.core.contract import ClaimRequest, ClaimResult
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.keys import queue_and_limit_keys, queue_key
-from backwave_django.core.limits.permits import StrictRate
+from backwave_django.core.limits.permits import select_strict_rates
+from backwave_django.core.limits.refunds import Charge
 from backwave_django.core.limits.subqueues import Subqueue
 
 
@@ -76,7 +77,8 @@ class ClaimSearch:
 
     def build_partial_result(self, jobs: Sequence[LeasedJob], *, clock: datetime) -> ClaimResult:
         """Return a result that has this claim's ``jobs``, and asks for another claim."""
-        strict_rates, blocking_keys = self._find_strict_rates(jobs), self._blocking_keys
+        charges, blocking_keys = self._find_charges(jobs), self._blocking_keys
+        strict_rates = select_strict_rates(charges)
         blocking = (
             job.lease_id
             for job in (jobs if blocking_keys else ())
@@ -89,6 +91,7 @@ class ClaimSearch:
             clock=clock,
             start_immediately=frozenset((*strict_rates, *blocking)),
             strict_rates=strict_rates,
+            charges=charges,
         )
 
     def subqueues_with_freed_slots(self) -> list[Subqueue]:
@@ -205,12 +208,12 @@ class ClaimSearch:
             next_opening=min((start_at for start_at in times if start_at > now), default=None),
         )
 
-    def _find_strict_rates(self, jobs: Sequence[LeasedJob]) -> dict[UUID, tuple[StrictRate, ...]]:
-        """Return the strict rates that were charged for these jobs, by lease."""
-        charged = self._ledger.charged_strict_rates
+    def _find_charges(self, jobs: Sequence[LeasedJob]) -> dict[UUID, tuple[Charge, ...]]:
+        """Return what these jobs were charged under their rates, by lease."""
+        charged = self._ledger.charges
         by_lease = {
             job.lease_id: tuple(
-                StrictRate(key, charged[key])
+                charged[key]
                 for key in queue_and_limit_keys(job.queue, job.limit_key)
                 if key in charged
             )

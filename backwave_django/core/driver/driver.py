@@ -196,6 +196,9 @@ class Driver:
     def _on_attempts_ended(self, *ends: e.AttemptEnded) -> None:
         for event in ends:
             if self._permits:
+                # A job that is released with a config may have refunded its own start.
+                if isinstance(event, e.AttemptReleased) and not (event.ran or event.config):
+                    self._permits.refund(event.lease_id, now=self._now)
                 self._permits.forget(event.lease_id)
             if isinstance(event, e.AttemptReleased) and event.config is not None:
                 self._reconfigure(event.config)
@@ -218,10 +221,12 @@ class Driver:
         request = self._in_flight.pop_completed(c.Claim).request
         self._contact.record_result(now=self._now)
         self._pacing.record_claim_result(result, limit=request.limit, now=self._now)
+        self._permits.record_charges(result.charges)
         if self.draining:
             # The drain began while the claim was in flight, so its jobs are released without
             # starting.
             for job in result.jobs:
+                self._permits.refund(job.lease_id, now=self._now)
                 self._held.buffered[job.lease_id] = verdicts.outcome_for_release(
                     job, started_at=self._now, ran=False, now=self._now
                 )
@@ -412,7 +417,8 @@ class Driver:
         return commands
 
     def _advance_drain(self, ends_at: datetime) -> tuple[c.Command, ...]:
-        is_drained = self._held.is_empty() and not self._in_flight
+        has_refunds = self._permits.refunds and not self._has_released
+        is_drained = self._held.is_empty() and not (self._in_flight or has_refunds)
         # A process that was suspended across the grace has not had its chance to release yet.
         may_release = not (self._has_released or self._in_flight or self._contact.retry_at)
         if is_drained or (self._now >= ends_at + EXIT_GRACE and not may_release):
@@ -424,7 +430,8 @@ class Driver:
         if self._now >= ends_at and may_send and not self._has_released:
             self._has_released = True
             self._slots.release_running_attempts(now=self._now)
-            commands += self._in_flight.issue((c.Release(outcomes=self._held.outcomes()),))
+            refunds = self._permits.build_last_request(now=self._now)
+            commands += self._in_flight.issue((c.Release(outcomes=self._held.outcomes()), *refunds))
         return commands
 
     def _exit_gracefully(self) -> tuple[c.Command, ...]:
@@ -439,7 +446,7 @@ class Driver:
             yield self._slots.batching.until
         if self._drain_ends_at is not None:
             yield from self._iter_drain_deadlines(self._drain_ends_at)
-        can_ask = not (self._in_flight or self._contact.retry_at)
+        can_ask = not (self._in_flight or self._contact.retry_at or self._has_released)
         yield from self._permits.iter_deadlines(can_ask=can_ask) if self._permits else ()
         if self._in_flight or self._has_released:
             return
@@ -495,7 +502,8 @@ class Driver:
         )
         if self._has_stopped or must_wait:
             return ()
-        if self.finishing and self._held.is_empty() and not self._maintenance.is_starting:
+        is_finished = self.finishing and self._held.is_empty() and not self._permits.refunds
+        if is_finished and not self._maintenance.is_starting:
             return self._exit_gracefully()
         if self._contact.next_heartbeat_at <= self._now:
             # After a fault leases are renewed before any other command is sent.

@@ -18,6 +18,7 @@ from backwave_django.core.limits.permits import (
     PermitResult,
     StrictRate,
 )
+from backwave_django.core.limits.refunds import Charge
 
 #: A waiting job keeps its slot for two periods, but no longer than this. It is then released.
 _MAX_WAIT: Final = timedelta(minutes=1)
@@ -45,15 +46,21 @@ class PermitWait(Struct):
 
 
 class PermitDesk:
-    """Requests permits for a pump's attempts, the longest waiting first, and answers them."""
+    """Requests permits for a pump's attempts, the longest waiting first, and answers them.
+
+    Its requests also carry the refunds for jobs that end uncalled; see ``core.limits.refunds``.
+    """
 
     def __init__(self) -> None:
         self._attempts: dict[UUID, PermitWait] = {}
+        self._charges: dict[UUID, tuple[Charge, ...]] = {}
+        self.refunds: tuple[Charge, ...] = ()
+        self._refund_at: datetime | None = None
         self._requested_at: datetime | None = None
         self._round_trip = timedelta(0)
 
     def __bool__(self) -> bool:
-        return bool(self._attempts)
+        return bool(self._attempts or self._charges or self.refunds)
 
     def expect(
         self,
@@ -74,6 +81,26 @@ class PermitDesk:
     def forget(self, lease_id: UUID) -> None:
         """Forget an attempt that has ended."""
         self._attempts.pop(lease_id, None)
+        self._charges.pop(lease_id, None)
+
+    def record_charges(self, charges: Mapping[UUID, tuple[Charge, ...]]) -> None:
+        """Note what a claim has charged, by lease."""
+        self._charges.update(charges)
+
+    def refund(self, lease_id: UUID, *, now: datetime) -> None:
+        """Give back all that was counted for an attempt whose function will never be called."""
+        self.refunds += self._charges.pop(lease_id, ())
+        if (wait := self._attempts.get(lease_id)) and wait.last:
+            at, wait.last = wait.last.counted_at, None
+            self.refunds += tuple(Charge(key, rate, at, is_call=True) for key, rate in wait.rates)
+        self._refund_at = now if self.refunds else None
+
+    def build_last_request(self, *, now: datetime) -> tuple[RequestPermits, ...]:
+        """Return the refunds at the end of a shutdown, when no attempt can get a permit anymore."""
+        for lease_id, wait in self._attempts.items():
+            if wait.last is None:
+                self.refund(lease_id, now=now)
+        return self.build_request(now=now)
 
     def record_wanted(self, lease_ids: Iterable[UUID], *, now: datetime) -> None:
         """Note that these attempts are ready for their calls, perhaps after a missed permit."""
@@ -90,6 +117,8 @@ class PermitDesk:
 
     def iter_deadlines(self, *, can_ask: bool) -> Iterable[datetime]:
         """Yield the times at which to give up on a permit or, if ``can_ask``, to ask for one."""
+        if can_ask and self._refund_at:
+            yield self._refund_at
         for wait in self._attempts.values():
             if wait.ask_at and wait.gives_up_at:
                 yield min(wait.ask_at, wait.gives_up_at) if can_ask else wait.gives_up_at
@@ -110,9 +139,10 @@ class PermitDesk:
         return tuple(AnswerPermit(lease_id=lease_id, window=None) for lease_id in refused)
 
     def build_request(self, *, now: datetime) -> tuple[RequestPermits, ...]:
-        """Return a request for all waiting attempts, if it is time to ask for one of them."""
+        """Return a request for all waiting attempts and refunds, if it is time for one of them."""
         waiting = [(lease_id, wait) for lease_id, wait in self._attempts.items() if wait.ask_at]
-        if not any(wait.ask_at and wait.ask_at <= now for _lease_id, wait in waiting):
+        times = (self._refund_at, *(wait.ask_at for _lease_id, wait in waiting))
+        if not any(at and at <= now for at in times):
             return ()
         applications = []
         for lease_id, wait in waiting:
@@ -129,7 +159,10 @@ class PermitDesk:
             wait.last = None  # Even if the answer is lost, it must not be given back twice.
         self._requested_at = now
         delivery_time = min(_MIN_DELIVERY_TIME + 2 * self._round_trip, LEAD_TIME)
-        request = PermitRequest(applications=tuple(applications), delivery_time=delivery_time)
+        request = PermitRequest(
+            applications=tuple(applications), delivery_time=delivery_time, refunds=self.refunds
+        )
+        self.refunds, self._refund_at = (), None
         return (RequestPermits(request=request),)
 
     def record_result(
@@ -138,6 +171,9 @@ class PermitDesk:
         """Return the answers for the attempts that have got permits. The others will ask again."""
         round_trip = min(now - (self._requested_at or now), LEAD_TIME)
         self._round_trip = max(round_trip, _ROUND_TRIP_DECAY * self._round_trip)
+        if result.busy_refunds:
+            self.refunds += result.busy_refunds
+            self._refund_at = now + LOCKED_ROW_RETRY_DELAY
         granted = []
         for application in applications:
             lease_id = application.lease_id
@@ -149,12 +185,16 @@ class PermitDesk:
                 granted.append(AnswerPermit(lease_id=lease_id, window=permit.window))
             elif retry_at := result.retry_at.get(lease_id):
                 wait.ask_at = retry_at
+                if wait.gives_up_at and retry_at >= wait.gives_up_at:
+                    # After a refund, the job would be claimed and refused over and over.
+                    self._charges.pop(lease_id, None)
             else:
                 wait.ask_at, wait.last = now + LOCKED_ROW_RETRY_DELAY, application.missed
         return tuple(granted)
 
     def shift_deadlines(self, delta: timedelta) -> None:
         """Shift the stored times after the clock was set back."""
+        self._refund_at = self._refund_at and self._refund_at + delta
         for wait in self._attempts.values():
             wait.ask_at = wait.ask_at and wait.ask_at + delta
             wait.gives_up_at = wait.gives_up_at and wait.gives_up_at + delta

@@ -15,6 +15,7 @@ start, so that their pumps find the bucket empty for as long as any counter is l
 
 from bisect import bisect_left
 from datetime import UTC, datetime, timedelta
+from hashlib import blake2b
 from operator import attrgetter
 from typing import Final, NamedTuple
 
@@ -48,6 +49,14 @@ class RateBucket(NamedTuple):
     taken_at: datetime | None = None
     queue: str | None = None
     starts: tuple[StartCounter, ...] = ()
+
+
+def call_bucket_key(limit_key: str) -> str:
+    """Return the key of the bucket that counts a limit key's calls.
+
+    It is a hash, because a prefix and the key together could be too long for the column.
+    """
+    return f"backwave.calls|{blake2b(limit_key.encode(), digest_size=16).hexdigest()}"
 
 
 def allowed_starts(rate: Rate | UnreadableRate, bucket: RateBucket | None, *, now: datetime) -> int:

@@ -20,7 +20,6 @@ as would that job's successor, and so on.
 
 from collections.abc import Collection, Iterable, Mapping
 from datetime import datetime, timedelta
-from hashlib import blake2b
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -28,8 +27,9 @@ from msgspec import Struct
 
 from backwave_django.core.bounds import MAX_RATE_CLOCK_SKEW
 from backwave_django.core.limits import buckets
-from backwave_django.core.limits.buckets import RateBucket
+from backwave_django.core.limits.buckets import RateBucket, call_bucket_key
 from backwave_django.core.limits.rates import Rate
+from backwave_django.core.limits.refunds import Charge
 
 #: A permit is valid for this part of the window's margin. The rest allows for the time from the
 #: last look at the clock to the function's first line, and for the error of that clock.
@@ -46,6 +46,19 @@ class StrictRate(NamedTuple):
 
     limit_key: str
     rate: Rate
+
+
+def select_strict_rates(
+    charges: Mapping[UUID, Iterable[Charge]],
+) -> dict[UUID, tuple[StrictRate, ...]]:
+    """Return the strict rates of those leases that were charged under any."""
+    by_lease = {
+        lease_id: tuple(
+            StrictRate(each.limit_key, each.rate) for each in charged if each.rate.strict
+        )
+        for lease_id, charged in charges.items()
+    }
+    return {lease_id: rates for lease_id, rates in by_lease.items() if rates}
 
 
 class CallWindow(NamedTuple):
@@ -82,10 +95,14 @@ class PermitApplication(NamedTuple):
 
 
 class PermitRequest(Struct, frozen=True, kw_only=True):
-    """A request for permits, in order. A permit needs up to ``delivery_time`` to reach its job."""
+    """A request for permits, in order. A permit needs up to ``delivery_time`` to reach its job.
+
+    ``refunds`` are the charges of jobs whose functions will not be called.
+    """
 
     applications: tuple[PermitApplication, ...]
     delivery_time: timedelta = timedelta(0)
+    refunds: tuple[Charge, ...] = ()
 
     @property
     def bucket_keys(self) -> list[str]:
@@ -98,20 +115,13 @@ class PermitResult(Struct, frozen=True, kw_only=True):
     """The answer for each job of a request: its permit, or when to ask again.
 
     If a job has neither, another transaction was using the buckets, and missed permits were not
-    given back either.
+    given back either. ``busy_refunds`` were not made for the same reason.
     """
 
     permits: Mapping[UUID, Permit]
     retry_at: Mapping[UUID, datetime]
     clock: datetime
-
-
-def call_bucket_key(limit_key: str) -> str:
-    """Return the key of the bucket that counts a limit key's calls.
-
-    It is a hash, because a prefix and the key together could be too long for the column.
-    """
-    return f"backwave.calls|{blake2b(limit_key.encode(), digest_size=16).hexdigest()}"
+    busy_refunds: tuple[Charge, ...] = ()
 
 
 def grant_permits(

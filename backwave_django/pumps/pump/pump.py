@@ -270,8 +270,10 @@ class Pump:
         jobs_by_consequence: dict[str, list[str]] = {}
         for job_id, assignment in running.items():
             name = f"{assignment.job.wire_name} {job_id}"
-            is_dead = job_id in self.dead_lettered_by_shutdown
-            fate = _describe_unfinished_job_fate(assignment, is_dead=is_dead, now=self._clock.now())
+            if job_id in self.dead_lettered_by_shutdown:
+                fate = "they were dead-lettered"
+            else:
+                fate = _describe_unfinished_job_fate(assignment, now=self._clock.now())
             jobs_by_consequence.setdefault(fate, []).append(name)
         for job_id in self.driver.unrecorded_job_ids if self.driver is not None else ():
             if job_id not in running:
@@ -322,11 +324,9 @@ class Pump:
         )
 
 
-def _describe_unfinished_job_fate(assignment: Assignment, *, is_dead: bool, now: datetime) -> str:
+def _describe_unfinished_job_fate(assignment: Assignment, *, now: datetime) -> str:
     """Return the log text for what happens to a job that still runs when its pump exits."""
     job = assignment.job
-    if is_dead:
-        return "they were dead-lettered"
     if assignment.is_withdrawn:
         return "they had not begun, and will run later"
     if assignment.signals.timed_out:
@@ -449,14 +449,17 @@ class _PumpLoop:
             ):
                 self._signal_workers(command)
             case _:
-                sent_at = self._clock.now()
-                event = self._client.run_command(command)
-                if isinstance(event, e.HeartbeatReturned):
-                    self._record_renewed_leases(event.answer, sent_at=sent_at)
-                elif isinstance(event, e.ReportReturned) and self._driver.draining:
-                    assert isinstance(command, c.Report | c.Release)
-                    self._log_dead_letters_of_shutdown(command.outcomes, event.answer)
-                self._handle_store_result(event)
+                self._run_store_command(command)
+
+    def _run_store_command(self, command: c.StoreCommand) -> None:
+        sent_at = self._clock.now()
+        event = self._client.run_command(command)
+        if isinstance(event, e.HeartbeatReturned):
+            self._record_renewed_leases(event.answer, sent_at=sent_at)
+        elif isinstance(event, e.ReportReturned) and self._driver.draining:
+            assert isinstance(command, c.Report | c.Release)
+            self._log_dead_letters_of_shutdown(command.outcomes, event.answer)
+        self._handle_store_result(event)
 
     def _log_dead_letters_of_shutdown(
         self, outcomes: Iterable[Outcome], result: ReportResult

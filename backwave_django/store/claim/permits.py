@@ -1,12 +1,17 @@
 """The buckets that count the calls under strict rates; see ``core.limits.permits``."""
 
+from collections.abc import Sequence
 from datetime import datetime
 from typing import Final, NamedTuple
+
+from msgspec.structs import replace
 
 from backwave_django.core.limits import permits
 from backwave_django.core.limits.buckets import RateBucket, decode_starts
 from backwave_django.core.limits.permits import PermitRequest, PermitResult
+from backwave_django.core.limits.refunds import Charge, refund_charges
 from backwave_django.store.claim.capacity import save_buckets
+from backwave_django.store.claim.limit_changes import record_limit_change
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -29,6 +34,27 @@ _SELECT_BUCKETS: Final = Statement(
 
 def grant_permits(session: Session, request: PermitRequest, *, now: datetime) -> PermitResult:
     """Count the calls that their strict rates allow; see ``Store.grant_permits``."""
+    busy_refunds = _refund(session, request.refunds, now=now) if request.refunds else ()
+    if not request.applications:
+        return PermitResult(
+            permits={}, retry_at={}, clock=session.clock(), busy_refunds=busy_refunds
+        )
+    return replace(_count_calls(session, request, now=now), busy_refunds=busy_refunds)
+
+
+def _refund(session: Session, charges: Sequence[Charge], *, now: datetime) -> tuple[Charge, ...]:
+    """Refund all of ``charges``, or return them if another transaction has one of their keys."""
+    keys = sorted({charge.bucket_key for charge in charges})
+    with session.executor.transaction():
+        if len(session.database.try_lock_limit_keys(session.executor, keys)) < len(keys):
+            return tuple(charges)
+        save_buckets(session, refund_charges(charges, _read_buckets(session, keys), now=now))
+        for key in sorted({charge.limit_key for charge in charges}):
+            record_limit_change(session, key)
+    return ()
+
+
+def _count_calls(session: Session, request: PermitRequest, *, now: datetime) -> PermitResult:
     executor, keys = session.executor, request.bucket_keys
     with executor.transaction():
         if len(session.database.try_lock_limit_keys(executor, keys)) < len(keys):

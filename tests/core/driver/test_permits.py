@@ -14,6 +14,7 @@ from backwave_django.core.limits.permits import (
     StrictRate,
 )
 from backwave_django.core.limits.rates import Rate
+from backwave_django.core.limits.refunds import Charge
 from tests.support.core.drivers import (
     DRAIN,
     T0,
@@ -31,6 +32,7 @@ from tests.support.core.drivers import (
 )
 
 REFUSED = c.AnswerPermit(lease_id=lease(1), window=None)
+CHARGE = Charge("vendor", Rate.parse("2/second strict"), T0)
 PERMIT = Permit(CallWindow(T0, at(0.01)), counted_at=T0, admitted_at=T0)
 
 
@@ -40,7 +42,10 @@ def driver_with_jobs(rate="2/second", **settings):
     driver.step(e.JobsDueHinted(queue="default", priority=0), now=T0)
     rates = (StrictRate("vendor", Rate.parse(rate, strict=True)),)
     strict_rates = {lease(1): rates, lease(2): rates}
-    (execute,) = driver.step(claimed(*jobs(1, 2), strict_rates=strict_rates), now=T0)
+    charges = dict.fromkeys(strict_rates, (Charge(*rates[0], T0),))
+    (execute,) = driver.step(
+        claimed(*jobs(1, 2), strict_rates=strict_rates, charges=charges), now=T0
+    )
     assert execute.need_permits == {lease(1), lease(2)}
     return driver
 
@@ -162,6 +167,58 @@ def test_shutdown_releases_the_jobs_that_wait():
     want(driver, 1)
     driver.step(result(retry_at=at(1)), now=T0)
     assert REFUSED in driver.step(DRAIN, now=T0)
+
+
+def release(driver, number, **fields):
+    """End an attempt, and return the commands that follow."""
+    return driver.step(e.AttemptReleased(lease_id=lease(number), started_at=T0, **fields), now=T0)
+
+
+def test_job_that_ends_uncalled_gives_back_its_start_and_its_permit():
+    driver = driver_with_jobs()
+    want(driver, 1)
+    driver.step(result(1), now=T0)
+    refunds = the_request(release(driver, 1)).request.refunds
+    assert refunds == (CHARGE, CHARGE._replace(is_call=True))
+
+
+def test_job_that_was_called_gets_no_refund():
+    assert release(driver_with_jobs(), 1, ran=True) == ()
+
+
+def test_job_that_its_rate_has_refused_gets_no_refund():
+    driver = driver_with_jobs()
+    want(driver, 1)
+    driver.step(result(retry_at=at(2)), now=T0)
+    assert release(driver, 1) == ()
+
+
+def test_shutdown_waits_for_a_refund_whose_key_was_busy():
+    driver = driver_with_jobs()
+    driver.step(DRAIN, now=T0)
+    answer_with_empty_results(driver, release(driver, 2, ran=True), now=T0)
+    _refund, report = release(driver, 1)
+    busy = PermitResult(permits={}, retry_at={}, clock=T0, busy_refunds=(CHARGE,))
+    driver.step(e.PermitsReturned(answer=busy), now=T0)
+    answer_with_empty_results(driver, (report,), now=T0)
+    now = driver.wake_at
+    assert the_request(driver.step(TICK, now=now)).request.refunds == (CHARGE,)
+    assert driver.step(result(), now=now) == (c.Exit(abandoned=0, unrecorded=0),)
+
+
+def test_end_of_a_shutdown_refunds_only_the_jobs_without_a_permit():
+    driver = driver_with_jobs(shutdown_timeout=timedelta(0))
+    want(driver, 1)
+    driver.step(result(1), now=T0)
+    assert the_request(driver.step(DRAIN, now=T0)).request.refunds == (CHARGE,)
+
+
+def test_jobs_that_are_claimed_during_a_shutdown_are_refunded():
+    driver = started_driver(pool_size=2)
+    driver.step(e.JobsDueHinted(queue="default", priority=0), now=T0)
+    driver.step(DRAIN, now=T0)
+    commands = driver.step(claimed(*jobs(1), charges={lease(1): (CHARGE,)}), now=T0)
+    assert the_request(commands).request.refunds == (CHARGE,)
 
 
 def test_timeout_starts_with_the_permit():

@@ -11,6 +11,7 @@ from backwave_django.core.limits.permits import (
     grant_permits,
     postpone_admissions,
 )
+from backwave_django.core.limits.refunds import refund_charges
 from backwave_django.core.store_settings import StoreSettings
 from tests.support.memory_store import (
     checkpoints,
@@ -131,6 +132,8 @@ class MemoryStore:
     def grant_permits(self, request, *, now):
         """See ``Store.grant_permits``."""
         buckets = self.tables.buckets
+        buckets.update(refund_charges(request.refunds, buckets, now=now))
+        self.tables.limit_changes += [charge.limit_key for charge in request.refunds]
         stored = {key: buckets[key] for key in request.bucket_keys if key in buckets}
         result, changed = grant_permits(request, stored, now=now, clock=self.tables.clock())
         late = find_late_admissions(request, result)

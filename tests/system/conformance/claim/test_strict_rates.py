@@ -15,6 +15,7 @@ from backwave_django.core.limits.permits import (
     StrictRate,
 )
 from backwave_django.core.limits.rates import Rate
+from backwave_django.core.limits.refunds import Charge
 from tests.support.builders import (
     ACTOR,
     DAY,
@@ -221,6 +222,33 @@ def test_long_permit_does_not_delay_what_follows_a_short_one(store: Store) -> No
 def test_job_gets_a_permit_under_all_its_rates_or_none(store: Store) -> None:
     assert granted(ask(store, T0, 1, 2, 3, rates=(QUOTA, VENDOR))) == [1, 2]
     assert granted(ask(store, T0, 4, 5, rates=(QUOTA,))) == [4]
+
+
+def refund(store, now, *charges):
+    request = PermitRequest(applications=(), refunds=charges)
+    assert store.grant_permits(request, now=now).busy_refunds == ()
+
+
+@pytest.mark.parametrize("rate", ["3/day strict", "3/day"])
+def test_refunded_starts_go_to_a_pump_that_has_found_the_rate_used_up(store: Store, rate) -> None:
+    fill(store, 9)
+    first, second, _third = claim(store, rate, T0).charges.values()
+    assert count_starts(store, rate, T0 + SECOND) == 0
+    refund(store, T0 + SECOND, *first, *second)
+    assert count_starts(store, rate, T0 + 3 * SECOND) == 2
+
+
+def test_refunded_permit_goes_to_another_job(store: Store) -> None:
+    permit = ask(store, T0, 1, 2).permits[uid(1)]
+    refund(store, T0, Charge(*VENDOR, permit.counted_at, is_call=True))
+    assert granted(ask(store, T0, 3, 4)) == [3]
+
+
+def test_refund_under_an_earlier_rate_frees_no_start(store: Store) -> None:
+    fill(store, 9)
+    assert count_starts(store, "2/hour", T0) == 2
+    refund(store, T0, Charge("vendor", Rate.parse("1/day"), T0))
+    assert count_starts(store, "2/hour", T0 + SECOND) == 0
 
 
 def test_missed_permit_is_exchanged_for_a_new_one(store: Store) -> None:

@@ -65,6 +65,7 @@ def test_a_job_that_deploys_keep_interrupting_backs_off_and_ends(runner, ledger)
         assert (f"job {handle.id} was dead-lettered" in process.log) == (state != "scheduled")
 
 
+@pytest.mark.long
 def test_a_rolling_deploy_does_not_make_a_job_miss_its_deadline(runner, ledger):
     deadline = timezone.now() + timedelta(minutes=5)
     jobs.until.options(retry=Retry(initial=600), deadline=deadline).enqueue(str(runner.gate))

@@ -86,3 +86,19 @@ def test_strict_rate_spreads_out_the_calls_of_jobs_that_start_late(runner, ledge
     runner.until(lambda: Job.objects.filter(state="succeeded", spent=0).count() == 4)
     _first, _second, third, _fourth = sorted(entry.at for entry in ledger.of("start"))
     assert third - opened_at >= 1 - CLOCKS_DIFFER_BY_SECONDS
+
+
+@pytest.mark.vendor("postgresql", "mysql")  # SQLite refuses a second worker with atomic jobs.
+@pytest.mark.parametrize("gets_ready", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_jobs_that_a_shutdown_leaves_uncalled_do_not_use_up_their_rate(runner, ledger, gets_ready):
+    late.LatePerDay.enqueue_many([()] * 4)
+    environ = {"FIELD_APPS": "tests.system.processes.limits.late", "LIMITS_GATE": str(runner.gate)}
+    first = runner.runpumps(environ=environ, SHUTDOWN_TIMEOUT=30 if gets_ready else 0.1)
+    runner.until(lambda: Lease.objects.count() == 3)
+    runner.runpumps(environ=environ)
+    runner.until(lambda: Pump.objects.count() == 2)
+    first.terminate()
+    runner.until(lambda: "shutting down" in first.log if gets_ready else first.wait() is not None)
+    runner.open_gate()
+    runner.until(lambda: Job.objects.filter(state="succeeded").count() == 3)
+    assert len(ledger.of("start")) == 3

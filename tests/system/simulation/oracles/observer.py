@@ -4,6 +4,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable
 from copy import copy
 from datetime import datetime
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
@@ -115,6 +116,9 @@ class RunObserver:
         self.start_times: dict[tuple[str, str], list[datetime]] = {}
         #: Until when a foreign transaction holds a row.
         self.held_until: dict[UUID, float] = {}
+        #: How many starts each charge has whose functions were not called.
+        self.uncalled_charges: Counter[Any] = Counter()
+        self._charges: dict[UUID, Any] = {}
         self.strict_calls = rates.StrictCalls()
         self.transitions: Counter[tuple[str, str, str]] = Counter()
 
@@ -142,6 +146,8 @@ class RunObserver:
         answer = call()
         if kind == "Claim":
             check_claim(self._world, node, request.request, answer, now=now)
+        elif kind == "RequestPermits":
+            rates.forget_refunded_starts(self, request.request.refunds)
         if not _is_worth_checking(kind, answer):
             return answer
         step = Step(
@@ -168,6 +174,8 @@ class RunObserver:
         if kind == "Claim":
             self.issued_leases.update(job.lease_id for job in answer.jobs)
             self.strict_calls.record_claim(step)
+            self._charges.update(answer.charges)
+            self.uncalled_charges.update(chain.from_iterable(answer.charges.values()))
         return answer
 
     def _check_step(self, step: Step) -> None:
@@ -236,6 +244,7 @@ class RunObserver:
             f"{node} runs {execution.job}",
         )
         if execution.has_started:
+            self.uncalled_charges.subtract(self._charges.pop(execution.job.lease_id, ()))
             problem = self.strict_calls.record_call(execution.job.lease_id, at=self._world.time)
             is_excused = self.has_faults(rates.CLOCK_FAULTS)
             self.require("strict-rate-counts-calls", not problem or is_excused, problem)

@@ -6,7 +6,12 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from backwave_django.core.limits.keys import job_limit_keys, queue_and_limit_keys, queue_key
+from backwave_django.core.limits.keys import (
+    job_limit_keys,
+    parse_queue_key,
+    queue_and_limit_keys,
+    queue_key,
+)
 from backwave_django.core.limits.rates import Rate, is_strict
 from tests.system.simulation.oracles.invariants import invariant
 
@@ -38,6 +43,18 @@ def rates_hold(step: "Step") -> Iterator[str]:
         ]
         if not step.observer.has_faults(CLOCK_FAULTS) and _max_excess_starts(start_times, rate) > 0:
             yield f"{kind} {rate} of {name}: too many starts by {step.now}"
+
+
+def forget_refunded_starts(observer, refunds) -> None:
+    """Stop counting these claims, which must be of jobs whose functions were not called."""
+    for charge in (each for each in refunds if not each.is_call):
+        observer.uncalled_charges[charge] -= 1
+        is_uncalled = observer.uncalled_charges[charge] >= 0
+        observer.require("rate-never-exceeded", is_uncalled, f"{charge} is refunded after its call")
+        queue = parse_queue_key(charge.limit_key)
+        name = ("queue rate", queue) if queue else ("key rate", charge.limit_key)
+        if charge.at in (starts := observer.start_times.get(name, [])):
+            starts.remove(charge.at)
 
 
 def _find_applicable_rates(step: "Step") -> Iterator[tuple[str, str, Rate]]:

@@ -32,6 +32,15 @@ class LateInAProcess(StartsLate):
     pass
 
 
+@backwave.job(
+    "limits.late_per_day",
+    limit=backwave.Limit("quota", rate="3/day", strict=True),
+    own_process=True,
+)
+class LatePerDay(StartsLate):
+    pass
+
+
 @backwave.job("limits.late_in_a_transaction", limit=TWO_PER_SECOND, atomic=True)
 class LateInATransaction(StartsLate):
     pass
