@@ -48,7 +48,14 @@ from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle, WorkflowHandle
 from backwave_django.jobs.observers import on_outcome
 from backwave_django.jobs.operators import QueueHandle, find_jobs, status
-from backwave_django.jobs.records import Alert, JobHistory, JobRecord, PastAttempt, Reason
+from backwave_django.jobs.records import (
+    Alert,
+    JobHistory,
+    JobProgress,
+    JobRecord,
+    PastAttempt,
+    Reason,
+)
 from backwave_django.jobs.runtime.context import JobContext, current
 from backwave_django.jobs.runtime.injection import context, service
 from backwave_django.jobs.schedules import add_schedule, delete_schedule, save_schedule, schedule
@@ -78,6 +85,7 @@ __all__ = [
     "JobHandle",
     "JobHistory",
     "JobLost",
+    "JobProgress",
     "JobRecord",
     "JobState",
     "JobTimedOut",

@@ -1,4 +1,4 @@
-"""The admin, and an export with a progress bar."""
+"""The admin, and the shop's pages that follow a job."""
 
 from django.contrib import admin
 from django.urls import path
@@ -10,4 +10,7 @@ urlpatterns = [
     path("export/", views.export, name="export"),
     path("export/progress", views.export_progress, name="export-progress"),
     path("export/orders.csv", views.export_file, name="export-file"),
+    path("reply/", views.reply, name="reply"),
+    path("reply/progress", views.reply_progress, name="reply-progress"),
+    path("reply/review", views.reply_review, name="reply-review"),
 ]

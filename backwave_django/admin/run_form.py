@@ -6,6 +6,7 @@ import inspect
 from collections.abc import Callable, Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from enum import Enum, Flag
 from itertools import zip_longest
 from types import NoneType, SimpleNamespace, UnionType
 from typing import Any, Final, Literal, Union, get_args, get_origin, get_type_hints
@@ -18,9 +19,14 @@ from django.utils.translation import gettext as _
 from backwave_django import monitor
 from backwave_django.admin.base.actions import ActionForm
 from backwave_django.core.durations import as_duration
-from backwave_django.core.errors import InvalidOption, UnserializableValue, UsageError
+from backwave_django.core.errors import (
+    InvalidOption,
+    UnserializableValue,
+    UsageError,
+    ValueDoesNotFit,
+)
 from backwave_django.core.settings.validators import validate_bool
-from backwave_django.jobs.declare.job_type import JobType
+from backwave_django.jobs.declare.job_type import JobType, get_typed_arguments
 from backwave_django.jobs.payload.documents import read_json
 
 Parameter = inspect.Parameter
@@ -135,11 +141,14 @@ def bind_form_arguments(
     return inspect.BoundArguments(signature, arguments)
 
 
-def coerce_json_arguments(job_type: JobType[..., Any], arguments: Any) -> Any:
+def coerce_json_arguments(
+    job_type: JobType[..., Any], arguments: Any, *, stored: Any = ((), {})
+) -> Any:
     """Convert a JSON list or object of arguments to the types that the job function declares.
 
     Raises ``ValidationError`` for a value that is not of its type. Whether the function takes these
-    arguments at all is checked later.
+    arguments at all is checked later. If they were edited, ``stored`` has the positional and the
+    named arguments from before, whose classes they keep.
     """
     namespace = getattr(inspect.unwrap(job_type), "__globals__", {})
     parameters = job_type.parameters.signature.parameters
@@ -158,10 +167,19 @@ def coerce_json_arguments(job_type: JobType[..., Any], arguments: Any) -> Any:
 
     if isinstance(arguments, list):
         named = zip_longest(job_type.parameters.ordered[: len(arguments)], arguments, fillvalue="")
-        return [convert(name, value) for name, value in named]
+        args = tuple(convert(name, value) for name, value in named)
+        return list(_convert_typed_values(job_type, stored, (args, {}))[0])
     if isinstance(arguments, dict):
-        return {name: convert(name, value) for name, value in arguments.items()}
+        kwargs = {name: convert(name, value) for name, value in arguments.items()}
+        return _convert_typed_values(job_type, stored, ((), kwargs))[1]
     return arguments
+
+
+def _convert_typed_values(job_type: JobType[..., Any], stored: Any, edited: Any) -> Any:
+    try:
+        return get_typed_arguments(job_type).load_edited(stored, edited)
+    except ValueDoesNotFit as error:
+        raise forms.ValidationError(f"{capfirst(error.problem)}.") from None
 
 
 def _convert_argument(value: Any, annotation: Any) -> object:
@@ -217,6 +235,13 @@ def _resolve_parameter_type(parameter: Parameter, namespace: dict[str, Any]) -> 
     )
 
 
+def _list_allowed_values(annotation: object) -> list[object]:
+    """Return the values of a ``Literal`` or the members of an enum. Other types have none."""
+    if isinstance(annotation, type) and issubclass(annotation, Enum):
+        return [] if issubclass(annotation, Flag) else list(annotation)
+    return list(get_args(annotation)) if get_origin(annotation) is Literal else []
+
+
 def _build_argument_field(
     parameter: Parameter,
     annotation: object,
@@ -228,9 +253,8 @@ def _build_argument_field(
         "required": not (has_default or may_be_none),
         "initial": parameter.default if has_default else None,
     }
-    if get_origin(annotation) is Literal:
-        values = {str(value): value for value in get_args(annotation)}
-        choices = [("", "-"), *((text, text) for text in values)]
+    if values := {str(value): value for value in _list_allowed_values(annotation)}:
+        choices = [("", "-"), *((text, getattr(values[text], "name", text)) for text in values)]
         return forms.TypedChoiceField(
             choices=choices, coerce=values.__getitem__, empty_value=None, **options
         )

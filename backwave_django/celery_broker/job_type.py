@@ -29,6 +29,8 @@ _SECONDS_PER_DAY: Final = 86_400
 class CeleryTaskJobType(JobType[..., Any]):
     """The job type that runs one Celery task."""
 
+    _takes_typed_values = False
+
     def __init__(self, task: Any) -> None:
         super().__init__(_make_job_function(task), _build_task_declaration(task))
         self.task: Final = task

@@ -37,7 +37,7 @@ from backwave_django.core.settings.validators import (
     validate_dotted_paths,
 )
 from backwave_django.core.store_settings import StoreSettings
-from backwave_django.core.strings import match_ignoring_case
+from backwave_django.core.strings import match_ignoring_case, strip_invisible
 
 ADMINS: Final = "admins"
 
@@ -50,6 +50,14 @@ def _parse_job_options(value: object, name: str) -> Mapping[str, object]:
     if isinstance(value, Mapping):
         return {str(option).strip().lower(): option_value for option, option_value in value.items()}
     raise invalid_value_error(name, value, 'a dict of options, such as {"timeout": 60}')
+
+
+def _parse_module_names(value: object, name: str) -> tuple[str, ...]:
+    if isinstance(value, list | tuple) and all(isinstance(module, str) for module in value):
+        modules = tuple(strip_invisible(module).removesuffix(".*") for module in value)
+        if all(part.isidentifier() for module in modules for part in module.split(".")):
+            return modules
+    raise invalid_value_error(name, value, 'a list of packages or modules, such as ["openai"]')
 
 
 def _parse_carry_function_paths(value: object, name: str) -> tuple[DottedPath, DottedPath]:
@@ -255,6 +263,14 @@ class Config(StoreSettings, JobDefaults):
             "the dotted paths of a function that reads the value, and of a context manager that "
             "applies it."
         ),
+    )
+    value_modules: tuple[str, ...] = setting(
+        _parse_module_names,
+        (),
+        check="E086",
+        meaning="Packages and modules outside your apps whose "
+        "[dataclasses, enums and models](typed-values.md) jobs may store, "
+        'such as `["openai"]`.',
     )
     secret_keys: tuple[bytes, ...] = setting(
         _parse_fernet_keys,

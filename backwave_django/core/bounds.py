@@ -13,6 +13,8 @@ MAX_OUTPUT_BYTES = 1024 * 1024
 MAX_POSITION_BYTES = 4096
 #: Tags are read with every claim and listed with every row.
 MAX_TAGS_BYTES = 4096
+MAX_PROGRESS_DATA_BYTES = 64 * 1024
+MAX_PROGRESS_MESSAGE_CHARS = 200
 #: A deep traceback repeats itself; both its ends are kept.
 MAX_TRACEBACK_CHARS = 32_000
 MAX_MESSAGE_CHARS = 4_000

@@ -319,6 +319,10 @@ class UndecodablePayload(BackwaveError, ValueError):
         self.problem = problem
 
 
+class ValueDoesNotFit(UndecodablePayload):
+    """A stored value does not fit its class as this process knows it."""
+
+
 class StoreError(BackwaveError):
     """The database did not complete an operation.
 

@@ -213,3 +213,7 @@ class Released(Cancelled):
 
 class SavedByNewerVersion(Released):
     """Raised if newer code saved a value, so that this process cannot read it."""
+
+
+class SavedValueDoesNotFit(Released):
+    """Raised if a saved value does not fit its class. Other code may be able to read it."""

@@ -28,7 +28,7 @@ from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, Jo
 from backwave_django.core.lifecycle.workflows import RetryScope, workflow_status_from_counts
 from backwave_django.jobs import ports
 from backwave_django.jobs.ids import parse_id
-from backwave_django.jobs.payload.codec import decode
+from backwave_django.jobs.payload.values import decode_value
 from backwave_django.jobs.tags import causing_observers
 from backwave_django.jobs.validators import build_actor
 from backwave_django.logs import SafeLogger
@@ -95,8 +95,10 @@ class OutputDescriptor:
         """
         if handle is None:
             return self
-        encoded = handle.record.output
-        return None if encoded is None else decode(encoded)
+        record = handle.record
+        if record.output is None:
+            return None
+        return decode_value(record.output, wire_name=record.wire_name, where="output")
 
 
 @api_suggestions.suggest_on_attribute_error(
@@ -203,6 +205,14 @@ class JobHandle(Generic[R_co]):
     def progress(self) -> JobProgress | None:
         """The job's latest progress, as last read, or ``None`` if it reported none."""
         return self.record.progress
+
+    @property
+    def waiting_for(self) -> tuple[str, ...]:
+        """The names of the events that the job has paused for in ``ctx.wait_for``, as last read.
+
+        An event is no longer listed once it has been sent, or its wait has timed out.
+        """
+        return self.record.waiting_for
 
     def cancel(self, *, with_parts: bool = False, actor: str, reason: str = "") -> ActionAnswer:
         """Cancel the job. A running job is asked to stop, and does so when its code next checks.

@@ -5,23 +5,65 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from msgspec import Struct
 
 from backwave_django.core.errors import UndecodablePayload
+from backwave_django.core.lifecycle.job import OBJECT_TAG
 from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.jobs.payload.codec import UNNAMED_ARGS_KEY, decode_call
+from backwave_django.jobs.payload.codec import (
+    OBJECT_DECODER,
+    UNNAMED_ARGS_KEY,
+    decode_call_with_positional_count,
+)
+from backwave_django.jobs.payload.values import decode_value, restore_objects
 
 
-class JobProgress(NamedTuple):
-    """The progress that a running job reported. ``total`` is ``None`` if it is unknown."""
-
+class _ProgressTuple(NamedTuple):
     done: int
     total: int | None
     message: str
+
+
+class JobProgress(_ProgressTuple):
+    """The progress that a job reported. ``total`` is ``None`` if it is unknown.
+
+    It unpacks and compares as ``(done, total, message)``, without its ``data``.
+
+    >>> @backwave.job("write")
+    ... def write(ctx=backwave.context()):
+    ...     ctx.progress(1, 3, data={"draft": "Dear"})
+    >>> progress = write.enqueue().wait(5).progress
+    >>> progress.done, progress.data
+    (1, {'draft': 'Dear'})
+    """
+
+    _stored_data: str | None = None
+    _wire_name: str | None = None
+
+    @property
+    def data(self) -> Any:
+        """The last ``data`` that the job passed to ``ctx.progress``, or ``None``."""
+        if self._stored_data is None:
+            return None
+        return decode_value(self._stored_data, wire_name=self._wire_name, where="data")
+
+
+def build_progress(
+    done: int, total: int | None, message: str, data: str | None = None, *, wire_name: str
+) -> JobProgress:
+    """Return a job's progress. The encoded ``data`` is only decoded when it is read."""
+    progress = JobProgress(done, total, message)
+    progress._stored_data, progress._wire_name = data, wire_name  # noqa: SLF001 - not for users
+    return progress
+
+
+def get_stored_data(progress: JobProgress | None) -> str | None:
+    """Return the ``data`` of a job's progress as it is stored."""
+    return None if progress is None else progress._stored_data  # noqa: SLF001 - not for users
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,6 +90,7 @@ class JobRecord:
     tags: dict[str, object] = field(default_factory=dict)
     output: str | None = field(default=None, repr=False)
     progress: JobProgress | None = None
+    waiting_for: tuple[str, ...] = ()
 
 
 class Reason(NamedTuple):
@@ -124,7 +167,13 @@ class JobHistory:
         This is ``None`` if they cannot be decoded. ``payload`` has the stored text.
         """
         try:
-            args, kwargs = decode_call(self.payload)
+            args, kwargs, _count = decode_call_with_positional_count(
+                self.payload, tagged_decoder=OBJECT_DECODER
+            )
+            if OBJECT_TAG in self.payload:
+                args, kwargs = restore_objects(
+                    (args, kwargs), wire_name=self.record.wire_name, where="arguments"
+                )
         except UndecodablePayload:
             return None
         return {UNNAMED_ARGS_KEY: list(args), **kwargs} if args else kwargs

@@ -9,7 +9,7 @@ import inspect
 import re
 from collections.abc import Callable
 from datetime import UTC, datetime
-from enum import StrEnum
+from enum import Enum, StrEnum
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from uuid import UUID
 
@@ -94,12 +94,14 @@ def validate_instant(option: str, value: object) -> datetime:
 
 
 def key_value_to_string(option: str, value: object, *, hint: str) -> str | None:
-    """Convert a string, an integer or a UUID to a string.
+    """Convert a string, an integer, a UUID or an enum member to a string.
 
     ``None`` is returned unchanged. Raises ``InvalidOption`` for any other value.
     """
     if value is None:
         return None
+    if isinstance(value, Enum) and not isinstance(value, str | int):
+        return str(value.value if isinstance(value.value, str) else value.name)
     if isinstance(value, bool) or not isinstance(value, str | int | UUID):
         raise InvalidOption(option, value, hint)
     return str(value)

@@ -30,6 +30,7 @@ class Lease(PartiallyIndexedModel):
     progress_done = models.BigIntegerField(null=True)
     progress_total = models.BigIntegerField(null=True)
     progress_message = models.CharField(max_length=200, null=True)  # noqa: DJ001
+    progress_data = models.TextField(null=True)  # noqa: DJ001 - NULL is "reported none"
     log = models.TextField(null=True)  # noqa: DJ001 - the last lines, as of the last heartbeat
     #: When the attempt last reported progress or logged a line. Earlier releases write none.
     active_at = models.DateTimeField(null=True)

@@ -39,7 +39,7 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.options import check_priority
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import parse_id
-from backwave_django.jobs.payload.codec import encode
+from backwave_django.jobs.payload.values import encode_value
 from backwave_django.jobs.validators import check_key, check_wait_name
 from backwave_django.logs import SafeLogger
 from backwave_django.models import Checkpoint, Job, OperatorAction, Schedule
@@ -172,7 +172,7 @@ def send_event(
     """Send an event to a job. The audit log keeps its name, but not its value."""
     actor = None if actor is None else to_actor(actor, reason)
     now = to_time(now)
-    encoded_value = encode(value, where="value", limit=bounds.MAX_OUTPUT_BYTES)
+    encoded_value = encode_value(value, wire_name=None, where="value")
     if default_store().other_tenants_job_ids(pk=job_id):
         return _reject_other_tenant_job(job_id)
     return default_store().send_event(

@@ -11,6 +11,7 @@ from django.utils import timezone
 import backwave_django as backwave
 from testproject.shop.gateway import CardDeclined, PaymentGateway
 from testproject.shop.models import Customer, Order, OrderLine, Payment
+from testproject.shop.replies import Complaint, Reply, Verdict
 
 SOON = backwave.Retry(
     max_attempts=5, initial=timedelta(seconds=1), multiplier=2, maximum=timedelta(seconds=5)
@@ -91,6 +92,25 @@ def export_orders(ctx: backwave.JobContext = backwave.context()) -> str:
     for order in ctx.track(Order.objects.order_by("-placed_at")[:500], message="orders"):
         rows.writerow([order.number, order.placed_at.date(), order.total])
     return file.getvalue()
+
+
+@backwave.job("shop.draft_reply", queue="default")
+def draft_reply(complaint: Complaint, ctx: backwave.JobContext = backwave.context()) -> Reply:
+    """Draft a reply word by word, as a language model would, and wait for its review."""
+
+    def write() -> str:
+        text = f"Dear {complaint.customer}, we are sorry. A new {complaint.product} is on its way."
+        words = text.split()
+        for count in range(1, len(words) + 1):
+            ctx.wait(0.2)
+            ctx.progress(count, len(words), data=" ".join(words[:count]))
+        return text
+
+    text = ctx.remember("draft", write)
+    try:
+        return Reply(text, ctx.wait_for("review", timeout="1 hour"))
+    except backwave.WaitTimeout:
+        return Reply(text, Verdict.DISCARDED)
 
 
 @backwave.job(

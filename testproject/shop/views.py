@@ -1,11 +1,14 @@
-"""The export of orders, as a user sees it: a button, a progress bar, and the file."""
+"""Pages that follow a job: an export with a progress bar, and a reply that needs a review."""
 
+from django import forms
 from django.contrib.auth.decorators import login_required
 from django.http import Http404, HttpRequest, HttpResponse, JsonResponse
 from django.shortcuts import redirect, render
+from django.views.decorators.http import require_POST
 
 import backwave_django as backwave
-from testproject.shop.jobs import export_orders
+from testproject.shop.jobs import draft_reply, export_orders
+from testproject.shop.replies import Complaint, Verdict
 
 signed_in = login_required(login_url="admin:login")
 
@@ -22,7 +25,7 @@ def export(request: HttpRequest) -> HttpResponse:
 @signed_in
 def export_progress(request: HttpRequest) -> JsonResponse:
     """Answer the page's question how far the export is."""
-    handle = _export_of(request)
+    handle = _job_of(request, "export")
     done, total, _message = handle.progress or (0, None, "")
     return JsonResponse({"state": handle.state, "done": done, "total": total})
 
@@ -30,16 +33,54 @@ def export_progress(request: HttpRequest) -> JsonResponse:
 @signed_in
 def export_file(request: HttpRequest) -> HttpResponse:
     """Send the finished export."""
-    handle = _export_of(request)
+    handle = _job_of(request, "export")
     if handle.state != "succeeded":
         raise Http404
     headers = {"Content-Disposition": 'attachment; filename="orders.csv"'}
     return HttpResponse(handle.output, content_type="text/csv", headers=headers)
 
 
-def _export_of(request: HttpRequest) -> backwave.JobHandle[str]:
-    """Return the job from the session, so that users see their own exports only."""
+class ComplaintForm(forms.Form):
+    customer = forms.CharField(initial="Ada", max_length=50)
+    product = forms.CharField(initial="teapot", max_length=50)
+
+
+@signed_in
+def reply(request: HttpRequest) -> HttpResponse:
+    """Show the last reply of this session; a POST starts a new one."""
+    form = ComplaintForm(request.POST or None)
+    if form.is_valid():
+        request.session["reply"] = str(draft_reply.enqueue(Complaint(**form.cleaned_data)).id)
+        return redirect("reply")
+    return render(request, "shop/reply.html", {"form": form, "started": "reply" in request.session})
+
+
+@signed_in
+def reply_progress(request: HttpRequest) -> JsonResponse:
+    """Return the draft so far, and whether it is ready for its review."""
+    handle = _job_of(request, "reply")
+    return JsonResponse(
+        {
+            "draft": handle.progress and handle.progress.data,
+            "needs_review": "review" in handle.waiting_for,
+            "finished": handle.is_finished,
+            "verdict": handle.output and handle.output.verdict.value,
+        }
+    )
+
+
+@signed_in
+@require_POST
+def reply_review(request: HttpRequest) -> HttpResponse:
+    """Send the user's verdict to the job."""
+    verdict = Verdict.APPROVED if "approve" in request.POST else Verdict.DISCARDED
+    _job_of(request, "reply").send("review", verdict)
+    return redirect("reply")
+
+
+def _job_of(request: HttpRequest, key: str) -> backwave.JobHandle:
+    """Return the job from the session, so that users see their own jobs only."""
     try:
-        return backwave.JobHandle[str](request.session["export"]).refresh()
+        return backwave.JobHandle(request.session[key]).refresh()
     except (KeyError, backwave.JobGone):
         raise Http404 from None

@@ -50,6 +50,7 @@ OURS = {
         "_get_job_timeout",
     ),
     *("_parts", "_walk_parts_with_parents", "_is_parallel"),
+    *("_stored_data", "_takes_typed_values", "_wire_name"),
 }
 
 

@@ -182,6 +182,7 @@ def test_unknown_group_is_answered_with_the_groups_there_are():
         ({"TIMEOUT": 0}, "E018", "above 0 s, at most 3,660 days, or None"),
         ({"JOB_OPTIONS": {"a.*": 3}}, "E050", '["a.*"] is 3. Set a dict of options'),
         ({"CARRY": {"zone": "a.b"}}, "E051", "Set two dotted paths"),
+        ({"VALUE_MODULES": "openai"}, "E086", "a list of packages or modules"),
         ({"SECRET_KEYS": ["hunter2"]}, "E052", "is <not shown>. Set a list of keys"),
         ({"MAX_WAIT": "soon"}, "E075", '["MAX_WAIT"]'),
         ({"MAX_WAIT": {"mail": 0}}, "E075", '["MAX_WAIT"]["mail"]'),

@@ -21,7 +21,10 @@ from tests.system.released.project.keeper.surface import INTERNAL, MODULES, RECE
 PAGES = {
     "declare": ("Declarations", "job context service Retry Limit job_options"),
     "enqueue": ("Job types", "JobType BoundOptions enqueue aenqueue job_of Signature"),
-    "handles": ("Handles", "JobHandle JobRecord JobHistory PastAttempt JobState Cause Reason"),
+    "handles": (
+        "Handles",
+        "JobHandle JobProgress JobRecord JobHistory PastAttempt JobState Cause Reason",
+    ),
     "context": ("The job's context", "JobContext current Snooze RetryAfter GiveUp Cancelled"),
     "schedules": ("Schedules", "schedule add_schedule save_schedule delete_schedule"),
     "workflows": (

@@ -30,6 +30,7 @@ from backwave_django.jobs.masking.names import is_secret
 from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.masking.values import mask_secrets
 from backwave_django.jobs.payload.extended_types import MASK
+from backwave_django.jobs.records import get_stored_data
 from backwave_django.jobs.runtime.carried import import_tenants_module
 from backwave_django.jobs.tags import OBSERVED_JOB_TAG
 from backwave_django.models import Job
@@ -125,6 +126,11 @@ class JobPageBuilder:
             "progress": progress,
             "progress_message": self._secrets.mask(progress.message)
             if progress and self._may_see_sensitive
+            else "",
+            "progress_data": redaction.render_masked_values(
+                get_stored_data(progress), mask_string=self._secrets.mask
+            )
+            if self._may_see_sensitive
             else "",
             "live_log": self._secrets.mask(detail.lease.log or "")
             if detail.lease and self._may_see_sensitive

@@ -54,7 +54,7 @@ def _save_schedule(
 
     This changes the schedule ``view``, or creates a schedule if ``view`` is ``None``.
     """
-    from backwave_django.admin.schedules.arguments import decode_schedule_arguments  # noqa: PLC0415
+    from backwave_django.admin.schedules.arguments import restore_schedule_arguments  # noqa: PLC0415
 
     row = None if view is None else view.schedule
     every = values["every"].strip()
@@ -62,8 +62,8 @@ def _save_schedule(
         name=values["name"],
         wire_name=values["wire_name"],
         arguments=values["arguments"]
-        if row is None
-        else values.get("arguments", decode_schedule_arguments(row)),
+        if row is None or "arguments" in values
+        else restore_schedule_arguments(row),
         cron=values["cron"].strip() or None,
         every=monitor.parse_duration(every, option="every") if every else None,
         timezone=values["timezone"].strip(),

@@ -6,9 +6,15 @@ from typing import Any
 from django import forms
 from django.utils.translation import gettext as _
 
+from backwave_django.core.errors import InvalidOption, ValueDoesNotFit
 from backwave_django.jobs.masking.values import mask_call
-from backwave_django.jobs.payload.codec import decode_call
+from backwave_django.jobs.payload.codec import (
+    OBJECT_DECODER,
+    decode_call,
+    decode_call_with_positional_count,
+)
 from backwave_django.jobs.payload.extended_types import MASK
+from backwave_django.jobs.payload.values import restore_objects
 from backwave_django.models import Schedule
 
 
@@ -19,6 +25,23 @@ def decode_schedule_arguments(row: Schedule) -> Any:
     except ValueError:
         return {}
     return list(args) if args else kwargs
+
+
+def read_stored_call(row: Schedule) -> tuple[tuple[object, ...], dict[str, object]]:
+    """Return a schedule's positional and keyword arguments, with typed values as stored."""
+    try:
+        return decode_call_with_positional_count(row.payload, tagged_decoder=OBJECT_DECODER)[:2]
+    except ValueError:
+        return (), {}
+
+
+def restore_schedule_arguments(row: Schedule) -> Any:
+    """Like ``decode_schedule_arguments``, but with typed values. Raises ``InvalidOption``."""
+    args, kwargs = read_stored_call(row)
+    try:
+        return restore_objects(list(args) or kwargs, wire_name=row.wire_name, where="arguments")
+    except ValueDoesNotFit as error:
+        raise InvalidOption("wire_name", row.wire_name, error.problem) from None
 
 
 def render_masked_arguments(row: Schedule) -> str:

@@ -162,11 +162,16 @@ class ScheduleForm(ActionForm):
         """Return the arguments with their secrets, and with the types that the job declares."""
         job_type = registry.find(self.cleaned_data.get("wire_name", ""))
         arguments = self.cleaned_data["arguments"]
+        stored: object = (), {}
         if self._target is not None:
-            from backwave_django.admin.schedules.arguments import restore_masked_arguments  # noqa: PLC0415
+            from backwave_django.admin.schedules import arguments as saved  # noqa: PLC0415
 
-            arguments = restore_masked_arguments(arguments, self._target.schedule)
-        return arguments if job_type is None else coerce_json_arguments(job_type, arguments)
+            arguments = saved.restore_masked_arguments(arguments, self._target.schedule)
+            if job_type is registry.find(self._target.schedule.wire_name):
+                stored = saved.read_stored_call(self._target.schedule)
+        if job_type is None:
+            return arguments
+        return coerce_json_arguments(job_type, arguments, stored=stored)
 
     def clean_queue(self) -> str:
         """Refuse a queue that nothing uses, unless the schedule has it already."""

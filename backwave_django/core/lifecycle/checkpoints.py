@@ -29,6 +29,8 @@ HANDLE_PREFIX: Final = INPUT_PREFIX + "handle "
 WAITING_CHECKPOINT: Final = "ctx.waiting"
 #: The name under which an attempt also saves all its waits, if it has several.
 ALL_WAITS_CHECKPOINT: Final = "ctx.waiting for several"
+#: The name under which a waiting attempt saves its progress data, with the name of its wait.
+PROGRESS_CHECKPOINT: Final = "ctx.waiting with progress"
 #: The name under which a waiting attempt lists the calls that it skipped, as in a ``finally``
 #: block. If the job is cancelled, these calls never run.
 SKIPPED_STEPS_CHECKPOINT: Final = "ctx.waiting holds back"

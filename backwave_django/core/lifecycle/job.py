@@ -5,7 +5,7 @@ Payloads, outputs and tags are JSON strings here: the core never looks inside th
 
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias
 from uuid import UUID
 
 from msgspec import Struct
@@ -14,6 +14,17 @@ from msgspec.structs import force_setattr
 from backwave_django.core.lifecycle.checkpoints import FailureCounts
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import NO_LIMIT_KEY
+
+#: How the JSON of each typed value begins.
+OBJECT_TAG: Final = '{"$object":{"class":'
+#: A payload with typed values has this key, because encryption may hide their tags.
+TYPED_PAYLOAD_KEY: Final = "$typed"
+TYPED_PAYLOAD_END: Final = f',"{TYPED_PAYLOAD_KEY}":true}}'
+#: This is added to the version of a payload or a checkpoint with typed values, which pumps of 1.2
+#: cannot read. They take it for a newer version of the job type, and leave the job to others.
+_TYPED_OFFSET: Final = 1_000_000_000
+#: A larger number is a version of its own, such as a Unix time.
+_MAX_TYPED_VERSION: Final = 100_000_000
 
 
 class IfDuplicate(StrEnum):
@@ -178,3 +189,18 @@ class LeasedJob(NamedTuple):
     def failure_counts(self) -> FailureCounts:
         """The job's counts of used, lost, crashed and interrupted attempts before this one."""
         return FailureCounts(self.spent, self.lost, self.crashed, self.interrupted, self.blamed)
+
+
+def to_stored_version(version: int, text: str) -> int:
+    """Return the number to store with ``text``, which this ``version`` of a job type wrote."""
+    is_typed = text.endswith(TYPED_PAYLOAD_END) or OBJECT_TAG in text
+    return version + _TYPED_OFFSET if is_typed and version < _MAX_TYPED_VERSION else version
+
+
+def to_job_type_version(stored: int) -> int:
+    """Return the version of the job type in a result of ``to_stored_version``."""
+    return (
+        stored - _TYPED_OFFSET
+        if _TYPED_OFFSET < stored < _TYPED_OFFSET + _MAX_TYPED_VERSION
+        else stored
+    )

@@ -9,6 +9,8 @@ from uuid import UUID
 
 from msgspec import Struct, field
 
+from backwave_django.core.lifecycle.job import to_job_type_version
+
 #: The problem of a pump whose process another one has found dead.
 PUMP_DIED_MESSAGE: Final = "its process has died"
 #: The problem of a pump that waits for its last jobs. Unlike in a shutdown, that can take hours.
@@ -71,7 +73,7 @@ def is_pump_running(
 def can_run(wire_names: Mapping[str, int], wire_name: str, version: int) -> bool:
     """Return whether a pump that knows ``wire_names`` can run a job type at a payload version."""
     newest = wire_names.get(wire_name)
-    return isinstance(newest, int) and newest >= version
+    return isinstance(newest, int) and newest >= to_job_type_version(version)
 
 
 class PumpHealth(StrEnum):
@@ -110,10 +112,13 @@ class Progress(Struct, frozen=True, kw_only=True):
     done: int
     total: int | None
     message: str = ""
+    #: The encoded ``data`` of ``ctx.progress``.
+    data: str | None = None
 
     def encode(self) -> str:
         """Return the progress as the string that is stored with the job after the attempt."""
-        return json.dumps([self.done, self.total, self.message])
+        data = [] if self.data is None else [self.data]
+        return json.dumps([self.done, self.total, self.message, *data])
 
 
 class HeartbeatRequest(Struct, frozen=True, kw_only=True):

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from backwave_django.core.bounds import MAX_PRIORITY, MIN_PRIORITY
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.job import NewJob
+from backwave_django.core.lifecycle.job import NewJob, to_job_type_version
 from backwave_django.core.schedules.rules import ScheduleRule, Timetable, first_run_time
 
 #: A run that is noticed later than this was missed, because no pump was there to notice it.
@@ -241,7 +241,9 @@ def _decide_for_valid_schedule(
         return _decision_to_record_problem(
             schedule, describe_backward_clock_jump(schedule.cursor, now=now)
         )
-    if known is not None and known.get(schedule.spec.wire_name, 0) < schedule.spec.payload_version:
+    if known is not None and known.get(schedule.spec.wire_name, 0) < to_job_type_version(
+        schedule.spec.payload_version
+    ):
         is_overdue = now - schedule.next_at > UNKNOWN_JOB_TYPE_GRACE
         return (
             _decision_to_record_problem(schedule, _describe_unknown_job_type(schedule))
@@ -324,7 +326,7 @@ def describe_backward_clock_jump(cursor: datetime, *, now: datetime) -> str:
 
 
 def _describe_unknown_job_type(schedule: ScheduleRow) -> str:
-    version = schedule.spec.payload_version
+    version = to_job_type_version(schedule.spec.payload_version)
     version_note = f" (payload version {version})" if version > 1 else ""
     return (
         f"no pump knows the job type {schedule.spec.wire_name!r}{version_note}: "

@@ -4,6 +4,7 @@ A store locks the row, calls one of these functions, and writes the result.
 """
 
 import json
+import re
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from hashlib import sha256
@@ -339,7 +340,8 @@ def _new_dates_keep_next_run(row: ScheduleRow, spec: ScheduleSpec, *, cursor: da
 def _hash_job_call_signature(spec: ScheduleSpec) -> str:
     call = json.loads(spec.payload)
     arguments = len(call.get("args", ())), sorted(call.get("kwargs", ()))
-    parts = json.dumps([spec.wire_name, spec.payload_version, spec.queue, arguments])
+    classes = sorted(set(re.findall(r'"class":"[^"]*","(?:types|member)":"[^"]*"', spec.payload)))
+    parts = json.dumps([spec.wire_name, spec.payload_version, spec.queue, arguments, *classes])
     return sha256(parts.encode()).hexdigest()[:16]
 
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractContextManager
 from datetime import datetime, timedelta
 from enum import StrEnum
 from operator import attrgetter
 from typing import (
+    TYPE_CHECKING,
     Any,
     Final,
     Generic,
@@ -24,7 +26,13 @@ from msgspec import Struct
 from backwave_django.compat.deprecation import deprecated_property
 from backwave_django.core import api_suggestions
 from backwave_django.core.durations import Duration
-from backwave_django.core.errors import InvalidDeclaration, WrongArguments
+from backwave_django.core.errors import (
+    InvalidDeclaration,
+    UnserializableValue,
+    ValueDoesNotFit,
+    WrongArguments,
+)
+from backwave_django.core.lifecycle.job import to_job_type_version
 from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.jobs.enqueue.about import AboutFunction
@@ -35,21 +43,24 @@ from backwave_django.jobs.enqueue.shares import Share
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.codec import (
+    OBJECT_DECODER,
     UNBOUND_CALL_MARKER,
     UNNAMED_ARGS_KEY,
     decode_call_with_positional_count,
     encode_call,
-    encode_output,
 )
 from backwave_django.jobs.payload.encryption import NoDecryptionKey, decrypt, encrypt
-from backwave_django.jobs.payload.extended_types import SECRET_TAG
+from backwave_django.jobs.payload.extended_types import SECRET_TAG, has_stored_object
+from backwave_django.jobs.payload.values import encode_value
 from backwave_django.jobs.runtime import services
 from backwave_django.jobs.runtime.context import JobContext
-from backwave_django.jobs.runtime.direct_call import direct_call_context
 from backwave_django.jobs.runtime.function import FirstArgumentFactory, JobFunction, TimeoutGuard
 from backwave_django.jobs.runtime.parameters import Call, JobParameters
 from backwave_django.jobs.tags import TagValue, encode_tags
 from backwave_django.jobs.validators import derive_wire_name
+
+if TYPE_CHECKING:
+    from backwave_django.jobs.payload.typed.arguments import TypedArguments
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -135,8 +146,8 @@ class JobType(Generic[P, R]):
 
     #: Receives the start and result of attempts. Only tasks have one.
     listener: AttemptListener | None = None
-    #: Encodes the function's return value for storage.
-    encode_output = staticmethod(encode_output)
+    #: Whether arguments may be dataclasses, enums and models.
+    _takes_typed_values = True
     #: Whether each payload says how many arguments came by position, even without a decorator.
     _stores_positions = False
 
@@ -214,12 +225,17 @@ class JobType(Generic[P, R]):
             return cast("R", self.job_class(*args, **kwargs))
         if self.is_async:
             return cast("R", self._acall_directly(args, kwargs))
-        with direct_call_context(self._wire_name or self.label, queue=self.queue) as ctx:
+        with self._open_direct_call() as ctx:
             return cast("R", self._function.call(args, kwargs, ctx))
 
     async def _acall_directly(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
-        with direct_call_context(self._wire_name or self.label, queue=self.queue) as ctx:
+        with self._open_direct_call() as ctx:
             return await self._function.acall(args, kwargs, ctx)
+
+    def _open_direct_call(self) -> AbstractContextManager[JobContext]:
+        from backwave_django.jobs.runtime.direct_call import direct_call_context  # noqa: PLC0415
+
+        return direct_call_context(self._wire_name or self.label, queue=self.queue)
 
     @property
     def job_class(self) -> type[Any] | None:
@@ -332,8 +348,9 @@ class JobType(Generic[P, R]):
     def upcast(self, *, from_version: int) -> Callable[[Upcaster], Upcaster]:
         """Declare a function that converts arguments of an older version to the next version.
 
-        The function gets a dictionary of arguments by name and returns the new one. This raises the
-        job type's ``version`` to at least ``from_version + 1``.
+        The function gets a dictionary of arguments by name and returns the new one. In it, a
+        dataclass or a model is a dictionary of its fields, and an enum member is its value. This
+        raises the job type's ``version`` to at least ``from_version + 1``.
         """
         return self._build_upcaster_decorator(self._upcasters, from_version)
 
@@ -405,11 +422,24 @@ class JobType(Generic[P, R]):
                 error.add_note("If a decorator changes the call, pass the arguments by name.")
                 raise
             call, positional_count = Call(args, dict(kwargs)), UNBOUND_CALL_MARKER
-        if self.secret:
-            call = self._encrypt_secret_arguments(call)
-        return encode_call(
-            call.args, call.kwargs, names=parameters.ordered, positional=positional_count
-        )
+        return self._encode_call(call, positional_count)
+
+    def _encode_call(self, call: Call, positional: int | None, *, is_typed: bool = False) -> str:
+        try:
+            args, kwargs = self._encrypt_secret_arguments(call) if self.secret else call
+            names = self._function.parameters.ordered
+            return encode_call(args, kwargs, names=names, positional=positional, is_typed=is_typed)
+        except UnserializableValue:
+            if is_typed or not self._takes_typed_values:
+                raise
+        dumped = Call(*get_typed_arguments(self).dump(*call))
+        return self._encode_call(dumped, positional, is_typed=True)
+
+    def encode_output(self, value: object) -> str | None:
+        """Return the function's return value as it is stored, or ``None`` for ``None``."""
+        if value is None:
+            return None
+        return encode_value(value, wire_name=self._wire_name, where="output")
 
     def _encrypt_secret_arguments(self, call: Call) -> Call:
         return self.parameters.replace_arguments(
@@ -419,8 +449,9 @@ class JobType(Generic[P, R]):
     def _decrypt_secret_arguments(
         self, args: tuple[object, ...], kwargs: dict[str, object]
     ) -> Call:
+        reveal = functools.partial(decrypt, tagged_decoder=OBJECT_DECODER)
         try:
-            return Call(tuple(map(decrypt, args)), {key: decrypt(kwargs[key]) for key in kwargs})
+            return Call(tuple(map(reveal, args)), {key: reveal(kwargs[key]) for key in kwargs})
         except NoDecryptionKey as error:  # Another pump may have the key.
             raise WrongArguments(self.wire_name, str(error)) from None
 
@@ -434,10 +465,14 @@ class JobType(Generic[P, R]):
         Raises ``UndecodablePayload`` for an invalid payload, and ``WrongArguments`` if the upcast
         arguments do not match the job function's signature.
         """
-        args, kwargs, positional_count = decode_call_with_positional_count(payload)
+        args, kwargs, positional_count = decode_call_with_positional_count(
+            payload, tagged_decoder=OBJECT_DECODER
+        )
         if SECRET_TAG in payload:
             args, kwargs = self._decrypt_secret_arguments(args, kwargs)
-        if version < self.version and self._upcasters:
+        if (SECRET_TAG in payload or '"$object"' in payload) and has_stored_object((args, kwargs)):
+            args, kwargs = self._restore_typed_arguments(args, kwargs, to_job_type_version(version))
+        elif version < self.version and self._upcasters:
             args, kwargs = self._upcast_arguments(args, kwargs, version)
         parameters = self._function.parameters
         if positional_count == UNBOUND_CALL_MARKER and parameters.is_signature_uncertain:
@@ -448,6 +483,18 @@ class JobType(Generic[P, R]):
             if positional_count > 0
             else call
         )
+
+    def _restore_typed_arguments(
+        self, args: tuple[object, ...], kwargs: dict[str, object], version: int
+    ) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        typed = get_typed_arguments(self)
+        try:
+            if version < self.version and self._upcasters:
+                upcast = functools.partial(self._upcast_arguments, version=version)
+                return typed.load_upcast((args, kwargs), upcast)
+            return typed.load(args, kwargs)
+        except ValueDoesNotFit as error:  # Another pump may have the code that it fits.
+            raise WrongArguments(self.wire_name, error.problem) from error.__cause__
 
     def _upcast_arguments(
         self, args: tuple[object, ...], kwargs: dict[str, object], version: int
@@ -483,6 +530,18 @@ class JobType(Generic[P, R]):
     ) -> object:
         """``invoke`` for async functions, in the event loop of the caller."""
         return await self._function.acall(call.args, call.kwargs, ctx, guard)
+
+
+def get_typed_arguments(job_type: JobType[Any, Any]) -> TypedArguments:
+    """Return the converter of a job type's dataclasses, enums and models."""
+    from backwave_django.jobs.payload.typed.arguments import TypedArguments  # noqa: PLC0415
+
+    return TypedArguments(
+        job_type,
+        wire_name=job_type.wire_name,
+        names=job_type.parameters.ordered,
+        uses_annotations=job_type._takes_typed_values,  # noqa: SLF001 - not for users
+    )
 
 
 def is_redeclared_by_reload(new: JobType[Any, Any], old: object) -> bool:

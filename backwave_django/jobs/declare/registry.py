@@ -21,11 +21,13 @@ from backwave_django.core.errors import (
     UnknownJobType,
     WrongArguments,
 )
+from backwave_django.core.lifecycle.job import to_job_type_version
 from backwave_django.core.lifecycle.outcomes import UnroutableReason
 from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
 from backwave_django.core.limits.keys import DeclaredLimits, LimitSpec, LimitTable, queue_key
 from backwave_django.jobs.declare.job_type import JobType, is_redeclared_by_reload
 from backwave_django.jobs.handles import JobHandle
+from backwave_django.jobs.payload.extended_types import job_functions
 from backwave_django.jobs.runtime.parameters import Call
 from backwave_django.logs import SafeLogger
 
@@ -336,6 +338,7 @@ def _has_same_function_code(new: AnyJobType, old: AnyJobType) -> bool:
 
 
 registry: Final = JobTypeRegistry()
+job_functions.find, job_functions.all = registry.declared, registry.all
 
 
 def declared_limits() -> DeclaredLimits:
@@ -395,7 +398,7 @@ def resolve_stored_job(
     job_type = registry.find(wire_name)
     if job_type is None:
         return UnrunnableJob(UnroutableReason.UNKNOWN_TYPE, UnknownJobType(wire_name, in_pump=True))
-    if version > job_type.version:
+    if version > job_type.version and (version := to_job_type_version(version)) > job_type.version:
         message = f"the payload has version {version}, this process knows {job_type.version}"
         message += f" of {wire_name!r}"
         return UnrunnableJob(UnroutableReason.NEWER_VERSION, UndecodablePayload(message))

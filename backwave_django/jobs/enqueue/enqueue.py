@@ -21,7 +21,7 @@ from backwave_django.compat.deprecation import deprecated_property
 from backwave_django.conf import get_config
 from backwave_django.core import api_suggestions
 from backwave_django.core.errors import InvalidOption, UsageError, WrongArguments
-from backwave_django.core.lifecycle.job import EnqueueResult, NewJob
+from backwave_django.core.lifecycle.job import EnqueueResult, NewJob, to_stored_version
 from backwave_django.jobs import ports
 from backwave_django.jobs.enqueue.about import AboutFunction, format_about_subject
 from backwave_django.jobs.enqueue.limits import Limit, compute_limit_key
@@ -273,7 +273,7 @@ class BoundOptions(Generic[P, R]):
             "id": new_id(),
             "wire_name": wire_name,
             "payload": payload,
-            "payload_version": job_type.version,
+            "payload_version": to_stored_version(job_type.version, payload),
             "tags": tags,
             "limit_key": limit_key,
             "share": share,

@@ -10,6 +10,9 @@ Decimal, UUID, bytes, and ``OutcomeEvent``. There are four deliberate exceptions
 - A member of Django's choices comes back as its value, as it does from a model's field.
 - A database that re-orders the keys of JSON objects gives a dict back in its own order.
 
+``values`` adds dataclasses, enums and models. Here they are decoded as plain data, so that pages,
+masks and searches need none of their classes.
+
 The text is JSON that every supported database can store, ``jsonb`` included, and holds neither NUL
 nor lone surrogates. Each writer receives the number of bytes left, and stops when none remain, so a
 refusal costs no more than the limit.
@@ -29,6 +32,7 @@ from django.db.models import Choices
 
 from backwave_django.core.bounds import MAX_OUTPUT_BYTES, MAX_PAYLOAD_BYTES
 from backwave_django.core.errors import PayloadTooLarge, UndecodablePayload
+from backwave_django.core.lifecycle.job import TYPED_PAYLOAD_END, TYPED_PAYLOAD_KEY
 from backwave_django.core.lifecycle.observers import OutcomeEvent
 from backwave_django.core.strings import describe_unstorable_char
 from backwave_django.jobs.payload import extended_types as tags
@@ -56,7 +60,11 @@ UNBOUND_CALL_MARKER: Final = -1
 #: The rest of a Celery message, as one string. No page shows it, because it repeats the arguments.
 CELERY_MESSAGE_KEY: Final = "message"
 #: The keys that a call may have beside its arguments.
-EXTRA_PAYLOAD_KEYS: Final = frozenset({_POSITIONAL_COUNT_KEY, CELERY_MESSAGE_KEY})
+EXTRA_PAYLOAD_KEYS: Final = frozenset(
+    {_POSITIONAL_COUNT_KEY, CELERY_MESSAGE_KEY, TYPED_PAYLOAD_KEY}
+)
+
+_EMPTY_OBJECT: Final = tags.StoredObject("")
 
 _JsonWriter: TypeAlias = Callable[[Any, int, int], str]
 
@@ -109,6 +117,7 @@ def encode_call(
     names: Sequence[str] = (),
     positional: int | None = None,
     message: str | None = None,
+    is_typed: bool = False,
 ) -> str:
     """Return the arguments of one call as JSON text for ``decode_call``.
 
@@ -130,10 +139,11 @@ def encode_call(
             if (bytes_left := bytes_left - len(encoded_args[-1])) < 0:
                 raise SizeLimitExceeded(-bytes_left)  # noqa: TRY301 - as the writers do
         keywords = _encode_keywords(kwargs, bytes_left) if kwargs else "{}"
-        text = f'{{"args":[{",".join(encoded_args)}],"kwargs":{keywords}{extra_fields}}}'
+        end = TYPED_PAYLOAD_END if is_typed else "}"
+        text = f'{{"args":[{",".join(encoded_args)}],"kwargs":{keywords}{extra_fields}{end}'
         return _check_byte_limit(text, MAX_PAYLOAD_BYTES)
     except ValueRefused as error:
-        raise error.error(_describe_argument(len(encoded_args), names)) from None
+        raise error.error(describe_argument(len(encoded_args), names)) from None
     except SizeLimitExceeded as overflow:
         size = MAX_PAYLOAD_BYTES + overflow.excess
         raise PayloadTooLarge("the payload", size, MAX_PAYLOAD_BYTES) from None
@@ -183,13 +193,13 @@ def decode_call_as_passed(text: object) -> tuple[list[object], dict[str, object]
 
 
 def decode_call_with_positional_count(
-    text: object,
+    text: object, *, tagged_decoder: json.JSONDecoder | None = None
 ) -> tuple[tuple[object, ...], dict[str, object], int]:
     """Decode a payload into its args, its kwargs and a positional count.
 
     The count is how many arguments the caller passed by position.
     """
-    payload = decode(text)
+    payload = decode(text, tagged_decoder=tagged_decoder)
     if isinstance(payload, dict) and payload.keys() - EXTRA_PAYLOAD_KEYS == _REQUIRED_PAYLOAD_KEYS:
         args, kwargs, positional_count = (
             payload["args"],
@@ -205,7 +215,8 @@ def decode_call_with_positional_count(
     raise UndecodablePayload('expected an object of "args" (a list) and "kwargs" (an object)')
 
 
-def _describe_argument(index: int, names: Sequence[str]) -> str:
+def describe_argument(index: int, names: Sequence[str]) -> str:
+    """Return how errors refer to a positional argument."""
     return f"argument {names[index]!r}" if index < len(names) else f"argument {index + 1}"
 
 
@@ -243,7 +254,7 @@ def _write_str(value: str, _depth: int, bytes_left: int) -> str:
 
 
 def _write_sequence(values: list[object] | tuple[object, ...], depth: int, bytes_left: int) -> str:
-    _check_depth(depth)
+    check_depth(depth)
     encoded_items: list[str] = []
     try:
         for value in values:
@@ -259,7 +270,7 @@ def _write_sequence(values: list[object] | tuple[object, ...], depth: int, bytes
 
 
 def _write_dict(values: dict[object, object], depth: int, bytes_left: int) -> str:
-    _check_depth(depth)
+    check_depth(depth)
     pairs: list[str] = []
     for key, value in values.items():
         encoded_key = _write_dict_key(key, bytes_left)
@@ -284,6 +295,15 @@ def _join_json_object(pairs: list[str]) -> str:
 
 def _write_event(event: OutcomeEvent, depth: int, bytes_left: int) -> str:
     return tags.wrap_in_tag("event", _write_dict(tags.event_to_dict(event), depth, bytes_left))
+
+
+def _write_object(stored: tags.StoredObject, depth: int, bytes_left: int) -> str:
+    pairs = [f'"class":{_quote_json_string(stored.path)}']
+    for name in stored.__struct_fields__[1:]:
+        if (part := getattr(stored, name)) != getattr(_EMPTY_OBJECT, name):
+            write = _WRITERS_BY_TYPE.get(type(part), _write_unregistered_type)
+            pairs.append(f'"{name}":{write(part, depth + 1, bytes_left)}')
+    return tags.wrap_in_tag("object", _join_json_object(pairs))
 
 
 def _write_dict_key(key: Any, bytes_left: int = MAX_PAYLOAD_BYTES) -> str:
@@ -328,7 +348,8 @@ def _is_string_type(value_type: type) -> bool:
     return issubclass(value_type, str) and not issubclass(value_type, Enum)
 
 
-def _check_depth(depth: int) -> None:
+def check_depth(depth: int) -> None:
+    """Refuse a container at this ``depth`` if it is nested too deeply."""
     if depth >= MAX_DEPTH:
         raise ValueRefused(
             f"it is nested deeper than {MAX_DEPTH} levels, or contains itself",
@@ -359,6 +380,7 @@ _WRITERS_BY_TYPE: Final[dict[type, _JsonWriter]] = {
     OutcomeEvent: _write_event,
     tags.IntWithMetadata: tags.write_int_with_metadata,
     tags.Secret: tags.write_secret,
+    tags.StoredObject: _write_object,
 }
 
 _PLAIN_DECODER: Final = json.JSONDecoder(
@@ -368,4 +390,10 @@ _TAGGED_DECODER: Final = json.JSONDecoder(
     parse_constant=_reject_non_finite_constant,
     parse_float=tags.parse_finite_float,
     object_pairs_hook=tags.decode_tagged_object,
+)
+#: Returns each typed value as a ``StoredObject``, from which it can be restored.
+OBJECT_DECODER: Final = json.JSONDecoder(
+    parse_constant=_reject_non_finite_constant,
+    parse_float=tags.parse_finite_float,
+    object_pairs_hook=tags.decode_keeping_objects,
 )

@@ -6,6 +6,7 @@ The first of ``SECRET_KEYS`` encrypts, and any of them can decrypt.
 from __future__ import annotations
 
 from functools import lru_cache
+from json import JSONDecoder
 from typing import TYPE_CHECKING, Any
 
 from backwave_django.conf import get_config
@@ -57,7 +58,7 @@ def encrypt(value: object, *, where: str, limit: int = MAX_PAYLOAD_BYTES) -> Sec
     return Secret(get_cipher().encrypt(encode(value, where=where, limit=limit).encode()).decode())
 
 
-def decrypt(value: Any) -> Any:
+def decrypt(value: Any, *, tagged_decoder: JSONDecoder | None = None) -> Any:
     """Return a ``Secret`` decrypted, and any other value unchanged. Raises ``NoDecryptionKey``."""
     if not isinstance(value, Secret):
         return value
@@ -68,7 +69,7 @@ def decrypt(value: Any) -> Any:
     from cryptography.fernet import InvalidToken  # noqa: PLC0415
 
     try:
-        return decode(fernet.decrypt(value.token.encode()).decode())
+        return decode(fernet.decrypt(value.token.encode()).decode(), tagged_decoder=tagged_decoder)
     except InvalidToken:
         raise NoDecryptionKey(
             'no key in BACKWAVE["SECRET_KEYS"] decrypts its secret arguments'

@@ -11,7 +11,7 @@ from collections.abc import Callable, Generator, Mapping, MappingView, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from typing import Final
+from typing import Any, Final
 from uuid import UUID
 
 from django.db.models.fields.files import FieldFile
@@ -83,6 +83,22 @@ def format_key_path_segment(key: str) -> str:
     return f"[{reprlib.repr(key)}]"
 
 
+def format_path_segment(key: object) -> str:
+    """Return a field's name, a key or an index as a part of an error's path."""
+    if isinstance(key, str):
+        return format_key_path_segment(str.__str__(key))
+    return f"[{key if isinstance(key, int | Enum) else '...'}]"
+
+
+def at_key(key: object, function: Callable[..., Any], *args: object) -> Any:
+    """Return ``function(*args)``. If it raises ``ValueRefused``, add ``key`` to the path."""
+    try:
+        return function(*args)
+    except ValueRefused as error:
+        error.steps.append(format_path_segment(key))
+        raise
+
+
 def _format_value_path(where: str, segments: Sequence[str]) -> str:
     if not segments:
         return where
@@ -136,6 +152,7 @@ _HINTS_BY_TYPE_PREDICATE: Final[tuple[tuple[Callable[[type], bool], str], ...]] 
         "pass the values that the job needs; for the user, the primary key",
     ),
     (_subclass_predicate(FieldFile), "pass its .name, or the primary key of its row"),
+    (_attributes_predicate("raise_for_status"), "pass its content, such as response.json()"),
     (
         _attributes_predicate("read"),
         "save it, and pass its name: default_storage.save(file.name, file)",

@@ -2,8 +2,8 @@
 
 The text has the class, the cause, and those arguments and attributes that the codec can store.
 Under ``packed``, which older releases ignore, it has other values that exceptions often hold, such
-as exceptions and HTTP headers. Only subclasses of ``Exception`` and ``Enum``, and the classes in
-``_DESERIALIZERS_BY_KIND``, are ever made from it.
+as exceptions and HTTP headers. Only subclasses of ``Exception`` and ``Enum``, and what
+``_DESERIALIZERS_BY_KIND`` returns, are ever made from it.
 """
 
 from collections.abc import Callable, Iterator
@@ -25,7 +25,9 @@ from django.utils.safestring import SafeString
 from backwave_django.core.bounds import MAX_MESSAGE_CHARS
 from backwave_django.core.errors import PayloadTooLarge, UndecodablePayload, UnserializableValue
 from backwave_django.core.strings import make_storable
-from backwave_django.jobs.payload.codec import decode, encode, encode_with_fallback
+from backwave_django.jobs.payload import library_errors
+from backwave_django.jobs.payload.codec import OBJECT_DECODER, decode, encode, encode_with_fallback
+from backwave_django.jobs.payload.values import restore_objects
 
 T = TypeVar("T")
 
@@ -56,7 +58,8 @@ def encode_exception(error: Exception) -> str:
             *(str(index_or_name) for index_or_name, _ in serialized["packed"]),
             "exceptions",
         ]
-        return encode(serialized | {"members": [], "packed": [], "lost": lost}, where="exception")
+        emptied = {"members": [], "packed": [], "validation": None, "lost": lost}
+        return encode(serialized | emptied, where="exception")
 
 
 def decode_exception(text: str) -> tuple[Exception, list[str]]:
@@ -66,8 +69,8 @@ def decode_exception(text: str) -> tuple[Exception, list[str]]:
     """
     lost: list[str] = []
     try:
-        return _rebuild_exception(decode(text), lost), lost
-    except (KeyError, TypeError, ValueError, AttributeError) as error:
+        return _rebuild_exception(decode(text, tagged_decoder=OBJECT_DECODER), lost), lost
+    except Exception as error:  # Its class may be any code.
         raise UndecodablePayload(f"not an exception: {error!r}") from error
 
 
@@ -120,10 +123,13 @@ def _serialize_exception(
             elif not str(error.message):
                 packed.append(["message", ["plain", message.replace("%", "%%")]])
     return {
-        "packed": packed,
-        "lost": lost,
         "module": type(error).__module__,
         "class": type(error).__qualname__,
+        "packed": packed,
+        "lost": lost,
+        "validation": library_errors.dump_validation_error(
+            error, lambda value: _serialize_nested_value(value, error, budget, depth)
+        ),
         "args": [
             arg if _can_encode(arg) else _to_storable_string(arg)
             for arg in error.args[:_MAX_TOP_LEVEL_VALUES]
@@ -168,13 +174,28 @@ def _serialize_nested_value(
         )
         content = str.__str__(value) if kind == "safe" else content
     else:
-        kind, content = ("path", str(value)) if isinstance(value, Path) else ("plain", value)
+        kind, content = _serialize_object(value)
     if not _can_encode(content, limit=_MAX_VALUE_BYTES * 16):
         raise ValueError
     return [kind, content]
 
 
-def _deserialize_nested_value(packed: list[Any], owner: Exception, lost: list[str]) -> object:
+def _serialize_object(value: object) -> tuple[str, object]:
+    if isinstance(value, Path):
+        return "path", str(value)
+    if message := library_errors.dump_http_message(value):
+        return "httpx", message
+    if not isinstance(value, str | bytes) and not _can_encode(value):
+        from backwave_django.jobs.payload.typed.dump import dump  # noqa: PLC0415
+
+        with suppress(UnserializableValue):
+            return "typed", dump(value, wire_name=None, where="exception", limit=_MAX_VALUE_BYTES)
+    return "plain", value
+
+
+def _deserialize_nested_value(
+    packed: list[Any], owner: Exception | None, lost: list[str]
+) -> object:
     kind, content = packed
     if kind == "self":
         return owner
@@ -196,9 +217,11 @@ _DESERIALIZERS_BY_KIND: Final[dict[str, Callable[[Any], object]]] = {
     **{kind.__name__: kind for kind in (list, tuple, set, frozenset, dict)},
     "enum": lambda content: _find_subclass_by_name(Enum, content[0], content[1])(content[2]),
     "headers": _build_http_headers,
+    "httpx": library_errors.load_http_message,
     "path": Path,
     "plain": lambda content: content,
     "safe": SafeString,
+    "typed": lambda content: restore_objects(content, wire_name=None, where="exception"),
 }
 
 
@@ -233,10 +256,16 @@ def _rebuild_exception(serialized: Any, lost: list[str]) -> Exception:
         values[index_or_name] = _find_subclass_by_name(Enum, module, name)(value)
     if serialized["members"]:
         args = [args[0], [_rebuild_exception(member, lost) for member in serialized["members"]]]
-    try:
-        error = error_class(*args)
-    except Exception:  # Its constructor takes other values than it passes on.
-        error = error_class.__new__(error_class, *args)
+    if validation := serialized.get("validation"):
+        lost += validation.fields["lost"]
+        error = library_errors.load_validation_error(
+            validation.fields, lambda packed: _deserialize_nested_value(packed, None, lost)
+        )
+    else:
+        try:
+            error = error_class(*args)
+        except Exception:  # Its constructor takes other values than it passes on.
+            error = error_class.__new__(error_class, *args)
     if isinstance(error, HTTPError):  # Without a file, it raises KeyError for unknown attributes.
         HTTPError.__init__(error, "", 0, "", HTTPMessage(), _EmptyHttpErrorBody())
         error.close()  # Python 3.14 warns about one that is never closed.

@@ -17,7 +17,7 @@ import json
 import math
 import re
 import reprlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import fields
@@ -26,6 +26,8 @@ from decimal import Decimal
 from typing import Any, Final, Self, TypeAlias, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
+
+import msgspec
 
 from backwave_django.core.errors import UndecodablePayload
 from backwave_django.core.lifecycle.observers import OutcomeEvent
@@ -85,6 +87,53 @@ class IntWithMetadata(int):
         instance = super().__new__(cls, number)
         instance.note = note
         return instance
+
+
+class StoredObject(msgspec.Struct, forbid_unknown_fields=True, rename={"path": "class"}):
+    """A typed value as it is stored under the tag ``$object``. See ``typed``.
+
+    Its content is in one of ``fields``, ``items``, ``secret`` and ``value``.
+    """
+
+    path: str
+    #: The checksums of the annotations that the fields had.
+    types: str = ""
+    #: The name of an enum's member.
+    member: str = ""
+    #: The type parameters of a generic Pydantic model.
+    parameters: list[Any] = []
+    fields: dict[str, Any] | None = None
+    items: list[list[Any]] | None = None
+    secret: Any = None
+    value: Any = None
+    #: The attributes that are not fields, and the fields that Pydantic counts as unset.
+    attributes: dict[str, Any] = {}
+    unset: list[str] = []
+
+    def for_display(self) -> object:
+        """Return the content as plain data. A secret keeps the name by which it gets masked."""
+        if self.items is not None:
+            return {str(key): item for key, item in self.items}
+        if self.secret is not None:
+            return {"secret": self.secret}
+        return self.value if self.fields is None else self.fields
+
+
+def has_stored_object(value: Any) -> bool:
+    """Return whether a decoded value contains a ``StoredObject``."""
+    if isinstance(value, dict | list | tuple):
+        return any(map(has_stored_object, value.values() if isinstance(value, dict) else value))
+    return isinstance(value, StoredObject)
+
+
+class _JobFunctions(msgspec.Struct):
+    """Finds the job types, whose annotations name classes. The registry fills this in."""
+
+    find: Callable[[str], Callable[..., Any] | None] = lambda _wire_name: None
+    all: Callable[[], Sequence[Callable[..., Any]]] = tuple
+
+
+job_functions: Final = _JobFunctions()
 
 
 def write_int_with_metadata(value: IntWithMetadata, _depth: int, _bytes_left: int) -> str:
@@ -228,6 +277,20 @@ def decode_tagged_object(pairs: list[tuple[str, Any]]) -> object:
     return value
 
 
+def decode_keeping_objects(pairs: list[tuple[str, Any]]) -> object:
+    """Like ``decode_tagged_object``, but return a typed value as a ``StoredObject``."""
+    if len(pairs) == 1 and pairs[0][0] == "$object":
+        return _read_object(pairs[0][1])
+    return decode_tagged_object(pairs)
+
+
+def _read_object(content: object) -> StoredObject:
+    try:
+        return msgspec.convert(content, StoredObject)
+    except msgspec.ValidationError:
+        raise UndecodablePayload("the content of a tag $object does not fit it") from None
+
+
 def _get_zone_metadata(value: datetime | time) -> dict[str, Any]:
     """Return the details that a value's ISO string lacks.
 
@@ -327,6 +390,7 @@ _READERS_BY_TAG: Final[dict[str, Callable[[object], object]]] = {
     "event": _read_event,
     "float": lambda content: parse_finite_float(_require_string(content)),
     "int": lambda content: int(_require_string(content), 16),
+    "object": lambda content: _read_object(content).for_display(),
     "secret": lambda content: Secret(_require_string(content)),
     "time": lambda content: _read_datetime_or_time(time, content),
     "timedelta": _read_timedelta,

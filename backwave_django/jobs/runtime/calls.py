@@ -47,7 +47,6 @@ from backwave_django.jobs.payload.exceptions import (
 )
 from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
 from backwave_django.jobs.runtime.saved_codec import (
-    decode_checkpoint_value,
     encode_checkpoint_value,
 )
 from backwave_django.jobs.validators import check_key
@@ -105,6 +104,8 @@ class RememberedCalls:
         #: By site, the exceptions that only calls from the same site have followed.
         self._collected_errors_by_site: dict[CallSite, set[str]] = {}
         self._call_sites: list[CallSite] = []
+        #: The class of each signal, such as ``Snooze``, by the name of the call that raised it.
+        self._signals_by_call: dict[str, type[AttemptSignal]] = {}
         #: The calls that were skipped because this attempt is ending.
         self.skipped_calls: Final[list[str]] = []
 
@@ -143,7 +144,7 @@ class RememberedCalls:
         assert call.saved is not None, "only a saved call is replayed"
         if call.saved.name == call.name:
             self._checkpoints.on_step_result(call.name, call.saved.value)
-            return decode_checkpoint_value(call.saved.value)
+            return self._checkpoints.decode(call.saved.value, where=f"result of {call.name!r}")
         try:
             error, lost_names = decode_exception(call.saved.value)
         except UndecodablePayload as decode_error:
@@ -187,9 +188,23 @@ class RememberedCalls:
                 self._save_step_error(call, error)
             elif isinstance(error, JobTimedOut):
                 warn_about_unsaved_result(call.name)
+            elif isinstance(error, AttemptSignal) and error is not self._checkpoints.ending_error:
+                self._signals_by_call[call.name] = type(error)
             raise
         finally:
             current_remembered_call.reset(token)
+
+    def warn_about_swallowed_signals(self, error: BaseException | None) -> None:
+        """Warn if a call raised a signal, but the job returned, or raised another ``error``."""
+        signals, self._signals_by_call = self._signals_by_call, {}
+        for name, signal in list(signals.items())[:_MAX_NAMES_IN_WARNING]:
+            is_in_group = isinstance(error, BaseExceptionGroup) and error.subgroup(AttemptSignal)
+            if not (is_in_group or isinstance(error, AttemptSignal)):
+                warn(
+                    "step %r raised %s, but the job caught it, so it had no effect: "
+                    "put `except %s: raise` before `except Exception`",
+                    *(name, signal.__name__, signal.__name__),
+                )
 
     def record_cancellation(self, call: RememberedCall, *, began_at: float) -> None:
         """Record that the job cancelled a remembered call.
@@ -208,7 +223,10 @@ class RememberedCalls:
             )
         try:
             encoded = encode_checkpoint_value(
-                result, where=f"result of {name!r}", limit=MAX_OUTPUT_BYTES
+                result,
+                wire_name=self._checkpoints.wire_name,
+                where=f"result of {name!r}",
+                limit=MAX_OUTPUT_BYTES,
             )
         except (PayloadTooLarge, UnserializableValue) as error:
             # Each further attempt would pay for the call again, and end here too.
@@ -370,7 +388,16 @@ class RememberedCalls:
     def _save_step_error(self, call: RememberedCall, error: Exception) -> None:
         self._failure_counts[call.name] += 1
         key = ReplayMarker.RAISED.key(call.name, self._failure_counts[call.name])
-        self._checkpoints.queue_step_error(Checkpoint(key, encode_exception(error)))
+        encoded = encode_exception(error)
+        try:
+            decode_exception(encoded)
+        except UndecodablePayload:
+            warn(
+                "step %r raised %s, which cannot be rebuilt, so a replay after a wait or a restart "
+                "will dead-letter the job: catch it inside the call, and raise another exception",
+                *(call.name, type(error).__name__),
+            )
+        self._checkpoints.queue_step_error(Checkpoint(key, encoded))
         self._track_step_error(call, key, error, is_before_wait=False)
 
     def _track_step_error(

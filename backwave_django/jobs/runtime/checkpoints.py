@@ -14,7 +14,7 @@ from django.db import transaction
 
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import MAX_POSITION_BYTES
-from backwave_django.core.errors import InvalidOption, JobGone, UsageError
+from backwave_django.core.errors import InvalidOption, JobGone, UsageError, ValueDoesNotFit
 from backwave_django.core.lifecycle.checkpoints import (
     ALL_WAITS_CHECKPOINT,
     POSITION_CHECKPOINT,
@@ -25,7 +25,14 @@ from backwave_django.core.lifecycle.checkpoints import (
     StoredCheckpoint,
     decode_waits,
 )
-from backwave_django.core.signals import Cancelled, CannotReplay, Released, SavedByNewerVersion
+from backwave_django.core.lifecycle.job import to_job_type_version, to_stored_version
+from backwave_django.core.signals import (
+    Cancelled,
+    CannotReplay,
+    Released,
+    SavedByNewerVersion,
+    SavedValueDoesNotFit,
+)
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.runtime.carried import check_carried_values
 from backwave_django.jobs.runtime.saved import CheckpointReadCache, CheckpointReader
@@ -110,7 +117,7 @@ class AttemptCheckpoints:
     """Reads and saves the positions and steps of one attempt. Created at first use.
 
     ``upcast`` converts a position that an older ``version`` of the job type has saved.
-    ``on_step_result`` gets the name and the encoded result of each call that is made or replayed.
+    ``on_step_result`` gets the name and the encoded result of each call and event.
     """
 
     def __init__(
@@ -119,12 +126,14 @@ class AttemptCheckpoints:
         signals: AttemptSignals,
         *,
         failure_counts: FailureCounts | None = None,
+        wire_name: str | None = None,
         version: int = 1,
         upcast: Callable[[Any, int], Any] = lambda position, _version: position,
         on_step_result: Callable[[str, str], None] = lambda _name, _encoded: None,
     ) -> None:
         self.on_step_result: Final = on_step_result
         self.store: Final = store
+        self.wire_name: Final = wire_name
         self.saved: Final = CheckpointReadCache(store)
         #: The exception that ends this attempt. No step starts once it is set.
         self.ending_error: BaseException | None = None
@@ -175,11 +184,28 @@ class AttemptCheckpoints:
         saved = self._get_saved_position(name)
         if not saved.saves:
             return None, None
-        position = decode_checkpoint_value(saved.value)
-        digest = position.pop(CHUNKS_DIGEST_KEY, None) if isinstance(position, dict) else None
-        if saved.version < self._version:
-            return self._upcast(position, saved.version), None
-        return position, digest
+        if saved.version >= self._version:
+            position = self.decode(saved.value, where="position")
+            return position, _pop_chunks_digest(position)
+
+        def upcast(position: Any) -> Any:
+            _pop_chunks_digest(position)
+            return self._upcast(position, saved.version)
+
+        return self.decode(saved.value, where="position", upcast=upcast), None
+
+    def decode(self, text: str, *, where: str, upcast: Callable[[Any], Any] | None = None) -> Any:
+        """Decode a saved value.
+
+        If it no longer fits its class, this ends the attempt, so that ``except Exception`` cannot
+        take a step that has succeeded for one that has failed.
+        """
+        try:
+            return decode_checkpoint_value(
+                text, wire_name=self.wire_name, where=where, upcast=upcast
+            )
+        except ValueDoesNotFit as error:
+            raise self.record_ending_error(SavedValueDoesNotFit(error.problem)) from error.__cause__
 
     def checkpoint(
         self, position: object, block_value: T, *, name: str = POSITION_CHECKPOINT
@@ -193,7 +219,9 @@ class AttemptCheckpoints:
             if position is None:
                 hint = 'must not be None, which means the beginning: save a value such as "end"'
                 raise InvalidOption("position", position, hint)
-            encoded = encode_checkpoint_value(position, where="position", limit=MAX_POSITION_BYTES)
+            encoded = encode_checkpoint_value(
+                position, wire_name=self.wire_name, where="position", limit=MAX_POSITION_BYTES
+            )
         block = self._checkpoint_transaction(name, encoded, block_value)
         self._has_unentered_checkpoint = True
         return block
@@ -251,15 +279,15 @@ class AttemptCheckpoints:
 
     def take(self, key: str) -> StoredCheckpoint | None:
         """Return the value that an earlier attempt saved under ``key``, or ``None``."""
-        saved = self.saved.take(key)
+        if (saved := self.saved.take(key)) is None:
+            return None
+        version = to_job_type_version(saved.version)
         try:
-            raise_if_saved_by_newer_version(
-                0 if saved is None else saved.version, known=self._version
-            )
+            raise_if_saved_by_newer_version(version, known=self._version)
         except SavedByNewerVersion as error:
             self.ending_error = error
             raise
-        return saved
+        return saved if version == saved.version else saved._replace(version=version)
 
     def raise_if_cannot_continue(self) -> None:
         """Raise if the job must not start new work.
@@ -378,12 +406,15 @@ class AttemptCheckpoints:
         """
         self._save_queued_markers()
         counts = self._failure_counts.after_checkpoint(checkpoint.name, differs=differs)
-        versioned = checkpoint._replace(version=self._version)
+        versioned = self._add_version(checkpoint)
         is_saved = self.store.save(
             versioned, failure_counts=counts.counts_to_store(self._failure_counts)
         )
         self._failure_counts = counts if is_saved else self._failure_counts
         return is_saved
+
+    def _add_version(self, checkpoint: Checkpoint) -> Checkpoint:
+        return checkpoint._replace(version=to_stored_version(self._version, checkpoint.value))
 
     def _save_queued_markers(self) -> None:
         markers, self._markers_for_transaction = self._markers_for_transaction, []
@@ -404,7 +435,7 @@ class AttemptCheckpoints:
         """
         checkpoints = [*chain.from_iterable(self._queued_markers), result]
         return self.store.save_checkpoints_after_lease(
-            [checkpoint._replace(version=self._version) for checkpoint in checkpoints]
+            [self._add_version(checkpoint) for checkpoint in checkpoints]
         )
 
     def _commit_with_reconnect(self, name: str, save: Callable[[], None]) -> None:
@@ -446,6 +477,10 @@ class AttemptCheckpoints:
                 self._positions[name] = Checkpoint(name, saved.value, saved.version, saved.saves)
                 self._initial_positions[name] = saved.value
         return self._positions[name]
+
+
+def _pop_chunks_digest(position: object) -> int | None:
+    return position.pop(CHUNKS_DIGEST_KEY, None) if isinstance(position, dict) else None
 
 
 def raise_if_saved_by_newer_version(saved: int, *, known: int) -> None:

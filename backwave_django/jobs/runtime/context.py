@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Si
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from datetime import datetime, timedelta
+from functools import cached_property
 from inspect import GEN_CREATED, currentframe, getgeneratorlocals, getgeneratorstate, isgenerator
 from traceback import walk_stack
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast, overload
@@ -24,7 +25,7 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.signals import Cancelled
 from backwave_django.core.strings import dict_or_empty
 from backwave_django.jobs.handles import JobHandle
-from backwave_django.jobs.payload.codec import encode_output
+from backwave_django.jobs.payload.values import encode_value
 from backwave_django.jobs.runtime.ancestors import Ancestor, JobAncestors, JobTypeWithOutput
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.tags import TagValue, encode_tags, validate_tags
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
         GatherableSignature,
         PendingWait,
     )
+    from backwave_django.jobs.runtime.progress import AttemptProgress, SendProgress
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -67,7 +69,7 @@ class JobContext:
         max_attempts: int,
         signals: AttemptSignals,
         services: Callable[[], svcs.Container],
-        progress: Callable[[int, int | None, str], None],
+        progress: SendProgress,
         stored: bool = True,
         pump_id: UUID | None = None,
         lease_left: Callable[[], timedelta] | None = None,
@@ -78,7 +80,7 @@ class JobContext:
         self._signals = signals
         self._open_services = services
         self._container: svcs.Container | None = None
-        self._progress = progress
+        self._send_progress = progress
         self._has_reported_progress = False
         self._lease_left = lease_left
         self._open_checkpoints = checkpoints
@@ -229,13 +231,25 @@ class JobContext:
         if reason:
             raise Cancelled(reason)
 
-    def progress(self, done: int, total: int | None = None, message: str = "") -> None:
+    def progress(
+        self,
+        done: int | None = None,
+        total: int | None = None,
+        message: str = "",
+        *,
+        data: object = None,
+    ) -> None:
         """Report the job's progress.
 
-        Handles and the admin show it within a second, and keep showing it.
+        Handles and the admin show it within a second, and keep showing it. A ``message`` is cut to
+        200 characters, with a warning. Without ``done``, what you leave out stays as it was.
+
+        ``data``, such as partial output, can be anything that a job can return, up to 64 KiB. It is
+        kept until you pass other data, also across waits. Raises ``UnserializableValue`` and
+        ``PayloadTooLarge``.
         """
-        self._has_reported_progress = True
-        self._progress(done, total, message)
+        self._has_reported_progress |= done is not None
+        self._progress.report(done, total, message, data)
 
     def track(
         self, rows: Iterable[Row], *, total: int | None = None, message: str = ""
@@ -300,7 +314,8 @@ class JobContext:
 
         def report(done: int, total: Callable[[], int | None]) -> None:
             if not self._has_reported_progress:
-                self._progress(done, total(), track_arguments.get("message") or name or "")
+                message = track_arguments.get("message") or name or ""
+                self._progress.report(done, total(), message, None)
 
         with self._steps.checkpoints.end_attempt_on_usage_error():
             return self._steps.loops.begin(
@@ -394,6 +409,12 @@ class JobContext:
         """``gather`` for async job functions."""
         return list(await self._arun_durable_wait(lambda waits: waits.begin_gather(name, calls)))
 
+    @cached_property
+    def _progress(self) -> AttemptProgress:
+        from backwave_django.jobs.runtime.progress import AttemptProgress  # noqa: PLC0415
+
+        return AttemptProgress(self._send_progress, wire_name=self.wire_name)
+
     @property
     def _ancestors(self) -> JobAncestors:
         return JobAncestors(self._job, is_stored=self._is_stored)
@@ -404,7 +425,9 @@ class JobContext:
             from backwave_django.jobs.runtime.durable.steps import DurableSteps  # noqa: PLC0415
 
             checkpoints = self._open_checkpoints()
-            self.started_steps = DurableSteps(checkpoints, self._signals, wire_name=self.wire_name)
+            self.started_steps = DurableSteps(
+                checkpoints, self._signals, progress=self._progress, wire_name=self.wire_name
+            )
         return self.started_steps
 
     def _run_durable_wait(
@@ -447,7 +470,9 @@ class JobContext:
 
     @output.setter
     def output(self, value: object) -> None:
-        self.stored_output = encode_output(value)
+        self.stored_output = (
+            None if value is None else encode_value(value, wire_name=self.wire_name, where="output")
+        )
         self._output = value
 
     @property

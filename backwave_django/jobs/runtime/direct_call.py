@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.ids import get_id_timestamp, new_id
-from backwave_django.jobs.runtime import services
+from backwave_django.jobs.runtime import checkpoints, services
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.runtime.context import JobContext, current
 from backwave_django.jobs.tags import NO_TAGS
@@ -23,8 +23,6 @@ def direct_call_context(wire_name: str, *, queue: str) -> Iterator[JobContext]:
 
     Inside another job, a stop request to that job also reaches this call.
     """
-    from backwave_django.jobs.runtime import checkpoints  # noqa: PLC0415
-
     containers: list[svcs.Container] = []
 
     def open_services() -> svcs.Container:
@@ -39,10 +37,10 @@ def direct_call_context(wire_name: str, *, queue: str) -> Iterator[JobContext]:
             max_attempts=1,
             signals=signals,
             services=open_services,
-            progress=lambda _done, _total, _message: None,
+            progress=lambda _done, _total, _message, _data: None,
             stored=False,
             checkpoints=lambda: checkpoints.AttemptCheckpoints(
-                checkpoints.NullCheckpointStore(), signals
+                checkpoints.NullCheckpointStore(), signals, wire_name=wire_name
             ),
         )
     finally:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Callable
 from datetime import datetime
 from typing import Any, Final
 
@@ -17,10 +18,13 @@ from django.utils.safestring import SafeString
 from msgspec import convert, to_builtins
 
 from backwave_django.core.actions import ActionAnswer, WorkflowAnswer
+from backwave_django.core.errors import UnserializableValue
+from backwave_django.core.lifecycle.job import OBJECT_TAG
 from backwave_django.jobs.handles import JobHandle, WorkflowHandle
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.jobs.payload import extended_types as tags
 from backwave_django.jobs.payload.codec import decode, encode, encode_with_fallback
+from backwave_django.jobs.payload.values import restore_objects
 from backwave_django.logs import warn_in_job as warn
 
 #: White space before a string that is safe. JSON escapes these characters inside of strings.
@@ -28,11 +32,23 @@ _SAFE_STRING_MARKER: Final = "\r\t\r"
 _MARKED_SAFE_STRING: Final = re.compile(_SAFE_STRING_MARKER + r'("(?>(?:[^"\\]++|\\.)*)")')
 
 
-def encode_checkpoint_value(value: object, *, where: str, limit: int) -> str:
+def encode_checkpoint_value(
+    value: object, *, wire_name: str | None = None, where: str, limit: int
+) -> str:
     """Encode a position or a step result as JSON.
 
     This warns if a replay would get back a simpler type.
     """
+    try:
+        return _encode_with_special_values(value, where=where, limit=limit)
+    except UnserializableValue:
+        from backwave_django.jobs.payload.typed.dump import dump  # noqa: PLC0415
+
+    dumped = dump(value, wire_name=wire_name, where=where, limit=limit, keeps_choices=True)
+    return _encode_with_special_values(dumped, where=where, limit=limit)
+
+
+def _encode_with_special_values(value: object, *, where: str, limit: int) -> str:
     simplified_types: set[str] = set()
 
     def write_special_value(special_value: Any) -> str | None:
@@ -86,9 +102,18 @@ def encode_checkpoint_value(value: object, *, where: str, limit: int) -> str:
     return text
 
 
-def decode_checkpoint_value(text: str) -> Any:
+def decode_checkpoint_value(
+    text: str,
+    *,
+    wire_name: str | None = None,
+    where: str = "value",
+    upcast: Callable[[Any], Any] | None = None,
+) -> Any:
     """Return the value that ``encode_checkpoint_value`` wrote. Raises ``UndecodablePayload``."""
-    return decode(_MARKED_SAFE_STRING.sub(r'{"$safe":\1}', text), tagged_decoder=_DECODER)
+    value = decode(_MARKED_SAFE_STRING.sub(r'{"$safe":\1}', text), tagged_decoder=_DECODER)
+    if OBJECT_TAG in text:
+        return restore_objects(value, wire_name=wire_name, where=where, upcast=upcast)
+    return value if upcast is None else upcast(value)
 
 
 def _restore_saved_object(pairs: list[tuple[str, Any]]) -> object:
@@ -100,7 +125,7 @@ def _restore_saved_object(pairs: list[tuple[str, Any]]) -> object:
         case [("$int", dict(note)), ("$int", str(digits))]:
             return tags.IntWithMetadata(int(digits, 16), note)
         case _:
-            return tags.decode_tagged_object(pairs)
+            return tags.decode_keeping_objects(pairs)
 
 
 def _restore_from_id_and_metadata(subject_id: str, note: dict[str, Any]) -> object:

@@ -43,6 +43,7 @@ class DjangoTaskJobType(JobType[P, R]):
     """
 
     _stores_positions = True
+    _takes_typed_values = False
 
     def __init__(self, task: Task[P, R], declaration: Declaration) -> None:
         first_argument = self._build_task_context if task.takes_context else None
@@ -50,9 +51,8 @@ class DjangoTaskJobType(JobType[P, R]):
         self.task = task
         self.listener = TaskSignalSender(task)
 
-    @staticmethod
-    def encode_output(value: object) -> str | None:
-        """Encode an output in the same way as for any job.
+    def encode_output(self, value: object) -> str | None:
+        """Encode an output as for any job, but without typed values.
 
         If that fails, this first applies Django's conversion to JSON types.
         """

@@ -5,8 +5,9 @@ from typing import Any
 
 from django.core.management.base import CommandError
 
-from backwave_django.core.errors import InvalidOption, UsageError
+from backwave_django.core.errors import InvalidOption, UsageError, ValueDoesNotFit
 from backwave_django.core.strings import strip_invisible
+from backwave_django.jobs.declare.job_type import get_typed_arguments
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.payload.documents import read_json
 from backwave_django.management.base import DatabaseCommand, parse_duration_argument
@@ -65,12 +66,14 @@ class Command(DatabaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Enqueue the job, and print its ID."""
-        job_args, job_kwargs = options["arguments"]
         option_names = ("queue", "priority", "unique", "delay")
         overrides = {name: options[name] for name in option_names if options[name] is not None}
         try:
             job_type = registry.get(strip_invisible(options["wire_name"]))
+            job_args, job_kwargs = get_typed_arguments(job_type).load_edited(
+                ((), {}), options["arguments"]
+            )
             handle = job_type.options(**overrides).enqueue(*job_args, **job_kwargs)
-        except UsageError as error:
+        except (UsageError, ValueDoesNotFit) as error:
             raise CommandError(str(error)) from error
         self.stdout.write(str(handle.id))

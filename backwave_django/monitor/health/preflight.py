@@ -3,21 +3,25 @@
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
+from backwave_django.core.errors import ValueDoesNotFit
 from backwave_django.core.lifecycle.checkpoints import (
     EVENT_TIMED_OUT,
     LOOP_PREFIX,
     POSITION_CHECKPOINT,
+    REPLAY_MARKER_PREFIXES,
 )
+from backwave_django.core.lifecycle.job import to_job_type_version
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.signals import SavedByNewerVersion
 from backwave_django.jobs.declare.registry import UnrunnableJob, declared_limits, resolve_stored_job
-from backwave_django.jobs.payload.codec import decode
 from backwave_django.jobs.runtime.checkpoints import raise_if_saved_by_newer_version
+from backwave_django.jobs.runtime.saved_codec import decode_checkpoint_value
 from backwave_django.models import Checkpoint, Job, Limit, Schedule
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.schedules import iter_one_schedule_per_call_kind
@@ -144,18 +148,21 @@ def _explain_why_unrunnable(
         is_position = checkpoint.name == POSITION_CHECKPOINT or checkpoint.name.startswith(
             LOOP_PREFIX
         )
+        version = to_job_type_version(checkpoint.version)
+        upcast = partial(job_type.position_from, version=version) if is_position else None
+        where = "position" if is_position else "a saved result or event"
         try:
-            raise_if_saved_by_newer_version(checkpoint.version, known=job_type.version)
-            value = decode(checkpoint.value)
-            if is_position:
-                job_type.position_from(value, checkpoint.version)
-        except SavedByNewerVersion as error:
+            raise_if_saved_by_newer_version(version, known=job_type.version)
+            if not checkpoint.name.startswith(REPLAY_MARKER_PREFIXES):
+                decode_checkpoint_value(
+                    checkpoint.value, wire_name=call.wire_name, where=where, upcast=upcast
+                )
+        except (SavedByNewerVersion, ValueDoesNotFit) as error:
             return str(error)
         except Exception as error:  # an upcaster is the project's code
             value_kind = "position" if is_position else "result"
             return (
-                f"reading a saved {value_kind} of version {checkpoint.version} "
-                f"raised {type(error).__name__}"
+                f"reading a saved {value_kind} of version {version} raised {type(error).__name__}"
             )
     return None
 

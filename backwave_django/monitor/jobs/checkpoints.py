@@ -35,6 +35,7 @@ from backwave_django.core.lifecycle.checkpoints import (
     event_key,
 )
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.jobs import ports
 from backwave_django.models import Checkpoint, Dependency, Job
 from backwave_django.monitor.formats import format_instant, format_number
 
@@ -109,8 +110,8 @@ class _CheckpointPreview(NamedTuple):
     saved_at: datetime
 
 
-def _checkpoint_queryset() -> QuerySet[Checkpoint]:
-    return Checkpoint.objects.using(get_config().database)
+def _checkpoint_queryset(using: str | None = None) -> QuerySet[Checkpoint]:
+    return Checkpoint.objects.using(using or get_config().database)
 
 
 def read_saved_steps(job: Job, *, clock: datetime) -> SavedSteps:
@@ -261,7 +262,24 @@ def get_open_waits(job: Job) -> Sequence[Wait]:
     return waits
 
 
-def prefetch_open_waits(jobs: Sequence[Job]) -> None:
+def read_awaited_events(job: Job, *, using: str) -> tuple[str, ...]:
+    """Return the names of the events that a job has paused for, and that can still be sent."""
+    if not job.run or job.state != JobState.SCHEDULED:
+        return ()
+    prefetch_open_waits([job], using=using)
+    waits = {event_key(w.name): w for w in get_open_waits(job) if w.kind is WaitKind.EVENT}
+    if not waits:
+        return ()
+    events = _checkpoint_queryset(using).filter(job_id=job.pk, name__in=waits)
+    sent, now = set(events.values_list("name", flat=True)), ports.get_ports().now()
+    return tuple(
+        wait.name
+        for key, wait in waits.items()
+        if key not in sent and wait.until and wait.until > now
+    )
+
+
+def prefetch_open_waits(jobs: Sequence[Job], *, using: str | None = None) -> None:
     """Load what each job is waiting for, and cache it on the ``Job`` object.
 
     This takes one statement.
@@ -275,7 +293,7 @@ def prefetch_open_waits(jobs: Sequence[Job]) -> None:
         and job.fingerprint is None
         and getattr(job, "has_saved", True)  # The job's page has read that.
     }
-    rows = _checkpoint_queryset().filter(
+    rows = _checkpoint_queryset(using).filter(
         job_id__in=runs, name__in=[WAITING_CHECKPOINT, ALL_WAITS_CHECKPOINT]
     )
     for job_id, run, name, value in rows.values_list("job_id", "run", "name", "value"):

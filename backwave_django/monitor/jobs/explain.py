@@ -16,7 +16,7 @@ from django.utils.translation import ngettext
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import UNTIL_RESUMED
 from backwave_django.core.lifecycle.checkpoints import Wait, WaitKind
-from backwave_django.core.lifecycle.job import EdgeMode
+from backwave_django.core.lifecycle.job import EdgeMode, to_job_type_version
 from backwave_django.core.lifecycle.states import (
     REQUEUEABLE_STATES,
     TERMINAL_JOB_STATES,
@@ -392,7 +392,7 @@ def _explain_missing_pump(job: Job, pumps: Sequence[PumpView]) -> Iterator[Reaso
         or _is_imported_on_demand(job.wire_name)
     ):
         text = _("No pump on this queue can run %(type)s version %(version)d.")
-        params = {"type": job.wire_name, "version": job.payload_version}
+        params = {"type": job.wire_name, "version": to_job_type_version(job.payload_version)}
         yield Reason("unknown_type", f"{text % params} {_unknown_type_advice(job.wire_name)}")
 
 

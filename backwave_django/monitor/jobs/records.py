@@ -12,9 +12,16 @@ from backwave_django.core.lifecycle.interruptions import was_interrupted_too_oft
 from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.masking.quotes import JobSecrets
-from backwave_django.jobs.records import JobHistory, JobProgress, JobRecord, PastAttempt
+from backwave_django.jobs.records import (
+    JobHistory,
+    JobProgress,
+    JobRecord,
+    PastAttempt,
+    build_progress,
+)
 from backwave_django.jobs.runtime.context import current_context
 from backwave_django.models import Dependency, Job, Lease, Outcome, Workflow
+from backwave_django.monitor.jobs.checkpoints import read_awaited_events
 from backwave_django.store.reads.querysets import ancestor_ids
 from backwave_django.store.tenant_jobs import other_tenants_job_ids
 
@@ -28,7 +35,9 @@ def read_record(job_id: UUID, *, using: str | None = None) -> JobRecord | None:
     job = Job.objects.using(using).defer("payload").filter(pk=job_id).first()
     if job is None or other_tenants_job_ids(pk=job_id):
         return None
-    return to_job_record(job, lease=_read_lease(job, using=using))
+    return to_job_record(
+        job, lease=_read_lease(job, using=using), waiting_for=read_awaited_events(job, using=using)
+    )
 
 
 def read_history(job_id: UUID, *, using: str | None = None) -> JobHistory | None:
@@ -50,7 +59,7 @@ def read_history(job_id: UUID, *, using: str | None = None) -> JobHistory | None
     is_other_job = reader is not None and reader.job_id != job_id
     mask = JobSecrets(job.wire_name, job.payload).mask_quotes if is_other_job else str
     return JobHistory(
-        record=to_job_record(job, lease=lease),
+        record=to_job_record(job, lease=lease, waiting_for=read_awaited_events(job, using=using)),
         payload=job.payload,
         attempts=tuple(
             _outcome_to_past_attempt(row, mask) for row in outcomes.order_by("run").defer("log")
@@ -90,14 +99,26 @@ def get_job_progress(job: Job, *, lease: Lease | None) -> JobProgress | None:
     if lease is not None:
         if lease.progress_done is None:
             return None
-        return JobProgress(lease.progress_done, lease.progress_total, lease.progress_message or "")
+        return build_progress(
+            lease.progress_done,
+            lease.progress_total,
+            lease.progress_message or "",
+            lease.progress_data,
+            wire_name=job.wire_name,
+        )
     try:
-        return JobProgress(*json.loads(job.progress)) if job.progress else None
+        return (
+            build_progress(*json.loads(job.progress), wire_name=job.wire_name)
+            if job.progress
+            else None
+        )
     except (ValueError, TypeError):  # the row was edited outside Backwave
         return None
 
 
-def to_job_record(job: Job, *, lease: Lease | None = None) -> JobRecord:
+def to_job_record(
+    job: Job, *, lease: Lease | None = None, waiting_for: tuple[str, ...] = ()
+) -> JobRecord:
     """Convert a job's row to a ``JobRecord``.
 
     The progress of a running job comes from ``lease``.
@@ -118,6 +139,7 @@ def to_job_record(job: Job, *, lease: Lease | None = None) -> JobRecord:
         tags=job.tags,
         output=job.output,
         progress=get_job_progress(job, lease=lease),
+        waiting_for=waiting_for,
     )
 
 

@@ -20,6 +20,7 @@ from backwave_django.core.signals import (
     Cancelled,
     Released,
     SavedByNewerVersion,
+    SavedValueDoesNotFit,
     Snooze,
     Suspended,
 )
@@ -92,7 +93,8 @@ class JobExecution(Struct, kw_only=True, eq=False):
     def _store_return_value(self, value: object) -> None:
         """Store the job's return value. Raises if a step had already ended the attempt."""
         if self.context.started_steps is not None:
-            self.context.started_steps.raise_if_attempt_ended()
+            with set_current_context(self.context):
+                self.context.started_steps.raise_if_attempt_ended()
         self._return_value = value
 
     def _build_event_and_notify_success(self) -> e.ReportableAttemptEnd:
@@ -127,11 +129,14 @@ class JobExecution(Struct, kw_only=True, eq=False):
                 return e.AttemptReleased(lease_id=job.lease_id, started_at=self.started_at)
             case Snooze() | Suspended():
                 return self._build_snooze_event(error, tags=tags, now=now)
-            case SavedByNewerVersion():
+            case SavedByNewerVersion() | SavedValueDoesNotFit():
+                is_newer = isinstance(error, SavedByNewerVersion)
                 return e.AttemptUnroutable(
                     lease_id=job.lease_id,
                     started_at=self.started_at,
-                    reason=UnroutableReason.NEWER_VERSION,
+                    reason=UnroutableReason.NEWER_VERSION
+                    if is_newer
+                    else UnroutableReason.ARGUMENTS,
                     failure=failure_from_exception(error, job),
                 )
             case _ if isinstance(error, Released) or self._is_interpreter_exiting(error):

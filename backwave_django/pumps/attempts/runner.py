@@ -15,6 +15,7 @@ from functools import partial
 
 from asgiref.sync import sync_to_async
 
+from backwave_django.core.bounds import MAX_PROGRESS_MESSAGE_CHARS
 from backwave_django.core.driver import events as e
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import OutcomeKind, UnroutableReason
@@ -68,7 +69,7 @@ from backwave_django.pumps.reporting.attempt_log import (
 )
 from backwave_django.pumps.reporting.deferred_writes import DeferredWrites, current_deferred_writes
 from backwave_django.pumps.reporting.error_tracker import ErrorTracker
-from backwave_django.pumps.reporting.progress import MAX_MESSAGE_CHARS, ProgressBuffer
+from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.reporting.tracebacks import failure_from_exception
 from backwave_django.pumps.reporting.variables import log_error_without_secrets
 from backwave_django.pumps.retries import decide_retry, is_final_timeout
@@ -467,6 +468,7 @@ class AttemptRunner:
                 LeasedCheckpoints(assignment, self._atomic_runner),
                 assignment.signals,
                 failure_counts=job.failure_counts,
+                wire_name=job.wire_name,
                 version=job_type.version,
                 upcast=job_type.position_from,
                 on_step_result=log.secrets.add_step_result,
@@ -477,11 +479,12 @@ class AttemptRunner:
             max_attempts=Retry.decode(job.retry).max_attempts,
             signals=assignment.signals,
             services=services,
-            progress=lambda done, total, message: self._progress.set_progress(
+            progress=lambda done, total, message, data: self._progress.set_progress(
                 job.lease_id,
                 done,
                 total,
-                log.secrets.mask_for_storage(str(message), max_chars=MAX_MESSAGE_CHARS),
+                log.secrets.mask_for_storage(str(message), max_chars=MAX_PROGRESS_MESSAGE_CHARS),
+                data=data,
             ),
             pump_id=assignment.pump_id,
             lease_left=lambda: self._get_remaining_lease_time(assignment),

@@ -25,6 +25,7 @@ from django.db import connections
 from backwave_django import telemetry
 from backwave_django.conf import get_config
 from backwave_django.core.driver.commands import CancelReason
+from backwave_django.core.lifecycle.leases import Progress
 from backwave_django.core.limits.permits import CallWindow
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime.context import JobContext
@@ -146,8 +147,13 @@ def _run_requested_attempt(
         _limit_memory(assignment.job.wire_name)
         event = attempts.run(assignment)
     if last_progress := progress.last(assignment.job.lease_id):
-        channel.send(progress=(last_progress.done, last_progress.total, last_progress.message))
+        _send_progress(channel, last_progress)
     channel.send(event=encode_end_event(event))
+
+
+def _send_progress(channel: Channel, progress: Progress) -> None:
+    # After an upgrade in place, the pump may be older than this process, and know no data.
+    channel.send(progress=(progress.done, progress.total, progress.message), data=progress.data)
 
 
 class _PumpMessageRelay:
@@ -201,7 +207,7 @@ class _PumpMessageRelay:
             if waited_until != (waited_until := self._assignment.waited_until):
                 self._channel.send(waited_until=waited_until)
             for progress in self._progress.take():
-                self._channel.send(progress=(progress.done, progress.total, progress.message))
+                _send_progress(self._channel, progress)
             for _lease_id, log in self._progress.take_logs():
                 self._channel.send(log=log)
 

@@ -404,7 +404,9 @@ class _AttemptProcess:
             if "event" in message:
                 self._event = decode_end_event(message["event"])
             elif "progress" in message:
-                self._progress.set_progress(self._assignment.job.lease_id, *message["progress"])
+                self._progress.set_progress(
+                    self._assignment.job.lease_id, *message["progress"], data=message.get("data")
+                )
             elif "setbacks" in message:
                 self._assignment.set_failure_counts_if_given(FailureCounts(*message["setbacks"]))
             elif "waited_until" in message:

@@ -6,11 +6,11 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 from uuid import UUID
 
+from backwave_django.core.bounds import MAX_PROGRESS_MESSAGE_CHARS
 from backwave_django.core.lifecycle.leases import Progress
 from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.strings import make_storable
 
-MAX_MESSAGE_CHARS: Final = 200
 #: A heartbeat takes the progress and the log lines of this many attempts.
 #: The others wait for the next one.
 MAX_ATTEMPTS_PER_HEARTBEAT: Final = 100
@@ -30,13 +30,16 @@ class ProgressBuffer:
         #: The last progress of each attempt, until its outcome is recorded.
         self._latest_progress: dict[UUID, Progress] = {}
 
-    def set_progress(self, lease_id: UUID, done: int, total: int | None, message: str) -> None:
+    def set_progress(
+        self, lease_id: UUID, done: int, total: int | None, message: str, *, data: str | None
+    ) -> None:
         """Set an attempt's current progress, which the next heartbeat stores."""
         self._latest_progress[lease_id] = self._unsaved_progress[lease_id] = Progress(
             lease_id=lease_id,
             done=_clamp_to_bigint(done),
             total=None if total is None else _clamp_to_bigint(total),
-            message=make_storable(str(message))[:MAX_MESSAGE_CHARS],
+            message=make_storable(str(message))[:MAX_PROGRESS_MESSAGE_CHARS],
+            data=data,
         )
 
     def take(self) -> tuple[Progress, ...]:

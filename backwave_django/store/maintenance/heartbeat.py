@@ -11,6 +11,7 @@ from uuid import UUID
 
 from msgspec.structs import asdict
 
+from backwave_django.core.bounds import MAX_PROGRESS_MESSAGE_CHARS
 from backwave_django.core.lifecycle.leases import (
     HeartbeatRequest,
     HeartbeatResult,
@@ -97,7 +98,7 @@ SELECT (SELECT p.drain_requested OR IS_FOREIGN
 _UPDATE_LEASE_PROGRESS: Final = _build_update_skipping_locked(
     """
 UPDATE {lease} SET progress_done = %(done)s, progress_total = %(total)s,
-  progress_message = %(message)s, active_at = %(now)s
+  progress_message = %(message)s, progress_data = %(data)s, active_at = %(now)s
 WHERE""",
     "id = %(lease)s",
     lock="""
@@ -109,7 +110,6 @@ _UPDATE_LEASE_LOG: Final = _build_update_skipping_locked(
     "id = %(lease)s",
     lock=" SELECT l.id FROM {lease} l WHERE l.id = %(lease)s {skip_locked_no_key:l}",
 )
-_MAX_PROGRESS_MESSAGE_CHARS: Final = 200
 
 
 def heartbeat(session: Session, beat: HeartbeatRequest, *, now: datetime) -> HeartbeatResult:
@@ -205,7 +205,8 @@ def _progress_to_parameters(
         "pump": beat.pump_id,
         "done": progress.done,
         "total": progress.total,
-        "message": make_storable(progress.message)[:_MAX_PROGRESS_MESSAGE_CHARS],
+        "message": make_storable(progress.message)[:MAX_PROGRESS_MESSAGE_CHARS],
+        "data": progress.data,
     }
 
 

@@ -23,6 +23,7 @@ from backwave_django.core.lifecycle.checkpoints import (
     event_key,
     requeue_from_step_problem,
 )
+from backwave_django.core.lifecycle.job import to_stored_version
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store.checkpoints import read_checkpoints, read_waits
 from backwave_django.store.hints import announce_due_jobs
@@ -112,7 +113,8 @@ def _save_event_and_wake_job(
     try:  # The timeout is saved without the job's lock, so the unique index decides.
         with session.executor.transaction():
             event = {"job": job.id, "name": key, "value": value, "now": now}
-            session.executor.execute(_INSERT_CHECKPOINT, event | {"version": 1, "run": 0})
+            version = to_stored_version(1, value)
+            session.executor.execute(_INSERT_CHECKPOINT, event | {"version": version, "run": 0})
     except database_errors() as error:
         if not is_unique_violation(error):
             raise

@@ -8,6 +8,7 @@ from uuid import UUID
 from msgspec import Struct, field
 
 from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY
+from backwave_django.core.lifecycle.job import to_job_type_version
 from backwave_django.core.lifecycle.outcomes import Outcome, UnroutableReason, should_quarantine
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.store.hints import announce_jobs_in_any_queue
@@ -124,7 +125,7 @@ def _decide_unroutable_outcome(
 ) -> Outcome:
     reason = outcome.unroutable
     assert reason is not None, "only what was handed back is judged"
-    version = job.payload_version
+    version = to_job_type_version(job.payload_version)
     if reason is UnroutableReason.NEWER_VERSION:
         # A checkpoint may be newer than the payload. Only newer code than this pump's can read it.
         known = (pump.wire_names.get(job.wire_name) for pump in pumps if pump.id == job.pump_id)

@@ -1,8 +1,10 @@
 """The form of a schedule masks secret arguments, and keeps them when it is saved."""
 
 import json
+from datetime import date
 
 import pytest
+from pydantic import BaseModel, SecretStr
 
 import backwave_django as backwave
 from backwave_django.models import Schedule
@@ -85,3 +87,23 @@ def test_a_positional_secret_is_masked_and_kept(admin_client):
     assert open_form(admin_client) == [MASK, 1]
     submit(admin_client, EDIT, [MASK, 7], log_in)
     assert stored("args") == ["hunter2", 7]
+
+
+class Feed(BaseModel):
+    phrase: SecretStr
+    since: date
+    days: set[int]
+
+
+def test_form_edits_a_model_and_keeps_its_secret(admin_client):
+    @backwave.job("tests.admin.fetch", schedulable=True, share=lambda feed: str(feed.since))
+    def fetch(feed: Feed) -> None:
+        pass
+
+    feed = {"phrase": "hunter2", "since": "2027-03-01", "days": [1]}
+    submit(admin_client, ADD, {"feed": feed}, fetch)
+    shown = open_form(admin_client)
+    shown["feed"]["days"].append(2)
+    submit(admin_client, EDIT, shown, fetch)
+    call = fetch.decode(Schedule.objects.get().payload, 1)
+    assert call.kwargs == {"feed": Feed(**feed | {"days": {1, 2}})}

@@ -159,7 +159,7 @@ def test_tags_over_the_limit_are_refused_and_none_is_added():
 
 def test_progress_is_forwarded():
     told: list[tuple[int, int | None, str]] = []
-    ctx = context(progress=lambda *words: told.append(words))
+    ctx = context(progress=lambda *words: told.append(words[:3]))
     ctx.progress(1)
     ctx.progress(2, 3, "packing")
     assert told == [(1, None, ""), (2, 3, "packing")]
@@ -167,7 +167,7 @@ def test_progress_is_forwarded():
 
 def test_tracking_yields_rows_and_counts_them():
     told: list[tuple[int, int | None, str]] = []
-    ctx = context(progress=lambda *words: told.append(words))
+    ctx = context(progress=lambda *words: told.append(words[:3]))
     assert list(ctx.track("ab", message="rows")) == ["a", "b"]
     assert list(ctx.track(iter("c"))) == ["c"]
     assert list(ctx.track(iter("d"), total=9)) == ["d"]

@@ -16,6 +16,7 @@ PUBLIC = {
     # enqueueing, and what is made of it
     *("enqueue", "aenqueue", "BoundOptions", "JobHandle", "JobState", "JobType", "Cause"),
     *("ActionAnswer", "ActionResult", "Actor", "JobHistory", "JobRecord", "PastAttempt", "Reason"),
+    "JobProgress",
     # workflows
     *("workflow", "Workflow", "WorkflowHandle", "WorkflowStatus", "WorkflowAnswer", "RetryScope"),
     *("chain", "parallel", "Graph"),

@@ -10,6 +10,8 @@ from typing import Any, assert_type
 
 import backwave_django as backwave
 from backwave_django import operations
+from testproject.shop.jobs import draft_reply
+from testproject.shop.replies import Complaint, Reply
 from tests.support.tasks.framework import task
 
 
@@ -246,3 +248,15 @@ def current_context_needs_no_check() -> None:
     if backwave.current() is None:
         operations.pause_job_type(send_receipt, until="1 hour", actor="ada")
     assert_type(backwave.chain(send_receipt.s(1)).enqueue().wait(5).is_finished, bool)
+
+
+def typed_values_keep_their_types(ctx: backwave.JobContext) -> None:
+    """Dataclasses are checked as arguments, and inferred as outputs and results."""
+    complaint = assert_type(ctx.remember("ask", Complaint, "Ada", "cup"), Complaint)
+    handle = draft_reply.enqueue(complaint)
+    assert_type(handle.output, Reply | None)
+    assert_type(handle.waiting_for, tuple[str, ...])
+    assert_type(handle.progress, backwave.JobProgress | None)
+    ctx.progress(data=complaint)
+
+    draft_reply.enqueue({"customer": "Ada"})  # type: ignore[arg-type]  # refused: not a Complaint

@@ -10,7 +10,7 @@ from gc import get_referents
 from inspect import getgeneratorlocals, isgenerator
 from itertools import count, islice
 from sys import maxsize
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -19,9 +19,11 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.checkpoints import Checkpoint, ReplayMarker
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.jobs.payload.codec import decode, encode
-from backwave_django.jobs.records import JobProgress, JobRecord
+from backwave_django.jobs.payload.codec import encode
+from backwave_django.jobs.payload.extended_types import IntWithMetadata
+from backwave_django.jobs.records import JobProgress, JobRecord, build_progress, get_stored_data
 from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
+from backwave_django.jobs.runtime.saved_codec import decode_checkpoint_value
 
 #: A character has up to four bytes, so a piece is no larger than a step's result may be.
 _MAX_SNAPSHOT_PIECE_CHARS: Final = 256 * 1024
@@ -109,16 +111,16 @@ def read_gather_snapshot(checkpoints: AttemptCheckpoints, name: str) -> list[Job
         pieces.append(piece.value)
     if not pieces:
         return None
-    return [
-        _dict_to_record(values) for values in cast("list[dict[str, Any]]", decode("".join(pieces)))
-    ]
+    return [_dict_to_record(values) for values in decode_checkpoint_value("".join(pieces))]
 
 
 def _record_to_dict(record: JobRecord) -> dict[str, Any]:
-    return {field.name: getattr(record, field.name) for field in fields(record)} | {
+    # Older releases reject fields that they do not know, and a finished job waits for nothing.
+    names = [field.name for field in fields(record) if field.name != "waiting_for"]
+    return {name: getattr(record, name) for name in names} | {
         "state": record.state.value,
         "cause": record.cause and record.cause.value,
-        "progress": record.progress and list(record.progress),
+        "progress": record.progress and _progress_to_list(record.progress),
     }
 
 
@@ -126,6 +128,20 @@ def _dict_to_record(values: dict[str, Any]) -> JobRecord:
     typed = {
         "state": JobState(values["state"]),
         "cause": values["cause"] and Cause(values["cause"]),
-        "progress": values["progress"] and JobProgress(*values["progress"]),
+        "progress": values["progress"]
+        and _list_to_progress(values["progress"], values["wire_name"]),
     }
     return JobRecord(**values | typed)
+
+
+def _progress_to_list(progress: JobProgress) -> list[object]:
+    """Return three items, as older releases expect. The data goes into a note that they ignore."""
+    done, total, message = progress
+    data = get_stored_data(progress)
+    return [done if data is None else IntWithMetadata(done, {"data": data}), total, message]
+
+
+def _list_to_progress(items: list[Any], wire_name: str) -> JobProgress:
+    done, total, message = items
+    data = done.note["data"] if isinstance(done, IntWithMetadata) else None
+    return build_progress(int(done), total, message, data, wire_name=wire_name)

@@ -20,6 +20,7 @@ from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
 from backwave_django.jobs.runtime.durable.chunks import ResumableChunkLoops
 from backwave_django.jobs.runtime.durable.concurrency import StepScheduler
 from backwave_django.jobs.runtime.durable.waits import DurableWaits
+from backwave_django.jobs.runtime.progress import AttemptProgress
 
 
 class DurableSteps:
@@ -29,12 +30,18 @@ class DurableSteps:
     """
 
     def __init__(
-        self, checkpoints: AttemptCheckpoints, signals: AttemptSignals, *, wire_name: str
+        self,
+        checkpoints: AttemptCheckpoints,
+        signals: AttemptSignals,
+        *,
+        progress: AttemptProgress,
+        wire_name: str,
     ) -> None:
         self.checkpoints: Final = checkpoints
         self.calls: Final = RememberedCalls(checkpoints)
         self.loops: Final = ResumableChunkLoops(checkpoints)
         self._signals = signals
+        self._progress = progress
         self._wire_name = wire_name
         self._step_scheduler: StepScheduler | None = None
 
@@ -44,7 +51,9 @@ class DurableSteps:
 
         Raises ``UsageError`` in a function that is called directly.
         """
-        return DurableWaits(self.checkpoints, self.calls, wire_name=self._wire_name)
+        return DurableWaits(
+            self.checkpoints, self.calls, progress=self._progress, wire_name=self._wire_name
+        )
 
     @property
     def step_scheduler(self) -> StepScheduler:
@@ -70,6 +79,7 @@ class DurableSteps:
         if ending_error is not None and not isinstance(ending_error, Cancelled):
             raise ending_error
         self.checkpoints.check_no_wait_is_skipped()
+        self.calls.warn_about_swallowed_signals(None)
 
     def handle_job_error(self, error: BaseException) -> None:
         """Forget the step exceptions that a retry must not replay, after the job raised ``error``.
@@ -77,6 +87,7 @@ class DurableSteps:
         If a step had already ended the attempt, this may raise that step's exception instead.
         """
         ending_error = self.checkpoints.ending_error
+        self.calls.warn_about_swallowed_signals(error)
         if self.calls.skipped_calls:
             is_cancelled = self._signals.cancel_reason is CancelReason.OPERATOR
             with suppress(Exception):  # A warning must not change how the attempt ends.
@@ -95,6 +106,7 @@ class DurableSteps:
         """
         if self._step_scheduler is not None:
             self._step_scheduler.uncancel_job_task()
+        self.calls.warn_about_swallowed_signals(error)
         if self.checkpoints.ending_error is None and self.calls.has_any_call_raised:
             await sync_to_async(self._clear_errors_for_retry)(error)
         elif self.calls.skipped_calls:

@@ -6,7 +6,7 @@ top of the function, and finds each wait by its name. A wait that is found ignor
 
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Final, Protocol, TypeVar, cast, runtime_checkable
 from uuid import UUID
 
@@ -19,6 +19,7 @@ from backwave_django.core.durations import ZERO, as_delay
 from backwave_django.core.errors import JobGone, UsageError, WaitTimeout
 from backwave_django.core.lifecycle.checkpoints import (
     EVENT_TIMED_OUT,
+    PROGRESS_CHECKPOINT,
     Checkpoint,
     StoredCheckpoint,
     Wait,
@@ -44,6 +45,7 @@ from backwave_django.jobs.runtime.durable.parts import (
     find_source_iterators,
     read_gather_snapshot,
 )
+from backwave_django.jobs.runtime.progress import AttemptProgress
 from backwave_django.jobs.tags import carry_hooks
 from backwave_django.jobs.validators import check_wait_name, validate_instant
 
@@ -106,7 +108,12 @@ class DurableWaits:
     """
 
     def __init__(
-        self, checkpoints: AttemptCheckpoints, calls: RememberedCalls, *, wire_name: str
+        self,
+        checkpoints: AttemptCheckpoints,
+        calls: RememberedCalls,
+        *,
+        progress: AttemptProgress,
+        wire_name: str,
     ) -> None:
         if not isinstance(checkpoints.store, _WaitStore):
             raise UsageError(
@@ -116,6 +123,7 @@ class DurableWaits:
         self._checkpoints = checkpoints
         self._calls = calls
         self._store: _WaitStore = checkpoints.store
+        self._progress = progress
         self._wire_name = wire_name
         #: The iterators that replayed gathers have not consumed.
         self._unconsumed_iterators: dict[int, object] = {}
@@ -217,7 +225,8 @@ class DurableWaits:
         )
         if value == EVENT_TIMED_OUT:
             raise WaitTimeout(f"event {wait.name!r} was not sent by {wait.until}")
-        return decode(value)
+        self._checkpoints.on_step_result(wait.name, value)
+        return self._checkpoints.decode(value, where=f"event {wait.name!r}")
 
     def suspend(self, waits: Sequence[PendingWait]) -> Suspended:
         """Save what the job waits for, and return the exception that ends its attempt."""
@@ -225,8 +234,11 @@ class DurableWaits:
             self._checkpoints,
             [_wait_with_slowest_gathered_job(pending) for pending in waits],
         )
+        values = encode_waits(saved_waits)
+        if (data := self._progress.stored_data) is not None:
+            values[PROGRESS_CHECKPOINT] = encode({saved_waits[0].name: data}, where="progress data")
         with checkpoints.save_transaction():
-            for name, text in encode_waits(saved_waits).items():
+            for name, text in values.items():
                 existing = checkpoints.saved.rows.get(name)
                 checkpoint = Checkpoint(name, text, saves=0 if existing is None else existing.saves)
                 checkpoints.save(checkpoint, differs=False)
@@ -264,7 +276,15 @@ class DurableWaits:
         if saved is None:
             checkpoints.raise_if_cannot_continue()
             checkpoints.raise_if_cancel_requested()
+        elif name in self._saved_progress_data:  # The replay may have skipped what reported it.
+            self._progress.restore_data(self._saved_progress_data[name])
         return saved
+
+    @cached_property
+    def _saved_progress_data(self) -> dict[str, str]:
+        """The progress data with which the job last paused, by the name of that wait."""
+        saved = self._checkpoints.take(PROGRESS_CHECKPOINT)
+        return {} if saved is None else cast("dict[str, str]", decode(saved.value))
 
     def _enqueue_gathered_jobs(self, name: str, jobs: Sequence[NewJob]) -> list[UUID]:
         """Enqueue the jobs of a gather, and return their IDs.

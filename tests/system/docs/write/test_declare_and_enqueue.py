@@ -64,3 +64,8 @@ def test_table_lists_every_option(header, column, options):
     rows = GUIDE.text.partition(f"{header}\n")[2].partition("\n\n")[0].splitlines()
     listed = [name for row in rows for name in re.findall(r"`(\w+)`", row.split("|")[column])]
     assert sorted(listed) == sorted(options.__annotations__)
+
+
+def test_job_takes_a_model(project, harness):
+    jobs = project.run(GUIDE.block("class Options"))
+    assert jobs.split.enqueue("abc", jobs.Options(chunk_size=2)).wait(1).output == ["ab", "c"]

@@ -1,0 +1,11 @@
+"""Typed values: dataclasses, enums, msgspec structs and Pydantic models.
+
+``dump`` turns each of them into a ``StoredObject``, which the codec can write, and ``load`` turns
+it back. Each object names its own class, so subclasses and unions keep their types.
+
+An object's state is restored without running its validators again, as ``copy`` does. Validating it
+twice would change values such as a hashed password, reject a date that is no longer in the future,
+and reject the responses of API clients, which are built without validation. Instead, each field is
+stored with a checksum of its annotation. If a deploy has changed that annotation, or an upcast the
+value, Pydantic or msgspec converts the field.
+"""

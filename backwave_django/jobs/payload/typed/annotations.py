@@ -1,0 +1,124 @@
+"""Reads the annotations of job functions and classes."""
+
+import inspect
+import sys
+from collections.abc import Iterator
+from functools import lru_cache
+from types import SimpleNamespace, UnionType
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    Literal,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
+
+#: The attributes in which Pydantic and msgspec keep the constraints of a field.
+_CONSTRAINTS: Final = (
+    *("gt", "ge", "lt", "le", "multiple_of", "max_digits", "decimal_places"),
+    *("min_length", "max_length", "pattern", "tz"),
+)
+
+
+@lru_cache(maxsize=4096)
+def resolve_annotations(owner: Any) -> dict[str, Any]:
+    """Return the annotations of a function or a class, including inherited ones.
+
+    An annotation that only type checkers can resolve becomes ``Any``.
+    """
+    if not isinstance(owner, type):
+        function = inspect.unwrap(owner)
+        return _resolve_each(function, getattr(function, "__globals__", {}))
+    annotations: dict[str, Any] = {}
+    for base in reversed(owner.__mro__):
+        module_names = getattr(sys.modules.get(base.__module__), "__dict__", {})
+        annotations |= _resolve_each(base, {**vars(base), base.__name__: base, **module_names})
+    return annotations
+
+
+def _resolve_each(owner: Any, namespace: dict[str, Any]) -> dict[str, Any]:
+    def resolve(annotation: object) -> Any:
+        holder = SimpleNamespace(__annotations__={"it": annotation})
+        try:
+            # With separate locals, typing does not reuse what a name meant in another module.
+            return get_type_hints(holder, namespace, {}, include_extras=True)["it"]
+        except Exception:  # An annotation can be any expression.
+            return Any
+
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format, get_annotations  # noqa: PLC0415 - new in 3.14
+
+        annotations = get_annotations(owner, format=Format.FORWARDREF)
+    else:
+        annotations = inspect.get_annotations(owner)
+    return {name: resolve(annotation) for name, annotation in annotations.items()}
+
+
+def is_union(annotation: Any) -> bool:
+    """Return whether an annotation is a union, in either spelling."""
+    return get_origin(annotation) in {Union, UnionType}
+
+
+def unwrap_alias(annotation: Any) -> Any:
+    """Return the type behind a ``type`` statement, a ``NewType`` or a type variable."""
+    if isinstance(annotation, TypeVar):
+        return annotation.__bound__ or Any
+    if type(annotation).__name__ == "TypeAliasType":  # from typing or typing_extensions
+        try:
+            return annotation.__value__
+        except NameError:
+            return Any
+    return getattr(annotation, "__supertype__", annotation)
+
+
+def split_generic(annotation: Any) -> tuple[Any, tuple[Any, ...]]:
+    """Split ``Page[Item]`` into ``Page`` and ``(Item,)``. Other types have no parameters."""
+    generic = getattr(annotation, "__dict__", {}).get("__pydantic_generic_metadata__")
+    if generic and generic["origin"]:
+        return generic["origin"], generic["args"]
+    origin = UnionType if is_union(annotation) else get_origin(annotation)
+    return origin or annotation, get_args(annotation)
+
+
+def iter_classes(annotation: Any, aliases: tuple[Any, ...] = ()) -> Iterator[type]:
+    """Yield the classes that an annotation names. ``aliases`` are those being expanded."""
+    origin, parameters = split_generic(annotation)
+    if origin is Literal:
+        yield from map(type, parameters)
+        return
+    if (target := unwrap_alias(origin)) is not origin and origin not in aliases:
+        yield from iter_classes(target, (*aliases, origin))
+    elif isinstance(origin, type):
+        yield origin
+        if parameters and isinstance(annotation, type):  # Pydantic makes a class of Page[Item].
+            yield annotation
+    for parameter in parameters[:1] if origin is Annotated else parameters:
+        yield from iter_classes(parameter, aliases)
+
+
+def describe(annotation: Any, aliases: tuple[Any, ...] = ()) -> str:
+    """Spell an annotation with its constraints, but without modules, alike in each process."""
+    if (target := unwrap_alias(annotation)) is not annotation and annotation not in aliases:
+        return describe(target, (*aliases, annotation))
+    origin, parameters = split_generic(annotation)
+    if origin is Annotated:
+        return " ".join([describe(parameters[0], aliases), *_iter_constraints(parameters[1:])])
+    if origin is Literal:
+        return " | ".join(sorted(map(repr, parameters)))
+    parts = [describe(parameter, aliases) for parameter in parameters]
+    if origin is UnionType:
+        return " | ".join(sorted(parts))
+    name = getattr(origin, "__name__", "...")
+    return f"{name}[{', '.join(parts)}]" if parts else name
+
+
+def _iter_constraints(metadata: tuple[Any, ...]) -> Iterator[str]:
+    for item in metadata:
+        yield from _iter_constraints(getattr(item, "metadata", ()))
+        for name in _CONSTRAINTS:
+            if (limit := getattr(item, name, None)) is not None:
+                yield f"{name}={limit}"

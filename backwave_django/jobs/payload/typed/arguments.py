@@ -1,0 +1,72 @@
+"""Applies ``dump`` and ``load`` to the arguments of a call."""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, TypeAlias
+
+from backwave_django.core.bounds import MAX_PAYLOAD_BYTES
+from backwave_django.jobs.payload.codec import UNNAMED_ARGS_KEY, describe_argument
+from backwave_django.jobs.payload.typed.annotations import resolve_annotations
+from backwave_django.jobs.payload.typed.dump import dump
+from backwave_django.jobs.payload.typed.edits import apply_edits, to_plain
+from backwave_django.jobs.payload.typed.load import load
+
+Arguments: TypeAlias = tuple[tuple[Any, ...], dict[str, Any]]
+
+
+class TypedArguments:
+    """The typed arguments of one job type. ``names`` are its positional parameters."""
+
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        *,
+        wire_name: str,
+        names: Sequence[str],
+        uses_annotations: bool,
+    ) -> None:
+        self._annotations = resolve_annotations(function) if uses_annotations else {}
+        self._wire_name = wire_name
+        self._names = names
+
+    def dump(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
+        """Prepare arguments for the codec. Raises the errors of ``dump``."""
+
+        def dump_one(value: object, _name: str, where: str) -> Any:
+            return dump(value, wire_name=self._wire_name, where=where, limit=MAX_PAYLOAD_BYTES)
+
+        return self._map(dump_one, args, kwargs)
+
+    def load(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
+        """Restore the typed values in decoded arguments. Raises ``ValueDoesNotFit``."""
+
+        def load_one(value: object, name: str, where: str) -> Any:
+            annotation = self._annotations.get(name, Any)
+            return load(value, wire_name=self._wire_name, where=where, annotation=annotation)
+
+        return self._map(load_one, args, kwargs)
+
+    def load_upcast(self, stored: Arguments, upcast: Callable[..., Arguments]) -> Arguments:
+        """Restore decoded arguments, after ``upcast`` has edited them as plain data."""
+        return self.load_edited(stored, upcast(*to_plain(stored)))
+
+    def load_edited(self, stored: Arguments, edited: Arguments) -> Arguments:
+        """Convert plain arguments to the classes in ``stored``, or else to their annotations."""
+        before, after = (
+            {f"{UNNAMED_ARGS_KEY}{index}": value for index, value in enumerate(args)} | kwargs
+            for args, kwargs in (stored, edited)
+        )
+        values = apply_edits(before, after)
+        args = [values.pop(name) for name in list(values)[: len(edited[0])]]
+        return self.load(args, values)
+
+    def _map(
+        self, change: Callable[[Any, str, str], Any], args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> Arguments:
+        names = dict(enumerate(self._names))
+        return (
+            tuple(
+                change(value, names.get(index, ""), describe_argument(index, self._names))
+                for index, value in enumerate(args)
+            ),
+            {name: change(value, name, f"argument {name!r}") for name, value in kwargs.items()},
+        )

@@ -1,0 +1,221 @@
+"""Which classes a stored value may name, and how they are found again."""
+
+import re
+import sys
+from collections import Counter, OrderedDict, deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from functools import cached_property, lru_cache, reduce
+from importlib import import_module
+from importlib.util import find_spec
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+from operator import or_
+from pathlib import Path, PurePosixPath, PureWindowsPath
+from types import NoneType, UnionType
+from typing import Any, Final, TypeVar
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+from django.apps import apps
+from django.utils.safestring import SafeString
+
+from backwave_django.conf import get_config
+from backwave_django.jobs.payload.errors import ValueRefused
+from backwave_django.jobs.payload.extended_types import job_functions
+from backwave_django.jobs.payload.typed.annotations import (
+    iter_classes,
+    resolve_annotations,
+    split_generic,
+)
+from backwave_django.jobs.payload.typed.layouts import find_layout
+
+#: The values that the codec writes by itself, apart from containers.
+SCALARS: Final = frozenset(
+    {NoneType, bool, int, float, str, bytes, datetime, date, time, timedelta, Decimal, UUID}
+)
+MAPPINGS: Final = frozenset({dict, OrderedDict, Counter})
+#: Other classes that fields often have, each with the function that gives its constructor's value.
+_WRAPPERS: Final[dict[type, Callable[[Any], object]]] = {
+    **dict.fromkeys((set, frozenset, deque), list),
+    **dict.fromkeys((type(Path()), PurePosixPath, PureWindowsPath, ZoneInfo, float), str),
+    **dict.fromkeys((IPv4Address, IPv4Network, IPv6Address, IPv6Network), str),
+    bytearray: bytes,
+    SafeString: str.__str__,
+}
+#: These are stored without their modules, which differ between versions of Python.
+_STANDARD_NAMES: Final[dict[Any, str]] = {
+    **{cls: cls.__name__ for cls in (*SCALARS, *MAPPINGS, *_WRAPPERS, list, tuple, object)},
+    Any: "Any",
+    UnionType: "Union",
+}
+_STANDARD_CLASSES: Final = {name: cls for cls, name in _STANDARD_NAMES.items()}
+_PYDANTIC_SECRET: Final = re.compile(r"pydantic\.types:Secret(Str|Bytes)?")
+_PYDANTIC_URL: Final = re.compile(r"pydantic\.networks:[A-Z]\w*(Url|Dsn)")
+
+
+def get_path(cls: Any) -> str:
+    """Return the name under which a class or a type variable is stored."""
+    name = getattr(cls, "__qualname__", None) or getattr(cls, "__name__", "")
+    return _STANDARD_NAMES.get(cls) or f"{getattr(cls, '__module__', '')}:{name}"
+
+
+def is_secret_class(cls: type) -> bool:
+    """Return whether a class is ``SecretStr``, or another of Pydantic's secrets."""
+    return any(_PYDANTIC_SECRET.fullmatch(get_path(base)) for base in cls.__mro__)
+
+
+def find_unwrapper(cls: type) -> Callable[[Any], object] | None:
+    """Return the function that reduces an instance to its constructor's value, or ``None``."""
+    return str if _PYDANTIC_URL.fullmatch(get_path(cls)) else _WRAPPERS.get(cls)
+
+
+@lru_cache(maxsize=4096)
+def is_typed_class(cls: Any) -> bool:
+    """Return whether instances are stored with their class, even outside another such value."""
+    if issubclass(cls, Enum) or is_secret_class(cls):
+        return True
+    # Handles, signatures and the results of tasks have their own rules.
+    is_ours = cls.__module__.startswith(("backwave_django.", "django.tasks.", "django_tasks."))
+    return not (is_ours or issubclass(cls, tuple)) and find_layout(cls) is not None
+
+
+class ClassFinder:
+    """Finds the classes of one job's values.
+
+    In each method, ``expected`` are the classes in the annotation of the value's own field or
+    parameter.
+    """
+
+    def __init__(self, wire_name: str | None) -> None:
+        self._wire_name = wire_name
+        self._found: dict[tuple[str, tuple[type, ...]], Any] = {}
+
+    @cached_property
+    def _annotated(self) -> tuple[type, ...]:
+        function = job_functions.find(self._wire_name) if self._wire_name else None
+        return _find_annotated_classes(function) if function else ()
+
+    def name(self, cls: Any, expected: tuple[type, ...]) -> list[Any]:
+        """Return a class's path, followed by its type parameters. Raises ``ValueRefused``."""
+        origin, parameters = split_generic(NoneType if cls is None else cls)
+        path = get_path(origin)
+        if self._find_once(path, expected) is not origin:
+            raise _build_unknown_class_error(path)
+        try:
+            return [path, *(self.name(parameter, expected) for parameter in parameters)]
+        except ValueRefused:  # A parameter such as a Literal has no path.
+            if self._find_once(get_path(cls), expected) is cls:
+                return [get_path(cls)]
+            problem = f"a worker could not find the type parameters of {origin.__name__}"
+            raise ValueRefused(problem, "name that type in the job's annotations") from None
+
+    def find(self, name: Sequence[Any], expected: tuple[type, ...]) -> Any:
+        """Return the class for a result of ``name``. Raises ``ValueRefused``."""
+        path, *parameters = name
+        cls = self._find_once(path, expected)
+        if cls is None:
+            raise ValueRefused(
+                f"the class {path.replace(':', '.')} was not found in the job's annotations, the "
+                'installed apps or BACKWAVE["VALUE_MODULES"]'
+            )
+        types = tuple(self.find(parameter, expected) for parameter in parameters)
+        if cls is UnionType:
+            return reduce(or_, types)
+        return cls[types if len(types) > 1 else types[0]] if types else cls
+
+    def _find_once(self, path: str, expected: tuple[type, ...]) -> Any:
+        if (path, expected) not in self._found:
+            candidates = (cls for cls in self._iter_candidates(path, expected) if cls is not None)
+            self._found[path, expected] = next(candidates, None)
+        return self._found[path, expected]
+
+    def _iter_candidates(self, path: str, expected: tuple[type, ...]) -> Iterator[Any]:
+        yield _STANDARD_CLASSES.get(path)
+        yield from (cls for cls in (*expected, *self._annotated) if get_path(cls) == path)
+        yield _import_class(path)
+        # Jobs pass on each other's values, and the sender of an event knows no job type.
+        for classes in (_add_field_classes(expected), *_iter_classes_of_all_jobs()):
+            yield from (cls for cls in classes if get_path(cls) == path)
+        name = re.split("[:.]", path)[-1]
+        for classes in (expected, self._annotated):
+            if len(moved := {cls for cls in classes if cls.__name__ == name}) == 1:
+                yield from moved
+
+
+def _iter_classes_of_all_jobs() -> Iterator[tuple[type, ...]]:
+    return map(_find_annotated_classes, job_functions.all())
+
+
+@lru_cache(maxsize=4096)
+def _find_annotated_classes(function: Callable[..., Any]) -> tuple[type, ...]:
+    annotations = resolve_annotations(function).values()
+    return _add_field_classes([cls for each in annotations for cls in iter_classes(each)])
+
+
+def _add_field_classes(classes: Sequence[type]) -> tuple[type, ...]:
+    """Return ``classes`` with the classes of their fields, at any depth."""
+    found: dict[type, None] = {}
+    pending: list[Any] = list(classes)
+    while pending:
+        if (cls := pending.pop()) in found:
+            continue
+        found[cls] = None
+        if issubclass(cls, dict):  # a TypedDict
+            pending += (c for each in resolve_annotations(cls).values() for c in iter_classes(each))
+        with suppress(ValueRefused):  # This is reported if such a value is stored.
+            if layout := find_layout(cls):
+                pending += (each for field in layout.fields.values() for each in field.classes)
+    return tuple(found)
+
+
+def _is_allowed(path: str) -> bool:
+    if _PYDANTIC_SECRET.fullmatch(path) or _PYDANTIC_URL.fullmatch(path):
+        return True
+    packages = (*(app.name for app in apps.get_app_configs()), *get_config().value_modules)
+    dotted = path.replace(":", ".") + "."
+    return "__main__" not in path and dotted.startswith(tuple(f"{name}." for name in packages))
+
+
+def _import_class(path: str) -> Any:
+    """Return a class of an installed app or of ``VALUE_MODULES``, or else ``None``."""
+    module, _colon, qualified_name = path.partition(":")
+    names = qualified_name.split(".")
+    if not (_is_allowed(path) and all(map(str.isidentifier, names))):
+        return None
+    try:
+        if module not in sys.modules and not _may_define(module, names[0]):
+            return None
+        found: Any = import_module(module)
+    except ImportError:
+        return None
+    for name in names:
+        found = getattr(found, "__dict__", {}).get(name)
+    # The module may merely have imported the class from a package that is not allowed.
+    return found if isinstance(found, type | TypeVar) and _is_allowed(get_path(found)) else None
+
+
+def _may_define(module: str, name: str) -> bool:
+    """Return whether a module's source defines ``name``, so that no other module gets imported."""
+    loader: Any = getattr(find_spec(module), "loader", None)
+    if loader is None:
+        return False
+    source = loader.get_source(module) if hasattr(loader, "get_source") else None
+    definition = rf"(?m)^[ \t]*(class +{name}\b|{name} *[:=])"
+    return source is None or re.search(definition, source) is not None
+
+
+def _build_unknown_class_error(path: str) -> ValueRefused:
+    dotted = path.replace(":", ".")
+    if _is_allowed(path) or "<locals>" in path or "__main__" in path:
+        return ValueRefused(
+            f"a worker could not import the class {dotted}",
+            "define it under that name at the top level of a module in an installed app",
+        )
+    modules = ", ".join(f'"{name}"' for name in (*get_config().value_modules, dotted.split(".")[0]))
+    return ValueRefused(
+        f"the class {dotted} is neither in the job's annotations nor in an installed app",
+        f'set BACKWAVE["VALUE_MODULES"] = [{modules}]',
+    )

@@ -1,0 +1,109 @@
+"""Lets upcasts and forms edit typed values as plain data, even if they fit no class any more.
+
+Whatever an edit leaves alone keeps its class, and is not validated again.
+"""
+
+from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from backwave_django.jobs.payload.extended_types import StoredObject
+
+
+class Edited(Struct):
+    """A value that must be converted to its annotated type, because it is new or has changed."""
+
+    value: Any
+
+
+class Replaceable(Struct):
+    """An object that takes on the class in its annotation, if that no longer includes its own."""
+
+    stored: StoredObject
+
+
+def to_plain(value: Any) -> Any:
+    """Return a copy with dicts in place of objects, and values in place of enum members."""
+    cls = type(value)
+    if cls is list or cls is tuple:
+        return cls(map(to_plain, value))
+    if cls is dict:
+        return {key: to_plain(item) for key, item in value.items()}
+    if cls is not StoredObject:
+        return value
+    if value.items is not None:
+        pairs = to_plain(value.items)
+        try:
+            return dict(pairs)
+        except TypeError:  # Its keys are objects.
+            return pairs
+    content = (part for part in (value.fields, value.secret) if part is not None)
+    return to_plain(next(content, value.value))
+
+
+def apply_edit(original: Any, edited: Any) -> Any:
+    """Return ``edited``, which began as ``to_plain(original)``, with the original's classes."""
+    # Unlike ==, this tells 1 from True and from 1.0.
+    if repr(to_plain(original)) == repr(edited):
+        return _mark_objects(original)
+    cls = type(edited)
+    if type(original) is StoredObject:
+        result = _edit_object(original, edited)
+        return Edited(Replaceable(result) if type(result) is StoredObject else result)
+    if cls is type(original) is dict:
+        return Edited(apply_edits(original, edited))
+    if cls is type(original) and cls in {list, tuple}:
+        return Edited(cls(_edit_items(original, edited)))
+    return Edited(edited)
+
+
+def apply_edits(original: dict[str, Any], edited: dict[str, Any]) -> dict[str, Any]:
+    """Apply the edit of each value in a dict. A value keeps its class under a new name too."""
+    removed = {repr(to_plain(item)): item for name, item in original.items() if name not in edited}
+    return {
+        name: apply_edit(original[name], item)
+        if name in original
+        else Edited(_mark_objects(removed.get(repr(item), item)))
+        for name, item in edited.items()
+    }
+
+
+def _mark_objects(value: Any) -> Any:
+    """Mark the objects in an unchanged value, because their annotations may name new classes."""
+    cls = type(value)
+    if cls is list or cls is tuple:
+        return cls(map(_mark_objects, value))
+    if cls is dict:
+        return {key: _mark_objects(item) for key, item in value.items()}
+    if cls is not StoredObject:
+        return value
+    return Replaceable(replace(value, fields=_mark_objects(value.fields)))
+
+
+def _edit_items(original: Any, edited: Any) -> list[Any]:
+    """Find each item's original: the one that it equals, or else the one at its position."""
+    unchanged: dict[str, list[Any]] = {}
+    for item in reversed(original):
+        unchanged.setdefault(repr(to_plain(item)), []).append(item)
+    at_position = original if len(original) == len(edited) else [None] * len(edited)
+    return [
+        _mark_objects(equals.pop())
+        if (equals := unchanged.get(repr(item)))
+        else apply_edit(before, item)
+        for before, item in zip(at_position, edited, strict=True)
+    ]
+
+
+def _edit_object(original: StoredObject, edited: Any) -> Any:
+    if original.fields is not None and type(edited) is dict:
+        fields = apply_edits(original.fields, edited)
+        unset = [name for name in original.unset if not isinstance(fields.get(name), Edited)]
+        return replace(original, fields=fields, unset=unset)
+    if original.member and type(edited) is type(original.value):
+        return replace(original, member="", value=edited)
+    if original.secret is not None and type(edited) is dict and edited.keys() == {"secret"}:
+        edited = edited["secret"]  # A form shows it like this.
+    if original.secret is not None and type(edited) is type(original.secret):
+        return replace(original, secret=edited)
+    return edited

@@ -1,0 +1,130 @@
+"""Turns each ``StoredObject`` in a decoded value into an instance of its class as it is now."""
+
+from contextlib import suppress
+from enum import Enum, Flag
+from functools import reduce
+from operator import or_
+from typing import Any
+
+from backwave_django.core.errors import ValueDoesNotFit
+from backwave_django.jobs.payload.errors import ValueRefused, at_key
+from backwave_django.jobs.payload.extended_types import StoredObject
+from backwave_django.jobs.payload.typed import classes
+from backwave_django.jobs.payload.typed.annotations import iter_classes
+from backwave_django.jobs.payload.typed.conversion import (
+    convert,
+    convert_with_pydantic,
+    names_typed_class,
+)
+from backwave_django.jobs.payload.typed.edits import Edited, Replaceable
+from backwave_django.jobs.payload.typed.layouts import Field, Layout, State, find_layout
+
+
+def load(value: object, *, wire_name: str | None, where: str, annotation: Any = Any) -> Any:
+    """Return a decoded value with its typed values restored. Raises ``ValueDoesNotFit``."""
+    try:
+        loaded = _Loader(wire_name).load(value, tuple(iter_classes(annotation)))
+        is_converted = (
+            isinstance(value, Edited) and loaded is not None and names_typed_class(annotation)
+        )
+        return convert(loaded, annotation) if is_converted else loaded
+    except ValueRefused as error:
+        raise ValueDoesNotFit(str(error.error(where))) from None
+    except Exception as error:  # Modules, defaults and validators are the project's code.
+        raise ValueDoesNotFit(f"{where}: restoring it raised {type(error).__name__}") from error
+
+
+class _Loader:
+    """``expected`` has the classes that a value's field or parameter names."""
+
+    def __init__(self, wire_name: str | None) -> None:
+        self._finder = classes.ClassFinder(wire_name)
+
+    def load(self, value: Any, expected: tuple[type, ...]) -> Any:
+        cls = type(value)
+        if cls is list or cls is tuple:
+            return cls([at_key(n, self.load, item, expected) for n, item in enumerate(value)])
+        if cls is dict:
+            return {key: at_key(key, self.load, item, expected) for key, item in value.items()}
+        if cls is Edited:
+            return self.load(value.value, expected)
+        if cls is Replaceable:
+            current = self._find_current_class(value.stored, expected)
+            return self._load_object(value.stored, current, expected)
+        if cls is StoredObject:
+            return self._load_object(value, self._find_class(value, expected), expected)
+        return value
+
+    def _find_class(self, stored: StoredObject, expected: tuple[type, ...]) -> Any:
+        return self._finder.find([stored.path, *stored.parameters], expected)
+
+    def _find_current_class(self, stored: StoredObject, expected: tuple[type, ...]) -> Any:
+        """Return the stored class, unless the annotation names one other class in its place."""
+        candidates = set(filter(classes.is_typed_class, expected))
+        if len(candidates) != 1 or Any in expected or (stored.fields is None and not stored.member):
+            return self._find_class(stored, expected)
+        (annotated,) = candidates
+        with suppress(ValueRefused):
+            if (cls := self._find_class(stored, expected)) in expected or annotated in cls.__mro__:
+                return cls
+        return annotated
+
+    def _load_object(self, stored: StoredObject, cls: Any, expected: tuple[type, ...]) -> Any:
+        if stored.fields is not None:
+            layout = None if issubclass(cls, Enum) else find_layout(cls)
+            if layout and (classes.is_typed_class(cls) or issubclass(cls, tuple)):
+                return layout.restore(self._load_state(stored, layout))
+        elif issubclass(cls, Enum):
+            return _find_member(cls, stored)
+        elif cls in classes.MAPPINGS:
+            return cls(dict(self.load(stored.items, expected)))
+        elif classes.is_secret_class(cls):
+            return cls(self.load(stored.secret, expected))
+        elif classes.find_unwrapper(cls):
+            return cls(self.load(stored.value, expected))
+        raise ValueRefused(f"{cls.__name__} is not the kind of class that was stored")
+
+    def _load_state(self, stored: StoredObject, layout: Layout) -> State:
+        remaining, unset, class_name = dict(stored.fields or {}), [], layout.cls.__name__
+        fields: dict[str, Any] = {}
+        for name, field in layout.fields.items():
+            if name in remaining:
+                item = remaining.pop(name)
+                fields[name] = at_key(name, self._load_field, item, field, layout, stored.types)
+            elif field.make_default is not None:
+                fields[name] = field.make_default(fields)
+                unset.append(name)
+            else:
+                raise ValueRefused(f"{class_name} needs the field {name!r}, which is missing")
+        for name, item in remaining.items():
+            if layout.allows_extra_fields:
+                fields[name] = at_key(name, self.load, item, ())
+            elif name not in stored.unset:  # Dropping it would lose what the caller asked for.
+                raise ValueRefused(f"{class_name} has no field {name!r}")
+        attributes = {
+            name: at_key(name, self.load, item, ())
+            for name, item in stored.attributes.items()
+            if name not in fields and not name.startswith("__")
+        }
+        return State(fields, attributes, [*stored.unset, *unset])
+
+    def _load_field(self, item: object, field: Field, layout: Layout, checksums: str) -> Any:
+        value = self.load(item, field.classes)
+        if field.checksum in checksums and not isinstance(item, Edited):
+            return value
+        if layout.pydantic_config is None:
+            return convert(value, field.annotation)
+        return convert_with_pydantic(value, field.annotation, config=layout.pydantic_config)
+
+
+def _find_member(cls: type[Enum], stored: StoredObject) -> Any:
+    """Find a member by its name, because ``auto()`` renumbers members when one is added."""
+    names = stored.member.split("|") if issubclass(cls, Flag) else [stored.member]
+    if all(name in cls.__members__ for name in names):
+        return reduce(or_, (cls[name] for name in names))
+    if not stored.member:
+        return convert(stored.value, cls)
+    for member in cls:  # It may have been renamed.
+        if isinstance(member.value, str) and member.value == stored.value:
+            return member
+    raise ValueRefused(f"{cls.__name__} has no member {stored.member}")

@@ -1,0 +1,85 @@
+"""What a page can read from a job's handle: its progress data, and the events that it waits for."""
+
+import asyncio
+
+import pytest
+
+import backwave_django as backwave
+from backwave_django import operations
+from backwave_django.testing import Harness
+
+
+@pytest.fixture
+def harness(db):
+    with Harness(raises=False) as harness:
+        yield harness
+
+
+def test_handle_lists_the_events_that_can_still_be_sent(harness):
+    @backwave.job("tests.following.approve")
+    async def approve(ctx=backwave.context()):
+        if ctx.attempt == 1:
+            raise backwave.RetryAfter(1)
+        events = (ctx.await_for(name, timeout=60) for name in ("legal", "sales"))
+        await asyncio.gather(*events, ctx.asnooze("nap", 30))
+
+    handle = approve.enqueue()
+    assert handle.waiting_for == ()
+    harness.advance(seconds=2)
+    assert sorted(handle.refresh().waiting_for) == ["legal", "sales"]
+    handle.send("legal")
+    assert handle.refresh().waiting_for == ("sales",)
+    operations.pause("default", actor="ada")
+    harness.advance(seconds=61)
+    assert handle.refresh().waiting_for == ()
+
+
+def test_last_data_outlasts_other_reports_and_waits(harness):
+    @backwave.job("tests.following.draft")
+    def draft(ctx=backwave.context()):
+        def write():
+            ctx.progress(1, 2, "writing", data="Dear")
+            ctx.progress(data={"text": "Dear Ada"})
+
+        ctx.remember("draft", write)
+        ctx.snooze("first", 10)
+        ctx.snooze("second", 10)
+        ctx.progress(2, 2)
+
+    handle = draft.enqueue()
+    harness.run_until_idle()
+    assert handle.refresh().progress == (1, 2, "writing")
+    for _attempt in range(3):
+        assert handle.refresh().progress.data == {"text": "Dear Ada"}
+        harness.advance(seconds=10)
+    assert (handle.state, handle.progress) == ("succeeded", (2, 2, ""))
+
+
+def test_replay_gets_the_data_of_a_gathered_job(harness):
+    @backwave.job("tests.following.part")
+    def part(ctx=backwave.context()):
+        ctx.progress(1, data=[])
+
+    @backwave.job("tests.following.whole")
+    def whole(ctx=backwave.context()):
+        (handle,) = ctx.gather("parts", [part.s()])
+        ctx.snooze("nap", 1)
+        return handle.progress.done, handle.progress.data
+
+    assert whole.enqueue().wait(9).output == (1, [])
+
+
+def test_limits_of_progress_are_reported(harness, caplog):
+    @backwave.job("tests.following.large")
+    def large(ctx=backwave.context()):
+        ctx.progress(1, message="x" * 201, data="x" * 65_000)
+        with pytest.raises(backwave.PayloadTooLarge, match=r"progress data .* 65,536"):
+            ctx.progress(2, data="x" * 66_000)
+
+    handle = large.enqueue().wait(1)
+    assert (handle.state, len(handle.progress.data)) == ("succeeded", 65_000)
+    assert "was cut to 200 characters" in caplog.text
+
+
+def test_job_progress_is_exported():
+    assert backwave.JobProgress(1, 2, "").data is None

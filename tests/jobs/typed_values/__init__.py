@@ -1,0 +1,1 @@
+"""Dataclasses, enums, structs and Pydantic models as the values of jobs."""

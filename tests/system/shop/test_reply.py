@@ -1,0 +1,21 @@
+"""The page of a reply follows its job in a real browser, while a real pump runs it."""
+
+from tests.support.browser import launch_browser
+from tests.support.pumps.running import RunningNode
+
+DRAFT = "document.querySelector('blockquote').textContent"
+REVIEW = "document.querySelector('#review')"
+
+
+def test_user_watches_the_draft_and_approves_it(live_server, admin_client, need_program, tmp_path):
+    with launch_browser(need_program("chromium"), tmp_path) as browser, RunningNode():
+        browser.log_in(admin_client.cookies, live_server.url)
+        browser.open(f"{live_server.url}/reply/")
+        browser.run("document.querySelector('[name=customer]').value = '<b>Ada</b>'")
+        browser.click_and_wait("#start button")
+        browser.wait_for(f"{DRAFT}.startsWith('Dear') && {REVIEW}.hidden")
+        browser.wait_for(f"!{REVIEW}.hidden")
+        assert browser.run(DRAFT) == "Dear <b>Ada</b>, we are sorry. A new teapot is on its way."
+        browser.click_and_wait("[name=approve]")
+        browser.wait_for("document.querySelector('output').value === 'The reply was approved.'")
+        assert browser.run(f"{REVIEW}.hidden && {DRAFT}.endsWith('way.')")
