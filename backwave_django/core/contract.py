@@ -49,6 +49,7 @@ from backwave_django.core.lifecycle.leases import (
 )
 from backwave_django.core.lifecycle.outcomes import Outcome, ReportedOutcome
 from backwave_django.core.lifecycle.retries import RetryPolicies
+from backwave_django.core.lifecycle.trials import TrialRequest, TrialResult
 from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
 from backwave_django.core.limits.keys import DeclaredLimits, LimitChange
 from backwave_django.core.limits.permits import PermitRequest, PermitResult, StrictRate
@@ -338,6 +339,16 @@ class Store(Protocol):
         may reach the store late, after the pump has claimed more jobs.
         """
 
+    def start_trials(self, request: TrialRequest, *, now: datetime) -> TrialResult:
+        """Record in their leases which suspects wait, and which start; see ``lifecycle.trials``.
+
+        - A lease that is gone or locked is skipped. One that has started never waits again.
+        - A job is refused if it was cancelled or paused, or its deadline has passed.
+        - None starts while another pump with the same host name and PID namespace has a trial in
+          a conflicting stage, unless that has expired or lasted for ``MAX_TRIAL_DURATION``.
+        - A lease that starts is renewed, and counts as acquired ``now``.
+        """
+
     def expire_dead_pump_leases(self, *, pumps: Sequence[UUID], now: datetime) -> SweepResult:
         """End the leases of dead pumps immediately, as if the leases had expired."""
 
@@ -348,6 +359,7 @@ class Store(Protocol):
         - If the lease's pump is live, it gets up to one more lease duration to renew the lease.
         - The job keeps its due time at first, waits after several losses in a row, and ends after
           many (cause ``lapsed``). See ``core.lifecycle.crashes``.
+        - A suspect that was only waiting is released, and keeps its due time and its counts.
         - An ``at_most_once`` job ends with its first loss (cause ``interrupted``).
         - A requested cancellation wins (``cancelled``, cause ``operator``).
         - A ``leased`` job without a lease row is scheduled again, or ends if it is

@@ -34,6 +34,8 @@ class Lease(PartiallyIndexedModel):
     log = models.TextField(null=True)  # noqa: DJ001 - the last lines, as of the last heartbeat
     #: When the attempt last reported progress or logged a line. Earlier releases write none.
     active_at = models.DateTimeField(null=True)
+    #: For a suspect, a value of ``TrialStage``.
+    trial = models.CharField(max_length=16, null=True)  # noqa: DJ001
 
     class Meta:
         default_permissions = ("view",)

@@ -58,7 +58,8 @@ _ENDING_SENTENCES_BY_CAUSE: Final[dict[str, object]] = {
         "Nothing else was running in that process."
     ),
     Cause.LAPSED: gettext_lazy(
-        "The job is dead-lettered because the process that ran it was lost %(lost)d times in a row."
+        "The job is dead-lettered because the process that ran it was lost %(lost)d times in a "
+        "row. If the job runs out of memory, give its type own_process=True and a memory_limit."
     ),
     Cause.INTERRUPTED: gettext_lazy(
         "The job is dead-lettered because it was interrupted, and its job type must not start "

@@ -3,7 +3,7 @@
 from backwave_django.store import checkpoints, environment, pumps, repeats, tenant_jobs
 from backwave_django.store.claim import claim, permits, report_and_claim
 from backwave_django.store.enqueue import dependencies, enqueue
-from backwave_django.store.maintenance import deadlines, expired, heartbeat, purge
+from backwave_django.store.maintenance import deadlines, expired, heartbeat, purge, trials
 from backwave_django.store.operators import (
     delete,
     job_types,
@@ -50,6 +50,7 @@ class DatabaseStore(Session):
     heartbeat = translate_errors(heartbeat.heartbeat)
     release_unknown_leases = translate_errors(expired.release_unknown_leases)
     expire_dead_pump_leases = translate_errors(expired.expire_dead_pump_leases)
+    start_trials = translate_errors(trials.start_trials)
     expire_leases = translate_errors(expired.expire_leases)
     settle = translate_errors(deadlines.settle)
     purge = translate_errors(purge.purge)

@@ -17,6 +17,7 @@ from msgspec import Struct
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
+from backwave_django.core.lifecycle.trials import TrialRequest
 from backwave_django.core.limits.permits import CallWindow, PermitRequest
 from backwave_django.core.schedules.schedule import DueSchedulesQuery, ScheduleDecision
 from backwave_django.core.signals import CancelReason as CancelReason  # noqa: PLC0414 - part of the commands
@@ -32,6 +33,12 @@ class RequestPermits(Struct, frozen=True, kw_only=True):
     """A command to get permits for calls under strict rates. ``PermitsReturned`` answers it."""
 
     request: PermitRequest
+
+
+class StartTrials(Struct, frozen=True, kw_only=True):
+    """A command to record which suspects wait and which start. ``TrialsReturned`` answers it."""
+
+    request: TrialRequest
 
 
 class Report(Struct, frozen=True, kw_only=True):
@@ -202,6 +209,7 @@ MaintenanceCommand: TypeAlias = (
 StoreCommand: TypeAlias = (
     Claim
     | RequestPermits
+    | StartTrials
     | Report
     | Release
     | Heartbeat

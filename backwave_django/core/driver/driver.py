@@ -4,7 +4,7 @@ Sans I/O: the driver never waits, reads no clock and touches no thread. The pump
 and the test harness are its callers, and obey the same commands.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 from typing import get_args
 from uuid import UUID
@@ -26,9 +26,12 @@ from backwave_django.core.driver.maintenance import (
 from backwave_django.core.driver.pacing import LockedOutcomeRetry, PollScheduler
 from backwave_django.core.driver.permits import PermitDesk
 from backwave_django.core.driver.slots import HeldLeases, RunningAttempt, Slots
+from backwave_django.core.driver.suspects import TrialScheduler
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import HeartbeatResult, RenewalStatus
 from backwave_django.core.lifecycle.outcomes import ReportStatus
-from backwave_django.core.limits.permits import PermitResult
+from backwave_django.core.lifecycle.trials import TrialResult
+from backwave_django.core.limits.permits import PermitResult, StrictRate
 from backwave_django.core.schedules.schedule import EnqueueRunsResult, SchedulePage
 
 
@@ -37,8 +40,8 @@ class Driver:
 
     Between steps, all of this is true:
 
-    - Running jobs, plus the jobs that an unanswered claim may bring, fit into the pool.
-    - Heartbeats renew the lease of each running job, and of each unreported outcome.
+    - Running and waiting jobs, plus those that an unanswered claim may bring, fit into the pool.
+    - Heartbeats renew the lease of each job in a slot, and of each unreported outcome.
     - The driver keeps an outcome until the store returns ``applied`` or ``stale``, or a heartbeat
       finds its lease lost.
     - The driver issues no store command while another is unanswered.
@@ -57,6 +60,7 @@ class Driver:
         self._claiming = ClaimBuilder(config)
         self._held = HeldLeases(pool_size=config.pool_size)
         self._slots = Slots(holdings=self._held, config=config)
+        self._trials = TrialScheduler(self._held, now=now)
         self._contact = HeartbeatScheduler(config=config, now=now)
         self._maintenance = MaintenanceQueue(config=config, now=now)
         self._pending_sweeps = SweepsBeforeIdleStop(config=config)
@@ -141,7 +145,7 @@ class Driver:
 
     # Reactions
 
-    def _handle_event(self, event: e.Event) -> tuple[c.Command, ...]:  # noqa: C901, PLR0912, PLR0915 - one dispatch
+    def _handle_event(self, event: e.Event) -> tuple[c.Command, ...]:  # noqa: C901, PLR0911, PLR0912, PLR0915 - one dispatch
         match event:
             case e.AttemptsEnded(ends=ends):
                 self._on_attempts_ended(*ends)
@@ -173,6 +177,8 @@ class Driver:
                 self._on_permits_wanted(lease_ids)
             case e.PermitsReturned():
                 return self._on_permits_returned(event.answer)
+            case e.TrialsReturned():
+                return self._on_trials_returned(event.answer)
             case e.JobTypesMeasured(threads=threads):
                 self._slots.batching.threads = threads
             case e.ProgressSaved(lease_id=lease_id, failure_counts=failure_counts):
@@ -195,6 +201,8 @@ class Driver:
 
     def _on_attempts_ended(self, *ends: e.AttemptEnded) -> None:
         for event in ends:
+            if self._trials.running:
+                self._trials.record_end(event.lease_id, now=self._now)
             if self._permits:
                 # A job that is released with a config may have refunded its own start.
                 if isinstance(event, e.AttemptReleased) and not (event.ran or event.config):
@@ -250,15 +258,37 @@ class Driver:
             for sweep in self._pending_sweeps.take():
                 self._maintenance.queue_command(sweep)
         self._claiming.record_result(result, idle=idle, now=self._now)
+        jobs = result.jobs
+        if suspects := self._slots.find_suspects(jobs):
+            on_loop = self._config.on_loop
+            self._trials.add(suspects, result.strict_rates, on_loop=on_loop, now=self._now)
+            jobs = tuple(job for job in jobs if job.lease_id not in self._held.waiting)
+        return self._start_attempts(jobs, result.strict_rates, urgent=result.start_immediately)
+
+    def _on_trials_returned(self, result: TrialResult) -> tuple[c.Command, ...]:
+        request = self._in_flight.pop_completed(c.StartTrials).request
+        self._contact.record_result(now=self._now)
+        jobs, rates, without_process = self._trials.record_result(request, result, now=self._now)
+        return self._start_attempts(jobs, rates, without_process=without_process)
+
+    def _start_attempts(
+        self,
+        jobs: tuple[LeasedJob, ...],
+        strict_rates: Mapping[UUID, tuple[StrictRate, ...]],
+        *,
+        urgent: frozenset[UUID] = frozenset(),
+        without_process: frozenset[UUID] = frozenset(),
+    ) -> tuple[c.Command, ...]:
         commands = self._slots.start_attempts(
-            result.jobs,
-            start_immediately=result.start_immediately,
-            need_permits=frozenset(result.strict_rates),
+            jobs,
+            start_immediately=urgent,
+            need_permits=frozenset(strict_rates),
+            without_process=without_process,
             now=self._now,
         )
-        if result.strict_rates:
+        if jobs and strict_rates:
             self._permits.expect(
-                commands[0], result.strict_rates, lease_duration=self._config.lease_duration
+                commands[0], strict_rates, lease_duration=self._config.lease_duration
             )
         return commands
 
@@ -319,6 +349,7 @@ class Driver:
             if renewal.health is RenewalStatus.LOST:
                 commands += self._slots.handle_lost_lease(renewal.lease_id)
             elif renewal.cancel_requested:
+                self._held.release_waiting([renewal.lease_id], now=self._now)
                 commands += self._slots.request_cancel(renewal.lease_id, c.CancelReason.OPERATOR)
         return commands + self._on_drain_requested() if result.drain_requested else commands
 
@@ -370,6 +401,7 @@ class Driver:
             return ()
         self._drain_ends_at = self._now + self._config.shutdown_timeout
         self._claiming.stop_claiming(when_idle=False)
+        self._held.release_waiting(list(self._held.waiting), now=self._now)
         max_wait = max(self._config.shutdown_timeout - DRAIN_CANCEL_LEAD_TIME, timedelta(0))
         return (c.SignalStopping(max_wait=max_wait),)
 
@@ -459,6 +491,7 @@ class Driver:
             else self._maintenance.next_check_at
         )
         yield self._contact.next_heartbeat_at
+        yield from (self._trials.check_at,) if self._held.waiting else ()
         yield from filter(None, (self._slots.next_progress_at, self._busy_retry.at))
         if self._can_claim():
             yield self._pacing.poll_at
@@ -482,6 +515,7 @@ class Driver:
         self._contact.shift_deadlines(delta)
         self._maintenance.shift_deadlines(delta)
         self._slots.shift_deadlines(delta)
+        self._trials.shift_deadlines(delta)
         self._busy_retry.shift_deadlines(delta)
         self._permits.shift_deadlines(delta)
         self._drain_ends_at = self._drain_ends_at and self._drain_ends_at + delta
@@ -517,7 +551,13 @@ class Driver:
                 (c.ReleaseUnknownLeases(held=self._held.all_known_leases()),)
             )
         permits = self._permits.build_request(now=self._now) if self._permits else ()
-        report = self._build_report_command(flush=self._should_flush_outcomes(event))
+        trials = (
+            self._trials.build_request(self._config, now=self._now) if self._held.waiting else ()
+        )
+        # The next suspect may kill the pump, so the outcomes go first.
+        report = self._build_report_command(
+            flush=bool(trials) or self._should_flush_outcomes(event)
+        )
         if not isinstance(event, e.StoreResultEvent) and not self._maintenance.is_starting:
             self._maintenance.requeue_deferred_commands()
         maintenance = self._maintenance.take(
@@ -528,7 +568,7 @@ class Driver:
         must_read_inbox = self._pacing.is_searching and isinstance(event, e.StoreResultEvent)
         claims = () if must_read_inbox else self._build_claim_commands(report)
         return self._in_flight.issue(
-            (*permits, *report, *claims, *maintenance, *progress_heartbeat)
+            (*permits, *report, *trials, *claims, *maintenance, *progress_heartbeat)
         )
 
     def _should_flush_outcomes(self, event: e.Event) -> bool:

@@ -18,6 +18,7 @@ from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.lifecycle.checkpoints import FailureCounts
 from backwave_django.core.lifecycle.leases import HeartbeatResult
 from backwave_django.core.lifecycle.outcomes import Failure, UnroutableReason
+from backwave_django.core.lifecycle.trials import TrialResult
 from backwave_django.core.limits.permits import PermitResult
 from backwave_django.core.schedules.schedule import EnqueueRunsResult, SchedulePage
 
@@ -196,6 +197,12 @@ class PermitsReturned(Struct, frozen=True, kw_only=True):
     answer: PermitResult
 
 
+class TrialsReturned(Struct, frozen=True, kw_only=True):
+    """The store's answer to a request to start suspects."""
+
+    answer: TrialResult
+
+
 class JobTypesMeasured(Struct, frozen=True):
     """The pump has measured how many threads of each CPU-bound job type keep a core busy."""
 
@@ -312,6 +319,7 @@ AttemptEnded: TypeAlias = ReportableAttemptEnd | AttemptCommitted
 StoreResultEvent: TypeAlias = (
     Claimed
     | PermitsReturned
+    | TrialsReturned
     | ReportReturned
     | HeartbeatReturned
     | SweepReturned

@@ -1,6 +1,6 @@
 """The slots of a pump: running attempts, their timeouts, and outcomes that wait for the store."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from itertools import islice
 from uuid import UUID
@@ -19,6 +19,8 @@ from backwave_django.core.lifecycle.crashes import CrashSuspectTracker
 from backwave_django.core.lifecycle.interruptions import NOT_BEGUN_FAILURE
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind
+from backwave_django.core.lifecycle.trials import TrialLimits
+from backwave_django.core.limits.permits import StrictRate
 
 
 class RunningAttempt(Struct):
@@ -41,16 +43,28 @@ class RunningAttempt(Struct):
     is_withdrawn: bool = False
 
 
+class WaitingSuspect(Struct):
+    """A job that occupies a slot until its trial. ``is_marked`` means that its lease says so."""
+
+    job: LeasedJob
+    strict_rates: tuple[StrictRate, ...]
+    claimed_at: datetime
+    limits: TrialLimits = TrialLimits(at_once=1, processes=0)
+    is_marked: bool = False
+
+
 class HeldLeases:
     """The running attempts and unrecorded outcomes of one pump.
 
     A lease moves from ``running`` to ``buffered`` when its attempt ends, and on to ``busy`` if the
     store finds its row locked. After a timeout or a release, the job function may still be running.
-    Only then does a lease stay in ``running`` while its outcome waits to be recorded.
+    Only then does a lease stay in ``running`` while its outcome waits to be recorded. The lease of
+    a suspect begins in ``waiting``.
     """
 
     def __init__(self, *, pool_size: int) -> None:
         self._pool_size = pool_size
+        self.waiting: dict[UUID, WaitingSuspect] = {}
         self.running: dict[UUID, RunningAttempt] = {}
         self.buffered: dict[UUID, Outcome] = {}
         self.busy: dict[UUID, Outcome] = {}
@@ -64,6 +78,17 @@ class HeldLeases:
             self.replaced.discard(lease_id)
         return attempt
 
+    def release_waiting(
+        self, lease_ids: Iterable[UUID], *, due_at: datetime | None = None, now: datetime
+    ) -> None:
+        """Release those of these jobs that are waiting. By default, they keep their due times."""
+        for lease_id in lease_ids:
+            if suspect := self.waiting.pop(lease_id, None):
+                job = suspect.job._replace(due_at=due_at or suspect.job.due_at)
+                self.buffered[lease_id] = verdicts.outcome_for_release(
+                    job, started_at=now, ran=False, now=now
+                )
+
     def count_free_slots(self, *, leaving: int = 0, reserved: int = 0) -> int:
         """Return the free slots, counting ``leaving`` outcomes as recorded, less ``reserved``.
 
@@ -72,19 +97,21 @@ class HeldLeases:
         so a locked row does not stop the pump.
         """
         unreported = len(self.buffered) - leaving + max(0, len(self.busy) - self._pool_size)
-        return max(0, self._pool_size - len(self.running) - unreported - reserved)
+        return max(
+            0, self._pool_size - len(self.running) - len(self.waiting) - unreported - reserved
+        )
 
     def leases_to_renew(self) -> tuple[UUID, ...]:
-        """Return the leases to renew: those of running attempts and of unconfirmed outcomes."""
+        """Return the leases to renew: those of the jobs in slots, and of unconfirmed outcomes."""
         active = [lease_id for lease_id, attempt in self.running.items() if not attempt.discarded]
-        return (*active, *self.buffered, *self.busy)
+        return (*active, *self.waiting, *self.buffered, *self.busy)
 
     def all_known_leases(self) -> tuple[UUID, ...]:
         """Return every lease that this pump knows of.
 
         This includes the leases of jobs whose result will be discarded.
         """
-        return tuple(dict.fromkeys((*self.running, *self.buffered, *self.busy)))
+        return tuple(dict.fromkeys((*self.running, *self.waiting, *self.buffered, *self.busy)))
 
     def iter_active_attempts(self) -> Iterator[RunningAttempt]:
         """Iterate over the running attempts whose result will not be discarded."""
@@ -100,7 +127,7 @@ class HeldLeases:
 
     def is_empty(self) -> bool:
         """Return whether the pump has no outcome to report, now or from a running attempt."""
-        return not (self.buffered or self.busy or any(True for _ in self.iter_active_attempts()))
+        return not (self.buffered or self.busy or self.waiting or any(self.iter_active_attempts()))
 
 
 class Slots:
@@ -123,17 +150,23 @@ class Slots:
         self._config = config
         self._suspect_tracker.configure(config.own_process, on_loop=config.on_loop)
 
+    def find_suspects(self, jobs: tuple[LeasedJob, ...]) -> list[LeasedJob]:
+        """Return the jobs that must wait for a trial."""
+        return [job for job in jobs if job.lost and self._suspect_tracker.needs_trial(job)]
+
     def start_attempts(
         self,
         jobs: tuple[LeasedJob, ...],
         *,
         start_immediately: frozenset[UUID],
         need_permits: frozenset[UUID],
+        without_process: frozenset[UUID],
         now: datetime,
     ) -> tuple[c.Execute, ...]:
         """Give each job a slot, and return the command that starts these jobs.
 
-        The jobs whose leases are in ``start_immediately`` are never held back.
+        The jobs whose leases are in ``start_immediately`` are never held back. The suspects in
+        ``without_process`` do not get a process for their losses.
         """
         if not jobs:
             return ()
@@ -143,7 +176,8 @@ class Slots:
         in_process: list[LeasedJob] = []
         for job in jobs:
             self._held.running[job.lease_id] = RunningAttempt(job, now)
-            if self._suspect_tracker.needs_own_process(job, now=now):
+            may_share = job.lost > 0 and job.lease_id in without_process
+            if self._suspect_tracker.needs_own_process(job, may_share=may_share, now=now):
                 own_process.append(job.lease_id)
             else:
                 in_process.append(job)
@@ -242,6 +276,7 @@ class Slots:
 
     def handle_lost_lease(self, lease_id: UUID) -> tuple[c.Command, ...]:
         """Drop any outcome of a lost lease, and return the commands that stop its job."""
+        self._held.waiting.pop(lease_id, None)
         self._held.buffered.pop(lease_id, None)
         self._held.busy.pop(lease_id, None)
         commands = self.request_cancel(lease_id, c.CancelReason.LEASE_LOST)

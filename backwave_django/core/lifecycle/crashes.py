@@ -8,6 +8,8 @@ only that uses an attempt.
 
 Async jobs become suspects only at their second loss in a row. One dead process may lose a thousand
 of them, and a pump cannot start a process for each.
+
+If the pump dies together with the culprit, there are only losses. See ``trials`` for that.
 """
 
 from datetime import datetime, timedelta
@@ -15,6 +17,7 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import LOST_ATTEMPT_FAILURE, Failure
 from backwave_django.core.lifecycle.retries import Retry, next_retry_at
 from backwave_django.core.lifecycle.states import Cause, JobState
 
@@ -24,8 +27,19 @@ MAX_LOSSES_WITHOUT_BACKOFF: Final = 3
 MAX_LOSSES: Final = 10
 #: Crashes in a row that end a job, however many attempts are left.
 MAX_CRASHES: Final = 3
+#: Losses in a row after which a job runs beside no other suspect.
+LOSSES_BEFORE_RUNNING_ALONE: Final = 3
+#: Losses in a row that end a job, if nothing else can have caused the last one.
+MAX_LOSSES_ALONE: Final = LOSSES_BEFORE_RUNNING_ALONE + MAX_CRASHES
 #: How long a job type is under suspicion after one of its jobs crashed or ignored its timeout.
 SUSPECT_ISOLATION_PERIOD: Final = timedelta(hours=1)
+
+LOST_TOO_OFTEN_FAILURE: Final = Failure(
+    LOST_ATTEMPT_FAILURE.error_class,
+    "the worker died each time it ran this job, which may need more memory than the container "
+    "has: give the job type own_process=True and a memory_limit, or give the worker more memory",
+    fingerprint="lost_too_often",
+)
 
 
 class NextState(NamedTuple):
@@ -37,13 +51,17 @@ class NextState(NamedTuple):
 
 
 class LostAttempt(NamedTuple):
-    """A job whose attempt was lost. ``lost`` counts the losses in a row before this one."""
+    """A job whose attempt was lost. ``lost`` counts the losses in a row before this one.
+
+    ``was_alone`` means that it was its container's only running suspect, and its pump's only job.
+    """
 
     job_id: UUID
     due_at: datetime
     lost: int
     at_most_once: bool
     retry: str
+    was_alone: bool = False
 
 
 def next_state_after_loss(loss: LostAttempt, *, now: datetime) -> NextState:
@@ -54,7 +72,7 @@ def next_state_after_loss(loss: LostAttempt, *, now: datetime) -> NextState:
     lost = loss.lost + 1
     if loss.at_most_once:
         return NextState(JobState.DEAD_LETTERED, cause=Cause.INTERRUPTED)
-    if lost >= MAX_LOSSES:
+    if lost >= (MAX_LOSSES_ALONE if loss.was_alone else MAX_LOSSES):
         return NextState(JobState.DEAD_LETTERED, cause=Cause.LAPSED)
     if lost <= MAX_LOSSES_WITHOUT_BACKOFF:
         return NextState(JobState.SCHEDULED, due_at=loss.due_at)
@@ -62,6 +80,11 @@ def next_state_after_loss(loss: LostAttempt, *, now: datetime) -> NextState:
         job_id=loss.job_id, attempt=lost - MAX_LOSSES_WITHOUT_BACKOFF
     )
     return NextState(JobState.SCHEDULED, due_at=now + wait)
+
+
+def describe_loss(next_state: NextState) -> Failure:
+    """Return the failure to record for a loss that has led to ``next_state``."""
+    return LOST_TOO_OFTEN_FAILURE if next_state.cause is Cause.LAPSED else LOST_ATTEMPT_FAILURE
 
 
 def next_state_after_crash(job: LeasedJob, *, now: datetime) -> NextState:
@@ -94,13 +117,22 @@ class CrashSuspectTracker:
         """
         self._suspected_until[wire_name] = now + SUSPECT_ISOLATION_PERIOD
 
-    def needs_own_process(self, job: LeasedJob, *, now: datetime) -> bool:
-        """Return whether the next attempt at ``job`` must not share a process with others."""
-        if job.wire_name in self._own_process_types:
+    def needs_trial(self, job: LeasedJob) -> bool:
+        """Return whether ``job`` must wait for its turn among the suspects.
+
+        After one loss, only a job that gets an extra process for it does.
+        """
+        name = job.wire_name
+        return job.lost > int(name in self._async_types or name in self._own_process_types)
+
+    def needs_own_process(self, job: LeasedJob, *, now: datetime, may_share: bool = False) -> bool:
+        """Return whether the next attempt at ``job`` must not share a process with others.
+
+        With ``may_share``, the job's losses are no reason for that.
+        """
+        if job.wire_name in self._own_process_types or job.crashed:
             return True
-        if job.wire_name in self._async_types:
-            return job.lost > 1 or job.crashed > 0
-        if job.lost or job.crashed:
+        if job.lost and self.needs_trial(job) and not may_share:
             return True
         until = self._suspected_until.get(job.wire_name)
-        return until is not None and now < until
+        return until is not None and now < until and job.wire_name not in self._async_types

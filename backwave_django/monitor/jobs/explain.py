@@ -23,6 +23,7 @@ from backwave_django.core.lifecycle.states import (
     Cause,
     JobState,
 )
+from backwave_django.core.lifecycle.trials import TrialStage
 from backwave_django.core.lifecycle.workflows import REQUEUE_REST_JOB_TYPE
 from backwave_django.core.limits.capacity import Reservation
 from backwave_django.core.limits.keys import job_limit_keys, queue_and_limit_keys
@@ -260,8 +261,8 @@ def _explain_lost_processes(job: Job, clock: datetime) -> Iterator[Reason]:
     if loss is not None:
         text = _(
             "The process that ran this job was lost %(time)s, possibly because of another job. "
-            "That did not count as an attempt. The job runs in its own process until an attempt "
-            "ends normally. An async job does so only after it is lost twice."
+            "That did not count as an attempt. Until an attempt ends normally, workers keep the "
+            "job apart from others, to find out which one is to blame."
         )
         time = format_instant(loss.finished_at, now=clock)
         yield Reason("lost", text % {"time": time}, blocks=False)
@@ -545,6 +546,12 @@ def _explain_running(job: Job, clock: datetime) -> Iterator[Reason]:
             "counts as lost."
         )
         yield Reason("pump_gone", text % params)
+    elif lease.trial == TrialStage.WAITING:
+        text = _(
+            "The job has been waiting for its turn in pump %(pump)s for %(length)s. After a crash, "
+            "a worker runs only a few of the interrupted jobs at a time."
+        )
+        yield Reason("running", text % params, blocks=False)
     else:
         text = _(
             "Pump %(pump)s has been running this job for %(length)s. The lease has %(left)s left."

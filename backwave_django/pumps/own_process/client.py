@@ -16,6 +16,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -36,7 +37,9 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.clock import Clock
+from backwave_django.pumps.identity import memory_bytes
 from backwave_django.pumps.limitations import SUPPORTS_OWN_PROCESS
+from backwave_django.pumps.own_process.headroom import read_memory_headroom
 from backwave_django.pumps.own_process.protocol import Channel, decode_end_event
 from backwave_django.pumps.reporting.attempt_log import failure_log_fields, job_log_fields
 from backwave_django.pumps.reporting.progress import ProgressBuffer
@@ -51,8 +54,6 @@ FORKSERVER_OPTION: Final = "--forkserver-of"
 ATTEMPT_OPTION: Final = "--attempt-of"
 #: Requests to the fork server, sent through a child's control socket.
 ABORT_REQUEST, KILL_REQUEST = b"a", b"k"
-#: Groups for async jobs have more slots than a machine can run processes.
-MAX_ISOLATED_ASYNC_JOBS: Final = 20
 #: How long a process may take to load the project. The job's timeout begins only after that.
 START_TIMEOUT_SECONDS: Final = 120.0
 _POLL_INTERVAL_SECONDS: Final = 0.2
@@ -113,7 +114,8 @@ class OwnProcessRunner:
     def __init__(self, *, started_by_runpumps: bool) -> None:
         self._by_command_line = started_by_runpumps
         self._lock = threading.Lock()
-        self._async_process_slots = threading.Semaphore(MAX_ISOLATED_ASYNC_JOBS)
+        self._memory_lock = threading.Lock()
+        self._project_bytes = memory_bytes()
         self._fork_server: subprocess.Popen[bytes] | None = None
         self._request_socket: socket.socket | None = None
         # Read now, because a job may change the working directory.
@@ -129,11 +131,19 @@ class OwnProcessRunner:
         Returns how it ended, or ``None`` if it must run in this process instead.
         """
         job, signals = assignment.job, assignment.signals
-        event = self._try_run_in_child(assignment, clock=clock, progress=progress)
         job_type = registry.declared(job.wire_name)
+        is_declared = job_type is not None and job_type.own_process
+        with ExitStack() as starting:
+            if not (is_declared or job.crashed or self._reserve_memory(starting)):
+                message = "job %s (%s) runs in the worker's process: there is no memory for another"
+                logger.warning(message, job.job_id, job.wire_name)
+                return None
+            event = self._try_run_in_child(
+                assignment, clock=clock, progress=progress, on_ready=starting.close
+            )
         if event or signals.stopping or signals.cancel_reason:
             return event
-        if job_type is None or not job_type.own_process:
+        if not is_declared:
             return None
         return e.AttemptUnroutable(
             lease_id=job.lease_id,
@@ -143,13 +153,16 @@ class OwnProcessRunner:
         )
 
     def _try_run_in_child(
-        self, assignment: Assignment, *, clock: Clock, progress: ProgressBuffer
+        self,
+        assignment: Assignment,
+        *,
+        clock: Clock,
+        progress: ProgressBuffer,
+        on_ready: Callable[[], object],
     ) -> e.AttemptEnded | None:
         config = assignment.config
         assert config is not None, "a pump has claimed the job"
         with ExitStack() as stack:
-            if not self._wait_for_process_slot(assignment, stack):
-                return None
             try:
                 job_socket, child_job_socket = map(stack.enter_context, socket.socketpair())
                 control, server_control = map(stack.enter_context, socket.socketpair())
@@ -166,6 +179,7 @@ class OwnProcessRunner:
             except OSError as error:
                 logger.warning("could not start a process for a job: %s", error)
                 return None
+            on_ready()
             assert assignment.start_timeout is not None, "it wanted a process"
             assignment.start_timeout()
             if not Channel(job_socket).send(
@@ -195,19 +209,17 @@ class OwnProcessRunner:
                     with suppress(RuntimeError):  # The interpreter is exiting.
                         threading.Thread(target=self._fork_server.wait, daemon=True).start()
 
-    def _wait_for_process_slot(self, assignment: Assignment, stack: ExitStack) -> bool:
-        """Wait while too many async jobs have a process.
+    def _reserve_memory(self, starting: ExitStack) -> bool:
+        """Return whether the container has room for another process, if it has a memory limit.
 
-        Returns false if the job must stop.
+        No other thread gets the same room before ``starting`` is closed.
         """
-        job_type, signals = registry.declared(assignment.job.wire_name), assignment.signals
-        if job_type is None or job_type.own_process or not job_type.is_async:
+        if read_memory_headroom() is None:
             return True
-        while not self._async_process_slots.acquire(timeout=_POLL_INTERVAL_SECONDS):
-            if signals.stopping or signals.cancel_reason:
-                return False
-        stack.callback(self._async_process_slots.release)
-        return not (signals.stopping or signals.cancel_reason)
+        starting.enter_context(self._memory_lock)
+        # Where forking is unsafe, the child loads the project again, as the fork server does.
+        copies = 2 if self._fork_server is None else 1
+        return (read_memory_headroom() or 0) >= copies * self._project_bytes
 
     def _request_child_process(
         self, job_socket: socket.socket, control: socket.socket, trace: IO[bytes]

@@ -242,7 +242,7 @@ class StoreClient:
             result = replace(result, rows=(*result.rows, *busy))
         return e.ReportReturned(answer=result)
 
-    def _execute_command(self, command: c.StoreCommand) -> e.Event:
+    def _execute_command(self, command: c.StoreCommand) -> e.Event:  # noqa: PLR0911 - one dispatch
         sent_at, now = self._clock.monotonic(), self._clock.now()
         store = self.store
         match command:
@@ -253,6 +253,10 @@ class StoreClient:
                 permits = store.grant_permits(command.request, now=now)
                 self._sync_clock_from_response(permits, sent_at=sent_at)
                 return e.PermitsReturned(answer=permits)
+            case c.StartTrials():
+                trials = store.start_trials(command.request, now=now)
+                self._sync_clock_from_response(trials, sent_at=sent_at)
+                return e.TrialsReturned(answer=trials)
             case c.Report() | c.Release():
                 reported = store.report(self._outcomes_ready_to_report(command.outcomes), now=now)
                 self._sync_clock_from_response(reported, sent_at=sent_at)

@@ -10,7 +10,12 @@ from msgspec.structs import replace
 
 from backwave_django.core.contract import SweepResult
 from backwave_django.core.lifecycle.attempt_counts import AttemptCountAccumulator
-from backwave_django.core.lifecycle.crashes import LostAttempt, NextState, next_state_after_loss
+from backwave_django.core.lifecycle.crashes import (
+    LostAttempt,
+    NextState,
+    describe_loss,
+    next_state_after_loss,
+)
 from backwave_django.core.lifecycle.interruptions import (
     LEASE_GONE_FAILURE,
     MAX_BLAMELESS_INTERRUPTIONS,
@@ -19,13 +24,13 @@ from backwave_django.core.lifecycle.interruptions import (
     decide_after_interruption,
 )
 from backwave_django.core.lifecycle.outcomes import (
-    LOST_ATTEMPT_FAILURE,
     Outcome,
     OutcomeKind,
     ReportStatus,
 )
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.lifecycle.trials import TrialStage
 from backwave_django.store.hints import announce_jobs_in_any_queue
 from backwave_django.store.maintenance.due import Sweep, get_cached_pending_sweeps
 from backwave_django.store.pumps import list_running_pumps
@@ -52,9 +57,13 @@ class _LeaseRow(NamedTuple):
     acquired_at: datetime
     retry: str
     queue: str
+    pump_id: UUID
+    trial: str | None
 
 
-_SELECT_LEASES_SQL: Final = "SELECT l.id, l.job_id, l.acquired_at, l.retry, l.queue FROM {lease} l"
+_SELECT_LEASES_SQL: Final = (
+    "SELECT l.id, l.job_id, l.acquired_at, l.retry, l.queue, l.pump_id, l.trial FROM {lease} l"
+)
 _SELECT_LEASES_OF_PUMPS: Final = Statement(
     _SELECT_LEASES_SQL + " WHERE l.pump_id {any:pumps} ORDER BY l.expires_at, l.job_id", _LeaseRow
 )
@@ -266,13 +275,13 @@ def _end_leases_as_expired(
     lost = [(lease, jobs[lease.job_id]) for lease in leases if lease.job_id in jobs]
     ended, clock = _end_leases_with_outcomes(
         session,
-        [_build_lost_attempt_outcome(*lease_and_job, now=now) for lease_and_job in lost],
+        [_build_lost_attempt_outcome(session, *lease_and_job, now=now) for lease_and_job in lost],
         fence=fence,
         now=now,
     )
     counts = AttemptCountAccumulator()
     for lease, job in lost:
-        if lease.id in ended:
+        if lease.id in ended and lease.trial != TrialStage.WAITING:
             counts.add(
                 job.wire_name,
                 lease.queue,
@@ -298,12 +307,21 @@ def _build_outcome(
     )
 
 
-def _build_lost_attempt_outcome(lease: _LeaseRow, job: _LostJobRow, *, now: datetime) -> Outcome:
+def _build_lost_attempt_outcome(
+    session: Session, lease: _LeaseRow, job: _LostJobRow, *, now: datetime
+) -> Outcome:
+    if lease.trial == TrialStage.WAITING:
+        unchanged = NextState(JobState.SCHEDULED, job.due_at)
+        return _build_outcome(lease, OutcomeKind.RELEASED, unchanged, now=now)
+    was_alone = lease.trial == TrialStage.RUNNING_ALONE and all(
+        other.id == lease.id or other.trial == TrialStage.WAITING
+        for other in session.executor.fetch(_SELECT_LEASES_OF_PUMPS, {"pumps": [lease.pump_id]})
+    )
     next_state = next_state_after_loss(
-        LostAttempt(job.id, job.due_at, job.lost, job.at_most_once, lease.retry), now=now
+        LostAttempt(job.id, job.due_at, job.lost, job.at_most_once, lease.retry, was_alone), now=now
     )
     return _build_outcome(lease, OutcomeKind.LAPSED, next_state, now=now)._replace(
-        failure=LOST_ATTEMPT_FAILURE
+        failure=describe_loss(next_state)
     )
 
 

@@ -19,6 +19,7 @@ from tests.support.core.drivers import (
     attempt_failed,
     cancel,
     claimed,
+    empty_result_for,
     job,
     lease,
     report_applied,
@@ -78,7 +79,10 @@ def test_process_that_ended_together_with_others_is_a_loss():
 
 def begun(driver, *jobs, now=T0):
     """Let a claim bring jobs; return which of them get a process of their own."""
-    (execute,) = (one for one in driver.step(claimed(*jobs), now=now) if isinstance(one, c.Execute))
+    commands = driver.step(claimed(*jobs), now=now)
+    if commands and isinstance(commands[0], c.StartTrials):
+        commands = driver.step(empty_result_for(commands[0]), now=now)
+    (execute,) = (one for one in commands if isinstance(one, c.Execute))
     return {job.job_id.int for job in jobs if job.lease_id in execute.own_process}
 
 

@@ -22,6 +22,7 @@ from backwave_django.core.lifecycle.outcomes import (
 )
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.core.lifecycle.trials import TrialResult
 
 T0 = datetime(2030, 1, 1, 12, tzinfo=UTC)
 SECOND = timedelta(seconds=1)
@@ -56,7 +57,9 @@ def started_driver(*jobs: LeasedJob, **settings: Any) -> Driver:
     claims = [command for command in commands if isinstance(command, c.Claim)]
     for number, _ in enumerate(claims):
         driver.step(claimed(*(() if number else jobs)), now=T0)
-    driver.step(jobs_settled(), now=T0)
+    for command in driver.step(jobs_settled(), now=T0):
+        if isinstance(command, c.StartTrials):
+            driver.step(empty_result_for(command), now=T0)
     return driver
 
 
@@ -265,6 +268,10 @@ def heartbeat_returned(
     )
 
 
+def trials_returned(**fields: Any) -> e.TrialsReturned:
+    return e.TrialsReturned(answer=TrialResult(expires_at=at(60), clock=T0, **fields))
+
+
 def sweep_result(count: int = 0, *, full: bool = False) -> SweepResult:
     return SweepResult(count=count, full=full, clock=T0)
 
@@ -327,4 +334,6 @@ def empty_result_for(command: c.StoreCommand) -> e.Event:
             ReportedOutcome(outcome.lease_id, ReportStatus.APPLIED) for outcome in command.outcomes
         )
         return e.ReportReturned(answer=ReportResult(rows=rows, clock=T0))
+    if isinstance(command, c.StartTrials):
+        return trials_returned(started=command.request.starting)
     return _EMPTY_RESULTS[type(command)]

@@ -6,19 +6,19 @@ from collections import deque
 from typing import TYPE_CHECKING, NamedTuple
 
 from backwave_django.core.bounds import MAX_SETTLED_IN_REPORT
-from backwave_django.core.lifecycle.crashes import LostAttempt, next_state_after_loss
+from backwave_django.core.lifecycle.crashes import LostAttempt, describe_loss, next_state_after_loss
 from backwave_django.core.lifecycle.dependencies import (
     due_at_after_parents_end,
     is_dependency_failed,
 )
 from backwave_django.core.lifecycle.outcomes import (
     ATTEMPT_USING_KINDS,
-    LOST_ATTEMPT_FAILURE,
     NOT_STARTED_KINDS,
     PROCESS_SURVIVED_KINDS,
     OutcomeKind,
 )
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
+from backwave_django.core.lifecycle.trials import TrialStage
 from tests.support.memory_store.rows import OutcomeRow
 from tests.support.memory_store.waits import has_ended_gathered_job, state_after_snooze
 
@@ -97,13 +97,33 @@ def clear_unroutable_if_started(job: JobRow, kind: OutcomeKind) -> None:
         job.unroutable_since = None
 
 
-def end_expired_lease(tables: Tables, lease: LeaseRow, *, now: datetime) -> JobState:
+def end_expired_leases(
+    tables: Tables, leases: Iterable[LeaseRow], *, now: datetime
+) -> list[tuple[UUID, JobState]]:
+    """End leases whose pumps are gone, and return their jobs' new states."""
+    running = [each.pump_id for each in tables.leases.values() if each.trial != TrialStage.WAITING]
+    ended = []
+    for lease in leases:
+        was_alone = lease.trial == TrialStage.RUNNING_ALONE and running.count(lease.pump_id) == 1
+        state = end_expired_lease(tables, lease, was_alone=was_alone, now=now)
+        ended.append((lease.job_id, state))
+    return ended
+
+
+def end_expired_lease(
+    tables: Tables, lease: LeaseRow, *, was_alone: bool, now: datetime
+) -> JobState:
     """End a lease whose pump is gone. The reason is unknown, so no attempt is used up."""
     job = tables.jobs[lease.job_id]
-    loss = LostAttempt(job.id, job.due_at, job.lost, job.at_most_once, lease.retry)
+    if lease.trial == TrialStage.WAITING:
+        clear_unroutable_if_started(job, OutcomeKind.RELEASED)
+        record = OutcomeFields(OutcomeKind.RELEASED, lease.acquired_at, now)
+        unchanged = NextJobState(JobState.SCHEDULED, due_at=job.due_at)
+        return end_lease(tables, lease, unchanged, record, now=now)
+    loss = LostAttempt(job.id, job.due_at, job.lost, job.at_most_once, lease.retry, was_alone)
     ending = NextJobState(*next_state_after_loss(loss, now=now))
     clear_unroutable_if_started(job, OutcomeKind.LAPSED)
-    record = OutcomeFields(OutcomeKind.LAPSED, lease.acquired_at, now, LOST_ATTEMPT_FAILURE)
+    record = OutcomeFields(OutcomeKind.LAPSED, lease.acquired_at, now, describe_loss(ending))
     return end_lease(tables, lease, ending, record, now=now)
 
 

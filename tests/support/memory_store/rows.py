@@ -68,6 +68,7 @@ class LeaseRow:
     retry: str
     cancel_requested: bool = False
     progress: tuple[int, int | None, str] | None = None
+    trial: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

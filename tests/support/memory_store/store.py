@@ -21,6 +21,7 @@ from tests.support.memory_store import (
     reports,
     schedules,
     sweeps,
+    trials,
     waits,
 )
 from tests.support.memory_store.observers import enqueue_observer_jobs
@@ -128,6 +129,10 @@ class MemoryStore:
     def claim(self, request: ClaimRequest, *, now: datetime) -> ClaimResult:
         """See ``Store.claim``."""
         return claims.claim(self.tables, request, now=now)
+
+    def start_trials(self, request, *, now):
+        """See ``Store.start_trials``."""
+        return trials.start_trials(self.tables, request, now=now)
 
     def grant_permits(self, request, *, now):
         """See ``Store.grant_permits``."""

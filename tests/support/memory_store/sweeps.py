@@ -19,7 +19,7 @@ from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, Jo
 from tests.support.memory_store.lease_endings import (
     NextJobState,
     OutcomeFields,
-    end_expired_lease,
+    end_expired_leases,
     end_lease,
     settle_dependents,
     settle_ended_leases,
@@ -53,7 +53,7 @@ def release_unknown_leases(
 def expire_dead_pump_leases(tables: Tables, *, pumps: Sequence[UUID], now: datetime) -> SweepResult:
     """End the leases of dead pumps; see the contract."""
     lost = _leases_of(tables, set(pumps))
-    expired = [(lease.job_id, end_expired_lease(tables, lease, now=now)) for lease in lost]
+    expired = end_expired_leases(tables, lost, now=now)
     return _build_sweep_result(tables, settle_ended_leases(tables, expired, now=now))
 
 
@@ -66,7 +66,7 @@ def expire_leases(tables: Tables, *, limit: int, now: datetime) -> SweepResult:
         (lease for lease in _unlocked_leases(tables) if _is_expired(tables, lease, now=now)),
         key=lambda lease: (lease.expires_at, lease.job_id),
     )[:limit]
-    ended = [(lease.job_id, end_expired_lease(tables, lease, now=now)) for lease in expired]
+    ended = end_expired_leases(tables, expired, now=now)
     count = settle_ended_leases(tables, ended, now=now)
     leaseless = sorted(
         job.id for job in tables.unlocked_jobs(JobState.LEASED) if job.id not in tables.lease_of

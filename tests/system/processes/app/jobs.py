@@ -64,6 +64,22 @@ async def await_file(path: str, ctx: backwave.JobContext = backwave.context()) -
     ledger.write(ctx, "finish")
 
 
+@backwave.job("field.await_seconds", retry=QUICK)
+async def await_seconds(seconds: float, ctx: backwave.JobContext = backwave.context()) -> None:
+    """Wait on the event loop."""
+    ledger.write(ctx, "start")
+    await asyncio.sleep(seconds)
+
+
+@backwave.job("field.hold_memory", retry=QUICK)
+def hold_memory(megabytes: int, ctx: backwave.JobContext = backwave.context()) -> None:
+    """Fill memory, and keep it."""
+    ledger.write(ctx, "start")
+    _NEVER.wait(0.1)
+    _held = b"x" * (megabytes * 2**20)
+    _NEVER.wait()
+
+
 @backwave.job("field.stubborn", retry=QUICK)
 def stubborn(ctx: backwave.JobContext = backwave.context()) -> None:
     """Record the stop request, then hang. The second attempt finishes."""

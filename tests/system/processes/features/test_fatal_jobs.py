@@ -4,8 +4,8 @@ from collections import Counter
 
 import pytest
 
+from backwave_django.core.lifecycle.trials import FIRST_TRIAL
 from backwave_django.models import Job
-from backwave_django.pumps.own_process.client import MAX_ISOLATED_ASYNC_JOBS
 from tests.support.waiting import until
 from tests.system.processes.app import jobs
 from tests.system.processes.processes import children_of
@@ -46,7 +46,7 @@ def test_three_killers_beside_twelve_neighbours(runner, ledger):
 
 @pytest.mark.long
 def test_async_killer_is_found_with_few_processes_and_costs_its_neighbours_nothing(runner, ledger):
-    count = MAX_ISOLATED_ASYNC_JOBS + 3
+    count = 23
     jobs.await_file.enqueue_many([(str(runner.gate),)] * count)
     jobs.adie.enqueue()
     for _ in range(2):
@@ -58,9 +58,9 @@ def test_async_killer_is_found_with_few_processes_and_costs_its_neighbours_nothi
         neighbours = Job.objects.filter(wire_name="field.await_file").in_bulk()
         return sum(entry.job_id in neighbours for entry in ledger.of("start")[before:])
 
-    until(lambda: waiting() >= MAX_ISOLATED_ASYNC_JOBS)
+    until(lambda: waiting() >= FIRST_TRIAL.at_once)
     jobs.until.enqueue(__file__).wait(60)  # other jobs run meanwhile
-    assert waiting() == MAX_ISOLATED_ASYNC_JOBS
+    assert waiting() == FIRST_TRIAL.at_once
     runner.open_gate()
     until(lambda: not Job.objects.filter(terminal_at=None).exists())
     assert ends() == {

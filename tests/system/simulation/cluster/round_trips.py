@@ -139,6 +139,7 @@ class RoundTrip:
         event_types: dict[type[c.StoreCommand], Callable[..., e.Event]] = {
             c.Claim: e.Claimed,
             c.RequestPermits: e.PermitsReturned,
+            c.StartTrials: e.TrialsReturned,
             c.Report: e.ReportReturned,
             c.Release: e.ReportReturned,
             c.Heartbeat: e.HeartbeatReturned,
@@ -156,8 +157,12 @@ class RoundTrip:
     def _build_call(self, command: c.StoreCommand) -> Callable[[], Any]:
         store, now, pump_id = self._world.store, self._now, self._info.id
         match command:
-            case c.Claim() | c.RequestPermits():
-                operation = store.claim if isinstance(command, c.Claim) else store.grant_permits
+            case c.Claim() | c.RequestPermits() | c.StartTrials():
+                operation = {
+                    c.Claim: store.claim,
+                    c.RequestPermits: store.grant_permits,
+                    c.StartTrials: store.start_trials,
+                }[type(command)]
                 return lambda: operation(command.request, now=now)
             case c.Report() | c.Release():
                 return lambda: store.report(command.outcomes, now=now)

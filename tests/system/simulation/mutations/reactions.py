@@ -50,7 +50,7 @@ REACTIONS = (
     Mutation(
         "a suspect shares a process",
         "lifecycle.crashes:CrashSuspectTracker.needs_own_process",
-        "if job.lost or job.crashed:",
+        "if job.lost and self.needs_trial(job) and not may_share:",
         "if False:",
     ),
     Mutation(

@@ -31,7 +31,9 @@ def with_crashing_jobs(rng: Random, plan: Plan) -> Plan:
         number, times = rng.randrange(len(jobs)), rng.choice((1, 2, 6))
         jobs[number] = replace(jobs[number], bodies=[("kill", rng.uniform(0.1, 3), False)] * times)
     on_loop = sorted({job.wire_name for job in jobs}) if plan.seed % 4 == 3 else []
-    return replace(plan, at_most_once=names, on_loop=on_loop, jobs=jobs)
+    return replace(
+        plan, at_most_once=names, on_loop=on_loop, jobs=jobs, dies_as_a_whole=plan.seed % 5 == 4
+    )
 
 
 class AtMostOnceTracker:
@@ -62,14 +64,18 @@ def crash_node_if_fatal(node: "Node", execution: "Execution") -> bool:
     """Kill the process of a function that kills it. Return whether the whole node crashed."""
     if execution.kind != "kill" or execution.ends_on_request:
         return False
+    if node.world.plan.dies_as_a_whole:
+        _kill_container(node.world)
+        return True
     if execution.has_own_process:
         if execution.transaction is not None:
             execution.transaction.on_process_killed()
             execution.transaction = None
         return False
     world = node.world
-    free_losses = 1 if execution.job.wire_name in world.plan.on_loop else 0
-    is_first_crash = execution.job.lost <= free_losses and not execution.job.crashed
+    # The highest number is that of the one trial without a process.
+    shares_after = {0, 1, 5} if execution.job.wire_name in world.plan.on_loop else {0, 3}
+    is_first_crash = execution.job.lost in shares_after and not execution.job.crashed
     world.observer.require(
         "suspects-run-alone", is_first_crash, f"job {execution.job.job_id.int} killed {node}"
     )
@@ -77,6 +83,14 @@ def crash_node_if_fatal(node: "Node", execution: "Execution") -> bool:
     node.crash()
     world.call_later(RESTART_SECONDS, node.start)
     return True
+
+
+def _kill_container(world) -> None:
+    world.record_situation("a job killed its container")
+    for node in world.nodes:
+        if node.alive:
+            node.crash()
+            world.call_later(RESTART_SECONDS, node.start)
 
 
 @invariant("loss-unspent")

@@ -269,7 +269,7 @@ class NodeChecker:
         tables = world.store.tables
         assert driver is not None
         slots = sum(not execution.replaced for execution in node.executions.values())
-        busy = len(driver._held.busy) + len(node.uncalled)
+        busy = len(driver._held.busy) + len(driver._held.waiting) + len(node.uncalled)
         waits = driver.draining or driver.finishing or driver._contact.retry_at is not None
         if waits or slots + busy >= node.group.pool_size:
             return

@@ -124,6 +124,7 @@ REQUIRED_SITUATIONS = (
     "first loss",
     "later loss",
     "a job killed its pump",
+    "a job killed its container",
     "crashed",
     "crashed for good",
     "interrupted",

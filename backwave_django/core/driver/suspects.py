@@ -1,0 +1,178 @@
+"""The suspects that wait in a pump's slots for their trials; see ``core.lifecycle.trials``."""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from datetime import datetime, timedelta
+from fractions import Fraction
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from backwave_django.core.driver.commands import StartTrials
+from backwave_django.core.driver.config import DriverConfig
+from backwave_django.core.driver.slots import HeldLeases, WaitingSuspect
+from backwave_django.core.lifecycle.crashes import LOSSES_BEFORE_RUNNING_ALONE
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.trials import (
+    FIRST_TRIAL,
+    MAX_TRIAL_DURATION,
+    MAX_TRIAL_POSTPONEMENT,
+    MAX_TRIAL_WAIT,
+    SECOND_TRIAL,
+    TrialLimits,
+    TrialRequest,
+    TrialResult,
+    TrialStage,
+    choose_trial_limits,
+)
+from backwave_django.core.limits.permits import StrictRate
+
+#: Nothing tells a pump that another one's trial has ended.
+_CHECK_INTERVAL: Final = timedelta(milliseconds=500)
+
+
+class _Trial(NamedTuple):
+    """A running suspect. Each takes ``1 / limits.at_once`` of its pump's room for trials."""
+
+    limits: TrialLimits
+    has_process: bool
+    started_at: datetime
+
+
+class AdmittedSuspects(NamedTuple):
+    """The suspects to start, their strict rates, and the leases for which no process is left."""
+
+    jobs: tuple[LeasedJob, ...]
+    strict_rates: Mapping[UUID, tuple[StrictRate, ...]]
+    without_process: frozenset[UUID]
+
+
+class TrialScheduler:
+    """Decides when a pump's waiting suspects start, or go back to the queue."""
+
+    def __init__(self, holdings: HeldLeases, *, now: datetime) -> None:
+        self._held = holdings
+        self.running: dict[UUID, _Trial] = {}
+        #: When a suspect last started because there was room for it.
+        self._last_turn_at = now
+        self.check_at = now
+
+    def add(
+        self,
+        jobs: Iterable[LeasedJob],
+        strict_rates: Mapping[UUID, tuple[StrictRate, ...]],
+        *,
+        on_loop: frozenset[str],
+        now: datetime,
+    ) -> None:
+        """Let claimed suspects wait. Those already waiting may now be part of a crowd."""
+        waiting = self._held.waiting
+        for job in jobs:
+            waiting[job.lease_id] = WaitingSuspect(job, strict_rates.get(job.lease_id, ()), now)
+        counts = Counter(suspect.job.lost for suspect in waiting.values())
+        for suspect in waiting.values():
+            job = suspect.job
+            limits = choose_trial_limits(
+                job, is_async=job.wire_name in on_loop, suspects=counts[job.lost]
+            )
+            suspect.limits = max(suspect.limits, limits)
+        self.check_at = now
+
+    def record_end(self, lease_id: UUID, *, now: datetime) -> None:
+        """Note the end of an attempt, which makes room if it was a trial."""
+        if self.running.pop(lease_id, None):
+            self.check_at = now
+
+    def build_request(self, config: DriverConfig, *, now: datetime) -> tuple[StartTrials, ...]:
+        """Return the command that marks new suspects and starts the next ones, if there are any."""
+        if now < self.check_at:
+            return ()
+        self.check_at = now + _CHECK_INTERVAL
+        starting = self._choose_next(now=now) or self._end_long_waits(now=now)
+        unmarked = [each for each in self._held.waiting.values() if not each.is_marked]
+        is_alone = any(suspect.limits.at_once == 1 for suspect in starting)
+        request = TrialRequest(
+            pump_id=config.pump_id,
+            lease_duration=config.lease_duration,
+            waiting=tuple(suspect.job.lease_id for suspect in unmarked),
+            starting=tuple(suspect.job.lease_id for suspect in starting),
+            stage=TrialStage.RUNNING_ALONE if is_alone else TrialStage.RUNNING,
+        )
+        return (StartTrials(request=request),) if unmarked or starting else ()
+
+    def record_result(
+        self, request: TrialRequest, result: TrialResult, *, now: datetime
+    ) -> AdmittedSuspects:
+        """Return the suspects that the store has let start, unless they were released meanwhile."""
+        held = self._held
+        for suspect in filter(None, map(held.waiting.get, request.waiting)):
+            suspect.is_marked = True
+        if result.refused:
+            held.release_waiting(result.refused, now=now)
+            self.check_at = now
+        if result.blocked_since and now - result.blocked_since >= MAX_TRIAL_WAIT:
+            self._postpone(list(held.waiting), blocked_since=result.blocked_since, now=now)
+        started = [held.waiting.pop(each) for each in result.started if each in held.waiting]
+        processes = Counter(trial.limits for trial in self.running.values() if trial.has_process)
+        for suspect in started:
+            has_process = processes[suspect.limits] < suspect.limits.processes
+            processes[suspect.limits] += has_process
+            self.running[suspect.job.lease_id] = _Trial(suspect.limits, has_process, now)
+        jobs = tuple(each.job._replace(expires_at=result.expires_at) for each in started)
+        return AdmittedSuspects(
+            jobs,
+            {each.job.lease_id: each.strict_rates for each in started if each.strict_rates},
+            frozenset(job.lease_id for job in jobs if not self.running[job.lease_id].has_process),
+        )
+
+    def shift_deadlines(self, delta: timedelta) -> None:
+        """Shift the stored times after the clock was set back."""
+        self.check_at += delta
+        self._last_turn_at += delta
+        for suspect in self._held.waiting.values():
+            suspect.claimed_at += delta
+
+    def _count_trials(self, *, now: datetime) -> Counter[int]:
+        """Count the trials that take up room, by how many of their kind may run at once."""
+        return Counter(
+            trial.limits.at_once
+            for lease_id, trial in self.running.items()
+            if lease_id in self._held.running and now - trial.started_at < MAX_TRIAL_DURATION
+        )
+
+    def _choose_next(self, *, now: datetime) -> list[WaitingSuspect]:
+        """Return the suspects for which there is room. The least suspicious go first."""
+        trials = self._count_trials(now=now)
+        room = Fraction(1) - sum(Fraction(count, at_once) for at_once, count in trials.items())
+        waiting, chosen = self._held.waiting.values(), []
+        # A first trial has been lost, perhaps because a whole round of them takes too much memory.
+        is_wary = any(suspect.limits == SECOND_TRIAL for suspect in waiting)
+        for suspect in sorted(waiting, key=lambda each: (each.job.lost, not each.job.deadline)):
+            room -= Fraction(1, suspect.limits.at_once)
+            if room < (Fraction(1, 2) if is_wary and suspect.limits == FIRST_TRIAL else 0):
+                break
+            chosen.append(suspect)
+            self._last_turn_at = now
+        return chosen
+
+    def _end_long_waits(self, *, now: datetime) -> list[WaitingSuspect]:
+        """Return the suspects that start although there is no room, and postpone the others."""
+        stalled_at, waiting = self._last_turn_at + MAX_TRIAL_WAIT, self._held.waiting
+        if now < stalled_at:
+            return []
+        is_one_alone = 1 in self._count_trials(now=now)
+        postponed = [
+            lease_id
+            for lease_id, suspect in waiting.items()
+            if is_one_alone or suspect.job.lost >= LOSSES_BEFORE_RUNNING_ALONE
+        ]
+        self._postpone(postponed, blocked_since=self._last_turn_at, now=now)
+        # They keep the intervals at which they were claimed, which a rate limit may have set.
+        return [
+            suspect
+            for suspect in waiting.values()
+            if not now - MAX_TRIAL_WAIT < suspect.claimed_at < stalled_at
+        ]
+
+    def _postpone(self, lease_ids: list[UUID], *, blocked_since: datetime, now: datetime) -> None:
+        due_at = now + min(now - blocked_since, MAX_TRIAL_POSTPONEMENT)
+        self._held.release_waiting(lease_ids, due_at=due_at, now=now)

@@ -1,0 +1,127 @@
+"""The stages of the suspects' trials, which their leases record; see ``core.lifecycle.trials``."""
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from backwave_django.core.lifecycle.trials import (
+    MAX_TRIAL_DURATION,
+    TrialRequest,
+    TrialResult,
+    TrialStage,
+)
+from backwave_django.store.claim.paused_types import PausedJobTypeCache, load_job_type_pauses
+from backwave_django.store.sql.blocking import MAY_QUEUE_START, is_claimable_sql
+from backwave_django.store.sql.own_environment import environment_sql_parameters
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.steps import chunked_statement, lock_by_ids_sql
+
+
+class _ContainerRow(NamedTuple):
+    hostname: str
+    pid_namespace: str
+
+
+class _StartRow(NamedTuple):
+    acquired_at: datetime
+
+
+_SELECT_CONTAINER: Final = Statement(
+    "SELECT p.hostname, p.pid_namespace FROM {pump} p WHERE p.id = %(pump)s", _ContainerRow
+)
+# There is a lease only for each running job, so this table does not grow.
+_SELECT_LATEST_TRIAL_OF_NEIGHBOURS: Final = Statement(
+    """
+SELECT l.acquired_at FROM {lease} l
+WHERE l.trial {any:stages} AND l.pump_id <> %(pump)s
+  AND l.expires_at > %(now)s AND l.acquired_at > %(since)s
+  AND (SELECT p.id FROM {pump} p WHERE p.id = l.pump_id
+    AND p.hostname = %(hostname)s AND p.pid_namespace = %(pid_namespace)s) IS NOT NULL
+ORDER BY l.acquired_at DESC LIMIT 1
+""",
+    _StartRow,
+)
+_TRY_LOCK_LEASES: Final = chunked_statement(lock_by_ids_sql("lease", among="leases"), IdRow)
+_SELECT_STARTABLE: Final = Statement(
+    f"""
+SELECT l.id FROM {{lease}} l LEFT JOIN {{queue}} q ON q.name = l.queue
+WHERE l.id {{any:leases}} AND NOT l.cancel_requested AND {MAY_QUEUE_START}
+  AND (SELECT j.id FROM {{job}} j WHERE j.id = l.job_id AND {is_claimable_sql("j")}) IS NOT NULL
+""",  # noqa: S608 - constants
+    IdRow,
+)
+# A request that arrives late must not hide the loss of a job that has started since.
+_MARK_WAITING: Final = chunked_statement(
+    "UPDATE {lease}{index:PRIMARY} SET trial = COALESCE(trial, %(stage)s) WHERE id {any:leases}"
+)
+_MARK_STARTED: Final = chunked_statement(
+    """
+UPDATE {lease}{index:PRIMARY} SET trial = %(stage)s, acquired_at = %(now)s,
+  expires_at = CASE WHEN expires_at > %(expires)s THEN expires_at ELSE %(expires)s END
+WHERE id {any:leases}
+"""
+)
+
+
+def start_trials(session: Session, request: TrialRequest, *, now: datetime) -> TrialResult:
+    """Record which suspects wait, and start those that may; see ``Store.start_trials``."""
+    executor, expires_at = session.executor, now + request.lease_duration
+    with executor.transaction():
+        if waiting := _try_lock(session, request.waiting):
+            executor.execute(_MARK_WAITING, {"leases": waiting, "stage": TrialStage.WAITING.value})
+        starting = _try_lock(session, request.starting)
+        startable = _select_startable(session, starting, now=now) if starting else set()
+        blocked_since = _find_trial_in_the_way(session, request, now=now) if startable else None
+        if started := [each for each in starting if each in startable and not blocked_since]:
+            times = {"now": now, "expires": expires_at}
+            executor.execute(
+                _MARK_STARTED, {"leases": started, "stage": request.stage.value, **times}
+            )
+    return TrialResult(
+        started=tuple(started),
+        refused=tuple(each for each in starting if each not in startable),
+        blocked_since=blocked_since,
+        expires_at=expires_at,
+        clock=session.clock(),
+    )
+
+
+def _try_lock(session: Session, lease_ids: Sequence[UUID]) -> list[UUID]:
+    """Lock the leases that no other transaction has, and return them in the given order."""
+    rows = session.executor.fetch(_TRY_LOCK_LEASES, {"leases": [*lease_ids]}) if lease_ids else []
+    locked = {row.id for row in rows}
+    return [lease_id for lease_id in lease_ids if lease_id in locked]
+
+
+def _select_startable(session: Session, lease_ids: list[UUID], *, now: datetime) -> set[UUID]:
+    # While all its slots are taken, a pump makes no claim that would tell it of a new pause.
+    load_job_type_pauses(session, any_unfinished=True, now=now)
+    paused = session.get_state(PausedJobTypeCache).names
+    parameters = {"leases": lease_ids, "paused": paused, "others": [], "now": now}
+    parameters |= environment_sql_parameters(session)
+    return {row.id for row in session.executor.fetch(_SELECT_STARTABLE, parameters)}
+
+
+def _find_trial_in_the_way(
+    session: Session, request: TrialRequest, *, now: datetime
+) -> datetime | None:
+    """Return when the latest conflicting trial of the pump's container began, if there is one."""
+    executor = session.executor
+    containers = executor.fetch(_SELECT_CONTAINER, {"pump": request.pump_id})
+    if not containers:
+        return None
+    if not session.database.try_lock_limit_keys(executor, [" ".join(["trials", *containers[0]])]):
+        return now  # Another pump is starting its trials at this moment.
+    trials = executor.fetch(
+        _SELECT_LATEST_TRIAL_OF_NEIGHBOURS,
+        {
+            **containers[0]._asdict(),
+            "pump": request.pump_id,
+            "stages": [stage.value for stage in request.conflicting_stages],
+            "since": now - MAX_TRIAL_DURATION,
+            "now": now,
+        },
+    )
+    return trials[0].acquired_at if trials else None
