@@ -39,6 +39,7 @@ from backwave_django.core.actions import (
 )
 from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.core.errors import StoreError
+from backwave_django.core.housekeeping import Housekeeping
 from backwave_django.core.lifecycle.checkpoints import Checkpoint, FailureCounts, StoredCheckpoint
 from backwave_django.core.lifecycle.job import EnqueueResult, LeasedJob, NewJob
 from backwave_django.core.lifecycle.leases import (
@@ -650,6 +651,9 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
     The pump's first round of turns begins at the fraction ``turn_offset``. Pumps that end after a
     few jobs would otherwise all serve the same shares and keys. With ``in_order``, the claim
     leases nothing from behind a blocked backlog that the pump has not read yet.
+
+    With less than full ``housekeeping``, the claim rewrites a small batch of jobs or none, and does
+    not read a large backlog again just because it has run out of jobs.
     """
 
     pump_id: UUID
@@ -661,6 +665,7 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
     hinted: tuple[tuple[str, int], ...] = ()
     turn_offset: float = 0.0
     in_order: bool = False
+    housekeeping: Housekeeping = Housekeeping.FULL
 
     @property
     def size(self) -> int:
@@ -688,6 +693,9 @@ class ClaimResult(Struct, frozen=True, kw_only=True):
     count under a strict rate, or because other jobs wait for their key. ``strict_rates`` has those
     rates by lease. The functions of these jobs need permits: see ``Store.grant_permits``.
     ``charges`` has the starts that were counted under any rate, for refunds.
+
+    ``housekeeping_took`` is the time that went into shelving and parking jobs, if any did.
+    ``needs_housekeeping`` means that a later claim would have more of that to do.
     """
 
     jobs: tuple[LeasedJob, ...]
@@ -699,6 +707,8 @@ class ClaimResult(Struct, frozen=True, kw_only=True):
     strict_rates: Mapping[UUID, tuple[StrictRate, ...]] = {}
     charges: Mapping[UUID, tuple[Charge, ...]] = {}
     awaits_operator: bool = False
+    housekeeping_took: timedelta | None = None
+    needs_housekeeping: bool = False
 
 
 class ReportResult(Struct, frozen=True, kw_only=True):

@@ -84,7 +84,10 @@ class InlinePump:
         config = build_driver_config(group, pump_id=info.id, stop=PumpStopConditions())
         # The driver does not run beside a job function here, so it cannot interrupt one.
         self._driver = Driver(
-            replace(config, timeout=None, timeouts={}, progress_interval=None), now=clock.now()
+            replace(
+                config, timeout=None, timeouts={}, progress_interval=None, paces_housekeeping=False
+            ),
+            now=clock.now(),
         )
         self._client = StoreClient(
             store=store,

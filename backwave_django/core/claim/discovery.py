@@ -6,7 +6,8 @@ also read the newest jobs, and the scan is repeated now and then. That only serv
 subqueues that are far from the front.
 
 A claim that runs out of jobs relies on no earlier read of unshelved jobs. It reads them again, and
-if they are many, it shelves some, so that the level becomes small. For the shelved jobs, see
+if they are many, it shelves some, so that the level becomes small. A pump that keeps starting jobs
+leaves that reading to the repeated scan; see ``core.housekeeping``. For the shelved jobs, see
 ``queues``.
 """
 
@@ -21,6 +22,7 @@ from backwave_django.core.claim.context import ClaimContext
 from backwave_django.core.claim.ledger import CapacityLedger
 from backwave_django.core.claim.tables import Level
 from backwave_django.core.claim.turns import SubqueueHead
+from backwave_django.core.housekeeping import Housekeeping
 from backwave_django.core.limits.subqueues import FIRST_POSITION, JobPosition, Subqueue
 
 #: These pauses are ten to twenty times the cost, which bounds the time that a pump spends on scans.
@@ -168,7 +170,7 @@ class LevelReader:
             self._continue_or_postpone_scan(discovery.scan)
         elif self._backlog.has_run_out_of_remembered():
             discovery.scan_for_forgotten()
-        elif discovery.is_large:
+        elif discovery.is_large and self._claim.request.housekeeping is Housekeeping.FULL:
             discovery.begin_scan(has_shelves=self._has_shelves, with_shelved=False)
         else:
             return False

@@ -24,12 +24,14 @@ from backwave_django.core.claim.discovery import LevelReader
 from backwave_django.core.claim.levels import LevelSearch
 from backwave_django.core.claim.memory import LevelCache, QueueCache
 from backwave_django.core.claim.tables import PARKED_SHELF, Level, ShelfPosition, Survey
+from backwave_django.core.housekeeping import Housekeeping
 from backwave_django.core.limits.keys import is_pattern
 from backwave_django.core.limits.subqueues import JobPosition, Subqueue
 
 #: Each shelved job puts the next refresh off by this much, so refreshes read 1,000 jobs per second.
 _REFRESH_INTERVAL_PER_JOB: Final = timedelta(milliseconds=1)
 _MAX_REFRESH_INTERVAL: Final = timedelta(hours=1)
+_BRIEF_BATCHES_PER_PAGE: Final = 8
 
 
 class QueueSearch:
@@ -115,15 +117,28 @@ class QueueSearch:
         if is_stuck or 2 * blocked > len(reader.unshelved):
             self._blocked_counts[search.level] = reader.unshelved_count
 
-    def shelve_blocked_jobs(self) -> None:
-        """Shelve jobs of the levels that are mostly blocked, unless that is not worth a write."""
+    def shelve_blocked_jobs(self, *, has_leased: bool) -> bool:
+        """Shelve jobs of the levels that are mostly blocked, unless that is not worth a write.
+
+        Return whether a later claim should shelve more. Jobs that this one ``has_leased`` are
+        waiting for it to end, so it then takes a small batch.
+        """
         tuning, counts = self._claim.tuning, self._blocked_counts
         has_shelves = self._last_shelf not in {None, PARKED_SHELF}
-        if counts and (has_shelves or sum(counts.values()) >= tuning.small_page):
-            count = max(tuning.page // len(counts), 1)
-            shelved = self._claim.tables.shelve(dict.fromkeys(counts, count))
-            # Only another look shows what is left in a level that was large.
-            self.has_more_to_read |= shelved >= min(count, tuning.small_page)
+        if not (counts and (has_shelves or sum(counts.values()) >= tuning.small_page)):
+            return False
+        allowance = self._claim.request.housekeeping
+        if allowance is Housekeeping.NONE:
+            return True
+        is_brief = has_leased or allowance is Housekeeping.BRIEF
+        count = max(
+            (tuning.page // _BRIEF_BATCHES_PER_PAGE if is_brief else tuning.page) // len(counts), 1
+        )
+        shelved = self._claim.tables.shelve(dict.fromkeys(counts, count))
+        has_more = shelved >= min(count, tuning.small_page)
+        # Only another look shows what is left in a level that was large.
+        self.has_more_to_read |= has_more and allowance is Housekeeping.FULL
+        return has_more
 
     def _level_cache(self, priority: int) -> LevelCache:
         levels = self._memory.levels

@@ -45,7 +45,7 @@ class ClaimSearch:
         self._blocking_keys: set[str] = set()
         self._queue_searches: dict[str, QueueSearch] = {}
         self._is_complete = True
-        self._is_survey_outdated = False
+        self._is_survey_outdated = self._needs_housekeeping = False
 
     @property
     def _jobs_still_needed(self) -> int:
@@ -62,7 +62,7 @@ class ClaimSearch:
             self._ledger.retry_busy_keys()
             self._lease_from_levels(survey)
         for search in self._queue_searches.values():
-            search.shelve_blocked_jobs()
+            self._needs_housekeeping |= search.shelve_blocked_jobs(has_leased=bool(self._jobs))
         self._memory.make_room(
             self._request.pump_id, maximum=self._claim.tuning.max_subqueues, now=self._now
         )
@@ -92,6 +92,7 @@ class ClaimSearch:
             start_immediately=frozenset((*strict_rates, *blocking)),
             strict_rates=strict_rates,
             charges=charges,
+            needs_housekeeping=self._needs_housekeeping,
         )
 
     def subqueues_with_freed_slots(self) -> list[Subqueue]:

@@ -7,14 +7,16 @@ of slots the shares follow the weights, and no queue waits longer than one round
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import NamedTuple
 from zlib import crc32
 
+from backwave_django.core.bounds import HINT_THROTTLE_WINDOW
 from backwave_django.core.contract import ClaimRequest, ClaimResult
 from backwave_django.core.driver.commands import Claim
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.events import JobsDueHinted
+from backwave_django.core.housekeeping import Housekeeping, HousekeepingBudget
 
 
 class QueueQuota(NamedTuple):
@@ -90,6 +92,7 @@ class ClaimBuilder:
         self._first_turn = crc32(config.pump_id.bytes) / 2**32 if is_short_lived else 0.0
         self._dispatcher = QueueSlotAllocator(queues=tuple(config.queues), weights=config.weights)
         self._hinted: dict[tuple[str, int], None] = {}
+        self._housekeeping = HousekeepingBudget()
         self._jobs_claimed = 0
         #: With ``once``, this becomes the size of the first poll, which may take several claims.
         self._max_jobs = config.stop.max_jobs
@@ -121,13 +124,14 @@ class ClaimBuilder:
             size = min(size, self._max_jobs - self._jobs_claimed)
         return max(0, size)
 
-    def build_claims(self, size: int) -> tuple[Claim, ...]:
+    def build_claims(self, size: int, *, now: datetime) -> tuple[Claim, ...]:
         """Return the claims that fill ``size`` slots."""
         hinted, self._hinted = tuple(self._hinted), {}
         if self._config.stop.once:
             self._max_jobs = self._jobs_claimed + size
         # Otherwise each short-lived pump could pass over the same jobs, and end without them.
         in_order = self._max_jobs is not None and 2 * (self._jobs_claimed + size) > self._max_jobs
+        housekeeping = self._housekeeping.allowance(now=now, is_urgent=bool(hinted))
         return tuple(
             Claim(
                 request=ClaimRequest(
@@ -140,10 +144,26 @@ class ClaimBuilder:
                     hinted=hinted,
                     turn_offset=self._first_turn,
                     in_order=in_order,
+                    housekeeping=Housekeeping.NONE
+                    if index and housekeeping is Housekeeping.BRIEF
+                    else housekeeping,
                 )
             )
-            for quota in self._dispatcher.allocate_slots(size)
+            for index, quota in enumerate(self._dispatcher.allocate_slots(size))
         )
+
+    def record_housekeeping(self, answer: ClaimResult, *, now: datetime) -> datetime | None:
+        """Charge a claim's housekeeping. Return when to claim again for its sake, if at all."""
+        budget = self._housekeeping
+        if answer.jobs and self._config.paces_housekeeping and not self._config.stop.once:
+            budget.record_start(now=now)
+        is_first_need = answer.needs_housekeeping and budget.rests_until is None
+        if is_first_need or answer.housekeeping_took is not None:
+            budget.record_work(answer.housekeeping_took or timedelta(0), now=now)
+        if not answer.needs_housekeeping:
+            return None
+        # The jobs that have just been claimed get going first.
+        return max(budget.rests_until or now, now + HINT_THROTTLE_WINDOW)
 
     def record_result(self, answer: ClaimResult, *, idle: bool, now: datetime) -> None:
         """Count the claimed jobs, and stop claiming if the pump is done.

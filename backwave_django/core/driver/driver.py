@@ -230,6 +230,7 @@ class Driver:
         self._contact.record_result(now=self._now)
         self._pacing.record_claim_result(result, limit=request.limit, now=self._now)
         self._permits.record_charges(result.charges)
+        self._pacing.poll_by(self._claiming.record_housekeeping(result, now=self._now))
         if self.draining:
             # The drain began while the claim was in flight, so its jobs are released without
             # starting.
@@ -599,4 +600,4 @@ class Driver:
         if not size or not (leaving or self._pacing.poll_at <= self._now):
             return ()
         self._pacing.record_poll(now=self._now, leaving=leaving > 0)
-        return self._claiming.build_claims(size)
+        return self._claiming.build_claims(size, now=self._now)

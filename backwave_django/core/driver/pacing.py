@@ -100,6 +100,10 @@ class PollScheduler:
         self.poll_at = min(self.poll_at, now)
         self._is_poll_requested = True
 
+    def poll_by(self, at: datetime | None) -> None:
+        """Bring the next poll forward to ``at``, if it is later."""
+        self.poll_at = min(self.poll_at, at or self.poll_at)
+
     def record_poll(self, *, now: datetime, leaving: bool = False) -> None:
         """Record that a poll was sent.
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from backwave_django.core.claim.memory import ClaimCache
 from backwave_django.core.claim.search import ClaimSearch
 from backwave_django.core.contract import ClaimRequest, ClaimResult
+from backwave_django.core.housekeeping import Housekeeping
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.logs import SafeLogger
 from backwave_django.store.claim.tables import SqlClaimTables
@@ -69,6 +70,8 @@ def finish_claim(
                 for subqueue in search.subqueues_with_freed_slots()
             ],
         )
-    return (
-        replace(result, exhausted=False, next_due=now) if tables.is_moving_paused_jobs else result
-    )
+    if tables.is_moving_paused_jobs:
+        result = replace(result, next_due=now, needs_housekeeping=True, awaits_operator=False)
+        if request.housekeeping is Housekeeping.FULL:
+            result = replace(result, exhausted=False)
+    return replace(result, housekeeping_took=tables.housekeeping.took)

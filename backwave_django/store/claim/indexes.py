@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from backwave_django.core.claim.tables import ShelfPosition
+from backwave_django.core.claim.tables import PARKED_SHELF, ShelfPosition
 from backwave_django.store.sql.executor import R
 from backwave_django.store.sql.statements import Statement
 
@@ -19,6 +19,7 @@ KEYED_JOBS_BY_DUE_TIME: Final = (
 )
 JOBS_BY_SHELF: Final = "{job} j{index:backwave_job_claim_shelf} {in_index_order} WHERE {by_shelf:j}"
 UNSHELVED_JOBS: Final = f"{JOBS_BY_SHELF} AND j.shelf IS NULL"
+PARKED_JOBS: Final = f"{JOBS_BY_SHELF} AND j.shelf = {PARKED_SHELF}"
 
 _DUE_IN_LEVEL: Final = "j.queue = %(queue)s AND j.priority = %(priority)s AND j.due_at <= %(now)s"
 
@@ -65,6 +66,9 @@ NEXT_KEYED_JOBS: Final = IndexPage(
 )
 NEXT_UNSHELVED_JOBS: Final = IndexPage(
     f"{UNSHELVED_JOBS} AND {_DUE_IN_LEVEL}", "{null_column:j.shelf}j.due_at, j.id", _BY_DUE_TIME
+)
+NEXT_PARKED_JOBS: Final = IndexPage(
+    f"{PARKED_JOBS} AND {_DUE_IN_LEVEL}", "j.due_at, j.id", _BY_DUE_TIME
 )
 NEWEST_UNSHELVED_JOBS: Final = IndexPage(
     f"{UNSHELVED_JOBS} AND {_DUE_IN_LEVEL} AND j.due_at >= %(due_at)s",

@@ -2,7 +2,7 @@
 
 The survey says whether any pause is unfinished. Only then does a claim do any of this. It reads
 a few pages of due jobs, from where the last claim stopped, and parks the paused ones. Shelved jobs
-are read only once.
+are read only once. Parked ones are read again if they come due because their pause was extended.
 """
 
 from collections.abc import Iterator, Sequence
@@ -13,13 +13,17 @@ from uuid import UUID
 
 from msgspec import Struct, field
 
-from backwave_django.core.claim.tables import PARKED_SHELF, Level, ShelfPosition, Survey
+from backwave_django.core.claim.tables import PARKED_SHELF, ShelfPosition, Survey
+from backwave_django.core.housekeeping import Housekeeping
 from backwave_django.core.limits.subqueues import FIRST_POSITION, JobPosition
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.store.claim.housekeeping import HousekeepingMeter
 from backwave_django.store.claim.indexes import (
+    NEXT_PARKED_JOBS,
     NEXT_PLAIN_JOBS,
     NEXT_SHELVED_JOBS,
     NEXT_UNSHELVED_JOBS,
+    PARKED_JOBS,
     position_parameters,
 )
 from backwave_django.store.claim.parking import (
@@ -31,6 +35,7 @@ from backwave_django.store.claim.parking import (
 )
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.steps import SkipScan
 from backwave_django.store.sql.write_lock import yield_to_other_writers
 
 #: How often a pump that has read all due jobs of a level reads those that have become due since.
@@ -62,11 +67,27 @@ class _DueJobRow(NamedTuple):
 _COLUMNS: Final = "j.shelf, j.priority, j.due_at, j.id, j.wire_name"
 SELECT_DUE_PLAIN_PAGE: Final = NEXT_PLAIN_JOBS.select(_COLUMNS, _DueJobRow)
 SELECT_DUE_KEYED_PAGE: Final = NEXT_UNSHELVED_JOBS.select(_COLUMNS, _DueJobRow)
+SELECT_DUE_PARKED_PAGE: Final = NEXT_PARKED_JOBS.select(_COLUMNS, _DueJobRow)
 SELECT_SHELVED_PAGE: Final = NEXT_SHELVED_JOBS.select(_COLUMNS, _DueJobRow)
+_FIRST_PARKED_JOB_OF_EACH_PRIORITY: Final = SkipScan(
+    f"SELECT {_COLUMNS} FROM {PARKED_JOBS} AND j.queue = %(queue)s",  # noqa: S608 - constants
+    _DueJobRow,
+    by=("priority",),
+    then=("due_at",),
+    page=8,
+)
+
+
+class _DueJobs(NamedTuple):
+    """The jobs of one level that ``page`` reads."""
+
+    queue: str
+    priority: int
+    page: Statement[_DueJobRow]
 
 
 class _ParkingScanPosition(Struct):
-    """A pump's progress through the plain or the keyed due jobs of one level."""
+    """A pump's progress through the plain, keyed or parked due jobs of one level."""
 
     after: JobPosition = FIRST_POSITION
     pages: int = 0
@@ -91,8 +112,11 @@ class PausedJobTypeCache(Struct):
 
     #: Each name and alias of a paused type, with the name of its pause.
     pauses: dict[str, str] = field(default_factory=dict)
-    scans: dict[tuple[str, int, bool], _ParkingScanPosition] = field(default_factory=dict)
+    scans: dict[_DueJobs, _ParkingScanPosition] = field(default_factory=dict)
     shelves_read_until: dict[str, ShelfPosition] = field(default_factory=dict)
+    #: The pauses in force, and each queue's first parked jobs when they last changed.
+    active: list[JobTypePauseRow] = field(default_factory=list)
+    first_parked: dict[str, list[_DueJobRow]] = field(default_factory=dict)
     #: Whether a pause has ended, and the last survey has not restored all its jobs.
     has_more_to_restore: bool = False
 
@@ -101,9 +125,12 @@ class PausedJobTypeCache(Struct):
         """The job names that claims must skip."""
         return list(self.pauses)
 
-    def update(self, pauses: dict[str, str]) -> None:
+    def update(self, active: list[JobTypePauseRow]) -> None:
         """Remember the pauses, and start all scans again if they have changed."""
-        if pauses != self.pauses:
+        # A deploy may have renamed the type since it was paused.
+        pauses = registry.map_aliases([pause.name for pause in active])
+        if (pauses, active) != (self.pauses, self.active):
+            self.active, self.first_parked = active, {}
             self.pauses, self.scans, self.shelves_read_until = pauses, {}, {}
 
 
@@ -115,87 +142,128 @@ def load_job_type_pauses(
     This also caches which types the connection's claims must skip.
     """
     pauses = session.executor.fetch(_SELECT_UNFINISHED_PAUSES, {}) if any_unfinished else []
-    active = sorted(pause.name for pause in pauses if pause.is_active(now=now))
-    # A deploy may have renamed the type since it was paused.
-    session.get_state(PausedJobTypeCache).update(registry.map_aliases(active))
+    active = sorted(pause for pause in pauses if pause.is_active(now=now))
+    session.get_state(PausedJobTypeCache).update(active)
     return pauses
 
 
 def restore_jobs_of_ended_pauses(
-    session: Session, pauses: Sequence[JobTypePauseRow], *, now: datetime
+    session: Session,
+    pauses: Sequence[JobTypePauseRow],
+    housekeeping: HousekeepingMeter,
+    *,
+    now: datetime,
 ) -> bool:
     """Restore some jobs of each pause that has ended.
 
-    Return whether there was such a pause.
+    Return whether any job may have changed.
     """
     ended = [pause.name for pause in pauses if not pause.is_active(now=now)]
     memory = session.get_state(PausedJobTypeCache)
+    memory.has_more_to_restore = bool(ended)
+    if not (ended and housekeeping.may_work):
+        return False
     memory.has_more_to_restore = False
-    for name in ended:
-        for _batch in range(_MAX_RESTORE_BATCHES_PER_CLAIM):
-            if not restore_parked_jobs(session, name, now=now):
-                break
-            yield_to_other_writers(session)
-        else:
-            memory.has_more_to_restore = True
-    return bool(ended)
+    batches = _MAX_RESTORE_BATCHES_PER_CLAIM if housekeeping.allowance is Housekeeping.FULL else 1
+    with housekeeping.measure():
+        for name in ended:
+            for batch in range(batches):
+                if batch:
+                    yield_to_other_writers(session)
+                if not restore_parked_jobs(session, name, now=now):
+                    break
+            else:
+                memory.has_more_to_restore = True
+    return True
 
 
-def park_paused_jobs(session: Session, survey: Survey, *, now: datetime) -> bool:
+def park_paused_jobs(
+    session: Session, survey: Survey, housekeeping: HousekeepingMeter, *, now: datetime
+) -> bool:
     """Park the paused jobs in the next pages of due jobs. Return whether more pages are left."""
     pauses = session.get_state(PausedJobTypeCache).pauses
     if not pauses:
         return False
+    if not housekeeping.may_work:
+        return _has_unread_pages(session, survey, now)
+    enough = session.tuning.page if housekeeping.allowance is Housekeeping.FULL else 0
     jobs_read, has_more = 0, False
-    for page in chain(_iter_level_pages(session, survey, now), _iter_shelf_pages(session, survey)):
-        for name, pause in pauses.items():
-            if job_ids := [job.id for job in page if job.wire_name == name]:
-                park_jobs(session, pause, job_ids, now=now)
-        jobs_read += len(page)
-        has_more |= len(page) == PARKING_BATCH_SIZE
-        if has_more and jobs_read >= session.tuning.page:
-            break
+    with housekeeping.measure():
+        for page in chain(
+            _iter_level_pages(session, survey, now), _iter_shelf_pages(session, survey)
+        ):
+            for name, pause in pauses.items():
+                if job_ids := [job.id for job in page if job.wire_name == name]:
+                    park_jobs(session, pause, job_ids, now=now)
+            jobs_read += len(page)
+            has_more |= len(page) == PARKING_BATCH_SIZE
+            if has_more and jobs_read >= enough:
+                break
     return has_more
+
+
+def _has_unread_pages(session: Session, survey: Survey, now: datetime) -> bool:
+    memory = session.get_state(PausedJobTypeCache)
+    scans = map(memory.scans.get, _iter_jobs_to_scan(session, survey, now))
+    return any(scan is None or scan.caught_up_at is None for scan in scans) or any(
+        _iter_unread_shelves(memory, survey)
+    )
 
 
 def _iter_level_pages(
     session: Session, survey: Survey, now: datetime
 ) -> Iterator[list[_DueJobRow]]:
-    """Yield the next page of the plain and of the unshelved keyed jobs of each level."""
+    """Yield the next page of the plain, the unshelved and the due parked jobs of each level."""
     scans = session.get_state(PausedJobTypeCache).scans
-    for level, is_keyed in _iter_levels_to_scan(survey.levels):
-        key = (level.queue, level.priority, is_keyed)
-        scan = scans.setdefault(key, _ParkingScanPosition())
+    for level in _iter_jobs_to_scan(session, survey, now):
+        scan = scans.setdefault(level, _ParkingScanPosition())
         if scan.expires_at and scan.expires_at <= now:
-            scan = scans[key] = _ParkingScanPosition()
+            scan = scans[level] = _ParkingScanPosition()
         elif scan.caught_up_at and abs(now - scan.caught_up_at) < _NEW_JOBS_SCAN_INTERVAL:
             continue
         after = ShelfPosition(0, level.priority, scan.after)
         page = session.executor.fetch(
-            SELECT_DUE_KEYED_PAGE if is_keyed else SELECT_DUE_PLAIN_PAGE,
+            level.page,
             {**position_parameters(level.queue, after, size=PARKING_BATCH_SIZE), "now": now},
         )
         scan.advance(page, now=now)
         yield page
 
 
-def _iter_levels_to_scan(levels: Sequence[Level]) -> Iterator[tuple[Level, bool]]:
-    for level in levels:
+def _iter_jobs_to_scan(session: Session, survey: Survey, now: datetime) -> Iterator[_DueJobs]:
+    for level in survey.levels:
         if level.has_plain:
-            yield level, False
+            yield _DueJobs(level.queue, level.priority, SELECT_DUE_PLAIN_PAGE)
         if level.keyed_until:
-            yield level, True
+            yield _DueJobs(level.queue, level.priority, SELECT_DUE_KEYED_PAGE)
+    first_parked = session.get_state(PausedJobTypeCache).first_parked
+    for queue, last_shelf in survey.last_shelves.items():
+        if last_shelf is not None and queue not in first_parked:
+            first_jobs = _FIRST_PARKED_JOB_OF_EACH_PRIORITY(session.executor, {"queue": queue})
+            first_parked[queue] = list(first_jobs)
+        for job in first_parked.get(queue, ()):
+            if job.due_at <= now:
+                yield _DueJobs(queue, job.priority, SELECT_DUE_PARKED_PAGE)
+
+
+def _iter_unread_shelves(
+    memory: PausedJobTypeCache, survey: Survey
+) -> Iterator[tuple[str, ShelfPosition, int]]:
+    """Yield each queue that has unread shelves, with the position to go on from and its last."""
+    for queue, last_shelf in survey.last_shelves.items():
+        after = memory.shelves_read_until.get(queue, ShelfPosition(PARKED_SHELF + 1))
+        if last_shelf is not None and last_shelf >= after.shelf:
+            yield queue, after, last_shelf
 
 
 def _iter_shelf_pages(session: Session, survey: Survey) -> Iterator[list[_DueJobRow]]:
     """Yield the next page of each queue's shelved jobs."""
-    positions = session.get_state(PausedJobTypeCache).shelves_read_until
-    for queue, last_shelf in survey.last_shelves.items():
-        after = positions.get(queue, ShelfPosition(PARKED_SHELF + 1))
-        if last_shelf is not None and last_shelf >= after.shelf:
-            page = session.executor.fetch(
-                SELECT_SHELVED_PAGE, position_parameters(queue, after, size=PARKING_BATCH_SIZE)
-            )
-            is_full = len(page) == PARKING_BATCH_SIZE
-            positions[queue] = page[-1].position if is_full else ShelfPosition(last_shelf + 1)
-            yield page
+    memory = session.get_state(PausedJobTypeCache)
+    for queue, after, last_shelf in _iter_unread_shelves(memory, survey):
+        page = session.executor.fetch(
+            SELECT_SHELVED_PAGE, position_parameters(queue, after, size=PARKING_BATCH_SIZE)
+        )
+        is_full = len(page) == PARKING_BATCH_SIZE
+        end = page[-1].position if is_full else ShelfPosition(last_shelf + 1)
+        memory.shelves_read_until[queue] = end
+        yield page

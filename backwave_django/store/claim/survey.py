@@ -13,6 +13,7 @@ from backwave_django.core.claim.tables import Level, Survey
 from backwave_django.core.limits.keys import DeclaredLimits, queue_key
 from backwave_django.core.limits.windows import UnreadableWindow, parse_stored_window
 from backwave_django.logs import SafeLogger
+from backwave_django.store.claim.housekeeping import HousekeepingMeter
 from backwave_django.store.claim.indexes import (
     JOBS_BY_SHELF,
     KEYED_JOBS_BY_DUE_TIME,
@@ -190,7 +191,12 @@ def list_keyed_priorities(session: Session, queue: str, *, now: datetime) -> lis
 
 
 def survey(
-    session: Session, queues: Sequence[str], *, declared: DeclaredLimits, now: datetime
+    session: Session,
+    queues: Sequence[str],
+    *,
+    declared: DeclaredLimits,
+    housekeeping: HousekeepingMeter,
+    now: datetime,
 ) -> tuple[Survey, timedelta]:
     """Find the levels of ``queues`` that are open and not paused.
 
@@ -202,7 +208,7 @@ def survey(
     pauses = load_job_type_pauses(
         session, any_unfinished=bool(rows and rows[0].any_type_pause), now=now
     )
-    if restore_jobs_of_ended_pauses(session, pauses, now=now):
+    if restore_jobs_of_ended_pauses(session, pauses, housekeeping, now=now):
         rows = session.executor.fetch(SELECT_QUEUE_LEVELS, parameters)
     if not rows:
         return Survey([], {}, frozenset(), clock=session.clock()), timedelta(0)

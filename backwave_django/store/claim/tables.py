@@ -20,6 +20,7 @@ from backwave_django.core.limits.capacity import Capacity, Reservation
 from backwave_django.core.limits.subqueues import JobPosition, QueueAndKey, Subqueue
 from backwave_django.store.claim import capacity, limit_changes, pages, reservations, shelves
 from backwave_django.store.claim.fast_path import FastPathCache
+from backwave_django.store.claim.housekeeping import HousekeepingMeter
 from backwave_django.store.claim.paused_types import PausedJobTypeCache, park_paused_jobs
 from backwave_django.store.claim.subqueues import (
     claimable_parameters,
@@ -61,6 +62,7 @@ class SqlClaimTables(ClaimTables):
         self._has_begun = False
         #: Whether there may be more jobs to park or restore, so that another claim should follow.
         self.is_moving_paused_jobs = False
+        self.housekeeping = HousekeepingMeter(request.housekeeping)
 
     def survey(self) -> Survey:
         """Return the levels that have scheduled jobs, and remember them for the fast path.
@@ -69,12 +71,18 @@ class SqlClaimTables(ClaimTables):
         """
         session, now = self._session, self._now
         queues = tuple(dict.fromkeys(self._request.queues))
-        result, cost = survey(session, queues, declared=self._request.declared, now=now)
-        session.get_state(FastPathCache).store_survey(
-            queues, result, cost=cost, ttl=session.tuning.survey_every, now=now
+        result, cost = survey(
+            session,
+            queues,
+            declared=self._request.declared,
+            housekeeping=self.housekeeping,
+            now=now,
         )
         pauses = session.get_state(PausedJobTypeCache)
-        has_more_to_park = park_paused_jobs(session, result, now=now)
+        # On the fast path, newer jobs would overtake those that are still to be restored.
+        ttl = timedelta(0) if pauses.has_more_to_restore else session.tuning.survey_every
+        session.get_state(FastPathCache).store_survey(queues, result, cost=cost, ttl=ttl, now=now)
+        has_more_to_park = park_paused_jobs(session, result, self.housekeeping, now=now)
         self.is_moving_paused_jobs = has_more_to_park or pauses.has_more_to_restore
         others = session.get_state(SkippedJobTypes).list_for_pump(self._request.pump_id, now=now)
         return result._replace(skipped_types=frozenset((*pauses.names, *others)))
@@ -99,7 +107,8 @@ class SqlClaimTables(ClaimTables):
         """Shelve the newest due keyed jobs of these levels, unless they may be parked instead."""
         if self.is_moving_paused_jobs:
             return 0
-        return shelves.shelve(self._session, counts, now=self._now)
+        with self.housekeeping.measure():
+            return shelves.shelve(self._session, counts, now=self._now)
 
     def unshelve_early_jobs(self, queue: str, *, from_shelf: int) -> None:
         """Take the jobs that are not due yet off their shelves."""

@@ -20,6 +20,15 @@ NAP = backwave.job("bench.nap", queue="bench")(bodies.nap)
 LIMITED = backwave.job("bench.limited", queue="bench", limit=backwave.Limit("bench.gateway", 5))(
     bodies.limited
 )
+#: The same, with a second limit for each of 5,000 customers.
+CUSTOMERS = backwave.job(
+    "bench.customers",
+    queue="bench",
+    limit=[
+        backwave.Limit("bench.gateway", 5),
+        backwave.Limit("bench.shop:*", 2, by=lambda number: number % 5_000),
+    ],
+)(bodies.limited)
 #: The first limit of the guide.
 STRICT = backwave.job(
     "bench.strict",
@@ -110,6 +119,7 @@ TYPES: dict[str, backwave.JobType[[int], Any]] = {
     "ordered": ORDERED,
     "full": FULL,
     "strict": STRICT,
+    "customers": CUSTOMERS,
     "blocked": BLOCKED,
     **{f"keys_{count}": _with_keys(count, bodies.orm) for count in KEY_COUNTS},
     "insert": INSERT,

@@ -49,6 +49,8 @@ def backlog(bench: Bench, body: str, neighbour: str, count: int) -> float:
     empty_tables(bench)
     _add_neighbour(neighbour)
     _add_jobs(body, count)
+    if neighbour == "unkeyed":
+        Job.objects.update(limit_key=None)
     is_drained = bench.drained(count)
     with _new_worker(bench) as ready_at:
         until = ready_at + WINDOW_SECONDS
@@ -71,7 +73,7 @@ def empty_tables(bench: Bench) -> None:
 def _add_neighbour(neighbour: str) -> None:
     if neighbour == "compute":
         jobs.SPIN.options(priority=1).enqueue_many([(0,), (1,)])
-    elif neighbour != "alone":
+    elif neighbour in {"blocked", "paused", "rekeyed"}:
         # Fewer jobs need a new key, so that the jobs behind them start within the window.
         count = 2_000 if neighbour == "rekeyed" else BACKLOGS["large"]
         _add_jobs("blocked", count, age=timedelta(days=1))

@@ -30,6 +30,12 @@ def _list_situations() -> dict[str, Situation]:
         for size, count in BACKLOGS.items():
             name = f"{kind}-{size}-{neighbour}"
             found[name] = Situation("pace.backlog", RATE, (*arguments, count))
+    found["limited-large-unkeyed"] = Situation(
+        "pace.backlog", RATE, ("limited", "unkeyed", BACKLOGS["large"])
+    )
+    found["customers-large-alone"] = Situation(
+        "pace.backlog", RATE, ("customers", "alone", BACKLOGS["large"])
+    )
     for size, count in TOKEN_COUNTS.items():
         for page in PAGES:
             found[f"page-{page}-{size}"] = Situation("values.page", "ms", (page, count))

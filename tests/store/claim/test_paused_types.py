@@ -144,8 +144,9 @@ def test_timed_pause_ends_by_itself(store):
     assert not ParkedJob.objects.exists()
 
 
-def test_extended_pause_parks_its_jobs_again_and_remembers_their_due_times(store):
-    enqueue([1], wire_name=BROKEN)
+@pytest.mark.parametrize("limit_key", [None, "vendor"])
+def test_extended_pause_parks_its_jobs_again_and_remembers_their_due_times(store, limit_key):
+    enqueue([1], wire_name=BROKEN, limit_key=limit_key)
     before = due_times()
     pause(until=T0 + DAY)
     assert drain(store) == []

@@ -1,0 +1,51 @@
+"""The rule by which housekeeping yields to jobs.
+
+Shelving, parking and rewriting limit keys change many rows, so that later claims are cheap. While a
+worker is starting jobs, it does such work in small batches, and rests for nine times as long after
+each. A worker that has started nothing for a while delays nobody, and works at full speed.
+"""
+
+from datetime import datetime, timedelta
+from enum import StrEnum
+from typing import Final
+
+REST_PER_WORK: Final = 9
+#: Even a batch that was held up by a lock is followed by the next one this soon.
+MAX_REST: Final = timedelta(seconds=5)
+_MIN_REST: Final = timedelta(milliseconds=100)
+#: A worker counts as busy for this long after a start, which is several times a full batch.
+BUSY_PERIOD: Final = timedelta(seconds=2)
+
+
+class Housekeeping(StrEnum):
+    """How much housekeeping may be done now."""
+
+    FULL = "full"
+    BRIEF = "brief"
+    NONE = "none"
+
+
+class HousekeepingBudget:
+    """Tells one worker when it may do how much housekeeping."""
+
+    def __init__(self) -> None:
+        self._busy_until: datetime | None = None
+        #: ``None`` until there has been anything to do.
+        self.rests_until: datetime | None = None
+
+    def record_start(self, *, now: datetime) -> None:
+        """Note that a job has started."""
+        self._busy_until = now + BUSY_PERIOD
+
+    def record_work(self, took: timedelta, *, now: datetime) -> None:
+        """Note a batch that has just ended."""
+        self.rests_until = now + min(max(REST_PER_WORK * took, _MIN_REST), MAX_REST)
+
+    def allowance(self, *, now: datetime, is_urgent: bool = False) -> Housekeeping:
+        """Return what may be done now. If a job ``is_urgent``, only overdue work delays it."""
+        if self.rests_until is None or self._busy_until is None or now >= self._busy_until:
+            return Housekeeping.FULL
+        rest_left = self.rests_until - now
+        # A longer rest means that the clock was set back.
+        is_resting = (-BUSY_PERIOD if is_urgent else timedelta(0)) < rest_left <= MAX_REST
+        return Housekeeping.NONE if is_resting else Housekeeping.BRIEF

@@ -1,0 +1,30 @@
+"""The time that one claim spends on housekeeping; see ``core.housekeeping``."""
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import timedelta
+
+from msgspec import Struct
+
+from backwave_django.core.housekeeping import Housekeeping
+
+
+class HousekeepingMeter(Struct):
+    """What a claim may do, and how long that has taken, if it has done anything."""
+
+    allowance: Housekeeping
+    took: timedelta | None = None
+
+    @property
+    def may_work(self) -> bool:
+        """Whether the claim may begin another batch."""
+        is_turn_unused = self.allowance is Housekeeping.BRIEF and self.took is None
+        return is_turn_unused or self.allowance is Housekeeping.FULL
+
+    @contextmanager
+    def measure(self) -> Iterator[None]:
+        """Add the duration of a block."""
+        began = time.perf_counter()
+        yield
+        self.took = timedelta(seconds=time.perf_counter() - began) + (self.took or timedelta(0))
