@@ -653,7 +653,8 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
     leases nothing from behind a blocked backlog that the pump has not read yet.
 
     With less than full ``housekeeping``, the claim rewrites a small batch of jobs or none, and does
-    not read a large backlog again just because it has run out of jobs.
+    not read a large backlog again just because it has run out of jobs. It passes over the jobs
+    with an ``outdated`` queue, priority and limit key, as long as their level has other keyed jobs.
     """
 
     pump_id: UUID
@@ -666,6 +667,7 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
     turn_offset: float = 0.0
     in_order: bool = False
     housekeeping: Housekeeping = Housekeeping.FULL
+    outdated: frozenset[tuple[str, int, str | None]] = frozenset()
 
     @property
     def size(self) -> int:

@@ -39,7 +39,8 @@ class HousekeepingBudget:
 
     def record_work(self, took: timedelta, *, now: datetime) -> None:
         """Note a batch that has just ended."""
-        self.rests_until = now + min(max(REST_PER_WORK * took, _MIN_REST), MAX_REST)
+        rest = max(REST_PER_WORK * took, _MIN_REST, (self.rests_until or now) - now)
+        self.rests_until = now + min(rest, MAX_REST)
 
     def allowance(self, *, now: datetime, is_urgent: bool = False) -> Housekeeping:
         """Return what may be done now. If a job ``is_urgent``, only overdue work delays it."""

@@ -22,6 +22,8 @@ class Pump(models.Model):
     version = models.CharField(_("version"), max_length=64)
     queues = JSONNameListField(_("queues"), default=list)
     wire_names = JSONDictField(_("job types"), default=dict)
+    #: The keys and patterns that each job type with limits declares. Earlier releases write none.
+    limit_keys = JSONDictField(null=True)
     settings = JSONDictField(_("settings"), null=True)
     pool_size = models.IntegerField(_("slots"))
     lease_seconds = models.FloatField()

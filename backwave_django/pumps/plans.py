@@ -114,6 +114,7 @@ def pump_info(group: GroupSettings, identity: ProcessIdentity, *, now: datetime)
         lease_duration=group.lease_duration,
         wire_names=registry.payload_versions(),
         settings=group.formatted_values(changed=True),
+        limit_keys=registry.limit_keys(),
         started_at=now,
     )
 

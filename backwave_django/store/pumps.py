@@ -19,6 +19,7 @@ from backwave_django.core.lifecycle.leases import (
     can_run,
     is_pump_running,
 )
+from backwave_django.core.limits.keys import is_pattern
 from backwave_django.core.protocol import CURRENT_PROTOCOL
 from backwave_django.core.strings import dict_or_empty, make_storable, strings_in_list
 from backwave_django.store.sql.session import Session
@@ -34,11 +35,11 @@ _UPSERT_PUMP: Final = Statement(
 INSERT INTO {pump} (id, "group", node, hostname, pid, boot_id, pid_namespace, version, queues,
   wire_names, settings, pool_size, lease_seconds, health, problem, executing, abandoned,
   succeeded, failed, memory_bytes, drain_requested, started_at, seen_at, stopped_at,
-  protocol, enforces_strict_rates, obeys_schedule_dates)
+  limit_keys, protocol, enforces_strict_rates, obeys_schedule_dates)
 VALUES (%(id)s, %(group)s, %(node)s, %(hostname)s, %(pid)s, %(boot_id)s, %(pid_namespace)s,
   %(version)s, {json:queues}, {json:wire_names}, {json:settings}, %(pool_size)s,
   %(lease_seconds)s, %(health)s, '', 0, 0, 0, 0, 0, {false}, %(started_at)s, %(now)s, NULL,
-  %(protocol)s, {true}, {true})
+  {json:limit_keys}, %(protocol)s, {true}, {true})
 {or_update:id} "group" = {new:"group"}, node = {new:node},
   hostname = {new:hostname}, pid = {new:pid}, boot_id = {new:boot_id},
   pid_namespace = {new:pid_namespace}, version = {new:version}, queues = {new:queues},
@@ -66,12 +67,13 @@ class _PumpHeartbeatRow(NamedTuple):
     lease_seconds: float
     queues: str
     wire_names: str
+    limit_keys: str | None
 
 
 _SELECT_UNSTOPPED_PUMPS: Final = Statement(
     """
 SELECT p.id, p.seen_at, p.lease_seconds, {text:p.queues} AS queues,
-  {text:p.wire_names} AS wire_names
+  {text:p.wire_names} AS wire_names, {text:p.limit_keys} AS limit_keys
 FROM {pump} p WHERE p.stopped_at IS NULL
 """,
     _PumpHeartbeatRow,
@@ -102,6 +104,16 @@ class RunningPump(NamedTuple):
     lease_duration: timedelta
     queues: tuple[str, ...]
     wire_names: Mapping[str, int]
+    limit_keys: Mapping[str, object] | None
+
+    def may_need_key(self, wire_name: str, key: str) -> bool:
+        """Return whether the pump's code may have this limit key for a job type."""
+        if self.limit_keys is None:
+            return True
+        declared = strings_in_list(self.limit_keys.get(wire_name))
+        return any(
+            key.startswith(each[:-1]) if is_pattern(each) else key == each for each in declared
+        )
 
     def can_run(self, queue: str, wire_name: str, version: int) -> bool:
         """Return whether the pump serves ``queue`` and can run this version of a job type."""
@@ -117,6 +129,7 @@ def register(session: Session, pump: PumpInfo, *, now: datetime) -> datetime:
         "queues": json.dumps(list(pump.queues)),
         "wire_names": json.dumps(dict(pump.wire_names)),
         "settings": json.dumps(dict(pump.settings)),
+        "limit_keys": json.dumps(dict(pump.limit_keys)),
         "lease_seconds": pump.lease_duration.total_seconds(),
         "health": PumpHealth.HEALTHY.value,
         "protocol": CURRENT_PROTOCOL.value,
@@ -172,5 +185,6 @@ def list_running_pumps(session: Session, *, now: datetime) -> list[RunningPump]:
         if is_pump_running(seen_at=row.seen_at, lease_duration=duration, stopped_at=None, now=now):
             queues = tuple(strings_in_list(json.loads(row.queues)))
             wire_names = dict_or_empty(json.loads(row.wire_names))
-            pumps.append(RunningPump(row.id, duration, queues, wire_names))
+            keys = dict_or_empty(json.loads(row.limit_keys)) if row.limit_keys else None
+            pumps.append(RunningPump(row.id, duration, queues, wire_names, keys))
     return pumps

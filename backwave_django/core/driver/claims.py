@@ -17,6 +17,7 @@ from backwave_django.core.driver.commands import Claim
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.events import JobsDueHinted
 from backwave_django.core.housekeeping import Housekeeping, HousekeepingBudget
+from backwave_django.core.lifecycle.job import LeasedJob
 
 
 class QueueQuota(NamedTuple):
@@ -93,6 +94,7 @@ class ClaimBuilder:
         self._dispatcher = QueueSlotAllocator(queues=tuple(config.queues), weights=config.weights)
         self._hinted: dict[tuple[str, int], None] = {}
         self._housekeeping = HousekeepingBudget()
+        self._outdated: frozenset[tuple[str, int, str | None]] = frozenset()
         self._jobs_claimed = 0
         #: With ``once``, this becomes the size of the first poll, which may take several claims.
         self._max_jobs = config.stop.max_jobs
@@ -132,6 +134,8 @@ class ClaimBuilder:
         # Otherwise each short-lived pump could pass over the same jobs, and end without them.
         in_order = self._max_jobs is not None and 2 * (self._jobs_claimed + size) > self._max_jobs
         housekeeping = self._housekeeping.allowance(now=now, is_urgent=bool(hinted))
+        if housekeeping is not Housekeeping.NONE:
+            self._outdated = frozenset()
         return tuple(
             Claim(
                 request=ClaimRequest(
@@ -144,6 +148,7 @@ class ClaimBuilder:
                     hinted=hinted,
                     turn_offset=self._first_turn,
                     in_order=in_order,
+                    outdated=self._outdated,
                     housekeeping=Housekeeping.NONE
                     if index and housekeeping is Housekeeping.BRIEF
                     else housekeeping,
@@ -151,6 +156,11 @@ class ClaimBuilder:
             )
             for index, quota in enumerate(self._dispatcher.allocate_slots(size))
         )
+
+    def record_rekeying(self, job: LeasedJob, took: timedelta, *, now: datetime) -> None:
+        """Charge the rewriting of limit keys, and leave the jobs behind ``job`` for a while."""
+        self._housekeeping.record_work(took, now=now)
+        self._outdated = frozenset((*self._outdated, (job.queue, job.priority, job.limit_key)))
 
     def record_housekeeping(self, answer: ClaimResult, *, now: datetime) -> datetime | None:
         """Charge a claim's housekeeping. Return when to claim again for its sake, if at all."""
@@ -160,7 +170,7 @@ class ClaimBuilder:
         is_first_need = answer.needs_housekeeping and budget.rests_until is None
         if is_first_need or answer.housekeeping_took is not None:
             budget.record_work(answer.housekeeping_took or timedelta(0), now=now)
-        if not answer.needs_housekeeping:
+        if not (answer.needs_housekeeping or self._outdated):
             return None
         # The jobs that have just been claimed get going first.
         return max(budget.rests_until or now, now + HINT_THROTTLE_WINDOW)

@@ -204,8 +204,7 @@ class Driver:
             if self._trials.running:
                 self._trials.record_end(event.lease_id, now=self._now)
             if self._permits:
-                # A job that is released with a config may have refunded its own start.
-                if isinstance(event, e.AttemptReleased) and not (event.ran or event.config):
+                if isinstance(event, e.AttemptReleased) and not event.ran:
                     self._permits.refund(event.lease_id, now=self._now)
                 self._permits.forget(event.lease_id)
             if isinstance(event, e.AttemptReleased) and event.config is not None:
@@ -220,6 +219,8 @@ class Driver:
         if attempt.discarded:
             self._pacing.request_poll(now=self._now)
             return
+        if isinstance(event, e.AttemptReleased) and event.rekeying_took is not None:
+            self._claiming.record_rekeying(attempt.job, event.rekeying_took, now=self._now)
         signalled = attempt.signalled
         if signalled is None and self.draining:
             signalled = c.CancelReason.DRAIN
@@ -443,6 +444,8 @@ class Driver:
             return commands + self._halt_with_error(
                 "more jobs ignored their timeout than there are workers"
             )
+        while self._held.never_started:
+            self._permits.refund(self._held.never_started.pop(), now=self._now)
         if self._permits:
             commands += self._permits.refuse_hopeless(self._must_stop_waiting, now=self._now)
         if self._drain_ends_at is not None:

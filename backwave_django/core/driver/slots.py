@@ -65,6 +65,8 @@ class HeldLeases:
     def __init__(self, *, pool_size: int) -> None:
         self._pool_size = pool_size
         self.waiting: dict[UUID, WaitingSuspect] = {}
+        #: Leases that have just left ``waiting`` without a start, and whose rates need a refund.
+        self.never_started: list[UUID] = []
         self.running: dict[UUID, RunningAttempt] = {}
         self.buffered: dict[UUID, Outcome] = {}
         self.busy: dict[UUID, Outcome] = {}
@@ -84,6 +86,7 @@ class HeldLeases:
         """Release those of these jobs that are waiting. By default, they keep their due times."""
         for lease_id in lease_ids:
             if suspect := self.waiting.pop(lease_id, None):
+                self.never_started.append(lease_id)
                 job = suspect.job._replace(due_at=due_at or suspect.job.due_at)
                 self.buffered[lease_id] = verdicts.outcome_for_release(
                     job, started_at=now, ran=False, now=now
@@ -276,7 +279,8 @@ class Slots:
 
     def handle_lost_lease(self, lease_id: UUID) -> tuple[c.Command, ...]:
         """Drop any outcome of a lost lease, and return the commands that stop its job."""
-        self._held.waiting.pop(lease_id, None)
+        if self._held.waiting.pop(lease_id, None):
+            self._held.never_started.append(lease_id)
         self._held.buffered.pop(lease_id, None)
         self._held.busy.pop(lease_id, None)
         commands = self.request_cancel(lease_id, c.CancelReason.LEASE_LOST)

@@ -44,7 +44,8 @@ class PumpInfo(Struct, frozen=True, kw_only=True):
     ``boot_id`` and ``pid_namespace`` identify the system in which ``pid`` is valid, so that a
     starting process can tell which pumps of its own host are dead. ``wire_names`` pairs every wire
     name the pump can run (aliases too) with the newest payload version it understands. ``settings``
-    has the group's settings that differ from the defaults, as strings.
+    has the group's settings that differ from the defaults, as strings. ``limit_keys`` has the keys
+    and patterns of each job type that has limits.
     """
 
     id: UUID
@@ -61,6 +62,7 @@ class PumpInfo(Struct, frozen=True, kw_only=True):
     wire_names: tuple[tuple[str, int], ...]
     started_at: datetime
     settings: Mapping[str, str] = field(default_factory=dict)
+    limit_keys: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
 
 def is_pump_running(

@@ -208,6 +208,11 @@ class JobTypeRegistry:
         """Return each job name and alias with its newest supported payload version."""
         return tuple((name, job_type.version) for name, job_type in self._iter_by_name())
 
+    def limit_keys(self) -> dict[str, tuple[str, ...]]:
+        """Return the keys and patterns of the job types that have limits, by name and alias."""
+        limits = ((name, job_type.limits) for name, job_type in self._iter_by_name())
+        return {name: tuple(limit.key for limit in each) for name, each in limits if each}
+
     def get_name_and_aliases(self, wire_name: str) -> list[str]:
         """Return the current name and the aliases of a job type.
 

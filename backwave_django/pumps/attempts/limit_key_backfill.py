@@ -1,25 +1,34 @@
 """Backfills the limit keys of jobs that were stored before their type got its limit.
 
 Claims find limited jobs by their stored key. A worker that receives a job without the key of its
-type's limit does not start it. It refunds the job's rate tokens, stores the key, and releases
-the job, which a later claim takes within the limit. This works however the job became due. The
-worker also stores the keys of the jobs behind that one, so most are never claimed needlessly.
+type's limit does not start it. It stores the key and releases the job, which a later claim takes
+within the limit. This works however the job became due. The worker also stores the keys of the jobs
+behind that one, so most are never claimed needlessly.
 
 Workers do this, and not the claim, because the limit's ``by`` function is the author's code and may
 be slow. A migration would miss the jobs that are requeued or enqueued later.
+
+This is housekeeping, so the pump rests between batches. But jobs of other types that queue behind
+the outdated ones cannot start before those are rewritten, so the worker hurries if it sees any.
+
+A job keeps a former key while another running pump has that in its code. During a deploy, old and
+new workers would otherwise keep undoing each other's work.
 """
 
 import threading
-from contextlib import nullcontext
+from collections.abc import Sequence
+from contextlib import ExitStack, nullcontext
+from datetime import timedelta
 from typing import Final
 from uuid import UUID
 
+from backwave_django.core.bounds import MAX_LIMIT_KEY_CHARS
+from backwave_django.core.driver.events import AttemptReleased
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.limits.keys import job_limit_keys
+from backwave_django.core.limits.keys import job_limit_keys, join_keys
 from backwave_django.jobs.declare.registry import (
     UnrunnableJob,
-    declared_limits,
     registry,
     resolve_stored_job,
 )
@@ -30,13 +39,14 @@ from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.clock import Clock
 from backwave_django.store import default_store
-from backwave_django.store.claim.capacity import refund_rate_tokens
 from backwave_django.store.claim.limit_key_backfill import (
     StoredCall,
+    read_last_due_jobs,
     read_next_queued_jobs,
     read_stored_calls,
     set_limit_keys,
 )
+from backwave_django.store.pumps import RunningPump, list_running_pumps
 from backwave_django.store.sql.faults import database_errors
 from backwave_django.store.sql.session import Session
 
@@ -45,13 +55,15 @@ logger = SafeLogger("backwave.pump")
 #: How many jobs behind its own a worker examines, and how many it changes in one transaction.
 _MAX_JOBS_TO_BACKFILL: Final = 2_000
 _BACKFILL_BATCH_SIZE: Final = 250
+#: How many jobs at each end of the queue show whether other types are waiting in it.
+_SAMPLE_SIZE: Final = 100
 _MAX_BACKFILL_SECONDS: Final = 2.0
-_REFUND_RETRY_SECONDS: Final = 0.01
 #: The job's timeout is already running, so the other jobs get only this part of it.
 _MAX_FRACTION_OF_TIMEOUT: Final = 0.1
 
 #: Without this, the workers of a process would all compute the keys of the same jobs.
 _backfill_lock: Final = threading.Lock()
+_subqueues_in_progress: Final[set[tuple[str, int, str | None]]] = set()
 
 
 def limits_missing_from_key(wire_name: str, limit_key: str | None) -> list[Limit]:
@@ -66,41 +78,84 @@ def _get_declared_limits(wire_name: str) -> tuple[Limit, ...]:
     return () if job_type is None else job_type.limits
 
 
-def backfill_limit_keys(assignment: Assignment, clock: Clock) -> bool:
-    """Store the limit keys that a claimed job lacks. Return whether it lacked any."""
-    job, config = assignment.job, assignment.config
+def backfill_limit_keys(assignment: Assignment, clock: Clock) -> AttemptReleased | None:
+    """Store the limit keys that a claimed job lacks. Return its release if it lacked any."""
+    job, config, began = assignment.job, assignment.config, clock.monotonic()
     timeout = None if config is None else config.resolve_timeout(job)
     seconds = _MAX_BACKFILL_SECONDS
     if timeout is not None:
         seconds = min(seconds, timeout.total_seconds() * _MAX_FRACTION_OF_TIMEOUT)
-    deadline = clock.monotonic() + seconds
+    deadline, can_wait = began + seconds, False
     key = _compute_backfilled_key(job, job.limit_key)
     if key is None:
-        return False
+        return None
     try:
         store = default_store()
-        claimed_at = clock.now() if config is None else job.expires_at - config.lease_duration
-        while not refund_rate_tokens(
-            store, declared_limits(), job, claimed_at=claimed_at, now=clock.now()
-        ):
-            if clock.monotonic() >= deadline or assignment.signals.wait(_REFUND_RETRY_SECONDS):
-                break
-        if not set_limit_keys(store, {job.job_id: key}):
+        pumps = [
+            pump
+            for pump in list_running_pumps(store, now=clock.now())
+            if job.queue in pump.queues and pump.id != assignment.pump_id
+        ]
+        if set_limit_keys(store, {job.job_id: _keep_former_keys(key, job.wire_name, job, pumps)}):
+            can_wait = not _holds_up_other_jobs(store, job, clock)
+            _take_turn_at_backfill(store, job, pumps, clock, can_wait=can_wait, deadline=deadline)
+        else:
             assignment.signals.wait(seconds)  # Another transaction holds the job.
-        elif _backfill_lock.acquire(timeout=seconds):
-            try:
-                count = 1 + _backfill_next_queued_jobs(store, job, clock, deadline=deadline)
-            finally:
-                _backfill_lock.release()
-            logger.info("put %d stored jobs of queue %s under their limits", count, job.queue)
     except database_errors() as error:
         logger.warning("job %s: could not store its limit key, retrying: %s", job.job_id, error)
         assignment.signals.wait(seconds)
-    return True
+    took = timedelta(seconds=clock.monotonic() - began) if can_wait else None
+    return AttemptReleased(
+        lease_id=job.lease_id, started_at=clock.now(), config=config, rekeying_took=took
+    )
+
+
+def _holds_up_other_jobs(store: Session, job: LeasedJob, clock: Clock) -> bool:
+    sample = read_next_queued_jobs(store, job, limit=_SAMPLE_SIZE)
+    if len(sample) == _SAMPLE_SIZE:
+        sample += read_last_due_jobs(store, job, limit=_SAMPLE_SIZE, now=clock.now())
+    names = {row.wire_name for row in sample}
+    return not all(limits_missing_from_key(name, job.limit_key) for name in names)
+
+
+def _take_turn_at_backfill(
+    store: Session,
+    job: LeasedJob,
+    pumps: Sequence[RunningPump],
+    clock: Clock,
+    *,
+    can_wait: bool,
+    deadline: float,
+) -> None:
+    """Backfill the jobs behind ``job``, unless they can wait and another worker is at it."""
+    subqueue = (job.queue, job.priority, job.limit_key)
+    if can_wait and subqueue in _subqueues_in_progress:
+        return
+    _subqueues_in_progress.add(subqueue)
+    with ExitStack() as stack:
+        stack.callback(_subqueues_in_progress.discard, subqueue)
+        if _backfill_lock.acquire(timeout=max(deadline - clock.monotonic(), 0)):
+            stack.callback(_backfill_lock.release)
+            count = 1 + _backfill_next_queued_jobs(store, job, pumps, clock, deadline=deadline)
+            logger.info("put %d stored jobs of queue %s under their limits", count, job.queue)
+
+
+def _keep_former_keys(
+    key: str, wire_name: str, claimed: LeasedJob, pumps: Sequence[RunningPump]
+) -> str:
+    """Add those keys of the ``claimed`` job to ``key`` that one of ``pumps`` would put back."""
+    keys = job_limit_keys(key)
+    kept = [
+        former
+        for former in job_limit_keys(claimed.limit_key)
+        if former not in keys and any(pump.may_need_key(wire_name, former) for pump in pumps)
+    ]
+    joined = join_keys([*keys, *kept]) if kept else None
+    return joined if joined and len(joined) <= MAX_LIMIT_KEY_CHARS else key
 
 
 def _backfill_next_queued_jobs(
-    store: Session, job: LeasedJob, clock: Clock, *, deadline: float
+    store: Session, job: LeasedJob, pumps: Sequence[RunningPump], clock: Clock, *, deadline: float
 ) -> int:
     following = read_next_queued_jobs(store, job, limit=_MAX_JOBS_TO_BACKFILL)
     limits = {
@@ -125,6 +180,11 @@ def _backfill_next_queued_jobs(
                 key := _compute_backfilled_key(call, job.limit_key)
             ):
                 keys[call.id] = key
+        keys = {
+            row.id: _keep_former_keys(keys[row.id], row.wire_name, job, pumps)
+            for row in batch
+            if row.id in keys
+        }
         count += set_limit_keys(store, keys)
         if clock.monotonic() >= deadline:
             break

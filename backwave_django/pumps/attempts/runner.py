@@ -129,11 +129,11 @@ class AttemptRunner:
         if job.wire_name in registry.limited and limits_missing_from_key(
             job.wire_name, job.limit_key
         ):
-            is_backfilled = self._scopes.run(
+            release = self._scopes.run(
                 lambda _services: backfill_limit_keys(assignment, self._clock)
             )
-            if is_backfilled:
-                return self._build_release_event(assignment)
+            if release:
+                return release
         if self._error_tracker.library not in sys.modules:
             return self._run_and_notify(assignment)
         with self._reporting(assignment):
@@ -186,12 +186,6 @@ class AttemptRunner:
             config = replace(config, on_loop=frozenset())
         return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at, config=config)
 
-    def _build_release_event(self, assignment: Assignment) -> e.AttemptReleased:
-        """Return the event that releases a job which was claimed without its limit key."""
-        return e.AttemptReleased(
-            lease_id=assignment.job.lease_id, started_at=self._clock.now(), config=assignment.config
-        )
-
     def runs_on_loop(self, job: LeasedJob) -> bool:
         """Return whether ``job`` runs on the event loop instead of on a worker thread."""
         if self._new_sync_calls is None:
@@ -209,8 +203,8 @@ class AttemptRunner:
             assert self._new_sync_calls is not None, "see runs_on_loop()"
             sync_calls = assignment.sync_calls = self._new_sync_calls()
             call = partial(sync_to_async(backfill_limit_keys), assignment, self._clock)
-            if await self._scopes.arun(lambda _services: call(), sync_calls):
-                return self._build_release_event(assignment)
+            if release := await self._scopes.arun(lambda _services: call(), sync_calls):
+                return release
         if self._error_tracker.library not in sys.modules:
             return await self._arun_and_notify(assignment)
         with self._reporting(assignment):

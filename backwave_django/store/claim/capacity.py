@@ -5,7 +5,6 @@ from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits import buckets
 from backwave_django.core.limits.buckets import RateBucket
 from backwave_django.core.limits.capacity import Capacity
@@ -17,7 +16,6 @@ from backwave_django.core.limits.keys import (
     is_joined_key,
     non_queue_limit_key,
     parse_queue_key,
-    queue_and_limit_keys,
     resolve_limit,
     split_keys,
 )
@@ -226,39 +224,3 @@ def save_buckets(session: Session, changed: Mapping[str, RateBucket]) -> None:
         for key, bucket in changed.items()
     ]
     session.executor.execute_many(_UPSERT_RATE_BUCKET, rows)
-
-
-def refund_rate_tokens(
-    session: Session,
-    declared: DeclaredLimits,
-    job: LeasedJob,
-    *,
-    claimed_at: datetime,
-    now: datetime,
-) -> bool:
-    """Refund the rate limit tokens of a claimed job that will not start.
-
-    Return false if another transaction has locked one of the keys.
-    """
-    subqueue = Subqueue(job.queue, job.priority, key=job.limit_key)
-    keys = dict.fromkeys(queue_and_limit_keys(job.queue, job.limit_key), subqueue)
-    limits = load_capacities(session, declared, keys, now=now)
-    rates = {
-        key: key_capacity.cap.rate
-        for key, key_capacity in limits.items()
-        if isinstance(key_capacity.cap.rate, Rate)
-    }
-    if not rates:
-        return True
-    with session.executor.transaction():
-        if session.database.try_lock_limit_keys(session.executor, sorted(rates)) != rates.keys():
-            return False
-        measured = load_capacities(session, declared, dict.fromkeys(rates, subqueue), now=now)
-        refunded = {
-            key: buckets.refund_token(rates[key], bucket, claimed_at=claimed_at, now=now)
-            for key, capacity in measured.items()
-            if (bucket := capacity.bucket)
-            and (bucket.rate == str(rates[key]) or (bucket.starts and rates[key].strict))
-        }
-        save_buckets(session, refunded)
-    return True

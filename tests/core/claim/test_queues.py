@@ -130,8 +130,8 @@ def test_few_blocked_jobs_in_each_of_many_priorities_are_shelved(pump):
 
 
 def test_blocked_jobs_are_shelved_while_plain_ones_keep_the_pump_busy(pump):
-    pump.enqueue(*[None] * 200, *stopped(200), "stopped")
-    for step in range(15):
+    pump.enqueue(*[None] * 400, *stopped(200), "stopped")
+    for step in range(30):
         pump.run(10, now=NOW + step * SECOND)
     assert pump.shelved() > 150
 

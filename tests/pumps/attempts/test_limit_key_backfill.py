@@ -10,9 +10,10 @@ import pytest
 import backwave_django as backwave
 from backwave_django import operations
 from backwave_django.core.groups import PumpStopConditions
-from backwave_django.models import Job, Lease, Outcome
+from backwave_django.models import Job, Lease, Outcome, Pump
+from backwave_django.store import default_store
 from backwave_django.testing import Harness
-from tests.support.builders import ACTOR
+from tests.support.builders import ACTOR, DAY, pump_info
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import PATIENCE_SECONDS, until
 
@@ -168,3 +169,31 @@ def test_workers_give_back_the_tokens_of_jobs_that_they_refile():
     deploy(limit=[quota, each, VENDOR])
     with RunningNode(POOL_SIZE=6):
         until(lambda: len(started) == 6)
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("is_older_release", [False, True])
+@pytest.mark.parametrize(("suffix", "by"), [("", None), (":*", "customer")])
+def test_two_deploys_do_not_undo_each_others_keys(suffix, by, is_older_release):
+    old, new = (backwave.Limit(name + suffix, rate="1/hour", by=by) for name in ("old", "new"))
+    with Harness() as harness:
+        deploy(limit=old).enqueue_many([(1,)] * 30)
+        default_store().register(pump_info(lease_duration=DAY), now=harness.now)
+        Pump.objects.update(limit_keys=None if is_older_release else {"refiled.call": [old.key]})
+        seen = set()
+        for limit in (new, old, new, old):
+            deploy(limit=limit)
+            harness.advance(hours=1)
+            seen.update(Job.objects.filter(state="scheduled").values_list("limit_key"))
+    assert (len(seen), len(started)) == (1, 8)
+
+
+@pytest.mark.django_db
+def test_former_key_is_dropped_if_all_running_pumps_have_the_new_one():
+    with Harness() as harness:
+        deploy(limit=backwave.Limit("old", 1)).enqueue_many([(1,)] * 3)
+        peer = pump_info(limit_keys={"refiled.call": ("refiled",), "other.type": ("old",)})
+        default_store().register(peer, now=harness.now)
+        deploy(limit=HOURLY)
+        harness.run_until_idle()
+    assert keys() == ["refiled"] * 3

@@ -7,6 +7,7 @@ from django.db import connection
 
 from backwave_django import models
 from backwave_django.core.bounds import UNTIL_RESUMED
+from backwave_django.core.housekeeping import Housekeeping
 from backwave_django.models.queue import JobTypePause, ParkedJob
 from backwave_django.store import default_store
 from backwave_django.store.claim import parking, paused_types
@@ -211,3 +212,21 @@ def test_claim_reads_no_parked_job(store, kind):
     with Recorder(store) as recorder:
         assert drain(store, now=NOW + MINUTE) == [4_000]
     assert max(visited(store, *each) for each in recorder.kept) < 10
+
+
+@pytest.mark.usefixtures("small_batches")
+@pytest.mark.parametrize("kind", KINDS)
+def test_busy_pump_parks_and_restores_one_batch_in_each_turn(store, kind):
+    def parked_after_claim(allowance):
+        result = store.claim(claim_request(housekeeping=allowance), now=NOW)
+        assert result.needs_housekeeping
+        assert (result.housekeeping_took is None) == (allowance is Housekeeping.NONE)
+        return ParkedJob.objects.count()
+
+    turns = [Housekeeping.NONE, Housekeeping.BRIEF] * 2
+    enqueue(range(1, 21), kind=kind, wire_name=BROKEN)
+    pause()
+    assert [*map(parked_after_claim, turns)] == [0, 4, 4, 8]
+    drain(store)
+    resume()
+    assert [*map(parked_after_claim, turns)] == [16, 12, 12, 8]

@@ -64,7 +64,8 @@ def is_readable(recording: Any) -> bool:
 
 def replay(recording: Any) -> Iterator[Step]:
     driver: Driver = restored(recording["driver"])
-    driver._slots._held = driver._held  # one object, which the recording has twice
+    # This is one object, which the recording has three times.
+    driver._slots._held = driver._trials._held = driver._held
     for step in recording["steps"]:
         now, event = restored(step["now"]), _about_own_commands(restored(step["event"]), driver)
         try:

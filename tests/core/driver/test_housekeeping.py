@@ -1,0 +1,66 @@
+from datetime import timedelta
+
+import pytest
+
+from backwave_django.core.driver import commands as c
+from backwave_django.core.driver import events as e
+from backwave_django.core.groups import PumpStopConditions
+from backwave_django.core.housekeeping import Housekeeping, HousekeepingBudget
+from tests.support.core import drivers as d
+
+TOOK = timedelta(milliseconds=50)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "is_urgent", "allowance"),
+    [
+        (0.44, False, "none"),
+        (0.45, False, "brief"),
+        (1, True, "none"),
+        (2, False, "full"),
+        (-60, False, "brief"),
+    ],
+)
+def test_busy_worker_rests_nine_times_as_long_as_it_has_worked(seconds, is_urgent, allowance):
+    budget = HousekeepingBudget()
+    budget.record_start(now=d.T0)
+    budget.record_work(TOOK, now=d.T0)
+    assert budget.allowance(now=d.at(seconds), is_urgent=is_urgent) == allowance
+
+
+def test_urgent_jobs_do_not_put_housekeeping_off_forever():
+    budget = HousekeepingBudget()
+    budget.record_work(TOOK, now=d.T0)
+    budget.record_start(now=d.at(3))
+    assert budget.allowance(now=d.at(3), is_urgent=True) is Housekeeping.BRIEF
+
+
+def next_request(driver, event, seconds):
+    commands = (*driver.step(event, now=d.at(seconds)), *driver.step(d.IDLE, now=d.at(seconds)))
+    (request,) = (each.request for each in commands if isinstance(each, c.Claim))
+    return request
+
+
+@pytest.mark.parametrize(
+    ("settings", "allowance"),
+    [
+        ({}, "brief"),
+        ({"stop": PumpStopConditions(when_idle=True)}, "brief"),
+        ({"paces_housekeeping": False}, "full"),
+    ],
+)
+def test_pump_claims_again_when_its_rest_is_over(settings, allowance):
+    driver = d.started_driver(d.job(1), **settings)
+    assert next_request(driver, d.TICK, 1).housekeeping is Housekeeping.FULL
+    driver.step(d.claimed(housekeeping_took=TOOK, needs_housekeeping=True), now=d.at(1))
+    assert driver.wake_at == d.at(1.45)
+    assert next_request(driver, d.TICK, 1.45).housekeeping == allowance
+
+
+def test_outdated_jobs_are_passed_over_during_the_rest():
+    driver = d.started_driver(d.job(1, limit_key="former"))
+    released = e.AttemptReleased(lease_id=d.lease(1), started_at=d.T0, rekeying_took=TOOK)
+    assert next_request(driver, released, 0).outdated == {("default", 0, "former")}
+    driver.step(d.report_applied(1), now=d.T0)
+    driver.step(d.claimed(), now=d.T0)
+    assert next_request(driver, d.TICK, 0.45).outdated == set()
