@@ -55,6 +55,23 @@ def test_last_data_outlasts_other_reports_and_waits(harness):
     assert (handle.state, handle.progress) == ("succeeded", (2, 2, ""))
 
 
+def test_requeue_does_not_bring_back_a_discarded_draft(harness):
+    drafts = [None, "refund 5"]
+
+    @backwave.job("tests.following.redraft")
+    def redraft(ctx=backwave.context()):
+        ctx.remember("start", ctx.progress, data="thinking")
+        ctx.snooze("first", 1)
+        ctx.remember("draft", lambda: ctx.progress(data=drafts.pop()))
+        ctx.snooze("second", 1)
+        raise backwave.GiveUp
+
+    handle = redraft.enqueue().wait(9)
+    assert handle.progress.data == "refund 5"
+    handle.requeue(from_step="draft", actor="ada")
+    assert handle.wait(9).progress is None
+
+
 def test_replay_gets_the_data_of_a_gathered_job(harness):
     @backwave.job("tests.following.part")
     def part(ctx=backwave.context()):

@@ -130,6 +130,23 @@ def test_handled_validation_error_is_replayed(replay, text):
     assert again.json() == first.json()
 
 
+def test_validation_error_with_many_unstorable_inputs_keeps_its_messages(start, caplog):
+    seen = []
+
+    def body():
+        validate = pydantic.TypeAdapter(list[Refund]).validate_python
+        with pytest.raises(pydantic.ValidationError) as raised:
+            ctx().remember("a", validate, [object(), {"amount": 0}, {"amount": "\0"}] * 500)
+        seen.append(
+            raised.value.errors(include_input=False, include_context=False, include_url=False)
+        )
+        ctx().snooze("nap", 1)
+
+    assert start(body).wait(9).state == "succeeded"
+    assert seen[0] == seen[1]
+    assert "the input of some errors" in caplog.text
+
+
 def test_status_error_of_openai_keeps_its_response(replay, completions):
     first, again = replay(completions.create, model="busy", messages=[])
     assert (again.status_code, again.body) == (429, first.body)

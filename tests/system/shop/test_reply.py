@@ -1,19 +1,28 @@
 """The page of a reply follows its job in a real browser, while a real pump runs it."""
 
+from threading import Event
+
+from backwave_django import JobContext
 from tests.support.browser import launch_browser
 from tests.support.pumps.running import RunningNode
+from tests.support.waiting import PATIENCE_SECONDS
 
 DRAFT = "document.querySelector('blockquote').textContent"
 REVIEW = "document.querySelector('#review')"
 
 
-def test_user_watches_the_draft_and_approves_it(live_server, admin_client, need_program, tmp_path):
+def test_user_watches_the_draft_and_approves_it(
+    live_server, admin_client, need_program, tmp_path, monkeypatch
+):
+    seen, pauses = Event(), iter([0])  # The job pauses after its first word, until that is seen.
+    monkeypatch.setattr(JobContext, "wait", lambda *_: seen.wait(next(pauses, PATIENCE_SECONDS)))
     with launch_browser(need_program("chromium"), tmp_path) as browser, RunningNode():
         browser.log_in(admin_client.cookies, live_server.url)
         browser.open(f"{live_server.url}/reply/")
         browser.run("document.querySelector('[name=customer]').value = '<b>Ada</b>'")
         browser.click_and_wait("#start button")
-        browser.wait_for(f"{DRAFT}.startsWith('Dear') && {REVIEW}.hidden")
+        browser.wait_for(f"{DRAFT} === 'Dear' && {REVIEW}.hidden")
+        seen.set()
         browser.wait_for(f"!{REVIEW}.hidden")
         assert browser.run(DRAFT) == "Dear <b>Ada</b>, we are sorry. A new teapot is on its way."
         browser.click_and_wait("[name=approve]")

@@ -151,7 +151,8 @@ class _NamedTupleLayout(Layout):
 
 class _ModelLayout(Layout):
     def _find_fields(self) -> dict[str, Field]:
-        if not self.cls.__pydantic_complete__:  # Its annotations may not be resolved yet.
+        # Only resolve forward references. Clients such as openai defer the rest of the work.
+        if not getattr(self.cls, "__pydantic_fields_complete__", self.cls.__pydantic_complete__):
             self.cls.model_rebuild(raise_errors=False)
         return _build_pydantic_fields(self.cls.model_fields)
 

@@ -276,15 +276,22 @@ class DurableWaits:
         if saved is None:
             checkpoints.raise_if_cannot_continue()
             checkpoints.raise_if_cancel_requested()
-        elif name in self._saved_progress_data:  # The replay may have skipped what reported it.
-            self._progress.restore_data(self._saved_progress_data[name])
+        else:
+            self._restore_progress_data(name, saved)
         return saved
 
+    def _restore_progress_data(self, name: str, wait: StoredCheckpoint) -> None:
+        """Report the data with which the job paused here, as a replay may skip what reported it."""
+        run, data_by_wait = self._saved_progress
+        if name in data_by_wait and run >= wait.run:  # A requeue may have begun the wait anew.
+            self._progress.restore_data(data_by_wait[name])
+
     @cached_property
-    def _saved_progress_data(self) -> dict[str, str]:
-        """The progress data with which the job last paused, by the name of that wait."""
-        saved = self._checkpoints.take(PROGRESS_CHECKPOINT)
-        return {} if saved is None else cast("dict[str, str]", decode(saved.value))
+    def _saved_progress(self) -> tuple[int, dict[str, str]]:
+        """The run that last paused with progress data, and that data by the name of its wait."""
+        if (saved := self._checkpoints.take(PROGRESS_CHECKPOINT)) is None:
+            return 0, {}
+        return saved.run, cast("dict[str, str]", decode(saved.value))
 
     def _enqueue_gathered_jobs(self, name: str, jobs: Sequence[NewJob]) -> list[UUID]:
         """Enqueue the jobs of a gather, and return their IDs.
