@@ -56,7 +56,7 @@ def set_up_backwave(app: AppConfig) -> None:
     registry.finders["mail"] = _find_mail_job
     registry.finders["tasks"] = find_task_job_by_path if registry.uses_django_tasks else None
     import_job_modules(excluded_app=app)
-    pre_migrate.connect(_run_backwave_migrations_first, sender=app)
+    pre_migrate.connect(_prepare_backwave_migrations, sender=app)
     post_migrate.connect(_adjust_unmigrated_mysql_tables, sender=app)
     post_migrate.connect(_sync_schedules_after_migrate, sender=app)
     _toggle_optional_features()
@@ -93,19 +93,23 @@ def _find_mail_job(wire_name: str) -> AnyJobType | None:
     return send_mail
 
 
-def _run_backwave_migrations_first(
+def _prepare_backwave_migrations(
     *, plan: Sequence[tuple[Migration, bool]] = (), **_: object
 ) -> None:
-    """Apply Backwave's migrations before the others in a plan.
+    """Make Backwave's migrations in a plan resumable, and apply them before the others.
 
     Another app's data migration may enqueue jobs.
     """
-    if any(
-        migration.app_label == "backwave" and not is_backwards for migration, is_backwards in plan
-    ):
+    ours = [
+        each for each, is_backwards in plan if each.app_label == "backwave" and not is_backwards
+    ]
+    if ours:
         from backwave_django.migrations._order import put_first  # noqa: PLC0415
+        from backwave_django.migrations._resuming import make_resumable  # noqa: PLC0415
 
         put_first()
+        for migration in ours:
+            make_resumable(migration)
 
 
 def _adjust_unmigrated_mysql_tables(*, using: str, **_: object) -> None:

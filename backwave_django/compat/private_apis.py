@@ -202,6 +202,7 @@ PATCHES: Final = (
         "Backwave's migrations are not applied first",
         "django.db.migrations.graph:MigrationGraph.leaf_nodes",
     ),
+    *_apis_from_paths("migrate fails", "django.db.migrations:Migration.apply"),
     # With django-tenants
     *_apis_from_paths(
         "on_commit callbacks may run in another tenant",

@@ -3,6 +3,14 @@
 from django.db.migrations.operations.base import Operation
 
 
+def run_deferred_statements(schema_editor):
+    """Run the statements that Django has put off until the end of the migration."""
+    # The statement for a partial unique constraint is None on MySQL.
+    for statement in filter(None, schema_editor.deferred_sql):
+        schema_editor.execute(statement, None)
+    schema_editor.deferred_sql.clear()
+
+
 class CreateModels(Operation):
     """Run ``CreateModel`` operations as one, including their indexes and constraints.
 
@@ -23,10 +31,7 @@ class CreateModels(Operation):
     def database_forwards(self, app_label, schema_editor, from_state, to_state):
         for operation in self.operations:
             operation.database_forwards(app_label, schema_editor, from_state, to_state)
-        # The statement for a partial unique constraint is None on MySQL.
-        for statement in filter(None, schema_editor.deferred_sql):
-            schema_editor.execute(statement, None)
-        schema_editor.deferred_sql.clear()
+        run_deferred_statements(schema_editor)
 
     def database_backwards(self, app_label, schema_editor, from_state, to_state):
         for operation in reversed(self.operations):

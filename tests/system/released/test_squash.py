@@ -1,4 +1,7 @@
-"""A new database gets the same tables from the squashed migration as an old one from the rest."""
+"""A new database gets the same tables from the squashed migration as an old one from the rest.
+
+That also holds if the upgrade is interrupted, wherever that happens.
+"""
 
 import pytest
 from django.db import connection
@@ -20,7 +23,14 @@ def create_database(request, database_url):
             yield server.create_database
 
 
-@pytest.mark.parametrize("route", ["upgraded", pytest.param("rolled back", marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "route",
+    [
+        "upgraded",
+        pytest.param("rolled back", marks=pytest.mark.long),
+        pytest.param("interrupted", marks=pytest.mark.long),
+    ],
+)
 def test_schemas_are_the_same_and_a_migration_may_depend_on_an_old_name(
     create_database, tmp_path, route
 ):

@@ -1,6 +1,7 @@
 """Migrates an empty database in the way that ``ROUTE`` names, and describes the result exactly."""
 
 import os
+from contextlib import suppress
 from io import StringIO
 from pathlib import Path
 
@@ -58,6 +59,25 @@ def migrate(*target):
     return output.getvalue()
 
 
+def migrate_with_interruptions():
+    """Interrupt ``migrate`` once before each write that no transaction covers, and run it again."""
+    seen = set()
+
+    def interrupt(execute, sql, params, many, context):
+        is_record = sql.startswith("INSERT") and "django_migrations" in sql
+        statement = ".".join(params[:2]) if is_record else sql
+        is_ours = "backwave" in statement and not sql.lstrip().startswith(("SELECT", "PRAGMA"))
+        if is_ours and statement not in seen and not connection.in_atomic_block:
+            seen.add(statement)
+            raise KeyboardInterrupt
+        return execute(sql, params, many, context)
+
+    while find_unapplied(connection):
+        with connection.execute_wrapper(interrupt), suppress(KeyboardInterrupt):
+            migrate("backwave")
+    assert "backwave.0049_index_of_job_types" in seen
+
+
 def describe():
     yield from describe_schema()
     with connection.cursor() as cursor:
@@ -75,6 +95,10 @@ def main():
     route = os.environ["ROUTE"]
     if route == "upgraded":
         migrate_as_released("0001_initial")
+    elif route == "interrupted":
+        # No earlier migration was released for MySQL.
+        migrate_as_released("0030_notices" if connection.vendor == "mysql" else "0001_initial")
+        migrate_with_interruptions()
     elif route == "rolled back":
         migrate()
         migrate("backwave", "0037")
