@@ -12,9 +12,8 @@ from typing import Final
 
 
 class PumpProtocol(IntEnum):
-    """What a pump can do, named after the release that introduced it."""
+    """What a pump can do, named after the release that introduced it. Earlier pumps have 0."""
 
-    V1_0 = 0
     #: It obeys strict rates and the pauses of job types.
     V1_1 = 1
     #: It obeys the start and end of schedules, and keeps shelves up to date.
@@ -23,4 +22,4 @@ class PumpProtocol(IntEnum):
     V1_3 = 3
 
 
-CURRENT_PROTOCOL: Final = max(PumpProtocol)
+CURRENT_PROTOCOL: Final = PumpProtocol.V1_3

@@ -38,8 +38,8 @@ from backwave_django.jobs.payload.extended_types import SECRET_TAG, Secret
 _ORDINARY_VALUE_PATTERN: Final = re.compile(
     r"""(?x)
       [\w ./=()-]+ \. (?: [a-z]{2,7} | [a-z]{2}\d | [A-Z]{3,4} )
-    | [/-]? (?: (?: [^\W\d_][^\W\d_A-Z]{0,13} | [A-Z]{2,8} | \d{1,8} | [A-Za-z]\d\d? )
-                (?: [ ./:_-]++ | \Z ) )*+
+    | [/-]? (?>(?: (?: [^\W\d_][^\W\d_A-Z]{0,13} | [A-Z]{2,8} | \d{1,8} | [A-Za-z]\d\d? )
+                   (?: [ ./:_-]++ | \Z ) )*)
     | [\w.+-]+ @ [a-z\d.-]+ \. [a-z]+
     """
 )
