@@ -4,6 +4,7 @@
 default site.
 """
 
+import logging
 from typing import Any
 
 from django.contrib import admin
@@ -12,7 +13,7 @@ from django.db.models import Model, QuerySet
 from django.http import HttpRequest, HttpResponse
 
 from backwave_django.admin.audit_log import OperatorActionAdmin
-from backwave_django.admin.base.pages import ListOnlyAdmin
+from backwave_django.admin.base.pages import ListOnlyAdmin, demote_outage_to_warning
 from backwave_django.admin.base.permissions import APP_LABEL, get_visible_dashboard_sections
 from backwave_django.admin.failures import FailureGroupAdmin
 from backwave_django.admin.job_types import JobTypeAdmin
@@ -94,3 +95,4 @@ def register(site: admin.AdminSite) -> None:
 
 
 register(admin.site)
+logging.getLogger("django.request").addFilter(demote_outage_to_warning)

@@ -1,5 +1,6 @@
 """The dashboard: alerts with their actions, and current activity."""
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from typing import Any, Final
@@ -21,13 +22,19 @@ from backwave_django.admin.base.permissions import (
 )
 from backwave_django.admin.display import cells, history
 from backwave_django.admin.display.charts import recent_runs_chart
+from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.monitor import Alert, SystemOverview
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.formats import format_approximate_duration, format_number
-from backwave_django.monitor.health.alert_rules import ALERT_RULES, Severity
-from backwave_django.monitor.health.overview import get_alert_failure
+from backwave_django.monitor.health.alert_rules import (
+    ALERT_RULES,
+    Severity,
+    get_alert_failure,
+    shorten_alerts,
+)
 from backwave_django.monitor.health.stall_detector import get_queue_max_wait
+from backwave_django.monitor.health.workers import may_group_be_absent
 from backwave_django.monitor.remedies import find_group_for_queue
 from backwave_django.store.sql.time_limits import StatementTimeout
 
@@ -63,6 +70,7 @@ class AlertRow(Struct, frozen=True):
     key: str = ""
     #: The error message of the jobs that the alert is about, if the user may see it.
     message: str = ""
+    code: str = ""
 
 
 class StatTile(Struct, frozen=True):
@@ -117,6 +125,23 @@ def _hidden_alerts_row(alerts: Sequence[Alert]) -> AlertRow:
     return AlertRow(text % {"count": len(alerts)}, advice, remedy="", bad=is_severe, links=())
 
 
+def _split_alert_rows(rows: Sequence[AlertRow]) -> tuple[list[AlertRow], list[AlertRow]]:
+    """Return the rows to show at once, and those behind a click.
+
+    Many alerts with one code do not crowd out the first alert with another.
+    """
+    counts: Counter[str] = Counter()
+    ranks = []
+    for position, row in enumerate(rows):
+        ranks.append((not row.bad, counts[row.code], position))
+        counts[row.code] += 1
+    shown = {position for *_rank, position in sorted(ranks)[:MAX_ALERTS]}
+    return (
+        [row for position, row in enumerate(rows) if position in shown],
+        [row for position, row in enumerate(rows) if position not in shown],
+    )
+
+
 class _DashboardBuilder:
     def __init__(
         self, request: HttpRequest, overview: SystemOverview, visible_sections: dict[str, bool]
@@ -127,18 +152,20 @@ class _DashboardBuilder:
 
     def context(self) -> dict[str, Any]:
         overview, clock = self._overview, self._overview.clock
-        rows = [
-            self._build_alert_row(alert) for alert in overview.alerts if self._may_see_alert(alert)
-        ]
+        visible = shorten_alerts([*filter(self._may_see_alert, overview.alerts)])
+        rows = [self._build_alert_row(alert) for alert in visible]
         if hidden := [alert for alert in overview.alerts if not self._may_see_alert(alert)]:
             rows.append(_hidden_alerts_row(hidden))
         rows += self._backlog_alert_rows()
+        first_rows, more_rows = _split_alert_rows(rows)
         marks = [mark for mark in overview.marks if self._visible_sections[mark.source]]
         failures_url = self._admin_url("failuregroup", "changelist")
         return {
             "found": overview,
-            "alerts": rows[:MAX_ALERTS],
-            "more_alerts": rows[MAX_ALERTS:],
+            "alerts": first_rows,
+            "more_alerts": more_rows,
+            "lacks_workers": not overview.pumps
+            and not all(map(may_group_be_absent, get_config().groups)),
             "tiles": list(self._build_tiles()),
             **history.history_charts_context(overview.activity, marks),
             "has_quarantined": any(row.quarantined for row in overview.failures),
@@ -198,6 +225,7 @@ class _DashboardBuilder:
             remedy="" if has_button else alert.remedy,
             bad=alert.severe or _is_about_failed_jobs(alert),
             links=links,
+            code=alert.code,
             key=f"{alert.code} {alert.about}",
             message=self._overview.error_messages.get(get_alert_failure(alert), ""),
         )
@@ -232,16 +260,18 @@ class _DashboardBuilder:
             yield from self._queue_links(alert.code, key)
         elif kind == "job_type":
             yield from self._paused_type_links(key)
-        elif kind == "pump":
+        elif kind == "limit":
+            yield AlertLink(_("Show limits"), self._admin_url("limit", "changelist"))
+        elif kind in {"pump", "group"}:
             yield AlertLink(_("Show pumps"), self._admin_url("pump", "changelist"))
         elif kind == "schedule":
             yield from self._schedule_links(alert.code, key)
 
     def _job_links(self, alert: Alert, query: str) -> Iterator[AlertLink]:
         jobs = f"{self._admin_url('job', 'changelist')}?{query}"
-        if _is_about_failed_jobs(alert) and has_perm(self._request, "requeue_job"):
+        if alert.code in {"failing", "quarantined"} and has_perm(self._request, "requeue_job"):
             yield AlertLink(_("Requeue jobs…"), jobs, action="requeue")
-        if alert.code in {"failing", "retrying"}:
+        if alert.code in {"failing", "retrying", "no_success"}:
             yield from self._pause_links(get_alert_failure(alert)[0])
         yield AlertLink(_("Show jobs"), jobs)
         if self._visible_sections["failures"]:
@@ -261,9 +291,6 @@ class _DashboardBuilder:
             yield AlertLink(_("Show jobs"), jobs)
 
     def _schedule_links(self, code: str, name: str) -> Iterator[AlertLink]:
-        if not name:
-            yield AlertLink(_("Show schedules"), self._admin_url("schedule", "changelist"))
-            return
         if code == "missed" and has_perm(self._request, "trigger_schedule"):
             yield AlertLink(_("Run now…"), self._admin_url("schedule", "run", name))
             yield AlertLink(_("Acknowledge…"), self._admin_url("schedule", "acknowledge", name))
@@ -272,9 +299,7 @@ class _DashboardBuilder:
     def _queue_links(self, code: str, queue: str) -> Iterator[AlertLink]:
         if code == "paused" and has_perm(self._request, "pause_queue"):
             yield AlertLink(_("Resume queue…"), self._admin_url("queue", "resume", queue))
-        if not queue:
-            yield AlertLink(_("Show queues"), self._admin_url("queue", "changelist"))
-        elif jobs := self._job_list_url(state="scheduled", queue=queue):
+        if jobs := self._job_list_url(state="scheduled", queue=queue):
             if (
                 code == "unserved"
                 and find_group_for_queue(queue) is None

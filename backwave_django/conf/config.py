@@ -16,7 +16,7 @@ from backwave_django.core.bounds import (
     MAX_QUEUE_CHARS,
     MAX_WIRE_NAME_CHARS,
 )
-from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.errors import ConfigurationError, InvalidOption
 from backwave_django.core.groups import GroupSettings, JobDefaults
 from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.core.settings.fields import (
@@ -101,6 +101,22 @@ def _parse_alert_recipient(value: object, name: str) -> str:
     if isinstance(value, str) and "." in value and "@" not in value:
         return validate_dotted_path(value, name)
     raise invalid_value_error(name, value, '"admins" or the dotted path of a function')
+
+
+def _parse_absent_workers(value: object, name: str) -> bool | tuple[str, ...]:
+    if isinstance(value, list | tuple) and all(isinstance(group, str) for group in value):
+        return tuple(map(strip_invisible, value))
+    try:
+        return validate_bool(value, name)
+    except InvalidOption:
+        raise invalid_value_error(name, value, "True, False or a list of worker groups") from None
+
+
+def _absent_workers_problem(config: "Config") -> str:
+    groups = config.workers_may_be_absent
+    if isinstance(groups, tuple) and not config.groups.keys() >= set(groups):
+        return f"names from GROUPS ({', '.join(config.groups)})"
+    return ""
 
 
 def _parse_argument_names(value: object, name: str) -> tuple[str, ...]:
@@ -306,6 +322,17 @@ class Config(StoreSettings, JobDefaults):
             "How long jobs may stay due before the [health "
             "check](../how-to/operate/monitor.md#health-check) fails: "
             'one duration, or one per queue, as in `{"mail": "5m", "*": "2h"}`.'
+        ),
+    )
+    workers_may_be_absent: bool | tuple[str, ...] | None = setting(
+        allow_none(_parse_absent_workers),
+        None,
+        check="E087",
+        rule=_absent_workers_problem,
+        meaning=(
+            "Whether it is normal that [no worker is running]"
+            "(../how-to/operate/monitor.md#say-whether-workers-may-be-absent): "
+            "`True`, `False`, or a list of the groups for which it is."
         ),
     )
     mail: MailSettings = setting(

@@ -111,8 +111,8 @@ class Alert(NamedTuple):
     """A problem and its remedy. ``severe`` is true if work is not being done.
 
     ``about`` names the subject as a kind and a key, such as ``("queue", "mail")``. The kind is
-    ``queue``, ``pump``, ``schedule`` or ``jobs``. The key is empty if there are several subjects.
-    For ``jobs``, it is a query string that selects them.
+    ``queue``, ``pump``, ``group``, ``schedule``, ``job_type``, ``limit`` or ``jobs``. For ``jobs``,
+    the key is a query string that selects them.
 
     >>> def notify(alerts):  # BACKWAVE["ALERTS"] names this function.
     ...     return [alert.text for alert in alerts if alert.severe]

@@ -19,6 +19,7 @@ from backwave_django.core.strings import escape_control_chars, match_ignoring_ca
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.management.terminal import EscapedOutputCommand
 from backwave_django.store.sql.faults import translate_errors
+from backwave_django.store.sql.time_limits import StatementTimeout
 
 
 class DatabaseCommand(EscapedOutputCommand):
@@ -35,6 +36,9 @@ class DatabaseCommand(EscapedOutputCommand):
             message = (
                 f"Cannot use the database: {escape_control_chars(' '.join(str(error).split()))}"
             )
+            raise CommandError(message, returncode=self.outage_exit_code) from error
+        except StatementTimeout as error:
+            message = "The database did not respond in time. Check its locks and its load."
             raise CommandError(message, returncode=self.outage_exit_code) from error
         except InvalidOption as error:
             raise CommandError(str(error)) from error

@@ -4,17 +4,18 @@ from django.db import models
 
 
 class Notice(models.Model):
-    """A problem, when a check last saw it, and when it was reported. ``cause`` is a hash.
+    """The state of the checks for alerts, in the row with an empty ``cause``.
 
-    The row with an empty cause elects the process that checks for alerts next. Its ``seen_at`` is
-    the time of the last check. In other rows, ``next_check_at`` is when a problem that has
-    returned is reported again. One more row records that the last delivery failed.
+    ``seen_at`` is the time of the last check, and ``next_check_at`` elects the process for the next
+    one. ``state`` has the open incidents and the undelivered reports. Any other rows are the
+    problems that version 1.2 or older has seen.
     """
 
     cause = models.CharField(primary_key=True, max_length=64)
     seen_at = models.DateTimeField()
     reported_at = models.DateTimeField(null=True)
     next_check_at = models.DateTimeField(null=True)
+    state = models.TextField(null=True)  # noqa: DJ001 - NULL from earlier releases
 
     class Meta:
         default_permissions = ()

@@ -28,8 +28,9 @@ from backwave_django.monitor.formats import (
     parse_user_datetime,
     to_local_time,
 )
-from backwave_django.monitor.health.alerts import compute_alerts, problems_by_cause
+from backwave_django.monitor.health.alerts import compute_alerts
 from backwave_django.monitor.health.doctor import run_diagnostics
+from backwave_django.monitor.health.incidents import find_problems
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.health.overview import SystemOverview, read_overview, status
 from backwave_django.monitor.health.preflight import find_unrunnable_work

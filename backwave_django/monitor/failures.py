@@ -29,8 +29,9 @@ from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import select_for_each_item
 
-#: The maximum number of groups that are read, most recent first.
+#: The maximum number of groups that a list shows, most recent first.
 MAX_GROUPS: Final = 200
+_NO_LIMIT: Final = 2**31 - 1
 #: The maximum number of messages that are shown of one failure.
 MAX_MESSAGES: Final = 5
 #: The maximum number of tracebacks that are read for one message.
@@ -67,6 +68,14 @@ class FailureGroupSummary(NamedTuple):
     note: str
     #: The jobs among ``dead`` that no pump could start.
     quarantined: CappedCount = ZERO
+    #: When the last of the ``dead`` jobs failed.
+    last_dead_at: datetime | None = None
+
+    @property
+    def has_unacknowledged_dead_jobs(self) -> bool:
+        """Whether a job has ended without success since the last acknowledgement, if any."""
+        dead_at, acknowledged_at = self.last_dead_at, self.acknowledged_at
+        return dead_at is not None and (acknowledged_at is None or dead_at > acknowledged_at)
 
     @property
     def has_recurred(self) -> bool:
@@ -156,6 +165,7 @@ class _HourlyFailureCounts(NamedTuple):
     dead: int
     quarantined: int
     last_at: datetime
+    last_dead_at: datetime | None
 
 
 # The conditions repeat those of the partial index exactly, because SQLite requires that.
@@ -167,14 +177,16 @@ _JOB_TABLE_WITH_FAILING_INDEX: Final = "{job} j{index:backwave_job_failing}"
 _FROM_RECENT_FAILURE_GROUPS: Final = f"""
 FROM {{failure}} f WHERE (SELECT j.id FROM {_JOB_TABLE_WITH_FAILING_INDEX} \
 WHERE {_SAME_FAILURE_CONDITION} LIMIT 1) IS NOT NULL
-ORDER BY f.last_at DESC LIMIT {MAX_GROUPS}"""  # noqa: S608 - constants
+ORDER BY f.last_at DESC LIMIT %(limit)s"""  # noqa: S608 - constants
 _SELECT_NEWEST_FAILING_JOBS: Final = f"""
 SELECT j.state, j.failed_at FROM {_JOB_TABLE_WITH_FAILING_INDEX} WHERE {_SAME_FAILURE_CONDITION}
 ORDER BY j.failed_at DESC LIMIT {COUNT_LIMIT + 1}"""  # noqa: S608 - constants
 _COUNT_COLUMNS: Final = """count(*) AS number,
   sum(CASE WHEN n.state IN ('dead_lettered', 'quarantined') THEN 1 ELSE 0 END) AS dead,
   sum(CASE WHEN n.state = 'quarantined' THEN 1 ELSE 0 END) AS quarantined,
-  max(n.failed_at) AS last_at"""
+  max(n.failed_at) AS last_at,
+  max(CASE WHEN n.state IN ('dead_lettered', 'quarantined') THEN n.failed_at END)
+    AS last_dead_at"""
 _SELECT_FAILURE_GROUP_KEYS: Final = Statement(
     "SELECT f.id, f.wire_name, f.fingerprint" + _FROM_RECENT_FAILURE_GROUPS
 )
@@ -196,7 +208,7 @@ def _fetch_hourly_counts_stepwise(
     executor: Executor, parameters: Mapping[str, Any]
 ) -> list[_HourlyFailureCounts]:
     return _SELECT_HOURLY_COUNTS_PER_GROUP(
-        executor, {**parameters, "groups": executor.fetch(_SELECT_FAILURE_GROUP_KEYS, {})}
+        executor, {**parameters, "groups": executor.fetch(_SELECT_FAILURE_GROUP_KEYS, parameters)}
     )
 
 
@@ -253,13 +265,16 @@ CROSS JOIN {{job}} l ON l.id IN ({_SELECT_LAST_FAILED_JOB_IDS})
 )
 
 
-def read_failure_groups(*, now: datetime) -> list[FailureGroupSummary]:
+def read_failure_groups(
+    *, now: datetime, limit: int | None = MAX_GROUPS
+) -> list[FailureGroupSummary]:
     """Return the failing jobs grouped by type and fingerprint, the largest group first.
 
-    This takes two statements, and returns only the ``MAX_GROUPS`` most recent groups.
+    This takes two statements, and returns only the ``limit`` most recent groups.
     """
+    parameters = {"now": now, "limit": limit or _NO_LIMIT}
     counts_by_group: dict[int, list[_HourlyFailureCounts]] = defaultdict(list)
-    for hourly_counts in default_store().executor.fetch(SELECT_HOURLY_FAILURE_COUNTS, {"now": now}):
+    for hourly_counts in default_store().executor.fetch(SELECT_HOURLY_FAILURE_COUNTS, parameters):
         counts_by_group[hourly_counts.failure].append(hourly_counts)
     groups = FailureGroup.objects.using(get_config().database).filter(pk__in=counts_by_group)
     rows = [_build_failure_row(group, counts_by_group[group.pk]) for group in groups]
@@ -433,6 +448,9 @@ def _build_failure_row(
         retrying=_subtotal_as_capped_count(total - dead, total=total),
         first_at=group.first_at,
         last_at=max(counts.last_at for counts in hourly_counts),
+        last_dead_at=max(
+            filter(None, (counts.last_dead_at for counts in hourly_counts)), default=None
+        ),
         hours=tuple(hours),
         back_at=group.back_at,
         acknowledged_at=group.acknowledged_at,

@@ -4,7 +4,7 @@ Each limit comes with its source and its current usage.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
 from django.db.models import Q, Value
@@ -14,6 +14,7 @@ from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.limits.buckets import allowed_starts
 from backwave_django.core.limits.keys import (
     JOINED_KEYS_RANGE,
     OLD_PUMPS_PATTERN,
@@ -31,7 +32,7 @@ from backwave_django.core.limits.keys import (
     queue_key,
     resolve_limit,
 )
-from backwave_django.core.limits.rates import UnreadableRate, is_strict, parse_stored_rate
+from backwave_django.core.limits.rates import Rate, UnreadableRate, is_strict, parse_stored_rate
 from backwave_django.core.limits.windows import UnreadableWindow, parse_stored_window
 from backwave_django.core.strings import quote_for_shell, strip_invisible
 from backwave_django.jobs.declare.registry import declared_limits
@@ -67,11 +68,22 @@ class LimitView(NamedTuple):
     last_hold: Hold | None
     may_be_reserved: bool
     clock: datetime
+    #: How many jobs the rate lets start now, or ``None`` without a rate.
+    allowed_starts: int | None
 
     @property
     def hold(self) -> Hold | None:
         """The hold that currently keeps the key's jobs from starting, or ``None``."""
         return self.last_hold if self.last_hold and self.last_hold.until > self.clock else None
+
+    @property
+    def imminent_starts(self) -> int | None:
+        """How many starts under the rate need a slot now, or ``None`` without a rate.
+
+        A start within a minute counts, so that an autoscaler keeps a worker between two starts.
+        """
+        is_soon = self.next_start and self.next_start - self.clock <= timedelta(minutes=1)
+        return 1 if is_soon and isinstance(self.cap.rate, Rate) else self.allowed_starts
 
     @property
     def cap(self) -> LimitSpec:
@@ -102,6 +114,7 @@ def read_limit_views(
     for key, capacity in usage.build_capacities(declared_for_keys, now=clock).items():
         capacity.evaluate(clock=clock)
         next_start, hold = capacity.next_start_under_rate(), holds.get(key)
+        rate = capacity.cap.rate
         views[key] = LimitView(
             key=key,
             effective=resolve_limit(key, chosen=usage.operator_limits, declared=declared_for_keys),
@@ -110,6 +123,9 @@ def read_limit_views(
             next_start=next_start if next_start > clock else None,
             last_hold=Hold(key=key, until=hold[0], job_id=hold[1]) if hold else None,
             may_be_reserved=key in reserved,
+            allowed_starts=None
+            if rate is None
+            else allowed_starts(rate, capacity.bucket, now=clock),
             clock=clock,
         )
     return views

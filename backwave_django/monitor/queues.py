@@ -175,7 +175,8 @@ def read_queue_views(
         rows_by_name = rows.in_bulk([*names, ALL_QUEUES])
     paused = paused_types(clock=clock) if paused is None else paused
     global_pause_row = rows_by_name.get(ALL_QUEUES)
-    counts = count_jobs_by_queue(names, paused_types=paused, now=clock)
+    served = {name for view in pumps for name in view.pump.queues}
+    counts = count_jobs_by_queue(names, paused_types=paused, served=served, now=clock)
     limits = read_limit_views([queue_key(name) for name in names], clock=clock, job_types={})
     windows = declared_limits().windows
     finder = BlockerFinder(clock=clock, queue_rows=rows_by_name, limits=limits)

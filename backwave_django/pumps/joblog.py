@@ -40,7 +40,6 @@ _MAX_LINE_CHARS: Final = 1_000
 _MAX_LINES: Final = 500
 #: Lines that people see while the attempt is running.
 _LIVE_TAIL_LINES: Final = 10
-_NO_JOB_FIELDS: Final = dict.fromkeys(JOB_LOG_FIELDS)
 
 
 class JobLog:
@@ -158,7 +157,9 @@ current_log: Final[ContextVar[JobLog | None]] = ContextVar("backwave_job_log", d
 
 
 class JobFilter(logging.Filter):
-    """A logging filter that adds the running job's fields to records, or ``None`` outside jobs.
+    """A logging filter that adds the running job's fields to records.
+
+    Outside jobs, the fields have the value ``default``.
 
     >>> import logging
     >>> from backwave_django.pumps.joblog import JobFilter
@@ -167,10 +168,14 @@ class JobFilter(logging.Filter):
     >>> handler.setFormatter(logging.Formatter("%(job_id)s %(message)s"))
     """
 
+    def __init__(self, name: str = "", *, default: object = None) -> None:
+        super().__init__(name)
+        self._no_job_fields = dict.fromkeys(JOB_LOG_FIELDS, default)
+
     def filter(self, record: logging.LogRecord) -> bool:
         """Let every record pass."""
         log = current_log.get()
-        for name, value in (_NO_JOB_FIELDS if log is None else log.fields()).items():
+        for name, value in (self._no_job_fields if log is None else log.fields()).items():
             if not hasattr(record, name):
                 setattr(record, name, value)
         return True

@@ -36,16 +36,32 @@ groups:
         annotations:
           summary: "Jobs are dead-lettered or quarantined, or a schedule has skipped a run: {{ $labels.code }}."
           remedy: "Requeue or acknowledge them on the admin's dashboard."
+      - alert: BackwaveNoSuccess
+        expr: backwave_alerts{code="no_success"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The jobs of a type keep failing, and none has succeeded for about ten minutes."
+          remedy: "Run manage.py backwave_status to see which type."
+      - alert: BackwaveAlertsUndelivered
+        expr: backwave_alerts{code="undelivered"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Backwave cannot deliver its own alerts."
+          remedy: "Look for the error in the log of your workers or web processes."
       # increase() cannot see the first value of a counter, so a new counter counts in full.
       - record: backwave:attempts:increase15m
         expr: |
           (backwave_attempts_total unless last_over_time(backwave_attempts_total[1h] offset 15m)
             and on (job) last_over_time(backwave_healthy[1h] offset 15m))
           or increase(backwave_attempts_total[15m])
+      # It takes ten failures, so that the retries of one unlucky job do not fire this.
       - alert: BackwaveAttemptsFail
         expr: |
           sum by (type) (backwave:attempts:increase15m{outcome!~"succeeded|snoozed|cancelled|released"})
             / sum by (type) (backwave:attempts:increase15m) > 0.5
+          and sum by (type) (backwave:attempts:increase15m{outcome!~"succeeded|snoozed|cancelled|released"}) >= 10
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -3,8 +3,10 @@
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
+import django
 import pytest
 from django.apps import apps
+from django.db import OperationalError
 from django.test import Client
 from django.urls import reverse
 from django.utils import timezone
@@ -295,3 +297,29 @@ def test_add_buttons_leave_the_live_updates_checkbox_free(page, live_server):
             page.open(live_server.url + reverse(f"admin:backwave_{model}_changelist"))
             page.wait_for('document.querySelector(".bw-live label")')
             assert not page.run(overlaps), (model, width)
+
+
+def test_dashboard_is_stale_and_sends_no_mail_while_the_database_is_down(
+    page, live_server, settings, mailoutbox, monkeypatch
+):
+    def refuse(*_arguments):
+        raise OperationalError("the database system is shutting down")
+
+    def banners():
+        text = page.run("document.body.innerText")
+        return [words for words in ("Nothing needs", "data is stale") if words in text]
+
+    settings.ADMINS = ["ada@example.com" if django.VERSION >= (6, 0) else ("", "ada@example.com")]
+    pump()
+    page.open(live_server.url + PAGE)
+    assert banners() == ["Nothing needs"]
+    with monkeypatch.context() as outage:
+        outage.setattr("django.db.backends.utils.CursorWrapper.execute", refuse)
+        page.run(REFRESH)
+        page.wait_for(f"{STATUS}.includes('failing')")
+        assert (banners(), len(mailoutbox)) == (["data is stale"], 0)
+        assert page.run("fetch(location.href).then(response => response.status)") == 500
+        assert len(mailoutbox) == 1, "other requests are reported as usual"
+    page.run(REFRESH)
+    page.wait_for(f"!{STATUS}.includes('failing')")
+    assert banners() == ["Nothing needs"]

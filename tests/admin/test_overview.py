@@ -162,3 +162,25 @@ def test_project_shows_the_same_on_a_page_of_its_own(admin_user, django_user_mod
     with CaptureQueriesContext(connection) as captured:
         assert page.render(RequestContext(request)).strip() == "<h1>Shop</h1>"
     assert not [query for query in captured if "backwave" in query["sql"]], "nothing is read"
+
+
+@pytest.mark.parametrize("has_had_pumps", [False, True])
+def test_page_says_that_no_worker_is_running(admin_client, settings, has_had_pumps):
+    now = timezone.now()
+    if has_had_pumps:
+        at = now - timedelta(hours=3)
+        PumpFactory.create(health="stopped", seen_at=at, stopped_at=at)
+        ScheduleFactory.create(next_at=now + timedelta(hours=1))
+    text = checked_html(admin_client.get(PAGE))
+    assert ("No worker" in text, "Nothing needs" in text) == (True, False)
+    settings.BACKWAVE = {**settings.BACKWAVE, "WORKERS_MAY_BE_ABSENT": True}
+    assert "Nothing needs" in checked_html(admin_client.get(PAGE))
+
+
+def test_many_alerts_of_one_kind_are_shortened_and_hide_no_other_kind(admin_client):
+    for number in range(14):
+        JobFactory.create(queue=f"q{number}")
+    fail("shop.charge")
+    context = admin_client.get(PAGE).context
+    assert [row.code for row in context["alerts"]] == ["unserved"] * 4 + ["failing"]
+    assert context["more_alerts"][-1].headline == "There are 4 more problems of this kind."

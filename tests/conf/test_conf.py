@@ -184,6 +184,8 @@ def test_unknown_group_is_answered_with_the_groups_there_are():
         ({"CARRY": {"zone": "a.b"}}, "E051", "Set two dotted paths"),
         ({"VALUE_MODULES": "openai"}, "E086", "a list of packages or modules"),
         ({"SECRET_KEYS": ["hunter2"]}, "E052", "is <not shown>. Set a list of keys"),
+        ({"WORKERS_MAY_BE_ABSENT": "5m"}, "E087", '["WORKERS_MAY_BE_ABSENT"]'),
+        ({"WORKERS_MAY_BE_ABSENT": ["defualt"]}, "E087", '["WORKERS_MAY_BE_ABSENT"]'),
         ({"MAX_WAIT": "soon"}, "E075", '["MAX_WAIT"]'),
         ({"MAX_WAIT": {"mail": 0}}, "E075", '["MAX_WAIT"]["mail"]'),
         ({"ALERTS": True}, "E053", 'Set "admins" or the dotted path'),

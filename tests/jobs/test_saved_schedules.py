@@ -163,7 +163,8 @@ def test_nothing_reads_all_schedules_and_problems_among_them_are_found(admin_cli
 
     post_init.connect(count, sender=Schedule)
     codes = [alert.code for alert in monitor.compute_alerts(clock=now)]
-    assert sorted(codes) == [*["missed"] * 11, "overdue", "schedule"]
+    assert sorted(code for code in codes if code != "missed") == ["overdue", "schedule", "stopped"]
+    assert codes.count("missed") >= 50
     page = reverse("admin:backwave_schedule_changelist")
     assert "only some schedules" in checked_html(admin_client.get(page))
     assert "copy:001234" in checked_html(admin_client.get(page, {"from": "copy:001234"}))

@@ -14,14 +14,17 @@ from django.core.handlers.wsgi import WSGIHandler
 from django.core.mail import send_mail
 from django.core.management import CommandError, call_command
 from django.core.signals import request_finished
-from django.db import DatabaseError, connections, transaction
+from django.db import DatabaseError, OperationalError, connections, transaction
 from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django import alerting
+from backwave_django.alerting import delivery
+from backwave_django.alerting.delivery import DeliveryFailed
 from backwave_django.checks.mail import check_alert_recipients
 from backwave_django.checks.settings import check_dotted_paths_importable
 from backwave_django.models import FailureGroup, Job, Notice
+from backwave_django.monitor.database import DATABASE_UNAVAILABLE_ERRORS
 from backwave_django.monitor.health.doctor import run_diagnostics
 from backwave_django.store import notices
 from backwave_django.testing import Harness
@@ -63,7 +66,7 @@ def set_alerts(settings):
 
 @pytest.fixture
 def harness(db):
-    with Harness(raises=False) as opened:
+    with Harness(raises=False, virtual_now=True) as opened:
         yield opened
 
 
@@ -98,7 +101,7 @@ def test_short_deploys_send_nothing(checks, harness):
         assert checks() == []
 
 
-@pytest.mark.parametrize(("minutes", "number"), [(10, 1), (15, 2)])
+@pytest.mark.parametrize(("minutes", "number"), [(10, 1), (16, 2)])
 def test_problem_is_new_after_a_quarter_of_an_hour_without_it(checks, harness, minutes, number):
     idle.enqueue()
     checks(2)
@@ -106,15 +109,6 @@ def test_problem_is_new_after_a_quarter_of_an_hour_without_it(checks, harness, m
     checks(minutes)
     idle.enqueue()
     assert len(checks(2)) == number
-
-
-def test_problem_that_returns_sooner_is_reported_again_if_it_stays(checks, harness):
-    idle.enqueue()
-    checks(2)
-    harness.run_until_idle()
-    checks()
-    idle.enqueue()
-    assert [len(checks(minutes)) for minutes in (15, 1, 30)] == [1, 2, 2]
 
 
 def test_no_failure_and_no_queue_is_left_out(checks, harness, set_alerts):
@@ -127,12 +121,15 @@ def test_no_failure_and_no_queue_is_left_out(checks, harness, set_alerts):
     assert checks(2) == [["unserved"] * 5 + ["failing"] * 7]
 
 
-def test_failure_is_new_when_it_came_back_and_silent_when_acknowledged(checks, harness):
+def test_failure_is_silent_when_acknowledged_until_it_leaves_new_dead_letters(checks, harness):
     broken[0].enqueue(), broken[1].enqueue()
     harness.run_until_idle()
     FailureGroup.objects.filter(wire_name="alerts.broken1").update(acknowledged_at=harness.now)
     assert checks(3) == [["failing"]]
-    FailureGroup.objects.filter(wire_name="alerts.broken0").update(back_at=harness.now)
+    FailureGroup.objects.update(back_at=harness.now)
+    assert checks(3) == [["failing"]]
+    broken[1].enqueue()
+    harness.run_until_idle()
     assert checks(3) == [["failing"], ["failing"]]
 
 
@@ -162,7 +159,7 @@ def test_failed_delivery_is_repeated_at_the_next_check(checks):
     idle.enqueue()
     checks()
     before_report.append(give_up)
-    with pytest.raises(backwave.GiveUp):
+    with pytest.raises(DeliveryFailed, match="GiveUp"):
         checks()
     assert checks(3) == [["unserved"]]
 
@@ -177,19 +174,61 @@ def test_doctor_reports_a_failed_delivery_while_the_alert_is_waiting(checks, har
     assert "undelivered" not in doctor_alert_codes()
     for _ in range(3):
         before_report.append(give_up)
-        with pytest.raises(backwave.GiveUp):
+        with pytest.raises(DeliveryFailed, match="GiveUp"):
             checks()
         assert "undelivered" in doctor_alert_codes()
     if is_solved:
         harness.run_until_idle()
-    assert len(checks(2 if is_solved else 1)) == (not is_solved)
+    assert checks() == [["unserved"]]
     assert "undelivered" not in doctor_alert_codes()
 
 
-def test_second_checker_waits_for_a_slow_delivery(checks):
+def test_second_checker_waits_for_a_slow_check(checks, harness):
     idle.enqueue()
-    before_report.append(lambda: checks(3))
-    assert checks(5) == [["unserved"]]
+    with notices.try_acquire_alert_check(late=timedelta(0), now=harness.now):
+        assert checks(4) == []
+    assert checks(2) == [["unserved"]]
+
+
+@pytest.fixture
+def hang(monkeypatch):
+    """Return a function that makes the next deliveries hang, until the event that it returns."""
+    release = threading.Event()
+
+    def hang_calls(count):
+        monkeypatch.setattr(delivery, "DELIVERY_TIMEOUT", timedelta(seconds=0.05))
+        before_report.extend([release.wait] * count)
+        return release
+
+    yield hang_calls
+    release.set()
+    join_checkers()
+    before_report.clear()
+
+
+def test_hung_function_shows_as_undelivered_until_it_returns(transactional_db, hang, monkeypatch):
+    def alert_codes():
+        return [alert["code"] for alert in backwave.status()["alerts"]]
+
+    monkeypatch.setattr(notices, "ALERT_CHECK_INTERVAL", timedelta(0))
+    idle.enqueue()
+    alerting.check_and_send_alerts()
+    release = hang(3)
+    for reason in ["no response"] * 3 + ["3 earlier deliveries have not returned"]:
+        with pytest.raises(DeliveryFailed, match=reason):
+            alerting.check_and_send_alerts()
+        assert alert_codes() == ["unserved", "undelivered"]
+    release.set()
+    join_checkers()
+    alerting.check_and_send_alerts()
+    assert (alert_codes(), len(reports)) == (["unserved"], 3)
+
+
+def test_damaged_state_does_not_stop_the_alerts(checks):
+    checks()
+    Notice.objects.update(state='{"outbox": 7')
+    idle.enqueue()
+    assert checks(3) == [["unserved"]]
 
 
 def test_one_of_several_checkers_is_elected(transactional_db):
@@ -234,7 +273,7 @@ def test_silent_mail_server_does_not_hold_up_the_checks(checks, set_alerts, sett
             settings.MAILERS = {"default": {"BACKEND": backend, "OPTIONS": options}}
         else:
             settings.EMAIL_BACKEND, settings.EMAIL_HOST, settings.EMAIL_PORT = backend, host, port
-        with pytest.raises(OSError, match="timed out"):
+        with pytest.raises(DeliveryFailed, match="timed out"):
             checks(2)
 
 
@@ -256,21 +295,54 @@ def test_mail_of_a_function_does_not_wait_in_the_queue(checks, set_alerts, smtp,
     assert Job.objects.count() == 1
 
 
+def run_checks_of_workers(workers, harness, *, minutes, is_down):
+    for _ in range(minutes):
+        harness._clock.move_to(harness.now + timedelta(minutes=1))
+        for worker in workers:
+            with transaction.atomic():
+                if is_down:
+                    connections["default"].cursor().execute("DROP TABLE backwave_notice")
+                with suppress(DatabaseError, DeliveryFailed):
+                    worker.check_and_send_alerts()
+                transaction.set_rollback(is_down)
+
+
 @pytest.mark.vendor("postgresql", "sqlite")
-def test_each_outage_of_the_database_is_reported_once(db):
-    outage = alerting._OutageAwareAlertChecker()
-    for number in (1, 2):
-        for _ in range(4):
-            with pytest.raises(DatabaseError), transaction.atomic():  # noqa: PT012 - rolled back
-                connections["default"].cursor().execute("DROP TABLE backwave_notice")
-                outage.check_and_send_alerts()
-        assert [[alert.code for alert in each] for each in reports] == [["database"]] * number
-        outage.check_and_send_alerts()
+def test_each_outage_of_the_database_is_reported_once(checks, harness):
+    workers = [alerting._OutageAwareAlertChecker()]
+    for quiet_minutes, number in ((0, 1), (2, 1), (16, 2)):
+        run_checks_of_workers(workers, harness, minutes=quiet_minutes, is_down=False)
+        run_checks_of_workers(workers, harness, minutes=4, is_down=True)
+        assert checks(0) == [["database"]] * number
+
+
+@pytest.mark.vendor("postgresql", "sqlite")
+def test_undelivered_outage_is_shown_and_delivered_once_the_database_is_back(checks, harness):
+    workers = [alerting._OutageAwareAlertChecker() for _ in range(3)]
+    before_report.extend([give_up] * 100)
+    run_checks_of_workers(workers, harness, minutes=3, is_down=True)
+    run_checks_of_workers(workers, harness, minutes=1, is_down=False)
+    before_report.clear()
+    assert "undelivered" in [alert.code for alert in run_diagnostics(node_clock=harness.now)]
+    assert checks(3) == [["database"]]
+
+
+@pytest.mark.parametrize("use_tz", [True, False])
+def test_outage_is_reported_without_any_query(db, settings, use_tz):
+    def refuse(*_arguments):
+        raise OperationalError("connection refused")
+
+    settings.USE_TZ = use_tz
+    worker = alerting._OutageAwareAlertChecker()
+    for _ in range(3):
+        with connections["default"].execute_wrapper(refuse), suppress(*DATABASE_UNAVAILABLE_ERRORS):
+            worker.check_and_send_alerts()
+    assert [[alert.code for alert in each] for each in reports] == [["database"]]
 
 
 def join_checkers():
     for thread in threading.enumerate():
-        if thread.name == "backwave-alerts":
+        if thread.name.startswith("backwave-alert"):
             thread.join()
 
 
@@ -295,7 +367,7 @@ def test_web_process_takes_over_a_late_check(transactional_db, monkeypatch):
             monkeypatch.setattr(receiver, "next_poll_at", float("-inf"))
         request_finished.send(sender)
         join_checkers()
-        return Notice.objects.exclude(cause="").count(), len(reports)
+        return len({fact.incident for fact in notices.read_alert_state().last_seen}), len(reports)
 
     monkeypatch.setattr(alerting, "ALERT_POLL_SECONDS", 3600)
     monkeypatch.setattr(alerting, "WEB_TAKEOVER_DELAY", timedelta(hours=1))

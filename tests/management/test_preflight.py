@@ -46,6 +46,7 @@ def stored(**fields: object) -> Job:
 
 def test_a_release_that_runs_everything_passes():
     charge.enqueue(7, "EUR")
+    assert preflight() == (["This code can run the 1 waiting job and all schedules."], 0)
     charge.options(delay=60).enqueue(7, "EUR")
     stored(payload_version=2)
     assert preflight() == (["This code can run all 3 waiting jobs and all schedules."], 0)

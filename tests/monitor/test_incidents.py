@@ -80,7 +80,7 @@ def test_all_who_are_asked_agree(seed, rf, admin_client):
         assert answer.content.decode().split() == (codes or ["ok"])
         assert (answer.status_code, exit_code_of_status()) == ((503, 2) if codes else (200, 0))
         assert monitor.status(clock=clock)["healthy"] is not bool(codes)
-        problems = monitor.problems_by_cause(clock=clock).values()
+        problems = monitor.find_problems(clock=clock).problems
         assert [problem.alert.code for problem in problems] == codes
         examined = severe(doctor.run_diagnostics(node_clock=clock))
         assert [each.code for each in examined if "." not in each.code] == codes

@@ -45,7 +45,7 @@ QUICK = {"POLL_INTERVAL": 0.02, "MAINTENANCE_INTERVAL": 0.05, "HEARTBEAT_INTERVA
 FOLLOWED: set[str] = set()
 #: These say how things are and ask for nothing, or for something outside of Backwave.
 NOT_FOLLOWED = {
-    *("alert clock", "alert standby", "alert snapshot", "alert undelivered"),
+    *("alert clock", "alert standby", "alert snapshot", "alert undelivered", "alert held"),
     *(f"reason {code}" for code in ("ended", "lost", "crashed", "duplicate", "parent", "share")),
     *(f"reason {code}" for code in ("deadline", "not_due", "paused", "window", "limit", "rate")),
     *(f"reason {code}" for code in ("claimable", "unsettled", "no_lease", "lapsed", "pump_gone")),
@@ -636,6 +636,25 @@ def test_pumps_work_once_the_database_accepts_writes():
         connection.cursor().execute(switch.format("off"))
     run_pumps()
     assert_finished()
+
+
+@follows("alert stopped")
+def test_command_starts_the_workers_that_must_not_be_absent(settings):
+    settings.BACKWAVE = {**settings.BACKWAVE, "WORKERS_MAY_BE_ABSENT": False}
+    step.enqueue()
+    follow(alert("stopped").remedy)
+    assert alerts() == []
+
+
+@follows("alert no_success")
+def test_command_pauses_a_job_type_without_a_success():
+    now, failure = timezone.now(), {"wire_name": "remedies.patient", "fingerprint": "cause"}
+    f.FailureGroupFactory.create(**failure)
+    f.JobFactory.create_batch(2, **failure, payload=EMPTY, failed_at=now, due_at=now + HOUR)
+    for period in (now - HOUR, now):
+        f.AttemptCountFactory.create(wire_name="remedies.patient", kind="failed", period=period)
+    follow(alert("no_success").remedy)
+    assert alerts() == ["paused_type"]
 
 
 @follows("alert purge")

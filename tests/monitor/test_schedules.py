@@ -17,7 +17,8 @@ def codes(clock):
 
 
 @pytest.mark.django_db
-def test_alerts_report_schedules_that_do_not_run():
+def test_alerts_report_schedules_that_do_not_run(settings):
+    settings.BACKWAVE = {**settings.BACKWAVE, "WORKERS_MAY_BE_ABSENT": True}
     planned = {"cursor": T0, "next_at": T0 + HOUR}
     ScheduleFactory.create(name="fine", **planned)
     ScheduleFactory.create(name="off", enabled=False, problem="x", **planned)

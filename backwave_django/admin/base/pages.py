@@ -5,6 +5,7 @@ No user can edit rows here, not even a superuser.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from datetime import datetime
 from functools import wraps
@@ -14,6 +15,7 @@ from urllib.parse import unquote as url_decoded
 from django.contrib import admin
 from django.contrib.admin.utils import quote, unquote
 from django.core.exceptions import PermissionDenied
+from django.db import InterfaceError, OperationalError
 from django.db.models import Model, QuerySet
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
 from django.template.response import TemplateResponse
@@ -23,6 +25,7 @@ from django.utils.text import capfirst
 from backwave_django import monitor
 from backwave_django.admin.base.permissions import APP_LABEL, is_in_tenant
 from backwave_django.conf import get_config
+from backwave_django.core.errors import StoreUnavailable
 
 
 def _reject_tenants_and_nul_urls(view: Callable[..., HttpResponse]) -> Callable[..., HttpResponse]:
@@ -38,6 +41,20 @@ def _reject_tenants_and_nul_urls(view: Callable[..., HttpResponse]) -> Callable[
         return view(request, *args, **kwargs)
 
     return checked_view
+
+
+def demote_outage_to_warning(record: logging.LogRecord) -> bool:
+    """Filter ``django.request``, so that a live update during an outage is only a warning.
+
+    Django mails each failed request to ``ADMINS``, and an open page keeps repeating its request. No
+    view can prevent that, because the request already fails when its session is loaded.
+    """
+    error = record.exc_info[1] if record.exc_info else None
+    headers = getattr(getattr(record, "request", None), "headers", {})
+    is_outage = isinstance(error, OperationalError | InterfaceError | StoreUnavailable)
+    if is_outage and "Backwave-Live-Update" in headers:
+        record.levelno, record.levelname = logging.WARNING, logging.getLevelName(logging.WARNING)
+    return True
 
 
 class ReadOnlyAdmin(admin.ModelAdmin):

@@ -185,6 +185,14 @@ class LeasedJob(NamedTuple):
         """The number of this attempt, counting from 1, as users see it."""
         return self.spent + 1
 
+    def waiting_since(self, started_at: datetime) -> datetime:
+        """Return when the wait began for the attempt that started at ``started_at``.
+
+        After an interruption or a loss, the due time may precede the previous attempt, which has
+        already counted that wait. Then this attempt counts none.
+        """
+        return started_at if self.interrupted or self.lost else min(self.due_at, started_at)
+
     @property
     def failure_counts(self) -> FailureCounts:
         """The job's counts of used, lost, crashed and interrupted attempts before this one."""

@@ -31,6 +31,8 @@ MAX_MISSED_RUNS_COUNTED = 1_000
 #: This tag of a saved schedule names the options that its runs take from their job type.
 INHERITED_OPTIONS_TAG = "backwave.follows"
 NO_RUN_LEFT = "no run is left before its end"
+#: How the problem of a schedule begins if no pump can enqueue its job.
+UNKNOWN_JOB_TYPE_PROBLEM = "no pump knows the job type"
 
 
 class CatchUp(StrEnum):
@@ -329,7 +331,7 @@ def _describe_unknown_job_type(schedule: ScheduleRow) -> str:
     version = to_job_type_version(schedule.spec.payload_version)
     version_note = f" (payload version {version})" if version > 1 else ""
     return (
-        f"no pump knows the job type {schedule.spec.wire_name!r}{version_note}: "
+        f"{UNKNOWN_JOB_TYPE_PROBLEM} {schedule.spec.wire_name!r}{version_note}: "
         "deploy the code that declares it, or pause the schedule"
     )
 

@@ -8,6 +8,7 @@ from django.utils import timezone
 from backwave_django import monitor
 from backwave_django.conf import get_config
 from backwave_django.management.base import DatabaseCommand, print_alerts
+from backwave_django.monitor.database import read_while_server_responds
 from backwave_django.monitor.pumps import read_pump_views
 from backwave_django.monitor.remedies import start_pumps_command
 
@@ -23,6 +24,10 @@ class Command(DatabaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Run the checks and print the problems."""
+        read_while_server_responds(self._diagnose)
+
+    def _diagnose(self) -> None:
+        monitor.database_clock()  # The time that it takes to connect must not count as clock skew.
         alerts = monitor.run_diagnostics(node_clock=timezone.now())
         print_alerts(self, alerts)
         if not alerts:
@@ -32,6 +37,6 @@ class Command(DatabaseCommand):
         # This is no problem while no job is due, as between two runs from cron.
         pumps = read_pump_views(clock=monitor.database_clock(), gone=False)
         for group in sorted(get_config().groups.keys() - {view.pump.group for view in pumps}):
-            self.stdout.write(
-                f"Worker group {group} has no running pump. Start one: {start_pumps_command(group)}"
-            )
+            if not any(alert.about == ("group", group) for alert in alerts):
+                command = start_pumps_command(group)
+                self.stdout.write(f"Worker group {group} has no running pump. Start one: {command}")

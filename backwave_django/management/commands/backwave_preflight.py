@@ -16,6 +16,7 @@ from backwave_django.management.manifests import (
     print_manifest_changes,
     read_manifest,
 )
+from backwave_django.monitor.database import read_while_server_responds
 from backwave_django.monitor.health.environment import environment_mismatch_alerts
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.health.preflight import find_limits_inheriting_declared_rate
@@ -50,7 +51,10 @@ class Command(DatabaseCommand):
         """
         if options["manifest"] is not None:
             self._compare_with_manifest(Path(options["manifest"]))
-            return
+        else:
+            read_while_server_responds(self._compare_with_database)
+
+    def _compare_with_database(self) -> None:
         if "0040_environment" not in find_unapplied(connection()):
             for alert in environment_mismatch_alerts():
                 raise CommandError(f"{alert.text} {alert.remedy}")
@@ -72,9 +76,8 @@ class Command(DatabaseCommand):
                 "and add an upcaster."
             )
             sys.exit(1)
-        self.stdout.write(
-            f"This code can run all {checked_count:,} waiting jobs and all schedules."
-        )
+        jobs = "the 1 waiting job" if checked_count == 1 else f"all {checked_count:,} waiting jobs"
+        self.stdout.write(f"This code can run {jobs} and all schedules.")
 
     def _compare_with_manifest(self, path: Path) -> None:
         committed, current = read_manifest(path), manifest.build_manifest(registry.all())

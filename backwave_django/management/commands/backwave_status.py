@@ -13,12 +13,14 @@ from typing import Any
 from django.core.management.base import CommandError
 
 from backwave_django import alerting, monitor
+from backwave_django.alerting.delivery import DeliveryFailed
 from backwave_django.conf import get_config
+from backwave_django.core.strings import escape_control_chars
 from backwave_django.management.base import DatabaseCommand, print_alerts
 from backwave_django.management.terminal import UnescapedString
 from backwave_django.monitor.database import read_with_timeout
+from backwave_django.monitor.health.alert_rules import shorten_alerts
 from backwave_django.monitor.limits import describe_limit_key_hold
-from backwave_django.store.sql.time_limits import StatementTimeout
 
 #: The exit code when jobs are not being run.
 EXIT_UNHEALTHY = 2
@@ -45,25 +47,32 @@ class Command(DatabaseCommand):
         parser.add_argument(
             "--notify",
             action="store_true",
-            help='Also report new problems through BACKWAVE["ALERTS"]. Run this from cron.',
+            help='Also report new problems through BACKWAVE["ALERTS"]. Run this from cron. '
+            "Exits with 2 if the delivery fails.",
         )
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Print the status."""
-        try:
-            if options["notify"]:
-                read_with_timeout(bool)  # An unresponsive server would block the check forever.
-                _send_new_alerts()
-            is_healthy = read_with_timeout(
-                partial(self._print_status_and_check_health, as_json=options["format"] == "json")
-            )
-        except StatementTimeout as error:
-            raise CommandError(
-                "The database did not respond in time. Check its locks and its load.",
-                returncode=EXIT_UNHEALTHY,
-            ) from error
-        if not is_healthy:
+        has_delivery_failed = options["notify"] and not self._try_to_notify()
+        is_healthy = read_with_timeout(
+            partial(self._print_status_and_check_health, as_json=options["format"] == "json")
+        )
+        if has_delivery_failed or not is_healthy:
             sys.exit(EXIT_UNHEALTHY)
+
+    def _try_to_notify(self) -> bool:
+        """Check for alerts, and return false if their delivery failed."""
+        if get_config().alerts is None:
+            raise CommandError(
+                '--notify needs BACKWAVE["ALERTS"]. Set it to "admins" or a function.'
+            )
+        read_with_timeout(bool)  # An unresponsive server would block the check forever.
+        try:
+            alerting.check_and_send_alerts()
+        except DeliveryFailed as error:
+            self.stderr.write(escape_control_chars(f"Could not deliver the alerts: {error}"))
+            return False
+        return True
 
     def _print_status_and_check_health(self, clock: datetime, *, as_json: bool) -> bool:
         """Print the status, and return whether the health check passes."""
@@ -73,7 +82,7 @@ class Command(DatabaseCommand):
             return bool(status["healthy"])
         alerts = monitor.compute_alerts(clock=clock)
         queues, pumps = monitor.read_queue_views(clock=clock), monitor.read_pump_views(clock=clock)
-        print_alerts(self, alerts)
+        print_alerts(self, list(shorten_alerts(alerts)))
         self.stdout.write(f"{'queue':<24}{'running':>9}{'due':>9}{'later':>9}{'pumps':>7}")
         for queue in queues:
             counts = queue.counts
@@ -112,12 +121,6 @@ class Command(DatabaseCommand):
         )
         self.stdout.write(f"attempts in the last hour: {attempts or 'none'}")
         return not any(alert.severe for alert in alerts)
-
-
-def _send_new_alerts() -> None:
-    if get_config().alerts is None:
-        raise CommandError('--notify needs BACKWAVE["ALERTS"]. Set it to "admins" or a function.')
-    alerting.check_and_send_alerts()
 
 
 def _describe_queue_restrictions(view: monitor.QueueView) -> Iterator[str]:

@@ -1,9 +1,18 @@
 """The order, severity and audience of each alert code, in one table."""
 
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from enum import Enum, auto
 from typing import Final, NamedTuple
+from urllib.parse import parse_qsl
+
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
 
 from backwave_django.jobs.records import Alert
+
+#: A display that shortens the list of alerts shows this many with each code.
+MAX_SHOWN_PER_CODE: Final = 10
 
 
 class Severity(Enum):
@@ -35,14 +44,18 @@ ALERT_RULES: Final = {
     "read_only": AlertRule(_CRITICAL, ()),
     "writers": AlertRule(_CRITICAL, ("pump",)),
     "gone": AlertRule(_CRITICAL, ("pump",), is_reported=True, is_read_only_symptom=True),
+    "stopped": AlertRule(_CRITICAL, ("pump",)),
+    "no_success": AlertRule(_ERROR, ("job",), is_reported=True),
     "failing": AlertRule(_ERROR, ("job",), is_reported=True),
     "quarantined": AlertRule(_ERROR, ("job",), is_reported=True),
+    "undelivered": AlertRule(_WARNING, ()),
     "retrying": AlertRule(_WARNING, ("job",)),
     "dying": AlertRule(_CRITICAL, ("pump", "job")),
     "unserved": AlertRule(_CRITICAL, ("queue",), is_read_only_symptom=True),
     "paused_all": AlertRule(_WARNING, ("queue",)),
     "paused": AlertRule(_WARNING, ("queue",)),
     "paused_type": AlertRule(_WARNING, ("jobtype",)),
+    "held": AlertRule(_WARNING, ("limit", "job")),
     "starved": AlertRule(_CRITICAL, ("queue", "job")),
     "unclaimed": AlertRule(_CRITICAL, ("queue",)),
     "backlog": AlertRule(_CRITICAL, ("queue", "job")),
@@ -63,7 +76,6 @@ ALERT_RULES: Final = {
     # The admin never shows the following ones. They are from ``ALERTS`` and the doctor.
     "database": AlertRule(_CRITICAL),
     "migration": AlertRule(_CRITICAL),
-    "undelivered": AlertRule(_WARNING),
     "clock": AlertRule(_WARNING),
     "snapshot": AlertRule(_WARNING),
     "standby": AlertRule(_WARNING),
@@ -91,3 +103,29 @@ def new_alert(
 def alert_sort_key(alert: Alert) -> tuple[bool, int]:
     """Return the key that sorts alerts by importance."""
     return not alert.severe, list(ALERT_RULES).index(alert.code)
+
+
+def shorten_alerts(alerts: Sequence[Alert]) -> Iterator[Alert]:
+    """Yield the first few alerts with each code for display, and one that counts the others."""
+    totals = Counter(alert.code for alert in alerts)
+    shown: Counter[str] = Counter()
+    for alert in sorted(alerts, key=alert_sort_key):
+        shown[alert.code] += 1
+        if shown[alert.code] <= MAX_SHOWN_PER_CODE:
+            yield alert
+        elif shown[alert.code] == MAX_SHOWN_PER_CODE + 1:
+            count = totals[alert.code] - MAX_SHOWN_PER_CODE
+            text = ngettext(
+                "There is %(count)d more problem of this kind.",
+                "There are %(count)d more problems of this kind.",
+                count,
+            )
+            remedy = _("To list all problems, run: python manage.py backwave_doctor")
+            yield alert._replace(text=text % {"count": count}, remedy=remedy, about=None)
+
+
+def get_alert_failure(alert: Alert) -> tuple[str, str]:
+    """Return the job name and fingerprint of the failure that an alert is about, if any."""
+    kind, query = alert.about or ("", "")
+    conditions = dict(parse_qsl(query)) if kind == "jobs" else {}
+    return conditions.get("type", ""), conditions.get("fingerprint", "")

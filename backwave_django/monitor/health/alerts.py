@@ -1,6 +1,6 @@
 """Problems that need an operator, each with what to do about it."""
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import NamedTuple
@@ -10,12 +10,15 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
+from backwave_django.core.groups import GroupSettings
+from backwave_django.core.incidents import DELIVERY_TIMEOUT
 from backwave_django.core.lifecycle.leases import MAINTENANCE_FAILURE_PREFIX
+from backwave_django.core.schedules.schedule import UNKNOWN_JOB_TYPE_PROBLEM
 from backwave_django.core.strings import quote_for_shell
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.records import Alert
 from backwave_django.models import Lease
-from backwave_django.models.queue import JobTypePause
+from backwave_django.models.queue import Hold, JobTypePause
 from backwave_django.monitor import remedies
 from backwave_django.monitor.blockers import describe_pause
 from backwave_django.monitor.failures import FailureGroupSummary, read_failure_groups
@@ -26,16 +29,22 @@ from backwave_django.monitor.formats import (
 )
 from backwave_django.monitor.health.alert_rules import ALERT_RULES, alert_sort_key, new_alert
 from backwave_django.monitor.health.environment import environment_mismatch_alerts
+from backwave_django.monitor.health.failure_streaks import (
+    FailureStreak,
+    no_success_alerts,
+    read_failure_streaks,
+)
 from backwave_django.monitor.health.old_pumps import ignored_dates_alerts, outdated_pump_alerts
-from backwave_django.monitor.health.stall_detector import StallDetector, get_queue_max_wait
+from backwave_django.monitor.health.stall_detector import StallDetector
 from backwave_django.monitor.health.stalls import (
     append_exiting_pump_note,
     crash_loop_alerts,
     stall_alerts,
     unroutable_job_alerts,
 )
+from backwave_django.monitor.health.workers import get_allowed_wait_for_worker, may_group_be_absent
 from backwave_django.monitor.jobs.explain import describe_jobs_held_by_type_pause
-from backwave_django.monitor.limits import find_invalid_rates_and_windows
+from backwave_django.monitor.limits import describe_limit_key_hold, find_invalid_rates_and_windows
 from backwave_django.monitor.pumps import (
     GroupHealth,
     PumpLiveness,
@@ -48,19 +57,14 @@ from backwave_django.monitor.pumps import (
 from backwave_django.monitor.queues import QueueView, read_queue_views
 from backwave_django.monitor.schedules import ScheduleStatus, ScheduleView, read_schedule_views
 from backwave_django.monitor.type_pauses import pause_ignored_by_old_pump_warnings, paused_types
+from backwave_django.store.notices import read_alert_state
 from backwave_django.store.reads.server import is_read_only
 
 #: Stop counting expired leases at this number.
 MAX_LEASES = 1_000
 #: An alert says "is failing" if the last failure is this recent, and otherwise "failed".
 RECENT_FAILURE_WINDOW = timedelta(minutes=10)
-#: The maximum number of failures with an alert. The Failures page lists all of them.
-MAX_FAILURES = 5
-#: Up to this number of queues without a pump get an alert each. More share one alert.
-MAX_QUEUES = 3
-#: Up to this number of schedules with the same problem get an alert each. The rest share one.
-MAX_SCHEDULES = 10
-#: How long a queue that has had pumps may wait for the next one, without ``MAX_WAIT``.
+#: How long a queue that has had pumps may wait for the next one, if workers must run.
 DEPLOY_GRACE_PERIOD = timedelta(minutes=1)
 #: How long a queue may wait for a pump that is shutting down.
 SHUTDOWN_GRACE_PERIOD = timedelta(minutes=5)
@@ -73,29 +77,25 @@ class AlertInputs(NamedTuple):
     pumps: Sequence[PumpView]
     schedules: Sequence[ScheduleView]
     failing: Sequence[FailureGroupSummary]
+    failure_streaks: Mapping[str, FailureStreak]
     paused_types: Mapping[str, JobTypePause]
     #: Whether the reader may see job types. If not, alerts that are about queues leave them out.
     show_job_types: bool = True
-
-
-class Problem(NamedTuple):
-    """An alert to report, with the time of the last failure if it is about failed jobs."""
-
-    alert: Alert
-    last_failed_at: datetime | None = None
 
 
 def read_alert_inputs(*, clock: datetime) -> AlertInputs:
     """Read the queues, pumps and schedules, and the job types that fail."""
     pumps, paused = read_pump_views(clock=clock), paused_types(clock=clock)
     queues = read_queue_views(clock=clock, pumps=pumps, paused=paused)
+    failing = read_failure_groups(now=clock, limit=None)
     return AlertInputs(
         queues=queues,
         pumps=pumps,
         schedules=read_schedule_views(
             clock=clock, all_paused=any(queue.global_pause for queue in queues)
         ),
-        failing=read_failure_groups(now=clock),
+        failing=failing,
+        failure_streaks=read_failure_streaks(failing, clock=clock),
         paused_types=paused,
     )
 
@@ -103,49 +103,26 @@ def read_alert_inputs(*, clock: datetime) -> AlertInputs:
 def compute_alerts(*, clock: datetime, inputs: AlertInputs | None = None) -> tuple[Alert, ...]:
     """Return the problems, severe ones first. ``clock`` is the database's time.
 
-    The health view, the metrics, the admin's overview, and the status and doctor commands use them.
+    This is the one list that notifications, the health view, the metrics, the dashboard and the
+    commands read. Only a display may shorten it, with ``shorten_alerts``.
     """
     inputs = inputs or read_alert_inputs(clock=clock)
     failing = [row for row in inputs.failing if not row.is_acknowledged]
     # The alert about a pause replaces the promise that the type's jobs are being retried.
     failing = [row for row in failing if row.dead or row.wire_name not in inputs.paused_types]
     all_alerts = [
-        *_collect_health_alerts(inputs, clock, combine_queues=True),
+        *_collect_health_alerts(inputs, clock),
+        *no_success_alerts(inputs.failure_streaks, paused=inputs.paused_types, clock=clock),
         *_failure_alerts(failing, clock),
     ]
     return tuple(sorted(all_alerts, key=alert_sort_key))
 
 
-def problems_by_cause(*, clock: datetime) -> dict[str, Problem]:
-    """Return the problems to report to ``BACKWAVE["ALERTS"]``, each under a key for its cause.
-
-    A key stays the same while its problem lasts. Every failure and every queue has its own alert.
-    """
-    inputs = read_alert_inputs(clock=clock)
-    group_by_pump = {("pump", str(view.pump.pk)): view.pump.group for view in inputs.pumps}
-    problems: dict[str, Problem] = {}
-    for alert in _collect_health_alerts(inputs, clock, combine_queues=False):
-        if alert.severe or ALERT_RULES[alert.code].is_reported:
-            subject = (
-                group_by_pump.get(alert.about, alert.about[1]) if alert.about else alert.remedy
-            )
-            problems[f"{alert.code} {subject}"] = Problem(alert)
-    for row in inputs.failing:
-        for alert in () if row.is_acknowledged else _failure_alerts([row], clock):
-            if ALERT_RULES[alert.code].is_reported:
-                cause = f"{alert.code} {row.key} {row.back_at and row.back_at.timestamp()}"
-                problems[cause] = Problem(alert, row.last_at)
-    return problems
-
-
-def _collect_health_alerts(
-    inputs: AlertInputs, clock: datetime, *, combine_queues: bool
-) -> list[Alert]:
+def _collect_health_alerts(inputs: AlertInputs, clock: datetime) -> list[Alert]:
     """Return all alerts except those about failed jobs.
 
     The health check depends on these alerts.
     """
-    queue_batches = [inputs.queues] if combine_queues else [[view] for view in inputs.queues]
     detector = StallDetector(inputs.queues, inputs.pumps, clock=clock)
     # A schedule with no_overlap skips its runs while its type is paused, which is no fault.
     running_schedules = [
@@ -155,11 +132,7 @@ def _collect_health_alerts(
         *environment_mismatch_alerts(),
         *crash_loop_alerts(inputs.pumps, clock),
         *_lost_pump_alerts(inputs.pumps, clock),
-        *(
-            alert
-            for batch in queue_batches
-            for alert in _queue_alerts(batch, inputs.pumps, detector)
-        ),
+        *_queue_alerts(inputs.queues, inputs.pumps, detector),
         *stall_alerts(detector, running_schedules, inputs.pumps, clock),
         *unroutable_job_alerts(clock),
         *_invalid_limit_alerts(),
@@ -169,6 +142,9 @@ def _collect_health_alerts(
         *_pump_health_alerts(inputs.pumps, clock),
         *_expired_lease_alerts(clock),
         *_schedule_alerts(inputs.schedules, inputs.pumps, clock),
+        *_hold_alerts(inputs.queues, clock),
+        *_failed_delivery_alerts(clock),
+        *_stopped_group_alerts(inputs, clock),
     ]
     health_alerts = [
         append_exiting_pump_note(alert_found, detector, show_job_types=inputs.show_job_types)
@@ -196,13 +172,12 @@ def _collect_health_alerts(
 def _queue_alerts(
     queues: Iterable[QueueView], pumps: Sequence[PumpView], detector: StallDetector
 ) -> Iterator[Alert]:
-    unserved: defaultdict[tuple[str | None, bool], list[QueueView]] = defaultdict(list)
     for view in queues:
         if view.has_due_jobs_but_no_pump:
             is_mild = _is_queue_pump_restarting(
                 view, pumps, detector
             ) or _is_in_no_pump_grace_period(view, pumps)
-            unserved[remedies.find_group_for_queue(view.name), is_mild].append(view)
+            yield _unserved_queue_alert(view, mild=is_mild)
         elif view.has_own_pause and view.counts.due and view.queue_row is not None:
             text = ngettext(
                 "%(paused)s %(due)s job is due.",
@@ -214,21 +189,15 @@ def _queue_alerts(
             remedy = _("Resume the queue when its jobs can run again: %(command)s")
             remedy %= {"command": remedies.format_manage_command("backwave_resume", view.name)}
             yield new_alert("paused", text, remedy, ("queue", view.name))
-    for (group, is_mild), views in unserved.items():
-        start_advice = _("Start a pump: %(command)s") % {
-            "command": remedies.start_pumps_command(group)
-        }
-        remedy = start_advice if group else remedies.unserved_queue_advice()
-        yield from _queue_without_pumps_alerts(views, remedy, mild=is_mild)
 
 
 def _is_in_no_pump_grace_period(queue: QueueView, pumps: Sequence[PumpView]) -> bool:
     """Return whether a queue without pumps is still within its grace period.
 
-    The grace period is the queue's ``MAX_WAIT``, or else the time allowed for a deploy.
+    The grace period is the time allowed for a deploy, unless the queue's workers may be absent.
     """
     has_had_pumps = any(queue.name in view.pump.queues for view in pumps)
-    grace_period = get_queue_max_wait(queue.name) or (
+    grace_period = get_allowed_wait_for_worker(queue.name) or (
         DEPLOY_GRACE_PERIOD if has_had_pumps else timedelta(0)
     )
     return (
@@ -275,29 +244,88 @@ def _is_drain_recent(queue: QueueView, view: PumpView, detector: StallDetector) 
     return max(starts, default=queue.clock) > since
 
 
-def _queue_without_pumps_alerts(
-    views: Sequence[QueueView], remedy: str, *, mild: bool
-) -> Iterator[Alert]:
-    """Yield an alert for each queue that has no pump.
+def _unserved_queue_alert(view: QueueView, *, mild: bool) -> Alert:
+    text = ngettext(
+        "%(due)s job is due in queue %(queue)s, but no pump serves it.",
+        "%(due)s jobs are due in queue %(queue)s, but no pump serves it.",
+        view.counts.due.number,
+    )
+    text %= {"queue": view.name, "due": view.counts.due}
+    remedy = remedies.unserved_queue_advice()
+    if group := remedies.find_group_for_queue(view.name):
+        remedy = _("Start a pump: %(command)s") % {"command": remedies.start_pumps_command(group)}
+    return new_alert("unserved", text, remedy, ("queue", view.name), mild=mild)
 
-    If there are more than ``MAX_QUEUES`` such queues, they share one alert.
+
+def _stopped_group_alerts(inputs: AlertInputs, clock: datetime) -> Iterator[Alert]:
+    """Yield an alert for each worker group whose pumps have been stopped, or never started.
+
+    It is severe only if the project has said that the group's workers may not be absent.
     """
-    if len(views) > MAX_QUEUES:
-        text = _(
-            "Jobs are due in %(count)d queues, but no pump serves them. They include %(queues)s."
-        )
-        queue_list = ", ".join(view.name for view in views[:MAX_QUEUES])
-        params = {"count": len(views), "queues": queue_list}
-        yield new_alert("unserved", text % params, remedy, ("queue", ""), mild=mild)
+    health_by_group = group_health(inputs.pumps)
+    for name, group in get_config().groups.items():
+        may_be_absent = may_group_be_absent(name)
+        is_stopped = health_by_group.get(name, GroupHealth.STOPPED) is GroupHealth.STOPPED
+        if may_be_absent or not is_stopped:
+            continue
+        pumps = [view.pump for view in inputs.pumps if view.pump.group == name]
+        stopped_at = max((pump.stopped_at or pump.seen_at for pump in pumps), default=None)
+        grace_period = min(map(get_allowed_wait_for_worker, group.queues)) or DEPLOY_GRACE_PERIOD
+        if stopped_at is not None and clock - stopped_at < grace_period:
+            continue
+        if may_be_absent is None and not _is_absence_worth_a_note(group, inputs):
+            continue
+        text = _("No worker of group %(group)s is running.") % {"group": name}
+        if stopped_at is not None:
+            when = format_instant(stopped_at, now=clock)
+            text += " " + _("The last one stopped %(when)s.") % {"when": when}
+        remedy = _("If that is normal, see WORKERS_MAY_BE_ABSENT. Otherwise, run: %(command)s")
+        remedy %= {"command": remedies.start_pumps_command(name)}
+        yield new_alert("stopped", text, remedy, ("group", name), mild=may_be_absent is None)
+
+
+def _is_absence_worth_a_note(group: GroupSettings, inputs: AlertInputs) -> bool:
+    """Return whether a group is in use, and no alert about its queues says that it lacks pumps."""
+    queues = [view for view in inputs.queues if view.name in group.queues]
+    schedules = [view for view in inputs.schedules if view.schedule.queue in group.queues]
+    has_had_pumps = any(view.pump.group == group.name for view in inputs.pumps)
+    return (
+        (has_had_pumps or any(view.next_at for view in schedules))
+        and not all(view.pumps for view in queues)
+        and not any(view.has_due_jobs_but_no_pump for view in queues)
+    )
+
+
+def _hold_alerts(queues: Iterable[QueueView], clock: datetime) -> Iterator[Alert]:
+    """Yield an alert that names the longest hold on a limit key, if any jobs are due."""
+    if not any(view.counts.due for view in queues):
         return
-    for view in views:
+    holds = Hold.objects.using(get_config().database).filter(until__gt=clock)
+    if longest := list(holds.order_by("-until")[:2]):
+        text = describe_limit_key_hold(longest[0], clock=clock)
+        if len(longest) > 1:
+            text += " " + _("It is not the only key on hold.")
+        remedy = _("The jobs with that key start automatically when the hold ends.")
+        yield new_alert("held", text, remedy, ("limit", longest[0].key))
+
+
+def _failed_delivery_alerts(clock: datetime) -> Iterator[Alert]:
+    if get_config().alerts is None or not (state := read_alert_state()).outbox:
+        return
+    created_at = state.outbox[0].created_at
+    # A process that dies during a delivery records no failure.
+    if state.has_delivery_failed or clock - created_at > DELIVERY_TIMEOUT:
         text = ngettext(
-            "%(due)s job is due in queue %(queue)s, but no pump serves it.",
-            "%(due)s jobs are due in queue %(queue)s, but no pump serves it.",
-            view.counts.due.number,
+            "%(count)d alert could not be delivered. It was raised %(when)s.",
+            "%(count)d alerts could not be delivered. The first was raised %(when)s.",
+            len(state.outbox),
         )
-        params = {"queue": view.name, "due": view.counts.due}
-        yield new_alert("unserved", text % params, remedy, ("queue", view.name), mild=mild)
+        text %= {"count": len(state.outbox), "when": format_instant(created_at, now=clock)}
+        remedy = _(
+            "The error is in the log of your workers or web processes. Fix your email settings, or "
+            'the function in BACKWAVE["ALERTS"]. The delivery is retried automatically.'
+        )
+        yield new_alert("undelivered", text, remedy)
 
 
 def _invalid_limit_alerts() -> Iterator[Alert]:
@@ -323,7 +351,7 @@ def _paused_type_alerts(inputs: AlertInputs, clock: datetime) -> Iterator[Alert]
 
 
 def _failure_alerts(failures: Sequence[FailureGroupSummary], clock: datetime) -> Iterator[Alert]:
-    for failure in failures[:MAX_FAILURES]:
+    for failure in failures:
         dead = failure.dead._replace(number=failure.dead.number - failure.quarantined.number)
         params = {
             "type": failure.wire_name,
@@ -334,7 +362,7 @@ def _failure_alerts(failures: Sequence[FailureGroupSummary], clock: datetime) ->
             "first": format_instant(failure.first_at, now=clock),
             "last": format_approximate_duration(clock - failure.last_at),
         }
-        if failure.quarantined:
+        if failure.quarantined and failure.has_unacknowledged_dead_jobs:
             text = ngettext(
                 "Pumps could not run %(type)s. %(quarantined)s job is quarantined.",
                 "Pumps could not run %(type)s. %(quarantined)s jobs are quarantined.",
@@ -345,7 +373,7 @@ def _failure_alerts(failures: Sequence[FailureGroupSummary], clock: datetime) ->
             remedy = f"{remedies.unknown_job_type_advice(failure.wire_name)} {requeue_advice}"
             yield new_alert("quarantined", text % params, remedy, about)
         text = " ".join(_failure_sentences(failure, dead=dead.number, clock=clock)) % params
-        if dead:
+        if dead and failure.has_unacknowledged_dead_jobs:
             about, command = _build_requeue_link_and_command(failure, "dead-lettered")
             remedy = _("Fix the cause, then requeue the jobs: %(command)s") % {"command": command}
             yield new_alert("failing", text, remedy, about)
@@ -476,26 +504,13 @@ def _expired_lease_alerts(clock: datetime) -> Iterator[Alert]:
 def _schedule_alerts(
     schedules: Iterable[ScheduleView], pumps: Sequence[PumpView], clock: datetime
 ) -> Iterator[Alert]:
-    counts: Counter[str] = Counter()
-    for alert in sorted(_individual_schedule_alerts(schedules, pumps, clock), key=alert_sort_key):
-        counts[alert.code] += 1
-        if counts[alert.code] <= MAX_SCHEDULES:
-            yield alert
-        elif counts[alert.code] == MAX_SCHEDULES + 1:
-            text = _("Other schedules have the same problem. %(alert)s")
-            yield alert._replace(text=text % {"alert": alert.text}, about=("schedule", ""))
-
-
-def _individual_schedule_alerts(
-    schedules: Iterable[ScheduleView], pumps: Sequence[PumpView], clock: datetime
-) -> Iterator[Alert]:
     for view in schedules:
         about = ("schedule", view.schedule.name)
         params = {"schedule": view.schedule.name, "problem": view.problem}
         if view.status is ScheduleStatus.ERROR:
             text = _("Schedule %(schedule)s has an error: %(problem)s") % params
             remedy = _("Fix the problem. The schedule then continues automatically.")
-            yield new_alert("schedule", text, remedy, about)
+            yield new_alert("schedule", text, remedy, about, mild=_may_be_rolling_out(view, clock))
         elif view.status is ScheduleStatus.OVERDUE and view.schedule.next_at is not None:
             params["at"] = format_instant(view.schedule.next_at, now=clock)
             text = _("Schedule %(schedule)s is overdue. It was due %(at)s.") % params
@@ -504,9 +519,7 @@ def _individual_schedule_alerts(
                 remedies.find_group_for_queue(view.schedule.queue)
             )
             remedy %= {"name": view.schedule.wire_name, "command": command}
-            max_wait = get_queue_max_wait(view.schedule.queue) or timedelta(0)
-            is_served = any(pump.serves(view.schedule.queue) for pump in pumps)
-            may_wait = not is_served and clock - view.schedule.next_at < max_wait
+            may_wait = clock - view.schedule.next_at < _get_allowed_lateness(view, pumps)
             yield new_alert("overdue", text, remedy, about, mild=may_wait)
         if view.missed_at is not None:
             params["at"] = format_instant(view.missed_at, now=clock)
@@ -516,3 +529,22 @@ def _individual_schedule_alerts(
                 'on missed runs automatically, pass catch_up="coalesce".'
             )
             yield new_alert("missed", text, remedy, about)
+
+
+def _get_allowed_lateness(view: ScheduleView, pumps: Sequence[PumpView]) -> timedelta:
+    """Return how long an overdue schedule may wait for a pump that can enqueue its job."""
+    row = view.schedule
+    serving = [pump for pump in pumps if pump.serves(row.queue)]
+    if not serving:
+        return get_allowed_wait_for_worker(row.queue)
+    if any(pump.can_run_job_type(row.wire_name, row.payload_version) for pump in serving):
+        return timedelta(0)
+    # During a rollout, migrate stores a schedule before any worker has its code.
+    return get_config().store_settings.unroutable_grace
+
+
+def _may_be_rolling_out(view: ScheduleView, clock: datetime) -> bool:
+    """Return whether a schedule's only error is that no pump has had its code for a short time."""
+    waited = clock - (view.schedule.next_at or view.schedule.created_at)
+    is_unknown = view.problem.startswith(UNKNOWN_JOB_TYPE_PROBLEM)
+    return is_unknown and waited < get_config().store_settings.unroutable_grace

@@ -13,7 +13,11 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.jobs.records import Alert
 from backwave_django.models import Dependency, Job, Lease
 from backwave_django.models.choices import TERMINAL_STATES
-from backwave_django.monitor.database import database_clock
+from backwave_django.monitor.database import (
+    PATIENT_TIMEOUT_SECONDS,
+    database_clock,
+    statement_timeout,
+)
 from backwave_django.monitor.formats import format_duration
 from backwave_django.monitor.health.alert_rules import new_alert
 from backwave_django.monitor.health.alerts import compute_alerts
@@ -22,7 +26,6 @@ from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.health.preflight import find_unrunnable_work
 from backwave_django.monitor.remedies import format_manage_command
 from backwave_django.store.maintenance.purge import find_purge_targets
-from backwave_django.store.notices import has_delivery_failed
 from backwave_django.store.opening import DjangoExecutor, connection
 from backwave_django.store.reads.server import find_oldest_transaction, has_asynchronous_standby
 
@@ -39,17 +42,18 @@ MAX_ROWS_COUNTED = 100
 
 def run_diagnostics(*, node_clock: datetime) -> tuple[Alert, ...]:
     """Return all problems found. ``node_clock`` is this machine's time."""
+    clock = database_clock()
     unmigrated = tuple(_unapplied_migration_alerts())
     if unmigrated:
         return unmigrated  # the other checks need the tables
-    clock = database_clock()
+    with statement_timeout(PATIENT_TIMEOUT_SECONDS):
+        alerts = compute_alerts(clock=clock)
     return (
         *_system_check_alerts(),
         *_clock_skew_alerts(clock, node_clock),
         *_asynchronous_standby_alerts(),
         *_old_transaction_alerts(),
-        *compute_alerts(clock=clock),
-        *_failed_delivery_alerts(),
+        *alerts,
         *unfinished_rollout_alerts(),
         *_unrunnable_job_alerts(),
         *_consistency_alerts(),
@@ -107,16 +111,6 @@ def _old_transaction_alerts() -> Iterator[Alert]:
         )
         remedy = _("Let it finish, or end it: SELECT pg_terminate_backend(%(pid)s)")
         yield new_alert("snapshot", text % snapshot._asdict(), remedy % {"pid": snapshot.pid})
-
-
-def _failed_delivery_alerts() -> Iterator[Alert]:
-    if get_config().alerts is not None and has_delivery_failed():
-        text = _("The last alert could not be delivered.")
-        remedy = _(
-            "The error is in the log of your workers or web processes. Fix your email settings, or "
-            'the function in BACKWAVE["ALERTS"]. The delivery is retried automatically.'
-        )
-        yield new_alert("undelivered", text, remedy)
 
 
 def _unrunnable_job_alerts() -> Iterator[Alert]:

@@ -110,6 +110,8 @@ def count_needed_slots_by_group(
 
 def _count_usable_slots(queue: QueueView, startable_jobs: int) -> int:
     running, limit = queue.counts.running.number, queue.cap.number
+    if queue.limit.imminent_starts is not None:
+        startable_jobs = min(startable_jobs, queue.limit.imminent_starts)
     return (
         running + startable_jobs
         if limit is None
@@ -169,7 +171,10 @@ def _pump_metrics(pumps: Iterable[PumpView]) -> Iterator[Metric]:
 
 
 def _jobs_by_type_metric() -> Metric:
-    counts: Counter[tuple[str, str]] = Counter()
+    # A series that vanishes instead of falling to 0 leaves gaps in graphs and rules.
+    names = sorted({UNKNOWN_TYPE, *(name for name, _version in registry.payload_versions())})
+    states = ("scheduled", "leased", "dead_lettered")
+    counts = Counter({(name, state): 0 for name in names for state in states})
     for state, wire_name, number in count_jobs_by_type():
         counts[wire_name if registry.declared(wire_name) else UNKNOWN_TYPE, state] += number
     samples = [

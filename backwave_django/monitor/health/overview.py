@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Final, NamedTuple
-from urllib.parse import parse_qsl
 
 from django.db.models import OuterRef, Subquery
 from django.utils.translation import ngettext
@@ -17,6 +16,7 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.jobs.records import Alert
 from backwave_django.models import Job, Lease, OperatorAction
 from backwave_django.monitor.failures import FailureGroupSummary, read_failure_messages
+from backwave_django.monitor.health.alert_rules import get_alert_failure, shorten_alerts
 from backwave_django.monitor.health.alerts import compute_alerts, read_alert_inputs
 from backwave_django.monitor.pumps import PumpView, group_health, redact_pump_errors
 from backwave_django.monitor.queues import QueueView, sort_queues_by_urgency
@@ -116,17 +116,10 @@ def _add_counts(counts: Sequence[CappedCount]) -> CappedCount:
     )
 
 
-def get_alert_failure(alert: Alert) -> tuple[str, str]:
-    """Return the job name and fingerprint of the failure that an alert is about, if any."""
-    kind, query = alert.about or ("", "")
-    conditions = dict(parse_qsl(query)) if kind == "jobs" else {}
-    return conditions.get("type", ""), conditions.get("fingerprint", "")
-
-
 def _read_error_messages(
     alerts: Sequence[Alert], all_failures: Sequence[FailureGroupSummary]
 ) -> dict[tuple[str, str], str]:
-    alerted = set(map(get_alert_failure, alerts))
+    alerted = set(map(get_alert_failure, shorten_alerts(alerts)))
     failures = [row for row in all_failures if (row.wire_name, row.fingerprint) in alerted]
     if not failures:
         return {}

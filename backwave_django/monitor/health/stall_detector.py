@@ -32,7 +32,7 @@ from backwave_django.monitor.blockers import Blocker, BlockerFinder
 from backwave_django.monitor.limits import LimitView, read_limit_views
 from backwave_django.monitor.pumps import ENDED_PUMP_STATES, PumpView
 from backwave_django.monitor.queues import QueueView
-from backwave_django.monitor.stats.counts import COUNT_LIMIT
+from backwave_django.monitor.stats.counts import COUNT_LIMIT, WAITING_SINCE
 from backwave_django.monitor.type_pauses import paused_types
 from backwave_django.store import default_store
 from backwave_django.store.sql.blocking import is_pause_active
@@ -127,8 +127,10 @@ def _build_due_job_groups_query(queue_count: int) -> Statement[_DueJobGroup]:
     # Each order is that of an index, which keeps the planner from scanning the table.
     parts = (
         "SELECT * FROM (SELECT queue, limit_key, min(wire_name) AS wire_name,"  # noqa: S608 - constants
-        " min(due_at) AS due_at, min(created_at) AS created_at, count(*) AS jobs FROM"
-        f" (SELECT queue, limit_key, wire_name, due_at, created_at FROM {{job}}{{index:{index}}}"
+        f" min(CASE WHEN run = 0 THEN due_at ELSE {WAITING_SINCE} END) AS due_at,"
+        " min(created_at) AS created_at, count(*) AS jobs FROM"
+        " (SELECT id, run, queue, limit_key, wire_name, due_at, created_at"
+        f" FROM {{job}}{{index:{index}}}"
         f" WHERE state = 'scheduled' AND limit_key IS {null} AND queue = %(queue{number})s"
         f" AND due_at <= %(now)s ORDER BY {order}priority, due_at LIMIT {COUNT_LIMIT}) AS due"
         f" WHERE (wire_name {{any:paused{number}}}) IS NOT TRUE"
@@ -203,22 +205,27 @@ class StallDetector:
 
     def count_startable_jobs(self, views: Sequence[QueueView]) -> Iterator[tuple[str, int]]:
         """Yield each queue's name, and how many of its due jobs fit under their keys' limits."""
-        for view, job_groups in self._read_due_job_groups(views):
+        for view, job_groups in self._read_due_job_groups(views, include_resumed=True):
             unread_count = max(
                 view.counts.due.number - sum(each.group.jobs for each in job_groups), 0
             )
             yield view.name, unread_count + _count_jobs_within_limits(job_groups)
 
     def _read_due_job_groups(
-        self, views: Sequence[QueueView]
+        self, views: Sequence[QueueView], *, include_resumed: bool = False
     ) -> Iterator[tuple[QueueView, Sequence[_DueJobs]]]:
-        """Yield each queue with its due jobs, grouped by limit key."""
+        """Yield each queue with its due jobs, grouped by limit key.
+
+        The jobs of paused types are left out, and by default those of recently resumed ones.
+        """
         if not views:
             return
         parameters: dict[str, object] = {"now": self._clock}
         for number, view in enumerate(views):
             parameters[f"queue{number}"] = view.name
-            parameters[f"paused{number}"] = self._find_recently_paused_types(view)
+            max_wait = get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD
+            since = self._clock if include_resumed else self._clock - max_wait
+            parameters[f"paused{number}"] = self._find_types_paused_after(since)
         job_groups = default_store().executor.fetch(
             _build_due_job_groups_query(len(views)), parameters
         )
@@ -487,9 +494,7 @@ class StallDetector:
             - COUNT_PERIOD
         )
 
-    def _find_recently_paused_types(self, view: QueueView) -> list[str]:
-        """Return the job types whose jobs in a queue may have waited for long due to a pause."""
-        since = self._clock - (get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD)
+    def _find_types_paused_after(self, since: datetime) -> list[str]:
         pauses = self._job_type_pauses.items()
         return [name for name, pause in pauses if is_pause_active(pause.paused_until, now=since)]
 
@@ -528,7 +533,12 @@ def _count_jobs_within_limits(job_groups: Iterable[_DueJobs]) -> int:
             for limit, concurrency in concurrency_limits
             if concurrency is not None
         ]
-        count = max(0, min([group.jobs, *free_slots]))
+        starts = [
+            limit.imminent_starts - taken[limit.key]
+            for limit in limits
+            if limit.imminent_starts is not None
+        ]
+        count = max(0, min([group.jobs, *free_slots, *starts]))
         taken.update({limit.key: count for limit in limits})
         total += count
     return total

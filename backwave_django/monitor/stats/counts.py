@@ -33,7 +33,7 @@ class CappedCount(NamedTuple):
 class QueueCounts(NamedTuple):
     """The numbers of due, later and running jobs in a queue.
 
-    ``oldest_due`` is the earliest due time among the jobs that were counted.
+    ``oldest_due`` is when the longest wait began, among the due jobs that were counted.
     """
 
     due: CappedCount
@@ -58,6 +58,8 @@ class _QueueCountsRow(NamedTuple):
     running: int
     oldest_due: datetime | None
     oldest_keyed_due: datetime | None
+    #: The number of ended pauses whose jobs may still be parked, in any queue.
+    ended_pauses: int
 
 
 def _count_sql(select_sql: str) -> str:
@@ -97,14 +99,34 @@ def _select_queue_jobs_sql(condition: str) -> tuple[str, str]:
     return unkeyed, keyed
 
 
+_HAS_PAUSE_ENDED: Final = "t.is_finished = {false} AND t.paused_until <= %(now)s"
+# An interrupted job keeps its due time, and with that its place in the queue. But it has only been
+# waiting since its last attempt ended. The job's row has the alias ``due``.
+_INTERRUPTED_AT: Final = """(SELECT max(o.finished_at) FROM {outcome} o
+  WHERE o.job_id = due.id AND o.finished_at > due.due_at)"""
+WAITING_SINCE: Final = f"COALESCE({_INTERRUPTED_AT}, due.due_at)"
+
+
+def _oldest_wait_sql(select_sql: str) -> str:
+    """Return SQL for when the longest wait began among the jobs of ``select_sql``.
+
+    It reads the attempts of only the oldest job, unless that one was interrupted.
+    """
+    jobs = f"({select_sql.replace('SELECT', 'SELECT id,', 1)} LIMIT {COUNT_LIMIT + 1}) AS due"
+    return f"""(SELECT CASE WHEN {_INTERRUPTED_AT} IS NULL THEN due.due_at
+    ELSE (SELECT min({WAITING_SINCE}) FROM {jobs}) END
+  FROM (SELECT id, due_at FROM {jobs} ORDER BY due_at LIMIT 1) AS due)"""  # noqa: S608 - constants
+
+
 def _build_queue_counts_query(due_condition: str) -> Statement[_QueueCountsRow]:
     unkeyed, keyed = _select_queue_jobs_sql(due_condition)
     select = f"""
 SELECT s.value AS name, {_count_sql(unkeyed)} + {_count_sql(keyed)} AS due,
   {" + ".join(map(_count_sql, _select_queue_jobs_sql("due_at > %(now)s")))} AS later,
   {_count_sql("SELECT id FROM {lease} WHERE queue = s.value")} AS running,
-  (SELECT min(due_at) FROM ({unkeyed} LIMIT {COUNT_LIMIT + 1}) AS due) AS oldest_due,
-  (SELECT min(due_at) FROM ({keyed} LIMIT {COUNT_LIMIT + 1}) AS due) AS oldest_keyed_due
+  {_oldest_wait_sql(unkeyed)} AS oldest_due,
+  {_oldest_wait_sql(keyed)} AS oldest_keyed_due,
+  (SELECT count(*) FROM {{type_pause}} t WHERE {_HAS_PAUSE_ENDED}) AS ended_pauses
 """  # noqa: S608 - constants
     return Statement(
         select + "FROM {texts:queues}",
@@ -204,11 +226,15 @@ def count_jobs_by_state() -> dict[JobState, CappedCount]:
 
 
 def count_jobs_by_queue(
-    queues: Sequence[str], *, paused_types: Collection[str] = (), now: datetime
+    queues: Sequence[str],
+    *,
+    paused_types: Collection[str] = (),
+    served: Collection[str] = (),
+    now: datetime,
 ) -> Mapping[str, QueueCounts]:
-    """Return the counts of due, later and running jobs in each of ``queues``, in one statement.
+    """Return the counts of due, later and running jobs in each of ``queues``.
 
-    Jobs of the ``paused_types`` do not count as due.
+    Jobs of the ``paused_types`` do not count as due. ``served`` are the queues with pumps.
     """
     if not queues:
         return {}
@@ -216,7 +242,7 @@ def count_jobs_by_queue(
     rows = default_store().executor.fetch(
         _COUNT_UNPAUSED_JOBS_BY_QUEUE if paused_types else _COUNT_JOBS_BY_QUEUE, parameters
     )
-    return {
+    counts = {
         row.name: QueueCounts(
             _to_capped_count(row.due),
             _to_capped_count(row.later),
@@ -225,6 +251,50 @@ def count_jobs_by_queue(
         )
         for row in rows
     }
+    if rows[0].ended_pauses:
+        return _count_resumed_jobs_as_due(counts, served=served, now=now)
+    return counts
+
+
+class _ResumedJobsRow(NamedTuple):
+    queue: str
+    number: int
+    resumed_at: datetime
+
+
+_COUNT_RESUMED_JOBS: Final = Statement(
+    f"""
+SELECT queue, count(*) AS number, min(paused_until) AS resumed_at FROM (
+  SELECT j.queue, t.paused_until FROM {{type_pause}} t
+  CROSS JOIN {{parked}} p CROSS JOIN {{job}} j{{index:PRIMARY}}
+  WHERE {_HAS_PAUSE_ENDED} AND p.pause = t.name AND j.id = p.id
+    AND (j.state = 'scheduled' AND j.due_at = p.parked_until AND j.queue {{any:queues}}) IS TRUE
+  LIMIT {COUNT_LIMIT + 1}) AS resumed
+GROUP BY queue
+""",  # noqa: S608 - constants
+    _ResumedJobsRow,
+)
+
+
+def _count_resumed_jobs_as_due(
+    counts: Mapping[str, QueueCounts], *, served: Collection[str], now: datetime
+) -> Mapping[str, QueueCounts]:
+    """Return ``counts``, corrected for jobs that are still parked although their pause has ended.
+
+    It takes a pump to make them due. So a queue that no pump serves would look idle forever.
+    """
+    idle = [name for name, each in counts.items() if each.later and not each.due]
+    if not (queues := [name for name in idle if name not in served]):
+        return counts
+    corrected = dict(counts)
+    for row in default_store().executor.fetch(_COUNT_RESUMED_JOBS, {"queues": queues, "now": now}):
+        later = counts[row.queue].later
+        corrected[row.queue] = counts[row.queue]._replace(
+            due=_to_capped_count(row.number),
+            later=later._replace(number=max(later.number - row.number, 0)),
+            oldest_due=row.resumed_at,
+        )
+    return corrected
 
 
 def _to_capped_count(number: int) -> CappedCount:

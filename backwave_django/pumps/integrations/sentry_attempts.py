@@ -145,7 +145,7 @@ def _build_span_attributes(job: LeasedJob, *, now: datetime) -> dict[str, str | 
     return spans.messaging_attributes([job]) | {
         "messaging.message.id": str(job.job_id),
         "messaging.message.retry.count": job.attempt - 1,
-        "messaging.message.receive.latency": max((now - job.due_at).total_seconds(), 0) * 1000,
+        "messaging.message.receive.latency": (now - job.waiting_since(now)).total_seconds() * 1000,
     }
 
 

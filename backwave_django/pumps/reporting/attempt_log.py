@@ -71,7 +71,7 @@ class AttemptEnd(Struct, frozen=True):
     @property
     def wait_seconds(self) -> float:
         """How many seconds the job had been due when the attempt began."""
-        return max((self.started_at - self.job.due_at).total_seconds(), 0.0)
+        return (self.started_at - self.job.waiting_since(self.started_at)).total_seconds()
 
     @property
     def run_seconds(self) -> float:

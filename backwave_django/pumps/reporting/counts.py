@@ -31,7 +31,7 @@ class AttemptCounter(AttemptObserver):
                 name,
                 job.queue,
                 kind,
-                due_at=job.due_at,
+                due_at=job.due_at if job.run == 1 else job.waiting_since(end.started_at),
                 started_at=end.started_at,
                 finished_at=end.finished_at,
             )

@@ -84,7 +84,11 @@
     const began = Date.now();
     isReading = true;
     try {
-      const answer = await fetch(location.href, { redirect: "manual", signal: AbortSignal.timeout(PATIENCE) });
+      const answer = await fetch(location.href, {
+        headers: { "Backwave-Live-Update": "1" }, // See demote_outage_to_warning.
+        redirect: "manual",
+        signal: AbortSignal.timeout(PATIENCE),
+      });
       if (answer.type === "opaqueredirect" || [401, 403, 404].includes(answer.status)) {
         trouble = words.refused;
         toggle.checked = false;
@@ -132,6 +136,9 @@
     write(".bw-trouble", trouble);
     write(".bw-news", news);
     bar.classList.toggle("bw-behind", Boolean(held) && !trouble);
+    region().querySelector(".bw-stale-notice")?.toggleAttribute("hidden", !trouble);
+    const isOld = Date.now() - shownAt > LONGEST + PATIENCE;
+    region().classList.toggle("bw-unsure", isOld || Boolean(held && !held.part.querySelector(".bw-alert-good")));
   };
 
   const tick = () => {

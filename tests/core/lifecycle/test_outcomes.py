@@ -24,13 +24,23 @@ def test_failures_spend_an_attempt_and_nothing_else_does(kind):
     assert outcome.uses_attempt is (kind not in UNSPENT)
 
 
-def test_texts_of_jobs_and_outcomes_hold_no_payload_and_no_output():
-    new = new_job(1, payload='"hunter2"')
-    leased = LeasedJob(
+def leased_job():
+    return LeasedJob(
         *(uid(1), uid(2), "shop.pay", "default", 1, 0, '"hunter2"', 1, "{}", T0),
         *(None, None, None, None, None, None, None),
         *("8;10;3;3600;0", T0, None, T0, 0),
     )
+
+
+def test_wait_is_not_counted_again_after_an_interruption_or_a_loss():
+    job, start = leased_job(), T0 + MINUTE
+    jobs = (job, job._replace(interrupted=1), job._replace(lost=1))
+    assert [each.waiting_since(start) for each in jobs] == [T0, start, start]
+
+
+def test_texts_of_jobs_and_outcomes_hold_no_payload_and_no_output():
+    new = new_job(1, payload='"hunter2"')
+    leased = leased_job()
     outcome = succeeded(leased, output='"hunter2"', log="hunter2")
     for thing in (new, leased, outcome, (leased, [outcome])):
         assert "hunter2" not in repr(thing)

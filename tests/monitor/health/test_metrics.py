@@ -1,5 +1,6 @@
 """Metrics and health, as monitoring systems read them."""
 
+import asyncio
 import re
 from datetime import timedelta
 from io import StringIO
@@ -12,16 +13,20 @@ from django.test import RequestFactory
 from django.urls import path
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
-from backwave_django import monitor, views
+import backwave_django as backwave
+from backwave_django import monitor, operations, views
+from backwave_django.core.actions import Actor
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.lifecycle.attempt_counts import (
     DURATION_BUCKET_BOUNDS,
     AttemptCountAccumulator,
 )
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
-from backwave_django.models import Pump
+from backwave_django.models import Job, Pump
 from backwave_django.store import default_store
+from backwave_django.store.claim import parking
 from tests.support.factories import (
+    BucketFactory,
     JobFactory,
     LeaseFactory,
     LimitFactory,
@@ -29,6 +34,8 @@ from tests.support.factories import (
     QueueFactory,
 )
 from tests.support.paths import ROOT
+from tests.support.pumps.running import RunningNode
+from tests.support.waiting import until
 
 DOCS = ROOT / "docs" / "monitoring"
 NAME = re.compile(r"\bbackwave_\w+")
@@ -244,3 +251,65 @@ def test_jobs_are_counted_by_type_and_unknown_types_share_one_label():
         JobFactory.create(wire_name=f"gone.{key}", state="dead_lettered")
     assert sample("backwave_type_jobs", type="shop.charge", state="scheduled") == 2
     assert sample("backwave_type_jobs", type="(unknown)", state="dead_lettered") == 2
+
+
+def test_series_of_a_type_falls_to_zero_when_its_last_job_leaves_a_state():
+    JobFactory.create(wire_name="shop.charge", state="dead_lettered")
+    for name in ("shop.charge", "(unknown)"):
+        assert sample("backwave_type_jobs", type=name, state="scheduled") == 0
+
+
+@pytest.mark.parametrize("key", ["vendor", "queue:default"])
+@pytest.mark.parametrize(
+    ("rate", "used_for", "wanted"),
+    [
+        ("6/minute", timedelta(0), 6),
+        ("6/minute", timedelta(minutes=1), 1),
+        ("6/day", timedelta(1), 0),
+    ],
+)
+def test_jobs_under_a_rate_want_the_slots_that_it_lets_them_use(clock, key, rate, used_for, wanted):
+    LimitFactory.create(key=key, limit=None, rate=rate)
+    BucketFactory.create(key=key, full_at=clock + used_for)
+    Job.objects.bulk_create(JobFactory.build_batch(200, limit_key="vendor"))
+    assert sample("backwave_slots_wanted", group="default") == wanted
+
+
+def test_job_that_is_still_parked_after_a_resume_wants_a_worker(clock, monkeypatch):
+    monkeypatch.setattr(parking, "PARKING_BATCH_SIZE", 3)
+    by_operator = {"actor": Actor(name="ada"), "now": clock}
+    operations.pause_job_type("shop.charge", **by_operator)
+    cancelled = [job.pk for job in JobFactory.create_batch(4, wire_name="shop.charge")]
+    last = JobFactory.create(wire_name="shop.charge", due_at=clock)
+    parking.park_jobs(default_store(), "shop.charge", [*cancelled, last.pk], now=clock)
+    for job_id in cancelled:
+        backwave.JobHandle(job_id).cancel(actor="ada")
+    assert (sample("backwave_slots_wanted", group="default"), health()) == (0, (200, "ok\n"))
+    operations.resume_job_type("shop.charge", **by_operator)
+    assert (sample("backwave_slots_wanted", group="default"), health()) == (1, (503, "unserved\n"))
+
+
+@pytest.mark.ci
+@pytest.mark.django_db(transaction=True)
+def test_latency_of_an_interrupted_job_begins_at_the_interruption(clock):
+    starts, hour_ago = [], clock - timedelta(hours=1)
+
+    @backwave.job("metrics.long")
+    async def long_job():
+        starts.append(True)
+        if len(starts) == 1:
+            await asyncio.Event().wait()
+
+    handle = long_job.enqueue()
+    Job.objects.update(due_at=hour_ago, created_at=hour_ago)
+    with RunningNode(SHUTDOWN_TIMEOUT=0):
+        until(lambda: starts)
+    assert Job.objects.get(state="scheduled").due_at == hour_ago
+    assert sample("backwave_oldest_due_seconds", queue="default") < 600
+    other = JobFactory.create(due_at=clock - timedelta(minutes=20))
+    assert 1200 <= sample("backwave_oldest_due_seconds", queue="default") < 1800
+    other.delete()
+    with RunningNode():
+        handle.wait(60)
+    labels = {"type": "metrics.long", "queue": "default"}
+    assert sample("backwave_attempt_wait_seconds_bucket", **labels, le="300.0") == 1

@@ -379,7 +379,7 @@ def test_unroutable_jobs_are_found_without_the_others(backlog: PumpStore) -> Non
 @postgres
 def test_failures_are_counted_without_the_jobs_that_do_not_fail(backlog: PumpStore) -> None:
     for found in (
-        plan(backlog, SELECT_HOURLY_FAILURE_COUNTS, {"now": T0}),
+        plan(backlog, SELECT_HOURLY_FAILURE_COUNTS, {"now": T0, "limit": 2**31 - 1}),
         plan(backlog, SELECT_FAILURE_MESSAGES, {"failures": [1, 2], "most": 10_000}),
     ):
         assert [scan for scan in unbounded(found) if JOBS in scan] == []

@@ -45,6 +45,11 @@ def test_max_wait_is_set_for_each_queue(project, settings):
     )
 
 
+def test_health_fails_without_workers_that_may_not_be_absent(urls, project, settings, client, db):
+    settings.BACKWAVE = project.run(GUIDE.block("WORKERS_MAY_BE_ABSENT")).BACKWAVE
+    assert client.get("/backwave/health").text == "stopped\n"
+
+
 def notify_for_three_minutes(charge, harness):
     """Return the number of mails after each check."""
     charge.enqueue()

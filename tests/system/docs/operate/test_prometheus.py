@@ -80,8 +80,8 @@ def test_rules_see_the_first_failure_of_a_job_type(need_program, tmp_path):
         "interval": "1m",
         "input_series": [
             series('backwave_healthy{instance="b"}', "1x100"),
-            series(attempts % "old", "7x100"),
-            series(attempts % "new", "_x80 1x20"),
+            series(attempts % "old", "70x100"),
+            series(attempts % "new", "_x80 12x20"),
             series('backwave_alerts{code="failing"}', "_x80 1x20"),
         ],
         "promql_expr_test": [
@@ -94,6 +94,45 @@ def test_rules_see_the_first_failure_of_a_job_type(need_program, tmp_path):
             },
         ],
     }
+    file = tmp_path / "test.yml"
+    file.write_text(json.dumps({"rule_files": [str(FILES / "alerts.yml")], "tests": [test]}))
+    subprocess.run([need_program("promtool"), "test", "rules", file], check=True)
+
+
+ATTEMPTS = 'backwave_attempts_total{job="a",type="pay",outcome="%s"}'
+ALERTS = 'backwave_alerts{code="%s",severe="%s"}'
+#: The values of some series from minute 20 on, and the rule that they fire.
+RULE_CASES = {
+    "third attempt succeeds": ({ATTEMPTS % "failed": "2x20", ATTEMPTS % "succeeded": "1x20"}, None),
+    "one job keeps failing": ({ATTEMPTS % "failed": "3 3 4x4 5x15"}, None),
+    "most succeed": ({ATTEMPTS % "failed": "0+5x20", ATTEMPTS % "succeeded": "0+50x20"}, None),
+    "deploy": ({ATTEMPTS % "released": "50x20", ALERTS % ("unserved", "true"): "1 stale"}, None),
+    "hold": ({ALERTS % ("held", "false"): "1x20"}, None),
+    "all time out": ({ATTEMPTS % "timed_out": "0+5x20"}, "AttemptsFail"),
+    "no success": ({ALERTS % ("no_success", "false"): "1x20"}, "NoSuccess"),
+    "undelivered": ({ALERTS % ("undelivered", "false"): "1x20"}, "AlertsUndelivered"),
+    "stopped": ({ALERTS % ("stopped", "true"): "1x20"}, "Unhealthy"),
+    "backlog": ({ALERTS % ("backlog", "false"): "1x20"}, "JobsWait"),
+    "missed": ({ALERTS % ("missed", "false"): "1x20"}, "WorkIsLost"),
+    "halted": ({'backwave_group_health{health="halted"}': "1x20"}, "GroupHalted"),
+    "degraded": ({'backwave_group_health{health="degraded"}': "1x20"}, "GroupDegraded"),
+    "no metrics": ({"backwave_jobs": "stale"}, "MetricsMissing"),
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("case", RULE_CASES)
+def test_each_rule_fires_for_its_cause_only(case, need_program, tmp_path):
+    changes, rule = RULE_CASES[case]
+    series = {'backwave_healthy{job="a"}': "1x40", "backwave_jobs": "0x40"}
+    series |= {name: f"_x20 {values}" for name, values in changes.items()}
+    fired = {
+        "expr": 'max by (alertname) (max_over_time(ALERTS{alertstate="firing"}[40m]))',
+        "eval_time": "40m",
+        "exp_samples": [{"labels": f'{{alertname="Backwave{rule}"}}', "value": 1}] if rule else [],
+    }
+    inputs = [{"series": name, "values": values} for name, values in series.items()]
+    test = {"interval": "1m", "input_series": inputs, "promql_expr_test": [fired]}
     file = tmp_path / "test.yml"
     file.write_text(json.dumps({"rule_files": [str(FILES / "alerts.yml")], "tests": [test]}))
     subprocess.run([need_program("promtool"), "test", "rules", file], check=True)

@@ -1,0 +1,186 @@
+"""``BACKWAVE["ALERTS"]``: check for problems, and report them as ``core.incidents`` decides.
+
+The check is not a job, because stopped pumps could not run it. Each ``runpumps`` command checks
+once a minute. If none does, web processes take over.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from socket import gethostname
+from time import perf_counter
+from typing import Final
+
+from django.db import connections
+from django.utils import timezone
+from django.utils.translation import gettext as _
+from msgspec.structs import replace
+
+from backwave_django import monitor
+from backwave_django.alerting.delivery import DeliveryFailed, deliver
+from backwave_django.core import incidents
+from backwave_django.core.incidents import AlertState, Fact, Problem, Report
+from backwave_django.core.strings import make_storable
+from backwave_django.jobs import ports
+from backwave_django.jobs.records import Alert
+from backwave_django.logs import SafeLogger
+from backwave_django.monitor.database import (
+    DATABASE_UNAVAILABLE_ERRORS,
+    read_with_timeout,
+    statement_timeout,
+)
+from backwave_django.monitor.health.alert_rules import new_alert
+from backwave_django.store import notices
+from backwave_django.store.sql.time_limits import StatementTimeout
+
+logger = SafeLogger("backwave")
+
+#: How often a process polls whether an alert check is due.
+ALERT_POLL_SECONDS: Final = 60.0
+#: How overdue a check must be before a web process takes over.
+WEB_TAKEOVER_DELAY: Final = timedelta(minutes=3)
+
+
+def check_and_send_alerts(*, late: timedelta = timedelta(0)) -> None:
+    """Report what has changed, if the next check has been due for at least ``late``.
+
+    Raises ``DeliveryFailed``. The following check then tries again.
+    """
+    now = ports.get_ports().now()
+    update_state = partial(notices.update_alert_state, now=now)
+    with notices.try_acquire_alert_check(late=late, now=now) as is_elected:
+        if not is_elected:
+            return
+        with statement_timeout():
+            problems, unresolved, by_legacy_cause = monitor.find_problems(clock=now)
+        _adopt_legacy_reports(by_legacy_cause, now)
+        reports = update_state(
+            lambda state: incidents.apply_check(state, problems, unresolved=unresolved, now=now)
+        ).outbox
+        if not reports:
+            return
+        mark_delivered = partial(incidents.mark_delivered, reports=reports)
+        try:
+            deliver(reports, on_delivered=lambda: update_state(mark_delivered), now=now)
+        except DeliveryFailed:
+            update_state(lambda state: replace(state, has_delivery_failed=True))
+            raise
+
+
+def _adopt_legacy_reports(problems: dict[str, Problem[Alert]], now: datetime) -> None:
+    """Open incidents for what version 1.2 or older has reported, so that it is not repeated."""
+    with notices.taking_over_legacy_reports(problems) as report_times:
+        for cause, reported_at in report_times.items():
+            problem = problems[cause]
+            if problem.happened_at is not None:
+                problem = replace(problem, happened_at=min(problem.happened_at, reported_at))
+            adopt = partial(incidents.mark_reported, problems=[problem], at=reported_at)
+            notices.update_alert_state(adopt, now=now)
+
+
+def _build_database_outage_alert(error: Exception) -> Alert:
+    template = _("Pumps on %(host)s cannot use the database: %(error)s")
+    reason = _("It does not respond.") if isinstance(error, StatementTimeout) else str(error)
+    params = {"host": gethostname(), "error": make_storable(" ".join(reason.split()))}
+    return new_alert(
+        "database", template % params, _("Check the database. Pumps retry automatically.")
+    )
+
+
+class _OutageAwareAlertChecker:
+    """The periodic alert check, with detection of database outages.
+
+    The incident of an outage is kept in memory. Once the database is back, it is handed over to the
+    stored state with any undelivered report, so that only one process reports its end.
+    """
+
+    def __init__(self) -> None:
+        self._outage: AlertState[Alert] = AlertState()
+
+    def check_and_send_alerts(self) -> None:
+        """Check for alerts, or report that the database is unavailable."""
+        now = timezone.now().astimezone(UTC)  # The database's clock may be out of reach.
+        try:
+            read_with_timeout(bool)  # An unresponsive server would block the check forever.
+            if self._outage.last_seen:
+                merge = partial(incidents.merge_states, other=self._outage)
+                notices.update_alert_state(merge, now=now)
+            check_and_send_alerts()
+        except DATABASE_UNAVAILABLE_ERRORS as error:
+            self._report_outage(error, now)
+            raise
+        except DeliveryFailed:
+            self._record_available_database(now)
+            raise
+        self._record_available_database(now)
+
+    def _report_outage(self, error: Exception, now: datetime) -> None:
+        problem = Problem(Fact("database", is_severe=True), _build_database_outage_alert(error))
+        self._outage = incidents.apply_check(self._outage, [problem], now=now)
+        if reports := self._outage.outbox:
+            deliver(reports, on_delivered=partial(self._mark_delivered, reports), now=now)
+
+    def _mark_delivered(self, reports: Sequence[Report[Alert]]) -> None:
+        self._outage = incidents.mark_delivered(self._outage, reports)
+
+    def _record_available_database(self, now: datetime) -> None:
+        self._outage = replace(incidents.apply_check(self._outage, [], now=now), outbox=())
+
+
+def _run_check_and_log_errors(run_check: Callable[[], None]) -> None:
+    try:
+        run_check()
+    except Exception:
+        logger.warning("could not check for alerts or report them, retrying", exc_info=True)
+    finally:
+        connections.close_all()
+
+
+@contextmanager
+def checking_alerts_in_background() -> Iterator[None]:
+    """Check for alerts once a minute on a background thread, while the block runs."""
+    stop_event, checker = threading.Event(), _OutageAwareAlertChecker()
+
+    def run() -> None:
+        while not stop_event.wait(ALERT_POLL_SECONDS):
+            _run_check_and_log_errors(checker.check_and_send_alerts)
+
+    threading.Thread(target=run, name="backwave-alerts", daemon=True).start()
+    try:
+        yield
+    finally:
+        stop_event.set()
+
+
+def _check_from_web_process() -> None:
+    """Check for alerts if the check is overdue, or is due and may confirm or deliver something."""
+    state = notices.read_alert_state()
+    is_urgent = state.has_unconfirmed_problem or state.outbox
+    check_and_send_alerts(late=timedelta(0) if is_urgent else WEB_TAKEOVER_DELAY)
+
+
+class _AlertCheckReceiver:
+    """A ``request_finished`` receiver that checks for alerts.
+
+    The check runs on a background thread, at most once a minute.
+    """
+
+    next_poll_at = float("-inf")
+
+    def __call__(self, sender: object, **_kwargs: object) -> None:
+        # Django's test client sends the signal without a sender.
+        if sender is not None and (now := perf_counter()) >= self.next_poll_at:
+            self.next_poll_at = now + ALERT_POLL_SECONDS
+            threading.Thread(
+                target=_run_check_and_log_errors,
+                args=(_check_from_web_process,),
+                name="backwave-alerts",
+                daemon=True,
+            ).start()
+
+
+check_alerts_after_request: Final = _AlertCheckReceiver()

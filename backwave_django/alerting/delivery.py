@@ -1,0 +1,92 @@
+"""The delivery of reports to the recipient in ``BACKWAVE["ALERTS"]``, with a timeout."""
+
+import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future, wait
+from contextvars import copy_context
+from datetime import datetime, timedelta
+from inspect import iscoroutinefunction, signature
+from typing import Final
+
+from asgiref.sync import async_to_sync
+from django.db import connections
+from django.utils.module_loading import import_string
+
+from backwave_django.conf import get_config
+from backwave_django.conf.config import ADMINS
+from backwave_django.core.incidents import DELIVERY_TIMEOUT, Report
+from backwave_django.jobs.records import Alert
+
+#: A thread cannot be killed. With this many hung calls, further ones are made less often.
+_MAX_HUNG_CALLS: Final = 3
+_RETRY_INTERVAL_WHILE_HUNG: Final = timedelta(hours=1)
+#: When each call began that has timed out, and has not returned since.
+_hung_calls: Final[dict[Future[None], datetime]] = {}
+
+
+class DeliveryFailed(Exception):
+    """The recipient of alerts has raised an exception, or has not responded in time."""
+
+
+def deliver(
+    reports: Sequence[Report[Alert]], *, on_delivered: Callable[[], object], now: datetime
+) -> None:
+    """Send ``reports`` as one message, and call ``on_delivered``. Raises ``DeliveryFailed``.
+
+    If a delivery succeeds after its timeout, its thread still calls ``on_delivered``. Otherwise a
+    slow recipient would get the same message forever.
+    """
+    hung_since = list(_hung_calls.values())
+    if len(hung_since) >= _MAX_HUNG_CALLS and now - max(hung_since) < _RETRY_INTERVAL_WHILE_HUNG:
+        raise DeliveryFailed(f"{len(hung_since)} earlier deliveries have not returned")
+    call: Future[None] = Future()
+
+    def finish_late(_call: Future[None]) -> None:
+        del _hung_calls[call]
+        if call.exception() is None:
+            on_delivered()
+
+    threading.Thread(
+        target=copy_context().run,
+        args=[_run_call, call, reports, now],
+        name="backwave-alert-delivery",
+        daemon=True,
+    ).start()
+    if not wait([call], DELIVERY_TIMEOUT.total_seconds()).done:
+        _hung_calls[call] = now
+        call.add_done_callback(finish_late)
+        raise DeliveryFailed(f"no response within {DELIVERY_TIMEOUT.total_seconds():g} seconds")
+    if (error := call.exception()) is not None:
+        raise DeliveryFailed(f"{type(error).__name__}: {error}") from error
+    on_delivered()
+
+
+def _run_call(call: Future[None], reports: Sequence[Report[Alert]], now: datetime) -> None:
+    try:
+        _send(reports, now)
+    except BaseException as error:  # The project's function may even call sys.exit().
+        call.set_exception(error)
+    else:
+        call.set_result(None)
+    finally:
+        connections.close_all()
+
+
+def _send(reports: Sequence[Report[Alert]], now: datetime) -> None:
+    from backwave_django.alerting.emails import mail_admins  # noqa: PLC0415 - loads the monitor
+    from backwave_django.mail.backend import send_directly  # noqa: PLC0415 - optional
+
+    send_directly.set(True)  # Mail bypasses the queue, which may be broken.
+    recipient = get_config().alerts
+    assert recipient is not None, "only projects with the setting check"
+    if recipient == ADMINS:
+        mail_admins(reports, now=now)
+        return
+    function = import_string(recipient)
+    call = async_to_sync(function) if iscoroutinefunction(function) else function
+    alerts = [report.alert for report in reports if not report.is_resolved]
+    # A function may page somebody whenever it is called, so it must ask for the good news.
+    if "resolved" in signature(function).parameters:
+        call(alerts, resolved=[report.alert for report in reports if report.is_resolved])
+    elif alerts:
+        call(alerts)

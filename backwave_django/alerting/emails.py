@@ -1,0 +1,77 @@
+"""The email that tells ``ADMINS`` of new and resolved problems."""
+
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+from typing import Final
+
+import django
+from django.conf import settings
+from django.core import mail
+from django.core.mail.backends.smtp import EmailBackend as SMTPBackend
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+
+from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.incidents import Report
+from backwave_django.core.strings import escape_control_chars
+from backwave_django.jobs.records import Alert
+from backwave_django.mail import smtp
+from backwave_django.monitor.formats import format_instant
+from backwave_django.monitor.health.alert_rules import get_alert_failure, shorten_alerts
+
+_MAX_TYPES_IN_SUBJECT: Final = 3
+
+
+def mail_admins(reports: Sequence[Report[Alert]], *, now: datetime) -> None:
+    """Send one email with all ``reports``."""
+    if not settings.ADMINS:
+        raise ConfigurationError('BACKWAVE["ALERTS"] is "admins", but ADMINS is empty.')
+    new = [report.alert for report in reports if not report.is_resolved]
+    resolved = [report.alert for report in reports if report.is_resolved]
+    lines = list(_iter_body_lines(new, resolved))
+    if (created_at := reports[0].created_at) < now:
+        text = _("This email is late. The first attempt to send it was %(when)s.")
+        lines = [text % {"when": format_instant(created_at, now=now)}, "", *lines]
+    subject = escape_control_chars(_build_subject(new, resolved))
+    message = mail.EmailMessage(
+        f"{settings.EMAIL_SUBJECT_PREFIX}{subject}",
+        "\n".join(map(escape_control_chars, lines)),
+        settings.SERVER_EMAIL,
+        [admin[1] if isinstance(admin, list | tuple) else admin for admin in settings.ADMINS],
+    )
+    has_mailers = django.VERSION >= (6, 1) and hasattr(settings, "MAILERS")
+    backend = mail.mailers["default"] if has_mailers else mail.get_connection()
+    if isinstance(backend, SMTPBackend) and getattr(backend, "timeout", None) is None:
+        backend.timeout = smtp.TIMEOUT_SECONDS
+    backend.send_messages([message])
+
+
+def _build_subject(new: Sequence[Alert], resolved: Sequence[Alert]) -> str:
+    alerts = new or resolved
+    if new:
+        subject = ngettext(
+            "Background jobs: %(count)d new problem",
+            "Background jobs: %(count)d new problems",
+            len(alerts),
+        )
+    else:
+        subject = ngettext(
+            "Background jobs: %(count)d problem resolved",
+            "Background jobs: %(count)d problems resolved",
+            len(alerts),
+        )
+    subject %= {"count": len(alerts)}
+    names = sorted({get_alert_failure(alert)[0] for alert in alerts} - {""})
+    if len(names) > _MAX_TYPES_IN_SUBJECT:
+        names[_MAX_TYPES_IN_SUBJECT:] = ["…"]
+    return f"{subject} ({', '.join(names)})" if names else subject
+
+
+def _iter_body_lines(new: Sequence[Alert], resolved: Sequence[Alert]) -> Iterator[str]:
+    for alert in shorten_alerts(new):
+        yield from (alert.text, alert.remedy, "")
+    if resolved:
+        yield ngettext(
+            "This alert no longer applies:", "These alerts no longer apply:", len(resolved)
+        )
+        yield from (f"> {alert.text}" for alert in shorten_alerts(resolved))

@@ -1,0 +1,110 @@
+"""The incident that each alert belongs to, and the incidents that may cause it.
+
+``core.incidents`` decides from this when people are notified.
+"""
+
+from datetime import datetime
+from typing import Final, NamedTuple
+
+from backwave_django.core.incidents import Fact, Problem
+from backwave_django.jobs.records import Alert
+from backwave_django.monitor.health.alert_rules import ALERT_RULES, get_alert_failure
+from backwave_django.monitor.health.alerts import AlertInputs, compute_alerts, read_alert_inputs
+from backwave_django.monitor.health.workers import find_last_group_of_queue
+
+#: The incidents in which no pump can work. Each is named after the code of its alert.
+_DATABASE_REFUSES_PUMPS: Final = ("environment", "read_only")
+_DATABASE_INCIDENTS: Final = ("database", *_DATABASE_REFUSES_PUMPS)
+
+
+class Findings(NamedTuple):
+    """What one check for alerts has found."""
+
+    problems: list[Problem[Alert]]
+    #: The incidents that are not over, even if they have no problem to report.
+    unresolved: set[str]
+    #: The problems by the names under which versions up to 1.2 record their reports.
+    by_legacy_cause: dict[str, Problem[Alert]]
+
+
+def find_problems(*, clock: datetime) -> Findings:
+    """Return those alerts of ``compute_alerts`` that ``BACKWAVE["ALERTS"]`` reports."""
+    inputs = read_alert_inputs(clock=clock)
+    alerts, classifier = compute_alerts(clock=clock, inputs=inputs), _AlertClassifier(inputs)
+    problems = [
+        classifier.classify(alert)
+        for alert in alerts
+        if alert.severe or ALERT_RULES[alert.code].is_reported
+    ]
+    stopped = (classifier.classify(alert) for alert in alerts if alert.code == "stopped")
+    return Findings(
+        problems,
+        unresolved={
+            *(problem.fact.incident for problem in stopped),
+            *(f"no_success {name}" for name in inputs.failure_streaks),
+        },
+        by_legacy_cause={classifier.get_legacy_cause(each.alert): each for each in problems},
+    )
+
+
+class _AlertClassifier:
+    def __init__(self, inputs: AlertInputs) -> None:
+        self._pumps = inputs.pumps
+        self._group_by_pump = {str(view.pump.pk): view.pump.group for view in inputs.pumps}
+        self._running_groups = {view.pump.group for view in inputs.pumps if view.is_claiming}
+        self._schedules = {view.schedule.name: view for view in inputs.schedules}
+        self._failures = {(row.wire_name, row.fingerprint): row for row in inputs.failing}
+
+    def classify(self, alert: Alert) -> Problem[Alert]:  # noqa: C901, PLR0912 - one case per kind
+        """Return the alert as a member of its incident."""
+        key, group = alert.about[1] if alert.about else "", self._find_group(alert)
+        workers = f"workers {group}"
+        is_group_down = group is not None and group not in self._running_groups
+        incident, subject, happened_at = alert.code, "", None
+        causes: tuple[str, ...] = ()
+        match alert.code:
+            case "gone" | "halted" | "dying" | "stopped":
+                incident, causes = workers, _DATABASE_REFUSES_PUMPS
+            case "unserved" | "overdue" | "skipped" if is_group_down:
+                incident, causes = workers, _DATABASE_REFUSES_PUMPS
+            case "hung" | "starved" | "unclaimed" | "backlog":
+                incident, causes = f"stalled {key}", (workers, *_DATABASE_INCIDENTS)
+            case "unserved" | "overdue" | "skipped" | "unroutable":
+                subject, causes = key, (workers, *_DATABASE_REFUSES_PUMPS)
+            case "missed":
+                subject, causes = key, (workers, *_DATABASE_INCIDENTS)
+                happened_at = self._schedules[key].missed_at
+            case "degraded" | "maintenance":
+                incident, causes = "database errors", _DATABASE_INCIDENTS
+            case "failing" | "quarantined":
+                failure = self._failures[get_alert_failure(alert)]
+                incident, happened_at = f"{alert.code} {failure.key}", failure.last_dead_at
+            case "no_success":
+                incident = f"no_success {get_alert_failure(alert)[0]}"
+            case "schedule" | "unreadable":
+                subject = key or alert.remedy
+            case _:
+                pass  # All alerts with this code are one incident.
+        return Problem(Fact(incident, subject, alert.severe), alert, causes, happened_at)
+
+    def get_legacy_cause(self, alert: Alert) -> str:
+        """Return the name under which versions up to 1.2 record a report of the alert, if any."""
+        if failure := self._failures.get(get_alert_failure(alert)):
+            return f"{alert.code} {failure.key} {failure.back_at and failure.back_at.timestamp()}"
+        if alert.severe and ALERT_RULES[alert.code].is_reported:
+            return ""  # Their report may have been of the mild form.
+        key = alert.about[1] if alert.about else alert.remedy
+        return f"{alert.code} {self._group_by_pump.get(key, key)}"
+
+    def _find_group(self, alert: Alert) -> str | None:
+        match alert.about:
+            case ("group", name):
+                return name
+            case ("pump", pump_id):
+                return self._group_by_pump[pump_id]
+            case ("queue", name):
+                return find_last_group_of_queue(name, self._pumps)
+            case ("schedule", name):
+                return find_last_group_of_queue(self._schedules[name].schedule.queue, self._pumps)
+            case _:
+                return None

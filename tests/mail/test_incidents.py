@@ -1,0 +1,290 @@
+"""Incidents as the admins hear of them, minute by minute in virtual time."""
+
+from contextlib import suppress
+from datetime import timedelta
+from hashlib import sha256
+from io import StringIO
+
+import django
+import pytest
+from django.core.management import call_command
+from django.urls import reverse
+
+import backwave_django as backwave
+from backwave_django import alerting, monitor
+from backwave_django.core.lifecycle.attempt_counts import AttemptCountAccumulator
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.models import FailureGroup, Notice, Outcome, Pump, Schedule
+from backwave_django.models.queue import Hold
+from backwave_django.monitor.health.metrics import render_metrics
+from backwave_django.store import default_store
+from tests.support import factories as f
+
+MINUTE = timedelta(minutes=1)
+ONCE = backwave.Retry(max_attempts=1)
+NEW, RESOLVED = "1 new problem", "1 problem resolved"
+calls = []
+
+
+def page(alerts, **options):
+    calls.append(([alert.code for alert in alerts], options))
+
+
+def page_and_resolve(alerts, resolved):
+    page(alerts, resolved=[alert.code for alert in resolved])
+
+
+class Shop:
+    """A project whose ``workers`` send heartbeats, and whose payments fail while ``is_broken``."""
+
+    def __init__(self, harness, smtp):
+        self.harness, self.smtp = harness, smtp
+        self.workers, self.is_broken, self._last_counted = [], True, 0
+
+        @backwave.job("incidents.pay")
+        def pay(*, always_works=False):
+            if self.is_broken and not always_works:
+                raise ConnectionError("declined")
+
+        self.pay = pay
+
+    def start_worker(self, **values):
+        now = self.harness.now
+        self.workers.append(f.PumpFactory(started_at=now, seen_at=now, **values).pk)
+
+    def stop_workers(self):
+        Pump.objects.update(health="stopped", stopped_at=self.harness.now)
+        self.workers.clear()
+
+    def wait(self, minutes):
+        """Let time pass, with a check each minute. Return the subjects of all mails so far."""
+        for _ in range(minutes):
+            self.harness._clock.move_to(self.harness.now + MINUTE)
+            self._check()
+        return [mail["Subject"].partition("jobs: ")[2] for mail in self.smtp.accepted]
+
+    def work(self, minutes):
+        """Like ``wait``, but run the jobs, and store the counts that a real pump would."""
+        for _ in range(minutes):
+            self.harness.advance(MINUTE)
+            counts = AttemptCountAccumulator()
+            for outcome in Outcome.objects.filter(pk__gt=self._last_counted).order_by("pk"):
+                times = dict.fromkeys(("due_at", "started_at", "finished_at"), outcome.finished_at)
+                counts.add("incidents.pay", "default", OutcomeKind(outcome.kind), **times)
+                self._last_counted = outcome.pk
+            default_store().add_attempt_counts(counts.take())
+            self._check()
+        return self.wait(0)
+
+    def _check(self):
+        Pump.objects.filter(pk__in=self.workers).update(seen_at=self.harness.now)
+        with suppress(*[Exception] * bool(self.smtp.replies)):
+            alerting.check_and_send_alerts()
+
+    def codes(self, *, severe=False):
+        alerts = monitor.compute_alerts(clock=self.harness.now)
+        return [alert.code for alert in alerts if alert.severe or not severe]
+
+
+@pytest.fixture
+def shop(harness, smtp, settings):
+    settings.ADMINS = ["ada@example.com" if django.VERSION >= (6, 0) else ("", "ada@example.com")]
+    groups = {"default": {"QUEUES": ["default"]}}
+    settings.BACKWAVE = {**settings.BACKWAVE, "ALERTS": "admins", "GROUPS": groups}
+    Schedule.objects.all().delete()
+    shop = Shop(harness, smtp)
+    shop.start_worker()
+    return shop
+
+
+def dashboard(client):
+    return client.get(reverse("admin:app_list", args=["backwave"])).content.decode()
+
+
+def test_type_without_a_success_is_reported_after_ten_minutes_and_when_it_recovers(shop):
+    shop.pay.enqueue(always_works=True)
+    shop.pay.enqueue(), shop.pay.enqueue()
+    assert shop.work(7) == []
+    assert shop.work(7) == [f"{NEW} (incidents.pay)"]
+    assert (shop.codes(), shop.codes(severe=True)) == (["no_success", "retrying"], [])
+    shop.is_broken = False
+    assert shop.work(26)[1:] == [f"{RESOLVED} (incidents.pay)"]
+
+
+@pytest.mark.parametrize("end", ["dead letter", "deadline"])
+def test_type_has_no_success_however_its_jobs_end(shop, end):
+    for _ in range(7):
+        deadline = shop.harness.now + MINUTE / 2
+        options = {"deadline": deadline} if end == "deadline" else {"retry": ONCE}
+        shop.pay.options(**options).enqueue()
+        shop.work(2)
+    assert "no_success" in shop.codes()
+
+
+def test_type_is_not_resolved_because_its_retries_have_run_out(shop):
+    shop.pay.enqueue(), shop.pay.enqueue()
+    shop.work(14)
+    shop.harness.advance(timedelta(hours=8))
+    assert shop.wait(17) == [f"{NEW} (incidents.pay)"] * 2
+
+
+def test_one_unlucky_job_is_no_incident(shop):
+    shop.pay.enqueue()
+    assert shop.work(25) == []
+
+
+def test_failing_jobs_among_successful_ones_are_no_incident(shop):
+    for _ in range(5):
+        shop.pay.enqueue(), shop.pay.enqueue(always_works=True)
+        assert shop.work(4) == []
+
+
+def test_dead_letter_is_not_reported_again_for_a_job_that_fails_once(shop):
+    shop.pay.options(retry=ONCE).enqueue()
+    assert len(shop.work(2)) == 1
+    shop.harness.advance(timedelta(hours=1))
+    shop.pay.options(retry=backwave.Retry(initial=240)).enqueue()
+    shop.work(3)
+    shop.is_broken = False
+    assert len(shop.work(3)) == 1
+
+
+def test_subject_names_the_job_type(shop):
+    shop.pay.options(retry=ONCE).enqueue()
+    assert shop.work(2) == [f"{NEW} (incidents.pay)"]
+
+
+def test_death_of_the_last_worker_is_reported_too(shop):
+    shop.start_worker()
+    shop.wait(1)
+    shop.workers.pop()
+    assert shop.wait(4) == [NEW]
+    shop.workers.pop()
+    assert shop.wait(4) == [NEW, NEW]
+
+
+def test_dead_worker_and_its_overdue_schedules_are_one_incident(shop):
+    for minutes in range(5, 17):
+        f.ScheduleFactory(next_at=shop.harness.now + minutes * MINUTE)
+    shop.wait(1)
+    shop.workers.pop()
+    assert shop.wait(20) == [NEW]
+    assert shop.codes() == ["gone"] + ["overdue"] * 12
+    shop.start_worker()
+    Schedule.objects.update(next_at=shop.harness.now + timedelta(1))
+    assert shop.wait(16) == [NEW, RESOLVED]
+
+
+def test_worker_that_stays_dead_is_never_resolved(shop):
+    shop.wait(1)
+    shop.workers.pop()
+    shop.wait(4)
+    shop.harness._clock.move_to(shop.harness.now + timedelta(2))
+    assert shop.wait(17) == [NEW]
+
+
+@pytest.mark.parametrize(
+    ("may_be_absent", "codes"),
+    [
+        (False, ["stopped", "unserved"]),
+        ([], ["stopped", "unserved"]),
+        (True, []),
+        (["default"], []),
+        (None, []),
+    ],
+)
+def test_long_waits_need_not_hide_stopped_workers(shop, settings, may_be_absent, codes):
+    values = {"MAX_WAIT": "15m", "WORKERS_MAY_BE_ABSENT": may_be_absent}
+    settings.BACKWAVE = {**settings.BACKWAVE, **values}
+    shop.stop_workers()
+    shop.pay.enqueue()
+    assert shop.codes(severe=True) == []
+    assert (len(shop.wait(3)), shop.codes(severe=True)) == (bool(codes), codes)
+    assert len(shop.wait(14)) == 1
+
+
+def test_new_schedule_may_wait_for_a_rollout_but_not_forever(shop):
+    now = shop.harness.now
+    f.ScheduleFactory(cron="* * * * *", wire_name="incidents.new", cursor=now, next_at=now + MINUTE)
+    for _ in range(5):
+        assert (shop.work(1), shop.codes(severe=True)) == ([], [])
+    assert (shop.work(3), shop.codes(severe=True)) == ([NEW], ["schedule"])
+
+
+@pytest.mark.parametrize("types", [5, pytest.param(205, marks=pytest.mark.long)])
+def test_dead_letter_beside_retried_types_is_in_every_list(shop, admin_client, types):
+    shop.pay.options(retry=ONCE).enqueue()
+    shop.work(1)
+    now = shop.harness.now
+    for number in range(types):
+        failure = {"wire_name": f"other{number}", "fingerprint": "cause"}
+        f.FailureGroupFactory(**failure, last_at=now)
+        f.JobFactory.create_batch(2, **failure, failed_at=now, due_at=now + timedelta(1))
+    assert len(shop.wait(2)) == 1
+    assert "failing" in [alert.code for alert in monitor.run_diagnostics(node_clock=now)]
+    assert "1 job was dead-lettered" in dashboard(admin_client)
+    assert 'backwave_alerts{code="failing",severe="false"} 1' in render_metrics()
+
+
+def test_hold_is_shown_but_not_mailed(shop, admin_client):
+    now = shop.harness.now
+    jobs = f.JobFactory.create_batch(19, limit_key="vendor", due_at=now - MINUTE)
+    Hold.objects.create(key="vendor", until=now + 30 * MINUTE, job_id=jobs[0].pk)
+    assert "Limit key vendor is on hold" in dashboard(admin_client)
+    assert (shop.wait(3), shop.codes()) == ([], ["held"])
+
+
+def test_alert_is_delivered_even_if_its_problem_has_ended(shop, admin_client):
+    shop.smtp.replies = ["451 try again later"] * 100
+    job = f.JobFactory(queue="typo")
+    shop.wait(2)
+    job.delete()
+    assert shop.wait(17) == []
+    assert "could not be delivered" in dashboard(admin_client)
+    assert 'backwave_alerts{code="undelivered"' in render_metrics()
+    shop.smtp.replies = []
+    assert (shop.wait(2), shop.codes()) == ([NEW], [])
+    body = shop.smtp.accepted[0].get_content()
+    assert all(words in body for words in ("is late", "queue typo", "no longer applies"))
+
+
+def test_status_is_printed_while_mail_is_down(shop):
+    shop.smtp.replies = ["451 try again later"]
+    f.JobFactory(queue="typo")
+    shop.wait(1)
+    Notice.objects.update(next_check_at=None)
+    output, errors = StringIO(), StringIO()
+    with pytest.raises(SystemExit, match="2"):
+        call_command("backwave_status", "--notify", stdout=output, stderr=errors)
+    assert "no pump serves it" in output.getvalue()
+    assert "try again later" in errors.getvalue()
+
+
+@pytest.mark.parametrize(
+    ("function", "expected"),
+    [
+        ("page", [(["unserved"], {})]),
+        ("page_and_resolve", [(["unserved"], {"resolved": []}), ([], {"resolved": ["unserved"]})]),
+    ],
+)
+def test_only_a_function_that_asks_hears_of_the_end(shop, settings, function, expected):
+    calls.clear()
+    settings.BACKWAVE = {**settings.BACKWAVE, "ALERTS": f"{__name__}.{function}"}
+    job = f.JobFactory(queue="typo")
+    shop.wait(2)
+    job.delete()
+    shop.wait(17)
+    assert calls == expected
+
+
+def test_upgrade_repeats_no_report_and_keeps_older_workers_from_checking(shop):
+    shop.pay.options(retry=ONCE).enqueue()
+    shop.harness.run_until_idle()
+    f.JobFactory(queue="typo")
+    now = shop.harness.now
+    for cause in ("unserved typo", f"failing {FailureGroup.objects.get().pk} None"):
+        Notice.objects.create(
+            cause=sha256(cause.encode()).hexdigest(), seen_at=now, reported_at=now
+        )
+    assert shop.wait(3) == []
+    assert Notice.objects.get().next_check_at > shop.harness.now + 2 * MINUTE
