@@ -7,6 +7,7 @@ import json
 from collections.abc import Callable
 from datetime import date, time, timedelta
 from decimal import Decimal
+from functools import cache
 from io import StringIO
 from typing import Final
 from uuid import UUID
@@ -39,8 +40,12 @@ class _Unmasked(Struct):
     mask_string: Callable[[str], str] = mask_text
 
     def mask(self) -> object:
-        mask_string = self.mask_string
-        return mask_top_level(self.value, mask_string, lambda item: _Unmasked(item, mask_string))
+        return mask_top_level(self.value, self.mask_string, self._defer)
+
+    def _defer(self, item: object) -> object:
+        if type(item) is str and type(self.value) is dict and len(self.value) <= MAX_ITEMS:
+            return self.mask_string(item)  # That costs less than another call from the encoder.
+        return _Unmasked(item, self.mask_string)
 
 
 def _mask_or_format(value: object) -> object:
@@ -68,7 +73,7 @@ def render_masked_values(
     """
     return _render_encoded_value(
         text,
-        lambda value: _Unmasked(_extract_call_arguments(value), mask_string),
+        lambda value: _Unmasked(_extract_call_arguments(value), cache(mask_string)),
         is_whole=is_whole,
     )
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 import re
 from base64 import b64encode
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import cached_property
 from typing import Final
 from uuid import UUID
@@ -164,15 +165,19 @@ class JobSecrets:
     def _guessed_forms(self) -> list[str]:
         """The forms of the secrets that are masked by name."""
         arguments = {
-            name: value
-            for name, value in self._arguments.items()
-            if is_secret(name) or may_have_masked_items(f"{name} {value!r}")
+            name: value for name, value in self._arguments.items() if _may_have_secrets(name, value)
         }
-        return list_forms(
-            text
-            for name, value in iter_masked_items(arguments)
-            for text in _iter_likely_secrets(value, is_credential=names_a_credential(name))
-        )
+        secrets: list[str] = []
+        for name, value in iter_masked_items(arguments):
+            secrets += _iter_likely_secrets(value, is_credential=names_a_credential(name))
+        return list_forms(secrets)
+
+
+def _may_have_secrets(name: str, value: object) -> bool:
+    try:
+        return is_secret(name) or may_have_masked_items(f"{name} {value!r}")
+    except ValueError:  # It has an integer that is too long to print.
+        return True
 
 
 def _iter_likely_secrets(value: object, *, is_credential: bool) -> Iterator[str]:
@@ -183,11 +188,11 @@ def _iter_likely_secrets(value: object, *, is_credential: bool) -> Iterator[str]
             is_sure = not names_a_detail(name) if is_credential else names_a_credential(name)
             yield from _iter_likely_secrets(item, is_credential=is_sure)
     elif isinstance(value, list | tuple):
+        if is_credential and set(map(type, value)) == {str}:  # There may be thousands.
+            yield from value
+            return
         for item in value:
-            if is_credential and type(item) is str:
-                yield item
-            else:
-                yield from _iter_likely_secrets(item, is_credential=is_credential)
+            yield from _iter_likely_secrets(item, is_credential=is_credential)
     else:
         yield from (
             text for text in _iter_strings(value) if is_credential or not _is_ordinary(text)
@@ -210,6 +215,8 @@ def _iter_strings(value: object) -> Iterator[str]:
     match value:
         case Secret() | bool() | None:
             pass
+        case str():
+            yield value
         case dict():
             yield from _iter_strings(list(value.values()))
         case list() | tuple():
@@ -219,4 +226,5 @@ def _iter_strings(value: object) -> Iterator[str]:
             yield from (repr(value)[2:-1], value.decode(errors="replace"), value.hex())
             yield b64encode(value).decode().rstrip("=")
         case _:
-            yield str(value)
+            with suppress(ValueError):  # An integer that is too long to print is never quoted.
+                yield str(value)

@@ -10,7 +10,7 @@ import json
 import re
 from base64 import b64decode
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from string import ascii_letters, digits, whitespace
 from typing import Final
@@ -69,7 +69,7 @@ _DECODERS: Final[dict[str, Callable[[str], str]]] = {
 class KnownSecrets:
     """Masks the secrets that it was given, in a time that grows only with the text."""
 
-    def __init__(self, forms: Iterable[str]) -> None:
+    def __init__(self, forms: Collection[str]) -> None:
         self._words = StringSet(min_chars=1)
         self._strings = StringSet(min_chars=_MIN_CHARS_INSIDE_WORDS)
         self.update(forms)
@@ -77,11 +77,13 @@ class KnownSecrets:
     def __bool__(self) -> bool:
         return bool(self._strings or self._words)
 
-    def update(self, forms: Iterable[str]) -> None:
+    def update(self, forms: Collection[str]) -> None:
         """Add the forms of more secrets; see ``list_forms``."""
-        forms = [form.replace("+", " ") for form in forms]
-        self._words.update([form for form in forms if len(form) < _MIN_CHARS_INSIDE_WORDS])
-        self._strings.update([form for form in forms if len(form) >= _MIN_CHARS_INSIDE_WORDS])
+        if "+" in "".join(forms):
+            forms = [form.replace("+", " ") for form in forms]
+        words = {form for form in forms if len(form) < _MIN_CHARS_INSIDE_WORDS}
+        self._words.update(words)
+        self._strings.update(set(forms) - words if words else forms)
 
     def mask(self, text: str) -> str:
         """Return ``text`` with the secrets masked, except in the locations of a traceback."""
@@ -133,8 +135,8 @@ def list_forms(secrets: Iterable[str]) -> list[str]:
     """Return the strings to search for, in order to find these secrets."""
     forms = list(secrets)
     if _may_have_other_forms("".join(forms)):
-        forms = [form for secret in forms for form in _iter_forms(secret)]
-    return [form for form in forms if len(form.strip()) >= _MIN_CHARS]
+        forms = [form.strip() for secret in forms for form in _iter_forms(secret)]
+    return [form for form in forms if len(form) >= _MIN_CHARS]
 
 
 def _may_have_other_forms(text: str) -> bool:
@@ -143,7 +145,7 @@ def _may_have_other_forms(text: str) -> bool:
 
 def _iter_forms(secret: str) -> Iterator[str]:
     """Yield a secret, and the parts of it that are often quoted alone."""
-    yield secret.strip()
+    yield secret
     for finding in find_secrets(secret):
         yield from finding.values
     parts = secret.split()

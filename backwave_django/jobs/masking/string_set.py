@@ -10,6 +10,7 @@ from typing import Final
 
 #: Up to this many strings, it is faster to search for each of them.
 _MAX_SEPARATE_SEARCHES: Final = 64
+_MAX_CHARS_LOOKED_UP_WHOLE: Final = 200
 
 
 class StringSet:
@@ -31,9 +32,13 @@ class StringSet:
 
     def update(self, strings: Collection[str]) -> None:
         """Add strings to the set."""
+        had_prefixes = bool(self._prefixes)
         self._strings.update(strings)
-        self._prefixes.update([string[: self._prefix_chars] for string in strings])
         self._lengths.update(map(len, strings))
+        # Tokens usually have one short length, and can then be looked up whole.
+        if len(self._lengths) > 1 or max(self._lengths, default=0) > _MAX_CHARS_LOOKED_UP_WHOLE:
+            new = strings if had_prefixes else tuple(self._strings)
+            self._prefixes.update([string[: self._prefix_chars] for string in new])
         self.shortest = min(self._lengths, default=sys.maxsize)
 
     def find(self, text: str) -> Iterator[tuple[int, int]]:
@@ -50,8 +55,10 @@ class StringSet:
                 yield start, end
 
     def _find_by_prefix(self, text: str) -> Iterator[tuple[int, int]]:
-        width, prefixes = self._prefix_chars, self._prefixes
-        for start in range(len(text) - self.shortest + 1):
+        shortest, width, prefixes = self.shortest, self._prefix_chars, self._prefixes
+        if not prefixes:
+            width, prefixes = shortest, self._strings
+        for start in range(len(text) - shortest + 1):
             if text[start : start + width] in prefixes:
                 for length in tuple(self._lengths):
                     end = start + length

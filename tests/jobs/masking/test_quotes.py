@@ -47,6 +47,17 @@ def test_a_secret_is_masked_at_any_position_in_base64(secret, others):
             assert masked.rstrip("=")[indent + len(user) :] == MASK
 
 
+def test_an_integer_that_is_too_long_to_print_does_no_harm():
+    secrets = secrets_of(numbers=[10**5000, {"token": "hunter2"}], key=10**5000)
+    assert secrets.mask("no hunter2") == f"no {MASK}"
+
+
+def test_secrets_of_arguments_stay_masked_when_a_step_adds_a_longer_one():
+    secrets = secrets_of(tokens=[f"device{n:03}" for n in range(100)])
+    secrets.add_step_result("token", '"0123456789abcdef"')
+    assert secrets.mask("device042, 0123456789abcdef") == f"{MASK}, {MASK}"
+
+
 def count_calls(function, *args):
     calls = []
     sys.setprofile(lambda *_: calls.append(None))
