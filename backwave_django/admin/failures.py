@@ -26,6 +26,7 @@ from backwave_django.admin.base.permissions import can_view_sensitive_data, has_
 from backwave_django.admin.display import cells
 from backwave_django.admin.job_types import PAUSE_ACTION, RESUME_ACTION
 from backwave_django.admin.jobs.actions import ACTIONS as JOB_ACTIONS
+from backwave_django.core.strings import readable_job_name
 from backwave_django.models import FailureGroup, Job
 from backwave_django.monitor.formats import format_approximate_duration, format_number
 
@@ -92,7 +93,9 @@ def _acknowledge_failure(
 ) -> ActionMessage:
     if not operations.acknowledge_failure(row.key, **actor_and_now):
         return nothing_changed_message(_("the failure no longer exists"))
-    return ActionMessage(_("Acknowledged the failure of %(type)s.") % {"type": row.wire_name})
+    return ActionMessage(
+        _("Acknowledged the failure of %(type)s.") % {"type": readable_job_name(row.wire_name)}
+    )
 
 
 ACKNOWLEDGE_ACTION: Final[Action[monitor.FailureGroupSummary]] = Action(

@@ -27,6 +27,7 @@ from backwave_django.admin.base.permissions import has_perm
 from backwave_django.admin.run_form import RunJobForm, bind_form_arguments
 from backwave_django.core.actions import Actor
 from backwave_django.core.settings.fields import format_value
+from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.enqueue.limits import Limit
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import JobType
@@ -66,7 +67,7 @@ def _pause_job_type(
     until = resolve_pause_end(values, now=now)
     if not operations.pause_job_type(view.name, until=until, actor=actor, now=now):
         return nothing_changed_message(_("the job type is already paused for longer"))
-    return ActionMessage(_("Paused job type %(type)s.") % {"type": view.name})
+    return ActionMessage(_("Paused job type %(type)s.") % {"type": readable_job_name(view.name)})
 
 
 def _resume_job_type(
@@ -74,7 +75,7 @@ def _resume_job_type(
 ) -> ActionMessage:
     if not operations.resume_job_type(view.name, **actor_and_now):
         return nothing_changed_message(_("the job type is not paused"))
-    return ActionMessage(_("Resumed job type %(type)s.") % {"type": view.name})
+    return ActionMessage(_("Resumed job type %(type)s.") % {"type": readable_job_name(view.name)})
 
 
 def _pause_warnings(view: monitor.JobTypeView) -> Iterator[str]:
@@ -177,7 +178,7 @@ class JobTypeAdmin(SinglePageListAdmin, RowActionsAdmin):
         query = urlencode({"type": target.name})
         jobs_url = f"{self.url('changelist', model='job')}?{query}"
         return {
-            "title": target.name,
+            "title": readable_job_name(target.name),
             "description": _describe_job_type(target),
             "pause_notes": _describe_pause(target, clock=clock),
             **history.history_charts_context(target.history),

@@ -20,6 +20,7 @@ from backwave_django import monitor
 from backwave_django.admin.base.permissions import APP_LABEL, has_perm
 from backwave_django.admin.display import cells
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.enqueue.about import format_about_subject
 from backwave_django.models import Job
 from backwave_django.monitor.database import statement_timeout
@@ -96,7 +97,7 @@ def _build_job_row(
 ) -> RelatedJobRow:
     job = related_job.job
     return RelatedJobRow(
-        name=job.wire_name,
+        name=readable_job_name(job.wire_name),
         url=reverse(f"admin:{APP_LABEL}_job_change", args=[job.pk], current_app=site.name),
         badge=cells.job_badge(job),
         when=cells.relative_time_html(job.terminal_at or job.created_at, now=clock),

@@ -25,11 +25,11 @@ from backwave_django.celery_broker.apps import (
 )
 from backwave_django.celery_broker.connections import jobs_connection
 from backwave_django.celery_broker.job_type import CeleryTaskJobType
-from backwave_django.celery_broker.messages import CELERY_JOB_PREFIX
 from backwave_django.celery_broker.source import CeleryTaskSource
 from backwave_django.celery_broker.worker import get_custom_boot_steps, get_prefork_settings
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.strings import CELERY_JOB_PREFIX
 from backwave_django.jobs.declare.overrides import matches_any_name
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.store.backends import backend_for_connection

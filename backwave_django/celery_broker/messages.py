@@ -8,7 +8,6 @@ stored as it came. Only ``Message.to_celery_request`` decodes it, under the app'
 from __future__ import annotations
 
 import json
-import re
 import socket
 from collections.abc import Sequence
 from datetime import datetime
@@ -26,7 +25,7 @@ from msgspec.structs import replace
 
 from backwave_django.core.bounds import MAX_ABOUT_CHARS, MAX_WIRE_NAME_CHARS
 from backwave_django.core.errors import UndecodablePayload, UnserializableValue
-from backwave_django.core.strings import is_storable
+from backwave_django.core.strings import escape_task_name, is_storable
 from backwave_django.jobs.payload.codec import (
     CELERY_MESSAGE_KEY,
     decode,
@@ -35,7 +34,6 @@ from backwave_django.jobs.payload.codec import (
 )
 from backwave_django.jobs.payload.extended_types import Secret
 
-CELERY_JOB_PREFIX: Final = "celery:"
 HOSTNAME: Final = f"celery@{socket.gethostname()}"
 #: The mark that some task ID has been revoked lately.
 ANY_REVOCATION_KEY: Final = "revocations"
@@ -68,8 +66,7 @@ def default_args_repr(*args: Any, **kwargs: Any) -> str:
 
 def task_wire_name(task_name: str) -> str:
     """Return the job name of a task, with any invalid characters escaped."""
-    escaped = re.sub(r"[^A-Za-z0-9_.-]", lambda match: f":{ord(match[0]):x}:", task_name)
-    return shorten_with_hash(CELERY_JOB_PREFIX + escaped, maximum=MAX_WIRE_NAME_CHARS)
+    return shorten_with_hash(escape_task_name(task_name), maximum=MAX_WIRE_NAME_CHARS)
 
 
 def shorten_with_hash(name: object, *, maximum: int = MAX_ABOUT_CHARS) -> str:

@@ -20,7 +20,6 @@ from backwave_django.celery_broker import beat, external_outcomes, worker
 from backwave_django.celery_broker.apps import backwave_celery_apps, backwave_queue_name
 from backwave_django.celery_broker.job_type import get_task_job_type, routed_queue
 from backwave_django.celery_broker.messages import (
-    CELERY_JOB_PREFIX,
     default_args_repr,
     task_wire_name,
 )
@@ -32,6 +31,7 @@ from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.observers import OutcomeEvent
 from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES
 from backwave_django.core.lifecycle.workflows import CELERY_BEAT_JOB_TYPE
+from backwave_django.core.strings import CELERY_JOB_PREFIX
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import PreforkPoolSettings, ShutdownNotifier, registry

@@ -109,6 +109,19 @@ def find_import_problems(path: str) -> Iterator[str]:
 
 
 @register_config_check
+def check_no_wildcards_in_queues(config: conf.Config) -> CheckMessages:
+    """Report queue names that look like patterns, which groups do not support."""
+    for group in config.groups.values():
+        for queue in group.queues:
+            if "*" in queue:
+                yield checks.Warning(
+                    f"Group {group.name!r} serves a queue named {queue!r}: * is not a wildcard.",
+                    hint='List each queue in "QUEUES" by its name.',
+                    id="backwave.W095",
+                )
+
+
+@register_config_check
 def check_unserved_queues(config: conf.Config) -> CheckMessages:
     """Report the queues in use that no group serves, because their jobs would never run."""
     unserved_job_types = [

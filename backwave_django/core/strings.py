@@ -5,9 +5,10 @@ PostgreSQL rejects NUL characters, and a lone surrogate is invalid in every enco
 
 import re
 import shlex
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import Any, Final
 
+CELERY_JOB_PREFIX: Final = "celery:"
 _NUL: Final = "\0"
 # These patterns are compiled at their first use, because wide ranges take a millisecond each.
 _UNSTORABLE_CHARS_PATTERN: Final = "[\0\ud800-\udfff]"
@@ -91,3 +92,41 @@ def mask_passwords(text: str) -> str:
     """Return a database error message without the passwords in the URLs and options it quotes."""
     text = re.sub(r"(://[^\s:/@]*:)\S*@", r"\1***@", text)
     return re.sub(r"(?i)(password\s*=\s*)('[^']*'|[^\s&\"]+)", r"\1***", text)
+
+
+def escape_task_name(task_name: str) -> str:
+    """Return the stored name of a Celery task's jobs, which may still be too long.
+
+    A task's name may contain any character, but a job's may not. So the task ``mail:send`` is
+    stored as ``celery:mail:3a:send``, and shown as ``celery:mail:send``.
+    """
+    escaped = re.sub(r"[^A-Za-z0-9_.-]", lambda match: f":{ord(match[0]):x}:", task_name)
+    return CELERY_JOB_PREFIX + escaped
+
+
+def readable_job_name(wire_name: str) -> str:
+    """Return a stored job name as it is shown. Names with control characters stay escaped."""
+    task_name = _unescape_task_name(wire_name)
+    return CELERY_JOB_PREFIX + task_name if task_name and task_name.isprintable() else wire_name
+
+
+def stored_job_name(text: str, known: Container[str]) -> str:
+    """Return the stored form of a job name, or of a prefix with ``*``, in either spelling.
+
+    A name such as ``celery:v:1:send`` could be both, so the ``known`` names decide first.
+    """
+    if not text.startswith(CELERY_JOB_PREFIX) or text in known:
+        return text
+    name = text.removesuffix("*")
+    escaped = escape_task_name(name.removeprefix(CELERY_JOB_PREFIX))
+    return (
+        text if escaped not in known and _unescape_task_name(name) else escaped + text[len(name) :]
+    )
+
+
+def _unescape_task_name(wire_name: str) -> str | None:
+    if not wire_name.startswith(CELERY_JOB_PREFIX):
+        return None
+    escaped = wire_name.removeprefix(CELERY_JOB_PREFIX)
+    task_name = re.sub(r":([0-9a-f]{1,5}):", lambda match: chr(int(match[1], 16)), escaped)
+    return task_name if escape_task_name(task_name) == wire_name else None

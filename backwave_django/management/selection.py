@@ -12,6 +12,7 @@ from backwave_django import monitor, operations
 from backwave_django.core.actions import OUTDATED, OVERLAPS
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.states import CANCELLABLE_STATES, TERMINAL_JOB_STATES, JobState
+from backwave_django.core.strings import readable_job_name
 from backwave_django.management import results
 from backwave_django.management.base import actor_from_options, add_actor_arguments, assume_utc
 from backwave_django.management.ids import check_workflow_id, resolve_job_ids
@@ -153,7 +154,7 @@ def _build_requeue_warnings(
 
 def _print_dry_run(command: BaseCommand, selection: monitor.MatchingJobs, notes: list[str]) -> None:
     for job in selection.count_and_sample(count=MAX_LISTED_ITEMS, samples=MAX_LISTED_ITEMS)[1]:
-        command.stdout.write(f"{job.pk} {job.wire_name} {job.state}")
+        command.stdout.write(f"{job.pk} {readable_job_name(job.wire_name)} {job.state}")
     for note in notes:
         command.stdout.write(note)
     command.stdout.write(

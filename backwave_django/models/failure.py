@@ -3,6 +3,8 @@
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 
+from backwave_django.core.strings import readable_job_name
+
 
 class FailureGroup(models.Model):
     """The jobs of one type whose last attempt failed in the same way.
@@ -36,4 +38,4 @@ class FailureGroup(models.Model):
         indexes = [models.Index(name="backwave_failure_last", fields=["last_at"])]
 
     def __str__(self) -> str:
-        return f"{self.wire_name}: {self.error_class or self.fingerprint}"
+        return f"{readable_job_name(self.wire_name)}: {self.error_class or self.fingerprint}"

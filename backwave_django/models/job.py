@@ -4,6 +4,7 @@ from django.db import models
 from django.db.models import F, Q
 from django.utils.translation import gettext_lazy as _
 
+from backwave_django.core.strings import readable_job_name
 from backwave_django.models.choices import (
     FAILING_STATES,
     STATE_CHOICES,
@@ -223,4 +224,4 @@ class Job(PartiallyIndexedModel):
         ]
 
     def __str__(self) -> str:
-        return f"{self.wire_name} {self.pk}"
+        return f"{readable_job_name(self.wire_name)} {self.pk}"

@@ -16,6 +16,7 @@ from django.utils.translation import gettext as _
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import ALL_QUEUES
 from backwave_django.core.limits.keys import parse_queue_key
+from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.declare.registry import declared_limits
 from backwave_django.models import Lease, Queue
 from backwave_django.models.queue import JobTypePause
@@ -183,7 +184,7 @@ def describe_pause(pause: Queue | JobTypePause, *, clock: datetime, details: boo
     With ``details``, the description also says who began the pause, when and why.
     """
     if isinstance(pause, JobTypePause):
-        sentences = [_("Job type %(type)s is paused.") % {"type": pause.name}]
+        sentences = [_("Job type %(type)s is paused.") % {"type": readable_job_name(pause.name)}]
     elif pause.name == ALL_QUEUES:
         sentences = [_("All queues and schedules are paused.")]
     else:

@@ -175,4 +175,4 @@ def _resolve_job_name_and_aliases(raw_name: object) -> list[str]:
         raise InvalidOption("name", raw_name, hint)
     if name.endswith("*"):
         raise InvalidOption("name", raw_name, "must name one job type, not a prefix")
-    return registry.get_name_and_aliases(name)
+    return registry.get_name_and_aliases(registry.stored_name(name))

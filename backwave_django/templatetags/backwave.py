@@ -7,11 +7,15 @@ from django import template
 from django.apps import apps
 from django.forms import Media
 from django.template.context import Context, RequestContext
+from django.template.defaultfilters import stringfilter
 from django.templatetags.static import static
 from django.utils.html import format_html, format_html_join
 from django.utils.safestring import mark_safe
 
+from backwave_django.core.strings import readable_job_name
+
 register = template.Library()
+register.filter("backwave_job_name", stringfilter(readable_job_name))
 
 
 @register.inclusion_tag("admin/backwave/overview.html", takes_context=True)

@@ -373,3 +373,9 @@ def test_celery_setting_that_the_bridge_ignores_is_warned_about(settings, monkey
     monkeypatch.delitem(sys.modules, "celery", raising=False)
     settings.CELERY_TASK_ACKS_LATE = True
     assert ids(check_ignored_celery_settings()) == ["backwave.W047"]
+
+
+@pytest.mark.parametrize("queues", [["default", "*"], {"default": 1, "mail.*": 2}])
+def test_wildcard_among_the_queues_is_a_warning(settings, queues):
+    settings.BACKWAVE = {"GROUPS": {"default": {"QUEUES": queues}}}
+    assert "backwave.W095" in {each.id for each in django_checks.run_checks(tags=["backwave"])}

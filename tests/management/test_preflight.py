@@ -1,9 +1,11 @@
 """The code of a release is checked against the jobs that wait, before it is deployed."""
 
+from datetime import timedelta
 from io import StringIO
 
 import pytest
 from django.core.management import call_command
+from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django.jobs.declare.registry import registry
@@ -105,3 +107,22 @@ def test_saved_positions_and_answers_are_read():
         "reading a saved result of version 3 raised UndecodablePayload",
         "version 4 of the job type saved the value, this process knows version 3",
     ]
+
+
+@pytest.mark.parametrize(
+    ("group", "days", "is_warned"),
+    [
+        ({"QUEUES": ["books"], "RETENTION": {"SUCCEEDED": timedelta(days=2555)}}, 30, True),
+        ({"QUEUES": ["books"], "RETENTION": {"SUCCEEDED": None}}, 1, True),
+        ({"QUEUES": ["books"]}, 30, True),
+        ({"QUEUES": ["books"]}, 1, False),
+        ({"QUEUES": ["books", "ledger"], "RETENTION": {"SUCCEEDED": None}}, 30, False),
+    ],
+)
+def test_renamed_queue_does_not_lose_its_retention_silently(settings, group, days, is_warned):
+    ended = {"state": "succeeded", "cause": "succeeded"}
+    for queue in ("books", "ledger"):
+        stored(queue=queue, terminal_at=timezone.now() - timedelta(days=days), **ended)
+    settings.BACKWAVE = {"GROUPS": {"default": group}}
+    (*warnings, _verdict), code = preflight()
+    assert (["'ledger'" in line for line in warnings], code) == ([True] * is_warned, 0)

@@ -18,6 +18,7 @@ from backwave_django import monitor
 from backwave_django.admin.display.cells import STATE_ICONS
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
+from backwave_django.core.strings import readable_job_name
 from backwave_django.monitor import GraphNode, WorkflowGraph
 from backwave_django.monitor.formats import format_number
 
@@ -52,7 +53,7 @@ class NodeGroup(Struct, frozen=True):
         if len(self.nodes) == 1:
             name = self.nodes[0].name
             return name if len(name) <= MAX_LABEL_CHARS else f"{name[: MAX_LABEL_CHARS - 1]}…"
-        name = self.nodes[0].wire_name
+        name = readable_job_name(self.nodes[0].wire_name)
         number = f" \N{MULTIPLICATION SIGN} {format_number(len(self.nodes))}"
         max_name_chars = MAX_LABEL_CHARS - len(number)
         return (name if len(name) <= max_name_chars else f"{name[: max_name_chars - 1]}…") + number

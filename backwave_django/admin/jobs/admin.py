@@ -46,6 +46,7 @@ from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import Job
 from backwave_django.monitor.database import statement_timeout
@@ -335,7 +336,7 @@ class JobAdmin(RowActionsAdmin):
     @admin.display(description=gettext_lazy("type and arguments"))
     def call(self, job: Job) -> SafeString:
         """Return the job's type, and the start of its arguments."""
-        return _format_cell_with_note(job.wire_name, getattr(job, "preview", ""))
+        return _format_cell_with_note(readable_job_name(job.wire_name), getattr(job, "preview", ""))
 
     @admin.display(description=gettext_lazy("queue"))
     def queue_name(self, job: Job) -> SafeString:

@@ -26,7 +26,7 @@ from backwave_django.admin.display import cells
 from backwave_django.admin.display.redaction import render_arguments_preview
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
-from backwave_django.core.strings import strip_invisible
+from backwave_django.core.strings import readable_job_name, strip_invisible
 from backwave_django.jobs.ids import get_id_timestamp
 from backwave_django.models import Job
 from backwave_django.models.choices import STATE_CHOICES
@@ -306,12 +306,16 @@ class JobChangeList(KeysetChangeList):
         pumps = monitor.read_pump_views(clock=self.wanted.now, gone=False)
         filters = (
             ("queue", gettext_lazy("Queue"), monitor.known_queues(pumps)),
-            ("type", gettext_lazy("Type"), monitor.known_wire_names(pumps)),
+            (
+                "type",
+                gettext_lazy("Type"),
+                {*map(readable_job_name, monitor.known_wire_names(pumps))},
+            ),
         )
         return [
             (name, label, selected, sorted({*names, selected} - {""})[:MAX_CHOICES])
             for name, label, names in filters
-            for selected in [self.params.get(name, "")]
+            for selected in [readable_job_name(self.params.get(name, ""))]
         ]
 
     @property

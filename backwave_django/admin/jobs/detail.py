@@ -24,6 +24,7 @@ from backwave_django.admin.jobs.selection import JobSelection
 from backwave_django.admin.mixins import related_object_admin_url
 from backwave_django.conf import get_config
 from backwave_django.core.limits.keys import job_limit_keys
+from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.declare.registry import MAIL_TYPE
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.jobs.masking.names import is_secret
@@ -112,7 +113,7 @@ class JobPageBuilder:
         waiting = monitor.read_wait_labels([job], clock=clock)
         progress = monitor.get_job_progress(job, lease=detail.lease)
         return {
-            "title": f"{job.wire_name} {job.pk}",
+            "title": f"{readable_job_name(job.wire_name)} {job.pk}",
             "detail": detail,
             "job": job,
             "badge": cells.job_badge(job, now=clock, waiting=waiting.get(job.pk, "")),
@@ -243,7 +244,7 @@ class JobPageBuilder:
         if relative.job is None:
             return DependencyRow(f"{relative.id} ({_('deleted')})", None, "", not relative.settled)
         return DependencyRow(
-            name=f"{relative.job.wire_name} {relative.id}",
+            name=f"{readable_job_name(relative.job.wire_name)} {relative.id}",
             url=self._admin.row_url(relative.id),
             badge=cells.state_badge(relative.job.state),
             open=not relative.settled,

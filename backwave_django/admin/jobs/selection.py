@@ -21,6 +21,7 @@ from backwave_django.admin.display import cells
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.strings import readable_job_name
 from backwave_django.models import Job
 from backwave_django.monitor.formats import format_number
 
@@ -81,7 +82,7 @@ class JobSelection(Struct, frozen=True, dict=True):
         """Return a selection of these jobs."""
         kinds = Counter(
             monitor.JobCountKey(
-                job.wire_name,
+                readable_job_name(job.wire_name),
                 job.queue,
                 job.state,
                 has_key=bool(job.unique_key),
@@ -157,7 +158,7 @@ class JobSelection(Struct, frozen=True, dict=True):
             format_html(
                 "<code>{}</code> {} ({}) {}",
                 job.pk,
-                job.wire_name,
+                readable_job_name(job.wire_name),
                 job.get_state_display(),
                 render_arguments_preview(previews_by_id[job.pk][0], job.wire_name)
                 if job.pk in previews_by_id

@@ -17,6 +17,7 @@ from backwave_django.core.cron import load_timezone
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.keys import job_limit_keys
 from backwave_django.core.schedules.schedule import SkipReason
+from backwave_django.core.strings import readable_job_name
 from backwave_django.monitor import ScheduleView, remedies
 from backwave_django.monitor.formats import format_number
 
@@ -120,7 +121,7 @@ def _schedule_summary_fields(view: ScheduleView, clock: datetime) -> Iterator[tu
     for label, instant in ((_("Start"), row.start_at), (_("End"), row.end_at)):
         if instant is not None:
             yield label, _format_in_schedule_and_user_zones(instant, row.timezone)[0]
-    yield _("Job type"), row.wire_name
+    yield _("Job type"), readable_job_name(row.wire_name)
     yield _("Queue"), row.queue
     yield _("Priority"), row.priority
     yield _("Missed runs"), row.get_catch_up_display()

@@ -10,6 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from backwave_django.core.errors import ConfigurationError, InvalidOption
+from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.declare.job_type import Declaration
 from backwave_django.jobs.declare.options import SETTINGS_PARSERS_BY_OPTION, build_declaration
 from backwave_django.jobs.declare.registry import AnyJobType
@@ -17,7 +18,10 @@ from backwave_django.jobs.declare.registry import AnyJobType
 
 def matches_any_name(pattern: str, names: Iterable[str]) -> bool:
     """Return whether ``pattern``, a key of ``JOB_OPTIONS``, matches one of ``names``."""
-    return any(fnmatchcase(name, pattern) for name in names)
+    return any(
+        fnmatchcase(name, pattern) or fnmatchcase(readable_job_name(name), pattern)
+        for name in names
+    )
 
 
 class JobOptionOverrides:

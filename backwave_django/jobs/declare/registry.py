@@ -25,6 +25,7 @@ from backwave_django.core.lifecycle.job import to_job_type_version
 from backwave_django.core.lifecycle.outcomes import UnroutableReason
 from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
 from backwave_django.core.limits.keys import DeclaredLimits, LimitSpec, LimitTable, queue_key
+from backwave_django.core.strings import stored_job_name
 from backwave_django.jobs.declare.job_type import JobType, is_redeclared_by_reload
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.extended_types import job_functions
@@ -212,6 +213,10 @@ class JobTypeRegistry:
         """Return the keys and patterns of the job types that have limits, by name and alias."""
         limits = ((name, job_type.limits) for name, job_type in self._iter_by_name())
         return {name: tuple(limit.key for limit in each) for name, each in limits if each}
+
+    def stored_name(self, text: str) -> str:
+        """Return the stored form of a job name that somebody has typed as it is shown."""
+        return text if self.declared(text) else stored_job_name(text, self._by_name)
 
     def get_name_and_aliases(self, wire_name: str) -> list[str]:
         """Return the current name and the aliases of a job type.

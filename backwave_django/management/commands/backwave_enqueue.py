@@ -69,7 +69,7 @@ class Command(DatabaseCommand):
         option_names = ("queue", "priority", "unique", "delay")
         overrides = {name: options[name] for name in option_names if options[name] is not None}
         try:
-            job_type = registry.get(strip_invisible(options["wire_name"]))
+            job_type = registry.get(registry.stored_name(strip_invisible(options["wire_name"])))
             job_args, job_kwargs = get_typed_arguments(job_type).load_edited(
                 ((), {}), options["arguments"]
             )

@@ -8,6 +8,7 @@ from typing import Any
 
 from backwave_django import monitor
 from backwave_django.conf import get_config
+from backwave_django.core.strings import readable_job_name
 from backwave_django.management.base import DatabaseCommand
 
 
@@ -32,7 +33,9 @@ class Command(DatabaseCommand):
         for row in rows:
             ago = f"{monitor.format_duration(clock - row.last_at)} ago"
             counts = f"{row.dead!s:>8}{row.retrying!s:>9}"
-            self.stdout.write(f"{counts}  {ago:<18}{row.fingerprint:<18}{row.wire_name}")
+            self.stdout.write(
+                f"{counts}  {ago:<18}{row.fingerprint:<18}{readable_job_name(row.wire_name)}"
+            )
             for note in (
                 *_format_failure_notes(row, clock),
                 *_format_message_lines(row, messages[row.key]),

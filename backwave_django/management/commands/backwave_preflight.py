@@ -18,6 +18,7 @@ from backwave_django.management.manifests import (
 )
 from backwave_django.monitor.database import read_while_server_responds
 from backwave_django.monitor.health.environment import environment_mismatch_alerts
+from backwave_django.monitor.health.former_queues import find_queues_losing_retention
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.health.preflight import find_limits_inheriting_declared_rate
 from backwave_django.store.opening import connection
@@ -62,6 +63,15 @@ class Command(DatabaseCommand):
             self.stdout.write(
                 f"An operator's limit of {key} has no rate, so a rate in the code will apply to it."
             )
+        for queue, age in sorted(
+            find_queues_losing_retention(now=monitor.database_clock()).items()
+        ):
+            text = (
+                f"No group serves queue {queue!r}, so this code deletes its finished jobs after as "
+                f"little as {monitor.format_duration(age)}. To keep them longer, list the queue "
+                "in a group with a longer RETENTION."
+            )
+            self.stdout.write(self.style.WARNING(text))
         unrunnable, checked_count = monitor.find_unrunnable_work()
         for (wire_name, problem, schedule), count in unrunnable.most_common():
             subject = (

@@ -12,6 +12,7 @@ from django.core.management.base import CommandError
 from backwave_django import monitor
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES, workflow_status_from_counts
+from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.jobs.records import Reason, WorkflowRecord
 from backwave_django.management.base import DatabaseCommand
@@ -75,7 +76,9 @@ class Command(DatabaseCommand):
     ) -> None:
         job = details.job
         state = monitor.read_wait_labels([job], clock=clock).get(job.pk, job.get_state_display())
-        self.stdout.write(f"{job.wire_name} {job.pk}: {state}, queue {job.queue}")
+        self.stdout.write(
+            f"{readable_job_name(job.wire_name)} {job.pk}: {state}, queue {job.queue}"
+        )
         for reason in reasons:
             self.stdout.write(f"{'*' if reason.blocks else '-'} {reason.text}")
 

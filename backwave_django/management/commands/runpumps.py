@@ -230,6 +230,8 @@ class Command(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Run the pumps, and exit with one of the codes in ``EPILOG``."""
+        if (verbosity := options["verbosity"]) != 1 and self._is_run_from_command_line():
+            logging.getLogger("backwave").setLevel(logging.DEBUG if verbosity else logging.WARNING)
         if options["forkserver_of"] is not None:
             _run_forkserver_or_attempt(options["forkserver_of"], attempt=options["attempt_of"])
             return

@@ -14,7 +14,7 @@ from backwave_django.core.groups import GroupSettings
 from backwave_django.core.incidents import DELIVERY_TIMEOUT
 from backwave_django.core.lifecycle.leases import MAINTENANCE_FAILURE_PREFIX
 from backwave_django.core.schedules.schedule import UNKNOWN_JOB_TYPE_PROBLEM
-from backwave_django.core.strings import quote_for_shell
+from backwave_django.core.strings import quote_for_shell, readable_job_name
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.records import Alert
 from backwave_django.models import Lease
@@ -354,7 +354,7 @@ def _failure_alerts(failures: Sequence[FailureGroupSummary], clock: datetime) ->
     for failure in failures:
         dead = failure.dead._replace(number=failure.dead.number - failure.quarantined.number)
         params = {
-            "type": failure.wire_name,
+            "type": readable_job_name(failure.wire_name),
             "error": failure.error.rpartition(".")[2],
             "dead": dead,
             "quarantined": failure.quarantined,

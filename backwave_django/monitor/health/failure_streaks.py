@@ -17,6 +17,7 @@ from django.utils.translation import gettext as _
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, COUNT_PERIOD
 from backwave_django.core.lifecycle.outcomes import FAILURE_KINDS, OutcomeKind
+from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.records import Alert
 from backwave_django.models import AttemptCount, FailureGroup
 from backwave_django.monitor import remedies
@@ -139,7 +140,7 @@ def _count_jobs_ended_after_failure(since: datetime) -> Counter[str]:
 def _build_alert(name: str, streak: FailureStreak, clock: datetime) -> Alert:
     span = format_approximate_duration(_estimate_duration(streak.periods, clock))
     text = _("Jobs of %(type)s keep failing. None has succeeded in about the last %(span)s.")
-    text %= {"type": name, "span": span}
+    text %= {"type": readable_job_name(name), "span": span}
     if streak.failures:
         error = max(streak.failures, key=lambda row: row.last_at).error.rpartition(".")[2]
         text += " " + _("Last error: %(error)s.") % {"error": error}

@@ -15,6 +15,7 @@ from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.schedules.schedule import SkipReason
+from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.records import Alert
 from backwave_django.models import Job, Outcome
 from backwave_django.monitor import remedies
@@ -238,7 +239,7 @@ def _skipped_schedule_alerts(
     if row.last_skip_reason == SkipReason.OVERLAP:
         for run in [run for run in view.runs if run.terminal_at is None][:1]:
             text += " " + _("An earlier job of %(type)s has not finished.") % {
-                "type": row.wire_name
+                "type": readable_job_name(row.wire_name)
             }
             remedy = _("If that job should not continue, cancel it: %(command)s")
             remedy %= {"command": remedies.format_manage_command("backwave_cancel", run.id)}

@@ -28,6 +28,7 @@ from backwave_django.core.lifecycle.workflows import REQUEUE_REST_JOB_TYPE
 from backwave_django.core.limits.capacity import Reservation
 from backwave_django.core.limits.keys import job_limit_keys, queue_and_limit_keys
 from backwave_django.core.limits.subqueues import Subqueue
+from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.records import Reason
 from backwave_django.jobs.validators import is_autodiscovered_module
@@ -393,7 +394,10 @@ def _explain_missing_pump(job: Job, pumps: Sequence[PumpView]) -> Iterator[Reaso
         or _is_imported_on_demand(job.wire_name)
     ):
         text = _("No pump on this queue can run %(type)s version %(version)d.")
-        params = {"type": job.wire_name, "version": to_job_type_version(job.payload_version)}
+        params = {
+            "type": readable_job_name(job.wire_name),
+            "version": to_job_type_version(job.payload_version),
+        }
         yield Reason("unknown_type", f"{text % params} {_unknown_type_advice(job.wire_name)}")
 
 
@@ -516,7 +520,11 @@ def _explain_waiting_for_unique_key(job: Job, *, previous_job_id: UUID) -> Itera
     first = jobs.filter(~Exists(in_line), unique_key=job.unique_key, terminal_at=None).first()
     if first is not None:
         text = _("First in line is %(type)s %(job)s (%(state)s).")
-        params = {"type": first.wire_name, "job": first.pk, "state": first.get_state_display()}
+        params = {
+            "type": readable_job_name(first.wire_name),
+            "job": first.pk,
+            "state": first.get_state_display(),
+        }
         yield Reason("first_in_line", text % params)
 
 

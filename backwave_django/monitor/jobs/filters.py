@@ -43,6 +43,11 @@ def _job_type_condition(text: str) -> Q:
     return Q(wire_name=text) if prefix == text else Q(wire_name__startswith=prefix)
 
 
+def _normalize_job_name(text: str) -> str:
+    name = registry.stored_name(text)
+    return match_ignoring_case(name, dict(registry.payload_versions())) or name
+
+
 def _error_class_condition(class_name: str) -> Q:
     """Match jobs whose last attempt raised this class, by its full name or its last part."""
     last_outcome = Outcome.objects.filter(job_id=OuterRef("pk"), run=OuterRef("run"))
@@ -125,7 +130,7 @@ FILTERS: Final = {
     "type": JobFilter(
         "The job type, or a prefix such as mail.* for several.",
         condition=_job_type_condition,
-        normalize=lambda text: match_ignoring_case(text, dict(registry.payload_versions())) or text,
+        normalize=_normalize_job_name,
         is_free_text=True,
         is_personal=False,
     ),
@@ -222,8 +227,8 @@ FILTERS: Final = {
         normalize=str.lower,
     ),
     SEARCH: JobFilter(
-        "Words that must all be in the arguments, the output or the last error. "
-        "Secrets never match.",
+        "Words that must all be in the arguments, the output or the last error, or the ID of a "
+        "Celery task. Secrets never match.",
         redact=lambda _text: "...",
     ),
 }

@@ -19,7 +19,7 @@ from django.db.models.lookups import IsNull
 from django.utils.translation import gettext as _
 
 from backwave_django.core.errors import InvalidOption, UndecodablePayload
-from backwave_django.core.strings import is_storable
+from backwave_django.core.strings import CELERY_JOB_PREFIX, is_storable
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.masking.values import (
@@ -106,7 +106,11 @@ class SearchFilter:
         self.skipped: set[str] = set()
         # A line that was copied from a page may have masks, and "…" for arguments without a name.
         text = text.removeprefix(f"{_TRUNCATION_MARK}, ").replace(f'"{MASK}"', '""')
-        self._text, self._message_hash, self._name_condition = text, message, named
+        self._text, self._message_hash = text, message
+        # The job of a Celery task is about the task's ID.
+        task_ids = sorted({text, str(parse_id_or_none(text) or text)})
+        is_task = Q(about__in=task_ids, wire_name__startswith=CELERY_JOB_PREFIX)
+        self._name_condition = is_task | (named or Q())
         self._pasted_text_regex = _compile_pasted_text_regex(text)
         terms = [
             _strip_quotes(term.rstrip(","))
@@ -149,16 +153,14 @@ class SearchFilter:
             traced=last_error_expression("traceback"),
             start=Left("payload", _MAX_CHARS_SEARCHED_IN_SQL + 1),
             returned=Left("output", _MAX_CHARS_SEARCHED_IN_SQL + 1),
-            is_named=self._name_condition or Value(value=False),
+            is_named=self._name_condition,
         ).alias(both=Concat("start", "returned", output_field=TextField()))
         is_long = ~Q(start=Left("payload", _MAX_CHARS_SEARCHED_IN_SQL))
         is_long |= Q(output__isnull=False) & ~Q(returned=Left("output", _MAX_CHARS_SEARCHED_IN_SQL))
         is_masked_or_encoded = Q(
             both__regex=f"(?i){build_masked_json_regex()}|{_ENCODED_VALUE_PATTERN}"
         ) | Q(wire_name__in=list_job_names_with_unnamed_secrets())
-        return jobs.filter(
-            is_long | is_masked_or_encoded | has_words | (self._name_condition or Q())
-        )
+        return jobs.filter(is_long | is_masked_or_encoded | has_words | self._name_condition)
 
     def accepts(self, job: Any) -> bool:
         """Return whether a job that the SQL filter (``prefilter_in_sql``) found really matches."""

@@ -60,19 +60,7 @@ class Command(BaseCommand):
             help="what to measure; may be given several times (default: noop); flat is all large "
             "states of the tables, all is all the others",
         )
-        parser.add_argument(
-            "--compare",
-            action="append",
-            metavar="COMMIT",
-            help="compare the working tree with this commit in everyday situations, and exit with "
-            "1 if it is slower; may be given several times",
-        )
-        parser.add_argument(
-            "--situation",
-            action="append",
-            metavar="PATTERN",
-            help="compare only these rows, such as 'limited-*' (default: all)",
-        )
+        _add_comparison_options(parser)
         parser.add_argument(
             "--rows",
             type=int,
@@ -186,6 +174,22 @@ class Command(BaseCommand):
     def _say(self, line: dict[str, Any]) -> None:
         self.stdout.write(json.dumps(line))
         self.stdout.flush()
+
+
+def _add_comparison_options(parser: ArgumentParser) -> None:
+    parser.add_argument(
+        "--compare",
+        action="append",
+        metavar="COMMIT",
+        help="compare the working tree with this commit in everyday situations, and exit with "
+        "1 if it is slower; may be given several times",
+    )
+    parser.add_argument(
+        "--situation",
+        action="append",
+        metavar="PATTERN",
+        help="compare only these rows, such as 'limited-*' (default: all)",
+    )
 
 
 def _choose_rows(patterns: list[str]) -> list[Row]:

@@ -21,6 +21,7 @@ from backwave_django.jobs import ports
 from backwave_django.jobs.runtime.calls import RememberedCalls
 from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
 from backwave_django.jobs.runtime.durable.waits import DurableWaits
+from backwave_django.jobs.runtime.progress import AttemptProgress
 from tests.support.values import replace
 from tests.system.simulation.cluster.checkpoints import (
     COMMIT_FAILURE_RATE,
@@ -178,7 +179,14 @@ class WaitingFunction:
         previous_ports = ports.swap_ports(SimpleNamespace(enqueue_store=self, ancestors=self))
         try:
             checkpoints = AttemptCheckpoints(self, self, failure_counts=self._job.failure_counts)
-            self._run_waits(DurableWaits(checkpoints, RememberedCalls(checkpoints), wire_name="w"))
+            self._run_waits(
+                DurableWaits(
+                    checkpoints,
+                    RememberedCalls(checkpoints),
+                    wire_name="w",
+                    progress=AttemptProgress(lambda *_: None, wire_name="w"),
+                )
+            )
             execution.kind = "return"
         except Suspended as suspended:
             execution.kind, execution.build_end_event = (

@@ -1,0 +1,49 @@
+"""Finished jobs that lose their group's retention, because no group lists their queue any more."""
+
+from collections.abc import Iterator
+from datetime import datetime, timedelta
+from typing import Final
+
+from backwave_django.conf import get_config
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
+from backwave_django.models import Job
+from backwave_django.store.opening import connection
+from backwave_django.store.reads.job_order import HAS_ENDED
+
+#: A job that has outlived the project's retention by this much has had a longer one so far.
+_PURGE_LAG: Final = timedelta(days=1)
+
+
+def find_queues_losing_retention(*, now: datetime) -> dict[str, timedelta]:
+    """Return the unserved queues whose jobs may be deleted sooner than before, and at what age.
+
+    The old settings are unknown. So a queue counts if its jobs have already been kept for longer,
+    or if some group keeps jobs for longer, as the queue's own group does after a rename.
+    """
+    config, ages = get_config(), dict[str, timedelta]()
+    if Job._meta.db_table not in connection().introspection.table_names():  # noqa: SLF001 - public in Django
+        return ages
+    for state in TERMINAL_JOB_STATES:
+        if (cutoff := config.retention.purge_cutoff(state, now=now)) is None:
+            continue
+        cutoffs = [
+            config.retention.purge_cutoff(state, queue=each, now=now) for each in config.queues
+        ]
+        is_longer_in_a_group = any(each is None or each < cutoff for each in cutoffs)
+        for queue, oldest in _iter_oldest_job_of_each_queue(state):
+            if queue not in config.queues and (
+                is_longer_in_a_group or oldest < cutoff - _PURGE_LAG
+            ):
+                ages[queue] = min(now - cutoff, ages.get(queue, timedelta.max))
+    return ages
+
+
+def _iter_oldest_job_of_each_queue(state: str) -> Iterator[tuple[str, datetime]]:
+    """Yield each queue with the end of its oldest job in ``state``, by one index lookup each."""
+    jobs = Job.objects.using(get_config().database).filter(HAS_ENDED, state=state)
+    rows = jobs.order_by("queue", "terminal_at").values_list("queue", "terminal_at")
+    queue = ""
+    while row := rows.filter(queue__gt=queue).first():
+        queue, ended_at = row
+        if ended_at is not None:
+            yield queue, ended_at
