@@ -98,7 +98,11 @@ def test_jobs_that_a_shutdown_leaves_uncalled_do_not_use_up_their_rate(runner, l
     runner.runpumps(environ=environ)
     runner.until(lambda: Pump.objects.count() == 2)
     first.terminate()
-    runner.until(lambda: "shutting down" in first.log if gets_ready else first.wait() is not None)
+    if gets_ready:
+        # If the jobs' processes have not started yet, the worker has nothing to wait for.
+        runner.until(lambda: "shutting down" in first.log or "was released" in first.log)
+    else:
+        first.wait()
     runner.open_gate()
     runner.until(lambda: Job.objects.filter(state="succeeded").count() == 3)
     assert len(ledger.of("start")) == 3
