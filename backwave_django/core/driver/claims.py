@@ -94,6 +94,8 @@ class ClaimBuilder:
         self._dispatcher = QueueSlotAllocator(queues=tuple(config.queues), weights=config.weights)
         self._hinted: dict[tuple[str, int], None] = {}
         self._housekeeping = HousekeepingBudget()
+        #: The time of the last turn at housekeeping, which has several claims if there are weights.
+        self._housekeeping_took = timedelta(0)
         self._outdated: frozenset[tuple[str, int, str | None]] = frozenset()
         self._jobs_claimed = 0
         #: With ``once``, this becomes the size of the first poll, which may take several claims.
@@ -135,7 +137,7 @@ class ClaimBuilder:
         in_order = self._max_jobs is not None and 2 * (self._jobs_claimed + size) > self._max_jobs
         housekeeping = self._housekeeping.allowance(now=now, is_urgent=bool(hinted))
         if housekeeping is not Housekeeping.NONE:
-            self._outdated = frozenset()
+            self._outdated, self._housekeeping_took = frozenset(), timedelta(0)
         return tuple(
             Claim(
                 request=ClaimRequest(
@@ -149,12 +151,10 @@ class ClaimBuilder:
                     turn_offset=self._first_turn,
                     in_order=in_order,
                     outdated=self._outdated,
-                    housekeeping=Housekeeping.NONE
-                    if index and housekeeping is Housekeeping.BRIEF
-                    else housekeeping,
+                    housekeeping=housekeeping,
                 )
             )
-            for index, quota in enumerate(self._dispatcher.allocate_slots(size))
+            for quota in self._dispatcher.allocate_slots(size)
         )
 
     def record_rekeying(self, job: LeasedJob, took: timedelta, *, now: datetime) -> None:
@@ -169,7 +169,8 @@ class ClaimBuilder:
             budget.record_start(now=now)
         is_first_need = answer.needs_housekeeping and budget.rests_until is None
         if is_first_need or answer.housekeeping_took is not None:
-            budget.record_work(answer.housekeeping_took or timedelta(0), now=now)
+            self._housekeeping_took += answer.housekeeping_took or timedelta(0)
+            budget.record_work(self._housekeeping_took, now=now)
         if not (answer.needs_housekeeping or self._outdated):
             return None
         # The jobs that have just been claimed get going first.
