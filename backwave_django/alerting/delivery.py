@@ -86,7 +86,14 @@ def _send(reports: Sequence[Report[Alert]], now: datetime) -> None:
     call = async_to_sync(function) if iscoroutinefunction(function) else function
     alerts = [report.alert for report in reports if not report.is_resolved]
     # A function may page somebody whenever it is called, so it must ask for the good news.
-    if "resolved" in signature(function).parameters:
+    if _has_resolved_parameter(function):
         call(alerts, resolved=[report.alert for report in reports if report.is_resolved])
     elif alerts:
         call(alerts)
+
+
+def _has_resolved_parameter(function: Callable[..., object]) -> bool:
+    try:
+        return "resolved" in signature(function).parameters
+    except ValueError:  # Some compiled functions have no signature.
+        return False

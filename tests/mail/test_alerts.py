@@ -224,6 +224,14 @@ def test_hung_function_shows_as_undelivered_until_it_returns(transactional_db, h
     assert (alert_codes(), len(reports)) == (["unserved"], 3)
 
 
+def test_function_without_a_signature_is_called(checks, set_alerts):
+    set_alerts("builtins.max")
+    idle.enqueue()
+    checks(2)
+    state = notices.read_alert_state()
+    assert (len(state.incidents), state.outbox) == (1, ())
+
+
 def test_damaged_state_does_not_stop_the_alerts(checks):
     checks()
     Notice.objects.update(state='{"outbox": 7')
