@@ -40,6 +40,7 @@ _CREDENTIAL_NAME_PATTERN: Final = re.compile(
     | (?:api|access|private|signing|encryption|master|session|licen[cs]e|ssh)\ ?key
     """
 )
+_PASSWORD_NAME_PATTERN: Final = re.compile(r"(?:pass(?:word|wd|phrase|code)|pwd|otp)$")
 _QUANTITY: Final = r"count|limit|length|size|budget|usage|used|cost|ttl|timeout|attempts"
 #: A number under such a name is a quantity, whereas ``token=123456`` may be a one-time code.
 _COUNT_NAME_PATTERN: Final = re.compile(rf"\btokens\b|^(?:n|num|max|min) |\b(?:{_QUANTITY})$")
@@ -81,6 +82,11 @@ def is_secret(name: object, value: object = None) -> bool:
 def names_a_credential(name: str) -> bool:
     """Return whether a masked value under this name is a secret, however ordinary it looks."""
     return _classify(name) >= _NameKind.QUANTITY_OR_CREDENTIAL
+
+
+def names_a_password(name: str) -> bool:
+    """Return whether a masked name is that of a secret that people type, unlike a token."""
+    return bool(_PASSWORD_NAME_PATTERN.search(name.lower()))
 
 
 def names_a_detail(name: str) -> bool:

@@ -15,6 +15,7 @@ from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property
+from itertools import filterfalse
 from typing import Final
 from uuid import UUID
 from weakref import WeakValueDictionary
@@ -22,7 +23,12 @@ from weakref import WeakValueDictionary
 from backwave_django.core.errors import UndecodablePayload
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.declare.registry import MAIL_TYPE
-from backwave_django.jobs.masking.names import is_secret, names_a_credential, names_a_detail
+from backwave_django.jobs.masking.names import (
+    is_secret,
+    names_a_credential,
+    names_a_detail,
+    names_a_password,
+)
 from backwave_django.jobs.masking.spellings import MIN_PART_CHARS, KnownSecrets, list_forms
 from backwave_django.jobs.masking.text import find_secrets, mask_text, mask_traceback
 from backwave_django.jobs.masking.values import (
@@ -38,11 +44,15 @@ from backwave_django.jobs.payload.extended_types import SECRET_TAG, Secret
 #: What no generator of tokens produces: a file name, or words and short numbers with separators.
 _ORDINARY_VALUE_PATTERN: Final = re.compile(
     r"""(?x)
-      [\w ./=()-]+ \. (?: [a-z]{2,7} | [a-z]{2}\d | [A-Z]{3,4} )
+      (?!.*://) [\w ./=(),+:-]+ \. (?: [a-z]{2,7} | [a-z]{2}\d | [A-Z]{3,4} )
     | [/-]? (?>(?: (?: [^\W\d_][^\W\d_A-Z]{0,13} | [A-Z]{2,8} | \d{1,8} | [A-Za-z]\d\d? )
                    (?: [ ./:_-]++ | \Z ) )*)
     | [\w.+-]+ @ [a-z\d.-]+ \. [a-z]+
     """
+)
+#: A generated code that would pass for words and numbers, such as ``ABCD-EFGH-1234``.
+_GROUPED_CODE_PATTERN: Final = re.compile(
+    r"(?:[A-Z\d]{4,6}[ -]){2,}[A-Z\d]{4,6}|(?:[a-z\d]{4}[ -]){3,}[a-z\d]{4}"
 )
 
 _secrets_of_attempts: Final[WeakValueDictionary[tuple[UUID, str, str], JobSecrets]] = (
@@ -87,6 +97,7 @@ class JobSecrets:
         """Add the secrets that a step has returned.
 
         Ordinary values are left out, because a step such as "reset password" may return "done".
+        Passwords are the exception. A doubtful name does not justify a change to stored text.
         """
         if not (is_secret(name) or may_have_masked_items(encoded)):
             return
@@ -94,12 +105,19 @@ class JobSecrets:
             result = decode(encoded)
         except UndecodablePayload:
             return
-        values = [
-            value
-            for key, value in iter_masked_items({name: result})
-            if key == name or names_a_credential(key)
-        ]
-        forms = list_forms(text for text in _iter_strings(values) if not _is_ordinary(text))
+        items = list(iter_masked_items(result))
+        secrets = [value for key, value in items if names_a_credential(key)]
+        passwords = [value for key, value in items if names_a_password(key)]
+        if is_secret(name, result):
+            is_one_word = name.isalpha() and name.islower()
+            (passwords if is_one_word and names_a_password(name) else secrets).append(result)
+        doubtful = [value for key, value in items if not names_a_credential(key)]
+        self._masked_when_shown.update(
+            list_forms(filterfalse(_is_ordinary, _iter_strings(doubtful)))
+        )
+        forms = list_forms(
+            [*filterfalse(_is_ordinary, _iter_strings(secrets)), *_iter_strings(passwords)]
+        )
         for known in (self._masked_when_shown, self._masked_when_stored, self._masked_when_cut):
             known.update(forms)
 
@@ -200,7 +218,9 @@ def _iter_likely_secrets(value: object, *, is_credential: bool) -> Iterator[str]
 
 
 def _is_ordinary(text: str) -> bool:
-    return _ORDINARY_VALUE_PATTERN.fullmatch(text) is not None and not find_secrets(text)
+    return _ORDINARY_VALUE_PATTERN.fullmatch(text) is not None and not (
+        _GROUPED_CODE_PATTERN.fullmatch(text) or find_secrets(text)
+    )
 
 
 def _decrypt_if_possible(value: object) -> object:

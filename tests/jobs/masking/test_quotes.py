@@ -29,12 +29,35 @@ def secrets_of(wire_name="any", **arguments):
         ("key", "wJalrXUtnFEMI/KMDENG/bPxRfiCY"),
         ("key", "01234567-89ab-cdef-0123-456789abcdef"),
         ("key", "A1B2C-3D4E5-F6G7H"),
+        ("recovery_key", "ABCD-EFGH-JKLM-NPQR"),
+        ("activation_key", "4821-9921-3310"),
+        ("app_key", "abcd efgh ijkl mnop"),
         ("stripe_key", "sk_live_4eC39Hq"),
         ("signature", "eyJhbGci.eyJzdWIi.SflKxwRJSMeKKF2Q"),
     ],
 )
 def test_a_password_or_a_generated_value_is_masked_without_its_name(name, value):
     assert secrets_of(**{name: value}).mask(f"refused {value}!") == f"refused {MASK}!"
+
+
+@pytest.mark.parametrize("key", ["reports/Q1, final+v2.csv", "exports/2024-05-01T10:00:00.json"])
+def test_a_file_name_with_punctuation_stays_readable(key):
+    assert secrets_of(key=key).mask(f"no {key}") == f"no {key}"
+
+
+@pytest.mark.parametrize(
+    ("step", "result", "secret"),
+    [
+        ("sign up", {"password": "Summer-2024"}, "Summer-2024"),
+        ("reset password", {"password": "Summer-2024", "state": "refused"}, "Summer-2024"),
+        ("log in", {"key": "9944b09199c62bcf", "token_type": "refused"}, "9944b09199c62bcf"),
+        ("otp", "483920", "483920"),
+    ],
+)
+def test_the_result_of_a_step_is_masked_like_an_argument(step, result, secret):
+    secrets = secrets_of()
+    secrets.add_step_result(step, encode(result, where="it"))
+    assert secrets.mask(f"refused {secret}") == f"refused {MASK}"
 
 
 @pytest.mark.parametrize("others", [0, 100])
