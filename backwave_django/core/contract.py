@@ -344,7 +344,8 @@ class Store(Protocol):
         """Record in their leases which suspects wait, and which start; see ``lifecycle.trials``.
 
         - A lease that is gone or locked is skipped. One that has started never waits again.
-        - A job is refused if it was cancelled or paused, or its deadline has passed.
+        - A job is refused if it was cancelled or paused, or its deadline has passed. So it is if
+          its window has closed, a key is on hold, or its leases exceed an operator's limit.
         - None starts while another pump with the same host name and PID namespace has a trial in
           a conflicting stage, unless that has expired or lasted for ``MAX_TRIAL_DURATION``.
         - A lease that starts is renewed, and counts as acquired ``now``.

@@ -262,8 +262,7 @@ class Driver:
         self._claiming.record_result(result, idle=idle, now=self._now)
         jobs = result.jobs
         if suspects := self._slots.find_suspects(jobs):
-            on_loop = self._config.on_loop
-            self._trials.add(suspects, result.strict_rates, on_loop=on_loop, now=self._now)
+            self._trials.add(suspects, result, on_loop=self._config.on_loop, now=self._now)
             jobs = tuple(job for job in jobs if job.lease_id not in self._held.waiting)
         return self._start_attempts(jobs, result.strict_rates, urgent=result.start_immediately)
 

@@ -21,6 +21,7 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind
 from backwave_django.core.lifecycle.trials import TrialLimits
 from backwave_django.core.limits.permits import StrictRate
+from backwave_django.core.limits.refunds import Charge
 
 
 class RunningAttempt(Struct):
@@ -49,6 +50,8 @@ class WaitingSuspect(Struct):
     job: LeasedJob
     strict_rates: tuple[StrictRate, ...]
     claimed_at: datetime
+    #: What the claim has counted against normal rates.
+    charges: tuple[Charge, ...]
     limits: TrialLimits = TrialLimits(at_once=1, processes=0)
     is_marked: bool = False
 

@@ -7,6 +7,7 @@ from fractions import Fraction
 from typing import Final, NamedTuple
 from uuid import UUID
 
+from backwave_django.core.contract import ClaimResult
 from backwave_django.core.driver.commands import StartTrials
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.slots import HeldLeases, WaitingSuspect
@@ -54,12 +55,14 @@ class TrialScheduler:
         self.running: dict[UUID, _Trial] = {}
         #: When a suspect last started because there was room for it.
         self._last_turn_at = now
+        #: When each key's token bucket would be full again, if it counted only these trials.
+        self._full_at: dict[str, datetime] = {}
         self.check_at = now
 
     def add(
         self,
         jobs: Iterable[LeasedJob],
-        strict_rates: Mapping[UUID, tuple[StrictRate, ...]],
+        claim: ClaimResult,
         *,
         on_loop: frozenset[str],
         now: datetime,
@@ -67,7 +70,13 @@ class TrialScheduler:
         """Let claimed suspects wait. Those already waiting may now be part of a crowd."""
         waiting = self._held.waiting
         for job in jobs:
-            waiting[job.lease_id] = WaitingSuspect(job, strict_rates.get(job.lease_id, ()), now)
+            charges = claim.charges.get(job.lease_id, ())
+            waiting[job.lease_id] = WaitingSuspect(
+                job,
+                claim.strict_rates.get(job.lease_id, ()),
+                claimed_at=now,
+                charges=tuple(charge for charge in charges if not charge.rate.strict),
+            )
         counts = Counter(suspect.job.lost for suspect in waiting.values())
         for suspect in waiting.values():
             job = suspect.job
@@ -87,7 +96,9 @@ class TrialScheduler:
         if now < self.check_at:
             return ()
         self.check_at = now + _CHECK_INTERVAL
-        starting = self._choose_next(now=now) or self._end_long_waits(now=now)
+        chosen = self._choose_next(now=now) or self._end_long_waits(now=now)
+        ready = {each.job.lease_id: each for each in (*self._find_urgent(now=now), *chosen)}
+        starting = self._select_within_rates(ready.values(), now=now)
         unmarked = [each for each in self._held.waiting.values() if not each.is_marked]
         is_alone = any(suspect.limits.at_once == 1 for suspect in starting)
         request = TrialRequest(
@@ -96,6 +107,7 @@ class TrialScheduler:
             waiting=tuple(suspect.job.lease_id for suspect in unmarked),
             starting=tuple(suspect.job.lease_id for suspect in starting),
             stage=TrialStage.RUNNING_ALONE if is_alone else TrialStage.RUNNING,
+            windows=config.declared.windows,
         )
         return (StartTrials(request=request),) if unmarked or starting else ()
 
@@ -113,7 +125,9 @@ class TrialScheduler:
             self._postpone(list(held.waiting), blocked_since=result.blocked_since, now=now)
         started = [held.waiting.pop(each) for each in result.started if each in held.waiting]
         processes = Counter(trial.limits for trial in self.running.values() if trial.has_process)
+        self._full_at = {key: at for key, at in self._full_at.items() if at > now}
         for suspect in started:
+            _take_tokens(self._full_at, suspect, now=now)
             has_process = processes[suspect.limits] < suspect.limits.processes
             processes[suspect.limits] += has_process
             self.running[suspect.job.lease_id] = _Trial(suspect.limits, has_process, now)
@@ -128,6 +142,7 @@ class TrialScheduler:
         """Shift the stored times after the clock was set back."""
         self.check_at += delta
         self._last_turn_at += delta
+        self._full_at = {key: at + delta for key, at in self._full_at.items()}
         for suspect in self._held.waiting.values():
             suspect.claimed_at += delta
 
@@ -154,6 +169,33 @@ class TrialScheduler:
             self._last_turn_at = now
         return chosen
 
+    def _find_urgent(self, *, now: datetime) -> list[WaitingSuspect]:
+        """Return the suspects that start without room, as they are halfway to their deadlines."""
+        if 1 in self._count_trials(now=now):
+            return []
+        return [
+            suspect
+            for suspect in self._held.waiting.values()
+            if (deadline := suspect.job.deadline)
+            and suspect.job.lost < LOSSES_BEFORE_RUNNING_ALONE
+            and deadline - self.check_at <= self.check_at - suspect.claimed_at
+        ]
+
+    def _select_within_rates(
+        self, suspects: Iterable[WaitingSuspect], *, now: datetime
+    ) -> list[WaitingSuspect]:
+        """Keep suspects from starting in one burst, after a normal rate has spaced their claims."""
+        full_at, selected = dict(self._full_at), []
+        for suspect in suspects:
+            if all(
+                now < suspect.claimed_at + charge.rate.interval  # The claim's token still counts.
+                or charge.rate.available_tokens(full_at.get(charge.limit_key), now=now)
+                for charge in suspect.charges
+            ):
+                _take_tokens(full_at, suspect, now=now)
+                selected.append(suspect)
+        return selected
+
     def _end_long_waits(self, *, now: datetime) -> list[WaitingSuspect]:
         """Return the suspects that start although there is no room, and postpone the others."""
         stalled_at, waiting = self._last_turn_at + MAX_TRIAL_WAIT, self._held.waiting
@@ -174,5 +216,14 @@ class TrialScheduler:
         ]
 
     def _postpone(self, lease_ids: list[UUID], *, blocked_since: datetime, now: datetime) -> None:
-        due_at = now + min(now - blocked_since, MAX_TRIAL_POSTPONEMENT)
-        self._held.release_waiting(lease_ids, due_at=due_at, now=now)
+        longest = min(now - blocked_since, MAX_TRIAL_POSTPONEMENT)
+        for lease_id in lease_ids:
+            deadline = self._held.waiting[lease_id].job.deadline
+            delay = min(longest, (deadline - now) / 2) if deadline else longest
+            self._held.release_waiting([lease_id], due_at=now + delay, now=now)
+
+
+def _take_tokens(full_at: dict[str, datetime], suspect: WaitingSuspect, *, now: datetime) -> None:
+    for charge in suspect.charges:
+        key = charge.limit_key
+        full_at[key] = charge.rate.full_at_after_starts(full_at.get(key), 1, now=now)

@@ -14,6 +14,7 @@ Most losses are evictions, for which no job is to blame. So nobody waits long fo
 queue, where another worker may take them.
 """
 
+from collections.abc import Mapping
 from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Final, NamedTuple
@@ -77,6 +78,8 @@ class TrialRequest(Struct, frozen=True, kw_only=True):
     waiting: tuple[UUID, ...] = ()
     starting: tuple[UUID, ...] = ()
     stage: TrialStage = TrialStage.RUNNING
+    #: The windows that the pump's settings give to queues.
+    windows: Mapping[str, str] = {}
 
     @property
     def conflicting_stages(self) -> tuple[TrialStage, ...]:

@@ -216,7 +216,7 @@ def survey(
         row.name for row in rows if row.limited or _has_declared_limit(row.name, declared)
     )
     windows = {row.name: row.hours or declared.windows.get(row.name) for row in rows}
-    closed = _find_closed_queues(windows, now=now)
+    closed = find_closed_queues(windows, now=now)
     levels = sorted(
         _merge_rows_into_levels(rows), key=lambda level: (queues.index(level.queue), level.priority)
     )
@@ -261,7 +261,7 @@ def _has_declared_limit(queue: str, declared: DeclaredLimits) -> bool:
     return queue_key(queue) in declared.limits.caps or queue in declared.windows
 
 
-def _find_closed_queues(windows: Mapping[str, str | None], *, now: datetime) -> dict[str, datetime]:
+def find_closed_queues(windows: Mapping[str, str | None], *, now: datetime) -> dict[str, datetime]:
     """Return the queues that are outside their windows, with when they open."""
     parsed = {
         queue: parse_stored_window(text) for queue, text in windows.items() if text is not None

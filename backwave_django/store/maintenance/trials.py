@@ -1,6 +1,6 @@
 """The stages of the suspects' trials, which their leases record; see ``core.lifecycle.trials``."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID
@@ -11,7 +11,10 @@ from backwave_django.core.lifecycle.trials import (
     TrialResult,
     TrialStage,
 )
+from backwave_django.core.limits.keys import LimitTable, queue_and_limit_keys
+from backwave_django.store.claim.capacity import LimitUsage
 from backwave_django.store.claim.paused_types import PausedJobTypeCache, load_job_type_pauses
+from backwave_django.store.claim.survey import find_closed_queues
 from backwave_django.store.sql.blocking import MAY_QUEUE_START, is_claimable_sql
 from backwave_django.store.sql.own_environment import environment_sql_parameters
 from backwave_django.store.sql.session import Session
@@ -22,6 +25,13 @@ from backwave_django.store.sql.steps import chunked_statement, lock_by_ids_sql
 class _ContainerRow(NamedTuple):
     hostname: str
     pid_namespace: str
+
+
+class _LeaseRow(NamedTuple):
+    id: UUID
+    queue: str
+    limit_key: str | None
+    hours: str | None
 
 
 class _StartRow(NamedTuple):
@@ -46,11 +56,12 @@ ORDER BY l.acquired_at DESC LIMIT 1
 _TRY_LOCK_LEASES: Final = chunked_statement(lock_by_ids_sql("lease", among="leases"), IdRow)
 _SELECT_STARTABLE: Final = Statement(
     f"""
-SELECT l.id FROM {{lease}} l LEFT JOIN {{queue}} q ON q.name = l.queue
+SELECT l.id, l.queue, l.limit_key, q."window" AS hours
+FROM {{lease}} l LEFT JOIN {{queue}} q ON q.name = l.queue
 WHERE l.id {{any:leases}} AND NOT l.cancel_requested AND {MAY_QUEUE_START}
   AND (SELECT j.id FROM {{job}} j WHERE j.id = l.job_id AND {is_claimable_sql("j")}) IS NOT NULL
 """,  # noqa: S608 - constants
-    IdRow,
+    _LeaseRow,
 )
 # A request that arrives late must not hide the loss of a job that has started since.
 _MARK_WAITING: Final = chunked_statement(
@@ -72,7 +83,7 @@ def start_trials(session: Session, request: TrialRequest, *, now: datetime) -> T
         if waiting := _try_lock(session, request.waiting):
             executor.execute(_MARK_WAITING, {"leases": waiting, "stage": TrialStage.WAITING.value})
         starting = _try_lock(session, request.starting)
-        startable = _select_startable(session, starting, now=now) if starting else set()
+        startable = _select_startable(session, starting, request.windows, now=now)
         blocked_since = _find_trial_in_the_way(session, request, now=now) if startable else None
         if started := [each for each in starting if each in startable and not blocked_since]:
             times = {"now": now, "expires": expires_at}
@@ -95,13 +106,34 @@ def _try_lock(session: Session, lease_ids: Sequence[UUID]) -> list[UUID]:
     return [lease_id for lease_id in lease_ids if lease_id in locked]
 
 
-def _select_startable(session: Session, lease_ids: list[UUID], *, now: datetime) -> set[UUID]:
+def _select_startable(
+    session: Session, lease_ids: list[UUID], windows: Mapping[str, str], *, now: datetime
+) -> set[UUID]:
+    if not lease_ids:
+        return set()
     # While all its slots are taken, a pump makes no claim that would tell it of a new pause.
     load_job_type_pauses(session, any_unfinished=True, now=now)
     paused = session.get_state(PausedJobTypeCache).names
     parameters = {"leases": lease_ids, "paused": paused, "others": [], "now": now}
     parameters |= environment_sql_parameters(session)
-    return {row.id for row in session.executor.fetch(_SELECT_STARTABLE, parameters)}
+    rows = session.executor.fetch(_SELECT_STARTABLE, parameters)
+    closed = find_closed_queues(
+        {row.queue: row.hours or windows.get(row.queue) for row in rows}, now=now
+    )
+    keys = {row.id: queue_and_limit_keys(row.queue, row.limit_key) for row in rows}
+    blocked = _find_blocked_keys(session, set().union(*keys.values()), now=now)
+    return {row.id for row in rows if row.queue not in closed and blocked.isdisjoint(keys[row.id])}
+
+
+def _find_blocked_keys(session: Session, keys: set[str], *, now: datetime) -> set[str]:
+    """Return the keys that are on hold, or that have more leases than an operator now allows."""
+    capacities = LimitUsage(session, keys).build_capacities(LimitTable(), now=now)
+    return {
+        key
+        for key, capacity in capacities.items()
+        if capacity.held_until
+        or (capacity.cap.number is not None and capacity.running > capacity.cap.number)
+    }
 
 
 def _find_trial_in_the_way(

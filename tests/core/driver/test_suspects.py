@@ -4,6 +4,8 @@ import pytest
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.lifecycle.trials import TrialStage
+from backwave_django.core.limits.rates import Rate
+from backwave_django.core.limits.refunds import Charge
 from tests.support.core import drivers as d
 
 ASYNC = frozenset({"shop.pack"})
@@ -12,10 +14,10 @@ ASYNC = frozenset({"shop.pack"})
 class Pump:
     """A driver whose store has these jobs, and gives each request for trials the same answer."""
 
-    def __init__(self, *jobs, answer=None, **settings):
+    def __init__(self, *jobs, answer=None, charges=None, **settings):
         self.driver = d.new_driver(pool_size=len(jobs), max_claim_batch=len(jobs), **settings)
         self.unclaimed, self.answer, self.heartbeat = jobs, answer, d.heartbeat_returned()
-        self.commands = []
+        self.commands, self.charges = [], charges or {}
         self.send(d.TICK, 0)
 
     def send(self, event, seconds):
@@ -31,7 +33,7 @@ class Pump:
     def _answer(self, command):
         if isinstance(command, c.Claim):
             jobs, self.unclaimed = self.unclaimed, ()
-            return d.claimed(*jobs)
+            return d.claimed(*jobs, charges=self.charges if jobs else {})
         if isinstance(command, c.StartTrials) and self.answer:
             return self.answer
         return self.heartbeat if isinstance(command, c.Heartbeat) else d.empty_result_for(command)
@@ -149,3 +151,28 @@ def test_waiting_suspects_never_start_once_lost_cancelled_or_shut_down():
     pump.send(d.attempt_succeeded(1), 22)
     assert (pump.started, pump.released) == ([1], {3: d.T0, 4: d.T0})
     assert pump.driver.has_stopped
+
+
+def test_suspect_waits_for_at_most_half_of_the_time_until_its_deadline():
+    pump = Pump(*d.jobs(*range(10), lost=1, deadline=d.at(20)), d.job(10, lost=1))
+    pump.send(d.TICK, 9)
+    assert len(pump.started) == 8
+    pump.send(d.TICK, 10)
+    assert pump.started == list(range(10))
+
+
+def test_suspect_is_not_postponed_past_its_deadline():
+    pump = Pump(*d.jobs(1, 2, lost=3, deadline=d.at(50)))
+    pump.send(d.TICK, 30)
+    assert (pump.started, pump.released) == ([1], {2: d.at(40)})
+
+
+def test_suspects_that_have_waited_start_no_faster_than_their_rate():
+    charge = Charge("vendor", Rate.parse("2/second"), d.T0)
+    charges = {d.lease(number): (charge,) for number in range(8, 14)}
+    pump = Pump(*d.jobs(*range(14), lost=1), charges=charges)
+    for number in range(8):
+        pump.send(d.attempt_succeeded(number), 10)
+    assert pump.started[8:] == [8, 9]
+    pump.send(d.TICK, 11)
+    assert pump.started[8:] == [8, 9, 10, 11]

@@ -1,6 +1,8 @@
 """The trials of suspects."""
 
 from backwave_django.core.lifecycle.trials import MAX_TRIAL_DURATION, TrialResult, TrialStage
+from backwave_django.core.limits.keys import queue_and_limit_keys
+from backwave_django.core.limits.windows import parse_stored_window
 
 
 def start_trials(tables, request, *, now):
@@ -8,7 +10,7 @@ def start_trials(tables, request, *, now):
     for lease in _unlocked(tables, request.waiting):
         lease.trial = lease.trial or TrialStage.WAITING
     starting = _unlocked(tables, request.starting)
-    startable = [lease for lease in starting if _may_start(tables, lease, now=now)]
+    startable = [lease for lease in starting if _may_start(tables, lease, request.windows, now=now)]
     in_the_way = [
         lease.acquired_at
         for lease in tables.leases.values()
@@ -41,12 +43,24 @@ def _container_of(tables, pump_id):
     return pump_id if pump is None else (pump.info.hostname, pump.info.pid_namespace)
 
 
-def _may_start(tables, lease, *, now):
+def _is_blocked(tables, key, *, now):
+    number = tables.effective_limit(key).number
+    leases = sum(
+        key in queue_and_limit_keys(each.queue, each.limit_key) for each in tables.leases.values()
+    )
+    return tables.holds.get(key, now) > now or (number is not None and leases > number)
+
+
+def _may_start(tables, lease, windows, *, now):
     job, queue = tables.jobs.get(lease.job_id), tables.queues.get(lease.queue)
+    window = (queue and queue.window) or windows.get(lease.queue)
+    keys = queue_and_limit_keys(lease.queue, lease.limit_key)
     return not (
         job is None
         or lease.cancel_requested
         or (queue is not None and queue.is_paused(now=now))
         or job.new.wire_name in tables.paused_types(now=now)
         or (job.deadline is not None and job.deadline <= now)
+        or (window and parse_stored_window(window).opens_at(now))
+        or any(_is_blocked(tables, key, now=now) for key in keys)
     )

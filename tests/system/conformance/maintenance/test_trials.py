@@ -11,6 +11,7 @@ from tests.support.builders import (
     claim_request,
     new_job,
     pump_info,
+    snoozed,
     uid,
 )
 from tests.system.conformance.summaries import job_summary
@@ -80,6 +81,7 @@ def test_suspect_is_refused_if_it_could_not_be_claimed_any_more(store):
     store.pause("bulk", until=None, actor=ACTOR, now=T0)
     result = start(store, starting=leases, now=T0 + SECOND)
     assert (result.started, result.refused, len(leases)) == (leases[:1], leases[1:], 5)
+    assert start(store, starting=leases[1:], now=T0 + SECOND).refused == leases[1:]
 
 
 @pytest.mark.parametrize(("is_other_waiting", "losses"), [(True, 6), (False, 10)])
@@ -92,3 +94,32 @@ def test_job_ends_sooner_if_no_other_was_running(store, observe, is_other_waitin
         store.expire_dead_pump_leases(pumps=[PUMP], now=now)
     assert job_summary(observe(), 1).cause == "lapsed"
     assert "memory_limit" in str(observe().outcomes[uid(1)][-1])
+
+
+def test_suspect_is_refused_while_its_key_is_on_hold(store):
+    store.enqueue([new_job(1, limit_key="vendor"), new_job(2, limit_key="vendor")])
+    first, second = store.claim(claim_request(), now=T0).jobs
+    store.report([snoozed(first, due_at=T0 + HOUR, holds=(("vendor", SECOND),))], now=T0)
+    leases = (second.lease_id,)
+    assert start(store, starting=leases).refused == leases
+    assert start(store, starting=leases, now=T0 + SECOND).started == leases
+
+
+@pytest.mark.parametrize("key", ["tenant:7", "tenant:*", "queue:default"])
+def test_suspect_is_refused_under_a_limit_that_was_lowered(store, key):
+    store.enqueue([new_job(1, limit_key="tenant:7"), new_job(2, limit_key="tenant:7")])
+    leases = claim(store)
+    for number, started in enumerate([0, 0, 2]):
+        store.set_limit(key, number=number, actor=ACTOR, now=T0)
+        assert len(start(store, starting=leases).started) == started
+
+
+def test_suspect_is_refused_once_its_window_has_closed(store):
+    store.enqueue([new_job(1)])
+    leases, later = claim(store), f"{T0 + HOUR:%H:%M}-{T0 + 2 * HOUR:%H:%M} UTC"
+    store.set_window("default", later, actor=ACTOR, now=T0)
+    assert start(store, starting=leases).refused == leases
+    store.set_window("default", None, actor=ACTOR, now=T0)
+    assert start(store, starting=leases, windows={"default": later}).refused == leases
+    store.set_window("default", "always", actor=ACTOR, now=T0)
+    assert start(store, starting=leases, windows={"default": later}).started == leases
