@@ -12,7 +12,7 @@ from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.interruptions import INTERRUPTION_ERROR_CLASS
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.observers import EndedJob
-from backwave_django.core.lifecycle.outcomes import Failure
+from backwave_django.core.lifecycle.outcomes import DEADLINE_FAILURE, Failure
 from backwave_django.core.lifecycle.states import Cause
 from backwave_django.jobs.masking.text import mask_text, mask_traceback
 from backwave_django.logs import IS_FINAL_FAILURE
@@ -26,9 +26,7 @@ _FAILURE_BY_CAUSE: Final = {
     Cause.INTERRUPTED: Failure(
         INTERRUPTION_ERROR_CLASS, "the job was interrupted, and must not start twice"
     ),
-    Cause.EXPIRED: Failure(
-        "backwave_django.JobExpired", "the job's deadline passed before its next attempt"
-    ),
+    Cause.EXPIRED: DEADLINE_FAILURE,
 }
 
 

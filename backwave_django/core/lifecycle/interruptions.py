@@ -39,6 +39,9 @@ SHUTDOWN_FAILURE: Final = Failure(
     "the worker shut down before the job could finish: raise SHUTDOWN_TIMEOUT, or save progress",
     fingerprint="shutdown",
 )
+_FINAL_SHUTDOWN_FAILURE: Final = SHUTDOWN_FAILURE._replace(
+    message="the worker shut down before the job could finish, and it must not start twice"
+)
 LEASE_GONE_FAILURE: Final = Failure(
     INTERRUPTION_ERROR_CLASS,
     "the job's lease was deleted, or was hidden from its transaction",
@@ -84,7 +87,9 @@ def decide_after_interruption(
         count, limit = interruption.earlier - blamed + 1, MAX_BLAMELESS_INTERRUPTIONS
     dead_lettered = NextState(JobState.DEAD_LETTERED, cause=Cause.INTERRUPTED)
     if interruption.must_not_restart:
-        return dead_lettered, None
+        if interruption.failure == SHUTDOWN_FAILURE:
+            return dead_lettered, _FINAL_SHUTDOWN_FAILURE
+        return dead_lettered, interruption.failure
     if interruption.earlier < MAX_INTERRUPTIONS_WITHOUT_BACKOFF:
         return NextState(JobState.SCHEDULED, interruption.due_at), None
     if count >= limit:

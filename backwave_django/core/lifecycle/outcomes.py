@@ -114,6 +114,12 @@ class Failure(NamedTuple):
 LOST_ATTEMPT_FAILURE: Final = Failure(
     "backwave_django.JobLost", "the attempt ended with its process", fingerprint="lost"
 )
+#: The failure of a job that has run, and is then dead-lettered by its deadline.
+DEADLINE_FAILURE = Failure(
+    "backwave_django.JobExpired",
+    "the job's deadline passed before its next attempt",
+    fingerprint="expired",
+)
 
 
 class Outcome(NamedTuple):

@@ -6,7 +6,7 @@ reads the rows that are new to its session. It also continues a scan over the ol
 rows that were committed late, and those of parents that ended while another child was being linked.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID
@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from backwave_django.core.bounds import SWEEP_BATCH
 from backwave_django.core.contract import SweepResult
-from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.outcomes import DEADLINE_FAILURE, OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.store.maintenance.due import Sweep, get_cached_pending_sweeps
 from backwave_django.store.report.dependents import (
@@ -24,6 +24,7 @@ from backwave_django.store.report.dependents import (
     delete_settle_queue_rows,
     settle_dependents,
 )
+from backwave_django.store.report.failure_groups import record_failures_of_jobs
 from backwave_django.store.report.history import INSERT_OUTCOME, MARK_JOB_ENDED, build_outcome_row
 from backwave_django.store.report.observers import enqueue_observers_for_jobs
 from backwave_django.store.sql.session import Session
@@ -91,15 +92,22 @@ class _JobPastDeadlineRow(NamedTuple):
     id: UUID
     run: int
     spent: int
+    fingerprint: str | None
 
 
 TRY_LOCK_JOBS_PAST_DEADLINE: Final = Statement(
     """
-SELECT j.id, j.run, j.spent FROM {job} j{index:backwave_job_deadline} WHERE j.state = 'scheduled'
-  AND j.deadline IS NOT NULL AND j.deadline <= %(now)s
+SELECT j.id, j.run, j.spent, j.fingerprint FROM {job} j{index:backwave_job_deadline}
+WHERE j.state = 'scheduled' AND j.deadline IS NOT NULL AND j.deadline <= %(now)s
 ORDER BY j.deadline, j.id LIMIT %(limit)s {skip_locked:j}
 """,
     _JobPastDeadlineRow,
+)
+_MARK_JOBS_FAILED: Final = Statement(
+    """
+UPDATE {job}{index:PRIMARY} SET fingerprint = COALESCE(fingerprint, %(fingerprint)s),
+  failed_at = %(now)s WHERE id {any:jobs}
+"""
 )
 
 
@@ -221,9 +229,25 @@ def _expire_jobs_past_deadline(session: Session, *, limit: int, now: datetime) -
     ]
     session.executor.execute_many(MARK_JOB_ENDED, outcome_rows)
     session.executor.execute_many(INSERT_OUTCOME, outcome_rows)
+    if dead_letters := [job for job in jobs if job.run]:
+        _record_deadline_failures(session, dead_letters, now=now)
     ended = [job.id for job in jobs]
     enqueue_observers_for_jobs(
         session, ended, among=(JobState.EXPIRED, JobState.DEAD_LETTERED), now=now
     )
     settle_dependents(session, ended, now=now)
     return len(jobs)
+
+
+def _record_deadline_failures(
+    session: Session, jobs: Sequence[_JobPastDeadlineRow], *, now: datetime
+) -> None:
+    """Mark dead letters as having failed now, because alerts find them by their failure.
+
+    A job whose last attempt has failed keeps that failure's fingerprint.
+    """
+    fingerprint = DEADLINE_FAILURE.fingerprint
+    failures = {job.id: (fingerprint, DEADLINE_FAILURE) for job in jobs if job.fingerprint is None}
+    record_failures_of_jobs(session, failures, now=now)
+    parameters = {"jobs": [job.id for job in jobs], "fingerprint": fingerprint, "now": now}
+    session.executor.execute(_MARK_JOBS_FAILED, parameters)
