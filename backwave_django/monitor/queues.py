@@ -32,7 +32,8 @@ from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import SkipScan
 
-#: The maximum number of queues, because names that are built from data can be countless.
+#: The maximum number of queues that are read from each table, because names that are built from
+#: data can be countless. The queues of groups, job types and pumps are never left out.
 MAX_QUEUES = 200
 
 # Jumps from one queue name to the next along the claim index, whatever lies between them.
@@ -168,7 +169,7 @@ def read_queue_views(
     rows = Queue.objects.using(config.database)
     if names is None:
         rows_by_name = {row.name: row for row in rows.order_by("pk")[: MAX_QUEUES + 1]}
-        names = sorted(_collect_queue_names(rows_by_name, pumps))[:MAX_QUEUES]
+        names = sorted(_collect_queue_names(rows_by_name, pumps))
         if len(rows_by_name) > MAX_QUEUES:
             rows_by_name = rows.in_bulk([*names, ALL_QUEUES])
     else:

@@ -109,7 +109,7 @@ def count_needed_slots_by_group(
 
 
 def _count_usable_slots(queue: QueueView, startable_jobs: int) -> int:
-    running, limit = queue.counts.running.number, queue.cap.number
+    running, limit = queue.counts.running.number + queue.counts.awaiting_trial, queue.cap.number
     if queue.limit.imminent_starts is not None:
         startable_jobs = min(startable_jobs, queue.limit.imminent_starts)
     return (

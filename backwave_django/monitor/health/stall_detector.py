@@ -22,6 +22,7 @@ from backwave_django.core.bounds import ALL_QUEUES
 from backwave_django.core.durations import clamp_seconds_to_duration
 from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, COUNT_PERIOD
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.trials import TrialStage
 from backwave_django.core.limits.keys import UNLIMITED, is_pattern, job_limit_keys
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.windows import Window, parse_stored_window
@@ -31,7 +32,7 @@ from backwave_django.models.queue import JobTypePause
 from backwave_django.monitor.blockers import Blocker, BlockerFinder
 from backwave_django.monitor.limits import LimitView, read_limit_views
 from backwave_django.monitor.pumps import ENDED_PUMP_STATES, PumpView
-from backwave_django.monitor.queues import QueueView
+from backwave_django.monitor.queues import MAX_QUEUES, QueueView
 from backwave_django.monitor.stats.counts import COUNT_LIMIT, WAITING_SINCE
 from backwave_django.monitor.type_pauses import paused_types
 from backwave_django.store import default_store
@@ -67,6 +68,12 @@ class RunningJob(NamedTuple):
     schedule: str | None
     timeout_seconds: float | None
     saved_at: datetime | None
+    trial: str | None
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether the job does more than occupy its slot, as a suspect does until its trial."""
+        return self.trial != TrialStage.WAITING
 
     @property
     def last_progress_at(self) -> datetime:
@@ -176,7 +183,9 @@ class StallDetector:
 
         Jobs that a timeout will still end are left out.
         """
-        silent_jobs = [job for job in self.running_jobs if self._has_no_recent_progress(job)]
+        silent_jobs = [
+            job for job in self.running_jobs if job.has_begun and self._has_no_recent_progress(job)
+        ]
         rows = AttemptCount.objects.using(self._alias).filter(
             period=ALL_TIME,
             wire_name__in={job.wire_name for job in silent_jobs},
@@ -218,8 +227,14 @@ class StallDetector:
 
         The jobs of paused types are left out, and by default those of recently resumed ones.
         """
-        if not views:
-            return
+        # SQLite limits the number of parts in a statement.
+        for start in range(0, len(views), MAX_QUEUES):
+            batch = views[start : start + MAX_QUEUES]
+            yield from self._read_batch_of_due_job_groups(batch, include_resumed=include_resumed)
+
+    def _read_batch_of_due_job_groups(
+        self, views: Sequence[QueueView], *, include_resumed: bool
+    ) -> Iterator[tuple[QueueView, Sequence[_DueJobs]]]:
         parameters: dict[str, object] = {"now": self._clock}
         for number, view in enumerate(views):
             parameters[f"queue{number}"] = view.name
@@ -409,7 +424,9 @@ class StallDetector:
             if self._count_usable_slots(pump_view) < pump_view.pump.pool_size
         }
         queue_jobs = (
-            job for job in self.running_jobs if job.queue == view.name and job not in self.hung_jobs
+            job
+            for job in self.running_jobs
+            if job.queue == view.name and job.has_begun and job not in self.hung_jobs
         )
         if any(
             job.pump_id not in pumps_with_idle_slots or job.acquired_at > since

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from backwave_django.core.bounds import MAX_ROWS_COUNTED_PER_PAGE
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.lifecycle.trials import TrialStage
 from backwave_django.monitor.formats import format_number
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
@@ -34,12 +35,14 @@ class QueueCounts(NamedTuple):
     """The numbers of due, later and running jobs in a queue.
 
     ``oldest_due`` is when the longest wait began, among the due jobs that were counted.
+    ``awaiting_trial`` counts the suspects of a crash that have a slot, but are not running yet.
     """
 
     due: CappedCount
     later: CappedCount
     running: CappedCount
     oldest_due: datetime | None
+    awaiting_trial: int = 0
 
 
 ZERO: Final = CappedCount(0, more=False)
@@ -55,7 +58,8 @@ class _QueueCountsRow(NamedTuple):
     name: str
     due: int
     later: int
-    running: int
+    leased: int
+    awaiting_trial: int
     oldest_due: datetime | None
     oldest_keyed_due: datetime | None
     #: The number of ended pauses whose jobs may still be parked, in any queue.
@@ -120,10 +124,13 @@ def _oldest_wait_sql(select_sql: str) -> str:
 
 def _build_queue_counts_query(due_condition: str) -> Statement[_QueueCountsRow]:
     unkeyed, keyed = _select_queue_jobs_sql(due_condition)
+    leases = "SELECT id FROM {lease} WHERE queue = s.value"
+    waiting_leases = f"{leases} AND trial = '{TrialStage.WAITING}'"
     select = f"""
 SELECT s.value AS name, {_count_sql(unkeyed)} + {_count_sql(keyed)} AS due,
   {" + ".join(map(_count_sql, _select_queue_jobs_sql("due_at > %(now)s")))} AS later,
-  {_count_sql("SELECT id FROM {lease} WHERE queue = s.value")} AS running,
+  {_count_sql(leases)} AS leased,
+  {_count_sql(waiting_leases)} AS awaiting_trial,
   {_oldest_wait_sql(unkeyed)} AS oldest_due,
   {_oldest_wait_sql(keyed)} AS oldest_keyed_due,
   (SELECT count(*) FROM {{type_pause}} t WHERE {_HAS_PAUSE_ENDED}) AS ended_pauses
@@ -246,8 +253,9 @@ def count_jobs_by_queue(
         row.name: QueueCounts(
             _to_capped_count(row.due),
             _to_capped_count(row.later),
-            _to_capped_count(row.running),
+            _to_capped_count(row.leased - row.awaiting_trial),
             min(filter(None, (row.oldest_due, row.oldest_keyed_due)), default=None),
+            awaiting_trial=row.awaiting_trial,
         )
         for row in rows
     }
