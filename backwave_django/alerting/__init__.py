@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from itertools import takewhile
 from socket import gethostname
 from time import perf_counter
 from typing import Final
@@ -21,7 +22,7 @@ from django.utils.translation import gettext as _
 from msgspec.structs import replace
 
 from backwave_django import monitor
-from backwave_django.alerting.delivery import DeliveryFailed, deliver
+from backwave_django.alerting.delivery import DeliveryFailed, DeliveryRefused, deliver
 from backwave_django.core import incidents
 from backwave_django.core.incidents import AlertState, Fact, Problem, Report
 from backwave_django.core.strings import make_storable
@@ -58,16 +59,37 @@ def check_and_send_alerts(*, late: timedelta = timedelta(0)) -> None:
         with statement_timeout():
             problems, unresolved, by_legacy_cause = monitor.find_problems(clock=now)
         _adopt_legacy_reports(by_legacy_cause, now)
-        reports = update_state(
+        checked = update_state(
             lambda state: incidents.apply_check(state, problems, unresolved=unresolved, now=now)
-        ).outbox
-        if not reports:
+        )
+        if not checked.outbox:
             return
-        mark_delivered = partial(incidents.mark_delivered, reports=reports)
         try:
-            deliver(reports, on_delivered=lambda: update_state(mark_delivered), now=now)
-        except DeliveryFailed:
+            _deliver_from_outbox(checked.outbox, now)
+        except DeliveryFailed as error:
             update_state(lambda state: replace(state, has_delivery_failed=True))
+            keeps_refusing = isinstance(error, DeliveryRefused) and checked.has_delivery_failed
+            if not keeps_refusing or len(checked.outbox) == 1:
+                raise
+            _deliver_singly(incidents.list_reports_to_try_singly(checked), now)
+
+
+def _deliver_from_outbox(reports: Sequence[Report[Alert]], now: datetime) -> None:
+    remove = partial(incidents.mark_delivered, reports=reports)
+    deliver(reports, on_delivered=lambda: notices.update_alert_state(remove, now=now), now=now)
+
+
+def _deliver_singly(reports: Sequence[Report[Alert]], now: datetime) -> None:
+    """Deliver reports one by one, so that one that is always refused cannot block the others.
+
+    This stops at the first failure, because the recipient may simply be down.
+    """
+    stop_at = perf_counter() + incidents.DELIVERY_TIMEOUT.total_seconds()
+    for report in takewhile(lambda _report: perf_counter() < stop_at, reports):
+        try:
+            _deliver_from_outbox([report], now)
+        except DeliveryFailed:
+            notices.update_alert_state(partial(incidents.mark_refused, fact=report.fact), now=now)
             raise
 
 

@@ -28,6 +28,10 @@ class DeliveryFailed(Exception):
     """The recipient of alerts has raised an exception, or has not responded in time."""
 
 
+class DeliveryRefused(DeliveryFailed):
+    """The project's function has raised an exception, perhaps because of only one alert."""
+
+
 def deliver(
     reports: Sequence[Report[Alert]], *, on_delivered: Callable[[], object], now: datetime
 ) -> None:
@@ -57,7 +61,8 @@ def deliver(
         call.add_done_callback(finish_late)
         raise DeliveryFailed(f"no response within {DELIVERY_TIMEOUT.total_seconds():g} seconds")
     if (error := call.exception()) is not None:
-        raise DeliveryFailed(f"{type(error).__name__}: {error}") from error
+        error_class = DeliveryFailed if get_config().alerts == ADMINS else DeliveryRefused
+        raise error_class(f"{type(error).__name__}: {error}") from error
     on_delivered()
 
 

@@ -17,7 +17,7 @@ from backwave_django.core.strings import escape_control_chars
 from backwave_django.jobs.records import Alert
 from backwave_django.mail import smtp
 from backwave_django.monitor.formats import format_instant
-from backwave_django.monitor.health.alert_rules import get_alert_failure, shorten_alerts
+from backwave_django.monitor.health.alert_rules import shorten_alerts
 
 _MAX_TYPES_IN_SUBJECT: Final = 3
 
@@ -32,7 +32,7 @@ def mail_admins(reports: Sequence[Report[Alert]], *, now: datetime) -> None:
     if (created_at := reports[0].created_at) < now:
         text = _("This email is late. The first attempt to send it was %(when)s.")
         lines = [text % {"when": format_instant(created_at, now=now)}, "", *lines]
-    subject = escape_control_chars(_build_subject(new, resolved))
+    subject = escape_control_chars(_build_subject(reports))
     message = mail.EmailMessage(
         f"{settings.EMAIL_SUBJECT_PREFIX}{subject}",
         "\n".join(map(escape_control_chars, lines)),
@@ -46,22 +46,23 @@ def mail_admins(reports: Sequence[Report[Alert]], *, now: datetime) -> None:
     backend.send_messages([message])
 
 
-def _build_subject(new: Sequence[Alert], resolved: Sequence[Alert]) -> str:
-    alerts = new or resolved
+def _build_subject(reports: Sequence[Report[Alert]]) -> str:
+    new = [report for report in reports if not report.is_resolved]
+    counted = new or reports
     if new:
         subject = ngettext(
             "Background jobs: %(count)d new problem",
             "Background jobs: %(count)d new problems",
-            len(alerts),
+            len(counted),
         )
     else:
         subject = ngettext(
             "Background jobs: %(count)d problem resolved",
             "Background jobs: %(count)d problems resolved",
-            len(alerts),
+            len(counted),
         )
-    subject %= {"count": len(alerts)}
-    names = sorted({get_alert_failure(alert)[0] for alert in alerts} - {""})
+    subject %= {"count": len(counted)}
+    names = sorted({name for report in counted for name in report.job_types})
     if len(names) > _MAX_TYPES_IN_SUBJECT:
         names[_MAX_TYPES_IN_SUBJECT:] = ["…"]
     return f"{subject} ({', '.join(names)})" if names else subject

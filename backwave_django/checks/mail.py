@@ -1,11 +1,13 @@
 """Checks of mail through jobs, and of the recipients of alerts."""
 
+import logging
 from collections.abc import Iterator
 from typing import Any
 
 import django
 from django.conf import settings
 from django.core import checks
+from django.utils.log import AdminEmailHandler
 
 from backwave_django import conf
 from backwave_django.checks.settings import (
@@ -79,3 +81,29 @@ def check_alert_recipients(config: conf.Config) -> CheckMessages:
             hint="Add the people who should be notified of problems to ADMINS.",
             id="backwave.W023",
         )
+
+
+@register_config_check
+def check_emails_for_failed_tasks(config: conf.Config) -> CheckMessages:
+    """Warn if the admins get an email for each failed task, on top of the alert for them all."""
+    name = "django.tasks" if django.VERSION >= (6, 0) else "django_tasks"
+    gets_alerts = config.alerts == ADMINS and settings.ADMINS
+    if gets_alerts and registry.uses_django_tasks and _emails_errors(logging.getLogger(name)):
+        yield checks.Warning(
+            "Django emails ADMINS about each failed task, although ALERTS reports them together.",
+            hint=(
+                f'In LOGGING, give the "{name}" logger "propagate": False and a handler that '
+                "sends no email. To keep these emails, silence this check."
+            ),
+            id="backwave.W025",
+        )
+
+
+def _emails_errors(logger: logging.Logger) -> bool:
+    current = logger if logger.isEnabledFor(logging.ERROR) else None
+    while current is not None:
+        for handler in current.handlers:
+            if isinstance(handler, AdminEmailHandler) and handler.level <= logging.ERROR:
+                return True
+        current = current.parent if current.propagate else None
+    return False

@@ -3,7 +3,8 @@
 1. Problems with one cause are one *incident*.
 2. A problem counts once two checks in a row have seen it.
 3. An incident is reported when it opens, and when it becomes severe.
-4. Other news, such as further dead letters, is reported at most once per ``UPDATE_INTERVAL``.
+4. A new member is reported once the last report is ``QUIET_PERIOD`` old. Repeated events, such as
+   further dead letters, wait for ``UPDATE_INTERVAL``.
 5. What has been reported is forgotten once it has been absent for ``QUIET_PERIOD``. So a problem
    that flaps stays one incident.
 6. An incident is over when all of it is forgotten. That is reported too.
@@ -49,6 +50,8 @@ class Problem(Struct, Generic[AlertT], frozen=True):
     causes: tuple[str, ...] = ()
     #: When it last happened, if it is an event such as a dead letter. A later event is news.
     happened_at: datetime | None = None
+    #: The names of the job types that it is about.
+    job_types: tuple[str, ...] = ()
 
     @property
     def implied_facts(self) -> set[Fact]:
@@ -85,6 +88,7 @@ class Report(Struct, Generic[AlertT], frozen=True):
     alert: AlertT
     created_at: datetime
     is_resolved: bool = False
+    job_types: tuple[str, ...] = ()
 
 
 class AlertState(Struct, Generic[AlertT], frozen=True):
@@ -95,6 +99,8 @@ class AlertState(Struct, Generic[AlertT], frozen=True):
     outbox: tuple[Report[AlertT], ...] = ()
     has_unconfirmed_problem: bool = False
     has_delivery_failed: bool = False
+    #: The facts whose reports have failed even on their own, the most recent last.
+    refused: tuple[Fact, ...] = ()
 
 
 def apply_check(
@@ -120,7 +126,9 @@ def apply_check(
     for key, members in _group_by_incident(uninhibited).items():
         if _is_report_due(incidents.get(key), members, now):
             incidents[key] = _record_report(incidents.get(key), members, now)
-            reports += [Report(each.fact, each.alert, now) for each in members]
+            reports += [
+                Report(each.fact, each.alert, now, job_types=each.job_types) for each in members
+            ]
 
     still_open = []
     for incident in incidents.values():
@@ -128,7 +136,8 @@ def apply_check(
             still_open.append(incident)
         else:
             reports += [
-                Report(each.fact, each.alert, now, is_resolved=True) for each in incident.problems
+                Report(each.fact, each.alert, now, is_resolved=True, job_types=each.job_types)
+                for each in incident.problems
             ]
     return replace(
         state,
@@ -145,7 +154,30 @@ def mark_delivered(
     """Return the state without ``reports`` in its outbox."""
     delivered = set(reports)
     outbox = tuple(report for report in state.outbox if report not in delivered)
-    return replace(state, outbox=outbox, has_delivery_failed=False)
+    waiting = {report.fact for report in outbox}
+    refused = tuple(fact for fact in state.refused if fact in waiting)
+    return replace(state, outbox=outbox, refused=refused, has_delivery_failed=bool(refused))
+
+
+def mark_refused(state: AlertState[AlertT], fact: Fact) -> AlertState[AlertT]:
+    """Return the state after a report about ``fact`` could not be delivered on its own."""
+    others = (each for each in state.refused if each != fact)
+    return replace(state, refused=(*others, fact), has_delivery_failed=True)
+
+
+def list_reports_to_try_singly(state: AlertState[AlertT]) -> list[Report[AlertT]]:
+    """Return the newest reports first and the refused ones last, so that each gets its turn.
+
+    The end of an incident waits until its problems have been delivered.
+    """
+    untold = {report.fact.incident for report in state.outbox if not report.is_resolved}
+    ready = [
+        each
+        for each in reversed(state.outbox)
+        if not (each.is_resolved and each.fact.incident in untold)
+    ]
+    turns = {fact: turn for turn, fact in enumerate(state.refused)}
+    return sorted(ready, key=lambda report: turns.get(report.fact, -1))
 
 
 def mark_reported(
@@ -197,13 +229,13 @@ def _is_report_due(
     if not incident.is_severe and any(problem.fact.is_severe for problem in problems):
         return True
     known = {reported.fact: reported for reported in incident.facts}
-    has_news = any(_is_news(problem, known.get(problem.fact)) for problem in problems)
+    if any(problem.fact not in known for problem in problems):
+        return now - incident.reported_at >= QUIET_PERIOD
+    has_news = any(_has_happened_again(problem, known[problem.fact]) for problem in problems)
     return has_news and now - incident.reported_at >= UPDATE_INTERVAL
 
 
-def _is_news(problem: Problem[AlertT], reported: ReportedFact | None) -> bool:
-    if reported is None:
-        return True
+def _has_happened_again(problem: Problem[AlertT], reported: ReportedFact) -> bool:
     before, latest = reported.happened_at, problem.happened_at
     return before is not None and latest is not None and latest > before
 

@@ -12,7 +12,9 @@ from backwave_django.core.incidents import (
     Fact,
     Problem,
     apply_check,
+    list_reports_to_try_singly,
     mark_delivered,
+    mark_refused,
     mark_reported,
     merge_states,
 )
@@ -60,9 +62,9 @@ def test_only_later_events_are_reported_again_and_at_most_hourly():
     assert list(play(timeline)) == [1, 61]
 
 
-def test_further_member_of_an_incident_is_reported_within_an_hour():
+def test_further_member_of_an_incident_is_reported_within_a_quarter_of_an_hour():
     first, second = (Problem(Fact("schedules", name), name) for name in "ab")
-    assert play([[first]] * 5 + [[first, second]] * 200) == {1: ["a"], 61: ["a", "b"]}
+    assert play([[first]] * 5 + [[first, second]] * 200) == {1: ["a"], 16: ["a", "b"]}
 
 
 def test_symptom_is_reported_only_if_it_outlasts_its_cause():
@@ -91,6 +93,18 @@ def test_incident_that_several_processes_hand_over_is_reported_once():
     other = apply_check(apply_check(AlertState(), [MILD], now=T0), [MILD], now=T0)
     state = merge_states(merge_states(AlertState(), other), other)
     assert play([[]] * 20, state=state) == {0: ["one died"], 15: ["over: one died"]}
+
+
+def test_refused_reports_take_turns_and_no_end_overtakes_them():
+    state, problems, tried = AlertState(), [MILD, BACKLOG], []
+    for minute, seen in enumerate([problems] * 2 + [[]] * 16):
+        state = apply_check(state, seen, now=T0 + minute * MINUTE)
+    for _ in range(4):
+        report = list_reports_to_try_singly(state)[0]
+        tried.append((report.alert, report.is_resolved))
+        state = mark_refused(state, report.fact)
+    assert tried == [("backlog", False), ("one died", False)] * 2
+    assert mark_delivered(state, state.outbox) == AlertState()
 
 
 def generate_minutes(rng):

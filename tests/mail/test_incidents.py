@@ -1,5 +1,6 @@
 """Incidents as the admins hear of them, minute by minute in virtual time."""
 
+import logging
 from contextlib import suppress
 from datetime import timedelta
 from hashlib import sha256
@@ -7,14 +8,18 @@ from io import StringIO
 
 import django
 import pytest
+from django.core.checks import run_checks
 from django.core.management import call_command
 from django.urls import reverse
+from django.utils.log import AdminEmailHandler
 
 import backwave_django as backwave
 from backwave_django import alerting, monitor
 from backwave_django.core.lifecycle.attempt_counts import AttemptCountAccumulator
+from backwave_django.core.lifecycle.leases import PUMP_DIED_MESSAGE
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
-from backwave_django.models import FailureGroup, Notice, Outcome, Pump, Schedule
+from backwave_django.core.signals import Released
+from backwave_django.models import FailureGroup, Job, Notice, Outcome, Pump, Schedule
 from backwave_django.models.queue import Hold
 from backwave_django.monitor.health.metrics import render_metrics
 from backwave_django.store import default_store
@@ -32,6 +37,13 @@ def page(alerts, **options):
 
 def page_and_resolve(alerts, resolved):
     page(alerts, resolved=[alert.code for alert in resolved])
+
+
+def page_unless_unserved(alerts):
+    for alert in alerts:
+        if alert.code == "unserved":
+            raise KeyError(alert.code)
+        calls.append(alert.code)
 
 
 class Shop:
@@ -288,3 +300,113 @@ def test_upgrade_repeats_no_report_and_keeps_older_workers_from_checking(shop):
         )
     assert shop.wait(3) == []
     assert Notice.objects.get().next_check_at > shop.harness.now + 2 * MINUTE
+
+
+@pytest.mark.each_database
+@pytest.mark.parametrize("end", ["shutdown", "crash", "deleted lease", "deadline"])
+def test_dead_letter_without_an_exception_is_reported(shop, admin_client, end):
+    @backwave.job("incidents.charge", at_most_once=end != "deadline")
+    def charge():
+        if end == "deadline":
+            raise backwave.Snooze(600)
+        raise Released("shutting down")
+
+    if end == "deleted lease":
+        f.JobFactory(wire_name="incidents.charge", state="leased", run=1, at_most_once=True)
+    else:
+        charge.options(deadline=MINUTE).enqueue()
+    if end == "crash":
+        shop.harness.crash_pump()
+    shop.harness.advance(5 * MINUTE)
+    assert Job.objects.get().state == "dead_lettered"
+    (subject,) = shop.wait(2)
+    assert subject.endswith("(incidents.charge)")
+    assert "1 job was dead-lettered" in dashboard(admin_client)
+    failures = admin_client.get(reverse("admin:backwave_failuregroup_changelist"))
+    assert "incidents.charge" in failures.content.decode()
+
+
+def test_deadline_makes_an_old_failure_a_new_dead_letter(shop):
+    shop.pay.options(deadline=70 * MINUTE).enqueue()
+    shop.work(1)
+    Job.objects.update(due_at=shop.harness.now + timedelta(1))
+    shop.pay.options(retry=ONCE).enqueue()
+    assert len(shop.work(2)) == 1
+    shop.harness.advance(80 * MINUTE)
+    assert len(shop.wait(1)) == 2
+
+
+def test_missed_run_of_a_second_schedule_is_reported_before_its_next_hourly_run(shop):
+    for name in ("nightly", "hourly"):
+        now = shop.harness.now
+        f.ScheduleFactory(name=name, missed_at=now, next_at=now + timedelta(1))
+        shop.wait(9)
+    assert "Schedule hourly skipped a run" in shop.smtp.accepted[-1].get_content()
+
+
+def test_workers_that_stay_dead_after_a_crash_loop_are_reported(shop):
+    for minutes in (1, 3, 5):
+        end = shop.harness.now - minutes * MINUTE
+        times = {"started_at": end - MINUTE, "seen_at": end, "stopped_at": end}
+        f.PumpFactory(health="halted", problem=PUMP_DIED_MESSAGE, **times)
+    assert len(shop.wait(2)) == 1
+    shop.workers.clear()
+    assert len(shop.wait(16)) == 2
+
+
+def test_alert_that_the_function_always_refuses_blocks_no_other(shop, settings):
+    calls.clear()
+    settings.BACKWAVE = {**settings.BACKWAVE, "ALERTS": f"{__name__}.page_unless_unserved"}
+    f.JobFactory(queue="typo", due_at=shop.harness.now)
+    failure = {"wire_name": "incidents.pay", "fingerprint": "cause"}
+    f.FailureGroupFactory(**failure)
+    f.JobFactory(**failure, state="dead_lettered", failed_at=shop.harness.now)
+    shop.wait(1)
+    for _ in range(4):
+        with pytest.raises(Exception, match="unserved"):
+            shop.wait(1)
+    assert calls == ["failing"]
+    assert "undelivered" in shop.codes()
+
+
+def fill_the_only_slot_for_hours(shop, **lease):
+    Pump.objects.update(pool_size=1)
+    since, until = shop.harness.now - 120 * MINUTE, shop.harness.now + 10 * MINUTE
+    job = f.JobFactory(wire_name="incidents.pay", state="leased", run=1)
+    f.LeaseFactory(job=job, pump_id=shop.workers[0], acquired_at=since, expires_at=until, **lease)
+    return since
+
+
+def test_subject_names_hung_and_unroutable_types(shop):
+    since = fill_the_only_slot_for_hours(shop)
+    f.JobFactory(due_at=since, created_at=since)
+    f.JobFactory(wire_name="new", unroutable_since=since, due_at=shop.harness.now + 2.1 * MINUTE)
+    assert shop.wait(2) == ["2 new problems (incidents.pay, new)"]
+
+
+@pytest.mark.each_database
+def test_suspect_that_waits_for_its_trial_needs_a_slot_but_is_not_running_or_hung(shop):
+    fill_the_only_slot_for_hours(shop, trial="waiting")
+    assert shop.codes() == []
+    metrics = render_metrics()
+    assert 'backwave_queue_jobs{queue="default",state="running"} 0' in metrics
+    assert 'backwave_slots_wanted{group="default"} 1' in metrics
+
+
+def test_many_queues_hide_no_other(shop, settings):
+    names, since = [f"a{number}" for number in range(260)], shop.harness.now - 5 * MINUTE
+    settings.BACKWAVE = {**settings.BACKWAVE, "MAX_WAIT": "1m"}
+    shop.start_worker(queues=names)
+    Job.objects.bulk_create(
+        f.JobFactory.build(queue=name, due_at=since, created_at=since)
+        for name in [*names, "default"]
+    )
+    assert shop.codes().count("backlog") == 261
+
+
+@pytest.mark.parametrize("propagates", [True, False])
+def test_check_warns_of_an_email_for_each_failed_task(shop, monkeypatch, propagates):
+    logger = logging.getLogger("django.tasks" if django.VERSION >= (6, 0) else "django_tasks")
+    monkeypatch.setattr(logger.parent, "handlers", [AdminEmailHandler()])
+    monkeypatch.setattr(logger, "propagate", propagates)
+    assert ("backwave.W025" in [each.id for each in run_checks(tags=["backwave"])]) == propagates

@@ -3,13 +3,17 @@
 ``core.incidents`` decides from this when people are notified.
 """
 
+from collections.abc import Collection, Mapping
 from datetime import datetime
+from functools import cached_property
 from typing import Final, NamedTuple
 
 from backwave_django.core.incidents import Fact, Problem
 from backwave_django.jobs.records import Alert
 from backwave_django.monitor.health.alert_rules import ALERT_RULES, get_alert_failure
 from backwave_django.monitor.health.alerts import AlertInputs, compute_alerts, read_alert_inputs
+from backwave_django.monitor.health.stall_detector import StallDetector, job_names_by_frequency
+from backwave_django.monitor.health.stalls import find_unroutable_types
 from backwave_django.monitor.health.workers import find_last_group_of_queue
 
 #: The incidents in which no pump can work. Each is named after the code of its alert.
@@ -30,7 +34,8 @@ class Findings(NamedTuple):
 def find_problems(*, clock: datetime) -> Findings:
     """Return those alerts of ``compute_alerts`` that ``BACKWAVE["ALERTS"]`` reports."""
     inputs = read_alert_inputs(clock=clock)
-    alerts, classifier = compute_alerts(clock=clock, inputs=inputs), _AlertClassifier(inputs)
+    alerts = compute_alerts(clock=clock, inputs=inputs)
+    classifier = _AlertClassifier(inputs, clock)
     problems = [
         classifier.classify(alert)
         for alert in alerts
@@ -48,7 +53,9 @@ def find_problems(*, clock: datetime) -> Findings:
 
 
 class _AlertClassifier:
-    def __init__(self, inputs: AlertInputs) -> None:
+    def __init__(self, inputs: AlertInputs, clock: datetime) -> None:
+        self._clock = clock
+        self._queues = inputs.queues
         self._pumps = inputs.pumps
         self._group_by_pump = {str(view.pump.pk): view.pump.group for view in inputs.pumps}
         self._running_groups = {view.pump.group for view in inputs.pumps if view.is_claiming}
@@ -59,13 +66,14 @@ class _AlertClassifier:
         """Return the alert as a member of its incident."""
         key, group = alert.about[1] if alert.about else "", self._find_group(alert)
         workers = f"workers {group}"
-        is_group_down = group is not None and group not in self._running_groups
         incident, subject, happened_at = alert.code, "", None
         causes: tuple[str, ...] = ()
         match alert.code:
-            case "gone" | "halted" | "dying" | "stopped":
+            case "dying":  # It is news if such workers are no longer restarted.
+                incident, subject, causes = workers, alert.code, _DATABASE_REFUSES_PUMPS
+            case "gone" | "halted" | "stopped":
                 incident, causes = workers, _DATABASE_REFUSES_PUMPS
-            case "unserved" | "overdue" | "skipped" if is_group_down:
+            case "unserved" | "overdue" | "skipped" if self._is_down(group):
                 incident, causes = workers, _DATABASE_REFUSES_PUMPS
             case "hung" | "starved" | "unclaimed" | "backlog":
                 incident, causes = f"stalled {key}", (workers, *_DATABASE_INCIDENTS)
@@ -85,7 +93,13 @@ class _AlertClassifier:
                 subject = key or alert.remedy
             case _:
                 pass  # All alerts with this code are one incident.
-        return Problem(Fact(incident, subject, alert.severe), alert, causes, happened_at)
+        return Problem(
+            Fact(incident, subject, alert.severe),
+            alert,
+            causes,
+            happened_at,
+            tuple(self._find_job_types(alert)),
+        )
 
     def get_legacy_cause(self, alert: Alert) -> str:
         """Return the name under which versions up to 1.2 record a report of the alert, if any."""
@@ -95,6 +109,28 @@ class _AlertClassifier:
             return ""  # Their report may have been of the mild form.
         key = alert.about[1] if alert.about else alert.remedy
         return f"{alert.code} {self._group_by_pump.get(key, key)}"
+
+    def _is_down(self, group: str | None) -> bool:
+        return group is not None and group not in self._running_groups
+
+    def _find_job_types(self, alert: Alert) -> Collection[str]:
+        match alert.code, alert.about:
+            case "hung", (_, queue):
+                return self._types_blocking_queue.get(queue, ())
+            case "unroutable", (_, queue):
+                return self._unroutable_types_by_queue.get(queue, ())
+            case _:
+                name, _fingerprint = get_alert_failure(alert)
+                return [name] if name else []
+
+    @cached_property
+    def _types_blocking_queue(self) -> Mapping[str, Collection[str]]:
+        stalls = StallDetector(self._queues, self._pumps, clock=self._clock).find_stalled_queues()
+        return {stall.queue.name: job_names_by_frequency(stall.holders) for stall in stalls}
+
+    @cached_property
+    def _unroutable_types_by_queue(self) -> Mapping[str, Collection[str]]:
+        return find_unroutable_types(self._clock)
 
     def _find_group(self, alert: Alert) -> str | None:
         match alert.about:

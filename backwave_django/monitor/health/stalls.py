@@ -80,8 +80,8 @@ def stall_alerts(
         )
 
 
-def unroutable_job_alerts(clock: datetime) -> Iterator[Alert]:
-    """Yield an alert for each queue with jobs that pumps cannot run and keep releasing.
+def find_unroutable_types(clock: datetime) -> Mapping[str, Collection[str]]:
+    """Return, by queue, the types of the jobs that pumps cannot run and keep releasing.
 
     Only jobs past their grace period count. No other alert finds them: they are seldom due, and are
     not quarantined while some pump knows their type.
@@ -99,7 +99,12 @@ def unroutable_job_alerts(clock: datetime) -> Iterator[Alert]:
         :_MAX_RELEASED_JOBS_READ
     ]:
         types[queue].add(wire_name)
-    for queue, names in sorted(types.items()):
+    return types
+
+
+def unroutable_job_alerts(clock: datetime) -> Iterator[Alert]:
+    """Yield an alert for each queue with jobs that pumps cannot run and keep releasing."""
+    for queue, names in sorted(find_unroutable_types(clock).items()):
         text = _("Pumps keep releasing jobs in queue %(queue)s, because they cannot run %(types)s.")
         text %= {"queue": queue, "types": ", ".join(sorted(names)[:_MAX_TYPES_IN_ALERT])}
         remedy = _("Fix the cause shown in the pumps' log, then restart them: %(command)s")
