@@ -76,7 +76,14 @@ def test_blame_ends_with_a_reset_by_a_pump_that_does_not_know_it():
 
 def test_job_that_must_not_start_twice_ends_at_its_first_interruption():
     outcome = outcome_for_release(job(1, at_most_once=True), started_at=T0, ran=True, now=at(1))
-    assert (outcome.state, outcome.failure) == (JobState.DEAD_LETTERED, None)
+    assert outcome.state is JobState.DEAD_LETTERED
+    assert "must not start twice" in outcome.failure.message
+
+
+def test_job_that_must_not_start_twice_records_what_interrupted_it():
+    leased, failure = job(1, at_most_once=True), LEASE_GONE_FAILURE
+    outcome = outcome_for_release(leased, started_at=T0, ran=True, failure=failure, now=at(1))
+    assert (outcome.state, outcome.failure) == (JobState.DEAD_LETTERED, failure)
 
 
 @pytest.mark.parametrize(

@@ -352,5 +352,5 @@ def test_shutdown_does_not_promise_that_an_at_most_once_job_runs_again(caplog):
     with RunningNode(SHUTDOWN_TIMEOUT=0.1):
         until(BEGUN.is_set)
     assert handle.refresh().state == "dead_lettered"
-    assert f"will be dead-lettered: pump.hang_once {handle.id}" in caplog.text
+    assert f"were dead-lettered: pump.hang_once {handle.id}" in caplog.text
     assert "run again" not in caplog.text
