@@ -29,6 +29,7 @@ from backwave_django.admin.base.actions import (
 )
 from backwave_django.admin.base.permissions import can_view_sensitive_data, has_perm
 from backwave_django.admin.display import cells
+from backwave_django.admin.jobs.actions import describe_parts_and_events
 from backwave_django.core.actions import ActionResult, WorkflowAnswer
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import (
@@ -49,13 +50,23 @@ UNFINISHED_STATUSES: Final = frozenset({WorkflowStatus.RUNNING, WorkflowStatus.F
 _FAILURE_STATUSES: Final = frozenset({WorkflowStatus.FAILED, WorkflowStatus.FAILING})
 
 
+class WorkflowPartsForm(ActionForm):
+    """The form that asks whether to include the jobs that the workflow's jobs have gathered."""
+
+    with_parts = forms.BooleanField(
+        label=gettext_lazy("Include parts"),
+        required=False,
+        help_text=gettext_lazy("Parts are the jobs that a job has gathered, at any depth."),
+    )
+
+
 class RestartWorkflowForm(ActionForm):
     """The form that asks whether to also run jobs whose unique key has succeeded since."""
 
     repeat_succeeded = forms.BooleanField(label=gettext_lazy("Repeat succeeded"), required=False)
 
 
-class RetryWorkflowForm(RestartWorkflowForm):
+class RetryWorkflowForm(RestartWorkflowForm, WorkflowPartsForm):
     """The form that asks which jobs of a workflow to run again, and why."""
 
     scope = forms.TypedChoiceField(
@@ -74,6 +85,11 @@ class RetryWorkflowForm(RestartWorkflowForm):
         widget=forms.RadioSelect,
         initial=RetryScope.FAILED.value,
     )
+    drop_events = forms.BooleanField(
+        label=gettext_lazy("Drop events"),
+        required=False,
+        help_text=gettext_lazy("If successful jobs run again, they wait for new events."),
+    )
 
 
 def _make_action_handler(
@@ -89,9 +105,10 @@ def _make_action_handler(
     ) -> ActionMessage:
         options = {name: value for name, value in values.items() if name != "reason"}
         response = operation(detail.record.id, **options, **actor_and_now)
-        if response.jobs:
+        if response.jobs or response.parts:
             text = success_text(len(response.jobs)) % {"count": len(response.jobs)}
             text += f" {capfirst(response.detail)}." if response.detail else ""
+            text = " ".join([text, *describe_parts_and_events([response])])
             return ActionMessage(text, key=str(response.restarted_as or ""))
         if response.result is ActionResult.GONE:
             return nothing_changed_message(_("the workflow no longer exists"))
@@ -139,6 +156,7 @@ ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
             "Waiting jobs will not start. Running jobs are asked to stop, but may still finish."
         ),
         applies_to=lambda found: found.status in UNFINISHED_STATUSES,
+        form=WorkflowPartsForm,
         reason_required=True,
         run=_make_action_handler(
             operations.cancel_workflow,

@@ -16,8 +16,10 @@ KEY_SUCCEEDED = "another job with its unique key has succeeded since"
 OUTDATED = "another failed job with its debounce key has newer arguments"
 #: The ``detail`` of a requeue after which a schedule with ``no_overlap`` has several jobs.
 OVERLAPS = "it may run at the same time as another job of its schedule, which has no_overlap"
+#: The ``detail`` of a requeue that repeats a gather whose jobs have not all ended.
+OLD_PARTS = "it gathers new parts, while its earlier parts are unfinished"
 #: The details that warn of a requeue even though it was done.
-REQUEUE_WARNINGS = frozenset({KEY_SUCCEEDED, OUTDATED, OVERLAPS})
+REQUEUE_WARNINGS = frozenset({KEY_SUCCEEDED, OUTDATED, OVERLAPS, OLD_PARTS})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,6 +70,11 @@ class ActionAnswer:
     """The result for one job, with its current state and a sentence for the operator.
 
     After a requeue, ``dependents`` has the results for the jobs that were requeued with this one.
+    ``kept_events`` names the events that the job has already received for waits that lie ahead.
+    After a rerun, ``rerun_as`` is the ID of the new job.
+
+    With ``with_parts``, ``parts`` has the results for the jobs of its ``ctx.gather`` calls.
+    Otherwise, ``parts_left`` has the IDs of those that the action would have included.
 
     >>> answer = add.enqueue(1, 2).cancel(actor="maria")
     >>> answer.result, answer.state
@@ -79,6 +86,10 @@ class ActionAnswer:
     state: JobState | None
     detail: str = ""
     dependents: tuple[ActionAnswer, ...] = ()
+    parts: tuple[ActionAnswer, ...] = ()
+    parts_left: tuple[UUID, ...] = ()
+    kept_events: tuple[str, ...] = ()
+    rerun_as: UUID | None = None
 
 
 class ScheduleActionResult(Struct, frozen=True, kw_only=True):
@@ -95,7 +106,8 @@ class WorkflowAnswer:
     """The result of an operator action on one workflow, with a sentence for the operator.
 
     ``jobs`` are the jobs that the action changed or created. After a restart, ``restarted_as`` is
-    the ID of the new workflow.
+    the ID of the new workflow. ``parts``, ``parts_left`` and ``kept_events`` are as in
+    ``ActionAnswer``.
 
     >>> flow = backwave.chain(add.s(1, 2), add.s(3, 4)).enqueue()
     >>> len(flow.cancel(actor="maria").jobs)
@@ -107,3 +119,6 @@ class WorkflowAnswer:
     detail: str = ""
     jobs: tuple[UUID, ...] = ()
     restarted_as: UUID | None = None
+    parts: tuple[ActionAnswer, ...] = ()
+    parts_left: tuple[UUID, ...] = ()
+    kept_events: tuple[str, ...] = ()

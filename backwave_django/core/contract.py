@@ -88,6 +88,8 @@ class Store(Protocol):
         - An unfinished holder makes the new job a duplicate, except as described below.
         - ``replace`` cancels that holder (cause ``superseded``) if it never ran, and no job in the
           store or the batch depends on it.
+        - A running holder that was asked to stop makes no duplicate, except under ``reject``. The
+          new job waits in line behind it.
         - Ended holders count by policy: any under ``reject``, and a success under
           ``allow_after_failure``. The store returns the one with the highest ID.
         - Under ``reject_after_failure``, only the newest ended holder counts, if it has failed.
@@ -98,7 +100,9 @@ class Store(Protocol):
 
         - The new job takes the key from its unfinished holder, and waits for it by a dependency of
           the kind ``line``. So the jobs of a line run in the order of their commits.
-        - ``replace`` cancels no job in a line.
+        - ``supersede`` joins the line too, and cancels all jobs ahead of it with their parts. That
+          takes further round trips for each of these jobs.
+        - ``replace`` cancels a job in a line only if that has ``replace`` too, and takes its place.
         - A debounced job instead overwrites a holder of its own type that never ran, and the store
           returns that holder. Overwritten or new, the job is due at ``Debounce.due_at``.
         - A holder past its ``max_wait`` is not overwritten while another transaction locks it.
@@ -425,7 +429,8 @@ class Store(Protocol):
         - If ``job_ids`` has a parent and its child, the store requeues the parent first.
         - The result is ``refused`` if an ``on_success`` parent has failed or was deleted.
           ``detail`` names that parent.
-        - The result is ``conflict`` if an unfinished job holds the unique key.
+        - The result is ``conflict`` if an unfinished job holds the unique key. But if both have
+          the policy ``wait``, the job joins the end of the line. Several join in their old order.
         - Jobs that were cancelled because of a requeued job (cause ``parent``) wait again, to any
           depth. Each is audited, and appears in the ``dependents`` of one result.
         - Such a dependent stays cancelled if it needs another failed parent, or continues a trial.

@@ -214,23 +214,27 @@ class JobHandle(Generic[R_co]):
         """
         return self.record.waiting_for
 
+    def count_parts(self) -> Mapping[JobState, int]:
+        """Return how many jobs of this job's ``ctx.gather`` calls are in each state now.
+
+        States without jobs are omitted, and so are the parts of parts. Raises ``JobGone``.
+        """
+        return ports.get_ports().monitor.count_parts(self.refresh().id)
+
+    async def acount_parts(self) -> Mapping[JobState, int]:
+        """``count_parts`` for async code."""
+        return await sync_to_async(self.count_parts)()
+
     def cancel(self, *, with_parts: bool = False, actor: str, reason: str = "") -> ActionAnswer:
         """Cancel the job. A running job is asked to stop, and does so when its code next checks.
 
-        ``with_parts`` also cancels the jobs that it waits for in ``ctx.gather``. ``actor`` is the
+        ``with_parts`` also cancels the jobs of its ``ctx.gather``, at any depth. ``actor`` is the
         name of the person or program that cancels, for the audit log. The ``result`` of the
         response is ``done``, ``requested``, ``refused`` or ``gone``.
         """
-        audit_actor, app_ports = build_actor(actor, reason), ports.get_ports()
-        result = self._run_operator_action("cancel", audit_actor)
-        if with_parts:
-            gathered_job_ids = app_ports.operations.find_parts([self.id])
-            list(
-                app_ports.operations.on_jobs(
-                    "cancel", gathered_job_ids, actor=audit_actor, now=app_ports.now()
-                )
-            )
-        return result
+        return self._run_operator_action(
+            "cancel", build_actor(actor, reason), with_parts=with_parts
+        )
 
     async def acancel(
         self, *, with_parts: bool = False, actor: str, reason: str = ""
@@ -270,6 +274,8 @@ class JobHandle(Generic[R_co]):
         from_beginning: bool = False,
         from_step: str | None = None,
         repeat_succeeded: bool | None = None,
+        drop_events: bool = False,
+        with_parts: bool = False,
         actor: str,
         reason: str = "",
     ) -> ActionAnswer:
@@ -279,11 +285,16 @@ class JobHandle(Generic[R_co]):
         names a remembered call or a wait: the job repeats it and all later ones. ``actor`` is as
         for ``cancel``.
 
+        A repeated wait gets the event that it got before, which the response's ``kept_events``
+        names. With ``drop_events``, the job waits for a new one. ``with_parts`` also requeues its
+        failed and cancelled parts.
+
         If another job with the same unique key has succeeded since, this logs a warning. With
         ``repeat_succeeded=False``, the result is ``conflict`` instead. A dependent job whose key
         has succeeded is requeued only with ``repeat_succeeded=True``.
         """
         resume_options = {"from_beginning": from_beginning, "from_step": from_step}
+        resume_options |= {"drop_events": drop_events, "with_parts": with_parts}
         audit_actor = build_actor(actor, reason)
         record = ports.get_ports().monitor.read_record(self.id) if causing_observers.get() else None
         if record is not None and record.run >= _REQUEUE_LOOP_WARNING_ATTEMPTS:
@@ -293,19 +304,33 @@ class JobHandle(Generic[R_co]):
             "requeue", audit_actor, repeat_succeeded=repeat_succeeded, **resume_options
         )
 
-    def run_now(self, *, actor: str, reason: str = "") -> ActionAnswer:
-        """Make a scheduled job due now.
+    def rerun(self, *, from_step: str | None = None, actor: str, reason: str = "") -> ActionAnswer:
+        """Run a succeeded job again, as a new job whose ID is the response's ``rerun_as``.
+
+        With ``from_step``, the new job keeps the results of the earlier steps, and waits anew for
+        later events. It runs despite ``at_most_once`` or a unique key, but the ``result`` is
+        ``conflict`` while an unfinished job has that key. ``actor`` is as for ``cancel``.
+        """
+        return self._run_operator_action("rerun", build_actor(actor, reason), from_step=from_step)
+
+    def run_now(self, *, with_parts: bool = False, actor: str, reason: str = "") -> ActionAnswer:
+        """Make a scheduled job due now, and with ``with_parts``, its scheduled parts.
 
         To end ``ctx.snooze`` or ``wait_for``, use ``end_wait`` instead.
         """
-        return self._run_operator_action("run_now", build_actor(actor, reason))
+        return self._run_operator_action(
+            "run_now", build_actor(actor, reason), with_parts=with_parts
+        )
 
-    def delete(self, *, actor: str, reason: str = "") -> ActionAnswer:
+    def delete(self, *, with_parts: bool = False, actor: str, reason: str = "") -> ActionAnswer:
         """Delete a finished job, together with its attempts.
 
+        ``with_parts`` also cancels and deletes its parts. Nothing is deleted while one is running.
         ``actor`` is your name for the audit log.
         """
-        return self._run_operator_action("delete", build_actor(actor, reason))
+        return self._run_operator_action(
+            "delete", build_actor(actor, reason), with_parts=with_parts
+        )
 
     def _run_operator_action(self, action: str, actor: Actor, **options: Any) -> ActionAnswer:
         app_ports = ports.get_ports()
@@ -452,19 +477,23 @@ class WorkflowHandle:
         """
         return {name: JobHandle(job_id) for name, job_id in self.record.steps.items()}
 
-    def cancel(self, *, actor: str, reason: str = "") -> WorkflowAnswer:
+    def cancel(self, *, with_parts: bool = False, actor: str, reason: str = "") -> WorkflowAnswer:
         """Cancel all waiting jobs, and ask the running ones to stop.
 
-        ``actor`` is your name for the audit log.
+        ``with_parts`` includes the jobs that they gather. ``actor`` is your name for the audit log.
         """
         app_ports, audit_actor = ports.get_ports(), build_actor(actor, reason)
-        return app_ports.operations.cancel_workflow(self.id, actor=audit_actor, now=app_ports.now())
+        return app_ports.operations.cancel_workflow(
+            self.id, with_parts=with_parts, actor=audit_actor, now=app_ports.now()
+        )
 
     def retry(
         self,
         scope: RetryScope | str = RetryScope.FAILED,
         *,
         repeat_succeeded: bool = False,
+        drop_events: bool = False,
+        with_parts: bool = False,
         actor: str,
         reason: str = "",
     ) -> WorkflowAnswer:
@@ -472,12 +501,13 @@ class WorkflowHandle:
 
         With ``scope="failed_and_below"``, all jobs that depend on the failed jobs run again too. A
         job whose unique key has succeeded since is skipped along with its dependents, unless you
-        pass ``repeat_succeeded=True``.
+        pass ``repeat_succeeded=True``. For the other options, see ``JobHandle.requeue``.
         """
         if scope not in tuple(RetryScope):
             raise InvalidOption("scope", scope, "must be 'failed' or 'failed_and_below'")
         app_ports, audit_actor = ports.get_ports(), build_actor(actor, reason)
         options: dict[str, Any] = {"scope": RetryScope(scope), "repeat_succeeded": repeat_succeeded}
+        options |= {"drop_events": drop_events, "with_parts": with_parts}
         return app_ports.operations.retry_workflow(
             self.id, actor=audit_actor, now=app_ports.now(), **options
         )

@@ -29,7 +29,7 @@ from backwave_django.core.strings import dict_or_empty, make_storable
 from backwave_django.jobs.declare.decorators import job
 from backwave_django.jobs.declare.job_type import JobType, is_redeclared_by_reload
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.tags import CAUSING_OBSERVERS_TAG, OBSERVED_JOB_TAG
+from backwave_django.jobs.tags import CAUSING_OBSERVERS_TAG, OBSERVED_JOB_TAG, RERUN_OF_TAG
 from backwave_django.jobs.tasks.adapter import task_to_job_type
 from backwave_django.jobs.validators import is_task
 
@@ -117,8 +117,10 @@ class ObserverRegistry:
             job_type.options().new_job((event,), {}, include_carried_values=False)
             for job_type in non_looping_types
         )
+        inherited = {name: value for name, value in tags.items() if name != RERUN_OF_TAG}
         tagged = (
-            replace(job, tags=_merge_observed_tags(job.tags, tags | observes_tag)) for job in jobs
+            replace(job, tags=_merge_observed_tags(job.tags, inherited | observes_tag))
+            for job in jobs
         )
         return tuple(replace(job, about=ended.about, trace=ended.trace) for job in tagged)
 
@@ -245,6 +247,11 @@ def _validate_observer(job_type: JobType[..., Any]) -> None:
     if job_type.unique is not None:
         raise InvalidDeclaration(
             f"{job_type.label} observes outcomes, so it gets one job per outcome: remove unique="
+        )
+    if job_type.tags_function is not None:
+        raise InvalidDeclaration(
+            f"{job_type.label} observes outcomes, so its jobs take their tags from the job that "
+            "has ended: pass a dict as tags=, or remove it"
         )
     if job_type.secret:
         raise InvalidDeclaration(f"{job_type.label} observes outcomes: remove secret=")

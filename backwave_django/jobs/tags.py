@@ -16,6 +16,7 @@ from backwave_django.core.strings import dict_or_empty
 from backwave_django.jobs.payload.codec import encode
 
 TagValue: TypeAlias = str | int | float | bool
+TagsFunction: TypeAlias = Callable[..., Mapping[str, TagValue] | None]
 InsertJobs: TypeAlias = Callable[[Sequence[NewJob]], tuple[EnqueueResult, ...]]
 
 NO_TAGS: Final = "{}"
@@ -24,6 +25,8 @@ CARRY_TAG_PREFIX: Final = "backwave.carry."
 #: The tag on an observer's job, which holds the ID of the observed job. It also shows a process
 #: that does not know the observer that this job's own end must not be observed.
 OBSERVED_JOB_TAG: Final = "backwave.observes"
+#: The tag on a rerun, which holds the ID of the job that it repeats.
+RERUN_OF_TAG: Final = "backwave.rerun_of"
 #: The tag that names the observers that led to a job, with blanks between them.
 CAUSING_OBSERVERS_TAG: Final = "backwave.observers"
 #: The common prefix of ``OBSERVED_JOB_TAG`` and ``CAUSING_OBSERVERS_TAG``.

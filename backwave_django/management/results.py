@@ -1,7 +1,7 @@
 """Running an action on jobs from a command, and printing its results."""
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 from uuid import UUID
 
@@ -10,25 +10,32 @@ from django.core.management.base import BaseCommand, CommandError
 from backwave_django import operations
 from backwave_django.core import bounds
 from backwave_django.core.actions import (
+    OLD_PARTS,
     OUTDATED,
     OVERLAPS,
     REQUEUE_WARNINGS,
     ActionAnswer,
     ActionResult,
 )
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.management.progress import InterruptibleProgress
+from backwave_django.monitor.remedies import hanging_job_advice
+from backwave_django.operations.parts import PartsSummary
 
 _SUCCESS_MESSAGE_BY_ACTION: Final = {
     "requeue": "Requeued {}.",
+    "rerun": "Enqueued {} again.",
     "cancel": "Cancelled {}.",
     "delete": "Deleted {}.",
 }
+RERUN_ADVICE: Final = "A succeeded job cannot be requeued. To run it again, use backwave_rerun."
 KEY_SUCCEEDED_MESSAGE: Final = (
     "Left out: {} whose unique key has succeeded since. See --repeat-succeeded."
 )
 #: The summary lines of a requeue, by the ``detail`` of the results that they count.
 REQUEUE_MESSAGE_BY_DETAIL: Final = {
     OUTDATED: "Left out: {} whose debounce key has a failed job with newer arguments.",
+    OLD_PARTS: "Warning: {} will gather new parts, while the earlier parts are unfinished.",
     OVERLAPS: (
         "Warning: {} may run at the same time as other jobs of a schedule with no_overlap. To "
         "avoid this, requeue such jobs one by one, while their schedule is idle."
@@ -48,7 +55,12 @@ def format_job_count(number: int, noun: str = "job") -> str:
 
 
 def run_action_and_print_results(
-    command: BaseCommand, action: str, ids: Iterable[UUID], **options: Any
+    command: BaseCommand,
+    action: str,
+    ids: Iterable[UUID],
+    *,
+    reports_parts: bool = True,
+    **options: Any,
 ) -> Counter[ActionResult]:
     """Run an action on jobs, print the results even if it is interrupted, and count them.
 
@@ -59,10 +71,15 @@ def run_action_and_print_results(
     details: Counter[str] = Counter()
     dependents: dict[UUID, ActionAnswer] = {}
     lines, repeats = [], set[UUID]()
+    parts, advice = PartsSummary(), dict[str, None]()
     with InterruptibleProgress(command) as work:
         try:
             for answer in operations.on_jobs(action, work.until_interrupted(ids), **options):
                 counts[answer.result] += 1
+                parts.add(answer)
+                advice |= dict.fromkeys(
+                    _iter_advice(action, answer, is_listed="chosen" not in options)
+                )
                 repeats |= operations.left_out([answer])
                 dependents.pop(answer.job_id, None)
                 dependents |= {item.job_id: item for item in answer.dependents}
@@ -95,9 +112,33 @@ def run_action_and_print_results(
                 REQUEUE_MESSAGE_BY_DETAIL[item].format(format_job_count(count))
                 for item, count in details.items()
             ]
+            lines += _iter_part_lines(action, parts) if reports_parts else ()
             for line in lines:
                 command.stdout.write(line)
-    return counts
+            for line in advice:
+                command.stderr.write(line)
+    return counts + parts.counts
+
+
+def _iter_advice(action: str, answer: ActionAnswer, *, is_listed: bool) -> Iterator[str]:
+    """Yield what the operator should know or do next. ``is_listed``: the job has its own line."""
+    if answer.result is ActionResult.REQUESTED:
+        yield f"To see where a job is still running, use backwave_why. {hanging_job_advice()}"
+    if action == "requeue" and answer.state is JobState.SUCCEEDED:
+        yield RERUN_ADVICE
+    if action in {"delete", "rerun"} and answer.result is ActionResult.REFUSED and not is_listed:
+        yield f"A job was left out, because {answer.detail}."
+    for name in answer.kept_events:
+        yield f"Kept the event {name!r}, so its wait ends immediately. See --drop-events."
+
+
+def _iter_part_lines(action: str, parts: PartsSummary) -> Iterator[str]:
+    for result, number in parts.counts.items():
+        yield _format_result_message(action, result, format_job_count(number, "part"))
+    if parts.left:
+        yield f"Left out: {format_job_count(len(parts.left), 'part')}. See --with-parts."
+    for workflow in parts.find_workflows_left() if action == "delete" else ():
+        yield f"To delete the parts now: backwave_delete --workflow {workflow} --include-waiting"
 
 
 def raise_unless_all_changed(counts: Counter[ActionResult]) -> None:
@@ -116,6 +157,8 @@ def _format_result_message(
     action: str, result: ActionResult, jobs_label: str, answer: ActionAnswer | None = None
 ) -> str:
     message = _MESSAGE_BY_RESULT.get(result, _SUCCESS_MESSAGE_BY_ACTION[action]).format(jobs_label)
+    if answer is not None and answer.rerun_as:
+        return f"{message.removesuffix('.')}, as job {answer.rerun_as}."
     if answer is None or not answer.detail:
         return message
     if result.changed and answer.detail not in REQUEUE_WARNINGS:

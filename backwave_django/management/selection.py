@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from argparse import Action, ArgumentError, ArgumentParser, Namespace
+from collections.abc import Iterable
 from dataclasses import replace
+from itertools import chain
 from typing import Any, Final
+from uuid import UUID
 
 from django.core.management.base import BaseCommand, CommandError
 
@@ -21,6 +24,8 @@ from backwave_django.management.results import (
     raise_unless_all_changed,
     run_action_and_print_results,
 )
+from backwave_django.operations.arguments import put_lines_in_order
+from backwave_django.operations.reruns import plan_rerun
 
 #: The maximum number of jobs that a dry run lists.
 MAX_LISTED_ITEMS: Final = 20
@@ -62,7 +67,7 @@ def run_action_on_selected_jobs(
 ) -> None:
     """Run ``action`` on the jobs that a command's ``options`` select, and print the results.
 
-    ``how`` holds the options of the operation. Raises ``CommandError`` if any job is unchanged.
+    ``action_options`` go to the operation. Raises ``CommandError`` if any job is unchanged.
     """
     raw_conditions = {
         name: options[name] for name in _FLAG_BY_CONDITION if options[name] is not None
@@ -72,29 +77,53 @@ def run_action_on_selected_jobs(
             f"choose jobs either by ID or by {', '.join(_FLAG_BY_CONDITION.values())}"
         )
     action_options["actor"] = actor_from_options(options)
-    if options["job"]:
-        ids = dict.fromkeys(resolve_job_ids(command, action, options["job"]))
-        now = monitor.database_clock()
-        raise_unless_all_changed(
-            run_action_and_print_results(command, action, ids, now=now, **action_options)
-        )
+    action_options["with_parts"] = options.get("with_parts", False)
+    if not options["job"]:
+        _run_action_on_matching_jobs(command, action, raw_conditions, options, action_options)
         return
+    ids = list(dict.fromkeys(resolve_job_ids(command, action, options["job"])))
+    if action == "rerun":
+        ids = _plan_and_describe_rerun(command, ids, options)
+    elif action == "requeue":
+        ids = list(put_lines_in_order(ids))
+    now = monitor.database_clock()
+    raise_unless_all_changed(
+        run_action_and_print_results(command, action, ids, now=now, **action_options)
+    )
+
+
+def _run_action_on_matching_jobs(
+    command: BaseCommand,
+    action: str,
+    raw_conditions: dict[str, str],
+    options: dict[str, Any],
+    action_options: dict[str, Any],
+) -> None:
     conditions, selection = _select_jobs_by_conditions(command, action, raw_conditions, options)
     if action == "delete":
         _print_matching_schedules(command, conditions)
+    if action == "requeue" and conditions.state is JobState.SUCCEEDED:
+        raise CommandError(results.RERUN_ADVICE)
+    rerun_ids = (
+        _plan_and_describe_rerun(command, selection.ids(), options) if action == "rerun" else []
+    )
     if options["dry_run"]:
         notes = _build_requeue_warnings(selection, action_options) if action == "requeue" else []
+        notes += _describe_parts(action, selection.ids(), options)
         _print_dry_run(command, selection, notes)
         return
+    if rerun_ids and len(rerun_ids) != options["number"]:
+        raise _confirmation_error(len(rerun_ids))
     if action == "delete":
         conditions = _cancel_before_delete(command, conditions, selection, options)
         selection = monitor.MatchingJobs(
             conditions, states=operations.target_states(action, conditions.state)
         )
+    ids = rerun_ids if action == "rerun" else selection.ids()
     counts = run_action_and_print_results(
         command,
         action,
-        selection.ids(),
+        put_lines_in_order(ids) if action == "requeue" else ids,
         chosen=conditions.texts,
         now=conditions.now,
         **action_options,
@@ -103,6 +132,30 @@ def run_action_on_selected_jobs(
     if action == "delete":
         _print_unfinished_job_count(command, conditions)
     raise_unless_all_changed(counts)
+
+
+def _confirmation_error(count: int) -> CommandError:
+    return CommandError(f"Found {format_job_count(count)}. To confirm, pass --number {count}")
+
+
+def _plan_and_describe_rerun(
+    command: BaseCommand, ids: Iterable[UUID], options: dict[str, Any]
+) -> list[UUID]:
+    plan, step = plan_rerun(ids), options["from_step"]
+    repeated = "all of a job's work" if step is None else f"step {step!r} and all later ones"
+    for line in (f"A rerun repeats {repeated}.", *plan.warnings):
+        command.stderr.write(line)
+    return plan.job_ids
+
+
+def _describe_parts(action: str, ids: Iterable[UUID], options: dict[str, Any]) -> list[str]:
+    """Return a line that says what an action would do about the jobs' parts, if they have any."""
+    if "with_parts" not in options or not (parts := operations.find_parts(ids, action=action)):
+        return []
+    count = format_job_count(len(parts), "part")
+    if options["with_parts"]:
+        return [f"This would also {action} {count}."]
+    return [f"This would leave out {count}. To include parts, pass --with-parts."]
 
 
 def _select_jobs_by_conditions(
@@ -193,13 +246,21 @@ def _cancel_before_delete(
         "number"
     ]:
         _print_skipped_arguments_note(command, ended_jobs, waiting_jobs)
-        raise CommandError(f"Found {format_job_count(count)}. To confirm, pass --number {count}")
+        for note in _describe_parts("delete", chain(ended_jobs.ids(), waiting_jobs.ids()), options):
+            command.stderr.write(note)
+        raise _confirmation_error(count)
     if not states:
         return conditions
     # The log does not get the conditions: they may name a customer whose data is deleted.
     actor = actor_from_options(options)
     run_action_and_print_results(
-        command, "cancel", waiting_jobs.ids(), chosen={}, actor=actor, now=conditions.now
+        command,
+        "cancel",
+        waiting_jobs.ids(),
+        chosen={},
+        reports_parts=False,
+        actor=actor,
+        now=conditions.now,
     )
     return replace(conditions, now=monitor.database_clock())
 

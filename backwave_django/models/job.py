@@ -104,6 +104,7 @@ class Job(PartiallyIndexedModel):
             ("delete_job", "Can delete jobs"),
             ("send_job_event", "Can send events to jobs"),
             ("end_job_wait", "Can end the waits of jobs"),
+            ("rerun_job", "Can rerun succeeded jobs"),
         ]
         verbose_name = _("job")
         verbose_name_plural = _("jobs")

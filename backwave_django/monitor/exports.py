@@ -38,6 +38,7 @@ from backwave_django.monitor.jobs.checkpoints import (
     DurableStepView,
     describe_skipped_steps,
     get_open_waits,
+    has_any_events,
     has_any_saved_progress,
     read_gather_workflow_ids,
     read_saved_steps,
@@ -59,6 +60,7 @@ from backwave_django.monitor.jobs.explain import (
     explain_job_state,
 )
 from backwave_django.monitor.jobs.filters import FILTERS
+from backwave_django.monitor.jobs.parts import count_parts, has_any_parts, read_current_part_ids
 from backwave_django.monitor.jobs.records import (
     DatabaseAncestors,
     get_job_progress,

@@ -40,3 +40,11 @@ def unknown_job_type_advice(wire_name: str) -> str:
         'aliases=["%(type)s"]. Then restart the pumps.'
     )
     return text % {"type": wire_name}
+
+
+def hanging_job_advice() -> str:
+    """Return what to do about a cancelled job that does not stop."""
+    return _(
+        "A job that hangs keeps its slot until you restart its worker, and is then cancelled. To "
+        "have such jobs killed in future, declare them with own_process=True and a timeout."
+    )

@@ -11,9 +11,8 @@ the database's time. Jobs that an action makes due are due at that time.
 The API reference lists the functions for applications. The others serve the admin and the commands.
 """
 
-from backwave_django.operations.arguments import actor_for
+from backwave_django.operations.arguments import STATES, actor_for
 from backwave_django.operations.jobs import (
-    STATES,
     Jobs,
     cancel,
     count_dependents,

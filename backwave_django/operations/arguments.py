@@ -1,25 +1,52 @@
-"""What all operator actions share: their actor, their time, and the entry in the audit log."""
+"""What all operator actions share: their jobs, actor and time, and the entry in the audit log."""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+from uuid import UUID
 
+from django.db import transaction
 from django.db.models import QuerySet
 
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
-from backwave_django.core.actions import Actor
+from backwave_django.core.actions import ActionAnswer, Actor, WorkflowAnswer
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.lifecycle.job import IfDuplicate
+from backwave_django.core.lifecycle.states import (
+    CANCELLABLE_STATES,
+    REQUEUEABLE_STATES,
+    TERMINAL_JOB_STATES,
+    JobState,
+)
 from backwave_django.core.strings import strip_invisible
 from backwave_django.jobs.validators import build_actor
-from backwave_django.models import OperatorAction
+from backwave_django.logs import SafeLogger
+from backwave_django.models import Job, OperatorAction
 from backwave_django.store import default_store
 
 if TYPE_CHECKING:
     from django.contrib.auth.base_user import AbstractBaseUser
     from django.contrib.auth.models import AnonymousUser
+
+
+T = TypeVar("T")
+
+logger = SafeLogger("backwave.job")
+
+#: The states of jobs that each action on jobs applies to.
+STATES: Final = {
+    "cancel": frozenset(JobState) - TERMINAL_JOB_STATES,
+    "requeue": REQUEUEABLE_STATES,
+    "rerun": frozenset({JobState.SUCCEEDED}),
+    "run_now": frozenset({JobState.SCHEDULED}),
+    "move": CANCELLABLE_STATES,
+    "delete": TERMINAL_JOB_STATES,
+}
 
 
 def actor_for(
@@ -90,3 +117,47 @@ def to_actor(actor: Actor | str, reason: str) -> Actor:
 def to_time(now: datetime | None) -> datetime:
     """Return ``now``, or the database's time if it is ``None``."""
     return default_store().clock() if now is None else now
+
+
+def filter_current_tenant_jobs(job_ids: Iterable[UUID]) -> list[UUID]:
+    """Return the jobs that do not belong to another tenant."""
+    foreign = default_store().other_tenants_job_ids(pk__in=(ids := list(job_ids)))
+    return [job_id for job_id in ids if job_id not in foreign]
+
+
+def iter_batches(job_ids: Iterable[UUID]) -> Iterator[Sequence[UUID]]:
+    """Yield the IDs in batches that fit into one statement."""
+    remaining = iter(job_ids)
+    while batch := tuple(islice(remaining, bounds.MAX_BATCH)):
+        yield batch
+
+
+def put_lines_in_order(job_ids: Iterable[UUID]) -> Iterator[UUID]:
+    """Yield the jobs of lines last and oldest first, so that batches requeue them in order."""
+    jobs = Job.objects.using(get_config().database).filter(if_duplicate=IfDuplicate.WAIT.value)
+    in_line: set[UUID] = set()
+    for batch in iter_batches(job_ids):
+        in_line.update(jobs.filter(pk__in=batch).values_list("pk", flat=True))
+        yield from (job_id for job_id in batch if job_id not in in_line)
+    yield from sorted(in_line)
+
+
+def run_in_write_transaction(function: Callable[..., T], *args: Any, **kwargs: Any) -> T:
+    """Call ``function`` in a transaction that may write after it has read, also on SQLite."""
+    with transaction.atomic(using=get_config().database):
+        default_store().take_write_lock()
+        return function(*args, **kwargs)
+
+
+def warn_code_of_leftovers(
+    answer: ActionAnswer | WorkflowAnswer, *, subject: str, actor: Actor
+) -> None:
+    """Log the parts and events that an action has left, unless a person is shown its result."""
+    if actor.source not in {"code", "trial"}:
+        return
+    if answer.parts_left:
+        message = "the action on %s left out %d of its parts: with_parts=True includes them"
+        logger.warning(message, subject, len(answer.parts_left))
+    if answer.kept_events:
+        message = "%s will not wait again for the events %s: drop_events=True discards them"
+        logger.warning(message, subject, list(answer.kept_events))

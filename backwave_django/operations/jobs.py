@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
-from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 from uuid import UUID
 
 from django.db import transaction
@@ -30,44 +29,39 @@ from backwave_django.core.actions import (
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.checkpoints import CLEANUP_ADVICE, SKIPPED_STEPS_CHECKPOINT
 from backwave_django.core.lifecycle.states import (
-    CANCELLABLE_STATES,
-    REQUEUEABLE_STATES,
     TERMINAL_JOB_STATES,
     JobState,
 )
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.options import check_priority
 from backwave_django.jobs.handles import JobHandle
-from backwave_django.jobs.ids import parse_id
+from backwave_django.jobs.ids import new_id, parse_id
 from backwave_django.jobs.payload.values import encode_value
 from backwave_django.jobs.validators import check_key, check_wait_name
 from backwave_django.logs import SafeLogger
 from backwave_django.models import Checkpoint, Job, OperatorAction, Schedule
 from backwave_django.operations.arguments import (
     OTHER_TENANT_WARNING,
+    STATES,
     create_audit_log_entry,
+    filter_current_tenant_jobs,
+    iter_batches,
+    put_lines_in_order,
+    run_in_write_transaction,
     to_actor,
     to_time,
     validate_queue_name,
+    warn_code_of_leftovers,
 )
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
 from backwave_django.store.sql.write_lock import yield_to_other_writers
 
 if TYPE_CHECKING:
-    pass
+    from backwave_django.operations.parts import BatchAction
 
 #: One job or several, each as a handle or an ID.
 Jobs: TypeAlias = "JobHandle | UUID | str | Iterable[JobHandle | UUID | str]"
-
-#: The states of jobs that each action on jobs applies to.
-STATES: Final = {
-    "cancel": frozenset(JobState) - TERMINAL_JOB_STATES,
-    "requeue": REQUEUEABLE_STATES,
-    "run_now": frozenset({JobState.SCHEDULED}),
-    "move": CANCELLABLE_STATES,
-    "delete": TERMINAL_JOB_STATES,
-}
 
 
 def target_states(action: str, asked: JobState | None) -> frozenset[JobState]:
@@ -85,18 +79,24 @@ logger = SafeLogger("backwave.job")
 
 @releases_pooled_connection
 def cancel(
-    job_ids: Jobs, *, actor: Actor | str, reason: str = "", now: datetime | None = None
+    job_ids: Jobs,
+    *,
+    with_parts: bool = False,
+    actor: Actor | str,
+    reason: str = "",
+    now: datetime | None = None,
 ) -> tuple[ActionAnswer, ...]:
     """Cancel waiting jobs, and request running jobs to stop.
 
     ``job_ids`` is a handle or an ID, or several of them. Returns one result per job, in order.
+    ``with_parts`` includes the jobs of their ``ctx.gather`` calls, here and in the other actions.
 
     >>> (answer,) = backwave.operations.cancel(add.enqueue(1, 2), actor="maria")
     >>> answer.state
     <JobState.CANCELLED: 'cancelled'>
     """
     actor, now = to_actor(actor, reason), to_time(now)
-    return _act_on_listed_jobs("cancel", job_ids, actor=actor, now=now)
+    return _act_on_listed_jobs("cancel", job_ids, with_parts=with_parts, actor=actor, now=now)
 
 
 @releases_pooled_connection
@@ -106,6 +106,8 @@ def requeue(
     from_beginning: bool = False,
     from_step: str | None = None,
     repeat_succeeded: bool | None = None,
+    drop_events: bool = False,
+    with_parts: bool = False,
     actor: Actor | str,
     reason: str = "",
     now: datetime | None = None,
@@ -114,6 +116,7 @@ def requeue(
 
     Jobs continue from their saved positions, unless ``from_beginning`` or ``from_step``. Jobs that
     were cancelled because of them wait again: see the ``dependents`` of each result.
+    A repeated wait gets the event that it got before, unless you pass ``drop_events``.
 
     A job whose unique key has succeeded since is a ``conflict``, unless ``repeat_succeeded``. By
     default, a single job is requeued with a warning, but its dependents are not.
@@ -129,6 +132,7 @@ def requeue(
     actor, now = to_actor(actor, reason), to_time(now)
     requeue_options: dict[str, Any] = {"from_beginning": from_beginning, "from_step": from_step}
     requeue_options["repeat_succeeded"] = repeat_succeeded
+    requeue_options |= {"drop_events": drop_events, "with_parts": with_parts}
     return _act_on_listed_jobs("requeue", job_ids, actor=actor, now=now, **requeue_options)
 
 
@@ -154,9 +158,13 @@ def end_wait(
 
 
 @releases_pooled_connection
-def find_parts(job_ids: Iterable[UUID]) -> list[UUID]:
-    """Find the unfinished ``ctx.gather`` jobs, at any depth, that only ``job_ids`` wait for."""
-    return default_store().find_unfinished_gathered_jobs(_filter_current_tenant_jobs(job_ids))
+def find_parts(job_ids: Iterable[UUID], *, action: str = "cancel") -> list[UUID]:
+    """Find the ``ctx.gather`` jobs, at any depth, that ``with_parts`` would add to an action."""
+    from backwave_django.operations.parts import group_parts  # noqa: PLC0415
+
+    selected = set(job_ids)
+    parts = {part.id for group in group_parts(action, selected).values() for part in group}
+    return sorted(parts - selected)
 
 
 @releases_pooled_connection
@@ -186,7 +194,7 @@ def count_dependents(job_ids: Iterable[UUID]) -> int:
 
     This changes nothing.
     """
-    return default_store().count_dependents(_filter_current_tenant_jobs(job_ids))
+    return default_store().count_dependents(filter_current_tenant_jobs(job_ids))
 
 
 @releases_pooled_connection
@@ -197,8 +205,8 @@ def find_repeats(job_ids: Iterable[UUID]) -> set[UUID]:
     """
     return {
         job_id
-        for batch in _iter_batches(job_ids)
-        for job_id in default_store().find_jobs_already_done(_filter_current_tenant_jobs(batch))
+        for batch in iter_batches(job_ids)
+        for job_id in default_store().find_jobs_already_done(filter_current_tenant_jobs(batch))
     }
 
 
@@ -207,9 +215,9 @@ def find_outdated(job_ids: Iterable[UUID]) -> set[UUID]:
     """Return the debounced jobs whose key has a failed job with newer arguments."""
     return {
         job_id
-        for batch in _iter_batches(job_ids)
+        for batch in iter_batches(job_ids)
         for job_id in default_store().find_outdated_debounced_jobs(
-            _filter_current_tenant_jobs(batch)
+            filter_current_tenant_jobs(batch)
         )
     }
 
@@ -220,9 +228,9 @@ def find_overlaps(job_ids: Iterable[UUID]) -> set[UUID]:
     jobs = Job.objects.using(get_config().database).exclude(state=JobState.SUCCEEDED.value)
     no_overlap_schedules = Schedule.objects.filter(no_overlap=True).values("name")
     schedule_by_job: dict[UUID, str | None] = {}
-    for batch in _iter_batches(job_ids):
+    for batch in iter_batches(job_ids):
         rows = jobs.filter(
-            pk__in=_filter_current_tenant_jobs(batch), schedule__in=no_overlap_schedules
+            pk__in=filter_current_tenant_jobs(batch), schedule__in=no_overlap_schedules
         )
         schedule_by_job.update(rows.values_list("pk", "schedule"))
     unfinished_states = sorted(state.value for state in frozenset(JobState) - TERMINAL_JOB_STATES)
@@ -246,18 +254,13 @@ def left_out(answers: Iterable[ActionAnswer]) -> set[UUID]:
     }
 
 
-def _filter_current_tenant_jobs(job_ids: Iterable[UUID]) -> list[UUID]:
-    foreign = default_store().other_tenants_job_ids(pk__in=(ids := list(job_ids)))
-    return [job_id for job_id in ids if job_id not in foreign]
-
-
 def _reject_other_tenant_job(job_id: UUID) -> ActionAnswer:
     logger.warning(OTHER_TENANT_WARNING, "job", job_id)
     return ActionAnswer(job_id=job_id, result=ActionResult.GONE, state=None)
 
 
 def _apply_to_current_tenant_jobs(
-    apply_action: Callable[..., tuple[ActionAnswer, ...]], batch: Sequence[UUID], **options: Any
+    apply_action: BatchAction, batch: Sequence[UUID], **options: Any
 ) -> tuple[ActionAnswer, ...]:
     """Apply an action to the current tenant's jobs in a batch.
 
@@ -265,14 +268,19 @@ def _apply_to_current_tenant_jobs(
     """
     answers = {
         answer.job_id: answer
-        for answer in apply_action(_filter_current_tenant_jobs(batch), **options)
+        for answer in apply_action(filter_current_tenant_jobs(batch), **options)
     }
     return tuple(answers.get(job_id) or _reject_other_tenant_job(job_id) for job_id in batch)
 
 
 @releases_pooled_connection
 def run_now(
-    job_ids: Jobs, *, actor: Actor | str, reason: str = "", now: datetime | None = None
+    job_ids: Jobs,
+    *,
+    with_parts: bool = False,
+    actor: Actor | str,
+    reason: str = "",
+    now: datetime | None = None,
 ) -> tuple[ActionAnswer, ...]:
     """Make scheduled jobs due now.
 
@@ -282,13 +290,16 @@ def run_now(
     1
     """
     actor, now = to_actor(actor, reason), to_time(now)
-    return _act_on_listed_jobs("run_now", job_ids, actor=actor, now=now)
+    return _act_on_listed_jobs("run_now", job_ids, with_parts=with_parts, actor=actor, now=now)
 
 
 def _act_on_listed_jobs(
     action: str, jobs: Jobs, *, actor: Actor, **options: Any
 ) -> tuple[ActionAnswer, ...]:
-    answers = tuple(on_jobs(action, _to_job_ids(jobs), actor=actor, **options))
+    ids = _to_job_ids(jobs)
+    ordered = put_lines_in_order(ids) if action == "requeue" else ids
+    by_id = {answer.job_id: answer for answer in on_jobs(action, ordered, actor=actor, **options)}
+    answers = tuple(by_id[job_id] for job_id in ids)
     default_store().warn_of_other_ids(answers, actor)
     return answers
 
@@ -302,35 +313,73 @@ def on_jobs(
     reason: str = "",
     now: datetime | None = None,
     chosen: Mapping[str, str] | None = None,
+    with_parts: bool = False,
     **options: Any,
 ) -> Iterator[ActionAnswer]:
     """Act on any number of jobs, and yield a result for each. Raises ``InvalidOption``.
 
-    ``action`` is ``cancel``, ``requeue``, ``run_now``, ``move`` (with a ``queue`` or a
+    ``action`` is ``cancel``, ``requeue``, ``rerun``, ``run_now``, ``move`` (with a ``queue`` or a
     ``priority``, high first) or ``delete``. Each batch of up to 500 jobs is one transaction. It is
     read from ``job_ids`` and run only when its first result is needed. An action on several jobs
     has a summary entry in the audit log, which counts the results and keeps the conditions
     ``chosen``.
     """
+    from backwave_django.operations.parts import ActionWithParts  # noqa: PLC0415
+
     actor, now = to_actor(actor, reason), to_time(now)
     if action == "move":
         options = _validate_move_options(**options)
-    apply_action: Callable[..., tuple[ActionAnswer, ...]] = partial(
-        _apply_to_current_tenant_jobs, getattr(default_store(), action)
-    )
+    _validate_restart_point(options)
+    # The steps of a job are not those of its parts.
+    part_options = {name: options[name] for name in options.keys() & {"queue", "priority"}}
+    if action == "requeue":
+        part_options["repeat_succeeded"] = bool(options.get("repeat_succeeded"))
+
+    def act_on_parts(name: str, ids: Sequence[UUID]) -> Iterator[ActionAnswer]:
+        return _run_in_batches(
+            name, _build_batch_action(name), ids, actor=actor, now=now, **part_options
+        )
+
+    apply_action = _build_batch_action(action)
+    if action != "rerun":  # A rerun gathers its own parts.
+        apply_action = ActionWithParts(action, apply_action, act_on_parts, with_parts)
+    if action == "requeue" and (with_parts or _repeats_steps(options)):
+        # The job must not start before its parts and events are as the caller wants them.
+        apply_action = partial(run_in_write_transaction, apply_action)
+    for answer in _run_in_batches(
+        action, apply_action, job_ids, actor=actor, now=now, chosen=chosen, **options
+    ):
+        warn_code_of_leftovers(answer, subject=f"job {answer.job_id}", actor=actor)
+        yield answer
+
+
+def _build_batch_action(action: str) -> BatchAction:
+    apply_action = partial(_apply_to_current_tenant_jobs, getattr(default_store(), action))
+    if action == "requeue":
+        apply_action = partial(_requeue_and_check_steps, partial(_requeue_and_warn, apply_action))
+        return partial(_requeue_without_duplicates, apply_action, {})
+    if action == "cancel":
+        return partial(_cancel_and_log_skipped_steps, apply_action)
+    return partial(apply_action, new_id=new_id) if action == "rerun" else apply_action
+
+
+def _run_in_batches(
+    action: str,
+    apply_action: BatchAction,
+    job_ids: Iterable[UUID],
+    *,
+    actor: Actor,
+    now: datetime,
+    chosen: Mapping[str, str] | None = None,
+    **options: Any,
+) -> Iterator[ActionAnswer]:
     repeat_succeeded = options.pop("repeat_succeeded", None) if action == "requeue" else True
     if action == "requeue":
-        _validate_restart_point(**options)
         options["may_repeat"] = None if repeat_succeeded else ()
-        apply_action = partial(
-            _requeue_without_duplicates, partial(_requeue_and_warn, apply_action), {}
-        )
-    if action == "cancel":
-        apply_action = partial(_cancel_and_log_skipped_steps, apply_action)
     conditions = redact_conditions(chosen or {}, action=action)
     summary_entry: OperatorAction | None = None
     counts: Counter[ActionResult] = Counter()
-    for batch in _iter_batches(job_ids):
+    for batch in iter_batches(job_ids):
         if summary_entry is None and chosen is None and len(batch) == 1:
             options |= {"may_repeat": batch} if repeat_succeeded is None else {}
             options |= (
@@ -355,7 +404,7 @@ def on_jobs(
 
 
 def _cancel_and_log_skipped_steps(
-    apply_action: Callable[..., tuple[ActionAnswer, ...]], batch: Sequence[UUID], **options: Any
+    apply_action: BatchAction, batch: Sequence[UUID], **options: Any
 ) -> tuple[ActionAnswer, ...]:
     """Cancel a batch of jobs, and log the steps that waiting jobs will skip.
 
@@ -373,15 +422,53 @@ def _cancel_and_log_skipped_steps(
     return answers
 
 
-def _validate_restart_point(*, from_beginning: bool = False, from_step: str | None = None) -> None:
-    if from_step is not None:
+def _repeats_steps(options: Mapping[str, Any]) -> bool:
+    return bool(options.get("from_beginning") or options.get("from_step"))
+
+
+def _validate_restart_point(options: Mapping[str, Any]) -> None:
+    if (from_step := options.get("from_step")) is not None:
         check_key("from_step", from_step, cap=bounds.MAX_CHECKPOINT_NAME_CHARS)
-        if from_beginning:
+        if options.get("from_beginning"):
             raise InvalidOption("from_step", from_step, "cannot be combined with from_beginning")
+    if (drop_events := options.get("drop_events")) and not _repeats_steps(options):
+        raise InvalidOption("drop_events", drop_events, "needs from_step or from_beginning")
+
+
+def _requeue_and_check_steps(
+    apply_action: BatchAction, batch: Sequence[UUID], *, drop_events: bool = False, **options: Any
+) -> tuple[ActionAnswer, ...]:
+    """Requeue a batch of jobs, and deal with the events and parts of the steps that they repeat."""
+    from backwave_django.operations.parts import warn_of_old_parts  # noqa: PLC0415
+
+    answers = apply_action(batch, **options)
+    if not _repeats_steps(options):
+        return answers
+    requeued = [answer.job_id for answer in answers if answer.result.changed]
+    kept = keep_or_drop_events(
+        requeued, drop=drop_events, actor=options["actor"], now=options["now"]
+    )
+    return warn_of_old_parts(
+        [replace(answer, kept_events=kept.get(answer.job_id, ())) for answer in answers]
+    )
+
+
+def keep_or_drop_events(
+    job_ids: Sequence[UUID], *, drop: bool, actor: Actor, now: datetime
+) -> dict[UUID, tuple[str, ...]]:
+    """Drop the events for the waits that lie ahead of requeued jobs, or else return their names."""
+    store, kept = default_store(), {}
+    for job_id in job_ids if monitor.has_any_events(job_ids) else ():
+        names = store.find_events_ahead(job_id)
+        if names and drop:
+            store.drop_events(job_id, names, actor=actor, now=now)
+        else:
+            kept[job_id] = tuple(names)
+    return kept
 
 
 def _requeue_and_warn(
-    apply_action: Callable[..., tuple[ActionAnswer, ...]],
+    apply_action: BatchAction,
     batch: Sequence[UUID],
     *,
     allows_outdated: bool = False,
@@ -401,7 +488,7 @@ def _requeue_and_warn(
 
 
 def _requeue_without_duplicates(
-    apply_action: Callable[..., tuple[ActionAnswer, ...]],
+    apply_action: BatchAction,
     requeued_dependents: dict[UUID, ActionAnswer],
     batch: Sequence[UUID],
     **options: Any,
@@ -486,12 +573,6 @@ def _redact_condition(name: str, value: str, *, action: str) -> str:
 def tally(answers: Iterable[ActionAnswer]) -> dict[ActionResult, int]:
     """Count the jobs by the result of the action."""
     return dict(Counter(answer.result for answer in answers))
-
-
-def _iter_batches(job_ids: Iterable[UUID]) -> Iterator[Sequence[UUID]]:
-    remaining = iter(job_ids)
-    while batch := tuple(islice(remaining, bounds.MAX_BATCH)):
-        yield batch
 
 
 def _validate_move_options(

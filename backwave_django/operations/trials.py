@@ -22,6 +22,7 @@ from backwave_django.core.lifecycle.workflows import REQUEUE_REST_JOB_TYPE
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.declare.options import build_declaration
 from backwave_django.jobs.runtime.context import current
+from backwave_django.operations.arguments import put_lines_in_order
 from backwave_django.operations.jobs import (
     find_outdated,
     find_repeats,
@@ -46,7 +47,9 @@ def _requeue_remaining_jobs(
     )
     now, ctx = monitor.database_clock(), current()
     options |= {"repeat_succeeded": ctx is not None and _REPEAT_SUCCEEDED_TAG in ctx.tags}
-    answers = on_jobs("requeue", remaining_ids, actor=Actor(**actor), now=now, **options)
+    answers = on_jobs(
+        "requeue", put_lines_in_order(remaining_ids), actor=Actor(**actor), now=now, **options
+    )
     return {result.value: count for result, count in tally(answers).items()}
 
 
@@ -63,6 +66,7 @@ def start_trial(
     repeat_succeeded: bool = False,
     actor: Actor,
     now: datetime,
+    **flags: bool,
 ) -> tuple[tuple[ActionAnswer, ...], int]:
     """Start a trial: requeue a few of up to 10,000 jobs now, and the rest if these succeed.
 
@@ -75,6 +79,7 @@ def start_trial(
     candidates = monitor.sort_by_error_frequency(
         [job_id for job_id in job_ids if job_id not in left_out]
     )
+    candidates = list(put_lines_in_order(candidates))
     trial_ids, remaining_ids = (
         [*candidates[: monitor.TRIAL_REQUEUE_SIZE], *left_out],
         candidates[monitor.TRIAL_REQUEUE_SIZE :],
@@ -82,6 +87,8 @@ def start_trial(
     options: dict[str, Any] = {
         "chosen": redact_conditions(chosen, action="requeue"),
         "from_beginning": from_beginning,
+        # Pumps of earlier releases refuse the options that they do not know.
+        **{name: True for name, is_set in flags.items() if is_set},
     }
     alias = get_config().database
     with transaction.atomic(using=alias):

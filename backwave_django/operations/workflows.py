@@ -2,36 +2,53 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from dataclasses import replace
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
+from backwave_django.conf import get_config
 from backwave_django.core.actions import ActionResult, Actor, WorkflowAnswer
+from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.workflows import RetryScope
 from backwave_django.jobs.ids import new_id
 from backwave_django.logs import SafeLogger
-from backwave_django.operations.arguments import OTHER_TENANT_WARNING, to_actor, to_time
+from backwave_django.models import Job
+from backwave_django.operations.arguments import (
+    OTHER_TENANT_WARNING,
+    run_in_write_transaction,
+    to_actor,
+    to_time,
+    warn_code_of_leftovers,
+)
+from backwave_django.operations.jobs import find_parts, keep_or_drop_events, on_jobs
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
-
-if TYPE_CHECKING:
-    pass
-
 
 logger = SafeLogger("backwave.job")
 
 
 @releases_pooled_connection
 def cancel_workflow(
-    workflow_id: UUID, *, actor: Actor | str, reason: str = "", now: datetime | None = None
+    workflow_id: UUID,
+    *,
+    with_parts: bool = False,
+    actor: Actor | str,
+    reason: str = "",
+    now: datetime | None = None,
 ) -> WorkflowAnswer:
     """Cancel the waiting jobs of a workflow and request its running jobs to stop."""
     actor, now = to_actor(actor, reason), to_time(now)
-    return _apply_to_current_tenant_workflow(
+    answer = _apply_to_current_tenant_workflow(
         default_store().cancel_workflow, workflow_id, actor=actor, now=now
     )
+    if answer.result is ActionResult.GONE:
+        return answer
+    members = Job.objects.using(get_config().database).filter(workflow=workflow_id)
+    parts = find_parts(members.values_list("pk", flat=True))
+    return _add_parts(answer, "cancel", parts, with_parts=with_parts, actor=actor, now=now)
 
 
 @releases_pooled_connection
@@ -40,16 +57,43 @@ def retry_workflow(
     *,
     scope: RetryScope,
     repeat_succeeded: bool = False,
+    drop_events: bool = False,
+    with_parts: bool = False,
     actor: Actor | str,
     reason: str = "",
     now: datetime | None = None,
 ) -> WorkflowAnswer:
     """Requeue the failed jobs of a workflow, all together; see ``RetryScope``."""
     actor, now = to_actor(actor, reason), to_time(now)
-    retry = partial(default_store().retry_workflow, scope=scope)
-    return _apply_to_current_tenant_workflow(
-        retry, workflow_id, repeat_succeeded=repeat_succeeded, actor=actor, now=now
-    )
+    repeats_steps = scope == RetryScope.FAILED_AND_BELOW
+    if drop_events and not repeats_steps:
+        raise InvalidOption("drop_events", drop_events, "needs the scope 'failed_and_below'")
+    options: dict[str, Any] = {"repeat_succeeded": repeat_succeeded, "actor": actor, "now": now}
+
+    def retry() -> WorkflowAnswer:
+        answer = _apply_to_current_tenant_workflow(
+            default_store().retry_workflow, workflow_id, scope=scope, **options
+        )
+        if repeats_steps:
+            kept = keep_or_drop_events(answer.jobs, drop=drop_events, actor=actor, now=now)
+            answer = replace(answer, kept_events=tuple(sorted(set().union(*kept.values()))))
+        parts = find_parts(answer.jobs, action="requeue")
+        return _add_parts(answer, "requeue", parts, with_parts=with_parts, **options)
+
+    return run_in_write_transaction(retry)
+
+
+def _add_parts(
+    answer: WorkflowAnswer, action: str, parts: Iterable[UUID], *, with_parts: bool, **options: Any
+) -> WorkflowAnswer:
+    """Apply ``action`` to the parts of a workflow's jobs, or report that they were left out."""
+    if with_parts:
+        results = on_jobs(action, parts, with_parts=True, **options)
+        answer = replace(answer, parts=tuple(results))
+    else:
+        answer = replace(answer, parts_left=tuple(parts))
+    warn_code_of_leftovers(answer, subject=f"workflow {answer.workflow_id}", actor=options["actor"])
+    return answer
 
 
 @releases_pooled_connection

@@ -1,8 +1,16 @@
 """The storage contract over Django, as a table of contents: one module implements each method."""
 
-from backwave_django.store import checkpoints, environment, pumps, repeats, tenant_jobs
+from backwave_django.store import (
+    checkpoints,
+    environment,
+    job_locks,
+    parts,
+    pumps,
+    repeats,
+    tenant_jobs,
+)
 from backwave_django.store.claim import claim, permits, report_and_claim
-from backwave_django.store.enqueue import dependencies, enqueue
+from backwave_django.store.enqueue import cancellation, dependencies, enqueue
 from backwave_django.store.maintenance import deadlines, expired, heartbeat, purge, trials
 from backwave_django.store.operators import (
     delete,
@@ -11,6 +19,7 @@ from backwave_django.store.operators import (
     limits,
     queues,
     requeue,
+    rerun,
     steps,
     unknown_targets,
     workflows,
@@ -66,7 +75,12 @@ class DatabaseStore(Session):
     is_adopted = translate_errors(environment.is_adopted)
     add_attempt_counts = translate_errors(attempt_counts.add_attempt_counts)
     write_unlocked_celery_results = translate_errors(celery_values.write_unlocked_celery_results)
-    find_unfinished_gathered_jobs = translate_errors(steps.find_unfinished_gathered_jobs)
+    take_write_lock = translate_errors(job_locks.take_write_lock)
+    is_cancel_requested = translate_errors(cancellation.is_cancel_requested)
+    find_parts = translate_errors(parts.find_parts)
+    find_events_ahead = translate_errors(steps.find_events_ahead)
+    drop_events = translate_errors(steps.drop_events)
+    rerun = translate_errors(rerun.rerun)
     other_tenants_job_ids = staticmethod(tenant_jobs.other_tenants_job_ids)
     find_jobs_already_done = translate_errors(repeats.find_jobs_already_done)
     find_outdated_debounced_jobs = translate_errors(repeats.find_outdated_debounced_jobs)

@@ -11,6 +11,7 @@ from django.test import Client
 from django.urls import reverse
 from django.utils import timezone
 
+import backwave_django as backwave
 from backwave_django.models import Job, Lease, Queue
 from backwave_django.testing import Harness
 from tests.admin.jobs.test_waits import order
@@ -28,6 +29,7 @@ from tests.support.factories import (
     WorkflowFactory,
 )
 from tests.support.pumps.attempts import temporary_job_type
+from tests.system.actions.world import HOUR, World, give_up
 from tests.tools.admin_tour import browser_tour, pages
 from tests.tools.admin_tour.incident import Incident
 
@@ -323,3 +325,41 @@ def test_dashboard_is_stale_and_sends_no_mail_while_the_database_is_down(
     page.run(REFRESH)
     page.wait_for(f"!{STATUS}.includes('failing')")
     assert banners() == ["Nothing needs"]
+
+
+@pytest.mark.long
+def test_pages_of_parts_and_reruns_are_accessible_and_the_command_follows_the_form(
+    page, live_server, tmp_path
+):
+    with Harness(raises=False) as harness:
+        world = World(harness, None)
+
+        @backwave.job("documents.index", at_most_once=True)
+        def index(count):
+            calls = [world.helper.options(delay=n // 40 * HOUR).s(n) for n in range(count)]
+            backwave.current().gather("chunks", calls)
+            backwave.current().wait_for("approval", timeout=HOUR)
+            world.work(f"publish {count}")
+
+        world.hooks = {39: give_up, "publish 2": give_up}
+        gathering, done, dead = (index.enqueue(count) for count in (60, 1, 2))
+        done.send("approval")
+        dead.send("approval")
+        harness.run_until_idle()
+    for job, name in (
+        (gathering, "change"),
+        (done, "rerun"),
+        (dead, "requeue"),
+        (gathering, "cancel"),
+    ):
+        for width, scheme in ((1280, "light"), (390, "dark")):
+            page.set_viewport(width, scheme=scheme)
+            page.open(live_server.url + reverse(f"admin:backwave_job_{name}", args=[job.id]))
+            page.save_screenshot(tmp_path / f"{name}-{width}.png", tall=1000)
+            assert page.accessibility_violations("#content") == []
+            assert page.small_targets() == []
+    command = "document.getElementById('bw-command').textContent"
+    assert page.run(command).endswith(" --with-parts")
+    page.run("document.getElementById('id_with_parts').click()")
+    assert page.run(command).endswith(str(gathering.id))
+    assert page.console_errors == []

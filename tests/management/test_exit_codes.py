@@ -66,6 +66,7 @@ PROVOCATIONS = {
     ("backwave_manifest", 1): outdated_manifest,
     ("backwave_preflight", 1): unknown_job,
     ("backwave_requeue", 1): succeeded_job,
+    ("backwave_rerun", 1): running_job,
     ("backwave_status", 0): nothing,
     ("backwave_status", 2): unserved_job,
     ("backwave_sync_schedules", 1): unsynced_schedule,
@@ -78,6 +79,7 @@ REASONS = {
     ("backwave_manifest", 1): "--accept",
     ("backwave_preflight", 1): "exit_codes.unknown",
     ("backwave_requeue", 1): "not changed",
+    ("backwave_rerun", 1): "not changed",
     ("backwave_status", 2): "no pump serves it",
     ("backwave_sync_schedules", 1): "schedules match the code",
 }

@@ -7,6 +7,7 @@ confirmation page was shown.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
 from functools import partial
@@ -33,6 +34,7 @@ from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.actions import ActionResult, Actor
 from backwave_django.core.errors import InvalidOption, UsageError
+from backwave_django.core.strings import quote_for_shell
 from backwave_django.models import OperatorAction
 
 if TYPE_CHECKING:
@@ -79,6 +81,8 @@ class ActionForm(forms.Form):
     """The form that asks for the reason of an action. Subclasses add more fields."""
 
     required_css_class = "required"
+    #: The checkboxes and choices for which the equivalent command has a flag of the same name.
+    command_fields: tuple[str, ...] = ()
     reason = forms.CharField(
         label=gettext_lazy("Reason"),
         required=False,
@@ -94,6 +98,25 @@ class ActionForm(forms.Form):
     def get_initial_values(self, target: Any) -> dict[str, Any]:
         """Return the initial values of the fields."""
         return {}
+
+    def get_command_flags(self) -> dict[str, dict[str, str]]:
+        """Return what each value of a field adds to the equivalent command, by field and value."""
+        flags = {}
+        for name in filter(self.fields.__contains__, self.command_fields):
+            field, flag = self.fields[name], f" --{name.replace('_', '-')}"
+            if isinstance(field, forms.BooleanField):
+                flags[name] = {"true": flag}
+            else:
+                values = (value for value, _label in field.widget.choices if value)
+                flags[name] = {value: f"{flag}={quote_for_shell(value)}" for value in values}
+        return flags
+
+    def format_command_flags(self) -> str:
+        """Return what the form's current values add to the equivalent command."""
+        return "".join(
+            texts.get("true" if (value := self[name].value()) is True else value, "")
+            for name, texts in self.get_command_flags().items()
+        )
 
     def field_name_for_error(self, error: UsageError) -> str:
         """Return the name of the field that an error is about, or an empty string."""
@@ -125,7 +148,7 @@ class Action(Struct, Generic[Target], frozen=True, kw_only=True):
     warnings: Callable[[Target], Iterable[object]] = lambda _target: ()
     #: The command that does the same, without ``manage.py``.
     command: Callable[[Target], str] = lambda _target: ""
-    form: type[ActionForm] = ActionForm
+    form: Callable[..., ActionForm] = ActionForm
     reason_required: bool = False
     destructive: bool = False
 
@@ -343,6 +366,7 @@ class RowActionsAdmin(ReadOnlyAdmin):
             "applies": action.applies_to(target),
             "warnings": tuple(action.warnings(target)),
             "command": action.command(target),
+            "command_flags": json.dumps(form.get_command_flags()),
             "form": form,
             "media": self.media + form.media,
             "seen": newest_audit_id,

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from itertools import chain
 from typing import Any, Final
 
-from django import forms
 from django.db.models import Q
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
@@ -21,16 +21,15 @@ from backwave_django.admin.base.actions import (
     nothing_changed_message,
 )
 from backwave_django.admin.jobs.selection import (
-    MAX_JOBS_PER_ACTION,
     MAX_LISTED,
     MAX_NAMED,
     SEARCH_FILTER_KEY,
     JobSelection,
 )
 from backwave_django.admin.jobs.waits import END_WAIT, SEND_EVENT
-from backwave_django.core.actions import ActionAnswer, ActionResult
+from backwave_django.core.actions import OLD_PARTS, ActionAnswer, ActionResult, WorkflowAnswer
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.strings import quote_for_shell
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.formats import format_number
@@ -39,7 +38,15 @@ from backwave_django.store.sql.time_limits import StatementTimeout
 
 #: The form fields that are passed to the operation.
 _OPERATION_FIELDS: Final = frozenset(
-    {"queue", "priority", "from_beginning", "from_step", "repeat_succeeded"}
+    {
+        "queue",
+        "priority",
+        "from_beginning",
+        "from_step",
+        "repeat_succeeded",
+        "drop_events",
+        "with_parts",
+    }
 )
 _DEPENDENT_RESULT_MESSAGES: Final[dict[ActionResult, PluralText]] = {
     ActionResult.DONE: lambda number: ngettext(
@@ -71,144 +78,6 @@ _RESULT_MESSAGES: Final[dict[ActionResult, PluralText]] = {
 }
 
 
-class MoveToQueueForm(ActionForm):
-    """The form that asks for the new queue and priority of jobs."""
-
-    queue = forms.ChoiceField(label=gettext_lazy("Queue"), required=False)
-    priority = forms.IntegerField(
-        label=gettext_lazy("Priority"),
-        required=False,
-        help_text=gettext_lazy(
-            "From -100 to 100; higher runs first. Leave it empty to keep the current priority."
-        ),
-    )
-
-    def __init__(self, data: Any, **kwargs: Any) -> None:
-        super().__init__(data, **kwargs)
-        pumps = monitor.read_pump_views(clock=monitor.database_clock(), gone=False)
-        names = [(name, name) for name in sorted(monitor.known_queues(pumps))]
-        queue = self.fields["queue"]
-        assert isinstance(queue, forms.ChoiceField)
-        queue.choices = [("", _("unchanged")), *names]
-
-
-class RequeueForm(ActionForm):
-    """The form that asks how many jobs to requeue, and where jobs with saved steps start."""
-
-    number = forms.ChoiceField(label=gettext_lazy("Jobs"), required=False)
-    from_beginning = forms.BooleanField(
-        label=gettext_lazy("Start from the beginning"),
-        required=False,
-        help_text=gettext_lazy(
-            "Discards the progress that the jobs have saved, so that they repeat all their steps. "
-            "Events are kept. Otherwise, the jobs resume where they left off."
-        ),
-    )
-    from_step = forms.ChoiceField(
-        label=gettext_lazy("Start from step"),
-        required=False,
-        help_text=gettext_lazy("The job repeats this step and all later ones."),
-    )
-    repeat_succeeded = forms.BooleanField(
-        label=gettext_lazy("Repeat succeeded"),
-        required=False,
-        help_text=gettext_lazy(
-            "Also requeues jobs whose unique key has since succeeded in another job. "
-            "Their work is then done twice."
-        ),
-    )
-
-    def __init__(self, data: Any, *, target: JobSelection, **kwargs: Any) -> None:
-        super().__init__(data, target=target, **kwargs)
-        if not _may_skip_succeeded_duplicates(target):
-            del self.fields["repeat_succeeded"]
-        field = self.fields["number"]
-        assert isinstance(field, forms.ChoiceField)
-        trial_label = _("%(count)d first, continue if they succeed") % {
-            "count": monitor.TRIAL_REQUEUE_SIZE
-        }
-        field.choices = [
-            ("", _("all matching jobs")),
-            (str(monitor.TRIAL_REQUEUE_SIZE), trial_label),
-        ]
-        field.help_text = _("The first jobs are those with the most common error message.")
-        if target.selection is None or target.total <= monitor.TRIAL_REQUEUE_SIZE:
-            del self.fields["number"]
-        if not _has_saved_progress(target):
-            del self.fields["from_beginning"]
-        is_single_job = (
-            target.selection is None and target.total == 1 and "from_beginning" in self.fields
-        )
-        clock = monitor.database_clock() if is_single_job else None
-        steps = monitor.read_saved_steps(target.jobs[0], clock=clock).steps if clock else ()
-        start = self.fields["from_step"]
-        assert isinstance(start, forms.ChoiceField)
-        names = dict.fromkeys(step.name for step in steps)
-        start.choices = [("", _("resume where it left off")), *((name, name) for name in names)]
-        if not names:
-            del self.fields["from_step"]
-
-
-def _may_skip_succeeded_duplicates(target: JobSelection) -> bool:
-    """Return whether a requeue may skip a job or a dependent because its key has succeeded."""
-    if target.selection is None and target.total == 1:
-        return False
-    if target.succeeded_duplicate_count:
-        return True
-    if target.selection is None:
-        return bool(operations.count_dependents(target.ids()))
-    return any(kind.is_parent for kind in target.kinds)
-
-
-def _has_saved_progress(target: JobSelection) -> bool:
-    if target.selection is None:
-        return monitor.has_any_saved_progress(job.pk for job in target.jobs)
-    return any(kind.has_saved for kind in target.kinds)
-
-
-class CancelForm(ActionForm):
-    """The form that asks whether to also cancel the jobs that the chosen jobs are gathering."""
-
-    with_parts = forms.BooleanField(required=False, initial=True)
-
-    def __init__(self, data: Any, *, target: JobSelection, **kwargs: Any) -> None:
-        super().__init__(data, target=target, **kwargs)
-        field = self.fields["with_parts"]
-        field.label = _("Also cancel the jobs that they gather")
-        if target.selection is not None:
-            field.initial = False
-        elif count := len(operations.find_parts(target.ids())):
-            text = ngettext(
-                "Also cancel %(count)s gathered job", "Also cancel %(count)s gathered jobs", count
-            )
-            field.label = _format_count(text, count)
-        else:
-            del self.fields["with_parts"]
-
-
-class DeleteForm(ActionForm):
-    """The form that confirms a deletion.
-
-    Users type the number of jobs, so that they delete no more than they expect.
-    """
-
-    number = forms.IntegerField(label=gettext_lazy("Number of jobs"))
-
-    def __init__(self, data: Any, *, target: JobSelection, **kwargs: Any) -> None:
-        super().__init__(data, target=target, **kwargs)
-        self._expected_count = min(target.count_in_states(TERMINAL_JOB_STATES), MAX_JOBS_PER_ACTION)
-        text = _("Type %(number)d to confirm how many jobs will be deleted.")
-        self.fields["number"].help_text = text % {"number": self._expected_count}
-        if self._expected_count == 1:
-            del self.fields["number"]
-
-    def clean_number(self) -> None:
-        """Raise ``ValidationError`` unless the user typed the number of jobs to be deleted."""
-        if self.cleaned_data["number"] != self._expected_count:
-            text = _("The action would delete %(number)d jobs.")
-            raise forms.ValidationError(text % {"number": self._expected_count})
-
-
 def _format_count(text: str, number: int) -> str:
     return text % {"count": format_number(number)}
 
@@ -220,7 +89,8 @@ def _describe_results(
 
     ``waiting`` is the number of jobs that follow if a trial requeue succeeds.
     """
-    if len(results) == 1 and results[0].detail and not results[0].result.changed:
+    has_changed = any(each.result.changed for result in results for each in (result, *result.parts))
+    if len(results) == 1 and results[0].detail and not has_changed:
         return nothing_changed_message(results[0].detail)
     if not results:
         return nothing_changed_message(_("no matching job needs this change"))
@@ -242,12 +112,34 @@ def _describe_results(
             waiting,
         )
         texts.append(_format_count(text, waiting))
-    has_changed = any(job_result.result.changed for job_result in results)
-    if has_more and has_changed:
+    texts += describe_parts_and_events(results)
+    if has_more and has_changed and not any(result.rerun_as for result in results):
         texts.append(_("More jobs match: repeat the action to continue."))
     elif has_more:
         texts.append(_("More jobs match: narrow the filters to reach them."))
-    return ActionMessage(" ".join(texts), changed=has_changed)
+    new_job = results[0].rerun_as if len(results) == 1 else None
+    return ActionMessage(" ".join(texts), changed=has_changed, key=str(new_job or ""))
+
+
+def describe_parts_and_events(results: Sequence[ActionAnswer | WorkflowAnswer]) -> Iterator[str]:
+    """Yield sentences about the parts that an action included or left, and the events it kept."""
+    from backwave_django.operations.parts import PartsSummary  # noqa: PLC0415
+
+    parts = PartsSummary()
+    for result in results:
+        parts.add(result)
+    if changed := sum(number for result, number in parts.counts.items() if result.changed):
+        text = ngettext(
+            "The action included %(count)s part.", "The action included %(count)s parts.", changed
+        )
+        yield _format_count(text, changed)
+    if left := len(parts.left) + parts.counts.total() - changed:
+        text = ngettext("%(count)s part was left out.", "%(count)s parts were left out.", left)
+        yield _format_count(text, left)
+    if any(result.detail == OLD_PARTS for result in results):
+        yield _("New parts will be gathered, while the earlier parts are unfinished.")
+    if events := sorted({name for result in results for name in result.kept_events}):
+        yield _("Events that were kept: %(names)s.") % {"names": ", ".join(events[:MAX_LISTED])}
 
 
 def _already_applied_condition(
@@ -257,6 +149,8 @@ def _already_applied_condition(
 
     They would inflate the count, and a repeated action would never get past them.
     """
+    if options.get("with_parts"):  # Their parts may still need the change.
+        return Q()
     if name == "move":
         priority = options["priority"]
         stored = {"queue": options["queue"], "priority": None if priority is None else -priority}
@@ -428,23 +322,19 @@ def _equivalent_management_command(name: str, target: JobSelection, *extra_args:
     return " ".join([name, *ids, *options, *extra_args])
 
 
-def _cancel_gathered_jobs(
-    results: Sequence[ActionAnswer], message: ActionMessage, **actor_and_now: Any
-) -> ActionMessage:
-    """Cancel the jobs that the cancelled jobs started with ``ctx.gather``.
+def _warn_of_repeated_work(target: JobSelection) -> Iterator[str]:
+    from backwave_django.admin.jobs.forms import read_step_names  # noqa: PLC0415
 
-    Returns ``message`` with their count appended.
-    """
-    gathered_ids = operations.find_parts(
-        job_result.job_id for job_result in results if job_result.result.changed
-    )
-    count = sum(
-        job_result.result.changed for job_result in operations.cancel(gathered_ids, **actor_and_now)
-    )
-    text = ngettext(
-        "Also cancelled %(count)s gathered job.", "Also cancelled %(count)s gathered jobs.", count
-    )
-    return ActionMessage(f"{message.text} {_format_count(text, count)}") if count else message
+    yield from target.rerun_plan.warnings
+    if names := read_step_names(target):
+        text = _("These steps are repeated, unless you start from a later one: %(names)s")
+        yield text % {"names": ", ".join(names[:MAX_LISTED]) + ("…" if names[MAX_LISTED:] else "")}
+
+
+def _build_form(action: str, *args: Any, **kwargs: Any) -> ActionForm:
+    from backwave_django.admin.jobs.forms import FORM_BY_ACTION  # noqa: PLC0415
+
+    return FORM_BY_ACTION[action](*args, **kwargs)
 
 
 def _make_job_action(
@@ -460,13 +350,14 @@ def _make_job_action(
     states = operations.STATES[name]
 
     def run(target: JobSelection, values: Mapping[str, Any], **actor_and_now: Any) -> ActionMessage:
+        from backwave_django.operations import reruns  # noqa: PLC0415
+
         options: Any = {
             key: None if values[key] == "" else values[key] for key in _OPERATION_FIELDS & {*values}
         }
         conditions = None if target.selection is None else target.filter_values
-        job_ids = target.ids(
-            without=_already_applied_condition(name, target, options, actor_and_now["now"])
-        )
+        is_applied = _already_applied_condition(name, target, options, actor_and_now["now"])
+        job_ids = target.ids_to_requeue() if name == "requeue" else target.ids(without=is_applied)
         if name == "requeue" and values.get("number"):
             trial_results, waiting = trials.start_trial(
                 list(job_ids), chosen=target.filter_values, **options, **actor_and_now
@@ -474,19 +365,16 @@ def _make_job_action(
             return _describe_results(
                 success_text, trial_results, has_more=job_ids.has_more, waiting=waiting
             )
+        planned_ids = reruns.plan_rerun(job_ids).job_ids if name == "rerun" else job_ids
         results = tuple(
-            operations.on_jobs(name, job_ids, chosen=conditions, **options, **actor_and_now)
+            operations.on_jobs(name, planned_ids, chosen=conditions, **options, **actor_and_now)
         )
         message = _describe_results(success_text, results, has_more=job_ids.has_more)
         if name == "run_now":
             ids = [job_result.job_id for job_result in results[:MAX_LISTED]]
             reasons = monitor.blocking_reasons(ids, pauses=target.sees_queues)[:MAX_NAMED]
             return ActionMessage(" ".join([message.text, *reasons]), changed=message.changed)
-        return (
-            _cancel_gathered_jobs(results, message, **actor_and_now)
-            if values.get("with_parts")
-            else message
-        )
+        return message
 
     def all_warnings(target: JobSelection) -> Iterator[str]:
         inapplicable_count = target.total - target.count_in_states(states)
@@ -500,7 +388,9 @@ def _make_job_action(
         yield from chain.from_iterable(warning(target) for warning in warnings)
 
     action_fields.setdefault("applies_to", lambda target: bool(target.count_in_states(states)))
-    return Action(name=name, run=run, warnings=all_warnings, **action_fields)
+    return Action(
+        name=name, run=run, warnings=all_warnings, form=partial(_build_form, name), **action_fields
+    )
 
 
 ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
@@ -521,7 +411,26 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         plural=gettext_lazy("Requeue jobs"),
         effect=gettext_lazy("Requeued jobs run again with all attempts available."),
         command=lambda chosen: _equivalent_management_command("backwave_requeue", chosen),
-        form=RequeueForm,
+    ),
+    _make_job_action(
+        "rerun",
+        lambda number: ngettext(
+            "Enqueued %(count)s job again.", "Enqueued %(count)s jobs again.", number
+        ),
+        _warn_of_repeated_work,
+        _warn_jobs_cannot_start,
+        permission="rerun_job",
+        label=gettext_lazy("Rerun job"),
+        plural=gettext_lazy("Rerun succeeded jobs"),
+        effect=gettext_lazy(
+            "A rerun is a new job with the same arguments. It repeats the work, including any "
+            "emails and payments. The old job and its dependent jobs do not change."
+        ),
+        command=lambda chosen: _equivalent_management_command(
+            "backwave_rerun",
+            chosen,
+            *([f"--number={len(chosen.rerun_plan.job_ids)}"] if chosen.selection else []),
+        ),
     ),
     _make_job_action(
         "cancel",
@@ -535,7 +444,6 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
             "Waiting jobs will not start. Running jobs are asked to stop, but may still finish."
         ),
         command=lambda chosen: _equivalent_management_command("backwave_cancel", chosen),
-        form=CancelForm,
         destructive=True,
     ),
     _make_job_action(
@@ -561,7 +469,6 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
             "Waiting jobs get the queue and the priority that you choose. "
             "Jobs that already have them are skipped."
         ),
-        form=MoveToQueueForm,
     ),
     _make_job_action(
         "delete",
@@ -578,7 +485,6 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         command=lambda chosen: _equivalent_management_command(
             "backwave_delete", chosen, *([f"--number={chosen.total}"] if chosen.selection else [])
         ),
-        form=DeleteForm,
         reason_required=True,
         destructive=True,
     ),

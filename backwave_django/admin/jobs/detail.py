@@ -33,7 +33,7 @@ from backwave_django.jobs.masking.values import mask_secrets
 from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.jobs.records import get_stored_data
 from backwave_django.jobs.runtime.carried import import_tenants_module
-from backwave_django.jobs.tags import OBSERVED_JOB_TAG
+from backwave_django.jobs.tags import OBSERVED_JOB_TAG, RERUN_OF_TAG
 from backwave_django.models import Job
 from backwave_django.monitor.jobs.checkpoints import MAX_RESULT_PREVIEW_CHARS
 
@@ -144,8 +144,24 @@ class JobPageBuilder:
             "created": cells.relative_time_html(job.created_at, now=clock),
             "relations": [
                 (_("Waits for"), [*map(self._build_dependency_row, detail.parents)]),
-                (_("Dependent jobs"), [*map(self._build_dependency_row, detail.children)]),
+                (
+                    _("Part of"),
+                    [
+                        self._build_dependency_row(each)
+                        for each in detail.children
+                        if each.is_gather
+                    ],
+                ),
+                (
+                    _("Dependent jobs"),
+                    [
+                        self._build_dependency_row(each)
+                        for each in detail.children
+                        if not each.is_gather
+                    ],
+                ),
             ],
+            **self._parts_context(),
             "log": self._audit_log_entries(clock),
             "open": self._may_see_sensitive,
             "buttons": self._admin.get_action_buttons(
@@ -154,6 +170,24 @@ class JobPageBuilder:
             "payload": self._build_displayed_value(job, "payload"),
             "output": self._build_displayed_value(job, "output"),
         }
+
+    def _parts_context(self) -> dict[str, Any]:
+        if (parts := self._detail.parts) is None:
+            return {}
+        return {
+            "is_gathering": self._detail.job.state == "awaiting",
+            "parts_url": f"{self._admin.url('changelist')}?part_of={self._detail.job.pk}",
+            "part_counts": [
+                (cells.state_badge(state), count) for state, count in parts.counts.items()
+            ],
+            "listed_parts": [
+                (part, self._admin.row_url(part.pk), cells.state_badge(part.state))
+                for part in parts.listed
+            ],
+        }
+
+    def _link_to_job(self, job_id: object) -> object:
+        return format_html('<a href="{}">{}</a>', self._admin.row_url(job_id), job_id)
 
     def _job_summary_fields(self, job: Job, clock: datetime) -> Iterator[LabelledValue]:
         yield _("ID"), format_html("<code>{}</code>", job.pk)
@@ -181,14 +215,17 @@ class JobPageBuilder:
             (_("Workflow"), self._workflow_link(job.workflow)),
         )
         yield from ((label, value) for label, value in optional if value is not None)
+        for entry in self._detail.actions:
+            if rerun_id := entry.after.get("rerun_as"):
+                yield _("Rerun as"), self._link_to_job(rerun_id)
         yield from self._checkpoint_summary_fields(clock)
         tags = mask_secrets(job.tags, self._secrets.mask)
         yield from (self._build_tag_field(key, tags[key]) for key in sorted(tags))
 
     def _build_tag_field(self, name: str, value: object) -> LabelledValue:
-        if name == OBSERVED_JOB_TAG and (job_id := parse_id_or_none(str(value))):
-            url = self._admin.row_url(job_id)
-            return _("Observed job"), format_html('<a href="{}">{}</a>', url, job_id)
+        if name in {OBSERVED_JOB_TAG, RERUN_OF_TAG} and (job_id := parse_id_or_none(str(value))):
+            label = _("Observed job") if name == OBSERVED_JOB_TAG else _("Rerun of")
+            return label, self._link_to_job(job_id)
         return _("Tag %(tag)s") % {"tag": name}, value
 
     def _checkpoint_summary_fields(self, clock: datetime) -> Iterator[LabelledValue]:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
 from functools import cached_property
 from time import monotonic  # noqa: TID251 - A request has a time limit.
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 from django.db.models import Q
@@ -24,6 +24,10 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.strings import readable_job_name
 from backwave_django.models import Job
 from backwave_django.monitor.formats import format_number
+from backwave_django.operations.arguments import put_lines_in_order
+
+if TYPE_CHECKING:
+    from backwave_django.operations.reruns import RerunPlan
 
 #: The limits of one request, because a web server aborts a request that takes much longer.
 MAX_JOBS_PER_ACTION: Final = bounds.MAX_ROWS_COUNTED_PER_PAGE
@@ -103,6 +107,13 @@ class JobSelection(Struct, frozen=True, dict=True):
         has_keys = any(kind.has_key for kind in self.kinds)
         return len(operations.find_repeats(self.ids())) if has_keys else 0
 
+    @cached_property
+    def rerun_plan(self) -> RerunPlan:
+        """What a rerun of the jobs would do."""
+        from backwave_django.operations.reruns import plan_rerun  # noqa: PLC0415
+
+        return plan_rerun(self.ids())
+
     def count_in_states(self, states: frozenset[JobState]) -> int:
         """Return how many of the jobs are in one of ``states``."""
         return sum(number for kind, number in self.kinds.items() if kind.state in states)
@@ -117,6 +128,11 @@ class JobSelection(Struct, frozen=True, dict=True):
             skipped = set(rows.values_list("pk", flat=True))
             ids = [job_id for job_id in ids if job_id not in skipped]
         return BoundedJobIds(ids)
+
+    def ids_to_requeue(self) -> BoundedJobIds:
+        """Return the jobs' IDs for this request, with the jobs of each line in their order."""
+        ids = self.ids() if self.selection is None else self.selection.ids()
+        return BoundedJobIds(put_lines_in_order(ids))
 
     def iter_summary_lines(self) -> Iterator[object]:
         """Yield lines for the confirmation page: the search, and a summary of the jobs."""

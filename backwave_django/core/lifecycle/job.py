@@ -31,8 +31,9 @@ class IfDuplicate(StrEnum):
     """What an enqueue does if another job, the *holder*, has the same unique key.
 
     If the holder has ended, the policy decides whether a new job is created. If it is unfinished,
-    the enqueue returns it, with two exceptions. ``REPLACE`` cancels a holder that never started.
-    ``WAIT`` creates the new job, which starts after the holder has ended.
+    the enqueue returns it, with these exceptions. ``REPLACE`` cancels a holder that never started.
+    ``WAIT`` creates the new job, which starts after the holder has ended. ``SUPERSEDE`` does the
+    same, and cancels the holder. A running holder that was asked to stop counts as cancelled.
     """
 
     ALLOW_AFTER_FAILURE = "allow_after_failure"
@@ -41,11 +42,16 @@ class IfDuplicate(StrEnum):
     ALLOW = "allow"
     REPLACE = "replace"
     WAIT = "wait"
+    SUPERSEDE = "supersede"
+
+
+#: The policies under which a new job always joins the line of its key.
+LINE_POLICIES: Final = frozenset({IfDuplicate.WAIT, IfDuplicate.SUPERSEDE})
 
 
 #: The values of ``IfDuplicate``, so that type checkers reject a misspelt one.
 IfDuplicateName: TypeAlias = Literal[
-    "allow_after_failure", "reject_after_failure", "reject", "allow", "replace", "wait"
+    "allow_after_failure", "reject_after_failure", "reject", "allow", "replace", "wait", "supersede"
 ]
 
 

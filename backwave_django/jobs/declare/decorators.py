@@ -54,13 +54,13 @@ def job(name_or_body: Any = None, /, **options: Any) -> Any:
     * ``share`` provides fairness: jobs of different tenants, customers or hosts take turns. Pass
       the name of a parameter, or a function that returns the share for the arguments of a job.
     * ``aliases`` are earlier names of the job type, under which jobs may still be waiting.
-    * ``tags`` are added to each job.
+    * ``tags`` are added to each job: a dict, or a function of the arguments that returns one.
     * ``about`` is a function of the arguments that returns the row that the job is about, such as
       ``Order(pk=order_id)``, or a string. You can then find the job by that row or string. The
       name of a parameter stands for its value as a string, which names no row.
     * ``unique`` deduplicates jobs by a unique key: a function of the arguments that returns a
       string or ``None``, or one fixed string for all jobs. With ``if_duplicate="wait"``, jobs with
-      the same key run in order.
+      the same key run in order. With ``"supersede"``, a new job cancels the older ones.
     * ``debounce`` turns a burst of enqueues under one key into one job with the last arguments. The
       job is due this long after the last enqueue, and at most ``max_wait`` after the first.
     * ``secret`` names the parameters whose arguments are stored encrypted, with ``SECRET_KEYS``.
@@ -72,8 +72,8 @@ def job(name_or_body: Any = None, /, **options: Any) -> Any:
     * ``own_process=True`` runs each attempt in its own process, which a timeout can kill whatever
       the code is doing. ``memory_limit`` is the number of bytes by which that process may grow.
 
-    A function for ``unique``, ``about``, ``share`` or a limit's ``by`` gets the job's arguments by
-    name. If its parameter names differ from the job's, it gets them by position.
+    A function for ``unique``, ``about``, ``tags``, ``share`` or a limit's ``by`` gets the job's
+    arguments by name. If its parameter names differ from the job's, it gets them by position.
 
     Raises ``InvalidDeclaration``, ``InvalidOption`` or ``DuplicateWireName``.
 

@@ -56,7 +56,7 @@ from backwave_django.jobs.runtime import services
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.jobs.runtime.function import FirstArgumentFactory, JobFunction, TimeoutGuard
 from backwave_django.jobs.runtime.parameters import Call, JobParameters
-from backwave_django.jobs.tags import TagValue, encode_tags
+from backwave_django.jobs.tags import TagsFunction, TagValue, encode_tags
 from backwave_django.jobs.validators import derive_wire_name
 
 if TYPE_CHECKING:
@@ -118,7 +118,7 @@ class Declaration(Struct, frozen=True, kw_only=True):
     timeout: timedelta | None = None
     limit: Limit | tuple[Limit, ...] | None = None
     share: Share | None = None
-    tags: Mapping[str, TagValue] = {}
+    tags: Mapping[str, TagValue] | TagsFunction = {}
     version: int | None = None
     schedulable: bool = False
     timeout_mode: TimeoutMode = TimeoutMode.SIGNAL
@@ -173,9 +173,10 @@ class JobType(Generic[P, R]):
         self.unique: Final = declaration.unique
         self.atomic: Final = declaration.atomic
         self.secret: Final = declaration.secret
-        self.tags: Final = declaration.tags
+        self.tags: Final = {} if callable(declaration.tags) else declaration.tags
+        self.tags_function: Final = declaration.tags if callable(declaration.tags) else None
         self.schedulable: Final = declaration.schedulable
-        self.encoded_tags: Final = encode_tags(declaration.tags)
+        self.encoded_tags: Final = encode_tags(self.tags)
         self.label: Final = self._function.label
         self.module: Final = code.__module__
         self.is_async: Final = self._function.is_async
@@ -305,7 +306,7 @@ class JobType(Generic[P, R]):
           ``max_attempts`` does not change the retry delays.
         * ``unique``: a key that deduplicates jobs. By default, nothing is enqueued while a job with
           this key is unfinished or has succeeded. ``if_duplicate`` changes that: with ``"wait"``,
-          jobs with the same key run in order.
+          jobs with the same key run in order, and with ``"supersede"``, only the newest runs.
         * ``about``: the row that the job is about, such as an order, or a string
         * ``after``: jobs that must finish first. With ``after_mode="on_any"`` they may also fail.
         """
@@ -582,5 +583,7 @@ def _validate_declaration(declaration: Declaration, job_function: JobFunction) -
         if source is not None:
             job_function.parameters.check_key_source(option, source)
     unique_key = declaration.unique and declaration.unique.key
-    for callback in filter(callable, (unique_key, *(source for _, source in key_sources))):
+    for callback in filter(
+        callable, (unique_key, declaration.tags, *(source for _, source in key_sources))
+    ):
         job_function.parameters.check_callback_signature(callback)

@@ -23,7 +23,7 @@ from backwave_django.jobs.enqueue.about import AboutFunction
 from backwave_django.jobs.enqueue.limits import Limit, check_limits
 from backwave_django.jobs.enqueue.options import build_unique_rule, check_priority, check_timeout
 from backwave_django.jobs.enqueue.shares import Share
-from backwave_django.jobs.tags import TagValue, validate_tags
+from backwave_django.jobs.tags import TagsFunction, TagValue, validate_tags
 from backwave_django.jobs.validators import (
     check_enum_member,
     check_exceptions,
@@ -52,7 +52,7 @@ class TaskOptions(TypedDict, total=False):
     limit: Limit | Sequence[Limit] | None
     share: Share | None
     aliases: Sequence[str]
-    tags: Mapping[str, TagValue] | None
+    tags: Mapping[str, TagValue] | TagsFunction | None
     version: int | None
     schedulable: bool
     atomic: bool
@@ -181,7 +181,9 @@ OPTIONS: Final[Mapping[str, OptionSpec]] = {
     "limit": OptionSpec(check_limits, _accept_unchecked, is_needed_for_claim=True),
     "share": OptionSpec(_accept_unchecked),
     "aliases": OptionSpec(_check_aliases),
-    "tags": OptionSpec(lambda value, _name: validate_tags(value or {})),
+    "tags": OptionSpec(
+        lambda value, _name: value if callable(value) else validate_tags(value or {})
+    ),
     "version": OptionSpec(
         _make_predicate_validator(
             lambda value: type(value) is int and 1 <= value < 2**31, "an integer, 1 or more"

@@ -40,10 +40,12 @@ from backwave_django.jobs.runtime.parameters import JobParameters
 from backwave_django.jobs.tags import (
     CAUSING_OBSERVERS_TAG,
     InsertJobs,
+    TagsFunction,
     TagValue,
     carry_hooks,
     causing_observers,
     encode_tags,
+    validate_tags,
 )
 from backwave_django.jobs.validators import key_value_to_string
 from backwave_django.logs import warn_once
@@ -87,6 +89,8 @@ class _EnqueueableJobType(Protocol):
     def priority(self) -> int: ...
     @property
     def tags(self) -> Mapping[str, TagValue]: ...
+    @property
+    def tags_function(self) -> TagsFunction | None: ...
     @property
     def encoded_tags(self) -> str: ...
     @property
@@ -264,9 +268,16 @@ class BoundOptions(Generic[P, R]):
         share = "" if source is None else compute_share(source, job_type.parameters, args, kwargs)
         about = options.about or _compute_about_subject(job_type, args, kwargs)
         tags = job_type.encoded_tags
-        if options.tags or carry_hooks.read is not None or causing_observers.get():
+        if (
+            options.tags
+            or job_type.tags_function
+            or carry_hooks.read is not None
+            or causing_observers.get()
+        ):
             tags = _encode_job_tags(
-                job_type, options, include_carried_values=include_carried_values
+                _compute_declared_tags(job_type, args, kwargs),
+                options,
+                include_carried_values=include_carried_values,
             )
         rule = job_type.unique
         fields: dict[str, Any] = {
@@ -371,8 +382,17 @@ def _compute_unique_key(
     return None if key is None else validate_unique_key(key)
 
 
+def _compute_declared_tags(
+    job_type: _EnqueueableJobType, args: tuple[Any, ...], kwargs: Mapping[str, Any]
+) -> Mapping[str, TagValue]:
+    if job_type.tags_function is None:
+        return job_type.tags
+    tags = job_type.parameters.evaluate_key_source(job_type.tags_function, args, kwargs)
+    return {} if tags is None else validate_tags(tags)
+
+
 def _encode_job_tags(
-    job_type: _EnqueueableJobType, options: Options, *, include_carried_values: bool
+    declared: Mapping[str, TagValue], options: Options, *, include_carried_values: bool
 ) -> str:
     """Return a new job's tags as JSON.
 
@@ -382,7 +402,7 @@ def _encode_job_tags(
     carried = carry_hooks.read() if carry_hooks.read is not None and include_carried_values else {}
     if include_carried_values and causing_observers.get():
         carried[CAUSING_OBSERVERS_TAG] = causing_observers.get()
-    return encode_tags({**job_type.tags, **options.tags, **carried})
+    return encode_tags({**declared, **options.tags, **carried})
 
 
 def _compute_about_subject(

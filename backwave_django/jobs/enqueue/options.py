@@ -16,7 +16,13 @@ from backwave_django.core import api_suggestions
 from backwave_django.core.bounds import MAX_PRIORITY, MAX_UNIQUE_KEY_CHARS, MIN_PRIORITY
 from backwave_django.core.durations import MIN_POSITIVE_DURATION, Duration, as_delay, as_duration
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.job import Debounce, EdgeMode, IfDuplicate, IfDuplicateName
+from backwave_django.core.lifecycle.job import (
+    LINE_POLICIES,
+    Debounce,
+    EdgeMode,
+    IfDuplicate,
+    IfDuplicateName,
+)
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.settings.validators import integer_validator
 from backwave_django.jobs.enqueue.about import AboutSubject, format_about_subject
@@ -109,8 +115,11 @@ class Options(Struct, frozen=True, kw_only=True):
         if "tags" in changes:
             merged = replace(merged, tags={**self.tags, **merged.tags})
         _reject_ineffective_options(merged, values, rule)
-        if merged.after and merged.resolve_if_duplicate(rule) is IfDuplicate.WAIT:
-            hint = "cannot be combined with debounce or if_duplicate='wait': enqueue from that job"
+        if merged.after and (policy := merged.resolve_if_duplicate(rule)) in LINE_POLICIES:
+            hint = (
+                f"cannot be combined with debounce or if_duplicate='{policy}': "
+                "enqueue from that job"
+            )
             raise InvalidOption("after", [str(parent) for parent in merged.after], hint)
         return merged
 

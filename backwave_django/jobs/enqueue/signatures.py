@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol
 
 from backwave_django.core import api_suggestions
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.job import IfDuplicate, NewJob
+from backwave_django.core.lifecycle.job import LINE_POLICIES, NewJob
 from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
 from backwave_django.jobs.handles import JobHandle, R_co
@@ -113,9 +113,9 @@ class Signature(Generic[R_co]):
     def new_step(self) -> NewJob:
         """Return the job to insert as a step of a workflow. Raises ``InvalidOption``."""
         job = self.new_job()
-        if job.if_duplicate is IfDuplicate.WAIT:
+        if (policy := job.if_duplicate) in LINE_POLICIES:
             # The job before it in line could wait for this workflow, and neither would ever start.
-            hint = "a step cannot have debounce or if_duplicate='wait': enqueue it from a step"
+            hint = f"a step cannot have debounce or if_duplicate='{policy}': enqueue it from a step"
             raise InvalidOption("step", job.wire_name, hint)
         return job
 

@@ -21,6 +21,11 @@ class Command(DatabaseCommand):
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Add the arguments that select jobs by ID or by conditions."""
         add_job_selection_arguments(parser)
+        parser.add_argument(
+            "--with-parts",
+            action="store_true",
+            help="Also cancel the jobs that they gather, at any depth.",
+        )
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Cancel the selected jobs, and print the results."""

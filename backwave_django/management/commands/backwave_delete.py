@@ -26,6 +26,11 @@ class Command(DatabaseCommand):
         """Add the arguments that select jobs, and the number that confirms the deletion."""
         add_job_selection_arguments(parser)
         parser.add_argument(
+            "--with-parts",
+            action="store_true",
+            help="Also cancel and delete the jobs that they have gathered, at any depth.",
+        )
+        parser.add_argument(
             "--number",
             type=int,
             help=(

@@ -3,6 +3,8 @@
 from argparse import ArgumentParser
 from typing import Any
 
+from django.core.management.base import CommandError
+
 from backwave_django import monitor
 from backwave_django.management.base import DatabaseCommand
 from backwave_django.management.selection import (
@@ -24,10 +26,20 @@ class Command(DatabaseCommand):
         """Add the arguments that select jobs, and the options that say where they start again."""
         add_job_selection_arguments(parser)
         parser.add_argument(
+            "--with-parts",
+            action="store_true",
+            help="Also requeue the failed and cancelled jobs that they have gathered.",
+        )
+        parser.add_argument(
             "--repeat-succeeded",
             action="store_true",
             default=None,
             help="Also requeue jobs whose unique key has succeeded since.",
+        )
+        parser.add_argument(
+            "--drop-events",
+            action="store_true",
+            help="With --from-step or --from-beginning, wait again for events such as approvals.",
         )
         start = parser.add_mutually_exclusive_group()
         start.add_argument(
@@ -49,7 +61,9 @@ class Command(DatabaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Requeue the selected jobs, and print the results."""
-        option_names = ("from_beginning", "from_step", "repeat_succeeded")
+        option_names = ("from_beginning", "from_step", "repeat_succeeded", "drop_events")
+        if options["drop_events"] and not (options["from_beginning"] or options["from_step"]):
+            raise CommandError("--drop-events needs --from-step or --from-beginning")
         clock = monitor.database_clock()
         for pause in dict.fromkeys(monitor.paused_types(clock=clock).values()):
             description = monitor.describe_pause(pause, clock=clock, details=False)

@@ -343,3 +343,9 @@ def saved_progress_queryset() -> QuerySet[Checkpoint]:
 def has_any_saved_progress(job_ids: Iterable[UUID]) -> bool:
     """Return whether any of the jobs has saved a position, a step or a wait."""
     return saved_progress_queryset().filter(job_id__in=job_ids).exists()
+
+
+def has_any_events(job_ids: Iterable[UUID]) -> bool:
+    """Return whether any of the jobs has been sent an event."""
+    events = _checkpoint_queryset().filter(run=0, name__startswith=EVENT_PREFIX)
+    return events.filter(job_id__in=job_ids).exists()

@@ -34,6 +34,7 @@ from backwave_django.monitor.jobs.explain import (
     iter_job_state_reasons,
     main_reason_text,
 )
+from backwave_django.monitor.jobs.parts import PartsProgress, read_parts_progress
 from backwave_django.monitor.jobs.selection import filter_by_current_tenant
 from backwave_django.monitor.messages import (
     last_error_expression,
@@ -80,6 +81,7 @@ class RelatedJob(NamedTuple):
     job: Job | None
     mode: str
     settled: bool
+    is_gather: bool
 
 
 class JobDetail(NamedTuple):
@@ -99,6 +101,7 @@ class JobDetail(NamedTuple):
     saved: SavedSteps
     #: The queue and the limit keys whose limits block the job.
     limits: tuple[str, ...]
+    parts: PartsProgress | None
 
     @property
     def main_state_reason(self) -> str:
@@ -107,11 +110,14 @@ class JobDetail(NamedTuple):
 
     @property
     def attempts_excluding_waits(self) -> tuple[AttemptDetail, ...]:
-        """The job's attempts, except those that ended in a wait, which are shown as steps."""
+        """The job's attempts, except those that ended in a wait and have no log to show."""
         if not any(step.is_wait for step in self.saved.steps):
             return self.attempts
         return tuple(
-            attempt for attempt in self.attempts if attempt.outcome.kind != OutcomeKind.SNOOZED
+            attempt
+            for attempt in self.attempts
+            if attempt.outcome.kind != OutcomeKind.SNOOZED
+            or ("log" not in attempt.outcome.get_deferred_fields() and attempt.outcome.log)
         )
 
 
@@ -165,6 +171,7 @@ def read_job(
         else (),
         saved=read_saved_steps(job, clock=clock) if job.has_saved else SavedSteps(),
         limits=blocking_limits(job, context),
+        parts=read_parts_progress(job_id) if job.has_parents and job.has_saved else None,
     )
 
 
@@ -221,13 +228,16 @@ def _read_related_jobs(
     job_id: UUID, *, own_column: str, relative_column: str
 ) -> tuple[RelatedJob, ...]:
     alias = get_config().database
-    edges = (
-        Dependency.objects.using(alias).filter(**{own_column: job_id}).order_by("id")[:MAX_EDGES]
-    )
+    edges = Dependency.objects.using(alias).filter(**{own_column: job_id})
+    if relative_column == "parent_id":
+        edges = edges.exclude(kind="gather")  # Parts are counted instead.
+    edges = edges.order_by("id")[:MAX_EDGES]
     ids = [getattr(edge, relative_column) for edge in edges]
     jobs = Job.objects.using(alias).defer(*SENSITIVE_JOB_COLUMNS).in_bulk(ids)
     return tuple(
-        RelatedJob(relative_id, jobs.get(relative_id), edge.mode, edge.settled)
+        RelatedJob(
+            relative_id, jobs.get(relative_id), edge.mode, edge.settled, edge.kind == "gather"
+        )
         for relative_id, edge in zip(ids, edges, strict=True)
     )
 

@@ -46,6 +46,7 @@ from backwave_django.monitor.pumps import (
     read_pump_view,
     read_pump_views,
 )
+from backwave_django.monitor.remedies import hanging_job_advice
 from backwave_django.monitor.stats.counts import COUNT_LIMIT, CappedCount
 from backwave_django.store import default_store
 from backwave_django.store.backends import backend_for_alias
@@ -467,19 +468,21 @@ def _explain_waiting_for_parents(job: Job, context: JobStartConditions) -> Itera
     edges_by_parent = {edge.parent_id: edge for edge in edges[: MAX_PARENTS + 1]}
     parent_rows = Job.objects.using(get_config().database).filter(pk__in=edges_by_parent)
     parents_by_id = {parent.pk: parent for parent in parent_rows.only("id", "wire_name", "state")}
-    if any(edge.kind == "line" for edge in edges_by_parent.values()):
-        yield from _explain_waiting_for_unique_key(job, previous_job_id=next(iter(edges_by_parent)))
+    if ahead := [parent for parent, edge in edges_by_parent.items() if edge.kind == "line"]:
+        yield from _explain_waiting_for_unique_key(job, previous_job_id=ahead[0])
         yield from _explain_blocked_types([job, *parents_by_id.values()], context)
         return
-    for wait in get_open_waits(job) if edges_by_parent else ():
+    if edges_by_parent and (waits := get_open_waits(job)):
         text = ngettext(
             "The job is waiting at “%(name)s” for %(count)s job that it gathers.",
             "The job is waiting at “%(name)s” for %(count)s jobs that it gathers.",
             job.pending_parents,
         )
         yield Reason(
-            "gather", text % {"name": wait.name, "count": format_number(job.pending_parents)}
+            "gather", text % {"name": waits[0].name, "count": format_number(job.pending_parents)}
         )
+        yield from _explain_blocked_types([job, *parents_by_id.values()], context)
+        return
     for parent_id in list(edges_by_parent)[:MAX_PARENTS]:
         parent = parents_by_id.get(parent_id)
         params = {"parent": str(parent_id)}
@@ -567,7 +570,7 @@ def _explain_running(job: Job, clock: datetime) -> Iterator[Reason]:
         yield Reason("running", text % params, blocks=False)
     if lease.cancel_requested:
         text = _("Cancellation requested. The job stops when its code next checks.")
-        yield Reason("cancel_requested", text, blocks=False)
+        yield Reason("cancel_requested", f"{text} {hanging_job_advice()}", blocks=False)
 
 
 def _read_last_outcome(job: Job) -> Outcome | None:

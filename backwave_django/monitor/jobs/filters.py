@@ -21,7 +21,7 @@ from backwave_django.core.strings import match_ignoring_case, strip_invisible
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.about import normalize_about_query
 from backwave_django.jobs.ids import parse_id
-from backwave_django.models import FormerPump, Job, Lease, Outcome, Pump
+from backwave_django.models import Dependency, FormerPump, Job, Lease, Outcome, Pump
 from backwave_django.models.queue import ParkedJob
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.limits import has_limit_key_condition
@@ -66,6 +66,11 @@ def _ran_on_pump_condition(text: str) -> Q:
     is_on_pump = Q(pump_id__in=current_pumps) | Q(pump_id__in=former_pumps)
     running = Q(pk__in=Lease.objects.filter(is_on_pump).values("job_id"))
     return running | has_rows_condition(Outcome.objects.filter(is_on_pump, job_id=OuterRef("pk")))
+
+
+def _part_of_condition(text: str) -> Q:
+    edges = Dependency.objects.filter(child_id=parse_id(text, option="part_of"), kind="gather")
+    return Q(pk__in=edges.values("parent_id"))
 
 
 def has_rows_condition(rows: QuerySet[Any]) -> Q:
@@ -206,6 +211,12 @@ FILTERS: Final = {
         "The ID of their workflow.",
         label=gettext_lazy("Workflow ID"),
         condition=lambda text: Q(workflow=parse_id(text, option="workflow")),
+        is_indexed=True,
+    ),
+    "part_of": JobFilter(
+        "The ID of the job that has gathered them.",
+        label=gettext_lazy("Part of job"),
+        condition=_part_of_condition,
         is_indexed=True,
     ),
     "limit_key": JobFilter(

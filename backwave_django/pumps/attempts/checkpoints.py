@@ -111,6 +111,10 @@ class LeasedCheckpoints:
         """Return the time by the pump's clock."""
         return self._clock.now()
 
+    def is_cancel_requested(self) -> bool:
+        """Return whether the job was asked to stop, even if its pump has not heard of it yet."""
+        return self._store.is_cancel_requested(self._assignment.job.lease_id)
+
     def await_jobs(self, gathered: Sequence[UUID]) -> None:
         """Make the running job wait for exactly the ``gathered`` jobs, in the open transaction."""
         self._store.await_jobs(self._assignment.job.job_id, gathered)

@@ -165,17 +165,20 @@ def _try_enqueue_with_dependencies(
     keys = resolve_unique_keys(session, jobs, clock=clock, last_try=last_try)
     batch = {job.id: job for job in jobs}
     edges: dict[UUID, ParentModes] = {}
-    inherited: dict[UUID, set[UUID]] = {}
+    kinds: dict[tuple[UUID, UUID], str] = {}
     for job in jobs:
         if job.id not in keys.holders:
-            edges[job.id], inherited[job.id] = resolve_parent_dependencies(
+            edges[job.id], inherited = resolve_parent_dependencies(
                 job, holders=keys.holders, batch=batch
             )
+            kinds |= {(parent, job.id): "inherited" for parent in inherited}
+            if (ahead := keys.predecessors.get(job.id)) and ahead not in edges[job.id]:
+                edges[job.id][ahead], kinds[ahead, job.id] = EdgeMode.ON_ANY, "line"
     order = sort_parents_first(
         tuple(edges), parents={child: tuple(parent_modes) for child, parent_modes in edges.items()}
     )
     keys.states = parent_states | keys.states
-    _insert_dependencies(session, edges, inherited)
+    _insert_dependencies(session, edges, kinds)
     states = _initialize_states_from_parents(session, edges, order, keys, clock=clock)
     return tuple(_build_enqueue_result(job, keys, states, clock=clock) for job in jobs)
 
@@ -204,14 +207,14 @@ def read_job_states(session: Session, ids: Iterable[UUID]) -> dict[UUID, JobStat
 
 
 def _insert_dependencies(
-    session: Session, edges: Mapping[UUID, ParentModes], inherited: Mapping[UUID, set[UUID]]
+    session: Session, edges: Mapping[UUID, ParentModes], kinds: Mapping[tuple[UUID, UUID], str]
 ) -> None:
     rows = [
         {
             "parent": parent,
             "child": child,
             "mode": mode.value,
-            "kind": "inherited" if parent in inherited[child] else None,
+            "kind": kinds.get((parent, child)),
         }
         for child, parent_modes in edges.items()
         for parent, mode in parent_modes.items()

@@ -6,6 +6,7 @@ from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, NewJo
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store.enqueue.dependencies import enqueue_with_keys_and_parents
 from backwave_django.store.enqueue.lines import enqueue_behind_same_key
+from backwave_django.store.enqueue.supersede import enqueue_and_supersede
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.insert import insert_simple_jobs
 from backwave_django.store.sql.session import Session
@@ -37,6 +38,8 @@ def enqueue(session: Session, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ..
 def _enqueue_unique_or_dependent(
     session: Session, jobs: Sequence[NewJob]
 ) -> tuple[EnqueueResult, ...]:
+    if any(job.if_duplicate is IfDuplicate.SUPERSEDE and job.unique_key for job in jobs):
+        return enqueue_and_supersede(session, jobs)
     if any(job.if_duplicate is IfDuplicate.WAIT and job.unique_key for job in jobs):
         return enqueue_behind_same_key(session, jobs)
     return enqueue_with_keys_and_parents(session, jobs)

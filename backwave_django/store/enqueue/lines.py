@@ -16,9 +16,14 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.lifecycle.job import EdgeMode, EnqueueResult, IfDuplicate, NewJob
+from backwave_django.core.lifecycle.job import (
+    LINE_POLICIES,
+    EdgeMode,
+    EnqueueResult,
+    NewJob,
+)
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.store.enqueue.unique_keys import UniqueKeyHoldersChanged
+from backwave_django.store.enqueue.unique_keys import RELEASE_UNIQUE_KEYS, UniqueKeyHoldersChanged
 from backwave_django.store.insert import build_job_row, insert_with_keys_and_parents
 from backwave_django.store.job_columns import OVERWRITE_COLUMNS_SQL
 from backwave_django.store.report.dependents import add_to_settle_queue, cancel_locked_jobs
@@ -63,17 +68,14 @@ _LOCK_JOBS: Final = chunked_statement(
     stepwise=lock_by_ids_sql("job", among="jobs", lock_mode="lock"),
 )
 _TRY_LOCK_JOBS: Final = chunked_statement(_SELECT_JOBS_SQL + "{skip_locked:j}", IdRow)
-_RELEASE_UNIQUE_KEYS: Final = chunked_statement(
-    "UPDATE {job} SET unique_live = NULL WHERE id {any:jobs}"
-)
 _INSERT_LINE_DEPENDENCY: Final = Statement(
     """
 INSERT INTO {dependency} (parent_id, child_id, mode, settled, kind)
 VALUES (%(parent)s, %(child)s, 'on_any', {false}, 'line')
 """
 )
-_SET_PENDING_PARENTS: Final = chunked_statement(
-    "UPDATE {job} SET pending_parents = %(count)s WHERE id {any:jobs}"
+_ADD_TO_PENDING_PARENTS: Final = chunked_statement(
+    "UPDATE {job} SET pending_parents = pending_parents + %(count)s WHERE id {any:jobs}"
 )
 _OVERWRITE_DEBOUNCED_JOB: Final = Statement(
     f"UPDATE {{job}} SET {OVERWRITE_COLUMNS_SQL}, shelf = NULL WHERE id = %(id)s"  # noqa: S608 - names of columns
@@ -102,7 +104,7 @@ class _SameKeyEnqueuePlan(Struct):
         """
         assert not job.parents, "a job in line has no parents"
         key = job.unique_key
-        assert key is None or job.if_duplicate is IfDuplicate.WAIT, "a batch has one policy"
+        assert key is None or job.if_duplicate in LINE_POLICIES, "a batch has one policy"
         last = None if key is None else self.lasts.get(key)
         if last is not None and last.can_be_overwritten_by(job) and last.id not in self.closed:
             jobs = self.jobs if last.id in self.jobs else self.overwritten
@@ -201,7 +203,7 @@ def _insert_and_link_jobs(
     executor, predecessors = session.executor, plan.before
     followed = set(predecessors.values())
     if stored := [last.id for last in holders if last.id in followed]:
-        executor.execute(_RELEASE_UNIQUE_KEYS, {"jobs": stored})
+        executor.execute(RELEASE_UNIQUE_KEYS, {"jobs": stored})
     jobs = [
         replace(job, parents=((predecessors[job.id], EdgeMode.ON_ANY),))
         if job.id in predecessors
@@ -218,7 +220,7 @@ def _insert_and_link_jobs(
             _INSERT_LINE_DEPENDENCY,
             [{"parent": predecessors[child], "child": child} for child in predecessors],
         )
-        executor.execute(_SET_PENDING_PARENTS, {"jobs": list(predecessors), "count": 1})
+        executor.execute(_ADD_TO_PENDING_PARENTS, {"jobs": list(predecessors), "count": 1})
     # A report that began before our commit does not see the new edge.
     running = (last.id for last in holders if last.state is JobState.LEASED)
     add_to_settle_queue(session, sorted(followed.intersection(running)))
@@ -258,6 +260,33 @@ _RESTORE_UNIQUE_KEYS: Final = Statement(
 )
 
 
+_SELECT_WAITING_SUCCESSOR: Final = Statement(
+    "SELECT child_id AS id FROM {dependency}"
+    " WHERE parent_id = %(job)s AND kind = 'line' AND settled IS NOT TRUE",
+    IdRow,
+)
+_DELETE_SUCCESSOR_DEPENDENCIES: Final = delete_where(
+    "dependency", "parent_id {any:jobs} AND kind = 'line'"
+)
+
+
+def move_to_end_of_line(session: Session, job_id: UUID, *, last: UUID) -> bool:
+    """Link an ended job behind ``last``, which gives up its key. The caller has locked both.
+
+    Return false if the job's old successor has not yet been told of its end. The line would then
+    wait for itself.
+    """
+    executor = session.executor
+    if executor.fetch(_SELECT_WAITING_SUCCESSOR, {"job": job_id}):
+        return False
+    executor.execute(_DELETE_LINE_DEPENDENCIES, {"jobs": [job_id]})
+    executor.execute(_DELETE_SUCCESSOR_DEPENDENCIES, {"jobs": [job_id]})
+    executor.execute(RELEASE_UNIQUE_KEYS, {"jobs": [last]})
+    executor.execute(_INSERT_LINE_DEPENDENCY, {"parent": last, "child": job_id})
+    add_to_settle_queue(session, [last])
+    return True
+
+
 def cancel_and_relink_successors(
     session: Session, jobs: Sequence[UUID], *, cause: Cause, now: datetime
 ) -> None:
@@ -269,7 +298,7 @@ def cancel_and_relink_successors(
     ahead = _find_surviving_predecessors(positions, cancelled=set(jobs))
     executor = session.executor
     executor.execute(_DELETE_LINE_DEPENDENCIES, {"jobs": list(positions)})
-    executor.execute(_SET_PENDING_PARENTS, {"jobs": list(positions), "count": 0})
+    executor.execute(_ADD_TO_PENDING_PARENTS, {"jobs": list(positions), "count": -1})
     executor.execute_many(
         _REPOINT_LINE_DEPENDENCY, [{"job": job, "before": ahead[job]} for job in ahead]
     )

@@ -11,7 +11,7 @@ from typing import Any
 from uuid import UUID
 
 from django.db import transaction
-from django.db.models import OuterRef, QuerySet, Subquery
+from django.db.models import OuterRef, Q, QuerySet, Subquery
 
 from backwave_django import tenants
 from backwave_django.conf import get_config
@@ -49,7 +49,8 @@ def insert_with_tenant_checks(
     # Debouncing overwrites the tags of the waiting job, so those are read before.
     debounced = [job.unique_key for job in jobs if job.debounce is not None]
     tags_by_job = dict(rows.filter(unique_live__in=debounced).values_list("pk", "tags"))
-    may_roll_back = len(jobs) > 1 or debounced or jobs[0].if_duplicate is IfDuplicate.REPLACE
+    may_cancel = jobs[0].if_duplicate in {IfDuplicate.REPLACE, IfDuplicate.SUPERSEDE}
+    may_roll_back = len(jobs) > 1 or debounced or may_cancel
     while True:
         with transaction.atomic(using=rows.db) if may_roll_back else nullcontext():
             results = insert(jobs)
@@ -83,6 +84,13 @@ def _pair_with_existing_jobs(
             "pk", flat=True
         )
         collisions += [(new[new_by_previous[job_id]], job_id) for job_id in replaced]
+    superseding = {
+        job.unique_key: job for job in new.values() if job.if_duplicate is IfDuplicate.SUPERSEDE
+    }
+    if superseding:
+        is_cancelled = Q(cause=Cause.SUPERSEDED, terminal_at__gte=pairs[0][1].created_at)
+        older = rows.filter(is_cancelled | Q(terminal_at=None), unique_key__in=superseding)
+        collisions += [(superseding[key], pk) for key, pk in older.values_list("unique_key", "pk")]
     return collisions
 
 

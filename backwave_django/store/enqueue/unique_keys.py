@@ -39,7 +39,7 @@ logger = SafeLogger("backwave.store")
 class _UnfinishedHolderRow(NamedTuple):
     """An unfinished job with a unique key.
 
-    ``is_awaited`` means that it has children or is in a line.
+    ``is_awaited`` means that it has children, or a place in a line that it must keep.
     """
 
     unique_live: str
@@ -61,7 +61,8 @@ _SELECT_UNFINISHED_HOLDERS: Final = chunked_statement(
     """
 SELECT j.unique_live, j.id, j.run,
   EXISTS (SELECT 1 FROM {dependency} d WHERE d.parent_id = j.id)
-  OR EXISTS (SELECT 1 FROM {dependency} d WHERE d.child_id = j.id AND d.kind = 'line')
+  OR COALESCE(j.if_duplicate, '') <> 'replace'
+    AND EXISTS (SELECT 1 FROM {dependency} d WHERE d.child_id = j.id AND d.kind = 'line')
   AS is_awaited, j.state, j.wire_name
 FROM {job} j WHERE j.unique_live {any:keys}
 """,
@@ -100,6 +101,42 @@ ORDER BY j.id {lock:j}
 _DELETE_JOBS: Final = chunked_statement("{delete:job jobs}")
 
 
+class _CancelRequestRow(NamedTuple):
+    job_id: UUID
+    cancel_requested: bool
+
+
+_SELECT_CANCEL_REQUESTS: Final = chunked_statement(
+    "SELECT l.job_id, l.cancel_requested FROM {lease} l WHERE l.job_id {any:jobs}",
+    _CancelRequestRow,
+)
+_LOCK_RUNNING_HOLDERS: Final = chunked_statement(
+    """
+SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs}
+  AND (j.state = 'leased' AND j.unique_live IS NOT NULL) IS TRUE
+ORDER BY j.id {lock:j}
+""",
+    IdRow,
+)
+RELEASE_UNIQUE_KEYS: Final = chunked_statement(
+    "UPDATE {job} SET unique_live = NULL WHERE id {any:jobs}"
+)
+
+
+class _PredecessorRow(NamedTuple):
+    unique_key: str
+    parent_id: UUID
+
+
+_SELECT_PREDECESSORS: Final = chunked_statement(
+    """
+SELECT (SELECT j.unique_key FROM {job} j WHERE j.id = d.child_id) AS unique_key, d.parent_id
+FROM {dependency} d WHERE d.child_id {any:jobs} AND d.kind = 'line' AND d.settled IS NOT TRUE
+""",
+    _PredecessorRow,
+)
+
+
 class UniqueKeyHoldersChanged(Exception):
     """Another transaction changed the holders of these keys: roll back, and try again."""
 
@@ -120,6 +157,8 @@ class UniqueKeyResolution(Struct):
     states: dict[UUID, JobState] = field(default_factory=dict)
     #: The job names of the holders.
     types: dict[UUID, str] = field(default_factory=dict)
+    #: For each new job that must wait until a cancelled job has stopped, that job.
+    predecessors: dict[UUID, UUID] = field(default_factory=dict)
 
 
 class _DeduplicationPlan(Struct):
@@ -129,6 +168,8 @@ class _DeduplicationPlan(Struct):
     terminal: dict[tuple[str, IfDuplicate], UUID]
     #: The jobs that a job of the batch waits for. None of them is replaced.
     awaited: set[UUID]
+    #: By key, the running holders that were asked to stop.
+    stopping: Mapping[str, UUID]
     holders: dict[UUID, UUID] = field(default_factory=dict)
     winners: dict[str, UUID] = field(default_factory=dict)
     superseded: set[UUID] = field(default_factory=set)
@@ -160,7 +201,8 @@ class _DeduplicationPlan(Struct):
         live, is_replaceable = (
             (batch_holder, True) if batch_holder else self.live.get(key, (None, False))
         )
-        if live is None:
+        is_stopping = live == self.stopping.get(key) and job.if_duplicate is not IfDuplicate.REJECT
+        if live is None or is_stopping:
             return self.terminal.get((key, job.if_duplicate))
         if replaces and is_replaceable and live not in self.awaited:
             self.superseded.add(live)
@@ -228,9 +270,13 @@ def _deduplicate_and_insert(
         locked = {row.id for row in rows}
         live = _read_unfinished_holders(session, jobs, keys)
         _raise_if_holders_not_locked(jobs, live, locked, last_try=last_try)
-    plan = _DeduplicationPlan(live, _read_ended_jobs_blocking_keys(session, jobs, keys), awaited)
+    stopping = _lock_stopping_holders(session, live, keys, last_try=last_try)
+    plan = _DeduplicationPlan(
+        live, _read_ended_jobs_blocking_keys(session, jobs, keys), awaited, stopping
+    )
     for job in jobs:
         plan.decide(job)
+    _line_up_behind_stopping_jobs(session, plan, keys)
     cancel_locked_jobs(session, sorted(locked & plan.superseded), cause=Cause.SUPERSEDED, now=clock)
     keys.superseded = plan.superseded - locked
     if plan.inserted:
@@ -245,6 +291,38 @@ def _deduplicate_and_insert(
         _delete_duplicates_of_ended_jobs(session, plan, inserted_ids, keys)
     keys.holders = plan.holders
     record_cancelled_outcomes(session, sorted(keys.superseded), cause=Cause.SUPERSEDED, now=clock)
+
+
+def _lock_stopping_holders(
+    session: Session,
+    live: Mapping[str, tuple[UUID, bool]],
+    keys: UniqueKeyResolution,
+    *,
+    last_try: bool,
+) -> dict[str, UUID]:
+    """Lock the running holders that were asked to stop, and return them by key."""
+    fetch = session.executor.fetch
+    running = {job: key for key, (job, _) in live.items() if keys.states[job] is JobState.LEASED}
+    if not running:
+        return {}
+    leases = dict(fetch(_SELECT_CANCEL_REQUESTS, {"jobs": sorted(running)}))
+    # A holder without a lease has stopped since it was read, perhaps because it was cancelled.
+    stopping = sorted(job for job in running if leases.get(job, not last_try))
+    if stopping and len(fetch(_LOCK_RUNNING_HOLDERS, {"jobs": stopping})) < len(stopping):
+        raise UniqueKeyHoldersChanged(running[job] for job in stopping)
+    return {running[job]: job for job in stopping if job in leases}
+
+
+def _line_up_behind_stopping_jobs(
+    session: Session, plan: _DeduplicationPlan, keys: UniqueKeyResolution
+) -> None:
+    """Take the keys of stopping jobs, and record which new jobs must wait for them."""
+    ahead = {key: job for key, job in plan.stopping.items() if key in plan.winners}
+    if ahead:
+        session.executor.execute(RELEASE_UNIQUE_KEYS, {"jobs": sorted(ahead.values())})
+    if replaced := [job for job in plan.superseded if keys.states.get(job) is JobState.AWAITING]:
+        ahead.update(session.executor.fetch(_SELECT_PREDECESSORS, {"jobs": replaced}))
+    keys.predecessors = {plan.winners[key]: job for key, job in ahead.items()}
 
 
 def _read_unfinished_holders(

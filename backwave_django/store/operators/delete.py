@@ -8,6 +8,7 @@ from uuid import UUID
 
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
+from backwave_django.store.job_locks import LockedJob, lock_jobs
 from backwave_django.store.maintenance.purge import (
     CHILDREN_HAVE_ENDED,
     EndedJob,
@@ -15,12 +16,7 @@ from backwave_django.store.maintenance.purge import (
     find_unfinished_workflows,
 )
 from backwave_django.store.operators.audit import audited_transaction
-from backwave_django.store.operators.jobs import (
-    LockedJob,
-    action_result_for_state,
-    lock_jobs,
-    order_results_by_job,
-)
+from backwave_django.store.operators.jobs import action_result_for_state, order_results_by_job
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 

@@ -3,86 +3,27 @@
 Unlike a pump, an operator action waits for locked rows instead of skipping them.
 """
 
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from typing import Final, NamedTuple
+from typing import Final
 from uuid import UUID
 
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
-from backwave_django.core.lifecycle.states import CANCELLABLE_STATES, Cause, JobState
-from backwave_django.store.enqueue.lines import cancel_and_relink_successors
-from backwave_django.store.hints import announce_cancel_request, announce_due_jobs
+from backwave_django.core.lifecycle.states import CANCELLABLE_STATES, JobState
+from backwave_django.store.enqueue.cancellation import cancel_and_settle
+from backwave_django.store.hints import announce_due_jobs
+from backwave_django.store.job_locks import LockedJob, lock_jobs
 from backwave_django.store.operators.audit import audited_transaction
-from backwave_django.store.report.dependents import cancel_locked_jobs, settle_dependents
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import chain_statements, lock_by_ids_sql
 
-
-class _LeaseRow(NamedTuple):
-    id: UUID
-    job_id: UUID
-
-
-_SELECT_LEASES_SQL: Final = (
-    "SELECT l.id, l.job_id FROM {lease} l WHERE l.job_id {any:jobs} ORDER BY l.id"
-)
-_LOCK_LEASES, _TRY_LOCK_LEASES = (
-    Statement(
-        f"{_SELECT_LEASES_SQL} {{{lock_mode}:l}}",
-        _LeaseRow,
-        stepwise=chain_statements(
-            _SELECT_LEASES_SQL,
-            lock_by_ids_sql("lease", lock_mode=lock_mode, columns=", t.job_id"),
-            rows=_LeaseRow,
-        ),
-    )
-    for lock_mode in ("lock", "skip_locked")
-)
-_SET_CANCEL_REQUESTED: Final = Statement(
-    "UPDATE {lease} SET cancel_requested = {true} WHERE id {any:leases}"
-)
 UPDATE_DUE_TIME: Final = Statement(
     "UPDATE {job} SET due_at = %(due)s, shelf = NULL WHERE id = %(job)s"
 )
 _UPDATE_QUEUE_AND_PRIORITY: Final = Statement(
     "UPDATE {job} SET queue = %(queue)s, priority = %(priority)s, shelf = NULL WHERE id = %(job)s"
 )
-
-
-class _ClaimedMeanwhile(Exception):
-    """A pump claimed a job during its cancellation and has locked the new lease: try again."""
-
-
-class LockedJob(NamedTuple):
-    """The row of a job that this transaction has locked."""
-
-    id: UUID
-    state: JobState
-    spent: int
-    queue: str
-    priority: int
-    due_at: datetime
-    unique_key: str | None
-    cause: Cause | None
-
-
-_LOCK_JOBS: Final = Statement(
-    """
-SELECT j.id, j.state, j.spent, j.queue, j.priority, j.due_at, j.unique_key, j.cause
-FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} ORDER BY j.id {lock:j}
-""",
-    LockedJob,
-)
-
-
-def lock_jobs(session: Session, ids: Iterable[UUID]) -> dict[UUID, LockedJob]:
-    """Lock jobs in the order of their ids, waiting for other transactions."""
-    job_ids = sorted(set(ids))
-    if not job_ids:
-        return {}
-    return {job.id: job for job in session.executor.fetch(_LOCK_JOBS, {"jobs": job_ids})}
 
 
 def refusal_for_state(state: JobState, action: str) -> tuple[ActionResult, str]:
@@ -124,9 +65,7 @@ def cancel(
 ) -> tuple[ActionAnswer, ...]:
     """Cancel waiting jobs; ask running ones to stop; see ``Store.cancel``."""
     with audited_transaction(session, actor, now) as audit:
-        before, requested = cancel_or_request_cancel(session, dict.fromkeys(job_ids), now=now)
-        cancelled = [job.id for job in before.values() if job.state in CANCELLABLE_STATES]
-        settle_dependents(session, cancelled, now=now)
+        before, requested = cancel_and_settle(session, dict.fromkeys(job_ids), now=now)
         results = {}
         for job_id in dict.fromkeys(job_ids):
             job = before.get(job_id)
@@ -135,51 +74,7 @@ def cancel(
             state_before = {"state": str(state)} if state else {}
             after = {"state": str(result.state)} if result.state else {}
             audit.add_entry("cancel", ("job", str(job_id)), state_before, after, result.result)
-        if requested:
-            announce_cancel_request(session)
     return order_results_by_job(job_ids, results)
-
-
-def cancel_or_request_cancel(
-    session: Session, job_ids: Iterable[UUID], *, now: datetime
-) -> tuple[dict[UUID, LockedJob], set[UUID]]:
-    """Cancel waiting jobs, and ask running jobs to stop.
-
-    Return the rows that were locked, as they were before, and the IDs of the running jobs.
-    """
-    ids = list(job_ids)
-    # This is rolled back when a job was claimed meanwhile and its lease is locked. Waiting for that
-    # lease while we hold jobs would deadlock, because all other transactions lock leases first.
-    return session.run_transaction_with_retries(
-        lambda last_try: _try_cancel_jobs(session, ids, now=now, last_try=last_try),
-        retry_on=_ClaimedMeanwhile,
-    )
-
-
-def _try_cancel_jobs(
-    session: Session, job_ids: Sequence[UUID], *, now: datetime, last_try: bool
-) -> tuple[dict[UUID, LockedJob], set[UUID]]:
-    requested = _request_cancel_of_running_jobs(session, job_ids, _LOCK_LEASES)
-    locked = lock_jobs(session, [job_id for job_id in job_ids if job_id not in requested])
-    claimed = {job.id for job in locked.values() if job.state is JobState.LEASED}
-    requested |= _request_cancel_of_running_jobs(session, sorted(claimed), _TRY_LOCK_LEASES)
-    if claimed - requested and not last_try:
-        raise _ClaimedMeanwhile
-    waiting = [job.id for job in locked.values() if job.state in CANCELLABLE_STATES]
-    if any(job.state is JobState.AWAITING and job.unique_key for job in locked.values()):
-        cancel_and_relink_successors(session, waiting, cause=Cause.OPERATOR, now=now)
-    else:
-        cancel_locked_jobs(session, waiting, cause=Cause.OPERATOR, now=now)
-    return locked, requested
-
-
-def _request_cancel_of_running_jobs(
-    session: Session, job_ids: Sequence[UUID], lock_statement: Statement[_LeaseRow]
-) -> set[UUID]:
-    locked = session.executor.fetch(lock_statement, {"jobs": list(job_ids)}) if job_ids else []
-    if locked:
-        session.executor.execute(_SET_CANCEL_REQUESTED, {"leases": [lease.id for lease in locked]})
-    return {lease.job_id for lease in locked}
 
 
 def _build_cancel_result(job_id: UUID, job: LockedJob | None, requested: set[UUID]) -> ActionAnswer:

@@ -17,6 +17,7 @@ from backwave_django.core.lifecycle.dependencies import (
     is_dependency_failed,
     sort_parents_first,
 )
+from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, JobState
 from backwave_django.core.lifecycle.workflows import (
     REQUEUE_REST_JOB_TYPE,
@@ -24,12 +25,12 @@ from backwave_django.core.lifecycle.workflows import (
     find_requeued_parent,
 )
 from backwave_django.store.enqueue.dependencies import read_job_states
+from backwave_django.store.enqueue.lines import move_to_end_of_line
 from backwave_django.store.hints import announce_due_jobs
+from backwave_django.store.job_locks import LockedJob, lock_jobs
 from backwave_django.store.operators.audit import AuditLogBuffer, audited_transaction
 from backwave_django.store.operators.jobs import (
-    LockedJob,
     job_gone_result,
-    lock_jobs,
     order_results_by_job,
     refusal_for_state,
 )
@@ -167,17 +168,37 @@ class Requeuer(Struct):
         if failed:
             names = ", ".join(sorted(map(str, failed)))
             return ActionResult.REFUSED, f"requeue its parent first: {names}"
+        return self._requeue_if_key_allows(job, keeps_due=keeps_due)
+
+    def _requeue_if_key_allows(
+        self, job: LockedJob, *, keeps_due: bool
+    ) -> tuple[ActionResult, str]:
         # The holder is read first, because it may succeed at any moment.
         holder: UUID | str | None = self.find_unique_key_holder(job)
+        while isinstance(holder, UUID) and job.if_duplicate == IfDuplicate.WAIT:
+            last = lock_jobs(self.session, [holder]).get(holder)
+            holder = self.find_unique_key_holder(job)
+            if last is not None and holder == last.id:
+                return self._requeue_behind(job, last)
         should_check_repeats = job.unique_key and not holder and self.may_repeat is not None
-        repeats = should_check_repeats and find_jobs_already_done(self.session, [job_id])
-        if repeats and job_id not in (self.may_repeat or ()):
+        repeats = should_check_repeats and find_jobs_already_done(self.session, [job.id])
+        if repeats and job.id not in (self.may_repeat or ()):
             return ActionResult.CONFLICT, KEY_SUCCEEDED
-        if job_id in self.outdated:
+        if job.id in self.outdated:
             return ActionResult.CONFLICT, OUTDATED
         if holder := holder or self.reschedule(job, keeps_due=keeps_due):
             return ActionResult.CONFLICT, f"job {holder} holds its unique key"
         return ActionResult.DONE, KEY_SUCCEEDED if repeats else ""
+
+    def _requeue_behind(self, job: LockedJob, last: LockedJob) -> tuple[ActionResult, str]:
+        is_line = last.if_duplicate == IfDuplicate.WAIT
+        if not (is_line and move_to_end_of_line(self.session, job.id, last=last.id)):
+            return ActionResult.CONFLICT, f"job {last.id} holds its unique key"
+        row = {"job": job.id, "state": JobState.AWAITING.value, "pending": 1, "due": self.now}
+        self.session.executor.execute(_REQUEUE_JOB, row)
+        self.states[job.id] = JobState.AWAITING
+        self._requeued.append(job.id)
+        return ActionResult.DONE, ""
 
     def find_unique_key_holder(self, job: LockedJob) -> UUID | None:
         """Return the unfinished job that holds the job's unique key, if there is one."""
@@ -373,8 +394,17 @@ def _requeue_in_order(
 
 
 def sort_by_unique_key(job_ids: Sequence[UUID], jobs: Mapping[UUID, LockedJob]) -> list[UUID]:
-    """Sort jobs by unique key, because taking keys in any other order could deadlock."""
-    return sorted(job_ids, key=lambda job_id: (job_id in jobs and jobs[job_id].unique_key) or "")
+    """Sort jobs by unique key, because taking keys in any other order could deadlock.
+
+    The jobs of a line are sorted oldest first.
+    """
+
+    def position(job_id: UUID) -> tuple[str, int]:
+        if (job := jobs.get(job_id)) is None:
+            return "", 0
+        return job.unique_key or "", job_id.int if job.if_duplicate == IfDuplicate.WAIT else 0
+
+    return sorted(job_ids, key=position)
 
 
 def read_parent_edges(

@@ -1,17 +1,18 @@
-"""Actions on the steps of a job: send an event, end a wait, delete steps, find gathered jobs."""
+"""Actions on the steps of a job: send an event, end a wait, delete steps and events."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from datetime import datetime
-from typing import Final, NamedTuple
+from typing import Final
 from uuid import UUID
 
 from msgspec.structs import replace
 
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
-from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.core.lifecycle.checkpoints import (
+    EVENT_PREFIX,
     POSITION_CHECKPOINT,
     Checkpoint,
+    StoredCheckpoint,
     Wait,
     WaitKind,
     checkpoint_names_for_step,
@@ -27,14 +28,9 @@ from backwave_django.core.lifecycle.job import to_stored_version
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store.checkpoints import read_checkpoints, read_waits
 from backwave_django.store.hints import announce_due_jobs
+from backwave_django.store.job_locks import LockedJob, lock_jobs
 from backwave_django.store.operators.audit import audited_transaction
-from backwave_django.store.operators.jobs import (
-    UPDATE_DUE_TIME,
-    LockedJob,
-    job_gone_result,
-    lock_jobs,
-    refusal_for_state,
-)
+from backwave_django.store.operators.jobs import UPDATE_DUE_TIME, job_gone_result, refusal_for_state
 from backwave_django.store.sql.faults import database_errors, is_unique_violation
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
@@ -51,6 +47,9 @@ _UPDATE_CHECKPOINT_VALUE: Final = Statement(
 )
 # Rows that no run has saved came from outside, such as events. Nobody would send them again.
 _DELETE_ALL_CHECKPOINTS: Final = delete_where("checkpoint", "job_id {any:jobs} AND run > 0")
+_DELETE_NAMED_CHECKPOINTS: Final = delete_where(
+    "checkpoint", "job_id = %(job)s AND name {any:names}"
+)
 _DELETE_CHECKPOINTS_FROM_STEP: Final = delete_where(
     "checkpoint", "job_id = %(job)s AND run > 0 AND (id + 0 >= %(first)s OR name {any:names})"
 )
@@ -202,46 +201,23 @@ def delete_all_checkpoints(session: Session, job_ids: Sequence[UUID]) -> None:
         session.executor.execute(_DELETE_ALL_CHECKPOINTS, {"jobs": list(job_ids)})
 
 
-class _GatheredJobRow(NamedTuple):
-    """An unfinished job that a job of the type ``gatherer`` waits for in ``ctx.gather()``.
-
-    If this part has no unique key, the gathering job has enqueued it. Otherwise it may have existed
-    before. ``others`` counts the other unfinished jobs that wait for the part.
-    """
-
-    id: UUID
-    gatherer: str
-    unique_key: str | None
-    workflow: str | None
-    others: int
+def find_events_ahead(session: Session, job_id: UUID) -> list[str]:
+    """Return the names of the events that a job has received for waits that it has not begun."""
+    return name_events_ahead(read_checkpoints(session, job_id=job_id))
 
 
-_SELECT_GATHERED_JOBS: Final = Statement(
-    """
-SELECT p.id, c.wire_name AS gatherer, p.unique_key,
-  (SELECT w.name FROM {workflow} w WHERE w.id = p.workflow) AS workflow,
-  (SELECT count(*) FROM {dependency} e JOIN {job} o ON o.id = e.child_id
-    WHERE e.parent_id = p.id AND NOT e.child_id {any:jobs} AND o.state NOT IN {terminal}) AS others
-FROM {dependency} d JOIN {job} c ON c.id = d.child_id JOIN {job} p ON p.id = d.parent_id
-WHERE d.child_id {any:jobs} AND d.kind = 'gather' AND p.state NOT IN {terminal}
-""",
-    _GatheredJobRow,
-)
+def name_events_ahead(saved: Sequence[StoredCheckpoint]) -> list[str]:
+    """Return the names of the events among these checkpoints whose waits are not among them."""
+    keys = {row.name for row in saved}
+    events = sorted(key.removeprefix(EVENT_PREFIX) for key in keys if key.startswith(EVENT_PREFIX))
+    return [name for name in events if WaitKind.EVENT.key(name) not in keys]
 
 
-def find_unfinished_gathered_jobs(session: Session, job_ids: Collection[UUID]) -> list[UUID]:
-    """Return the unfinished jobs that these jobs enqueued by ``ctx.gather()``, to any depth.
-
-    A job with a unique key is left out if it existed before the gather, or if others wait for it
-    too.
-    """
-    visited = dict.fromkeys(job_ids)
-    pending = list(visited)
-    while pending:
-        batch, pending = pending[:MAX_BATCH], pending[MAX_BATCH:]
-        for part in session.executor.fetch(_SELECT_GATHERED_JOBS, {"jobs": batch}):
-            is_own = (part.workflow or "").startswith(f"{part.gatherer} ") and not part.others
-            if part.id not in visited and (part.unique_key is None or is_own):
-                visited[part.id] = None
-                pending.append(part.id)
-    return list(visited)[len(set(job_ids)) :]
+def drop_events(
+    session: Session, job_id: UUID, names: Sequence[str], *, actor: Actor, now: datetime
+) -> None:
+    """Delete events of a job that the caller has locked, so that they can be sent again."""
+    with audited_transaction(session, actor, now) as audit:
+        keys = [event_key(name) for name in names]
+        session.executor.execute(_DELETE_NAMED_CHECKPOINTS, {"job": job_id, "names": keys})
+        audit.add_entry("drop_events", ("job", str(job_id)), {"events": list(names)}, {})

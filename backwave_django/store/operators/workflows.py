@@ -34,17 +34,18 @@ from backwave_django.core.lifecycle.workflows import (
     select_jobs_to_retry,
     unique_key_conflict_message,
 )
+from backwave_django.store.enqueue.cancellation import cancel_and_settle
 from backwave_django.store.enqueue.enqueue import enqueue
-from backwave_django.store.hints import announce_cancel_request, announce_due_jobs
+from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.job_columns import COPIED_COLUMNS_SQL, CopiedJobRow
+from backwave_django.store.job_locks import lock_jobs
 from backwave_django.store.operators.audit import audited_transaction
-from backwave_django.store.operators.jobs import cancel_or_request_cancel, lock_jobs
 from backwave_django.store.operators.requeue import Requeuer, read_parent_edges, sort_by_unique_key
 from backwave_django.store.operators.steps import delete_all_checkpoints
 from backwave_django.store.repeats import find_jobs_already_done
-from backwave_django.store.report.dependents import settle_dependents
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.steps import chunked_statement
 
 _INSERT_WORKFLOW: Final = Statement(
     """
@@ -78,8 +79,8 @@ _SELECT_WORKFLOW: Final = Statement(
 _SELECT_WORKFLOW_JOBS: Final = Statement(
     "SELECT id, state, cause FROM {job} WHERE workflow = %(id)s ORDER BY id", _WorkflowJobRow
 )
-_SELECT_JOBS_TO_COPY: Final = Statement(
-    f"SELECT {COPIED_COLUMNS_SQL} FROM {{job}} j WHERE j.workflow = %(id)s ORDER BY j.id",  # noqa: S608 - names of columns
+_SELECT_JOBS_TO_COPY: Final = chunked_statement(
+    f"SELECT {COPIED_COLUMNS_SQL} FROM {{job}} j WHERE j.id {{any:jobs}}",  # noqa: S608 - names of columns
     CopiedJobRow,
 )
 
@@ -240,11 +241,8 @@ def _cancel_unfinished_jobs(action: _WorkflowAction) -> WorkflowAnswer:
         for job_id, member in action.read_job_states().items()
         if member.state not in TERMINAL_JOB_STATES
     ]
-    before, requested = cancel_or_request_cancel(session, unfinished, now=now)
+    before, requested = cancel_and_settle(session, unfinished, now=now)
     cancelled = sorted(job.id for job in before.values() if job.state in CANCELLABLE_STATES)
-    settle_dependents(session, cancelled, now=now)
-    if requested:
-        announce_cancel_request(session)
     if not cancelled and not requested:
         return action.build_result(ActionResult.REFUSED, NOTHING_TO_CANCEL)
     result = ActionResult.DONE if cancelled else ActionResult.REQUESTED
@@ -299,7 +297,7 @@ def _restart_as_copy(action: _WorkflowAction, new_id: Callable[[], UUID]) -> Wor
     # A retry that runs at the same time moves all members or none: the second action waits.
     locked = lock_jobs(session, action.read_job_states())
     members = action.read_job_states()
-    ((name, size, steps),) = session.executor.fetch(_SELECT_WORKFLOW, {"id": action.workflow_id})
+    ((_name, size, _steps),) = session.executor.fetch(_SELECT_WORKFLOW, {"id": action.workflow_id})
     size = len(members) if size is None else size
     if any(member.state not in TERMINAL_JOB_STATES for member in members.values()):
         return action.build_result(ActionResult.REFUSED, WORKFLOW_NOT_ENDED)
@@ -314,7 +312,7 @@ def _restart_as_copy(action: _WorkflowAction, new_id: Callable[[], UUID]) -> Wor
     )
     new_workflow_id = new_id()
     ids = {job_id: new_id() for job_id in sorted(to_copy)}
-    jobs = _build_job_copies(action, ids, new_workflow_id)
+    jobs = build_job_copies(session, ids, workflow=new_workflow_id, now=action.now)
     for job_id, result in zip(ids, enqueue(session, jobs), strict=True):
         if not result.created:
             raise action.conflict_error(job_id, result.id)
@@ -322,21 +320,29 @@ def _restart_as_copy(action: _WorkflowAction, new_id: Callable[[], UUID]) -> Wor
         raise _WorkflowActionRefused(
             action.build_result(ActionResult.CONFLICT, f"a restart would have {detail}")
         )
-    old_steps = json.loads(steps or "{}")
-    new_ids = {str(job_id): copy_id for job_id, copy_id in ids.items()}
-    new_steps = {step: new_ids.get(job_id, job_id) for step, job_id in old_steps.items()}
-    _insert_workflow_row(session, new_workflow_id, name=name, steps=new_steps, size=len(ids))
+    copy_workflow_row(session, action.workflow_id, ids, to=new_workflow_id)
     return action.build_result(
         ActionResult.DONE, jobs=sorted(ids.values()), restarted_as=new_workflow_id
     )
 
 
-def _build_job_copies(
-    action: _WorkflowAction, ids: Mapping[UUID, UUID], workflow: UUID
+def copy_workflow_row(
+    session: Session, workflow_id: UUID, ids: Mapping[UUID, UUID], *, to: UUID
+) -> None:
+    """Insert a workflow ``to`` for the copies ``ids``. Its other steps are the original jobs."""
+    for name, _size, steps in session.executor.fetch(_SELECT_WORKFLOW, {"id": workflow_id}):
+        new_ids = {str(job_id): copy_id for job_id, copy_id in ids.items()}
+        old_steps = json.loads(steps or "{}")
+        new_steps = {step: new_ids.get(job_id, job_id) for step, job_id in old_steps.items()}
+        _insert_workflow_row(session, to, name=name, steps=new_steps, size=len(ids))
+
+
+def build_job_copies(
+    session: Session, ids: Mapping[UUID, UUID], *, workflow: UUID | None, now: datetime
 ) -> list[NewJob]:
-    session = action.session
+    """Return unsaved copies of jobs. ``ids`` maps the ID of each job to that of its copy."""
     edges = read_parent_edges(session, list(ids), declared=True)
-    rows = session.executor.fetch(_SELECT_JOBS_TO_COPY, {"id": action.workflow_id})
+    rows = session.executor.fetch(_SELECT_JOBS_TO_COPY, {"jobs": list(ids)})
     originals = {job.id: job for job in rows}
     inherited: dict[UUID, set[UUID]] = {}
     for child, parent in session.executor.fetch(_SELECT_INHERITED_EDGES, {"jobs": list(ids)}):
@@ -346,7 +352,7 @@ def _build_job_copies(
             **originals[job_id]
             ._replace(id=copy_id, priority=-originals[job_id].priority)
             ._asdict(),
-            due_at=action.now,
+            due_at=now,
             if_duplicate=IfDuplicate.ALLOW,
             parents=tuple((ids.get(e.parent, e.parent), e.mode) for e in edges.get(job_id, ())),
             inherited=frozenset(inherited.get(job_id, ())),

@@ -58,6 +58,10 @@ class BackendOperations(Dialect, ABC):
         """Take the lock that keeps two ``ctx.gather()`` calls from forming a cycle together."""
         self.lock_unique_keys(executor, ["ctx.gather"])
 
+    def take_supersede_lock(self, executor: Executor, keys: Collection[str]) -> None:
+        """Make other enqueues that supersede these keys wait until the commit."""
+        self.lock_unique_keys(executor, keys)
+
     def lock_unique_keys(self, executor: Executor, keys: Collection[str]) -> None:
         """Lock unique keys until the commit.
 

@@ -65,7 +65,7 @@ def test_each_job_is_changed_once_across_batches_queues_and_repeats(
 ):
     action, state, values, message = ACTIONS[case]
     cap_at(monkeypatch, cap)
-    monkeypatch.setattr("backwave_django.admin.jobs.actions.MAX_JOBS_PER_ACTION", cap)
+    monkeypatch.setattr("backwave_django.admin.jobs.forms.MAX_JOBS_PER_ACTION", cap)
     PumpFactory.create(queues=["bulk", "default", "mail", "slow"], seen_at=timezone.now())
     common = {"state": state, "due_at": timezone.now() + timedelta(days=1)}
     common["payload"] = '{"args":[4711],"kwargs":{}}'

@@ -12,18 +12,24 @@ from backwave_django.core.lifecycle.dependencies import (
     resolve_parent_dependencies,
     sort_parents_first,
 )
-from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate
+from backwave_django.core.lifecycle.job import EdgeMode, EnqueueResult, IfDuplicate
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
-from tests.support.memory_store.lines import enqueue_in_key_order, is_in_line
+from tests.support.memory_store.lines import (
+    enqueue_in_key_order,
+    find_job_ahead,
+    is_in_line,
+    release_key,
+)
 from tests.support.memory_store.rows import EdgeRow, JobRow
+from tests.support.memory_store.superseding import enqueue_and_supersede
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.lifecycle.job import EdgeMode, NewJob
+    from backwave_django.core.lifecycle.job import NewJob
     from tests.support.memory_store.tables import Tables
 
 
@@ -38,6 +44,8 @@ class _UniqueKeyPlan:
     holders: dict[UUID, UUID] = field(default_factory=dict)
     superseded: set[UUID] = field(default_factory=set)
     taken: dict[str, UUID] = field(default_factory=dict)
+    #: By key, the stopping job for which the new job must wait.
+    ahead: dict[str, UUID] = field(default_factory=dict)
     awaited: set[UUID]
 
     def resolve(self, job_id: UUID) -> UUID:
@@ -49,6 +57,8 @@ def enqueue(tables: Tables, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]
     batch = {job.id: job for job in jobs}
     assert len(batch) == len(jobs), "a job id comes twice"
     assert tables.jobs.keys().isdisjoint(batch), "a job id is taken"
+    if any(job.if_duplicate is IfDuplicate.SUPERSEDE and job.unique_key for job in jobs):
+        return enqueue_and_supersede(tables, jobs)
     if any(job.if_duplicate is IfDuplicate.WAIT and job.unique_key for job in jobs):
         now = tables.clock()
         return tuple(enqueue_in_key_order(tables, job, at=now) for job in jobs)
@@ -61,6 +71,9 @@ def enqueue(tables: Tables, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]
     }
     order = sort_parents_first(tuple(edges), parents=edges)
     at = tables.clock()
+    for key, ahead in keys.ahead.items():
+        if key in keys.taken and tables.live_keys.get(key) == ahead:
+            release_key(tables, ahead)
     for holder in sorted(keys.superseded - batch.keys()):
         _supersede(tables, tables.jobs[holder], at=at)
     for job_id in order:
@@ -96,12 +109,18 @@ def _find_holder_or_supersede(
     live = keys.taken.get(key) or tables.live_keys.get(key)
     if live is None:
         return _find_blocking_ended_job(tables, key, job.if_duplicate)
+    lease = tables.lease_of.get(live)
+    if lease and lease.cancel_requested and job.if_duplicate is not IfDuplicate.REJECT:
+        keys.ahead[key] = live
+        return _find_blocking_ended_job(tables, key, job.if_duplicate)
     if (
         job.if_duplicate is IfDuplicate.REPLACE
         and _is_replaceable(tables, live)
         and live not in keys.awaited
     ):
         keys.superseded.add(live)
+        if ahead := find_job_ahead(tables, live):
+            keys.ahead[key] = ahead
         return None
     return live
 
@@ -109,7 +128,8 @@ def _find_holder_or_supersede(
 def _is_replaceable(tables: Tables, holder: UUID) -> bool:
     """Return whether a holder may be replaced: it was never claimed, and no job waits for it."""
     row = tables.jobs.get(holder)
-    is_awaited = tables.children.get(holder) or is_in_line(tables, holder)
+    keeps_place = row and row.new.if_duplicate != IfDuplicate.REPLACE and is_in_line(tables, holder)
+    is_awaited = tables.children.get(holder) or keeps_place
     return not is_awaited and (row is None or row.run == 0)
 
 
@@ -137,6 +157,9 @@ def _supersede(tables: Tables, row: JobRow, *, at: datetime) -> None:
 def _insert_job(
     tables: Tables, job: NewJob, edges: dict[UUID, EdgeMode], keys: _UniqueKeyPlan, *, at: datetime
 ) -> None:
+    ahead, kinds = keys.ahead.get(job.unique_key or ""), {}
+    if ahead and ahead not in edges and job.id not in keys.superseded:
+        edges[ahead], kinds[ahead] = EdgeMode.ON_ANY, "line"
     states = {parent: tables.state_of(parent) for parent in edges}
     initial = initial_state_from_parents((mode, states[parent]) for parent, mode in edges.items())
     row = JobRow(
@@ -149,7 +172,11 @@ def _insert_job(
     )
     for parent, mode in edges.items():
         has_ended = has_parent_ended(states[parent])
-        tables.add_edge(EdgeRow(parent=parent, child=job.id, mode=mode, settled=has_ended))
+        tables.add_edge(
+            EdgeRow(
+                parent=parent, child=job.id, mode=mode, settled=has_ended, kind=kinds.get(parent)
+            )
+        )
         if not has_ended:
             tables.settle_queue[parent] = None
     if job.id in keys.superseded:

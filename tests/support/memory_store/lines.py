@@ -18,8 +18,7 @@ def enqueue_in_key_order(tables, job, *, at):
     due_at = job.debounce.due_at(first=at, last=at) if job.debounce else job.due_at or at
     row = JobRow(new=job, created_at=at, due_at=due_at, deadline=job.deadline, tags=job.tags)
     if last is not None:
-        last.is_followed = True
-        del tables.live_keys[job.unique_key]
+        release_key(tables, last.id)
         _add_line_edge(tables, last.id, job.id)
         row.pending_parents = 1
     tables.move(row, JobState.AWAITING if row.pending_parents else JobState.SCHEDULED, at=at)
@@ -63,7 +62,7 @@ def relink_lines(tables, line_edges):
     predecessors = {edge.child: edge.parent for edge in line_edges}
     for edge in line_edges:
         tables.drop_edge(edge)
-        tables.jobs[edge.child].pending_parents = 0
+        tables.jobs[edge.child].pending_parents -= 1
     for job_id in predecessors.keys() - predecessors.values():
         ahead = job_id
         while ahead in predecessors:
@@ -78,3 +77,35 @@ def relink_lines(tables, line_edges):
             row = tables.jobs[ahead]
             row.is_followed = False
             tables.live_keys[row.new.unique_key] = ahead
+
+
+def has_wait_policy(row):
+    """Return whether a job was enqueued with ``wait``, and is not debounced."""
+    return bool(row.new.unique_key) and row.new.if_duplicate == "wait" and not row.new.debounce
+
+
+def release_key(tables, holder):
+    """Let an unfinished job leave its key to the job behind it."""
+    row = tables.jobs[holder]
+    row.is_followed = True
+    del tables.live_keys[row.new.unique_key]
+
+
+def move_to_end_of_line(tables, row, last):
+    """Link an ended job behind ``last``, and return whether that is allowed."""
+    behind = [edge for edge in tables.children.get(row.id, {}).values() if edge.kind == "line"]
+    ahead = [edge for edge in tables.parents.get(row.id, {}).values() if edge.kind == "line"]
+    is_line = has_wait_policy(row) and has_wait_policy(tables.jobs[last])
+    if not is_line or not all(edge.settled for edge in behind):
+        return False
+    for edge in behind + ahead:
+        tables.drop_edge(edge)
+    release_key(tables, last)
+    _add_line_edge(tables, last, row.id)
+    return True
+
+
+def find_job_ahead(tables, job_id):
+    """Return the job for which a job waits in line, or ``None``."""
+    edges = tables.parents.get(job_id, {}).values()
+    return next((edge.parent for edge in edges if edge.kind == "line" and not edge.settled), None)

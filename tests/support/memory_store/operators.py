@@ -34,7 +34,12 @@ from backwave_django.core.limits.keys import (
 )
 from backwave_django.core.limits.windows import Window
 from tests.support.memory_store.lease_endings import settle_dependents
-from tests.support.memory_store.lines import open_line_edges, relink_lines
+from tests.support.memory_store.lines import (
+    has_wait_policy,
+    move_to_end_of_line,
+    open_line_edges,
+    relink_lines,
+)
 from tests.support.memory_store.rows import ActionRow
 from tests.support.memory_store.sweeps import delete_jobs, has_unfinished_child
 from tests.support.memory_store.waits import (
@@ -80,7 +85,7 @@ class OperatorActions:
     ) -> tuple[ActionAnswer, ...]:
         """Requeue jobs and the dependents that they cancelled, parents before their children."""
         tables = self._tables
-        ids = sorted(self._with_dependents(job_ids), key=self._unique_key_of)
+        ids = sorted(self._with_dependents(job_ids), key=self._requeue_position)
         parents = {
             job_id: tuple(e.parent for e in non_gather_edges_into(tables, job_id)) for job_id in ids
         }
@@ -121,9 +126,9 @@ class OperatorActions:
                     found.append(child)
         return list(dict.fromkeys([*job_ids, *sorted(found)]))
 
-    def _unique_key_of(self, job_id: UUID) -> str:
+    def _requeue_position(self, job_id: UUID) -> tuple[str, int]:
         job = self._tables.jobs.get(job_id)
-        return (job and job.new.unique_key) or ""
+        return (job and job.new.unique_key) or "", job_id.int if job and has_wait_policy(job) else 0
 
     def _requeue_dependent(self, job: JobRow, *, root: UUID) -> ActionAnswer:
         before, due_at = _job_audit_values("requeue", job), job.due_at
@@ -307,7 +312,10 @@ class OperatorActions:
         key = job.new.unique_key
         holder = None if key is None else self._tables.live_keys.get(key)
         if holder is not None:
-            return ActionResult.CONFLICT, f"job {holder} holds its unique key"
+            if not move_to_end_of_line(self._tables, job, holder):
+                return ActionResult.CONFLICT, f"job {holder} holds its unique key"
+            edges = non_gather_edges_into(self._tables, job.id)
+            states = {holder: self._tables.state_of(holder)}
         settle_gather_edges(self._tables, job.id)
         for edge in edges:
             edge.settled = has_parent_ended(states[edge.parent])

@@ -1,4 +1,4 @@
-"""A real pump of 1.2 leaves jobs with typed values to a newer one."""
+"""A real pump of 1.2 leaves jobs with typed values to a newer one, and runs reruns."""
 
 import os
 import sys
@@ -50,6 +50,12 @@ def steps(remembers, ctx=backwave.context()):
         return ctx.wait_for("go", timeout=600) or made
     except Exception:
         return "misread"
+
+@backwave.job
+def invoice(hangs, ctx=backwave.context()):
+    while hangs:
+        ctx.sleep(0.1)
+    return [ctx.remember(step, lambda: ctx.job_id) for step in ("bill", "render")]
 """
 START = """
 import sys, django
@@ -62,6 +68,16 @@ with_step, with_event = steps.enqueue(True), steps.enqueue(False)
 call_command("runpumps", "--once")
 with_step.send("go"), with_event.send("go", make())
 argument.enqueue(make()), secret.enqueue(make())
+"""
+SUPERSEDE_AND_RERUN = """
+latest = invoice.options(unique="key", if_duplicate="supersede")
+first = latest.enqueue(True)
+while first.refresh().state != "leased":
+    pass
+second = latest.enqueue(False).wait(60)
+assert first.refresh().state == "cancelled"
+third = backwave.JobHandle(second.rerun(from_step="render", actor="ada").rerun_as)
+assert third.wait(60).output == [second.id, third.id]
 """
 CHECK = """
 assert [job.output for job in backwave.find_jobs(state="succeeded")] == [make()] * 4
@@ -84,13 +100,18 @@ def runner(database_url, tmp_path):
     print(runner.logs())  # noqa: T201 - shown with a failure
 
 
-def test_pump_of_1_2_leaves_typed_arguments_steps_and_events(runner, tmp_path):
+@pytest.fixture
+def start(runner, tmp_path):
     def start(code, *arguments):
         path = os.pathsep.join(map(str, (code, tmp_path)))
         # This keeps the working directory off the path, also in the processes of jobs.
         environ = {"PYTHONPATH": path, "PYTHONSAFEPATH": "1"}
         return runner.start(sys.executable, *arguments, environ=environ)
 
+    return start
+
+
+def test_pump_of_1_2_leaves_typed_arguments_steps_and_events(runner, start, tmp_path):
     assert start(ROOT, "-c", START + ENQUEUE).wait() == 0
     old = start(unpack("1.2.0", directory=tmp_path), "-m", "django", "runpumps")
     left = Outcome.objects.filter(kind="unroutable").values("job_id").distinct()
@@ -101,3 +122,9 @@ def test_pump_of_1_2_leaves_typed_arguments_steps_and_events(runner, tmp_path):
     start(ROOT, "-m", "django", "runpumps")
     runner.until(lambda: not Job.objects.filter(terminal_at=None).exists())
     assert start(ROOT, "-c", START + CHECK).wait() == 0
+
+
+@pytest.mark.long
+def test_pump_of_1_2_obeys_a_superseding_job_and_a_rerun_from_a_step(start, tmp_path):
+    start(unpack("1.2.0", directory=tmp_path), "-m", "django", "runpumps")
+    assert start(ROOT, "-c", START + SUPERSEDE_AND_RERUN).wait() == 0

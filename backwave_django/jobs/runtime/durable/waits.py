@@ -30,7 +30,7 @@ from backwave_django.core.lifecycle.checkpoints import (
 )
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.workflows import NewWorkflow
-from backwave_django.core.signals import Released, Suspended
+from backwave_django.core.signals import Cancelled, Released, Suspended
 from backwave_django.jobs import ports
 from backwave_django.jobs.handles import JobHandle, set_record
 from backwave_django.jobs.ids import new_id
@@ -76,6 +76,7 @@ class _WaitStore(Protocol):
     """The store methods that durable waits need. The store of a direct call lacks them."""
 
     def now(self) -> datetime: ...
+    def is_cancel_requested(self) -> bool: ...
     def await_jobs(self, gathered: Sequence[UUID]) -> None: ...
 
 
@@ -313,6 +314,9 @@ class DurableWaits:
             self._save_wait(
                 WaitKind.GATHER, name, encode([job_id.hex for job_id in ids], where=name)
             )
+            # The save has locked the lease, so a cancellation is seen here, or finds the parts.
+            if self._store.is_cancel_requested():
+                raise self._checkpoints.record_ending_error(Cancelled("stop requested: operator"))
             if ids:
                 self._store.await_jobs(ids)
         return ids

@@ -1,6 +1,7 @@
 """PostgreSQL's SQL, and its own forms of the store's operations."""
 
 import socket
+from collections.abc import Collection
 from contextlib import suppress
 from datetime import timedelta, tzinfo
 from typing import Any, Final
@@ -36,6 +37,18 @@ _DJANGO_CONVERTER: Final = DjangoValueConverter()
 # The planner drops a condition that a partial index implies, even on the index's first column. It
 # would then read the whole index. It cannot see through this form, and so keeps it for the search.
 _SEARCHED_BY_STATE_SQL: Final = "?.state = ANY (ARRAY[(SELECT 'scheduled'::text)])"
+#: The server can hold only a few thousand locks. Further keys rely on the locks of their rows.
+_MAX_SUPERSEDE_LOCKS: Final = 200
+_COUNT_SUPERSEDE_LOCKS: Final = Statement(
+    """
+SELECT set_config('backwave.supersede_locks', (%(count)s::int + COALESCE(
+  NULLIF(current_setting('backwave.supersede_locks', true), '')::int, 0))::text, true)::int
+"""
+)
+_LOCK_SUPERSEDES: Final = Statement(
+    "SELECT 1 FROM unnest(%(keys)s::text[]) AS k(key),"
+    " pg_advisory_xact_lock('{job}'::regclass::oid::int, hashtext(k.key))"
+)
 
 
 class PostgreSQL(Database):
@@ -160,6 +173,12 @@ class PostgreSQL(Database):
             pooler=pooler,
             is_named_direct=is_named_direct,
         )
+
+    def take_supersede_lock(self, executor: Executor, keys: Collection[str]) -> None:
+        """Make other enqueues that supersede these keys wait until the commit."""
+        ((in_transaction,),) = executor.fetch(_COUNT_SUPERSEDE_LOCKS, {"count": len(keys)})
+        if in_transaction <= _MAX_SUPERSEDE_LOCKS:
+            executor.fetch(_LOCK_SUPERSEDES, {"keys": sorted(keys)})
 
     def take_gather_cycle_lock(self, executor: Executor) -> None:
         """Lock out other ``ctx.gather()`` calls until the commit.

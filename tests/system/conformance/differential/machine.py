@@ -23,7 +23,7 @@ from hypothesis.stateful import (
 from backwave_django import models
 from backwave_django.core.contract import ClaimRequest, Store
 from backwave_django.core.lifecycle.checkpoints import Checkpoint, FailureCounts
-from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate, NewJob
+from backwave_django.core.lifecycle.job import LINE_POLICIES, EdgeMode, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.leases import PumpHealth, PumpStatus
 from backwave_django.core.lifecycle.outcomes import UnroutableReason
 from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
@@ -81,7 +81,9 @@ new_jobs = st.fixed_dictionaries(
         "limit_key": keys,
         "share": shares,
         "unique_key": st.sampled_from(("Receipt", "receipt")),
-        "if_duplicate": st.sampled_from([mode for mode in IfDuplicate if mode != "wait"]),
+        "if_duplicate": st.sampled_from(
+            [mode for mode in IfDuplicate if mode not in LINE_POLICIES]
+        ),
         "parents": st.lists(st.tuples(st.integers(0, 30), st.sampled_from(EdgeMode)), max_size=2),
         "tags": st.sampled_from(('{"a":"1"}', '{"b":"é"}')),
         "payload_version": st.just(2),

@@ -51,6 +51,10 @@ class WaitMachine(DifferentialMachine):
     def join(self, batch):
         self.add(batch, if_duplicate=IfDuplicate.WAIT)
 
+    @rule(batch=st.lists(line_job_options, min_size=1, max_size=2))
+    def supersede(self, batch):
+        self.add(batch, if_duplicate=IfDuplicate.SUPERSEDE, debounce=None)
+
     @rule(
         options=line_job_options, policy=st.sampled_from((IfDuplicate.REPLACE, IfDuplicate.ALLOW))
     )

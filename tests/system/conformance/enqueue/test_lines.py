@@ -60,9 +60,48 @@ def test_retries_and_snoozes_keep_the_order_and_a_dead_letter_starts_the_next(st
         store.report([end(job, due_at=T0 + HOUR)], now=T0)
     store.report([gave_up(job) for job in claim(store)], now=T0)
     (answer,) = store.requeue([uid(1)], actor=ACTOR, now=T0)
-    assert answer.result == "conflict"
-    assert run_all_jobs(store) == [(2,), (3,)]
-    assert store.requeue([uid(1)], actor=ACTOR, now=T0)[0].result == "done"
+    assert (answer.result, answer.state) == ("done", "awaiting")
+    assert run_all_jobs(store) == [(2,), (3,), (1,)]
+
+
+def test_requeued_line_keeps_its_order(store):
+    store.enqueue([job_in_line(number) for number in (1, 2, 3)])
+    for _ in range(2):
+        while jobs := claim(store):
+            store.report([gave_up(job) for job in jobs], now=T0)
+        store.requeue([uid(3), uid(1), uid(2)], actor=ACTOR, now=T0)
+    assert run_all_jobs(store) == [(1,), (2,), (3,)]
+
+
+def test_newest_job_supersedes_the_line_and_waits_for_the_running_one(store):
+    store.enqueue([job_in_line(1), job_in_line(2)])
+    (running,) = claim(store)
+    store.enqueue([job_in_line(number, if_duplicate=IfDuplicate.SUPERSEDE) for number in (3, 4)])
+    assert not claim(store)
+    store.report([failed(running, due_at=T0)], now=T0)
+    assert run_all_jobs(store) == [(4,)]
+
+
+@pytest.mark.parametrize(
+    ("policy", "expected"),
+    [
+        ("allow_after_failure", [(2,)]),
+        ("reject_after_failure", [(2,)]),
+        ("allow", [(2,)]),
+        ("replace", [(3,)]),
+        ("reject", []),
+    ],
+)
+def test_successor_of_a_cancelled_job_starts_once_that_has_stopped(store, policy, expected):
+    first, *later = (job_in_line(number, if_duplicate=IfDuplicate(policy)) for number in (1, 2, 3))
+    store.enqueue([first])
+    (running,) = claim(store)
+    cancel(store, 1)
+    for job in later:
+        store.enqueue([job])
+    assert not claim(store)
+    store.report([failed(running, due_at=T0)], now=T0)
+    assert run_all_jobs(store) == expected
 
 
 def test_passed_deadline_starts_the_next(store):

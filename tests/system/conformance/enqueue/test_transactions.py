@@ -57,7 +57,8 @@ def test_refused_batch_leaves_the_callers_transaction_usable(subject: Subject) -
 
 
 @pytest.mark.parametrize(
-    "policy", sorted(set(IfDuplicate) - {IfDuplicate.REPLACE, IfDuplicate.WAIT})
+    "policy",
+    sorted(set(IfDuplicate) - {IfDuplicate.REPLACE, IfDuplicate.WAIT, IfDuplicate.SUPERSEDE}),
 )
 def test_duplicate_leaves_the_callers_transaction_usable(
     subject: Subject, policy: IfDuplicate

@@ -3,7 +3,7 @@ from collections.abc import Callable
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.lifecycle.job import IfDuplicate, NewJob
+from backwave_django.core.lifecycle.job import LINE_POLICIES, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.support.builders import (
@@ -30,7 +30,7 @@ from tests.system.conformance.summaries import (
 
 Observe = Callable[[], Snapshot]
 #: Those under which a live holder answers.
-POLICIES = tuple(each for each in IfDuplicate if each is not IfDuplicate.WAIT)
+POLICIES = tuple(each for each in IfDuplicate if each not in LINE_POLICIES)
 CREATED = JobState.SCHEDULED
 
 

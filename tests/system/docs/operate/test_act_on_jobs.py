@@ -105,3 +105,19 @@ def test_code_pauses_a_job_type_for_two_hours(project, harness):
     project.run(GUIDE.block("def stop_shipping")).stop_shipping("ada")
     book.enqueue()
     assert (harness.advance(minutes=119), harness.advance(minutes=2)) == (0, 1)
+
+
+def test_rerun_from_a_step_does_not_charge_again(project, harness):
+    calls = []
+
+    @backwave.job("orders.invoice")
+    def invoice() -> None:
+        for step in ("charge", "render"):
+            backwave.current().remember(step, calls.append, step)
+
+    job = invoice.enqueue().wait(5)
+    with pytest.raises(CommandError, match="--number 1"):
+        manage(GUIDE.command("backwave_rerun"))
+    job.rerun(from_step="render", actor="ada")
+    harness.run_until_idle()
+    assert calls == ["charge", "render", "render"]

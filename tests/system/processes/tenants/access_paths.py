@@ -112,6 +112,9 @@ ACCESS_PATHS = {
         for name in ("requeue", "delete")
     },
     **{f"JobHandle.{name}": job(name, "waiting", "go") for name in ("send", "asend")},
+    "JobHandle.waiting_for": job("waiting_for", "waiting"),
+    "JobHandle.rerun": job("rerun", "done", **AS_OTHER_TENANT_ACTOR),
+    **{f"JobHandle.{name}": job(name, "gathering") for name in ("count_parts", "acount_parts")},
     "JobHandle.end_wait": job("end_wait", "waiting", **AS_OTHER_TENANT_ACTOR),
     "JobHandle.cancel with parts": job(
         "cancel", "gathering", with_parts=True, **AS_OTHER_TENANT_ACTOR
@@ -179,6 +182,7 @@ ACCESS_PATHS = {
         for name, extra in (("backwave_requeue", "--reason=x"), ("backwave_delete", "--number=2"))
         for label, more in (("", []), (" many", [extra]), (" dry", ["--dry-run"]))
     },
+    "backwave_rerun": lambda it: capture_command_output("backwave_rerun", it.done),
 }
 #: These report on the whole system. They must show no job's ID or data.
 REPORTS = {

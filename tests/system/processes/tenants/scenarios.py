@@ -207,6 +207,7 @@ def colliding(tenants):
         for enqueue in (
             plain.s("plain").enqueue,
             replacing.s("replacing").enqueue,
+            plain.options(if_duplicate="supersede").s("superseding").enqueue,
             debounced.s("four").enqueue,
             backwave.parallel(child.s("beside"), plain.s("step")).enqueue,
         ):

@@ -101,7 +101,8 @@ class WaitingWorkload:
         return answer
 
     def _enqueue_in_line(self, number):
-        self._enqueue(self.new_job(number, unique_key="line", if_duplicate=IfDuplicate.WAIT))
+        policy = self._pick([IfDuplicate.WAIT] * 5 + [IfDuplicate.SUPERSEDE], "policy", number)
+        self._enqueue(self.new_job(number, unique_key="line", if_duplicate=policy))
 
     def _enqueue_debounced(self, number):
         options = {"if_duplicate": IfDuplicate.WAIT, "debounce": DEBOUNCE}
@@ -275,6 +276,10 @@ class WaitingFunction:
                 e.ProgressSaved(lease_id=self._job.lease_id, failure_counts=failure_counts)
             )
         return saved
+
+    def is_cancel_requested(self):
+        lease = self._world.store.tables.leases.get(self._job.lease_id)
+        return lease is not None and lease.cancel_requested
 
     def await_jobs(self, gathered):
         self._perform("Save", partial(self._world.store.await_jobs, self._job.job_id, gathered))

@@ -10,7 +10,7 @@ from uuid import UUID
 import pytest
 
 import backwave_django as backwave
-from backwave_django.core.lifecycle.job import IfDuplicate, LeasedJob, NewJob
+from backwave_django.core.lifecycle.job import LINE_POLICIES, IfDuplicate, LeasedJob, NewJob
 from backwave_django.core.lifecycle.outcomes import Outcome as Ended
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.core.lifecycle.retries import Retry
@@ -39,7 +39,7 @@ STORM_SECONDS = 5 * SCALE
 LAPSED = 5000 * SCALE
 BULK = 200
 #: Those under which a live holder answers.
-POLICIES = tuple(each for each in IfDuplicate if each is not IfDuplicate.WAIT)
+POLICIES = tuple(each for each in IfDuplicate if each not in LINE_POLICIES)
 AT_ONCE = Retention(
     succeeded=timedelta(0),
     cancelled=timedelta(0),

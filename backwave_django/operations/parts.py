@@ -1,0 +1,205 @@
+"""Extends an action on jobs to their parts, or reports the parts that it leaves behind."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from uuid import UUID
+
+from django.db import transaction
+from msgspec import Struct, field
+
+from backwave_django import monitor
+from backwave_django.conf import get_config
+from backwave_django.core.actions import OLD_PARTS, ActionAnswer, ActionResult, WorkflowAnswer
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
+from backwave_django.models import Job
+from backwave_django.operations.arguments import (
+    STATES,
+    create_audit_log_entry,
+    filter_current_tenant_jobs,
+    iter_batches,
+)
+from backwave_django.store import default_store
+
+if TYPE_CHECKING:
+    from backwave_django.store.parts import Part
+
+BatchAction: TypeAlias = Callable[..., tuple[ActionAnswer, ...]]
+
+_PARTS_REMAIN: Final = "some of its parts are still running, or unfinished jobs depend on them"
+
+
+def group_parts(action: str, job_ids: Iterable[UUID]) -> dict[UUID, list[Part]]:
+    """Return the parts that ``action`` applies to, at any depth, for each job that has any."""
+    grouped: dict[UUID, list[Part]] = {}
+    for batch in iter_batches(job_ids):
+        parts = default_store().find_parts(filter_current_tenant_jobs(batch))
+        for part in _select_current_parts(parts) if action == "requeue" else parts:
+            # A deletion cancels unfinished parts first.
+            if action == "delete" or part.state in STATES[action]:
+                grouped.setdefault(part.root, []).append(part)
+    return grouped
+
+
+def _select_current_parts(parts: Sequence[Part]) -> list[Part]:
+    """Leave out the parts of discarded gathers, and those of parts that have succeeded."""
+    current = monitor.read_current_part_ids({part.gatherer for part in parts})
+    gatherers, selected = {part.root for part in parts}, []
+    for part in parts:
+        if (
+            part.gatherer in gatherers
+            and part.id.hex in current
+            and part.state is not JobState.SUCCEEDED
+        ):
+            gatherers.add(part.id)
+            selected.append(part)
+    return selected
+
+
+def warn_of_old_parts(answers: Sequence[ActionAnswer]) -> tuple[ActionAnswer, ...]:
+    """Add a warning for each requeued job that has discarded a gather with unfinished parts."""
+    parts = default_store().find_parts(
+        [answer.job_id for answer in answers if answer.result.changed]
+    )
+    discarded = set(parts) - set(_select_current_parts(parts))
+    jobs = {part.root for part in discarded if part.state not in TERMINAL_JOB_STATES}
+    return tuple(
+        replace(answer, detail=answer.detail or OLD_PARTS) if answer.job_id in jobs else answer
+        for answer in answers
+    )
+
+
+class ActionWithParts(Struct):
+    """One action on batches of jobs, which includes their parts if ``with_parts`` is set.
+
+    ``apply_action`` acts on a batch. ``act_on_parts`` takes the name of an action and any number
+    of IDs.
+    """
+
+    action: str
+    apply_action: BatchAction
+    act_on_parts: Callable[[str, Sequence[UUID]], Iterable[ActionAnswer]]
+    with_parts: bool
+    #: The results for the jobs that were changed as parts, because they may be selected too.
+    _changed: dict[UUID, ActionAnswer] = field(default_factory=dict)
+
+    def __call__(self, batch: Sequence[UUID], **options: Any) -> tuple[ActionAnswer, ...]:
+        """Act on a batch, and return a result for each of its jobs."""
+        pending = [job_id for job_id in batch if job_id not in self._changed]
+        act = self._delete if self.action == "delete" else self._change
+        answers = {answer.job_id: answer for answer in act(pending, **options)}
+        return tuple(answers.get(job_id) or self._changed[job_id] for job_id in batch)
+
+    def _change(self, batch: Sequence[UUID], **options: Any) -> list[ActionAnswer]:
+        answers = self.apply_action(batch, **options)
+        # Parts can be included afterwards, but must not be requeued for a job that stays ended.
+        roots = [
+            answer.job_id
+            for answer in answers
+            if self.action != "requeue" or answer.state not in TERMINAL_JOB_STATES
+        ]
+        parts = _to_ids(group_parts(self.action, roots), besides=set(batch))
+        if not self.with_parts:
+            return [replace(answer, parts_left=parts.get(answer.job_id, ())) for answer in answers]
+        all_ids = [part for ids in parts.values() for part in ids]
+        results = {answer.job_id: answer for answer in self.act_on_parts(self.action, all_ids)}
+        self._changed |= {part: answer for part, answer in results.items() if answer.result.changed}
+        return [
+            replace(answer, parts=tuple(results[part] for part in parts.get(answer.job_id, ())))
+            for answer in answers
+        ]
+
+    def _delete(self, batch: Sequence[UUID], **options: Any) -> list[ActionAnswer]:
+        grouped = group_parts("delete", batch)  # The links to the parts go with the job.
+        if not self.with_parts:
+            answers = self.apply_action(batch, **options)
+            deleted = {answer.job_id for answer in answers if answer.result.changed}
+            left = _to_ids({job: grouped[job] for job in deleted & grouped.keys()}, besides=deleted)
+            return [replace(answer, parts_left=left.get(answer.job_id, ())) for answer in answers]
+        ended = (
+            Job.objects.using(get_config().database)
+            .filter(pk__in=grouped)
+            .exclude(terminal_at=None)
+        )
+        results = {}
+        for job_id in sorted(ended.values_list("pk", flat=True)):
+            if job_id not in self._changed:
+                results[job_id] = self._delete_with_all_parts(job_id, **options)
+        others = [
+            job_id for job_id in batch if job_id not in results and job_id not in self._changed
+        ]
+        return [*results.values(), *self.apply_action(others, **options)]
+
+    def _delete_with_all_parts(self, job_id: UUID, **options: Any) -> ActionAnswer:
+        """Delete a job and its parts, or none of them, so that a later try still finds them all."""
+        alias, parts = get_config().database, default_store().find_parts([job_id])
+        unfinished = [part.id for part in parts if part.state not in TERMINAL_JOB_STATES]
+        tuple(self.act_on_parts("cancel", unfinished))
+        with transaction.atomic(using=alias):
+            default_store().take_write_lock()
+            (answer,) = self.apply_action([job_id], **options)
+            if not answer.result.changed:
+                return answer
+            results = tuple(self.act_on_parts("delete", [part.id for part in parts]))
+            if all(result.state is None for result in results):
+                self._changed |= {result.job_id: result for result in results}
+                return replace(answer, parts=results)
+            transaction.set_rollback(True, using=alias)
+        actor, refused = options["actor"], ActionResult.REFUSED
+        entry = {"target": str(job_id), "result": refused.value, "part_of_id": actor.part_of}
+        create_audit_log_entry("delete", "job", actor, at=options["now"], **entry)
+        record = monitor.read_record(job_id)
+        return replace(
+            answer, result=refused, state=record.state if record else None, detail=_PARTS_REMAIN
+        )
+
+
+def _to_ids(
+    grouped: dict[UUID, list[Part]], *, besides: Collection[UUID]
+) -> dict[UUID, tuple[UUID, ...]]:
+    return {
+        job_id: tuple(part.id for part in parts if part.id not in besides)
+        for job_id, parts in grouped.items()
+    }
+
+
+class PartsSummary(Struct):
+    """What an action on many jobs has done to their parts, except those that were selected too."""
+
+    _results: dict[UUID, ActionResult] = field(default_factory=dict)
+    _left: set[UUID] = field(default_factory=set)
+    _selected: set[UUID] = field(default_factory=set)
+
+    def add(self, answer: ActionAnswer | WorkflowAnswer) -> None:
+        """Include the result for one job or workflow."""
+        self._results |= {part.job_id: part.result for part in answer.parts}
+        self._left.update(answer.parts_left)
+        if isinstance(answer, ActionAnswer) and answer.result.changed:
+            self._selected.add(answer.job_id)
+
+    @property
+    def counts(self) -> Counter[ActionResult]:
+        """The number of parts with each result."""
+        return Counter(
+            result for part, result in self._results.items() if part not in self._selected
+        )
+
+    @property
+    def left(self) -> set[UUID]:
+        """The parts that were left behind."""
+        return self._left - self._selected
+
+    def find_workflows_left(self) -> list[UUID]:
+        """Return the workflows of the parts left behind, by which operators can select them."""
+        jobs = Job.objects.using(get_config().database).values_list("workflow", flat=True)
+        return sorted(
+            {
+                flow
+                for batch in iter_batches(self.left)
+                for flow in jobs.filter(pk__in=batch)
+                if flow
+            }
+        )

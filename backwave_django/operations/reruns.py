@@ -1,0 +1,66 @@
+"""Plans a rerun of succeeded jobs: which are enqueued, in which order, and with what warnings."""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+from uuid import UUID
+
+from django.utils.translation import gettext as _
+
+from backwave_django.conf import get_config
+from backwave_django.core.lifecycle.job import IfDuplicate
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.models import Job, OperatorAction
+from backwave_django.operations.arguments import filter_current_tenant_jobs, iter_batches
+from backwave_django.operations.parts import group_parts
+
+
+class RerunPlan(NamedTuple):
+    """The jobs to rerun, in order, and what the operator should know before confirming."""
+
+    job_ids: list[UUID]
+    warnings: list[str]
+
+
+def plan_rerun(job_ids: Iterable[UUID]) -> RerunPlan:
+    """Plan a rerun of these jobs. This changes nothing.
+
+    The parts of these jobs are left out, because they would run twice. A line keeps its order. Of
+    other jobs that share a unique key, only the first can be enqueued, so the newest comes first.
+    """
+    selected, alias = set(job_ids), get_config().database
+    succeeded = Job.objects.using(alias).filter(cause=JobState.SUCCEEDED.value)
+    columns = succeeded.values_list("pk", "at_most_once", "unique_key", "if_duplicate", named=True)
+    jobs = [
+        job
+        for batch in iter_batches(selected)
+        for job in columns.filter(pk__in=filter_current_tenant_jobs(batch))
+    ]
+    parts = {
+        part.id
+        for group in group_parts("rerun", (job.pk for job in jobs)).values()
+        for part in group
+    }
+    jobs = [job for job in jobs if job.pk not in parts]
+    reruns = OperatorAction.objects.using(alias).filter(
+        target_kind="job", action="rerun", result="done"
+    )
+    rerun_count = sum(
+        reruns.filter(target__in=[*map(str, batch)]).values("target").distinct().count()
+        for batch in iter_batches(job.pk for job in jobs)
+    )
+    counts = {
+        _("Jobs that run a second time despite at_most_once: %(count)s."): sum(
+            job.at_most_once for job in jobs
+        ),
+        _("Jobs that run a second time despite their unique key: %(count)s."): sum(
+            job.unique_key is not None for job in jobs
+        ),
+        _("Parts that are enqueued again if their gather is repeated: %(count)s."): len(parts),
+        _("Jobs left out because they are parts of the others: %(count)s."): len(parts & selected),
+        _("Jobs that have been rerun before, which a bulk rerun skips: %(count)s."): rerun_count,
+    }
+    competing = {job.pk for job in jobs if job.unique_key and job.if_duplicate != IfDuplicate.WAIT}
+    return RerunPlan(
+        [*sorted(selected - parts - competing), *sorted(competing, reverse=True)],
+        [text % {"count": f"{count:,}"} for text, count in counts.items() if count],
+    )

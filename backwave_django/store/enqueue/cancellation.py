@@ -1,0 +1,105 @@
+"""Cancels jobs and keeps their lines intact, for a superseding enqueue or for an operator."""
+
+from collections.abc import Iterable, Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from backwave_django.core.lifecycle.states import CANCELLABLE_STATES, Cause, JobState
+from backwave_django.store.enqueue.lines import cancel_and_relink_successors
+from backwave_django.store.hints import announce_cancel_request
+from backwave_django.store.job_locks import LockedJob, lock_jobs
+from backwave_django.store.report.dependents import cancel_locked_jobs, settle_dependents
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.steps import chain_statements, lock_by_ids_sql
+
+
+class _LeaseRow(NamedTuple):
+    id: UUID
+    job_id: UUID
+
+
+_SELECT_LEASES_SQL: Final = (
+    "SELECT l.id, l.job_id FROM {lease} l WHERE l.job_id {any:jobs} ORDER BY l.id"
+)
+_LOCK_LEASES, _TRY_LOCK_LEASES = (
+    Statement(
+        f"{_SELECT_LEASES_SQL} {{{lock_mode}:l}}",
+        _LeaseRow,
+        stepwise=chain_statements(
+            _SELECT_LEASES_SQL,
+            lock_by_ids_sql("lease", lock_mode=lock_mode, columns=", t.job_id"),
+            rows=_LeaseRow,
+        ),
+    )
+    for lock_mode in ("lock", "skip_locked")
+)
+_SELECT_CANCEL_REQUEST: Final = Statement(
+    "SELECT l.id FROM {lease} l WHERE l.id = %(lease)s AND l.cancel_requested"
+)
+_SET_CANCEL_REQUESTED: Final = Statement(
+    "UPDATE {lease} SET cancel_requested = {true} WHERE id {any:leases}"
+)
+
+
+class _ClaimedMeanwhile(Exception):
+    """A pump claimed a job during its cancellation and has locked the new lease: try again."""
+
+
+def is_cancel_requested(session: Session, lease_id: UUID) -> bool:
+    """Return whether the job that runs under this lease was asked to stop."""
+    return bool(session.executor.fetch(_SELECT_CANCEL_REQUEST, {"lease": lease_id}))
+
+
+def lock_leases(session: Session, job_ids: Sequence[UUID]) -> None:
+    """Lock the leases of those jobs that are running."""
+    if job_ids:
+        session.executor.fetch(_LOCK_LEASES, {"jobs": list(job_ids)})
+
+
+def cancel_and_settle(
+    session: Session, job_ids: Iterable[UUID], *, cause: Cause = Cause.OPERATOR, now: datetime
+) -> tuple[dict[UUID, LockedJob], set[UUID]]:
+    """Cancel waiting jobs, update their dependents, and ask running jobs to stop.
+
+    Return the rows that were locked, as they were before, and the IDs of the running jobs.
+    """
+    ids = list(job_ids)
+    # This is rolled back when a job was claimed meanwhile and its lease is locked. Waiting for that
+    # lease while we hold jobs would deadlock, because all other transactions lock leases first.
+    before, requested = session.run_transaction_with_retries(
+        lambda last_try: _try_cancel_jobs(session, ids, cause=cause, now=now, last_try=last_try),
+        retry_on=_ClaimedMeanwhile,
+    )
+    cancelled = [job.id for job in before.values() if job.state in CANCELLABLE_STATES]
+    settle_dependents(session, cancelled, now=now)
+    if requested:
+        announce_cancel_request(session)
+    return before, requested
+
+
+def _try_cancel_jobs(
+    session: Session, job_ids: Sequence[UUID], *, cause: Cause, now: datetime, last_try: bool
+) -> tuple[dict[UUID, LockedJob], set[UUID]]:
+    requested = _request_cancel_of_running_jobs(session, job_ids, _LOCK_LEASES)
+    locked = lock_jobs(session, [job_id for job_id in job_ids if job_id not in requested])
+    claimed = {job.id for job in locked.values() if job.state is JobState.LEASED}
+    requested |= _request_cancel_of_running_jobs(session, sorted(claimed), _TRY_LOCK_LEASES)
+    if claimed - requested and not last_try:
+        raise _ClaimedMeanwhile
+    waiting = [job.id for job in locked.values() if job.state in CANCELLABLE_STATES]
+    if any(job.state is JobState.AWAITING and job.unique_key for job in locked.values()):
+        cancel_and_relink_successors(session, waiting, cause=cause, now=now)
+    else:
+        cancel_locked_jobs(session, waiting, cause=cause, now=now)
+    return locked, requested
+
+
+def _request_cancel_of_running_jobs(
+    session: Session, job_ids: Sequence[UUID], lock_statement: Statement[_LeaseRow]
+) -> set[UUID]:
+    locked = session.executor.fetch(lock_statement, {"jobs": list(job_ids)}) if job_ids else []
+    if locked:
+        session.executor.execute(_SET_CANCEL_REQUESTED, {"leases": [lease.id for lease in locked]})
+    return {lease.job_id for lease in locked}

@@ -1,0 +1,47 @@
+"""Locks on the rows of jobs, for operations that wait for them instead of skipping them."""
+
+from collections.abc import Iterable
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
+
+
+class LockedJob(NamedTuple):
+    """The row of a job that this transaction has locked."""
+
+    id: UUID
+    state: JobState
+    spent: int
+    queue: str
+    priority: int
+    due_at: datetime
+    unique_key: str | None
+    cause: Cause | None
+    if_duplicate: str | None
+
+
+_LOCK_JOBS: Final = Statement(
+    """
+SELECT j.id, j.state, j.spent, j.queue, j.priority, j.due_at, j.unique_key, j.cause, j.if_duplicate
+FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} ORDER BY j.id {lock:j}
+""",
+    LockedJob,
+)
+
+
+def lock_jobs(session: Session, ids: Iterable[UUID]) -> dict[UUID, LockedJob]:
+    """Lock jobs in the order of their ids, waiting for other transactions."""
+    job_ids = sorted(set(ids))
+    if not job_ids:
+        return {}
+    return {job.id: job for job in session.executor.fetch(_LOCK_JOBS, {"jobs": job_ids})}
+
+
+def take_write_lock(session: Session) -> None:
+    """Make the open transaction the writer, on a database that allows only one."""
+    if session.database.take_write_lock is not None:
+        session.executor.execute(session.database.take_write_lock, {})

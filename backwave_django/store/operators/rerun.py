@@ -1,0 +1,160 @@
+"""Reruns: a succeeded job is enqueued again as a new job, perhaps with its first steps.
+
+The old job does not change, so its output and its dependents stay as they are. The payload and the
+steps are copied as stored, so they need neither the job's code nor its secret keys.
+"""
+
+import json
+from collections.abc import Callable, Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
+from backwave_django.core.lifecycle.checkpoints import (
+    INPUT_PREFIX,
+    WAITING_CHECKPOINT,
+    StoredCheckpoint,
+    checkpoints_to_delete_from_step,
+    event_key,
+)
+from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.strings import dict_or_empty
+from backwave_django.jobs.tags import RERUN_OF_TAG
+from backwave_django.store.checkpoints import read_checkpoints
+from backwave_django.store.enqueue.enqueue import enqueue
+from backwave_django.store.hints import announce_due_jobs
+from backwave_django.store.job_locks import LockedJob, lock_jobs
+from backwave_django.store.operators.audit import audited_transaction
+from backwave_django.store.operators.jobs import job_gone_result, order_results_by_job
+from backwave_django.store.operators.steps import find_requeue_from_step_error, name_events_ahead
+from backwave_django.store.operators.workflows import build_job_copies, copy_workflow_row
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
+
+
+class _OriginalRow(NamedTuple):
+    run: int
+    workflow: UUID | None
+
+
+_SELECT_ORIGINAL: Final = Statement(
+    "SELECT run, workflow FROM {job} WHERE id = %(job)s", _OriginalRow
+)
+_SELECT_EARLIER_RERUN: Final = Statement(
+    "SELECT a.id FROM {action} a WHERE a.target_kind = 'job' AND a.target = %(target)s"
+    " AND a.action = 'rerun' AND a.result = 'done'"
+)
+_COPY_CHECKPOINT: Final = Statement(
+    """
+INSERT INTO {checkpoint} (job_id, name, value, version, run, saves, saved_at)
+SELECT %(job)s, c.name, c.value, c.version, c.run, c.saves, c.saved_at
+FROM {checkpoint} c WHERE c.id = %(id)s
+"""
+)
+_SET_RUN: Final = Statement("UPDATE {job} SET run = %(run)s WHERE id = %(job)s")
+
+
+def rerun(
+    session: Session,
+    job_ids: Sequence[UUID],
+    *,
+    from_step: str | None = None,
+    new_id: Callable[[], UUID],
+    actor: Actor,
+    now: datetime,
+) -> tuple[ActionAnswer, ...]:
+    """Enqueue a copy of each succeeded job. Audited.
+
+    An action on many jobs refuses those that were rerun before, so it is safe to send it twice.
+    """
+    with audited_transaction(session, actor, now) as audit:
+        locked, results = lock_jobs(session, job_ids), {}
+        for job_id in dict.fromkeys(job_ids):
+            job = locked.get(job_id)
+            if job is None:
+                answer = job_gone_result(job_id)
+            elif refusal := _find_refusal(session, job, from_step, is_bulk=bool(actor.part_of)):
+                answer = ActionAnswer(
+                    job_id=job_id, result=ActionResult.REFUSED, state=job.state, detail=refusal
+                )
+            else:
+                answer = _build_result(job, _enqueue_copy(session, job, from_step, new_id, now=now))
+            values = {"rerun_as": answer.rerun_as, "from_step": from_step}
+            after = {name: str(value) for name, value in values.items() if value}
+            audit.add_entry("rerun", ("job", str(job_id)), {}, after, answer.result)
+            results[job_id] = answer
+        due = (job for job in locked.values() if results[job.id].rerun_as)
+        announce_due_jobs(session, [(job.queue, -job.priority) for job in due])
+    return order_results_by_job(job_ids, results)
+
+
+def _find_refusal(
+    session: Session, job: LockedJob, from_step: str | None, *, is_bulk: bool
+) -> str | None:
+    if job.state is not JobState.SUCCEEDED:
+        return f"only a succeeded job can be rerun, and this one is {job.state}"
+    if is_bulk and session.executor.fetch(_SELECT_EARLIER_RERUN, {"target": str(job.id)}):
+        return "it has been rerun before"
+    return None if from_step is None else find_requeue_from_step_error(session, job.id, from_step)
+
+
+def _build_result(job: LockedJob, copy: EnqueueResult) -> ActionAnswer:
+    if copy.created:
+        return ActionAnswer(
+            job_id=job.id, result=ActionResult.DONE, state=job.state, rerun_as=copy.id
+        )
+    detail = f"job {copy.id} holds its unique key"
+    return ActionAnswer(job_id=job.id, result=ActionResult.CONFLICT, state=job.state, detail=detail)
+
+
+def _enqueue_copy(
+    session: Session,
+    job: LockedJob,
+    from_step: str | None,
+    new_id: Callable[[], UUID],
+    *,
+    now: datetime,
+) -> EnqueueResult:
+    (original,) = session.executor.fetch(_SELECT_ORIGINAL, {"job": job.id})
+    # In a workflow of its own, the copy still finds the outputs of earlier steps by their names.
+    ids, workflow = {job.id: new_id()}, original.workflow and new_id()
+    (copy,) = build_job_copies(session, ids, workflow=workflow, now=now)
+    tags = dict_or_empty(json.loads(copy.tags)) | {RERUN_OF_TAG: str(job.id)}
+    policy = IfDuplicate.WAIT if job.if_duplicate == IfDuplicate.WAIT else IfDuplicate.ALLOW
+    (result,) = enqueue(session, [replace(copy, tags=json.dumps(tags), if_duplicate=policy)])
+    if not result.created:
+        return result
+    if original.workflow and workflow:
+        copy_workflow_row(session, original.workflow, ids, to=workflow)
+    kept = _select_kept_checkpoints(read_checkpoints(session, job_id=job.id), from_step)
+    session.executor.execute_many(
+        _COPY_CHECKPOINT, [{"job": copy.id, "id": row.id} for row in kept]
+    )
+    if from_step is not None:
+        # A replay compares the runs of steps. And a job that has run keeps its arguments, which a
+        # debounce would otherwise overwrite.
+        session.executor.execute(_SET_RUN, {"job": copy.id, "run": original.run})
+    return result
+
+
+def _select_kept_checkpoints(
+    saved: Sequence[StoredCheckpoint], from_step: str | None
+) -> list[StoredCheckpoint]:
+    """Return a job's oversized arguments, and its steps and events before ``from_step``."""
+    if from_step is None:
+        # Inputs with a label are the old job's notes, such as who has received its email.
+        return [
+            row for row in saved if not row.run and row.name.removeprefix(INPUT_PREFIX).isdigit()
+        ]
+    first, names = checkpoints_to_delete_from_step(from_step, saved)
+    kept = [row for row in saved if not row.run or (row.id < first and row.name not in names)]
+    later_events = set(map(event_key, name_events_ahead(kept)))
+    return [
+        row
+        for row in kept
+        if row.name not in later_events and not row.name.startswith(WAITING_CHECKPOINT)
+    ]

@@ -1,0 +1,142 @@
+"""Reruns of succeeded jobs, and the events of repeated steps."""
+
+from dataclasses import dataclass
+
+import pytest
+from cryptography.fernet import Fernet
+
+import backwave_django as backwave
+from backwave_django.models import Job, OperatorAction
+from backwave_django.store import inputs
+from tests.system.actions.world import HOUR, WAYS, give_up, manage
+
+
+@dataclass
+class Order:
+    customer: int
+
+
+@pytest.fixture
+def refund(world):
+    @backwave.job("actions.refund", unique="key", at_most_once=True)
+    def refund():
+        ctx = backwave.current()
+        ctx.wait_for("paid", timeout=100 * HOUR)
+        ctx.remember("bill", world.work, "bill")
+        ctx.gather("parts", [world.helper.s("part")])
+        ctx.remember("draft", world.work, "draft")
+        ctx.wait_for("go", timeout=100 * HOUR)
+        world.work("send")
+
+    job = refund.enqueue()
+    job.send("paid")
+    return job
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_new_draft_waits_for_a_new_approval_if_events_are_dropped(world, refund, way):
+    world.hooks["send"] = give_up
+    world.finish()
+    world.act(way, "requeue", refund, from_step="draft", drop_events=True)
+    world.harness.run_until_idle()
+    assert world.done == ["bill", "part", "draft", "draft"]
+    world.finish()
+    assert world.done[4:] == ["send"]
+
+
+def test_admin_asks_about_events_and_the_others_name_those_that_are_kept(world, refund):
+    world.hooks["send"] = give_up
+    world.finish()
+    assert "keep or drop" in world.act("admin", "requeue", refund, from_step="draft").text
+    assert "Kept the event 'go'" in world.act("command", "requeue", refund, from_step="draft")
+    refund.cancel(actor="ada")
+    assert refund.requeue(from_beginning=True, actor="ada").kept_events == ("go", "paid")
+
+
+def test_requeue_of_succeeded_jobs_points_to_the_rerun(world, refund):
+    world.finish()
+    for selection in ("--state=succeeded", refund.id):
+        assert "backwave_rerun" in manage("backwave_requeue", selection)
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_rerun_keeps_earlier_steps_and_waits_anew(world, refund, way):
+    world.finish()
+    world.done.clear()
+    world.act(way, "rerun", refund, from_step="draft")
+    rerun = backwave.JobHandle(OperatorAction.objects.get(action="rerun").after["rerun_as"])
+    assert str(refund.id) in world.page(rerun)
+    assert str(rerun.id) in world.page(refund)
+    assert refund.delete(with_parts=True, actor="ada").result == "done"
+    world.harness.run_until_idle()
+    assert (world.done, rerun.waiting_for) == (["draft"], ("go",))
+    world.finish()
+    assert world.done == ["draft", "send"]
+
+
+def test_confirmations_say_what_is_repeated(world, refund):
+    world.finish()
+    page = world.page(refund, "rerun")
+    assert "paid, bill, parts, draft, go" in page
+    for text in (page, manage("backwave_rerun", "--type=actions.refund")):
+        assert "despite at_most_once: 1" in text
+        assert "despite their unique key: 1" in text
+    assert refund.rerun(from_step="typo", actor="ada").result == "refused"
+    assert not Job.objects.filter(terminal_at=None).exists()
+
+
+@pytest.mark.parametrize("way", ["command", "admin"])
+def test_rerun_by_filter_repeats_each_job_and_part_once_even_if_sent_twice(world, way):
+    world.start("gathering")
+    world.finish()
+    for _ in range(2):
+        if way == "command":
+            manage("backwave_rerun", "--type=actions.*", "--number=1")
+        else:
+            values = {"action": "rerun", "seen": 0, "everything": 1}
+            world.client.post("/admin/backwave/job/?state=succeeded", values)
+    world.finish()
+    assert world.done == ["part of first", "first"] * 2
+
+
+def test_rerun_of_a_step_reads_the_outputs_of_earlier_steps(world):
+    @backwave.job("actions.step")
+    def step(*, reads):
+        return backwave.current().output_of("one") + 1 if reads else 1
+
+    with backwave.workflow("steps") as flow:
+        flow.add(step.s(reads=True), name="two", after=[flow.add(step.s(reads=False), name="one")])
+    answer = flow.handle.wait(5).steps["two"].rerun(actor="ada")
+    assert backwave.JobHandle(answer.rerun_as).wait(5).output == 2
+
+
+@pytest.fixture
+def secret_keys(settings):
+    settings.BACKWAVE = settings.BACKWAVE | {"SECRET_KEYS": [Fernet.generate_key().decode()]}
+
+
+def test_rerun_has_the_typed_values_secrets_and_tags_but_no_progress(secret_keys, world):
+    @backwave.job(
+        "actions.typed", secret=["token"], tags=lambda order: {"customer": order.customer}
+    )
+    def typed(order: Order, token: str):
+        ctx = backwave.current()
+        saved = ctx.remember("load", lambda: order)
+        ctx.progress(1, 2, data={"draft": "old"})
+        ctx.snooze("pause", 1)
+        world.work((saved, order, token))
+
+    answer = typed.enqueue(Order(1), "hunter2").wait(5).rerun(from_step="pause", actor="ada")
+    assert backwave.JobHandle(answer.rerun_as).progress is None
+    world.finish()
+    assert world.done == [(Order(1), Order(1), "hunter2")] * 2
+    assert Job.objects.values("payload_version").distinct().count() == 1
+    assert manage("backwave_delete", "--tag=customer=1", "--number=2") == "Deleted 2 jobs.\n"
+
+
+def test_rerun_gets_oversized_arguments_but_not_the_delivery_notes_of_an_email(world):
+    job = world.helper.enqueue("mail").wait(5)
+    for label in ("", "replies "):
+        inputs.store_input(job.id, ["text"], label=label, now=world.harness.now)
+    rerun = job.rerun(actor="ada").rerun_as
+    assert (inputs.read_input(rerun), inputs.read_input(rerun, label="replies ")) == (["text"], [])
