@@ -17,7 +17,12 @@ from django.utils.translation import gettext as _
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.checkpoints import WaitKind
-from backwave_django.core.strings import is_storable, readable_job_name, strip_invisible
+from backwave_django.core.strings import (
+    is_storable,
+    readable_job_name,
+    stored_job_name,
+    strip_invisible,
+)
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.about import normalize_about_query
 from backwave_django.jobs.ids import parse_id_or_none
@@ -94,7 +99,7 @@ def search_term_condition(term: str) -> Q:
     }
     type_conditions = [
         Q(wire_name=name)
-        for name in sorted(matching_types | {registry.stored_name(strip_invisible(term))})
+        for name in sorted(matching_types | {stored_job_name(strip_invisible(term), names)})
     ]
     if parse_id_or_none(term):  # The job of a Celery task is about the task's ID.
         by_name |= Q(about=strip_invisible(term))
