@@ -176,8 +176,10 @@ def coerce_json_arguments(
 
 
 def _convert_typed_values(job_type: JobType[..., Any], stored: Any, edited: Any) -> Any:
+    from backwave_django.jobs.payload.typed.edits import restore_untouched  # noqa: PLC0415
+
     try:
-        return get_typed_arguments(job_type).load_edited(stored, edited)
+        return get_typed_arguments(job_type).load_edited(stored, restore_untouched(stored, edited))
     except ValueDoesNotFit as error:
         raise forms.ValidationError(f"{capfirst(error.problem)}.") from None
 
@@ -204,7 +206,9 @@ def _build_argument_fields(job_type: JobType[..., Any]) -> dict[str, forms.Field
     parameters = job_type.parameters.signature.parameters.values()
     fields = {
         parameter.name: _build_argument_field(
-            parameter, *_resolve_parameter_type(parameter, namespace)
+            parameter,
+            *_resolve_parameter_type(parameter, namespace),
+            takes_enums=job_type._takes_typed_values,  # noqa: SLF001 - not for users
         )
         for parameter in parameters
         if parameter.kind not in _VARIADIC_KINDS
@@ -235,9 +239,9 @@ def _resolve_parameter_type(parameter: Parameter, namespace: dict[str, Any]) -> 
     )
 
 
-def _list_allowed_values(annotation: object) -> list[object]:
+def _list_allowed_values(annotation: object, *, takes_enums: bool) -> list[object]:
     """Return the values of a ``Literal`` or the members of an enum. Other types have none."""
-    if isinstance(annotation, type) and issubclass(annotation, Enum):
+    if takes_enums and isinstance(annotation, type) and issubclass(annotation, Enum):
         return [] if issubclass(annotation, Flag) else list(annotation)
     return list(get_args(annotation)) if get_origin(annotation) is Literal else []
 
@@ -246,6 +250,8 @@ def _build_argument_field(
     parameter: Parameter,
     annotation: object,
     may_be_none: bool,  # noqa: FBT001
+    *,
+    takes_enums: bool,
 ) -> forms.Field:
     has_default = parameter.default is not Parameter.empty
     options: dict[str, Any] = {
@@ -253,7 +259,8 @@ def _build_argument_field(
         "required": not (has_default or may_be_none),
         "initial": parameter.default if has_default else None,
     }
-    if values := {str(value): value for value in _list_allowed_values(annotation)}:
+    allowed = _list_allowed_values(annotation, takes_enums=takes_enums)
+    if values := {str(value): value for value in allowed}:
         choices = [("", "-"), *((text, getattr(values[text], "name", text)) for text in values)]
         return forms.TypedChoiceField(
             choices=choices, coerce=values.__getitem__, empty_value=None, **options

@@ -31,7 +31,7 @@ class _ProgressTuple(NamedTuple):
 class JobProgress(_ProgressTuple):
     """The progress that a job reported. ``total`` is ``None`` if it is unknown.
 
-    It unpacks and compares as ``(done, total, message)``, without its ``data``.
+    It unpacks as ``(done, total, message)``. Two reports are equal only if their ``data`` is too.
 
     >>> @backwave.job("write")
     ... def write(ctx=backwave.context()):
@@ -43,6 +43,17 @@ class JobProgress(_ProgressTuple):
 
     _stored_data: str | None = None
     _wire_name: str | None = None
+
+    def __eq__(self, other: object) -> bool:
+        if isinstance(other, JobProgress) and self._stored_data != other._stored_data:
+            return False
+        return super().__eq__(other)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return super().__hash__()
 
     @property
     def data(self) -> Any:

@@ -19,9 +19,11 @@ from backwave_django.core.lifecycle.checkpoints import (
 from backwave_django.core.lifecycle.job import to_job_type_version
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.signals import SavedByNewerVersion
+from backwave_django.jobs.declare.job_type import get_typed_arguments
 from backwave_django.jobs.declare.registry import UnrunnableJob, declared_limits, resolve_stored_job
 from backwave_django.jobs.runtime.checkpoints import raise_if_saved_by_newer_version
 from backwave_django.jobs.runtime.saved_codec import decode_checkpoint_value
+from backwave_django.logs import warn_once
 from backwave_django.models import Checkpoint, Job, Limit, Schedule
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.schedules import iter_one_schedule_per_call_kind
@@ -34,6 +36,10 @@ from backwave_django.store.reads.pagination import iter_row_batches
 _CALL_COLUMNS: Final = ("wire_name", "payload", "payload_version")
 #: The maximum number of distinct problems. Each damaged payload may have one of its own.
 MAX_PROBLEMS: Final = 100
+_PLAIN_ARGUMENT_WARNING: Final = (
+    "stored jobs or schedules of %s will get plain data for argument %r, not the class in its "
+    "annotation: add an upcast that creates the instance"
+)
 
 
 class UnrunnableWork(NamedTuple):
@@ -143,7 +149,9 @@ def _explain_why_unrunnable(
     routed = resolve_stored_job(call.wire_name, call.payload, call.payload_version)
     if isinstance(routed, UnrunnableJob):
         return getattr(routed.error, "problem", "unknown type")
-    job_type, _call = routed
+    job_type, arguments = routed
+    for name in get_typed_arguments(job_type).find_plain(*arguments):
+        warn_once(_PLAIN_ARGUMENT_WARNING, call.wire_name, name)
     for checkpoint in checkpoints:
         is_position = checkpoint.name == POSITION_CHECKPOINT or checkpoint.name.startswith(
             LOOP_PREFIX

@@ -2,9 +2,11 @@
 
 import json
 from datetime import date
+from decimal import Decimal
+from typing import Annotated
 
 import pytest
-from pydantic import BaseModel, SecretStr
+from pydantic import AfterValidator, BaseModel, SecretStr
 
 import backwave_django as backwave
 from backwave_django.models import Schedule
@@ -107,3 +109,25 @@ def test_form_edits_a_model_and_keeps_its_secret(admin_client):
     submit(admin_client, EDIT, shown, fetch)
     call = fetch.decode(Schedule.objects.get().payload, 1)
     assert call.kwargs == {"feed": Feed(**feed | {"days": {1, 2}})}
+
+
+@pytest.mark.parametrize(
+    "annotation",
+    [
+        Annotated[Decimal, AfterValidator(lambda euros: euros * 100)],
+        Annotated[SecretStr, AfterValidator(lambda text: SecretStr(f"#{text.get_secret_value()}"))],
+    ],
+    ids=["decimal", "secret"],
+)
+def test_form_does_not_transform_an_untouched_field_again(admin_client, annotation):
+    class Plan(BaseModel):
+        value: annotation
+
+    @backwave.job("tests.admin.bill", schedulable=True)
+    def bill(plan: Plan, days: int) -> None:
+        pass
+
+    submit(admin_client, ADD, {"plan": {"value": "5"}, "days": 1}, bill)
+    submit(admin_client, EDIT, open_form(admin_client) | {"days": 2}, bill)
+    call = bill.decode(Schedule.objects.get().payload, 1)
+    assert call.kwargs == {"plan": Plan(value="5"), "days": 2}

@@ -100,3 +100,14 @@ def test_limits_of_progress_are_reported(harness, caplog):
 
 def test_job_progress_is_exported():
     assert backwave.JobProgress(1, 2, "").data is None
+
+
+def test_progress_differs_if_only_its_data_does(harness):
+    @backwave.job("tests.following.stream")
+    def stream(text, ctx=backwave.context()):
+        ctx.progress(data=text)
+
+    first, same, other = (stream.enqueue(text).wait(1).progress for text in "aab")
+    assert first == same == (0, None, "")
+    assert first != other
+    assert len({first, same, other}) == 2

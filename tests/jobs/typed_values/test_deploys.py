@@ -27,7 +27,12 @@ HEADS = {
 }
 
 
-@pytest.fixture(params=HEADS)
+@pytest.fixture(
+    params=[
+        "model",
+        *(pytest.param(kind, marks=pytest.mark.long) for kind in ("dataclass", "struct")),
+    ]
+)
 def head(request):
     return HEADS[request.param]
 
@@ -151,3 +156,14 @@ def test_upcast_repairs_a_position(deploy, harness):
     new.scan.upcast_position(from_version=1)(lambda old: {"page": old["size"]})
     assert "can run" in preflight()
     assert handle.wait(9).output == new.Options(page=1)
+
+
+def test_preflight_warns_of_plain_values_for_a_class(deploy, caplog):
+    deploy("Options = str", JOB).ingest.enqueue(["fast"])
+    preflight()
+    deploy(MODE, "Options = Mode", JOB, UPCAST % "Mode(old)")
+    preflight()
+    assert "plain" not in caplog.text
+    deploy(MODE, "Options = Mode", JOB)
+    assert "can run" in preflight()
+    assert "tests.typed.ingest will get plain data for argument 'options'" in caplog.text

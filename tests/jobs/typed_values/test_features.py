@@ -4,6 +4,7 @@ import enum
 import json
 from dataclasses import dataclass
 from datetime import date
+from types import SimpleNamespace
 
 import pytest
 from cryptography.fernet import Fernet
@@ -13,6 +14,7 @@ from django.urls import reverse
 from pydantic import BaseModel, SecretStr
 
 import backwave_django as backwave
+from backwave_django.admin.run_form import RunJobForm
 from backwave_django.models import Job
 from testproject.shop.replies import Complaint, Verdict
 from tests.admin.conftest import checked_html, confirm_action
@@ -156,3 +158,17 @@ def test_run_form_converts_json(admin_client, harness):
     values = {"argument-options": json.dumps(AS_JSON), "argument-mode": "Mode.SLOW"}
     confirm_action(admin_client, url, **values)
     harness.assert_enqueued(sync, OPTIONS, Mode.SLOW)
+
+
+@pytest.mark.ci
+def test_run_form_gives_a_celery_task_the_value_of_an_enum(rf):
+    from celery import Celery  # noqa: PLC0415 - in the dev extra
+
+    from backwave_django.celery_broker.job_type import CeleryTaskJobType  # noqa: PLC0415
+
+    @Celery(set_as_current=False).task(name="tests.typed.switch", shared=False, lazy=False)
+    def switch(mode: Mode): ...
+
+    target = SimpleNamespace(admin_runnable_job_type=CeleryTaskJobType(switch))
+    field = RunJobForm(None, target=target, request=rf.get("/")).fields["argument-mode"]
+    assert field.clean('"slow"') == "slow"

@@ -11,7 +11,7 @@ from tests.support.paths import ROOT
 from tests.system.processes.processes import ProcessRunner
 from tests.system.released.archives import unpack
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.long
 
 SETTINGS = """
 import environ

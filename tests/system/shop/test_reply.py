@@ -2,6 +2,8 @@
 
 from threading import Event
 
+import pytest
+
 from backwave_django import JobContext
 from tests.support.browser import launch_browser
 from tests.support.pumps.running import RunningNode
@@ -11,6 +13,7 @@ DRAFT = "document.querySelector('blockquote').textContent"
 REVIEW = "document.querySelector('#review')"
 
 
+@pytest.mark.long
 def test_user_watches_the_draft_and_approves_it(
     live_server, admin_client, need_program, tmp_path, monkeypatch
 ):

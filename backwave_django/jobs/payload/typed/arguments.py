@@ -6,6 +6,7 @@ from typing import Any, TypeAlias
 from backwave_django.core.bounds import MAX_PAYLOAD_BYTES
 from backwave_django.jobs.payload.codec import UNNAMED_ARGS_KEY, describe_argument
 from backwave_django.jobs.payload.typed.annotations import resolve_annotations
+from backwave_django.jobs.payload.typed.conversion import lacks_annotated_class
 from backwave_django.jobs.payload.typed.dump import dump
 from backwave_django.jobs.payload.typed.edits import apply_edits, to_plain
 from backwave_django.jobs.payload.typed.load import load
@@ -58,6 +59,14 @@ class TypedArguments:
         values = apply_edits(before, after)
         args = [values.pop(name) for name in list(values)[: len(edited[0])]]
         return self.load(args, values)
+
+    def find_plain(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[str]:
+        """Return the parameters that are annotated with a class, but get plain data."""
+        return [
+            name
+            for name, value in (*zip(self._names, args, strict=False), *kwargs.items())
+            if lacks_annotated_class(value, self._annotations.get(name, Any))
+        ]
 
     def _map(
         self, change: Callable[[Any, str, str], Any], args: Sequence[Any], kwargs: Mapping[str, Any]

@@ -10,6 +10,7 @@ from types import GenericAlias, NoneType, UnionType
 from typing import Annotated, Any
 
 import msgspec
+from django.db.models.enums import ChoicesType
 
 from backwave_django.jobs.payload.errors import ValueRefused, at_key, format_path_segment
 from backwave_django.jobs.payload.typed.annotations import (
@@ -30,6 +31,21 @@ from backwave_django.jobs.payload.typed.layouts import find_layout, is_pydantic_
 def names_typed_class(annotation: Any) -> bool:
     """Return whether an annotation has a dataclass, an enum, a struct or a model in it."""
     return any(map(is_typed_class, iter_classes(annotation)))
+
+
+def lacks_annotated_class(value: Any, annotation: Any) -> bool:
+    """Return whether a value is plain data, although its annotation allows only typed values."""
+    origin, parameters = split_generic(unwrap_alias(annotation))
+    if origin is UnionType:
+        members = (member for member in parameters if member is not NoneType)
+        return all(lacks_annotated_class(value, member) for member in members)
+    if origin is Annotated:
+        return lacks_annotated_class(value, parameters[0])
+    if origin in {list, Sequence, dict, Mapping} and parameters and type(value) in {list, dict}:
+        items = value.values() if type(value) is dict else value
+        return any(lacks_annotated_class(item, parameters[-1]) for item in items)
+    is_plain = type(value) in {dict, str, int}
+    return is_plain and names_typed_class(origin) and not isinstance(origin, ChoicesType)
 
 
 def convert(value: Any, annotation: Any) -> Any:
@@ -53,13 +69,17 @@ def convert(value: Any, annotation: Any) -> Any:
 
 
 def _convert_to_union(value: Any, members: tuple[Any, ...]) -> Any:
+    """Convert to the first member that fits. Plain data stays plain if a member allows that."""
     errors = []
-    for member in sorted(members, key=lambda each: (each is not type(value), each is NoneType)):
+    for member in sorted(
+        members, key=lambda each: (each is not type(value), names_typed_class(each))
+    ):
         try:
             return convert(value, member)
         except ValueRefused as error:
-            errors.append(error)
-    raise errors[0]
+            errors.append((member, error))
+    # The error of a class says the most, because it names a field.
+    raise min(errors, key=lambda pair: (not names_typed_class(pair[0]), pair[0] is NoneType))[1]
 
 
 def _convert_with_library(value: Any, annotation: Any) -> Any:

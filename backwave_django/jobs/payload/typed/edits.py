@@ -1,9 +1,13 @@
 """Lets upcasts and forms edit typed values as plain data, even if they fit no class any more.
 
-Whatever an edit leaves alone keeps its class, and is not validated again.
+Whatever an edit leaves alone keeps its class and its value.
 """
 
+from datetime import date, time, timedelta
+from decimal import Decimal
+from functools import partial
 from typing import Any
+from uuid import UUID
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -40,6 +44,25 @@ def to_plain(value: Any) -> Any:
             return pairs
     content = (part for part in (value.fields, value.secret) if part is not None)
     return to_plain(next(content, value.value))
+
+
+def restore_untouched(original: Any, submitted: Any, *, is_in_object: bool = False) -> Any:
+    """Return a form's JSON with the untouched fields of objects as ``to_plain`` gives them.
+
+    A form shows values such as decimals as text, which would otherwise count as an edit.
+    """
+    restore = partial(restore_untouched, is_in_object=is_in_object)
+    if type(original) is StoredObject:
+        shown = original.for_display()
+        restored = restore_untouched(shown, submitted, is_in_object=True)
+        return to_plain(original) if repr(restored) == repr(to_plain(shown)) else restored
+    if type(original) is type(submitted) is dict:
+        return {key: restore(original.get(key), item) for key, item in submitted.items()}
+    if {type(original), type(submitted)} <= {list, tuple} and len(original) == len(submitted):
+        return type(original if is_in_object else submitted)(map(restore, original, submitted))
+    is_shown_as_text = isinstance(original, Decimal | UUID | date | time | timedelta | bytes)
+    is_untouched = is_in_object and is_shown_as_text and submitted == str(original)
+    return original if is_untouched else submitted
 
 
 def apply_edit(original: Any, edited: Any) -> Any:

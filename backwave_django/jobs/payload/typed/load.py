@@ -6,6 +6,8 @@ from functools import reduce
 from operator import or_
 from typing import Any
 
+from msgspec import Struct
+
 from backwave_django.core.errors import ValueDoesNotFit
 from backwave_django.jobs.payload.errors import ValueRefused, at_key
 from backwave_django.jobs.payload.extended_types import StoredObject
@@ -18,6 +20,7 @@ from backwave_django.jobs.payload.typed.conversion import (
 )
 from backwave_django.jobs.payload.typed.edits import Edited, Replaceable
 from backwave_django.jobs.payload.typed.layouts import Field, Layout, State, find_layout
+from backwave_django.jobs.payload.typed.validation import complete_added_fields, validate_edit
 
 
 def load(value: object, *, wire_name: str | None, where: str, annotation: Any = Any) -> Any:
@@ -106,7 +109,8 @@ class _Loader:
             for name, item in stored.attributes.items()
             if name not in fields and not name.startswith("__")
         }
-        return State(fields, attributes, [*stored.unset, *unset])
+        state = State(fields, attributes, [*stored.unset, *unset])
+        return _validate_changes(layout, state, stored, added=unset)
 
     def _load_field(self, item: object, field: Field, layout: Layout, checksums: str) -> Any:
         value = self.load(item, field.classes)
@@ -114,7 +118,19 @@ class _Loader:
             return value
         if layout.pydantic_config is None:
             return convert(value, field.annotation)
+        if isinstance(item, Edited):  # It is validated with the whole object.
+            return value
         return convert_with_pydantic(value, field.annotation, config=layout.pydantic_config)
+
+
+def _validate_changes(
+    layout: Layout, state: State, stored: StoredObject, *, added: list[str]
+) -> State:
+    if issubclass(layout.cls, Struct | tuple):  # Restoring these calls their constructors.
+        return state
+    if edited := [name for name, item in (stored.fields or {}).items() if type(item) is Edited]:
+        return validate_edit(layout, state, [*edited, *added])
+    return complete_added_fields(layout, state, added) if added else state
 
 
 def _find_member(cls: type[Enum], stored: StoredObject) -> Any:
