@@ -53,7 +53,8 @@ groups:
       # increase() cannot see the first value of a counter, so a new counter counts in full.
       - record: backwave:attempts:increase15m
         expr: |
-          (backwave_attempts_total unless last_over_time(backwave_attempts_total[1h] offset 15m)
+          (backwave_attempts_total
+            unless on (job, type, queue, outcome) last_over_time(backwave_attempts_total[1h] offset 15m)
             and on (job) last_over_time(backwave_healthy[1h] offset 15m))
           or increase(backwave_attempts_total[15m])
       # It takes ten failures, so that the retries of one unlucky job do not fire this.

@@ -69,11 +69,18 @@ def test_promtool_accepts_the_rules(need_program):
     subprocess.run([need_program("promtool"), "check", "rules", FILES / "alerts.yml"], check=True)
 
 
+def test_health_panel_asks_only_for_the_present():
+    panels = json.loads((FILES / "dashboard.json").read_text())["panels"]
+    (target,) = next(each["targets"] for each in panels if each["title"] == "Worker group health")
+    assert (target.get("instant"), target.get("range")) == (True, False)
+
+
 def test_rules_see_the_first_failure_of_a_job_type(need_program, tmp_path):
     def series(name, values):
         return {"series": name.replace("}", ',job="a"}'), "values": values}
 
     attempts = 'backwave_attempts_total{type="%s",outcome="failed"}'
+    moved = 'backwave_attempts_total{type="moved",outcome="failed",instance="%s"}'
     firing = 'count by (alertname, type) (ALERTS{alertstate="firing", alertname=~".*(Lost|Fail)"})'
     expected = ['{alertname="BackwaveWorkIsLost"}', '{alertname="BackwaveAttemptsFail",type="new"}']
     test = {
@@ -81,6 +88,8 @@ def test_rules_see_the_first_failure_of_a_job_type(need_program, tmp_path):
         "input_series": [
             series('backwave_healthy{instance="b"}', "1x100"),
             series(attempts % "old", "70x100"),
+            series(moved % "old pod", "70x80 stale"),
+            series(moved % "new pod", "_x81 70x19"),
             series(attempts % "new", "_x80 12x20"),
             series('backwave_alerts{code="failing"}', "_x80 1x20"),
         ],
