@@ -3,8 +3,8 @@
 1. Problems with one cause are one *incident*.
 2. A problem counts once two checks in a row have seen it.
 3. An incident is reported when it opens, and when it becomes severe.
-4. A new member is reported once the last report is ``QUIET_PERIOD`` old. Repeated events, such as
-   further dead letters, wait for ``UPDATE_INTERVAL``.
+4. A new member is reported once the last report is ``QUIET_PERIOD`` old, even if it has ended by
+   then. Repeated events, such as further dead letters, wait for ``UPDATE_INTERVAL``.
 5. What has been reported is forgotten once it has been absent for ``QUIET_PERIOD``. So a problem
    that flaps stays one incident.
 6. An incident is over when all of it is forgotten. That is reported too.
@@ -74,6 +74,8 @@ class Incident(Struct, Generic[AlertT], frozen=True):
     facts: tuple[ReportedFact, ...]
     problems: tuple[Problem[AlertT], ...]
     reported_at: datetime
+    #: The new members that wait for the next report.
+    unreported: tuple[Problem[AlertT], ...] = ()
 
     @property
     def is_severe(self) -> bool:
@@ -122,13 +124,18 @@ def apply_check(
     severe |= {problem.fact.incident for problem in confirmed if problem.fact.is_severe}
 
     reports: list[Report[AlertT]] = []
-    uninhibited = (problem for problem in confirmed if severe.isdisjoint(problem.causes))
-    for key, members in _group_by_incident(uninhibited).items():
+    uninhibited = [problem for problem in confirmed if severe.isdisjoint(problem.causes)]
+    current = {fact for problem in uninhibited for fact in problem.implied_facts}
+    unreported = (problem for each in incidents.values() for problem in each.unreported)
+    carried_over = [problem for problem in unreported if problem.fact not in current]
+    for key, members in _group_by_incident([*uninhibited, *carried_over]).items():
         if _is_report_due(incidents.get(key), members, now):
             incidents[key] = _record_report(incidents.get(key), members, now)
             reports += [
                 Report(each.fact, each.alert, now, job_types=each.job_types) for each in members
             ]
+        else:
+            incidents[key] = _keep_unreported(incidents[key], members)
 
     still_open = []
     for incident in incidents.values():
@@ -238,6 +245,13 @@ def _is_report_due(
 def _has_happened_again(problem: Problem[AlertT], reported: ReportedFact) -> bool:
     before, latest = reported.happened_at, problem.happened_at
     return before is not None and latest is not None and latest > before
+
+
+def _keep_unreported(
+    incident: Incident[AlertT], problems: Sequence[Problem[AlertT]]
+) -> Incident[AlertT]:
+    known = {reported.fact for reported in incident.facts}
+    return replace(incident, unreported=tuple(each for each in problems if each.fact not in known))
 
 
 def _record_report(

@@ -67,6 +67,12 @@ def test_further_member_of_an_incident_is_reported_within_a_quarter_of_an_hour()
     assert play([[first]] * 5 + [[first, second]] * 200) == {1: ["a"], 16: ["a", "b"]}
 
 
+def test_further_members_that_end_early_are_still_reported_together():
+    a, b, c = (Problem(Fact("schedules", name), name) for name in "abc")
+    deliveries = play([[a]] * 2 + [[b]] * 2 + [[c]] * 2 + [[]] * 60)
+    assert deliveries == {1: ["a"], 16: ["c", "b"], 32: ["over: c", "over: b"]}
+
+
 def test_symptom_is_reported_only_if_it_outlasts_its_cause():
     timeline = [[SEVERE, BACKLOG]] * 5 + [[BACKLOG]] * 20
     assert play(timeline) == {1: ["all died"], 20: ["backlog", "over: all died"]}

@@ -410,3 +410,40 @@ def test_check_warns_of_an_email_for_each_failed_task(shop, monkeypatch, propaga
     monkeypatch.setattr(logger.parent, "handlers", [AdminEmailHandler()])
     monkeypatch.setattr(logger, "propagate", propagates)
     assert ("backwave.W025" in [each.id for each in run_checks(tags=["backwave"])]) == propagates
+
+
+def test_second_queue_is_reported_even_if_it_recovers_before_the_next_mail(shop):
+    f.JobFactory(queue="typo")
+    shop.wait(2)
+    job = f.JobFactory(queue="payments")
+    shop.wait(3)
+    job.delete()
+    assert len(shop.wait(13)) == 2
+    assert "queue payments" in shop.smtp.accepted[-1].get_content()
+
+
+def count_attempts(shop, kinds_by_minutes_ago):
+    for minutes, kind in kinds_by_minutes_ago.items():
+        period = shop.harness.now - minutes * MINUTE
+        f.AttemptCountFactory(wire_name="incidents.pay", kind=kind, period=period)
+
+
+@pytest.mark.each_database
+@pytest.mark.parametrize(("minutes_since_success", "mails"), [(20, 1), (240, 1), (400, 0)])
+def test_acknowledgement_does_not_silence_a_later_outage(
+    shop, admin_client, minutes_since_success, mails
+):
+    shop.pay.enqueue(), shop.pay.enqueue()
+    shop.harness.run_until_idle()
+    FailureGroup.objects.update(acknowledged_at=shop.harness.now - 300 * MINUTE)
+    count_attempts(shop, {minutes_since_success: "succeeded", 15: "failed", 5: "failed"})
+    assert len(shop.wait(2)) == mails
+    assert ("keep failing" in dashboard(admin_client)) == bool(mails)
+
+
+def test_deploy_after_a_single_failure_is_no_streak(shop):
+    shop.pay.enqueue(), shop.pay.enqueue()
+    shop.harness.run_until_idle()
+    Job.objects.update(failed_at=shop.harness.now - 18 * MINUTE)
+    count_attempts(shop, {20: "failed", 10: "released"})
+    assert shop.codes() == ["retrying"]

@@ -10,7 +10,7 @@ from datetime import datetime, timedelta
 from functools import cache
 from typing import Final, NamedTuple
 
-from django.db.models import Count, F, Q
+from django.db.models import Count, Exists, F, OuterRef, Q, QuerySet
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
 
@@ -62,19 +62,14 @@ class FailureStreak(NamedTuple):
 def read_failure_streaks(
     failures: Sequence[FailureGroupSummary], *, clock: datetime
 ) -> dict[str, FailureStreak]:
-    """Return the job types that have an unacknowledged failure and no known success after it."""
-    failures_by_type = defaultdict(list)
-    for row in failures:
-        if not row.is_acknowledged:
-            failures_by_type[row.wire_name].append(row)
+    """Return the job types that have an unsilenced failure and no known success after it."""
+    unacknowledged = {row.wire_name for row in failures if not row.is_acknowledged}
     # If all the jobs of a failure have expired, only its row is left.
-    recent_failures = FailureGroup.objects.filter(
-        Q(acknowledged_at=None) | Q(back_at__gt=F("acknowledged_at")),
-        last_at__gte=clock - _LOOKBACK,
+    recent_failures = FailureGroup.objects.using(get_config().database).filter(
+        last_at__gte=clock - _LOOKBACK
     )
     counts = AttemptCount.objects.using(get_config().database).filter(
-        Q(wire_name__in=list(failures_by_type))
-        | Q(wire_name__in=recent_failures.values("wire_name")),
+        Q(wire_name__in=unacknowledged) | Q(wire_name__in=recent_failures.values("wire_name")),
         period__range=(clock - _LOOKBACK, clock),
     )
     rows = counts.values_list("wire_name", "period").annotate(
@@ -82,7 +77,7 @@ def read_failure_streaks(
         errors=Count("kind", filter=Q(kind__in=_BAD_KINDS)),
     )
     periods_by_type: defaultdict[str, list[datetime]] = defaultdict(list)
-    unrecovered = set(failures_by_type)
+    unrecovered = set(unacknowledged)
     for name, period, successes, errors in rows.order_by("period"):
         if successes:
             periods_by_type[name] = [period] if errors else []
@@ -90,10 +85,33 @@ def read_failure_streaks(
         elif errors:
             periods_by_type[name].append(period)
             unrecovered.add(name)
+    failing_now = [name for name in unrecovered if periods_by_type[name]]
+    unsilenced = _find_unsilenced_failures(recent_failures.filter(wire_name__in=failing_now))
+    failures_by_type = defaultdict(list)
+    for row in failures:
+        if not row.is_acknowledged or row.key in unsilenced:
+            failures_by_type[row.wire_name].append(row)
     return {
         name: FailureStreak(failures_by_type[name], periods_by_type[name])
-        for name in sorted(unrecovered)
+        for name in sorted(unrecovered & {*unacknowledged, *unsilenced.values()})
     }
+
+
+def _find_unsilenced_failures(failures: QuerySet[FailureGroup]) -> dict[str, str]:
+    """Return the job type of each failure that no acknowledgement silences, by the failure's key.
+
+    An acknowledgement lasts only until the type's next success. Otherwise, acknowledging an
+    occasional error would hide a later outage with the same error.
+    """
+    later_successes = AttemptCount.objects.filter(
+        period__gt=OuterRef("acknowledged_at"),
+        wire_name=OuterRef("wire_name"),
+        kind=OutcomeKind.SUCCEEDED.value,
+    )
+    unsilenced = failures.filter(
+        Q(acknowledged_at=None) | Q(back_at__gt=F("acknowledged_at")) | Exists(later_successes)
+    )
+    return {str(key): name for key, name in unsilenced.values_list("pk", "wire_name")}
 
 
 def no_success_alerts(
@@ -117,7 +135,9 @@ def _do_retries_keep_failing(streak: FailureStreak, clock: datetime) -> bool:
     # The attempts of old dead letters do not show how long the other jobs have been failing.
     dead_at = max(filter(None, (row.last_dead_at for row in streak.failures)), default=ALL_TIME)
     since = min(dead_at, clock - _MIN_DURATION - 2 * COUNT_PERIOD)
-    periods = [period for period in streak.periods if period > since]
+    # A release after the last failure is an ordinary deploy. Repeated ones count as failures.
+    failed_at = max((row.last_at for row in streak.failures), default=clock)
+    periods = [period for period in streak.periods if since < period <= failed_at]
     return (
         sum(row.retrying.number for row in streak.failures) > 1
         and len(periods) > 1
