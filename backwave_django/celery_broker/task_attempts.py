@@ -36,10 +36,12 @@ from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.jobs import ports
 from backwave_django.jobs.runtime.carried import switch_to_public_schema
 from backwave_django.jobs.runtime.context import JobContext
+from backwave_django.jobs.tags import RERUN_OF_TAG
 from backwave_django.store import celery_results as tables
 
 T = TypeVar("T")
 
+_FOLLOW_UP_KEYS: Final = ("chain", "chord", "callbacks")
 _DJANGO_RESULTS_APP: Final = "django_celery_results"
 _UNCOMMITTED_TASKS_MESSAGE: Final = (
     "the task has sent tasks with autocommit off, and has not committed them: "
@@ -65,7 +67,7 @@ def task_ended_marker_key(job_id: UUID) -> str:
 
 def has_follow_up_tasks(request: Any) -> bool:
     """Return whether a chain, a chord or a callback follows this Celery request."""
-    return any(request.request_dict.get(key) for key in ("chain", "chord", "callbacks"))
+    return any(request.request_dict.get(key) for key in _FOLLOW_UP_KEYS)
 
 
 class TaskAttempt:
@@ -75,6 +77,8 @@ class TaskAttempt:
     """
 
     def __init__(self, ctx: JobContext, request: Any) -> None:
+        if RERUN_OF_TAG in ctx.tags:  # The original job has already sent these tasks.
+            request.request_dict.update(dict.fromkeys(_FOLLOW_UP_KEYS))
         self.ctx: Final = ctx
         self.request: Final = request
         self.has_next_steps: Final = has_follow_up_tasks(request)

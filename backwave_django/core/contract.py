@@ -89,7 +89,8 @@ class Store(Protocol):
         - ``replace`` cancels that holder (cause ``superseded``) if it never ran, and no job in the
           store or the batch depends on it.
         - A running holder that was asked to stop makes no duplicate, except under ``reject``. The
-          new job waits in line behind it.
+          new job waits in line behind it. Under ``allow_after_failure``, if that holder succeeds,
+          the new job takes its output and succeeds without running or being observed.
         - Ended holders count by policy: any under ``reject``, and a success under
           ``allow_after_failure``. The store returns the one with the highest ID.
         - Under ``reject_after_failure``, only the newest ended holder counts, if it has failed.

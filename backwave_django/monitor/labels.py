@@ -117,6 +117,11 @@ def describe_how_job_ended(job: Job, last_outcome: Outcome | None) -> str:
 
     If ``last_outcome`` has an error, a second sentence names it.
     """
+    if job.state == "succeeded" and job.unique_key and not job.run:
+        return _(
+            "The job did not run. An earlier job with its unique key succeeded despite being "
+            "cancelled, and this job has its output."
+        )
     if job.state == "succeeded":
         return _("The job succeeded on attempt %(attempt)d.") % {"attempt": job.spent + 1}
     params = {

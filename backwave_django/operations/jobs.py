@@ -360,7 +360,18 @@ def _build_batch_action(action: str) -> BatchAction:
         return partial(_requeue_without_duplicates, apply_action, {})
     if action == "cancel":
         return partial(_cancel_and_log_skipped_steps, apply_action)
-    return partial(apply_action, new_id=new_id) if action == "rerun" else apply_action
+    return partial(_rerun_and_warn, apply_action) if action == "rerun" else apply_action
+
+
+def _rerun_and_warn(
+    apply_action: BatchAction, batch: Sequence[UUID], **options: Any
+) -> tuple[ActionAnswer, ...]:
+    """Rerun a batch of jobs. Code sees no confirmation, so its warnings are logged."""
+    from backwave_django.operations.reruns import plan_rerun  # noqa: PLC0415
+
+    for warning in plan_rerun(batch).warnings if options["actor"].source == "code" else ():
+        logger.warning("rerun: %s", warning)
+    return apply_action(batch, new_id=new_id, **options)
 
 
 def _run_in_batches(

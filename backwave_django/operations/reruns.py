@@ -9,7 +9,7 @@ from django.utils.translation import gettext as _
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.models import Job, OperatorAction
+from backwave_django.models import Dependency, Job, OperatorAction
 from backwave_django.operations.arguments import filter_current_tenant_jobs, iter_batches
 from backwave_django.operations.parts import group_parts
 
@@ -48,6 +48,7 @@ def plan_rerun(job_ids: Iterable[UUID]) -> RerunPlan:
         reruns.filter(target__in=[*map(str, batch)]).values("target").distinct().count()
         for batch in iter_batches(job.pk for job in jobs)
     )
+    kept_parts = _find_deduplicated_parts([*parts, *(job.pk for job in jobs)])
     counts = {
         _("Jobs that run a second time despite at_most_once: %(count)s."): sum(
             job.at_most_once for job in jobs
@@ -55,7 +56,10 @@ def plan_rerun(job_ids: Iterable[UUID]) -> RerunPlan:
         _("Jobs that run a second time despite their unique key: %(count)s."): sum(
             job.unique_key is not None for job in jobs
         ),
-        _("Parts that are enqueued again if their gather is repeated: %(count)s."): len(parts),
+        _("Parts that are enqueued again if their gather is repeated: %(count)s."): len(
+            parts - kept_parts
+        ),
+        _("Parts that do not run again because of their unique key: %(count)s."): len(kept_parts),
         _("Jobs left out because they are parts of the others: %(count)s."): len(parts & selected),
         _("Jobs that have been rerun before, which a bulk rerun skips: %(count)s."): rerun_count,
     }
@@ -64,3 +68,17 @@ def plan_rerun(job_ids: Iterable[UUID]) -> RerunPlan:
         [*sorted(selected - parts - competing), *sorted(competing, reverse=True)],
         [text % {"count": f"{count:,}"} for text, count in counts.items() if count],
     )
+
+
+def _find_deduplicated_parts(job_ids: Iterable[UUID]) -> set[UUID]:
+    """Return the parts of these jobs whose success keeps a gather from enqueuing them again."""
+    edges = Dependency.objects.using(get_config().database).filter(
+        kind="gather",
+        parent__cause=JobState.SUCCEEDED.value,
+        parent__if_duplicate__in=[IfDuplicate.ALLOW_AFTER_FAILURE.value, IfDuplicate.REJECT.value],
+    )
+    return {
+        part
+        for batch in iter_batches(job_ids)
+        for part in edges.filter(child_id__in=batch).values_list("parent_id", flat=True)
+    }

@@ -23,7 +23,8 @@ class _GatheredJobRow(NamedTuple):
     """A job that ``gatherer`` has gathered.
 
     If this part has no unique key, the gathering job has enqueued it. Otherwise it may have existed
-    before. ``others`` then counts the other unfinished jobs that wait for the part.
+    before. ``others`` then counts the other unfinished jobs that wait for the part, and if it has
+    succeeded, those that gathered it earlier.
     """
 
     id: UUID
@@ -41,7 +42,8 @@ SELECT p.id, p.state, c.id AS gatherer, c.wire_name AS gatherer_type, p.unique_k
   (SELECT w.name FROM {workflow} w WHERE w.id = p.workflow) AS workflow,
   (SELECT count(*) FROM {dependency} e JOIN {job} o ON o.id = e.child_id
     WHERE p.unique_key IS NOT NULL AND e.parent_id = p.id AND NOT e.child_id {any:jobs}
-      AND o.state NOT IN {terminal}) AS others
+      AND (o.state NOT IN {terminal}
+        OR p.state = 'succeeded' AND e.kind = 'gather' AND e.id < d.id)) AS others
 FROM {dependency} d JOIN {job} c ON c.id = d.child_id JOIN {job} p ON p.id = d.parent_id
 WHERE d.child_id {any:jobs} AND d.kind = 'gather'
 """,

@@ -11,9 +11,12 @@ from backwave_django.jobs import ports
 from backwave_django.jobs.handles import JobHandle, set_record
 from backwave_django.jobs.records import JobRecord
 from backwave_django.jobs.validators import is_task, task_name_and_aliases
+from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
     from backwave_django.jobs.framework import Task
+
+logger = SafeLogger("backwave.job")
 
 R_co = TypeVar("R_co", covariant=True)
 
@@ -53,9 +56,12 @@ class JobAncestors:
         self._job = job
         self._is_stored = is_stored
 
-    def parents(self) -> tuple[JobHandle, ...]:
+    def parents(self, *, is_rerun: bool) -> tuple[JobHandle, ...]:
         """Read the jobs that this job waited for directly."""
         records = ports.get_ports().ancestors.parents(self._job.job_id) if self._is_stored else ()
+        if is_rerun:  # A deleted parent leaves no trace.
+            message = "job %s is a rerun, so ctx.parents has only the parents that still exist: %d"
+            logger.warning(message, self._job.job_id, len(records))
         return tuple(set_record(JobHandle(record.id), record) for record in records)
 
     def find(self, ancestor_ref: Ancestor) -> JobHandle:

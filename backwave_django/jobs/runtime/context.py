@@ -28,7 +28,7 @@ from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.values import encode_value
 from backwave_django.jobs.runtime.ancestors import Ancestor, JobAncestors, JobTypeWithOutput
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
-from backwave_django.jobs.tags import TagValue, encode_tags, validate_tags
+from backwave_django.jobs.tags import RERUN_OF_TAG, TagValue, encode_tags, validate_tags
 from backwave_django.logs import current_job_context
 
 if TYPE_CHECKING:
@@ -478,7 +478,7 @@ class JobContext:
     @property
     def parents(self) -> tuple[JobHandle, ...]:
         """The jobs that this one waited for, in the order of ``after=``."""
-        return self._ancestors.parents()
+        return self._ancestors.parents(is_rerun=RERUN_OF_TAG in self.tags)
 
     @overload
     def output_of(self, job: JobHandle[T] | JobTypeWithOutput[T] | Task[..., T]) -> T | None: ...

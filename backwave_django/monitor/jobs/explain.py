@@ -16,7 +16,7 @@ from django.utils.translation import ngettext
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import UNTIL_RESUMED
 from backwave_django.core.lifecycle.checkpoints import Wait, WaitKind
-from backwave_django.core.lifecycle.job import EdgeMode, to_job_type_version
+from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate, to_job_type_version
 from backwave_django.core.lifecycle.states import (
     REQUEUEABLE_STATES,
     TERMINAL_JOB_STATES,
@@ -187,8 +187,22 @@ def blocking_limits(job: Job, context: JobStartConditions) -> tuple[str, ...]:
     return tuple(dict.fromkeys(each.subject for each in context.blockers.find(keys=keys)))
 
 
+def _find_superseding_job(job: Job) -> UUID | None:
+    """Return the job that asked this one to stop, which is stored as an operator's request."""
+    if job.cause != Cause.OPERATOR or job.unique_key is None:
+        return None
+    edges = Dependency.objects.using(get_config().database).filter(
+        parent_id=job.pk, kind="line", child__if_duplicate=IfDuplicate.SUPERSEDE.value
+    )
+    return min(edges.values_list("child_id", flat=True), default=None)
+
+
 def _explain_ended(job: Job) -> Iterator[Reason]:
-    yield Reason("ended", describe_how_job_ended(job, _read_last_outcome(job)), blocks=False)
+    if successor := _find_superseding_job(job):
+        text = _("Job %(job)s superseded this one while it was running.") % {"job": successor}
+    else:
+        text = describe_how_job_ended(job, _read_last_outcome(job))
+    yield Reason("ended", text, blocks=False)
     if job.cause == Cause.PARENT:
         yield from _explain_cancelled_by_parent(job)
     if job.state == JobState.QUARANTINED:

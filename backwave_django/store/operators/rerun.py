@@ -7,6 +7,7 @@ steps are copied as stored, so they need neither the job's code nor its secret k
 import json
 from collections.abc import Callable, Sequence
 from datetime import datetime
+from functools import cache, partial
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -33,7 +34,7 @@ from backwave_django.store.operators.jobs import job_gone_result, order_results_
 from backwave_django.store.operators.steps import find_requeue_from_step_error, name_events_ahead
 from backwave_django.store.operators.workflows import build_job_copies, copy_workflow_row
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.statements import IdRow, Statement
 
 
 class _OriginalRow(NamedTuple):
@@ -55,6 +56,28 @@ SELECT %(job)s, c.name, c.value, c.version, c.run, c.saves, c.saved_at
 FROM {checkpoint} c WHERE c.id = %(id)s
 """
 )
+# Like the part of a discarded gather, the copy belongs to the job, but is not waited for.
+_COPY_GATHER_DEPENDENCIES: Final = Statement(
+    """
+INSERT INTO {dependency} (parent_id, child_id, mode, settled, kind)
+SELECT %(copy)s, d.child_id, d.mode, {true}, d.kind
+FROM {dependency} d WHERE d.parent_id = %(job)s AND d.kind = 'gather' ORDER BY d.id
+"""
+)
+# IS TRUE hides the indexes of ended jobs, which look empty to a planner with old statistics.
+_SELECT_NEWER_VERSION: Final = Statement(
+    """
+SELECT n.id FROM {job} n{index:backwave_job_unique_last}
+WHERE n.unique_key = %(key)s AND n.id > %(job)s AND n.if_duplicate = %(policy)s
+  AND (n.state = 'succeeded') IS TRUE
+ORDER BY n.id DESC LIMIT 1
+""",
+    IdRow,
+)
+_SELECT_INCOMPLETE_WORKFLOW: Final = Statement(
+    "SELECT w.id FROM {workflow} w WHERE w.id = %(id)s"
+    " AND w.size > (SELECT count(*) FROM {job} j WHERE j.workflow = w.id)"
+)
 _SET_RUN: Final = Statement("UPDATE {job} SET run = %(run)s WHERE id = %(job)s")
 
 
@@ -73,11 +96,14 @@ def rerun(
     """
     with audited_transaction(session, actor, now) as audit:
         locked, results = lock_jobs(session, job_ids), {}
+        is_incomplete = cache(partial(_is_workflow_incomplete, session))
         for job_id in dict.fromkeys(job_ids):
             job = locked.get(job_id)
             if job is None:
                 answer = job_gone_result(job_id)
-            elif refusal := _find_refusal(session, job, from_step, is_bulk=bool(actor.part_of)):
+            elif refusal := _find_refusal(
+                session, job, from_step, is_incomplete, is_bulk=bool(actor.part_of)
+            ):
                 answer = ActionAnswer(
                     job_id=job_id, result=ActionResult.REFUSED, state=job.state, detail=refusal
                 )
@@ -92,13 +118,29 @@ def rerun(
     return order_results_by_job(job_ids, results)
 
 
+def _is_workflow_incomplete(session: Session, workflow: UUID) -> bool:
+    return bool(session.executor.fetch(_SELECT_INCOMPLETE_WORKFLOW, {"id": workflow}))
+
+
 def _find_refusal(
-    session: Session, job: LockedJob, from_step: str | None, *, is_bulk: bool
+    session: Session,
+    job: LockedJob,
+    from_step: str | None,
+    is_incomplete: Callable[[UUID], bool],
+    *,
+    is_bulk: bool,
 ) -> str | None:
     if job.state is not JobState.SUCCEEDED:
         return f"only a succeeded job can be rerun, and this one is {job.state}"
     if is_bulk and session.executor.fetch(_SELECT_EARLIER_RERUN, {"target": str(job.id)}):
         return "it has been rerun before"
+    if job.if_duplicate in {IfDuplicate.SUPERSEDE, "debounce"}:
+        version = {"key": job.unique_key, "job": job.id, "policy": job.if_duplicate}
+        if newer := session.executor.fetch(_SELECT_NEWER_VERSION, version):
+            return f"job {newer[0].id} has succeeded with the same key and newer arguments"
+    (original,) = session.executor.fetch(_SELECT_ORIGINAL, {"job": job.id})
+    if original.workflow and is_incomplete(original.workflow):
+        return "jobs of its workflow have been deleted, and it may need their outputs"
     return None if from_step is None else find_requeue_from_step_error(session, job.id, from_step)
 
 
@@ -130,6 +172,7 @@ def _enqueue_copy(
         return result
     if original.workflow and workflow:
         copy_workflow_row(session, original.workflow, ids, to=workflow)
+    session.executor.execute(_COPY_GATHER_DEPENDENCIES, {"copy": copy.id, "job": job.id})
     kept = _select_kept_checkpoints(read_checkpoints(session, job_id=job.id), from_step)
     session.executor.execute_many(
         _COPY_CHECKPOINT, [{"job": copy.id, "id": row.id} for row in kept]

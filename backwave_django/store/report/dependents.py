@@ -21,9 +21,10 @@ from backwave_django.core.lifecycle.dependencies import (
     has_parent_ended,
     is_dependency_failed,
 )
-from backwave_django.core.lifecycle.job import EdgeMode
+from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate
 from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, Cause, JobState
 from backwave_django.store.hints import announce_due_jobs
+from backwave_django.store.report.late_duplicates import finish_late_duplicates
 from backwave_django.store.report.observers import enqueue_observers_for_jobs
 from backwave_django.store.report.waits import wake_jobs_whose_gather_ended
 from backwave_django.store.sql.executor import Executor
@@ -63,6 +64,8 @@ class _ChildJobRow(NamedTuple):
     due_at: datetime
     queue: str
     priority: int
+    run: int
+    if_duplicate: str | None
 
 
 class SettleQueueRow(NamedTuple):
@@ -109,7 +112,7 @@ _TRY_LOCK_PARENTS: Final = Statement(
 )
 _TRY_LOCK_CHILDREN: Final = Statement(
     """
-SELECT j.id, j.state, j.pending_parents, j.due_at, j.queue, j.priority
+SELECT j.id, j.state, j.pending_parents, j.due_at, j.queue, j.priority, j.run, j.if_duplicate
 FROM {job} j{index:PRIMARY} WHERE j.id {any:children} ORDER BY j.id {skip_locked:j}
 """,
     _ChildJobRow,
@@ -283,7 +286,7 @@ def _schedule_or_cancel_children(
 ) -> list[UUID]:
     """Schedule or cancel children whose parents have ended.
 
-    Return the IDs of those cancelled.
+    Return the IDs of those that have ended as a result.
     """
     settled = Counter(edge.child_id for edge in edges)
     to_cancel = {
@@ -301,6 +304,13 @@ def _schedule_or_cancel_children(
         for child in awaiting
         if child.id not in to_cancel and child.pending_parents == settled[child.id]
     ]
+    once_per_key = [
+        child.id
+        for child in ready
+        if child.if_duplicate == IfDuplicate.ALLOW_AFTER_FAILURE and not child.run
+    ]
+    duplicates = finish_late_duplicates(session, once_per_key, now=now)
+    ready = [child for child in ready if child.id not in duplicates]
     due = {child.id: due_at_after_parents_end(child.due_at, now=now) for child in ready}
     session.executor.execute_many(_SCHEDULE_CHILDREN, _group_job_ids_by_value("due", due))
     announce_due_jobs(
@@ -308,7 +318,7 @@ def _schedule_or_cancel_children(
     )
     cancelled = [child.id for child in awaiting if child.id in to_cancel]
     cancel_locked_jobs(session, cancelled, cause=Cause.PARENT, now=now)
-    return cancelled
+    return cancelled + duplicates
 
 
 def _group_job_ids_by_value(name: str, values: Mapping[UUID, object]) -> list[dict[str, object]]:

@@ -19,7 +19,7 @@ EXP, CAN = JobState.EXPIRED, JobState.CANCELLED
 LEGAL = {
     *((None, S), (None, A), (None, CAN)),
     *((S, L), (S, EXP), (S, DEAD), (S, CAN)),
-    *((A, S), (A, CAN)),
+    *((A, S), (A, OK), (A, CAN)),
     *((L, S), (L, A), (L, OK), (L, DEAD), (L, QUAR), (L, CAN)),
     *((before, after) for before in (OK, DEAD, QUAR, EXP, CAN) for after in (S, A)),
 }

@@ -7,7 +7,8 @@ TRANSITIONS: dict[JobState | None, frozenset[JobState]] = {
     JobState.SCHEDULED: frozenset(
         {JobState.LEASED, JobState.EXPIRED, JobState.DEAD_LETTERED, JobState.CANCELLED}
     ),
-    JobState.AWAITING: frozenset({JobState.SCHEDULED, JobState.CANCELLED}),
+    # Only a late duplicate succeeds without running.
+    JobState.AWAITING: frozenset({JobState.SCHEDULED, JobState.SUCCEEDED, JobState.CANCELLED}),
     JobState.LEASED: frozenset(
         {
             JobState.SCHEDULED,

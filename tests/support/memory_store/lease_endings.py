@@ -158,7 +158,7 @@ def settle_dependents(tables: Tables, ended: Iterable[UUID], *, now: datetime) -
 
 
 def _settle_edge(tables: Tables, edge: EdgeRow, *, now: datetime) -> bool:
-    """Mark one edge as settled. Return whether that cancelled the child."""
+    """Mark one edge as settled. Return whether that ended the child."""
     edge.settled = True
     child = tables.jobs.get(edge.child)
     if child is None:
@@ -172,6 +172,22 @@ def _settle_edge(tables: Tables, edge: EdgeRow, *, now: datetime) -> bool:
         tables.end_unleased_job(child, JobState.CANCELLED, cause=Cause.PARENT, at=now)
         return True
     if child.pending_parents == 0:
+        if holder := _find_succeeded_holder(tables, child):
+            child.output = holder.output
+            tables.end_unleased_job(
+                child, JobState.SUCCEEDED, cause=Cause.SUCCEEDED, at=now, kind=OutcomeKind.SUCCEEDED
+            )
+            return True
         tables.move(child, JobState.SCHEDULED, at=now)
         child.due_at = due_at_after_parents_end(child.due_at, now=now)
     return False
+
+
+def _find_succeeded_holder(tables: Tables, job: JobRow) -> JobRow | None:
+    """Return the job ahead in line whose success makes ``job`` a duplicate."""
+    if job.run or job.new.if_duplicate != "allow_after_failure":
+        return None
+    for parent, edge in tables.parents[job.id].items():
+        if edge.kind == "line" and tables.state_of(parent) is JobState.SUCCEEDED:
+            return tables.jobs[parent]
+    return None

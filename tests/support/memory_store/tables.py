@@ -158,7 +158,9 @@ class Tables:
 
     def append(self, row: OutcomeRow) -> None:
         """Add an outcome to a job's history, and queue it for the observers if it ends the job."""
-        if row.cause is not None and row.state in self.settings.observers.states:
+        is_late_duplicate = row.state is JobState.SUCCEEDED and row.run is None
+        is_observed = row.state in self.settings.observers.states and not is_late_duplicate
+        if row.cause is not None and is_observed:
             self.unobserved_outcomes.append(row)
         rows = self.outcomes.setdefault(row.job_id, [])
         taken = {other.run for other in rows if other.run is not None}

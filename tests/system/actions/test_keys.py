@@ -111,3 +111,37 @@ def test_of_concurrent_enqueues_the_last_to_commit_is_left(is_pump_running):
     store.settle(limit=100, now=store.clock())
     left = Job.objects.exclude(state="cancelled").get()
     assert (left.pk, left.state, len(committed)) == (committed[-1], "scheduled", 40)
+
+
+@pytest.mark.each_database
+@pytest.mark.parametrize(("policy", "payments"), [("allow_after_failure", 1), ("allow", 2)])
+def test_key_still_counts_a_cancelled_job_that_succeeds(world, policy, payments):
+    @backwave.job("actions.pay", unique="key", if_duplicate=policy)
+    def pay():
+        world.work("pay")
+        return len(world.done)
+
+    job, successors = pay.enqueue(), []
+
+    def cancel_and_enqueue():
+        job.cancel(actor="ada")
+        successors.append(pay.enqueue())
+        world.helper.options(after=successors).enqueue("ship")
+
+    world.hooks["pay"] = cancel_and_enqueue
+    world.finish()
+    assert world.done == ["pay"] * payments + ["ship"]
+    assert successors[0].refresh().output == payments
+    assert ("did not run" in world.page(successors[0])) == (payments == 1)
+
+
+def test_superseded_running_job_names_its_successor(world):
+    job, successors = world.start("unique", if_duplicate="supersede"), []
+
+    def supersede():
+        successors.append(world.subject.enqueue("second"))
+        give_up()
+
+    world.hooks["first"] = supersede
+    world.finish()
+    assert f"Job {successors[0].id} superseded" in manage("backwave_why", job.id)

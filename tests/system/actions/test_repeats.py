@@ -140,3 +140,85 @@ def test_rerun_gets_oversized_arguments_but_not_the_delivery_notes_of_an_email(w
         inputs.store_input(job.id, ["text"], label=label, now=world.harness.now)
     rerun = job.rerun(actor="ada").rerun_as
     assert (inputs.read_input(rerun), inputs.read_input(rerun, label="replies ")) == (["text"], [])
+
+
+@pytest.fixture
+def batch(world):
+    @backwave.job("actions.batch")
+    def batch(key=None):
+        backwave.current().gather("parts", [world.helper.options(unique=key).s("part")])
+
+    return batch
+
+
+def test_rerun_warns_of_the_unique_parts_that_it_does_not_repeat(world, batch, caplog):
+    job = batch.enqueue("key").wait(5)
+    job.rerun(actor="ada")
+    for text in (caplog.text, world.page(job, "rerun"), manage("backwave_rerun", job.id)):
+        assert "do not run again because of their unique key: 1" in text
+        assert "Parts that are enqueued again" not in text
+    world.finish()
+    assert world.done == ["part"]
+
+
+@pytest.mark.each_database
+def test_rerun_of_a_part_is_deleted_with_the_job(world, batch):
+    job = batch.enqueue().wait(5)
+    backwave.find_jobs(type="actions.helper")[0].rerun(actor="ada")
+    world.finish()
+    assert (world.done, job.count_parts()) == (["part", "part"], {"succeeded": 1})
+    job.delete(with_parts=True, actor="ada")
+    assert not Job.objects.exists()
+
+
+@pytest.mark.each_database
+def test_deletion_spares_the_unique_part_of_an_earlier_job(world, batch):
+    first, second = (batch.enqueue("key").wait(5) for _ in range(2))
+    assert not second.delete(with_parts=True, actor="ada").parts
+    assert len(first.delete(with_parts=True, actor="ada").parts) == 1
+
+
+@pytest.mark.each_database
+def test_step_of_a_partly_deleted_workflow_is_not_rerun(world):
+    backwave.chain(world.helper.s(1), world.helper.s(2)).enqueue().wait(5)
+    first, second = (backwave.JobHandle(job.pk) for job in Job.objects.order_by("pk"))
+    first.delete(actor="ada")
+    assert second.rerun(actor="ada").result == "refused"
+
+
+def test_rerun_warns_that_it_may_lack_parents(world, caplog):
+    @backwave.job("actions.count")
+    def count():
+        return len(backwave.current().parents)
+
+    parent = world.helper.enqueue(1)
+    job = count.options(after=parent).enqueue().wait(5)
+    parent.delete(actor="ada")
+    job.rerun(actor="ada")
+    world.finish()
+    assert caplog.text.count("parents that still exist") == 1
+
+
+@pytest.mark.each_database
+@pytest.mark.parametrize("options", [{"if_duplicate": "supersede"}, {"debounce": HOUR}])
+def test_outdated_version_is_not_rerun(world, options):
+    old = world.start("unique" if "if_duplicate" in options else "debounced", **options)
+    world.finish()
+    new = world.subject.enqueue("second")
+    world.finish()
+    assert str(new.id) in old.rerun(actor="ada").detail
+    assert new.rerun(actor="ada").result == "done"
+
+
+def test_workflow_retry_can_drop_events(world):
+    @backwave.job("actions.approve")
+    def approve():
+        backwave.current().wait_for("go", timeout=100 * HOUR)
+
+    with backwave.workflow("steps") as flow:
+        flow.add(approve.s(), name="two", after=flow.add(world.helper.s(1)), after_mode="on_any")
+    world.hooks[1] = give_up
+    world.finish()
+    flow.handle.retry("failed_and_below", drop_events=True, actor="ada")
+    world.harness.run_until_idle()
+    assert flow.handle.steps["two"].waiting_for == ("go",)

@@ -104,6 +104,16 @@ def test_successor_of_a_cancelled_job_starts_once_that_has_stopped(store, policy
     assert run_all_jobs(store) == expected
 
 
+def test_successor_is_a_duplicate_if_the_cancelled_job_succeeds(store):
+    store.enqueue([job_in_line(1)])
+    (running,) = claim(store)
+    cancel(store, 1)
+    store.enqueue([job_in_line(2, if_duplicate=IfDuplicate.ALLOW_AFTER_FAILURE)])
+    store.enqueue([job_in_line(3)])
+    store.report([succeeded(running)], now=T0)
+    assert run_all_jobs(store) == [(3,)]
+
+
 def test_passed_deadline_starts_the_next(store):
     store.enqueue([job_in_line(1, deadline=T0 + HOUR), job_in_line(2)])
     store.settle(limit=10, now=LATER)

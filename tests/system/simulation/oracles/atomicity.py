@@ -32,6 +32,8 @@ def find_ledger_mismatches(
         if tables.jobs[job_id].new.wire_name not in observer.atomic:
             continue
         history = tables.outcomes.get(job_id, ())
-        successes = Counter(row.run for row in history if row.kind is OutcomeKind.SUCCEEDED)
+        successes = Counter(
+            row.run for row in history if row.kind is OutcomeKind.SUCCEEDED and row.run is not None
+        )
         if successes != observer.ledger[job_id]:
             yield f"job {job_id.int} wrote in {observer.ledger[job_id]}, succeeded in {successes}"

@@ -118,6 +118,19 @@ def invariant(name: str) -> Callable[[Oracle], Oracle]:
     return register
 
 
+def is_late_duplicate(step: "Step", job_id: UUID) -> bool:
+    """Return whether a job has taken over the success of the job ahead of it, without running."""
+    job = step.tables.jobs[job_id]
+    return (job.state, job.run, job.new.if_duplicate) == (
+        JobState.SUCCEEDED,
+        0,
+        "allow_after_failure",
+    ) and any(
+        edge.kind == "line" and step.tables.state_of(parent) is JobState.SUCCEEDED
+        for parent, edge in step.tables.parents.get(job_id, {}).items()
+    )
+
+
 @invariant("legal-transition")
 def transitions_are_legal(step: "Step") -> Iterator[str]:
     allowed = ALLOWED_TRANSITIONS.get(step.kind, set())
@@ -125,6 +138,8 @@ def transitions_are_legal(step: "Step") -> Iterator[str]:
         move = (before and before.state, after.state)
         if move == NEW_JOB_TRANSITION and OBSERVED_JOB_TAG in step.tables.jobs[job_id].tags:
             continue  # the jobs of observers have their own oracle
+        if move == (JobState.AWAITING, JobState.SUCCEEDED) and is_late_duplicate(step, job_id):
+            continue
         if move[0] is not move[1] and move not in allowed:
             yield f"{step.kind} moved job {job_id.int} from {move[0]} to {move[1]}"
 

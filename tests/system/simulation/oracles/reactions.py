@@ -10,7 +10,11 @@ from backwave_django.core.actions import ActionResult
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.observers import EndedJob
 from backwave_django.core.lifecycle.states import CANCELLABLE_STATES, TERMINAL_JOB_STATES, JobState
-from tests.system.simulation.oracles.invariants import OBSERVED_JOB_TAG, invariant
+from tests.system.simulation.oracles.invariants import (
+    OBSERVED_JOB_TAG,
+    invariant,
+    is_late_duplicate,
+)
 
 if TYPE_CHECKING:
     from tests.system.simulation.oracles.steps import Step
@@ -54,7 +58,9 @@ def each_observed_end_makes_one_job(step: "Step") -> Iterator[str]:
     ends = Counter(
         job_id
         for job_id in jobs_ended_by(step)
-        if step.after[job_id].state in observed_states and observed_job_id(jobs[job_id].new) is None
+        if step.after[job_id].state in observed_states
+        and observed_job_id(jobs[job_id].new) is None
+        and not is_late_duplicate(step, job_id)
     )
     created = Counter(
         observed_id

@@ -48,6 +48,17 @@ class Evidence:
     entries: Sequence[Entry] = ()
     server_log: str = ""
 
+    def is_late_duplicate(self, job_id: str) -> bool:
+        """Whether a job never ran, and has the output of one that succeeded with its key."""
+        job = self.jobs.get(job_id)
+        if job is None or job["run"] or job["state"] != "succeeded":
+            return False
+        return str(job["unique_key"]).startswith("after-failure-") and any(
+            other["run"]
+            and all(other[name] == job[name] for name in ("unique_key", "state", "output"))
+            for other in self.jobs.values()
+        )
+
     def history(self, job_id: str) -> Sequence[Row]:
         """The outcomes of one job."""
         return self.outcomes.get(job_id, ())

@@ -72,7 +72,10 @@ def check_unique_keys(evidence: Evidence) -> Violations:
             yield "unique-key-holds", f"{key}: {len(jobs)} jobs, though any holder rejects"
         # A requeued job may have succeeded as well as a newer job with its key.
         never_requeued = [job_id for job_id in jobs if not evidence.requeue_counts.get(job_id)]
-        successes = sum(evidence.jobs[job_id]["state"] == "succeeded" for job_id in never_requeued)
+        successes = sum(
+            evidence.jobs[job_id]["state"] == "succeeded" and not evidence.is_late_duplicate(job_id)
+            for job_id in never_requeued
+        )
         if key.startswith("after-failure-") and successes > 1:
             yield "unique-key-holds", f"{key}: {successes} successes"
 
@@ -162,7 +165,7 @@ def check_stale_attempts_inert(evidence: Evidence) -> Violations:
         for run in (int(name[1:]) for name in own_tags if re.fullmatch(r"r\d+", name)):
             if kinds.get(run) in {None, "lapsed", "unroutable", "undecodable", "expired"}:
                 yield "stale-outcome-inert", f"{job_id}: a tag of run {run}: {kinds.get(run)}"
-        if job["state"] == "succeeded":
+        if job["state"] == "succeeded" and not evidence.is_late_duplicate(job_id):
             match = re.search(r'"run":\s*(\d+)', job["output"] or "")
             output_run = int(match[1]) if match else None
             if kinds.get(output_run) != "succeeded":

@@ -41,6 +41,9 @@ def check_transitions(evidence: Evidence) -> Violations:
     for job_id, history in evidence.outcomes.items():
         before: JobState | None = None
         for row in history:
+            if row["kind"] == "succeeded" and evidence.is_late_duplicate(job_id):
+                before = JobState.SUCCEEDED
+                continue
             ends = UNLEASED_ENDS if row["run"] is None else LEASED_ENDS
             if (row["state"], row["cause"]) not in ends.get(row["kind"], ()):
                 yield "legal-transition", f"{job_id}: {_describe_outcome(row)}"

@@ -80,7 +80,7 @@ def check_successes_have_starts(evidence: Evidence) -> Violations:
     for job_id, history in evidence.outcomes.items():
         for row in history:
             ran = evidence.function_starts.get(job_id, {}).get(row["run"])
-            if row["kind"] == "succeeded" and not ran:
+            if row["kind"] == "succeeded" and not ran and not evidence.is_late_duplicate(job_id):
                 yield "body-has-claim", f"{job_id}: run {row['run']} succeeded without a body"
 
 

@@ -1,0 +1,67 @@
+"""Jobs that turn out to be duplicates only after they were enqueued.
+
+A job may wait behind a running job with its unique key that was asked to stop. If that one succeeds
+after all, the default policy forbids a second run. The waiting job then takes its output, so that
+handles, dependents and gathers get what they would have got from a deduplicated enqueue.
+"""
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from backwave_django.logs import SafeLogger
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
+
+logger = SafeLogger("backwave.store")
+
+
+class _DuplicateRow(NamedTuple):
+    job: UUID
+    holder: UUID
+    output: str | None
+
+
+# The subqueries force lookups by key.
+_SELECT_DUPLICATES: Final = Statement(
+    """
+SELECT d.child_id AS job, d.parent_id AS holder,
+  (SELECT p.output FROM {job} p WHERE p.id = d.parent_id) AS output
+FROM {dependency} d WHERE d.child_id {any:jobs} AND d.kind = 'line'
+  AND (SELECT p.state FROM {job} p WHERE p.id = d.parent_id) = 'succeeded'
+ORDER BY d.child_id
+""",
+    _DuplicateRow,
+)
+_FINISH_JOB: Final = Statement(
+    """
+UPDATE {job} SET state = 'succeeded', cause = 'succeeded', output = %(output)s,
+  terminal_at = %(now)s, unique_live = NULL
+WHERE id = %(job)s
+"""
+)
+_INSERT_OUTCOME: Final = Statement(
+    """
+INSERT INTO {outcome} (job_id, attempt, kind, state, cause, finished_at)
+VALUES (%(job)s, 1, 'succeeded', 'succeeded', 'succeeded', %(now)s)
+"""
+)
+
+
+def finish_late_duplicates(session: Session, jobs: Sequence[UUID], *, now: datetime) -> list[UUID]:
+    """Finish those locked jobs whose predecessor in line has succeeded, and return their IDs.
+
+    Observers are not enqueued, because they have already been told of that success.
+    """
+    duplicates = session.executor.fetch(_SELECT_DUPLICATES, {"jobs": list(jobs)}) if jobs else []
+    for job, holder, output in duplicates:
+        session.executor.execute(_FINISH_JOB, {"job": job, "output": output, "now": now})
+        session.executor.execute(_INSERT_OUTCOME, {"job": job, "now": now})
+        logger.warning(
+            "job %s does not run, because job %s with the same unique key succeeded despite being "
+            "cancelled; to always run the newer job, use if_duplicate='supersede'",
+            job,
+            holder,
+        )
+    return [duplicate.job for duplicate in duplicates]
