@@ -99,12 +99,7 @@ def run_action_and_print_results(
                 _format_result_message(action, item, format_job_count(count))
                 for item, count in counts.items()
             ]
-            for result, number in operations.tally(dependents.values()).items():
-                lines.append(
-                    _format_result_message(
-                        action, result, format_job_count(number, "dependent job")
-                    )
-                )
+            lines += _iter_dependent_lines(action, dependents.values())
             lines += (
                 [KEY_SUCCEEDED_MESSAGE.format(format_job_count(len(repeats)))] if repeats else []
             )
@@ -130,6 +125,11 @@ def _iter_advice(action: str, answer: ActionAnswer, *, is_listed: bool) -> Itera
         yield f"A job was left out, because {answer.detail}."
     for name in answer.kept_events:
         yield f"Kept the event {name!r}, so its wait ends immediately. See --drop-events."
+
+
+def _iter_dependent_lines(action: str, dependents: Iterable[ActionAnswer]) -> Iterator[str]:
+    for result, number in operations.tally(dependents).items():
+        yield _format_result_message(action, result, format_job_count(number, "dependent job"))
 
 
 def _iter_part_lines(action: str, parts: PartsSummary) -> Iterator[str]:

@@ -142,25 +142,7 @@ class JobPageBuilder:
                 self._build_attempt_row(item, clock) for item in detail.attempts_excluding_waits
             ],
             "created": cells.relative_time_html(job.created_at, now=clock),
-            "relations": [
-                (_("Waits for"), [*map(self._build_dependency_row, detail.parents)]),
-                (
-                    _("Part of"),
-                    [
-                        self._build_dependency_row(each)
-                        for each in detail.children
-                        if each.is_gather
-                    ],
-                ),
-                (
-                    _("Dependent jobs"),
-                    [
-                        self._build_dependency_row(each)
-                        for each in detail.children
-                        if not each.is_gather
-                    ],
-                ),
-            ],
+            "relations": self._build_relations(),
             **self._parts_context(),
             "log": self._audit_log_entries(clock),
             "open": self._may_see_sensitive,
@@ -170,6 +152,15 @@ class JobPageBuilder:
             "payload": self._build_displayed_value(job, "payload"),
             "output": self._build_displayed_value(job, "output"),
         }
+
+    def _build_relations(self) -> list[tuple[str, list[DependencyRow]]]:
+        children = self._detail.children
+        groups = (
+            (_("Waits for"), self._detail.parents),
+            (_("Part of"), [child for child in children if child.is_gather]),
+            (_("Dependent jobs"), [child for child in children if not child.is_gather]),
+        )
+        return [(label, [*map(self._build_dependency_row, jobs)]) for label, jobs in groups]
 
     def _parts_context(self) -> dict[str, Any]:
         if (parts := self._detail.parts) is None:

@@ -268,16 +268,11 @@ class BoundOptions(Generic[P, R]):
         share = "" if source is None else compute_share(source, job_type.parameters, args, kwargs)
         about = options.about or _compute_about_subject(job_type, args, kwargs)
         tags = job_type.encoded_tags
-        if (
-            options.tags
-            or job_type.tags_function
-            or carry_hooks.read is not None
-            or causing_observers.get()
-        ):
+        has_own_tags = options.tags or job_type.tags_function
+        if has_own_tags or carry_hooks.read is not None or causing_observers.get():
+            declared = _compute_declared_tags(job_type, args, kwargs)
             tags = _encode_job_tags(
-                _compute_declared_tags(job_type, args, kwargs),
-                options,
-                include_carried_values=include_carried_values,
+                declared, options, include_carried_values=include_carried_values
             )
         rule = job_type.unique
         fields: dict[str, Any] = {
