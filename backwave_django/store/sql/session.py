@@ -60,7 +60,8 @@ class BackendOperations(Dialect, ABC):
 
     def take_supersede_lock(self, executor: Executor, keys: Collection[str]) -> None:
         """Make other enqueues that supersede these keys wait until the commit."""
-        self.lock_unique_keys(executor, keys)
+        # The enqueue may go on to lock the key itself, and would then queue behind its own rivals.
+        self.lock_unique_keys(executor, [f"supersede {key}" for key in keys])
 
     def lock_unique_keys(self, executor: Executor, keys: Collection[str]) -> None:
         """Lock unique keys until the commit.
