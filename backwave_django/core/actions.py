@@ -13,7 +13,7 @@ from backwave_django.core.lifecycle.states import JobState
 #: The ``detail`` of a requeue that repeats finished work, or leaves a job out for that reason.
 KEY_SUCCEEDED = "another job with its unique key has succeeded since"
 #: The ``detail`` of a requeue that runs outdated arguments, or leaves a job out for that reason.
-OUTDATED = "another failed job with its debounce key has newer arguments"
+OUTDATED = "another failed job with its unique key has newer arguments"
 #: The ``detail`` of a requeue after which a schedule with ``no_overlap`` has several jobs.
 OVERLAPS = "it may run at the same time as another job of its schedule, which has no_overlap"
 #: The ``detail`` of a requeue that repeats a gather whose jobs have not all ended.

@@ -34,7 +34,7 @@ KEY_SUCCEEDED_MESSAGE: Final = (
 )
 #: The summary lines of a requeue, by the ``detail`` of the results that they count.
 REQUEUE_MESSAGE_BY_DETAIL: Final = {
-    OUTDATED: "Left out: {} whose debounce key has a failed job with newer arguments.",
+    OUTDATED: "Left out: {} whose unique key has a failed job with newer arguments.",
     OLD_PARTS: "Warning: {} will gather new parts, while the earlier parts are unfinished.",
     OVERLAPS: (
         "Warning: {} may run at the same time as other jobs of a schedule with no_overlap. To "

@@ -27,6 +27,7 @@ from backwave_django.core.lifecycle.workflows import (
     WorkflowStatus,
     workflow_status_from_counts,
 )
+from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.masking.text import mask_text
 from backwave_django.jobs.records import WorkflowRecord
 from backwave_django.models import Dependency, Job, OperatorAction, Outcome, Workflow
@@ -215,7 +216,7 @@ class GraphNode(NamedTuple):
     @property
     def name(self) -> str:
         """The job's step name, or its job name if it has none."""
-        return self.step or self.wire_name
+        return self.step or readable_job_name(self.wire_name)
 
 
 class FailedWorkflowJob(NamedTuple):

@@ -212,7 +212,7 @@ def find_repeats(job_ids: Iterable[UUID]) -> set[UUID]:
 
 @releases_pooled_connection
 def find_outdated(job_ids: Iterable[UUID]) -> set[UUID]:
-    """Return the debounced jobs whose key has a failed job with newer arguments."""
+    """Return the debounced or superseding jobs whose key has a failed job with newer arguments."""
     return {
         job_id
         for batch in iter_batches(job_ids)

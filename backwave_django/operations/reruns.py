@@ -62,6 +62,10 @@ def plan_rerun(job_ids: Iterable[UUID]) -> RerunPlan:
         _("Parts that do not run again because of their unique key: %(count)s."): len(kept_parts),
         _("Jobs left out because they are parts of the others: %(count)s."): len(parts & selected),
         _("Jobs that have been rerun before, which a bulk rerun skips: %(count)s."): rerun_count,
+        _(
+            "Jobs that do not wait for the reruns of their parents, and read the old outputs: "
+            "%(count)s. To repeat a workflow in order, restart it instead."
+        ): _count_dependents_among({job.pk for job in jobs}),
     }
     competing = {job.pk for job in jobs if job.unique_key and job.if_duplicate != IfDuplicate.WAIT}
     return RerunPlan(
@@ -82,3 +86,15 @@ def _find_deduplicated_parts(job_ids: Iterable[UUID]) -> set[UUID]:
         for batch in iter_batches(job_ids)
         for part in edges.filter(child_id__in=batch).values_list("parent_id", flat=True)
     }
+
+
+def _count_dependents_among(job_ids: set[UUID]) -> int:
+    """Return how many of these jobs have a parent among the others."""
+    edges = Dependency.objects.using(get_config().database).filter(kind=None)
+    dependents = {
+        child
+        for batch in iter_batches(job_ids)
+        for parent, child in edges.filter(child_id__in=batch).values_list("parent_id", "child_id")
+        if parent in job_ids
+    }
+    return len(dependents)

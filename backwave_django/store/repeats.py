@@ -27,7 +27,8 @@ _LATER_SUCCESSES_SQL: Final = """ {job} s{index:backwave_job_unique_last}
 WHERE s.unique_key = j.unique_key AND (s.state = 'succeeded') IS TRUE
   AND COALESCE(s.if_duplicate, '') <> 'wait' AND (s.id > j.id
     OR (s.run > 1 OR s.terminal_at > j.terminal_at)
-    AND s.terminal_at >= j.created_at AND COALESCE(j.if_duplicate, '') <> 'debounce')"""
+    AND s.terminal_at >= j.created_at
+    AND COALESCE(j.if_duplicate, '') NOT IN ('debounce', 'supersede'))"""
 _FAILED_JOBS_SQL: Final = """{job} j{index:PRIMARY} WHERE j.id {any:jobs} AND j.state <> 'succeeded'
   AND COALESCE(j.if_duplicate, '') <> 'wait' AND (j.key_has_succeeded IS TRUE OR (SELECT 1 FROM"""
 SELECT_JOBS_WITH_LATER_SUCCESS: Final = Statement(
@@ -57,14 +58,14 @@ SELECT j.id, j.wire_name, j.if_duplicate, {text:j.tags} AS tags, (
     AND n.cause <> 'succeeded' AND (n.state <> 'cancelled' OR j.state = 'cancelled')
   ORDER BY n.id DESC LIMIT 1) AS newer_tags
 FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} AND j.unique_key IS NOT NULL
-  AND j.cause <> 'succeeded' AND COALESCE(j.if_duplicate, 'debounce') = 'debounce'
+  AND j.cause <> 'succeeded' AND COALESCE(j.if_duplicate, 'debounce') IN ('debounce', 'supersede')
 """,
     _DebouncedJobRow,
 )
 
 
 def find_outdated_debounced_jobs(session: Session, job_ids: Collection[UUID]) -> set[UUID]:
-    """Return the failed debounced jobs after which a newer job with their key has failed too."""
+    """Return the failed debounced or superseding jobs whose key has a newer failed job."""
     candidates = (
         session.executor.fetch(_SELECT_FAILED_DEBOUNCED_JOBS, {"jobs": list(job_ids)})
         if job_ids

@@ -35,3 +35,14 @@ def test_search_finds_a_task_by_its_id(app, task_id):
     wanted, _other = app.send_task("mail:send", task_id=task_id), app.send_task("mail:send")
     call_command("backwave_cancel", "--search", wanted.id)
     assert Job.objects.get(state="cancelled").about == wanted.id
+
+
+def test_unnamed_step_is_shown_by_its_real_name(admin_client):
+    @backwave.job("names.step")
+    def step(): ...
+
+    flow = backwave.chain(step.s(), step.s()).enqueue()
+    Job.objects.update(wire_name="celery:mail:3a:send")
+    page = admin_client.get(reverse("admin:backwave_workflow_change", args=[flow.id])).text
+    assert ">celery:mail:send</a>" in page
+    assert ":3a:" not in page

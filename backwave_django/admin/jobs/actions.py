@@ -228,10 +228,10 @@ def _warn_superseded_debounced_jobs(target: JobSelection) -> Iterator[str]:
     has_keys = any(kind.has_key for kind in target.kinds)
     number = len(operations.find_outdated(target.ids())) if has_keys else 0
     if number and target.selection is None and target.total == 1:
-        yield _("Another failed job with this debounce key has newer arguments.")
+        yield _("Another failed job with this unique key has newer arguments.")
     elif number:
         text = _(
-            "Jobs left out because a failed job with the same debounce key has newer arguments: "
+            "Jobs left out because a failed job with the same unique key has newer arguments: "
             "%(count)s."
         )
         yield _format_count(text, number)

@@ -68,7 +68,7 @@ FROM {dependency} d WHERE d.parent_id = %(job)s AND d.kind = 'gather' ORDER BY d
 _SELECT_NEWER_VERSION: Final = Statement(
     """
 SELECT n.id FROM {job} n{index:backwave_job_unique_last}
-WHERE n.unique_key = %(key)s AND n.id > %(job)s AND n.if_duplicate = %(policy)s
+WHERE n.unique_key = %(key)s AND n.id > %(job)s AND n.if_duplicate IN ('debounce', 'supersede')
   AND (n.state = 'succeeded') IS TRUE
 ORDER BY n.id DESC LIMIT 1
 """,
@@ -134,8 +134,9 @@ def _find_refusal(
         return f"only a succeeded job can be rerun, and this one is {job.state}"
     if is_bulk and session.executor.fetch(_SELECT_EARLIER_RERUN, {"target": str(job.id)}):
         return "it has been rerun before"
-    if job.if_duplicate in {IfDuplicate.SUPERSEDE, "debounce"}:
-        version = {"key": job.unique_key, "job": job.id, "policy": job.if_duplicate}
+    # The rerun of a superseding or debounced job is stored with "allow".
+    if job.if_duplicate in {IfDuplicate.SUPERSEDE, "debounce", IfDuplicate.ALLOW}:
+        version = {"key": job.unique_key, "job": job.id}
         if newer := session.executor.fetch(_SELECT_NEWER_VERSION, version):
             return f"job {newer[0].id} has succeeded with the same key and newer arguments"
     (original,) = session.executor.fetch(_SELECT_ORIGINAL, {"job": job.id})

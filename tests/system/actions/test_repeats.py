@@ -222,3 +222,35 @@ def test_workflow_retry_can_drop_events(world):
     flow.handle.retry("failed_and_below", drop_events=True, actor="ada")
     world.harness.run_until_idle()
     assert flow.handle.steps["two"].waiting_for == ("go",)
+
+
+@pytest.mark.each_database
+@pytest.mark.parametrize("options", [{"if_duplicate": "supersede"}, {"debounce": HOUR}])
+def test_rerun_of_an_outdated_version_is_outdated_too(world, options):
+    old = world.start("unique" if "if_duplicate" in options else "debounced", **options)
+    world.finish()
+    rerun = backwave.JobHandle(old.rerun(actor="ada").rerun_as).wait(5)
+    new = world.subject.enqueue("second")
+    world.finish()
+    assert str(new.id) in rerun.rerun(actor="ada").detail
+
+
+@pytest.mark.each_database
+@pytest.mark.parametrize("is_old_requeued_first", [False, True])
+def test_bulk_requeue_runs_the_newest_superseding_job(world, is_old_requeued_first):
+    index = world.helper.options(unique="key", if_duplicate="supersede")
+    world.hooks.update(old=give_up, new=give_up)
+    old, _new = (index.enqueue(label).wait(5) for label in ("old", "new"))
+    if is_old_requeued_first:
+        old.requeue(actor="ada")
+        world.finish()
+        world.done.clear()
+    manage("backwave_requeue", "--state=dead_lettered")
+    world.finish()
+    assert world.done == ["new"]
+
+
+def test_rerun_of_dependent_jobs_warns_that_they_read_the_old_outputs(world):
+    flow = backwave.chain(world.helper.s(1), world.helper.s(2)).enqueue().wait(5)
+    assert "old outputs: 1" in manage("backwave_rerun", f"--workflow={flow.id}")
+    assert "old outputs" not in manage("backwave_rerun", Job.objects.latest("pk").pk)
