@@ -121,9 +121,9 @@ def requeue(
     A job whose unique key has succeeded since is a ``conflict``, unless ``repeat_succeeded``. By
     default, a single job is requeued with a warning, but its dependents are not.
 
-    Of failed jobs with one debounce key, only the newest is requeued. An older one runs, with a
-    warning, only if you requeue it alone and ``repeat_succeeded`` is not false. ``detail`` also
-    warns if jobs of a schedule with ``no_overlap`` may now run at the same time.
+    Of failed debounced or superseding jobs with one key, only the newest is requeued. An older one
+    runs, with a warning, only if you requeue it alone and ``repeat_succeeded`` is not false.
+    ``detail`` also warns if jobs of a schedule with ``no_overlap`` may now run at the same time.
 
     >>> failed = divide.enqueue(1, 0).wait(5)
     >>> backwave.operations.requeue([failed.id], actor="maria")[0].state

@@ -14,8 +14,8 @@ from msgspec import Struct, field
 from backwave_django import monitor
 from backwave_django.conf import get_config
 from backwave_django.core.actions import OLD_PARTS, ActionAnswer, ActionResult, WorkflowAnswer
-from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
-from backwave_django.models import Job
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
+from backwave_django.models import Dependency, Job
 from backwave_django.operations.arguments import (
     STATES,
     create_audit_log_entry,
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 BatchAction: TypeAlias = Callable[..., tuple[ActionAnswer, ...]]
 
 _PARTS_REMAIN: Final = "some of its parts are still running, or unfinished jobs depend on them"
+_SUPERSEDED: Final = "it is a part of a superseded job"
 
 
 def group_parts(action: str, job_ids: Iterable[UUID]) -> dict[UUID, list[Part]]:
@@ -90,8 +91,13 @@ class ActionWithParts(Struct):
         """Act on a batch, and return a result for each of its jobs."""
         pending = [job_id for job_id in batch if job_id not in self._changed]
         act = self._delete if self.action == "delete" else self._change
+        is_bulk_requeue = self.action == "requeue" and options["actor"].part_of
+        refused = _refuse_superseded_parts(pending) if is_bulk_requeue else {}
+        pending = [job_id for job_id in pending if job_id not in refused]
         answers = {answer.job_id: answer for answer in act(pending, **options)}
-        return tuple(answers.get(job_id) or self._changed[job_id] for job_id in batch)
+        return tuple(
+            answers.get(job_id) or self._changed.get(job_id) or refused[job_id] for job_id in batch
+        )
 
     def _change(self, batch: Sequence[UUID], **options: Any) -> list[ActionAnswer]:
         answers = self.apply_action(batch, **options)
@@ -155,6 +161,19 @@ class ActionWithParts(Struct):
         return replace(
             answer, result=refused, state=record.state if record else None, detail=_PARTS_REMAIN
         )
+
+
+def _refuse_superseded_parts(job_ids: Sequence[UUID]) -> dict[UUID, ActionAnswer]:
+    """Return refusals for the parts of outdated jobs, which would undo the newer job's work."""
+    edges = Dependency.objects.using(get_config().database).filter(
+        parent_id__in=job_ids, kind="gather", parent__cause=Cause.SUPERSEDED.value
+    )
+    return {
+        part: ActionAnswer(
+            job_id=part, result=ActionResult.CONFLICT, state=JobState.CANCELLED, detail=_SUPERSEDED
+        )
+        for part in edges.values_list("parent_id", flat=True)
+    }
 
 
 def _to_ids(

@@ -4,12 +4,14 @@ from collections.abc import Iterable
 from typing import NamedTuple
 from uuid import UUID
 
+from django.db.models import OuterRef
 from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Dependency, Job, OperatorAction
+from backwave_django.monitor.jobs.filters import has_rows_condition
 from backwave_django.operations.arguments import filter_current_tenant_jobs, iter_batches
 from backwave_django.operations.parts import group_parts
 
@@ -29,17 +31,17 @@ def plan_rerun(job_ids: Iterable[UUID]) -> RerunPlan:
     """
     selected, alias = set(job_ids), get_config().database
     succeeded = Job.objects.using(alias).filter(cause=JobState.SUCCEEDED.value)
-    columns = succeeded.values_list("pk", "at_most_once", "unique_key", "if_duplicate", named=True)
+    gathered = Dependency.objects.filter(child_id=OuterRef("pk"), kind="gather")
+    columns = succeeded.annotate(has_parts=has_rows_condition(gathered)).values_list(
+        "pk", "at_most_once", "unique_key", "if_duplicate", "has_parts", named=True
+    )
     jobs = [
         job
         for batch in iter_batches(selected)
         for job in columns.filter(pk__in=filter_current_tenant_jobs(batch))
     ]
-    parts = {
-        part.id
-        for group in group_parts("rerun", (job.pk for job in jobs)).values()
-        for part in group
-    }
+    gatherers = [job.pk for job in jobs if job.has_parts]
+    parts = {part.id for group in group_parts("rerun", gatherers).values() for part in group}
     jobs = [job for job in jobs if job.pk not in parts]
     reruns = OperatorAction.objects.using(alias).filter(
         target_kind="job", action="rerun", result="done"
@@ -48,7 +50,7 @@ def plan_rerun(job_ids: Iterable[UUID]) -> RerunPlan:
         reruns.filter(target__in=[*map(str, batch)]).values("target").distinct().count()
         for batch in iter_batches(job.pk for job in jobs)
     )
-    kept_parts = _find_deduplicated_parts([*parts, *(job.pk for job in jobs)])
+    kept_parts = _find_deduplicated_parts([*parts, *gatherers])
     counts = {
         _("Jobs that run a second time despite at_most_once: %(count)s."): sum(
             job.at_most_once for job in jobs
@@ -93,7 +95,7 @@ def _count_dependents_among(job_ids: set[UUID]) -> int:
     edges = Dependency.objects.using(get_config().database).filter(kind=None)
     dependents = {
         child
-        for batch in iter_batches(job_ids)
+        for batch in iter_batches(job_ids if len(job_ids) > 1 else ())
         for parent, child in edges.filter(child_id__in=batch).values_list("parent_id", "child_id")
         if parent in job_ids
     }

@@ -7,6 +7,7 @@ import psycopg
 import pytest
 from django.core.management import call_command
 from django.db import connection, connections
+from django.db.backends.signals import connection_created
 from django.utils import timezone
 
 from backwave_django.checks.databases import check_guarantees_hold
@@ -101,7 +102,16 @@ def test_the_doctor_and_the_startup_name_the_setting(
     statement, undo, check_id, named, *, execute, caplog
 ):
     execute(statement, undo)
-    doctor = output_of("backwave_doctor")
+
+    def repeat(connection, **_kwargs):  # The doctor opens a connection of its own.
+        if undo is None:
+            connection.cursor().execute(statement)
+
+    connection_created.connect(repeat)
+    try:
+        doctor = output_of("backwave_doctor")
+    finally:
+        connection_created.disconnect(repeat)
     warn_of_server_settings(using="default")
     startup = output_of("runpumps", "--dry-run", skip_checks=False)
     assert named in doctor

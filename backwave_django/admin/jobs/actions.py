@@ -323,10 +323,8 @@ def _equivalent_management_command(name: str, target: JobSelection, *extra_args:
 
 
 def _warn_of_repeated_work(target: JobSelection) -> Iterator[str]:
-    from backwave_django.admin.jobs.forms import read_step_names  # noqa: PLC0415
-
     yield from target.rerun_plan.warnings
-    if names := read_step_names(target):
+    if names := target.step_names:
         text = _("These steps are repeated, unless you start from a later one: %(names)s")
         yield text % {"names": ", ".join(names[:MAX_LISTED]) + ("…" if names[MAX_LISTED:] else "")}
 

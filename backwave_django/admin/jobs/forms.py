@@ -131,7 +131,7 @@ class RequeueForm(_PartsForm):
             del self.fields["from_beginning"]
         has_steps = "from_beginning" in self.fields
         is_single_job = target.selection is None and target.total == 1
-        names = read_step_names(target) if has_steps and is_single_job else []
+        names = target.step_names if has_steps and is_single_job else []
         _offer_steps(self, names, default=_("resume where it left off"))
         self.fields["drop_events"].widget.choices = [
             ("unknown", "---------"),
@@ -172,14 +172,7 @@ class RerunForm(ActionForm):
         super().__init__(data, target=target, **kwargs)
         # A step that was chosen must not be ignored because its job has been deleted since.
         chosen = [data["from_step"]] if data and data.get("from_step") else []
-        _offer_steps(self, read_step_names(target) or chosen, default=_("the beginning"))
-
-
-def read_step_names(target: JobSelection) -> list[str]:
-    """Return the names of the steps that one chosen job of each type has saved."""
-    clock, samples = monitor.database_clock(), {job.wire_name: job for job in target.jobs}
-    saved = (monitor.read_saved_steps(job, clock=clock) for job in samples.values())
-    return list(dict.fromkeys(step.name for each in saved for step in each.steps))
+        _offer_steps(self, target.step_names or chosen, default=_("the beginning"))
 
 
 def _offer_steps(form: ActionForm, names: list[str], *, default: str) -> None:

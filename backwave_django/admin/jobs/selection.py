@@ -108,6 +108,13 @@ class JobSelection(Struct, frozen=True, dict=True):
         return len(operations.find_repeats(self.ids())) if has_keys else 0
 
     @cached_property
+    def step_names(self) -> list[str]:
+        """The names of the steps that one of the jobs of each type has saved."""
+        clock, samples = monitor.database_clock(), {job.wire_name: job for job in self.jobs}
+        saved = (monitor.read_saved_steps(job, clock=clock) for job in samples.values())
+        return list(dict.fromkeys(step.name for each in saved for step in each.steps))
+
+    @cached_property
     def rerun_plan(self) -> RerunPlan:
         """What a rerun of the jobs would do."""
         from backwave_django.operations.reruns import plan_rerun  # noqa: PLC0415

@@ -254,3 +254,13 @@ def test_rerun_of_dependent_jobs_warns_that_they_read_the_old_outputs(world):
     flow = backwave.chain(world.helper.s(1), world.helper.s(2)).enqueue().wait(5)
     assert "old outputs: 1" in manage("backwave_rerun", f"--workflow={flow.id}")
     assert "old outputs" not in manage("backwave_rerun", Job.objects.latest("pk").pk)
+
+
+def test_bulk_requeue_leaves_the_parts_of_a_superseded_job(world):
+    world.start("gathering", unique="key", if_duplicate="supersede")
+    world.subject.enqueue("second")
+    world.finish()
+    output = manage("backwave_requeue", "--state=cancelled")
+    world.finish()
+    assert world.done == ["part of second", "second"]
+    assert "Skipped 3 jobs because of a unique key" in output

@@ -48,7 +48,7 @@ memory_limit              y y y y y y y y y y y y y y
 about                     y y y y y y y y R y y y y y
 unique                    y y y y y y R R R R R y R R
 if_duplicate              y y y y y y R R R R R y R R
-if_duplicate.wait         y y y y R R R R R R R y R R
+if_duplicate.wait         y y y y R R R R R y R y R R
 debounce                  y y y y R R R R R R R y R R
 max_wait                  y y y y R R R R R R R y R R
 secret                    y y y y y y R y R y y y R R
@@ -66,7 +66,7 @@ options.after             y y y y y y R . . y y . . R
 options.after_mode        y y y y y y R . . y y . . R
 options.unique            y y y y y y R . . R R . . R
 options.if_duplicate      y y y y y y R . . R R . . R
-options.if_duplicate.wait y y y y R R R . . R R . . R
+options.if_duplicate.wait y y y y R R R . . y R . . R
 """  # noqa: E501 - a table
 WAYS, *_LINES = map(str.split, TABLE.strip().splitlines())
 EXPECTED_MARKS = {name: dict(zip(WAYS, marks, strict=True)) for name, *marks in _LINES}
