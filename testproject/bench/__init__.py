@@ -21,6 +21,7 @@ Situations:
                      They arrive as single jobs, or wait in a small (500) or large (100,000)
                      backlog. They run alone, beside two jobs that compute, or behind older jobs:
                      100,000 that are blocked or paused, or 2,000 that must be rekeyed
+                     (a backlog beside jobs that compute gets three times as long)
   limited-large-unkeyed, customers-large-alone
                      limited jobs that are older than their limit, or also have one per customer
   page-PAGE-SIZE     the job list, a job's page and Failures, if each job has the usual 200 tokens

@@ -53,7 +53,8 @@ def backlog(bench: Bench, body: str, neighbour: str, count: int) -> float:
         Job.objects.update(limit_key=None)
     is_drained = bench.drained(count)
     with _new_worker(bench) as ready_at:
-        until = ready_at + WINDOW_SECONDS
+        # Beside jobs that compute, one claim takes about a second.
+        until = ready_at + WINDOW_SECONDS * (3 if neighbour == "compute" else 1)
         while time.monotonic() < until and not is_drained():
             time.sleep(0.02)
     starts = [at for at in _read_starts(bench).values() if at <= until]

@@ -259,7 +259,7 @@ def test_series_of_a_type_falls_to_zero_when_its_last_job_leaves_a_state():
         assert sample("backwave_type_jobs", type=name, state="scheduled") == 0
 
 
-@pytest.mark.parametrize("key", ["vendor", "queue:default"])
+@pytest.mark.parametrize("key", ["metered", "queue:default"])
 @pytest.mark.parametrize(
     ("rate", "used_for", "wanted"),
     [
@@ -271,7 +271,7 @@ def test_series_of_a_type_falls_to_zero_when_its_last_job_leaves_a_state():
 def test_jobs_under_a_rate_want_the_slots_that_it_lets_them_use(clock, key, rate, used_for, wanted):
     LimitFactory.create(key=key, limit=None, rate=rate)
     BucketFactory.create(key=key, full_at=clock + used_for)
-    Job.objects.bulk_create(JobFactory.build_batch(200, limit_key="vendor"))
+    Job.objects.bulk_create(JobFactory.build_batch(200, limit_key="metered"))
     assert sample("backwave_slots_wanted", group="default") == wanted
 
 
