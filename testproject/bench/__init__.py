@@ -12,7 +12,7 @@ To compare the working tree with earlier commits, from version 1.1 on, run this 
 
     python testproject/manage.py bench --postgres --compare 96e25ed4 --compare cd3f9502
 
-It takes about 20 minutes. The time ratio is above 1 where the working tree is slower. Such a row
+Allow 20 minutes per commit. The time ratio is above 1 where the working tree is slower. Such a row
 gets up to five paired rounds, and is marked if three of them are over 20 % slower.
 
 Situations:
