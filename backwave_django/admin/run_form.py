@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, Flag
@@ -61,6 +62,29 @@ class _DurationField(forms.DurationField):
             return as_duration(value, option="")
         except InvalidOption:
             return super().to_python(value)
+
+
+class _AllowedValueField(forms.TypedChoiceField):
+    """A choice among ``values``. A script may also post the value of an enum member as JSON."""
+
+    def __init__(self, values: list[object], **options: Any) -> None:
+        self._values = {str(value): value for value in values}
+        choices = [(text, getattr(value, "name", text)) for text, value in self._values.items()]
+        super().__init__(
+            choices=[("", "-"), *choices],
+            coerce=self._values.__getitem__,
+            empty_value=None,
+            **options,
+        )
+
+    def to_python(self, value: Any) -> Any:
+        if value and value not in self._values:
+            with suppress(InvalidOption):
+                parsed = read_json(value, option="")
+                for text, member in self._values.items():
+                    if isinstance(member, Enum) and member.value == parsed:
+                        return text
+        return super().to_python(value)
 
 
 #: The prefix that separates the fields of arguments from the field of the reason.
@@ -259,12 +283,8 @@ def _build_argument_field(
         "required": not (has_default or may_be_none),
         "initial": parameter.default if has_default else None,
     }
-    allowed = _list_allowed_values(annotation, takes_enums=takes_enums)
-    if values := {str(value): value for value in allowed}:
-        choices = [("", "-"), *((text, getattr(values[text], "name", text)) for text in values)]
-        return forms.TypedChoiceField(
-            choices=choices, coerce=values.__getitem__, empty_value=None, **options
-        )
+    if allowed := _list_allowed_values(annotation, takes_enums=takes_enums):
+        return _AllowedValueField(allowed, **options)
     if annotation is bool and not may_be_none:
         return forms.BooleanField(**{**options, "required": False})
     if annotation in _EXAMPLE_BY_TYPE:

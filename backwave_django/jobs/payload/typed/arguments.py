@@ -6,7 +6,7 @@ from typing import Any, TypeAlias
 from backwave_django.core.bounds import MAX_PAYLOAD_BYTES
 from backwave_django.jobs.payload.codec import UNNAMED_ARGS_KEY, describe_argument
 from backwave_django.jobs.payload.typed.annotations import resolve_annotations
-from backwave_django.jobs.payload.typed.conversion import lacks_annotated_class
+from backwave_django.jobs.payload.typed.conversion import lacks_annotated_class, needs_conversion
 from backwave_django.jobs.payload.typed.dump import dump
 from backwave_django.jobs.payload.typed.edits import apply_edits, to_plain
 from backwave_django.jobs.payload.typed.load import load
@@ -48,17 +48,22 @@ class TypedArguments:
 
     def load_upcast(self, stored: Arguments, upcast: Callable[..., Arguments]) -> Arguments:
         """Restore decoded arguments, after ``upcast`` has edited them as plain data."""
-        return self.load_edited(stored, upcast(*to_plain(stored)))
+        return self.load(*_apply_edits(stored, upcast(*to_plain(stored))))
 
     def load_edited(self, stored: Arguments, edited: Arguments) -> Arguments:
-        """Convert plain arguments to the classes in ``stored``, or else to their annotations."""
-        before, after = (
-            {f"{UNNAMED_ARGS_KEY}{index}": value for index, value in enumerate(args)} | kwargs
-            for args, kwargs in (stored, edited)
-        )
-        values = apply_edits(before, after)
-        args = [values.pop(name) for name in list(values)[: len(edited[0])]]
-        return self.load(args, values)
+        """Convert JSON arguments to the classes in ``stored``, or else to their annotations.
+
+        If ``stored`` has plain data in place of an annotated class, the job expects plain data.
+        """
+        plain_names = self.find_plain(*stored)
+
+        def load_one(value: object, name: str, where: str) -> Any:
+            annotation = self._annotations.get(name, Any)
+            if name in plain_names or not needs_conversion(annotation):
+                annotation = Any
+            return load(value, wire_name=self._wire_name, where=where, annotation=annotation)
+
+        return self._map(load_one, *_apply_edits(stored, edited))
 
     def find_plain(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[str]:
         """Return the parameters that are annotated with a class, but get plain data."""
@@ -79,3 +84,13 @@ class TypedArguments:
             ),
             {name: change(value, name, f"argument {name!r}") for name, value in kwargs.items()},
         )
+
+
+def _apply_edits(stored: Arguments, edited: Arguments) -> Arguments:
+    before, after = (
+        {f"{UNNAMED_ARGS_KEY}{index}": value for index, value in enumerate(args)} | kwargs
+        for args, kwargs in (stored, edited)
+    )
+    values = apply_edits(before, after)
+    args = tuple(values.pop(name) for name in list(values)[: len(edited[0])])
+    return args, values

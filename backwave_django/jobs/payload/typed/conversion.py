@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping, Sequence
 from inspect import signature
 from types import GenericAlias, NoneType, UnionType
-from typing import Annotated, Any
+from typing import Annotated, Any, is_typeddict
 
 import msgspec
 from django.db.models.enums import ChoicesType
@@ -31,6 +31,18 @@ from backwave_django.jobs.payload.typed.layouts import find_layout, is_pydantic_
 def names_typed_class(annotation: Any) -> bool:
     """Return whether an annotation has a dataclass, an enum, a struct or a model in it."""
     return any(map(is_typed_class, iter_classes(annotation)))
+
+
+def needs_conversion(annotation: Any) -> bool:
+    """Return whether JSON is converted for a parameter with this annotation.
+
+    Django's choices arrive as their values, which JSON can already express, except in a tuple.
+    """
+    classes = set(iter_classes(annotation))
+    return any(
+        tuple in classes or not isinstance(cls, ChoicesType)
+        for cls in filter(is_typed_class, classes)
+    )
 
 
 def lacks_annotated_class(value: Any, annotation: Any) -> bool:
@@ -65,7 +77,9 @@ def convert(value: Any, annotation: Any) -> Any:
         return {key: at_key(key, convert, item, parameters[1]) for key, item in value.items()}
     if origin in type(value).__mro__ and is_typed_class(origin):
         return value
-    return _convert_with_library(value, annotation)
+    converted = _convert_with_library(value, annotation)
+    # The libraries drop the keys that a TypedDict does not declare.
+    return {**value, **converted} if is_typeddict(origin) else converted
 
 
 def _convert_to_union(value: Any, members: tuple[Any, ...]) -> Any:

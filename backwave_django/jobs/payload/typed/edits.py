@@ -3,6 +3,7 @@
 Whatever an edit leaves alone keeps its class and its value.
 """
 
+from collections.abc import Callable
 from datetime import date, time, timedelta
 from decimal import Decimal
 from functools import partial
@@ -27,15 +28,22 @@ class Replaceable(Struct):
     stored: StoredObject
 
 
-def to_plain(value: Any) -> Any:
-    """Return a copy with dicts in place of objects, and values in place of enum members."""
+def _map_objects(change: Callable[[StoredObject], Any], value: Any) -> Any:
+    """Return a copy of a value, with ``change`` applied to its outermost objects."""
     cls = type(value)
     if cls is list or cls is tuple:
-        return cls(map(to_plain, value))
+        return cls(_map_objects(change, item) for item in value)
     if cls is dict:
-        return {key: to_plain(item) for key, item in value.items()}
-    if cls is not StoredObject:
-        return value
+        return {key: _map_objects(change, item) for key, item in value.items()}
+    return change(value) if cls is StoredObject else value
+
+
+def to_plain(value: Any) -> Any:
+    """Return a copy with dicts in place of objects, and values in place of enum members."""
+    return _map_objects(_object_to_plain, value)
+
+
+def _object_to_plain(value: StoredObject) -> Any:
     if value.items is not None:
         pairs = to_plain(value.items)
         try:
@@ -94,14 +102,9 @@ def apply_edits(original: dict[str, Any], edited: dict[str, Any]) -> dict[str, A
 
 def _mark_objects(value: Any) -> Any:
     """Mark the objects in an unchanged value, because their annotations may name new classes."""
-    cls = type(value)
-    if cls is list or cls is tuple:
-        return cls(map(_mark_objects, value))
-    if cls is dict:
-        return {key: _mark_objects(item) for key, item in value.items()}
-    if cls is not StoredObject:
-        return value
-    return Replaceable(replace(value, fields=_mark_objects(value.fields)))
+    return _map_objects(
+        lambda stored: Replaceable(replace(stored, fields=_mark_objects(stored.fields))), value
+    )
 
 
 def _edit_items(original: Any, edited: Any) -> list[Any]:
