@@ -13,10 +13,11 @@ from uuid import UUID
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES, REQUEUE_REST_JOB_TYPE
-from backwave_django.jobs.masking.quotes import JobSecrets
+from backwave_django.jobs.masking.text import mask_text, mask_traceback
 from backwave_django.jobs.runtime.carried import tenant_tags
 from backwave_django.models import Dependency, FailureGroup, Job, OperatorAction, Outcome
 from backwave_django.models.choices import FAILING_STATES
+from backwave_django.monitor.error_texts import ErrorText, are_tracebacks_cached, mask_error_texts
 from backwave_django.monitor.labels import outcome_kind_label
 from backwave_django.monitor.messages import (
     extract_exception_lines,
@@ -315,7 +316,12 @@ def read_failure_messages(
     }
     fetched = default_store().executor.fetch(SELECT_FAILURE_MESSAGES, parameters)
     jobs_by_id = {job.job_id: job for job in fetched}
-    similar = group_similar_errors({job.job_id: (str(job.failure), job.message) for job in fetched})
+    similar = group_similar_errors(
+        {
+            job.job_id: (str(job.failure), ErrorText(job.job_id, job.outcome, job.message or ""))
+            for job in fetched
+        }
+    )
     messages: dict[str, list[FailureMessageGroup]] = {row.key: [] for row in rows}
     for (key, normalized), (job_ids, text) in sorted(
         similar.items(), key=lambda item: (-len(item[1].job_ids), item[0])
@@ -346,20 +352,35 @@ def read_failure_samples(
         for pk in group_messages[0].attempts
     }
     attempts = Outcome.objects.using(get_config().database).filter(pk__in=keys).order_by("pk")
-    last_rows = {}
+    columns = ["pk", "job_id", "message", "traceback"]
+    if not are_tracebacks_cached(groups[0].attempts[0] for groups in messages.values() if groups):
+        columns += ["job__wire_name", "job__payload"]
+    last_texts, payloads = {}, {}
     causes: defaultdict[str, set[str]] = defaultdict(set)
-    for row in attempts.values_list(
-        "pk", "job_id", "message", "traceback", "job__wire_name", "job__payload"
-    ):
-        key = keys[row[0]]
-        last_rows[key] = row
-        causes[key].update(line.partition(":")[0] for line in extract_exception_lines(row[3])[:1])
-    samples = {}
-    for key, row in last_rows.items():
-        secrets = JobSecrets(*row[4:])
-        message, traceback = secrets.mask(row[2] or ""), secrets.mask_traceback(row[3] or "")
-        samples[key] = FailureSample(*row[:2], message, traceback, tuple(sorted(causes[key])))
-    return samples
+    for pk, job_id, message, traceback, *name_and_payload in attempts.values_list(*columns):
+        key = keys[pk]
+        last_texts[key] = (
+            ErrorText(job_id, pk, message or ""),
+            ErrorText(job_id, pk, traceback or "", is_traceback=True),
+        )
+        if name_and_payload:
+            payloads[key] = (job_id, *name_and_payload)
+        causes[key].update(
+            line.partition(":")[0] for line in extract_exception_lines(traceback)[:1]
+        )
+    masked = mask_error_texts(
+        (text for texts in last_texts.values() for text in texts), payloads=list(payloads.values())
+    )
+    return {
+        key: FailureSample(
+            message.outcome_id,
+            message.job_id,
+            mask_text(masked.get(message, "")),
+            mask_traceback(masked.get(traceback, "")),
+            tuple(sorted(causes[key])),
+        )
+        for key, (message, traceback) in last_texts.items()
+    }
 
 
 def read_trial_results(

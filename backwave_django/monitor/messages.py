@@ -27,6 +27,7 @@ from backwave_django.jobs.masking.values import (
     list_job_names_with_unnamed_secrets,
 )
 from backwave_django.models import Job, Outcome
+from backwave_django.monitor.error_texts import ErrorText, mask_error_texts
 
 #: The characters of a message that are compared, before and after its variable parts are left out.
 _MAX_COMPARED_CHARS: Final = 1_000
@@ -199,13 +200,6 @@ def secret_payload_expression() -> Case:
     return Case(When(Q(fingerprint__isnull=False) & _may_have_secrets(), then=F("payload")))
 
 
-def iter_payloads(job_ids: Sequence[UUID]) -> Iterator[tuple[UUID, str, str]]:
-    """Yield the ID, job name and payload of each of these jobs."""
-    jobs = Job.objects.using(get_config().database).values_list("pk", "wire_name", "payload")
-    for start in range(0, len(job_ids), bounds.MAX_BATCH):
-        yield from jobs.filter(pk__in=job_ids[start : start + bounds.MAX_BATCH])
-
-
 def mask_quoted_secrets(error: str | None, *, wire_name: str, payload: str | None) -> str:
     """Return a stored error without the secrets in its job's ``payload``.
 
@@ -222,7 +216,7 @@ class SimilarErrors(NamedTuple):
 
 
 def group_similar_errors(
-    messages: Mapping[UUID, tuple[str, str | None]],
+    messages: Mapping[UUID, tuple[str, ErrorText]],
 ) -> dict[tuple[str, str], SimilarErrors]:
     """Group jobs, given with their failures and stored messages, by failure and normalized message.
 
@@ -232,11 +226,9 @@ def group_similar_errors(
     masked: dict[UUID, str] = {}
 
     def mask(job_ids: Iterable[UUID]) -> None:
-        unread = [job_id for job_id in job_ids if job_id not in masked and messages[job_id][1]]
-        for job_id, name, payload in iter_payloads(unread):
-            masked[job_id] = mask_quoted_secrets(
-                messages[job_id][1], wire_name=name, payload=payload
-            )
+        unread = (messages[job_id][1] for job_id in job_ids if job_id not in masked)
+        texts = mask_error_texts(error for error in unread if error.text)
+        masked.update({error.job_id: text for error, text in texts.items()})
 
     def masked_key(job_id: UUID) -> tuple[str, str]:
         return messages[job_id][0], normalize_error_message(masked.get(job_id))
@@ -261,14 +253,14 @@ def group_similar_errors(
 
 
 def _group_unmasked_errors(
-    messages: Mapping[UUID, tuple[str, str | None]],
+    messages: Mapping[UUID, tuple[str, ErrorText]],
 ) -> tuple[dict[tuple[str, str], list[UUID]], set[UUID]]:
     """Return the groups, and a few jobs of each whose messages merge into the same line as all."""
     groups: defaultdict[tuple[str, str], list[UUID]] = defaultdict(list)
     values_by_position: defaultdict[tuple[str, str, int], set[str]] = defaultdict(set)
     representatives, split = set(), cache(_split_message)
     for job_id, (failure, message) in messages.items():
-        normalized, values = split(message)
+        normalized, values = split(message.text)
         groups[failure, normalized].append(job_id)
         for position, value in enumerate(values):
             seen = values_by_position[failure, normalized, position]

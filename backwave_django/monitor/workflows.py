@@ -31,8 +31,9 @@ from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.masking.text import mask_text
 from backwave_django.jobs.records import WorkflowRecord
 from backwave_django.models import Dependency, Job, OperatorAction, Outcome, Workflow
+from backwave_django.monitor.error_texts import iter_payloads
 from backwave_django.monitor.jobs.details import MAX_ACTIONS, SENSITIVE_JOB_COLUMNS
-from backwave_django.monitor.messages import iter_payloads, mask_quoted_secrets
+from backwave_django.monitor.messages import mask_quoted_secrets
 from backwave_django.store.tenant_jobs import other_tenants_job_ids
 
 #: These limits keep the page fast for a workflow of 100,000 jobs.

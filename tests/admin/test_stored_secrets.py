@@ -5,10 +5,12 @@ from io import StringIO
 import pytest
 from cryptography.fernet import Fernet
 from django.core.management import call_command
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
 
 import backwave_django as backwave
 from backwave_django.jobs.payload.codec import encode_call
-from backwave_django.models import Outcome
+from backwave_django.models import Job, Outcome
 from tests.admin.conftest import checked_html
 from tests.admin.test_overview import PAGE, fail
 from tests.support.factories import JobFactory, WorkflowFactory
@@ -46,6 +48,35 @@ def test_an_argument_is_masked_by_its_declaration_and_by_its_position(admin_clie
             assert ("visible" in text, "hunter" in text) == (True, False)
         assert "hunter" not in checked_html(admin_client.get(url("job_changelist")))
         assert backwave.find_jobs(search="hunter2") == backwave.find_jobs(search="hunter3") == []
+
+
+def test_a_refresh_of_the_failures_page_masks_errors_without_reading_payloads(admin_client):
+    fail("shop.sync")
+    Job.objects.update(payload=encode_call([], {"password": "swordfish"}))
+    Outcome.objects.update(message="refused swordfish", traceback="OSError: refused swordfish")
+    for reads_payloads in (True, False):
+        with CaptureQueriesContext(connection) as queries:
+            text = admin_client.get(url("failuregroup_changelist")).content.decode()
+        assert ("refused ********" in text, "swordfish" in text) == (True, False)
+        assert any("payload" in query["sql"] for query in queries) is reads_payloads
+
+
+def test_an_error_that_was_shown_is_masked_once_its_secret_is_known(admin_client, settings):
+    def call(login: str, motto: str) -> None:
+        """Is declared after its failure was first shown."""
+
+    def shown():
+        text = admin_client.get(url("failuregroup_changelist")).content.decode()
+        return [word for word in ("swordfish", "rosebud") if word in text]
+
+    fail("tests.late")
+    Job.objects.update(payload=encode_call([], {"login": "swordfish", "motto": "rosebud"}))
+    Outcome.objects.update(message="refused swordfish and rosebud")
+    assert shown() == ["swordfish", "rosebud"]
+    backwave.job("tests.late", secret=["login"])(call)
+    assert shown() == ["rosebud"]
+    settings.BACKWAVE = {**settings.BACKWAVE, "MASKS": {"HIDE": ["motto"]}}
+    assert shown() == []
 
 
 def test_the_form_that_runs_a_job_shows_no_secret(admin_client, settings):
