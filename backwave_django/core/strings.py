@@ -75,6 +75,8 @@ def is_storable(text: str) -> bool:
 
 def make_storable(text: str) -> str:
     r"""Escape the characters in ``text`` that databases refuse, as ``\x00`` and ``\udcff``."""
+    if text.isascii() and "\0" not in text:
+        return text
     return re.sub(_UNSTORABLE_CHARS_PATTERN, lambda match: ascii(match[0])[1:-1], text)
 
 

@@ -85,7 +85,7 @@ class JobLog:
         """
         if get_config().history != "detail":
             return
-        timestamp = datetime.fromtimestamp(record.created, UTC).strftime("%H:%M:%S.%f")[:-3]
+        timestamp = datetime.fromtimestamp(record.created, UTC).time().isoformat("milliseconds")
         prefix = f"{timestamp} {record.levelname} {record.name}: "
         try:
             max_chars = _MAX_LINE_CHARS - len(prefix)

@@ -239,6 +239,8 @@ def _iter_strings(value: object) -> Iterator[str]:
             yield value
         case dict():
             yield from _iter_strings(list(value.values()))
+        case list() | tuple() if set(map(type, value)) == {str}:  # There may be thousands.
+            yield from value
         case list() | tuple():
             for item in value:
                 yield from _iter_strings(item)
