@@ -12,7 +12,9 @@ from django.urls import reverse
 from django.utils import timezone
 
 import backwave_django as backwave
+from backwave_django.jobs.payload.codec import encode_call
 from backwave_django.models import Job, Lease, Queue
+from backwave_django.monitor.jobs import selection
 from backwave_django.testing import Harness
 from tests.admin.jobs.test_waits import order
 from tests.admin.test_overview import fail, pump
@@ -42,6 +44,7 @@ STATUS = "document.querySelector('.bw-live').innerText"
 #: Tables that people would have to scroll sideways.
 TOO_WIDE = """[...document.querySelectorAll(".bw-scroll:has(.bw-cards), .bw-results")]
   .filter(each => each.scrollWidth > each.clientWidth).length"""
+JOB_LIST = reverse("admin:backwave_job_changelist")
 POLICY = "default-src 'self'; object-src 'none'; frame-ancestors 'none'"
 
 
@@ -363,3 +366,82 @@ def test_pages_of_parts_and_reruns_are_accessible_and_the_command_follows_the_fo
     page.run("document.getElementById('id_with_parts').click()")
     assert page.run(command).endswith(str(gathering.id))
     assert page.console_errors == []
+
+
+@pytest.fixture
+def matches(monkeypatch):
+    """The IDs of three jobs among ten, newest first. Each request searches two jobs at most."""
+    monkeypatch.setattr(selection, "SEARCH_SECONDS", 0)
+    monkeypatch.setattr(selection, "SEARCH_BATCH_SIZE", 2)
+    monkeypatch.setattr(selection, "MAX_JOBS_SCANNED_PER_STATEMENT", 2)
+    wanted = {"tags": {"a": "b"}, "payload": encode_call(["needle"], {})}
+    other = {"payload": encode_call([], {"password": "needle"})}
+    jobs = [JobFactory.create(**wanted if n in {0, 3, 6} else other) for n in range(10)]
+    return [str(job.pk) for job in reversed(jobs) if job.tags]
+
+
+def listed(page):
+    return page.run("[...document.querySelectorAll('.action-select')].map(box => box.value)")
+
+
+def wait_for_status(page, text):
+    page.wait_for(
+        f"document.querySelector('#bw-search [role=status]').innerText.includes({text!r})"
+    )
+
+
+def test_long_search_continues_to_its_end_or_a_full_page(page, live_server, matches, monkeypatch):
+    Job.objects.filter(pk=matches[0]).update(unique_key="needle")  # An index finds it early.
+    for query in ("?tag=a=b", "?q=needle"):
+        page.open(live_server.url + JOB_LIST + query)
+        wait_for_status(page, "The search is complete. Jobs found: 3.")
+        assert listed(page) == matches
+        assert "0 of 3 selected" in page.run("document.body.innerText")
+        assert not page.run("!!document.querySelector('[rel=next], #bw-search button')")
+    assert page.run("document.body.innerText").count("were not searched: password") == 1
+    monkeypatch.setattr("backwave_django.admin.JobAdmin.list_per_page", 2)
+    page.open(f"{live_server.url}{JOB_LIST}?tag=a=b")
+    wait_for_status(page, "This page is full.")
+    assert listed(page) == matches[:2]
+    page.click_and_wait("[rel=next]")
+    assert listed(page) == matches[2:]
+    assert page.console_errors == []
+
+
+@pytest.mark.long
+def test_long_search_is_stopped_and_continued_by_keyboard(page, live_server, matches, tmp_path):
+    page.set_viewport(1280)
+    page.call("Fetch.enable", patterns=[{"urlPattern": "*after=*"}])  # holds these requests
+    page.open(f"{live_server.url}{JOB_LIST}?tag=a=b")
+    wait_for_status(page, "Searching…")
+    assert page.run("document.querySelector('#bw-search progress').checkVisibility()")
+    assert "The search got as far as" in page.run("document.body.innerText")
+    assert page.accessibility_violations() == []
+    page.save_screenshot(tmp_path / "searching.png", tall=600)
+    page.tab_to("Stop search")
+    page.press("Enter")
+    wait_for_status(page, "You have stopped the search. Jobs found: 0.")
+    assert page.console_errors == []
+    page.call("Fetch.disable")
+    page.call("Network.setBlockedURLs", urls=["*after=*"])
+    page.press("Enter")
+    wait_for_status(page, "The search was interrupted.")
+    page.call("Network.setBlockedURLs", urls=[])
+    page.press("Enter")
+    wait_for_status(page, "The search is complete.")
+    assert listed(page) == matches
+    assert page.run("document.activeElement.role") == "status"
+    assert page.accessibility_violations() == []
+    page.save_screenshot(tmp_path / "complete.png", tall=600)
+
+
+@pytest.mark.long
+def test_long_search_continues_by_a_link_without_javascript(page, live_server, matches):
+    page.call("Emulation.setScriptExecutionDisabled", value=True)
+    page.open(f"{live_server.url}{JOB_LIST}?tag=a=b")
+    assert not page.run("document.querySelector('#bw-search button').checkVisibility()")
+    seen = listed(page)
+    while "Continue search" in page.run("document.body.innerText"):
+        page.click_and_wait("#bw-search a")
+        seen += listed(page)
+    assert seen == matches

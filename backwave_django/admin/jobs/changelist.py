@@ -31,7 +31,6 @@ from backwave_django.jobs.ids import get_id_timestamp
 from backwave_django.models import Job
 from backwave_django.models.choices import STATE_CHOICES
 from backwave_django.monitor.database import statement_timeout
-from backwave_django.monitor.formats import format_number
 from backwave_django.monitor.jobs import selection
 from backwave_django.monitor.jobs.details import read_payload_and_error_previews
 from backwave_django.monitor.jobs.filters import FILTERS, MESSAGE, SEARCH, STATE, TIMING
@@ -191,7 +190,7 @@ class JobChangeList(KeysetChangeList):
     def read_current_page(self, **cursors: Cursor | None) -> Page:
         """Return one page.
 
-        If no index serves the conditions, scan a limited number of jobs.
+        If no index serves the conditions, scan the jobs for a limited time.
         """
         self.tenants_note = selection.describe_selected_tenants(
             self.wanted.tenants_matching_about()
@@ -205,7 +204,8 @@ class JobChangeList(KeysetChangeList):
             self.queryset.filter(scan_condition),
             self.get_sort_segments(),
             among=self.root_queryset.filter(scan_condition),
-            reach=selection.MAX_JOBS_SCANNED_PER_PAGE,
+            reach=selection.MAX_JOBS_SCANNED_PER_STATEMENT,
+            seconds=selection.SEARCH_SECONDS,
             size=self.page_size,
             after=cursors.get("after"),
             before=cursors.get("before"),
@@ -243,9 +243,7 @@ class JobChangeList(KeysetChangeList):
     @property
     def partial_search_note(self) -> str:
         """Return a note on how far an unfinished search got."""
-        if not (self.page.stopped and self.wanted.search_filter()):
-            text = _("The search stopped after %(count)s jobs. More jobs may match.")
-            return text % {"count": format_number(selection.MAX_JOBS_SCANNED_PER_PAGE)}
+        assert self.page.stopped is not None
         values = self.page.stopped.values
         stopped_at = next((value for value in values if isinstance(value, datetime)), None)
         text = _("The search got as far as the jobs of %(time)s. More jobs may match.")

@@ -137,6 +137,11 @@ def build_masked_json_regex() -> str:
     return f"{build_secret_stem_regex()}|{credentials}|{escapes}"
 
 
+def list_masked_json_substrings() -> list[str]:
+    """Return strings of which each match of ``build_masked_json_regex`` has one, in some case."""
+    return ["@", "$", "%", "\\", *build_secret_stem_regex().split("|")]
+
+
 def get_celery_kwargsrepr(call: Any) -> str | None:
     """Return Celery's ``kwargsrepr`` of a task whose arguments are pickled or compressed.
 

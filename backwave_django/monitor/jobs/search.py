@@ -27,6 +27,7 @@ from backwave_django.jobs.masking.values import (
     get_celery_kwargsrepr,
     iter_masked_items,
     list_job_names_with_unnamed_secrets,
+    list_masked_json_substrings,
     mask_call,
     mask_secrets,
     name_positional_arguments,
@@ -43,6 +44,7 @@ from backwave_django.monitor.messages import (
     normalize_error_message,
     secret_payload_expression,
 )
+from backwave_django.store.reads.substrings import has_quick_substring_test, may_contain_any
 
 MAX_CHARS: Final = 500
 _MAX_MASKED_NAMES_SHOWN: Final = 10
@@ -50,6 +52,11 @@ _MAX_MASKED_NAMES_SHOWN: Final = 10
 _MAX_CHARS_SEARCHED_IN_SQL: Final = 4_000
 #: Values that pages do not show as they are stored, and the undecoded body of a Celery message.
 _ENCODED_VALUE_PATTERN: Final = r'"\$(timedelta|bytes|int|event)":|\\"body\\"'
+#: Each match of that pattern contains one of these.
+_ENCODED_VALUE_SUBSTRINGS: Final = ("$", "\\")
+#: The database looks only for the start of a longer word.
+_MAX_WORD_CHARS_IN_SQL: Final = 50
+_HEX_ID_PREFIX_PATTERN: Final = re.compile(r"(?i)[0-9a-f]{8}[0-9a-f-]*")
 #: The mark with which the list ends arguments that it has cut off.
 _TRUNCATION_MARK: Final = "…"
 #: The labels under which a job's page shows positional and named arguments.
@@ -144,9 +151,12 @@ class SearchFilter:
         # JSON stores these words as they are. Each may be in the job's values or in its error.
         words = sorted(re.split(r"""[\s"'\\=:,@…{}[\]\x00-\x1f]+""", self._text), key=len)[-3:]
         has_words = Q()
-        for pattern in map(_case_insensitive_sql_pattern, words):
+        for word in words:
+            pattern = _case_insensitive_sql_pattern(word)
             errors = failed_attempts_subquery().alias(whole=full_error).filter(whole__regex=pattern)
             has_error = IsNull(Subquery(errors.values("pk")[:1]), rhs=False)
+            if _TRUNCATION_MARK not in self._text and _ends_with_whole_number(word):
+                pattern += "(?:[^0-9]|$)"
             has_words &= Q(both__regex=pattern) | (Q(fingerprint__isnull=False) & Q(has_error))
         jobs = jobs.annotate(
             raised=last_error_expression("error_class"),
@@ -159,8 +169,12 @@ class SearchFilter:
         is_long |= Q(output__isnull=False) & ~Q(returned=Left("output", _MAX_CHARS_SEARCHED_IN_SQL))
         is_masked_or_encoded = Q(
             both__regex=f"(?i){build_masked_json_regex()}|{_ENCODED_VALUE_PATTERN}"
-        ) | Q(wire_name__in=list_job_names_with_unnamed_secrets())
-        return jobs.filter(is_long | is_masked_or_encoded | has_words | self._name_condition)
+        )
+        may_match = is_long | is_masked_or_encoded | has_words
+        if has_quick_substring_test():
+            may_match = _build_quick_condition(words[-1]) & may_match
+        has_unnamed_secrets = Q(wire_name__in=list_job_names_with_unnamed_secrets())
+        return jobs.filter(has_unnamed_secrets | may_match | self._name_condition)
 
     def accepts(self, job: Any) -> bool:
         """Return whether a job that the SQL filter (``prefilter_in_sql``) found really matches."""
@@ -238,6 +252,31 @@ def _alternative_spellings(text: str) -> set[str]:
     }
 
 
+def _build_quick_condition(word: str) -> Q:
+    """Match at least the jobs that have ``word``, an error, or a long, masked or encoded value.
+
+    The word is tested last, so that it is never compared with a secret.
+    """
+    substrings = list(dict.fromkeys([*list_masked_json_substrings(), *_ENCODED_VALUE_SUBSTRINGS]))
+    has_error = Q(fingerprint__isnull=False)
+    if word.isascii():
+        return has_error | may_contain_any([*substrings, *_list_spellings_for_sql(word)])
+    has_word = Q(both__regex=_case_insensitive_sql_pattern(word))
+    return has_error | may_contain_any(substrings) | has_word
+
+
+def _ends_with_whole_number(word: str) -> bool:
+    """Return whether no further digit may follow a word, as ``ORD-41`` is not ``ORD-410``."""
+    return word[-1:].isdecimal() and not any(
+        len(spelling) > _MAX_WORD_CHARS_IN_SQL or _HEX_ID_PREFIX_PATTERN.fullmatch(spelling)
+        for spelling in _alternative_spellings(word)
+    )
+
+
+def _list_spellings_for_sql(word: str) -> list[str]:
+    return sorted(spelling[:_MAX_WORD_CHARS_IN_SQL] for spelling in _alternative_spellings(word))
+
+
 def _case_insensitive_sql_pattern(word: str) -> str:
     """Return a case-insensitive pattern for a word.
 
@@ -247,9 +286,8 @@ def _case_insensitive_sql_pattern(word: str) -> str:
     def any_case(char: str) -> str:
         return re.escape(char) if char.isascii() else f"({char}|{char.lower()}|{char.upper()})"
 
-    return "(?i)" + "|".join(
-        "".join(map(any_case, spelling[:50])) for spelling in sorted(_alternative_spellings(word))
-    )
+    patterns = ("".join(map(any_case, spelling)) for spelling in _list_spellings_for_sql(word))
+    return f"(?i)(?:{'|'.join(patterns)})"
 
 
 def _compile_search_term(text: str) -> re.Pattern[str]:
@@ -338,11 +376,7 @@ def _search_term_pattern(text: str) -> str:
 
 def _hex_id_prefix_pattern(text: str) -> str:
     """Return a regex for UUIDs and hashes that start with ``text``, if ``text`` is hexadecimal."""
-    return (
-        _UUID_OR_HASH_LOOKAHEAD + text
-        if re.fullmatch(r"(?i)[0-9a-f]{8}[0-9a-f-]*", text)
-        else "(?!)"
-    )
+    return _UUID_OR_HASH_LOOKAHEAD + text if _HEX_ID_PREFIX_PATTERN.fullmatch(text) else "(?!)"
 
 
 def _read_full_column(job: Any, column: str, prefix: str | None) -> str | None:

@@ -79,11 +79,14 @@ _LOADED_COLUMNS: Final = (
     "state",
 )
 _MAX_TENANTS_SHOWN: Final = 10
-#: The maximum number of jobs that one page scans for conditions that no index serves.
-MAX_JOBS_SCANNED_PER_PAGE: Final = 20_000
-#: How long a list searches for a text or a message, and how many jobs each statement reads.
+#: How many jobs one statement of a list scans for conditions that no index serves.
+MAX_JOBS_SCANNED_PER_STATEMENT: Final = 20_000
+#: How long one request of a list searches.
 SEARCH_SECONDS: Final = 1.8
+#: How many jobs a statement searches for a text or a message.
 SEARCH_BATCH_SIZE: Final = 5_000
+#: The same in ``find_jobs``, whose statements need not fit into the time limit of a page.
+_UNTIMED_SEARCH_BATCH_SIZE: Final = 50_000
 #: How far the clock that made an ID may be ahead of the database's.
 _MAX_CLOCK_SKEW: Final = timedelta(minutes=1)
 _INDEXED_FILTERS: Final = [name for name, each in FILTERS.items() if each.is_indexed]
@@ -310,6 +313,7 @@ class MatchingJobs:
         *,
         states: Collection[JobState],
         jobs: QuerySet[Job] | None = None,
+        search_batch_size: int = SEARCH_BATCH_SIZE,
     ) -> None:
         tenants = wanted.tenants_matching_about()
         if len(tenants) > 1:
@@ -328,12 +332,13 @@ class MatchingJobs:
                 Job.objects.using(get_config().database).only(*_LOADED_COLUMNS)
             )
         selected_states = states if wanted.state is None else {wanted.state} & set(states)
-        is_not_newer = Q(created_at__lte=wanted.now) & ~Q(terminal_at__gt=wanted.now)
+        self._is_not_newer = Q(created_at__lte=wanted.now) & ~Q(terminal_at__gt=wanted.now)
         self.wanted, self.now = wanted, wanted.now
         self._search_filter = wanted.search_filter()
+        self._search_batch_size = search_batch_size
         self._querysets_with_segments = [
             (
-                jobs.filter(wanted.to_q_for_state(state), is_not_newer),
+                jobs.filter(wanted.to_q_for_state(state)),
                 replace(segment, descending=state is JobState.AWAITING),
             )
             for state in _STATES_IN_ORDER
@@ -378,7 +383,7 @@ class MatchingJobs:
             if self._search_filter is None:
                 order = segment.order_by_columns(backwards=False)
                 limited_rows = (
-                    rows.filter(segment.condition)
+                    rows.filter(self._is_not_newer, segment.condition)
                     .annotate(**annotations)
                     .order_by(*order)[:remaining]
                 )
@@ -420,6 +425,7 @@ class MatchingJobs:
     def _iter_segment_jobs(self, rows: QuerySet[Job], segment: Segment) -> Iterator[Job]:
         if self._search_filter:
             return self._iter_search_matches(rows, segment)
+        rows = rows.filter(self._is_not_newer)
         return chain.from_iterable(iter_row_batches(rows, segment, size=bounds.MAX_BATCH))
 
     def _iter_search_matches(
@@ -431,9 +437,17 @@ class MatchingJobs:
         """
         assert self._search_filter is not None
         candidates = self._search_filter.prefilter_in_sql(rows).annotate(**annotations)
-        scan_options: Any = {"among": rows, "reach": SEARCH_BATCH_SIZE, "size": bounds.MAX_BATCH}
+        # Without this condition on ``rows``, the index alone tells where each range ends.
+        candidates = candidates.filter(self._is_not_newer)
+        reach = self._search_batch_size
         for _cursor, job in scan_in_bounded_ranges(
-            candidates, [segment], None, backwards=False, **scan_options
+            candidates,
+            [segment],
+            None,
+            backwards=False,
+            among=rows,
+            reach=reach,
+            size=bounds.MAX_BATCH,
         ):
             if monotonic() > until:
                 raise StatementTimeout(TIMEOUT_SECONDS)
@@ -483,7 +497,11 @@ def find_jobs(conditions: Mapping[str, str], *, now: datetime) -> list[UUID]:
 
     Times without an offset are in UTC.
     """
-    selection = MatchingJobs(JobConditions(conditions, now), states=tuple(JobState))
+    selection = MatchingJobs(
+        JobConditions(conditions, now),
+        states=tuple(JobState),
+        search_batch_size=_UNTIMED_SEARCH_BATCH_SIZE,
+    )
     if selection.tenant_note:
         warn_once("find_jobs(about=...) was called in the public schema. %s", selection.tenant_note)
     return list(selection.ids())

@@ -96,7 +96,8 @@
       }
       const page = new DOMParser().parseFromString(await answer.text(), "text/html");
       const part = page.querySelector("[data-bw-live]") ?? page.getElementById(region().id);
-      if (!answer.ok || !part) throw new Error(answer.statusText);
+      const isUnfinishedSearch = page.getElementById("bw-search"); // It may lack jobs that are shown.
+      if (!answer.ok || !part || isUnfinishedSearch) throw new Error(answer.statusText);
       held = { part, at: began };
       trouble = "";
       wait = Math.max(every(), Math.min((Date.now() - began) * IDLE_FACTOR, LONGEST));

@@ -150,13 +150,12 @@ def read_page_by_scanning(  # noqa: C901 - Both directions share the inner funct
     before: Cursor | None = None,
     size: int,
     accepts: Callable[[Any], bool] | None = None,
-    seconds: float = 0,
+    seconds: float,
 ) -> Page:
     """Return a page of ``rows`` for a filter without an index, by scanning the rows of ``among``.
 
-    A step scans ``reach`` rows. With ``accepts``, only rows that pass this function count, and
-    steps repeat for ``seconds``. ``Page.stopped`` is set if the scan ended before the page was
-    full.
+    A step scans ``reach`` rows, and steps repeat for ``seconds``. With ``accepts``, only rows that
+    pass this function count. ``Page.stopped`` is set if the scan ended before the page was full.
     """
     deadline = monotonic() + seconds
     search = partial(scan_in_bounded_ranges, rows, segments, among=among, reach=reach)

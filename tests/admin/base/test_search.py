@@ -50,7 +50,8 @@ def test_attempts_keep_the_host_of_a_purged_pump_as_long_as_the_operator_log(adm
 
 @pytest.mark.parametrize("state", ["", "succeeded"])
 def test_search_by_time_begins_at_that_time(admin_client, monkeypatch, state):
-    monkeypatch.setattr(selection, "MAX_JOBS_SCANNED_PER_PAGE", 2)
+    monkeypatch.setattr(selection, "SEARCH_SECONDS", 0)
+    monkeypatch.setattr(selection, "MAX_JOBS_SCANNED_PER_STATEMENT", 2)
     times = [T0 + 10 * number * MINUTE for number in range(6)]
     jobs = [JobFactory.create(id=uuid7(0, at=t), state="succeeded", terminal_at=t) for t in times]
     query = f"?state={state}&since=2025-06-02T12:05&until=2025-06-02T12:15"
@@ -59,17 +60,26 @@ def test_search_by_time_begins_at_that_time(admin_client, monkeypatch, state):
 
 @pytest.mark.parametrize("state", ["", "scheduled", "succeeded"])
 def test_search_stops_says_so_and_continues_without_a_gap(admin_client, monkeypatch, state):
-    monkeypatch.setattr(selection, "MAX_JOBS_SCANNED_PER_PAGE", 3)
+    monkeypatch.setattr(selection, "SEARCH_SECONDS", 0)
+    monkeypatch.setattr(selection, "MAX_JOBS_SCANNED_PER_STATEMENT", 3)
     for number in range(11):
         values = {"tags": {"a": "b"} if number % 4 else {}, "limit_key": [None, "k"][number % 2]}
         JobFactory.create(state=state or "cancelled", **values)
     link, seen = f"?state={state}&tag=a=b", []
-    assert "The search stopped after 3 jobs." in checked_html(admin_client.get(LIST + link))
+    assert "The search got as far as" in checked_html(admin_client.get(LIST + link))
     while link:
         listed = admin_client.get(LIST + link).context["cl"]
         seen += listed.result_list
         link = listed.older_link
     assert seen == [job for job in found(admin_client, f"?state={state}") if job.tags]
+
+
+def test_search_by_tag_goes_on_while_it_has_time(admin_client, monkeypatch):
+    monkeypatch.setattr(selection, "SEARCH_SECONDS", 60)
+    monkeypatch.setattr(selection, "MAX_JOBS_SCANNED_PER_STATEMENT", 2)
+    job = JobFactory.create(tags={"a": "b"})
+    JobFactory.create_batch(5)
+    assert found(admin_client, "?tag=a=b") == [job]
 
 
 def test_search_leads_back_to_the_page_before(admin_client, monkeypatch):
@@ -83,7 +93,8 @@ def test_search_leads_back_to_the_page_before(admin_client, monkeypatch):
 
 
 def test_search_that_stopped_leads_back_without_a_gap(admin_client, monkeypatch):
-    monkeypatch.setattr(selection, "MAX_JOBS_SCANNED_PER_PAGE", 2)
+    monkeypatch.setattr(selection, "SEARCH_SECONDS", 0)
+    monkeypatch.setattr(selection, "MAX_JOBS_SCANNED_PER_STATEMENT", 2)
     jobs = [JobFactory.create(tags={} if number % 3 else {"a": "b"}) for number in range(12)]
     page = admin_client.get(f"{LIST}?tag=a=b").context["cl"]
     while page.older_link:
@@ -97,7 +108,8 @@ def test_search_that_stopped_leads_back_without_a_gap(admin_client, monkeypatch)
 
 @pytest.mark.parametrize("query", ["?type=rare", "?q=rare", "?state=succeeded&type=rare"])
 def test_rare_type_is_found_however_old_its_jobs_are(admin_client, monkeypatch, query):
-    monkeypatch.setattr(selection, "MAX_JOBS_SCANNED_PER_PAGE", 2)
+    monkeypatch.setattr(selection, "SEARCH_SECONDS", 0)
+    monkeypatch.setattr(selection, "MAX_JOBS_SCANNED_PER_STATEMENT", 2)
     job = JobFactory.create(wire_name="rare", state="succeeded")
     JobFactory.create_batch(3, state="succeeded")
     assert found(admin_client, query) == [job]
