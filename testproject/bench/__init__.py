@@ -27,6 +27,8 @@ Situations:
   page-PAGE-SIZE     the job list, a job's page and Failures, if each job has the usual 200 tokens
                      among its arguments, or tenfold that
   log-secrets-SIZE   a job that logs a line for each item of such a secret list
+  search-text, search-tag
+                     find_jobs() for one of many small jobs, by an argument or by a tag
 
 Workloads:
   noop, sleep, orm   the rate of jobs that do nothing, wait, or read and update a row
@@ -89,6 +91,7 @@ Environment variables:
   BENCH_IDLE_SECONDS how long idle and keys-idle measure (60)
   BENCH_WINDOW_SECONDS
                      how long each worker of --compare runs (2.5)
+  BENCH_SEARCH_JOBS  how many jobs search-text and search-tag read (50000)
   BENCH_STATEMENTS   a file for the commonest statements of each measurement of fleet
   BENCH_CHART        where endurance saves its chart (build/endurance.svg), beside its samples
   BENCH_MAX_TASKS    Celery's worker_max_tasks_per_child

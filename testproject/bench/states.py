@@ -22,13 +22,12 @@ from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
 from backwave_django.core.limits.keys import DeclaredLimits
 from backwave_django.jobs.ids import new_id
-from backwave_django.models import Job
 from backwave_django.store import PumpStore, open_pump_store
 from backwave_django.store.sql.statements import Statement
+from testproject.bench.copies import insert_copies
 from testproject.bench.ledger import END, START
 from testproject.bench.workers import wait_until
 from testproject.bench.workloads import Bench
-from testproject.devmysql import LONG_RECURSION
 
 #: Queues of the backlog; the worker serves all of them.
 QUEUES: Final = ("bench", "bench-b", "bench-c")
@@ -37,21 +36,6 @@ CLAIM_SIZE: Final = 20
 _WATCHED: Final = ("job", "lease", "outcome", "dependency")
 _LEASE: Final = timedelta(minutes=1)
 
-_ID: Final = {
-    "postgresql": "gen_random_uuid()",
-    "sqlite": "lower(hex(randomblob(16)))",
-    # In the order of time, as real ones are, because the table is kept in the order of its IDs.
-    "mysql": "CONCAT(LEFT(REPLACE(t.id, '-', ''), 20), LPAD(LOWER(HEX(g)), 12, '0'))",
-}
-_RECURSIVE: Final = (
-    "(WITH RECURSIVE s(g) AS (SELECT 0 UNION ALL SELECT g + 1 FROM s WHERE g + 1 < %s)"
-    " SELECT g FROM s) AS s"
-)
-_NUMBERS: Final = {
-    "postgresql": "generate_series(0, %s - 1) AS s(g)",
-    "sqlite": _RECURSIVE,
-    "mysql": _RECURSIVE,
-}
 _AGO: Final = {
     "postgresql": "t.due_at - interval '1 hour'",
     "sqlite": "datetime(t.due_at, '-1 hour')",
@@ -64,40 +48,20 @@ _LATER: Final = {
 }
 
 
-def _copies(bench: Bench, rows: int, **values: str) -> None:
-    """Insert ``rows`` copies of a job of the benchmark, with some columns computed anew."""
-    bench.contestant.enqueue("noop", 0)
-    template = Job.objects.order_by("-id").values_list("pk", flat=True)[0]
-    values = {"id": _ID[connection.vendor], **values}
-    names = [str(field.column) for field in Job._meta.concrete_fields]
-    quote = connection.ops.quote_name
-    chosen = ", ".join(values.get(name, f"t.{quote(name)}") for name in names)
-    listed = ", ".join(map(quote, names))
-    written = template if connection.vendor == "postgresql" else template.hex
-    with connection.cursor() as cursor:
-        if connection.vendor == "mysql":
-            cursor.execute(LONG_RECURSION)
-        cursor.execute(
-            f"INSERT INTO backwave_job ({listed}) SELECT {chosen}"
-            f" FROM backwave_job t, {_NUMBERS[connection.vendor]} WHERE t.id = %s",
-            [rows, written],
-        )
-
-
 def _backlog(bench: Bench, rows: int) -> None:
     queue = (
         f"CASE g %% 3 WHEN 0 THEN '{QUEUES[0]}' WHEN 1 THEN '{QUEUES[1]}' ELSE '{QUEUES[2]}' END"
     )
-    _copies(bench, rows, queue=queue, priority="g %% 5 - 2", due_at=_AGO[connection.vendor])
+    insert_copies(bench, rows, queue=queue, priority="g %% 5 - 2", due_at=_AGO[connection.vendor])
 
 
 def _future(bench: Bench, rows: int) -> None:
-    _copies(bench, rows, priority="-100", due_at=_LATER[connection.vendor])
+    insert_copies(bench, rows, priority="-100", due_at=_LATER[connection.vendor])
 
 
 def _sleeping(bench: Bench, rows: int) -> None:
     """Jobs as ``ctx.snooze`` leaves them, in the lane of the measured ones."""
-    _copies(bench, rows, due_at=_LATER[connection.vendor], run="1")
+    insert_copies(bench, rows, due_at=_LATER[connection.vendor], run="1")
     with connection.cursor() as cursor:
         cursor.execute(
             "INSERT INTO backwave_outcome (job_id, run, attempt, kind, state, finished_at)"
@@ -122,7 +86,9 @@ def _history(bench: Bench, rows: int) -> None:
 
 
 def _ended(bench: Bench, rows: int) -> None:
-    _copies(bench, rows, state="'succeeded'", cause="'succeeded'", terminal_at="t.due_at", run="1")
+    insert_copies(
+        bench, rows, state="'succeeded'", cause="'succeeded'", terminal_at="t.due_at", run="1"
+    )
     with connection.cursor() as cursor:
         cursor.execute(
             "INSERT INTO backwave_outcome (job_id, run, attempt, kind, state, cause, finished_at)"
@@ -141,7 +107,7 @@ def _never_analysed(bench: Bench, rows: int) -> None:
         for name in _WATCHED:
             cursor.execute(f"ALTER TABLE backwave_{name} SET (autovacuum_enabled = false)")
             cursor.execute(f"ANALYZE backwave_{name}")
-    _copies(bench, rows // 5, due_at=_AGO[connection.vendor])
+    insert_copies(bench, rows // 5, due_at=_AGO[connection.vendor])
 
 
 STATES: Final[dict[str, Callable[[Bench, int], None]]] = {

@@ -40,6 +40,8 @@ def _list_situations() -> dict[str, Situation]:
         for page in PAGES:
             found[f"page-{page}-{size}"] = Situation("values.page", "ms", (page, count))
         found[f"log-secrets-{size}"] = Situation("values.log_lines", "ms", (count,))
+    found["search-text"] = Situation("search.find_one_job", "ms", ("search", "order-17"))
+    found["search-tag"] = Situation("search.find_one_job", "ms", ("tag", "order=order-17"))
     return found
 
 
