@@ -29,6 +29,11 @@ Situations:
   log-secrets-SIZE   a job that logs a line for each item of such a secret list
   search-text, search-tag
                      find_jobs() for one of many small jobs, by an argument or by a tag
+  snapshot-KIND      the buffers per job at 20 jobs per second, once a snapshot has been open for
+                     90,000 jobs (this and the following need --postgres)
+  last-limited-NEIGHBOUR
+                     the last 5,000 of 60,000 limited jobs, alone or beside a long atomic job
+  many-queues        the buffers per job at 100 jobs per second, in a worker with 200 queues
 
 Workloads:
   noop, sleep, orm   the rate of jobs that do nothing, wait, or read and update a row
@@ -50,6 +55,7 @@ Workloads:
   keys-full          claims beside 100,000 jobs under a full key (a tenth of --rows), and none
   paused-type        orm jobs behind 100,000 jobs of a paused type (a tenth of --rows), and none
   fleet              the statements for each job with 1, 8 and 40 processes; needs --postgres
+  snapshot           the same as snapshot-plain after --jobs jobs, also for peers
   endurance          costs, sizes and memory over time, with the purge running and a long snapshot;
                      the full size is --jobs 5000000 --repeat 1, and it draws a chart
   compute            the rate of jobs that keep a core busy with Python code
@@ -92,7 +98,7 @@ Environment variables:
   BENCH_WINDOW_SECONDS
                      how long each worker of --compare runs (2.5)
   BENCH_SEARCH_JOBS  how many jobs search-text and search-tag read (50000)
-  BENCH_STATEMENTS   a file for the commonest statements of each measurement of fleet
+  BENCH_STATEMENTS   a file for the main statements of fleet, and of the rows that need --postgres
   BENCH_CHART        where endurance saves its chart (build/endurance.svg), beside its samples
   BENCH_MAX_TASKS    Celery's worker_max_tasks_per_child
 

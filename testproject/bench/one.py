@@ -40,8 +40,8 @@ KEYS = ("keys-insert", "keys-many", "keys-idle", "keys-full", "paused-type")
 OURS = (*UNDER_LIMITS, *KEYS, "limited", "shares", "ordered", "gather", "wake", "compute")
 #: What queues have that run async functions on an event loop.
 ASYNC = ("await",)
-#: Not among ``all``, because it takes ten minutes.
-FLEET = ("fleet",)
+#: Not among ``all``, because they take minutes, and need PostgreSQL.
+STATEMENT_COSTS = ("fleet", "snapshot")
 #: Not among ``all`` either: at its full size, it takes an hour.
 ENDURANCE = ("endurance",)
 FLAT = (
@@ -59,6 +59,7 @@ _FUNCTIONS = {
     "await": "testproject.bench.workloads.await_answers",
     "endurance": "testproject.bench.endurance.run.endurance",
     "fleet": "testproject.bench.fleet.fleet",
+    "snapshot": "testproject.bench.releases.snapshots.snapshot",
 }
 
 
@@ -66,7 +67,8 @@ def main() -> None:
     """Prepare, measure, print."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
-        "workload", choices=(*WORKLOADS, *OURS, *ASYNC, *FLEET, *ENDURANCE, *FLAT, RELEASES)
+        "workload",
+        choices=(*WORKLOADS, *OURS, *ASYNC, *STATEMENT_COSTS, *ENDURANCE, *FLAT, RELEASES),
     )
     parser.add_argument("--jobs", type=int, required=True)
     parser.add_argument("--slots", type=int, required=True)

@@ -36,6 +36,7 @@ HEADLINE = {
     "wake": "growth",
     "await": "share",
     "fleet": "single",
+    "snapshot": "buffers",
     "endurance": "last_cpu_ms_ratio",
     "flat-backlog": "flatness",
     "flat-future": "flatness",

@@ -4,8 +4,8 @@ import os
 import re
 import statistics
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable
+from contextlib import ExitStack
 from datetime import timedelta
 from typing import Any, Final
 
@@ -26,6 +26,7 @@ from backwave_django.store import PumpStore, open_pump_store
 from backwave_django.store.sql.statements import Statement
 from testproject.bench.copies import insert_copies
 from testproject.bench.ledger import END, START
+from testproject.bench.transactions import open_snapshot
 from testproject.bench.workers import wait_until
 from testproject.bench.workloads import Bench
 
@@ -121,19 +122,6 @@ STATES: Final[dict[str, Callable[[Bench, int], None]]] = {
 }
 
 
-@contextmanager
-def _open_snapshot() -> Iterator[None]:
-    """A transaction that was begun before the drain, and keeps every dead row in its place."""
-    other = connection.copy()
-    try:
-        with other.cursor() as cursor:
-            cursor.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
-            cursor.execute("SELECT count(*) FROM backwave_lease")
-        yield
-    finally:
-        other.close()
-
-
 def flat(bench: Bench, state: str, *, rows: int, explain: bool) -> dict[str, Any]:
     """The drain in a large state against the drain over empty tables, and what a claim takes."""
     if state in {"snapshot", "stale"} and connection.vendor != "postgresql":
@@ -149,7 +137,7 @@ def flat(bench: Bench, state: str, *, rows: int, explain: bool) -> dict[str, Any
     with ExitStack() as stack:
         stack.callback(_look_after_tables)
         if state == "snapshot":
-            stack.enter_context(_open_snapshot())
+            stack.enter_context(open_snapshot())
         fill = state not in {"backlog", "history", "stale"}
         rate = drained(bench, jobs, fill=fill)
         found = _claims(bench, fill=fill, explain=explain)

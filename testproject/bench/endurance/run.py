@@ -12,11 +12,11 @@ from testproject.bench.endurance.samples import (
     Costs,
     Sample,
     costs_between,
-    open_snapshot,
     take_sample,
 )
 from testproject.bench.endurance.summary import format_sizes, summarize
 from testproject.bench.ours import mix
+from testproject.bench.transactions import open_snapshot
 from testproject.bench.workers import Workers, wait_until
 from testproject.bench.workloads import Bench
 

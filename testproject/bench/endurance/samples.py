@@ -1,12 +1,11 @@
 """What is recorded every few seconds, and how each database is asked for it."""
 
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from django.db import connection, connections
+from django.db import connection
 from django.utils import timezone
 
 from backwave_django.models import Job
@@ -119,22 +118,3 @@ def _read_sizes() -> list[tuple[Any, ...]]:
             name = connection.settings_dict["NAME"]
             files = {"database file": Path(name), "write-ahead log": Path(f"{name}-wal")}
             return [(label, path.stat().st_size) for label, path in files.items()]
-
-
-@contextmanager
-def open_snapshot() -> Iterator[None]:
-    """Keep a snapshot open on another connection, as a backup or a long report does."""
-    other = connections.create_connection("default")
-    begin = {
-        "postgresql": ["BEGIN ISOLATION LEVEL REPEATABLE READ"],
-        "mysql": ["SET TRANSACTION ISOLATION LEVEL REPEATABLE READ", "BEGIN"],
-        "sqlite": ["BEGIN DEFERRED"],
-    }
-    try:
-        with other.cursor() as cursor:
-            for sql in (*begin[other.vendor], "SELECT count(*) FROM backwave_pump"):
-                cursor.execute(sql)
-            cursor.fetchall()
-        yield
-    finally:
-        other.close()

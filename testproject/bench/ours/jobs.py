@@ -5,6 +5,7 @@ from typing import Any
 
 import backwave_django as backwave
 from testproject.bench import bodies
+from testproject.bench.models import Row
 from testproject.bench.ours import mix  # noqa: F401 - declares its job types
 
 NOOP = backwave.job("bench.noop", queue="bench")(bodies.noop)
@@ -48,6 +49,10 @@ ONE_LIMIT = backwave.job("bench.one_limit", queue="bench", limit=_CUSTOMER)(bodi
 THREE_LIMITS = backwave.job(
     "bench.three_limits", queue="bench", limit=[_VENDOR, _QUOTA, _CUSTOMER]
 )(bodies.orm)
+VENDOR = backwave.job("bench.vendor", queue="bench", limit=backwave.Limit("vendor", 50))(
+    bodies.noop
+)
+SHARED = backwave.job("bench.shared", queue="bench", share=lambda number: number % 100)(bodies.noop)
 #: One job of this type fills its key.
 FULL = backwave.job("bench.full", queue="bench", limit=backwave.Limit("bench.full", 1))(bodies.noop)
 KEY_COUNTS, SHARE_COUNTS = (1, 5_000, 50_000), (5_000, 50_000)
@@ -87,6 +92,14 @@ ORDERED = backwave.job("bench.ordered", queue="bench", unique="bench", if_duplic
 )
 
 
+def _write_and_wait() -> None:
+    Row.objects.create()
+    bodies.occupy(0)
+
+
+LONG_TRANSACTION = backwave.job("bench.transaction", queue="bench", atomic=True)(_write_and_wait)
+
+
 @backwave.job("bench.gather", queue="bench")
 def gather(count: int, ctx: backwave.JobContext = backwave.context()) -> int:
     """Fan out to ``count`` jobs, and continue."""
@@ -118,6 +131,8 @@ TYPES: dict[str, backwave.JobType[[int], Any]] = {
     "orm-3-limits": THREE_LIMITS,
     "ordered": ORDERED,
     "full": FULL,
+    "vendor": VENDOR,
+    "shared": SHARED,
     "strict": STRICT,
     "customers": CUSTOMERS,
     "blocked": BLOCKED,

@@ -45,4 +45,19 @@ def _list_situations() -> dict[str, Situation]:
     return found
 
 
-SITUATIONS: Final = _list_situations()
+POSTGRESQL_SITUATIONS: Final = {
+    **{
+        f"snapshot-{kind}": Situation(
+            "snapshots.buffers_beside_snapshot", "buffers", (body, 90_000)
+        )
+        for kind, body in {"plain": "noop", "limited": "vendor", "shared": "shared"}.items()
+    },
+    **{
+        f"last-limited-{neighbour}": Situation(
+            "snapshots.last_of_backlog", RATE, (neighbour, 60_000)
+        )
+        for neighbour in ("alone", "atomic")
+    },
+    "many-queues": Situation("snapshots.buffers_with_queues", "buffers", (200,)),
+}
+SITUATIONS: Final = _list_situations() | POSTGRESQL_SITUATIONS

@@ -19,9 +19,18 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from testproject import bench
 from testproject.bench.contestants.catalogue import PEERS
-from testproject.bench.one import ASYNC, DRAINS, ENDURANCE, FLAT, FLEET, OURS, RELEASES, WORKLOADS
+from testproject.bench.one import (
+    ASYNC,
+    DRAINS,
+    ENDURANCE,
+    FLAT,
+    OURS,
+    RELEASES,
+    STATEMENT_COSTS,
+    WORKLOADS,
+)
 from testproject.bench.releases.rounds import WORKING_TREE, Row, format_header
-from testproject.bench.releases.situations import SITUATIONS
+from testproject.bench.releases.situations import POSTGRESQL_SITUATIONS, SITUATIONS
 from testproject.bench.releases.versions import export
 from testproject.bench.report import HEADLINE, medians, ratio, table
 from testproject.devmysql import add_options, chosen_mysql
@@ -56,7 +65,7 @@ class Command(BaseCommand):
         parser.add_argument(
             "--workload",
             action="append",
-            choices=[*WORKLOADS, "all", *OURS, *ASYNC, *FLEET, *ENDURANCE, *FLAT, "flat"],
+            choices=[*WORKLOADS, "all", *OURS, *ASYNC, *STATEMENT_COSTS, *ENDURANCE, *FLAT, "flat"],
             help="what to measure; may be given several times (default: noop); flat is all large "
             "states of the tables, all is all the others",
         )
@@ -135,7 +144,7 @@ class Command(BaseCommand):
         """Print a row for each situation, and fail if the working tree is slower in any."""
         if options["workload"] or options["peer"]:
             raise CommandError("--compare takes --situation instead of --workload or --peer.")
-        rows = _choose_rows(options["situation"] or ["*"])
+        rows = _choose_rows(options["situation"] or ["*"], is_postgresql=options["postgres"])
         with ExitStack() as stack:
             processes = _start_versions(stack, [WORKING_TREE, *commits], options)
 
@@ -192,11 +201,12 @@ def _add_comparison_options(parser: ArgumentParser) -> None:
     )
 
 
-def _choose_rows(patterns: list[str]) -> list[Row]:
+def _choose_rows(patterns: list[str], *, is_postgresql: bool) -> list[Row]:
+    known = [name for name in SITUATIONS if is_postgresql or name not in POSTGRESQL_SITUATIONS]
     names: list[str] = []
     for pattern in patterns:
-        if not (matches := [name for name in SITUATIONS if fnmatch(name, pattern)]):
-            raise CommandError(f"{pattern!r} matches none of: {', '.join(SITUATIONS)}.")
+        if not (matches := [name for name in known if fnmatch(name, pattern)]):
+            raise CommandError(f"{pattern!r} matches none of: {', '.join(known)}.")
         names += matches
     return [Row(name, SITUATIONS[name].unit) for name in dict.fromkeys(names)]
 
