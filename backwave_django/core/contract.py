@@ -134,7 +134,8 @@ class Store(Protocol):
         - Each pump keeps its own turns. A busy pump may overtake a job that appears with a due time
           in the past, and one that is still reading a large blocked backlog may overtake any job.
         - An exhausted claim leaves no job that could start, unless it says that jobs are withheld.
-          For a complete answer, repeat the claim until it is exhausted.
+          For a complete answer, repeat the claim until it is exhausted, without
+          ``may_overlook_for``.
 
         Limits:
 
@@ -662,6 +663,11 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
     With less than full ``housekeeping``, the claim rewrites a small batch of jobs or none, and does
     not read a large backlog again just because it has run out of jobs. It passes over the jobs
     with an ``outdated`` queue, priority and limit key, as long as their level has other keyed jobs.
+
+    If a complete search is slow, the store ``may_overlook_for`` this long the jobs that appear with
+    a due time in the past, or outside the ``announced`` queues and priorities. If the searches
+    would still take over a twentieth of the time, it waits longer. ``next_due`` is then no later
+    than the next complete search.
     """
 
     pump_id: UUID
@@ -675,6 +681,8 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
     in_order: bool = False
     housekeeping: Housekeeping = Housekeeping.FULL
     outdated: frozenset[tuple[str, int, str | None]] = frozenset()
+    may_overlook_for: timedelta = timedelta(0)
+    announced: tuple[tuple[str, int], ...] = ()
 
     @property
     def size(self) -> int:
@@ -705,6 +713,7 @@ class ClaimResult(Struct, frozen=True, kw_only=True):
 
     ``housekeeping_took`` is the time that went into shelving and parking jobs, if any did.
     ``needs_housekeeping`` means that a later claim would have more of that to do.
+    ``may_have_overlooked`` means that the store has made use of ``ClaimRequest.may_overlook_for``.
     """
 
     jobs: tuple[LeasedJob, ...]
@@ -718,6 +727,7 @@ class ClaimResult(Struct, frozen=True, kw_only=True):
     awaits_operator: bool = False
     housekeeping_took: timedelta | None = None
     needs_housekeeping: bool = False
+    may_have_overlooked: bool = False
 
 
 class ReportResult(Struct, frozen=True, kw_only=True):

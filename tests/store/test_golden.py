@@ -27,7 +27,7 @@ HOT = {
     "heartbeat": (
         RENEW_LEASES,
         UPDATE_PUMP_STATUS,
-        SELECT_OWNED_LEASES,
+        SELECT_OWNED_LEASES.of_table,
         SELECT_DRAIN_REQUEST_AND_PEERS,
     ),
     "report": (APPLY_OUTCOMES,),

@@ -21,8 +21,10 @@ class ClaimContext:
     tuning: ClaimTuning
     now: datetime
     jobs_scanned: int = 0
-    _subqueues: dict[str, Mapping[Subqueue, JobPosition] | None] = field(default_factory=dict)
-    _shares: dict[str, Mapping[Subqueue, JobPosition]] = field(default_factory=dict)
+    _subqueues: dict[tuple[str, bool], Mapping[Subqueue, JobPosition] | None] = field(
+        default_factory=dict
+    )
+    _shares: dict[tuple[str, bool], Mapping[Subqueue, JobPosition]] = field(default_factory=dict)
 
     @property
     def has_scanned_enough(self) -> bool:
@@ -34,20 +36,26 @@ class ClaimContext:
         """How many jobs the next scan may read."""
         return self.tuning.small_page if self.has_scanned_enough else self.tuning.page
 
-    def list_subqueues(self, queue: str) -> tuple[Mapping[Subqueue, JobPosition], bool]:
+    def list_subqueues(
+        self, queue: str, *, with_shelved: bool
+    ) -> tuple[Mapping[Subqueue, JobPosition], bool]:
         """Return the first keyed subqueues of a queue, and whether these are all.
 
         A short-lived pump lists more, because it ends before its scans would find them.
         """
         limit = self.tuning.page if self.request.turn_offset else self.tuning.lookahead
-        if queue not in self._subqueues:
-            self._subqueues[queue] = self.tables.list_subqueues(queue, limit=limit + 1)
-        listed = self._subqueues[queue]
+        if (queue, with_shelved) not in self._subqueues:
+            self._subqueues[queue, with_shelved] = self.tables.list_subqueues(
+                queue, limit=limit + 1, with_shelved=with_shelved
+            )
+        listed = self._subqueues[queue, with_shelved]
         return listed or {}, listed is not None and len(listed) <= limit
 
-    def list_shares(self, queue: str) -> Mapping[Subqueue, JobPosition]:
+    def list_shares(self, queue: str, *, with_shelved: bool) -> Mapping[Subqueue, JobPosition]:
         """Return the first subqueue of each of a queue's first shares."""
         limit = self.tuning.max_subqueues if self.request.turn_offset else self.tuning.page
-        if queue not in self._shares:
-            self._shares[queue] = self.tables.list_shares(queue, limit=limit) or {}
-        return self._shares[queue]
+        if (queue, with_shelved) not in self._shares:
+            self._shares[queue, with_shelved] = (
+                self.tables.list_shares(queue, limit=limit, with_shelved=with_shelved) or {}
+            )
+        return self._shares[queue, with_shelved]

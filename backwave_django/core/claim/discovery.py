@@ -156,7 +156,7 @@ class LevelReader:
         if discovery.scan and not self._is_scan_paused():
             self._continue_or_postpone_scan(discovery.scan)
         elif discovery.scan and is_scan_due:
-            self._list_shares()
+            self._list_shares(discovery.scan)
         self._add_found()
 
     def try_read_more(self) -> bool:
@@ -242,10 +242,10 @@ class LevelReader:
 
     def _continue_scan(self, scan: Scan) -> None:
         self._has_scanned, is_beginning = True, not scan.jobs
-        if (is_beginning and self._try_list_all()) or self._try_finish_with_page(scan):
+        if (is_beginning and self._try_list_all(scan)) or self._try_finish_with_page(scan):
             self._end_scan(scan)
         elif is_beginning:  # No share waits for its turn until the scan has reached it.
-            self._list_shares()
+            self._list_shares(scan)
 
     def _try_finish_with_page(self, scan: Scan) -> bool:
         """Read a scan's next page, and return whether it was the last."""
@@ -262,17 +262,19 @@ class LevelReader:
         scan.subqueues += len(page.firsts)
         return page.size < size
 
-    def _try_list_all(self) -> bool:
+    def _try_list_all(self, scan: Scan) -> bool:
         """List the subqueues with one index lookup each, which is cheap beside any backlog.
 
         Return whether they are few enough for that.
         """
-        listed, is_complete = self._claim.list_subqueues(self._level.queue)
+        listed, is_complete = self._claim.list_subqueues(
+            self._level.queue, with_shelved=scan.with_shelved
+        )
         self._note_listed(listed)
         return is_complete
 
-    def _list_shares(self) -> None:
-        listed = self._claim.list_shares(self._level.queue)
+    def _list_shares(self, scan: Scan) -> None:
+        listed = self._claim.list_shares(self._level.queue, with_shelved=scan.with_shelved)
         self._note_listed(listed)
         self._schedule_next_scan(len(listed) * _SCAN_INTERVAL_PER_SUBQUEUE)
 

@@ -126,7 +126,8 @@ class QueueSearch:
         """
         tuning, counts = self._claim.tuning, self._blocked_counts
         has_shelves = self._last_shelf not in {None, PARKED_SHELF}
-        if not (counts and (has_shelves or sum(counts.values()) >= tuning.small_page)):
+        are_many = sum(counts.values()) >= tuning.small_page
+        if not (counts and (has_shelves or are_many or self._is_floor_held_down())):
             return False
         allowance = self._claim.request.housekeeping
         if allowance is Housekeeping.NONE:
@@ -140,6 +141,15 @@ class QueueSearch:
         # Only another look shows what is left in a level that was large.
         self.has_more_to_read |= has_more and allowance is Housekeeping.FULL
         return has_more
+
+    def _is_floor_held_down(self) -> bool:
+        """Tell whether a blocked job makes reads pass the dead rows of many newer ones."""
+        long_ago = self._claim.now - self._claim.tuning.survey_every
+        return self._survey.has_floors and any(
+            order.next.first.due_at < long_ago
+            for level in self._memory.levels.values()
+            for order in level.backlog.blocked.values()
+        )
 
     def _level_cache(self, priority: int) -> LevelCache:
         levels = self._memory.levels

@@ -204,6 +204,7 @@ class ClaimSearch:
         return replace(
             self.build_partial_result(self._jobs, clock=survey.clock),
             exhausted=True,
+            may_have_overlooked=survey.has_floors,
             next_due=now if has_zero_limit else earliest and max(earliest, now),
             awaits_operator=has_zero_limit and (earliest is None or earliest > now),
             next_opening=min((start_at for start_at in times if start_at > now), default=None),

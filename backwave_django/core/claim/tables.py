@@ -44,6 +44,9 @@ class Survey(NamedTuple):
     is shelved. ``limited`` has the queues that may have a limit or a window. ``opens_at`` is the
     next opening of a closed queue that has scheduled jobs, or the next end of a job type's pause.
     ``skipped_types`` names the job types that are not claimable.
+
+    If the store ``has_floors``, it may have overlooked jobs, and then looks again by ``opens_at``.
+    Its reads begin at each level's oldest unshelved job, so even one blocked job is worth shelving.
     """
 
     levels: Sequence[Level]
@@ -52,6 +55,7 @@ class Survey(NamedTuple):
     clock: datetime
     opens_at: datetime | None = None
     skipped_types: frozenset[str] = frozenset()
+    has_floors: bool = False
 
 
 class ShelfPosition(NamedTuple):
@@ -120,13 +124,18 @@ class ClaimTables(Protocol):
     def list_keyed_priorities(self, queue: str) -> Sequence[int]:
         """Return the priorities in which a queue has due keyed jobs, shelved or not."""
 
-    def list_subqueues(self, queue: str, *, limit: int) -> Mapping[Subqueue, JobPosition] | None:
+    def list_subqueues(
+        self, queue: str, *, limit: int, with_shelved: bool
+    ) -> Mapping[Subqueue, JobPosition] | None:
         """Return up to ``limit`` keyed subqueues, due or not, each with its first job.
 
         Return ``None`` while they may be full of paused jobs that ``read_jobs`` would pass over.
+        Unless asked for ``with_shelved``, the store may leave shelved jobs out.
         """
 
-    def list_shares(self, queue: str, *, limit: int) -> Mapping[Subqueue, JobPosition] | None:
+    def list_shares(
+        self, queue: str, *, limit: int, with_shelved: bool
+    ) -> Mapping[Subqueue, JobPosition] | None:
         """Like ``list_subqueues``, but return only the first subqueue of each share."""
 
     def find_subqueues(self, queue: str, key: str, *, limit: int) -> Mapping[Subqueue, JobPosition]:

@@ -31,6 +31,9 @@ class ClaimTuning(Struct, frozen=True, kw_only=True):
     refresh_every: timedelta = timedelta(minutes=1)
     #: How long a pump that finds full batches of plain jobs may go without a survey.
     survey_every: timedelta = timedelta(seconds=1)
+    #: If a survey takes the server this long, or has more queues, only polls make a complete one.
+    slow_survey: timedelta = timedelta(milliseconds=1)
+    queues_always_surveyed: int = 16
 
 
 DEFAULT_TUNING: Final = ClaimTuning()

@@ -93,6 +93,7 @@ class ClaimBuilder:
         self._first_turn = crc32(config.pump_id.bytes) / 2**32 if is_short_lived else 0.0
         self._dispatcher = QueueSlotAllocator(queues=tuple(config.queues), weights=config.weights)
         self._hinted: dict[tuple[str, int], None] = {}
+        self._announced: dict[tuple[str, int], None] = {}
         self._housekeeping = HousekeepingBudget()
         #: The time of the last turn at housekeeping, which has several claims if there are weights.
         self._housekeeping_took = timedelta(0)
@@ -108,6 +109,10 @@ class ClaimBuilder:
         """Remember the queues and priorities of wake-up notifications, to search them first."""
         for hint in hints[: MAX_HINTED_QUEUES - len(self._hinted)]:
             self._hinted[(hint.queue, hint.priority)] = None
+
+    def announce(self, queue: str, priority: int) -> None:
+        """Have the next claim look at a level that may have a new job, if not urgently."""
+        self._announced[queue, priority] = None
 
     def reconfigure_after_release(self, config: DriverConfig) -> None:
         """Switch to ``config``, and stop counting one job that was released before it started."""
@@ -128,8 +133,11 @@ class ClaimBuilder:
             size = min(size, self._max_jobs - self._jobs_claimed)
         return max(0, size)
 
-    def build_claims(self, size: int, *, now: datetime) -> tuple[Claim, ...]:
-        """Return the claims that fill ``size`` slots."""
+    def build_claims(self, size: int, *, is_idle: bool, now: datetime) -> tuple[Claim, ...]:
+        """Return the claims that fill ``size`` slots. A pump ``is_idle`` if it holds no jobs."""
+        may_be_last = self._config.stop.once or (self._stops_when_idle and is_idle)
+        overlook_for = timedelta(0) if may_be_last else self._config.poll_interval
+        announced, self._announced = tuple(self._announced), {}
         hinted, self._hinted = tuple(self._hinted), {}
         if self._config.stop.once:
             self._max_jobs = self._jobs_claimed + size
@@ -152,6 +160,8 @@ class ClaimBuilder:
                     in_order=in_order,
                     outdated=self._outdated,
                     housekeeping=housekeeping,
+                    may_overlook_for=overlook_for,
+                    announced=announced,
                 )
             )
             for quota in self._dispatcher.allocate_slots(size)
@@ -183,7 +193,8 @@ class ClaimBuilder:
         """
         self._jobs_claimed += len(answer.jobs)
         nothing_due = answer.next_due is None or answer.next_due > now or answer.awaits_operator
-        is_out_of_work = idle and answer.exhausted and not answer.jobs and nothing_due
+        has_seen_all = answer.exhausted and not answer.may_have_overlooked
+        is_out_of_work = idle and has_seen_all and not answer.jobs and nothing_due
         has_reached_max_jobs = self._max_jobs is not None and self._jobs_claimed >= self._max_jobs
         is_poll_over = self._config.stop.once and answer.exhausted
         if is_poll_over or has_reached_max_jobs or (self._stops_when_idle and is_out_of_work):

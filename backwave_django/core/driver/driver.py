@@ -221,6 +221,8 @@ class Driver:
             return
         if isinstance(event, e.AttemptReleased) and event.rekeying_took is not None:
             self._claiming.record_rekeying(attempt.job, event.rekeying_took, now=self._now)
+        if not isinstance(event, e.AttemptSucceeded):  # The job may soon be due again.
+            self._claiming.announce(attempt.job.queue, -attempt.job.priority)
         signalled = attempt.signalled
         if signalled is None and self.draining:
             signalled = c.CancelReason.DRAIN
@@ -386,6 +388,8 @@ class Driver:
         served = [hint for hint in hints if hint.queue in self._config.queues]
         if not served:
             return
+        for hint in served:
+            self._claiming.announce(hint.queue, hint.priority)
         if self._pacing.contention_backoff.should_leave_to_peers(sum(hint.jobs for hint in served)):
             self._pacing.defer_hint_to_peers(now=self._now)
         else:
@@ -602,4 +606,4 @@ class Driver:
         if not size or not (leaving or self._pacing.poll_at <= self._now):
             return ()
         self._pacing.record_poll(now=self._now, leaving=leaving > 0)
-        return self._claiming.build_claims(size, now=self._now)
+        return self._claiming.build_claims(size, is_idle=self._held.is_empty(), now=self._now)

@@ -22,6 +22,8 @@ from backwave_django.core.limits.keys import (
 from backwave_django.core.limits.rates import Rate, UnreadableRate, parse_stored_rate
 from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.logs import SafeLogger
+from backwave_django.store.claim.floors import Floors
+from backwave_django.store.claim.lease_floor import LeaseQuery
 from backwave_django.store.claim.reservations import read_reservations
 from backwave_django.store.claim.survey import log_invalid_value_once
 from backwave_django.store.sql.session import Session
@@ -52,7 +54,7 @@ class _LimitUsageRow(NamedTuple):
 
 # One statement reads holds and leases, because a report writes a hold when it frees a slot.
 # Patterns are few, and read with the keys.
-SELECT_LIMIT_USAGE: Final = Statement(
+SELECT_LIMIT_USAGE: Final = LeaseQuery(
     """
 SELECT 'hold' AS kind, h.key, 0 AS number, h.until AS at, NULL AS queue, NULL AS rate,
   h.until AS taken_at, NULL AS starts, h.job_id FROM {hold} h WHERE h.key {any:keys}
@@ -69,13 +71,13 @@ UNION ALL
 SELECT 'reservation', r.key, 0, r.until, NULL, NULL, NULL, NULL, NULL FROM {reservation} r
 WHERE r.key {any:keys}
 UNION ALL
-SELECT 'lease', {key_of:l.queue}, count(*), NULL, l.queue, NULL, NULL, NULL, NULL FROM {lease} l
+SELECT 'lease', {key_of:l.queue}, count(*), NULL, l.queue, NULL, NULL, NULL, NULL FROM {leases} l
 WHERE l.queue {any:queues} GROUP BY l.queue
 UNION ALL
-SELECT 'lease', l.limit_key, count(*), NULL, l.queue, NULL, NULL, NULL, NULL FROM {lease} l
+SELECT 'lease', l.limit_key, count(*), NULL, l.queue, NULL, NULL, NULL, NULL FROM {leases} l
 WHERE l.limit_key {any:keys} AND l.limit_key IS NOT NULL GROUP BY l.limit_key, l.queue
 UNION ALL
-SELECT 'joined', l.limit_key, count(*), NULL, l.queue, NULL, NULL, NULL, NULL FROM {lease} l
+SELECT 'joined', l.limit_key, count(*), NULL, l.queue, NULL, NULL, NULL, NULL FROM {leases} l
 WHERE l.limit_key > %(low)s AND l.limit_key < %(high)s AND l.limit_key IS NOT NULL
 GROUP BY l.limit_key, l.queue
 """,
@@ -86,7 +88,7 @@ SELECT_FIRST_JOB_TYPE: Final = Statement(
 SELECT j.wire_name FROM {job} j{index:backwave_job_claim_shares}
 WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL
   AND j.queue = %(queue)s AND j.share = %(share)s AND j.limit_key = %(key)s
-  AND j.priority = %(priority)s
+  AND j.priority = %(priority)s AND j.due_at >= %(floor)s
 ORDER BY j.due_at LIMIT 1
 """
 )
@@ -112,7 +114,7 @@ class LimitUsage:
             **dict(zip(("low", "high"), JOINED_KEYS_RANGE, strict=True)),
         }
         self._keys = keys
-        self._rows = session.executor.fetch(SELECT_LIMIT_USAGE, parameters)
+        self._rows = session.executor.fetch(*SELECT_LIMIT_USAGE.bind(session, parameters))
         #: The limits that operators have set for these keys, and for any pattern.
         self.operator_limits = LimitTable(
             {
@@ -208,10 +210,10 @@ def _find_declaring_job_types(
     """
     names, job_types = declared.by_job_type, {}
     for key, subqueue in keys.items() if names else ():
-        is_only_key = key == non_queue_limit_key(subqueue.key)
-        rows = (
-            session.executor.fetch(SELECT_FIRST_JOB_TYPE, subqueue._asdict()) if is_only_key else []
-        )
+        if key != non_queue_limit_key(subqueue.key):
+            continue
+        floor = session.get_state(Floors).of_subqueue(subqueue).due_at
+        rows = session.executor.fetch(SELECT_FIRST_JOB_TYPE, {**subqueue._asdict(), "floor": floor})
         if rows and rows[0][0] in names:
             job_types[key] = rows[0][0]
     return job_types

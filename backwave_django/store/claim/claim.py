@@ -13,6 +13,7 @@ from backwave_django.core.contract import ClaimRequest, ClaimResult
 from backwave_django.core.housekeeping import Housekeeping
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.logs import SafeLogger
+from backwave_django.store.claim.partial_survey import PartialSurveys
 from backwave_django.store.claim.tables import SqlClaimTables
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.sql.faults import database_errors
@@ -45,6 +46,8 @@ def finish_claim(
     A full batch is returned immediately, and so are jobs that a wake-up notification announced.
     If the pump ``has_freed_slots`` that are reserved for other pumps' jobs, it wakes those pumps.
     """
+    if request.announced:
+        session.get_state(PartialSurveys).note_announcements(session, request, now=now)
     if jobs and (len(jobs) >= request.size or request.hinted):
         return ClaimResult(
             jobs=tuple(jobs), exhausted=False, next_due=now, clock=session.last_clock or now

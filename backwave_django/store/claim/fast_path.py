@@ -2,25 +2,20 @@
 
 The pump remembers the levels of its last survey. For each, it also remembers a *floor*: the last
 job that it claimed there. The next claim starts at the floor, and so skips the dead versions of
-claimed rows. Reading those is slow while an open transaction prevents their cleanup.
+claimed rows. Reading those is slow while an open transaction prevents their cleanup. A survey
+resets these floors to the more cautious ones of ``floors``.
 """
 
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
-from typing import Final
-from uuid import UUID
 
 from msgspec import Struct, field
 
 from backwave_django.core.claim.tables import PARKED_SHELF, Survey
 from backwave_django.core.contract import ClaimRequest
-from backwave_django.core.limits.subqueues import FIRST_POSITION, Subqueue
+from backwave_django.core.limits.subqueues import FIRST_POSITION, JobPosition, Subqueue
+from backwave_django.store.claim.floors import PAUSE_PER_SURVEY_COST
 from backwave_django.store.sql.session import Session
-
-#: A pump spends at most 1/20 of its time on surveys while it finds full batches.
-_CACHE_TTL_PER_SURVEY_COST: Final = 20
-
-_LOWEST_POSITION: Final = (FIRST_POSITION.due_at, UUID(int=0))
 
 
 class FastPathCache(Struct):
@@ -29,7 +24,7 @@ class FastPathCache(Struct):
     It only makes claims faster.
     """
 
-    floors: dict[tuple[str, int], tuple[datetime, UUID]] = field(default_factory=dict)
+    floors: dict[tuple[str, int], JobPosition] = field(default_factory=dict)
     #: The queues of the last survey. Empty if it found limits or due keyed jobs, which need a
     #: survey each time.
     queues: frozenset[str] = frozenset()
@@ -50,7 +45,7 @@ class FastPathCache(Struct):
         if not self.queues.issuperset(queues):
             return []
         hinted_floors = {
-            (queue, -priority): _LOWEST_POSITION for queue, priority in hinted if queue in queues
+            (queue, -priority): FIRST_POSITION for queue, priority in hinted if queue in queues
         }
         if not (hinted_floors if self.idle else now < self.trusted_until):
             return []
@@ -80,17 +75,17 @@ class FastPathCache(Struct):
             shelf not in {None, PARKED_SHELF} for shelf in survey.last_shelves.values()
         )
         self.queues = frozenset(queues if ttl and not (survey.limited or has_keyed) else ())
-        self.floors = {(level.queue, level.priority): _LOWEST_POSITION for level in survey.levels}
+        self.floors = {(level.queue, level.priority): FIRST_POSITION for level in survey.levels}
         self.idle = not any(level.is_due for level in survey.levels)
-        self.trusted_until = now + max(ttl, _CACHE_TTL_PER_SURVEY_COST * cost)
+        self.trusted_until = now + max(ttl, PAUSE_PER_SURVEY_COST * cost)
         self.keyed_after = now - ttl
 
-    def last_claimed_position(self, subqueue: Subqueue) -> tuple[datetime, UUID]:
+    def last_claimed_position(self, subqueue: Subqueue) -> JobPosition:
         """Return the due time and ID of the last job claimed in a subqueue.
 
         If none was claimed, return a lower bound for all jobs.
         """
-        return self.floors.get((subqueue.queue, subqueue.priority), _LOWEST_POSITION)
+        return self.floors.get((subqueue.queue, subqueue.priority), FIRST_POSITION)
 
 
 def get_fast_path_subqueues(

@@ -6,6 +6,7 @@ from typing import Any, Final, NamedTuple
 
 from backwave_django.core.claim.tables import JobsPage, Level, ShelfPosition
 from backwave_django.core.limits.subqueues import JobPosition
+from backwave_django.store.claim.floors import Floors, Lane
 from backwave_django.store.claim.indexes import (
     NEWEST_UNSHELVED_JOBS,
     NEXT_KEYED_JOBS,
@@ -66,7 +67,7 @@ def read_newest(
     session: Session, claimable: Mapping[str, Any], level: Level, *, since: datetime, size: int
 ) -> JobsPage:
     """Read a level's newest unshelved keyed jobs; see ``ClaimTables.read_newest``."""
-    position = ShelfPosition(0, level.priority, JobPosition(since))
+    position = ShelfPosition(0, level.priority, max(JobPosition(since), _floor(session, level)))
     parameters = position_parameters(level.queue, position, size=size)
     return _fetch_page(session, SELECT_NEWEST_PAGE, {**parameters, **claimable})
 
@@ -82,6 +83,9 @@ def read_page(
 ) -> JobsPage:
     """Read a level's next due keyed jobs; see ``ClaimTables.read_page``."""
     statement = SELECT_DUE_JOBS_PAGE if with_shelved else SELECT_UNSHELVED_PAGE
+    if not with_shelved:
+        due_at, job_id = _floor(session, level)
+        after = max(after, JobPosition(due_at, max(job_id - 1, 0)))
     position = ShelfPosition(0, level.priority, after)
     parameters = position_parameters(level.queue, position, size=size)
     return _fetch_page(session, statement, {**parameters, **claimable})
@@ -93,6 +97,10 @@ def read_shelves(
     """Read a queue's next shelved jobs; see ``ClaimTables.read_shelves``."""
     parameters = position_parameters(queue, after, size=size)
     return _fetch_page(session, SELECT_SHELVES_PAGE, {**parameters, **claimable})
+
+
+def _floor(session: Session, level: Level) -> JobPosition:
+    return session.get_state(Floors).of_lane(Lane(level.queue, level.priority, is_keyed=True))
 
 
 def _fetch_page(
@@ -108,8 +116,10 @@ def _fetch_page(
         reverse=True,
     )
     job, shelf, size = max(rows, key=lambda row: row.number)
+    firsts = {subqueue: position for position, subqueue in oldest_last}
+    session.get_state(Floors).lower_subqueues(firsts)
     return JobsPage(
-        {subqueue: position for position, subqueue in oldest_last},
+        firsts,
         size,
         ShelfPosition(shelf or 0, job.priority, job.position),
         has_early_jobs=len(due) < len(rows),

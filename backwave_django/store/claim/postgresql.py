@@ -13,9 +13,12 @@ from typing import Any, Final, NamedTuple
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
-from backwave_django.core.limits.subqueues import Subqueue
+from backwave_django.core.limits.subqueues import JobPosition, Subqueue
 from backwave_django.store.claim.fast_path import FastPathCache, get_fast_path_subqueues
+from backwave_django.store.claim.floors import Floors, floor_parameters
+from backwave_django.store.claim.lease_floor import NEW_LEASE_ID_SQL
 from backwave_django.store.claim.paused_types import PausedJobTypeCache
+from backwave_django.store.claim.subqueues import keyed_subqueue_sql
 from backwave_django.store.job_columns import LEASED_COLUMNS_SQL, leased_job_sql
 from backwave_django.store.report.postgresql import build_report_query, parse_report_rows
 from backwave_django.store.report.unroutable import SkippedJobTypes
@@ -73,26 +76,21 @@ _PICK_JOBS_PER_SUBQUEUE_SQL: Final = """
 WITH pick AS MATERIALIZED (
   SELECT j.id, s.ord
   FROM unnest(%(queues)s::text[], %(priorities)s::smallint[], %(shares)s::text[], %(keys)s::text[],
-    %(counts)s::int[]) WITH ORDINALITY AS s(queue, priority, share, key, wanted, ord)
+    %(counts)s::int[], %(floors)s::timestamptz[], %(floor_ids)s::uuid[])
+    WITH ORDINALITY AS s(queue, priority, share, key, wanted, floor_due, floor_id, ord)
   CROSS JOIN LATERAL (
     SELECT plain.id FROM (
       SELECT b.id FROM {job} b
       WHERE s.key IS NULL AND b.state = 'scheduled' AND b.limit_key IS NULL AND b.queue = s.queue
         AND b.priority = s.priority AND b.due_at <= %(now)s
+        AND (b.due_at, b.id) >= (s.floor_due, s.floor_id)
         AND IS_CLAIMABLE
       ORDER BY b.due_at, b.id LIMIT s.wanted FOR UPDATE SKIP LOCKED) plain
     UNION ALL
-    (SELECT keyed.id FROM (
-      SELECT b.ctid, b.share, b.limit_key, b.priority FROM {job} b {in_index_order}
-      WHERE s.key IS NOT NULL AND b.state = 'scheduled' AND b.limit_key IS NOT NULL
-        AND b.queue = s.queue AND (b.share, b.limit_key, b.priority) >= (s.share, s.key, s.priority)
-        AND (IS_CLAIMABLE
-          OR (b.share, b.limit_key, b.priority) <> (s.share, s.key, s.priority)
-          OR b.due_at > %(now)s)
-      ORDER BY b.share, b.limit_key, b.priority, b.due_at, b.id LIMIT s.wanted + 64) x
+    (SELECT keyed.id FROM (JOBS_OF_SUBQUEUE LIMIT s.wanted + 64) x
     CROSS JOIN LATERAL (
       SELECT t.id FROM {job} t
-      WHERE (x.share, x.limit_key, x.priority) = (s.share, s.key, s.priority) AND t.ctid = x.ctid
+      WHERE t.ctid = x.ctid
         AND (t.state = 'scheduled' AND t.queue = s.queue AND t.limit_key = s.key
           AND t.due_at <= %(now)s AND IS_BEFORE_DEADLINE) IS TRUE
       FOR UPDATE SKIP LOCKED) keyed
@@ -101,7 +99,8 @@ WITH pick AS MATERIALIZED (
   LIMIT %(size)s),
 """
 # The update is not joined with ``pick``, or a plan could look up the whole batch for each job.
-_LEASE_PICKED_JOBS_SQL: Final = """
+_LEASE_PICKED_JOBS_SQL: Final = (
+    """
 batch AS MATERIALIZED (SELECT array_agg(p.id) AS ids, array_agg(p.ord) AS ords FROM pick p),
 claimed AS (  -- the numbers that govern an attempt are the job's own, its type's, or the group's
   UPDATE {job} j SET state = 'leased', run = LEAST(j.run, 2147483646) + 1, shelf = NULL,
@@ -109,7 +108,7 @@ claimed AS (  -- the numbers that govern an attempt are the job's own, its type'
       COALESCE({policy:j.own_retry}, %(own)s::jsonb ->> j.wire_name, %(retry)s), ';', 1)::int),
     at_most_once = (j.wire_name = ANY (%(once)s::text[])) IS TRUE
   WHERE j.id = ANY ((SELECT b.ids FROM batch b)::uuid[])
-  RETURNING gen_random_uuid() AS lease_id, j.id,
+  RETURNING NEW_LEASE_ID AS lease_id, j.id,
     ((SELECT b.ords FROM batch b))[array_position((SELECT b.ids FROM batch b), j.id)] AS ord,
     LEASED_COLUMNS, j.max_attempts || ltrim(
       COALESCE({policy:j.own_retry}, %(own)s::jsonb ->> j.wire_name, %(retry)s), '0123456789'
@@ -121,14 +120,16 @@ leased AS (
     c.retry FROM claimed c)
 SELECT LEASED_JOB, j.ord, clock_timestamp() AS clock
 FROM claimed j ORDER BY j.ord, j.due_at, j.id
-""".replace("LEASED_COLUMNS", LEASED_COLUMNS_SQL).replace(
-    "LEASED_JOB", leased_job_sql(expires_at="%(expires)s::timestamptz")
+""".replace("NEW_LEASE_ID", NEW_LEASE_ID_SQL)
+    .replace("LEASED_COLUMNS", LEASED_COLUMNS_SQL)
+    .replace("LEASED_JOB", leased_job_sql(expires_at="%(expires)s::timestamptz"))
 )
 
 
 def _build_lease_statement(pick_sql: str) -> Statement[ClaimedRow]:
     conditions = {
         "IS_OWN": IS_OWN,
+        "JOBS_OF_SUBQUEUE": keyed_subqueue_sql("j.ctid", queue="s.queue", priority="s.priority"),
         "MAY_QUEUE_START": MAY_QUEUE_START,
         "KNOWS_ALL_PAUSED_TYPES": KNOWS_ALL_PAUSED_TYPES,
         "IS_CLAIMABLE": is_claimable_sql("b"),
@@ -189,13 +190,13 @@ def build_claim_query(
 
     The statement leases none if a keyed job of their levels has become due after ``keyed_after``.
     """
-    memory = session.get_state(FastPathCache)
-    floors = [memory.last_claimed_position(subqueue) for subqueue in subqueues]
+    memory, floors = session.get_state(FastPathCache), session.get_state(Floors)
     return LEASE_UNLIMITED_JOBS, {
         "queues": [subqueue.queue for subqueue in subqueues],
         "priorities": [subqueue.priority for subqueue in subqueues],
-        "floors": [due for due, _ in floors],
-        "floor_ids": [job_id for _, job_id in floors],
+        **floor_parameters(
+            max(memory.last_claimed_position(each), floors.of_subqueue(each)) for each in subqueues
+        ),
         "keyed_after": keyed_after,
         **_lease_parameters(session, request, limit=limit, now=now),
     }
@@ -215,6 +216,7 @@ def lease(
     parameters = {
         **dict(zip(("queues", "priorities", "shares", "keys"), columns, strict=True)),
         "counts": list(counts.values()),
+        **floor_parameters(map(session.get_state(Floors).of_subqueue, subqueues)),
         **_lease_parameters(session, request, limit=limit, now=now),
     }
     leased: dict[Subqueue, list[LeasedJob]] = {}
@@ -246,8 +248,9 @@ def _unpack_claimed_rows(session: Session, rows: Sequence[ClaimedRow]) -> list[L
 
     This also caches the last job of each level, where the next claim starts reading.
     """
-    last = {(job.queue, job.priority): (job.due_at, job.job_id) for job, _, _ in rows}
-    session.get_state(FastPathCache).floors.update(last)
+    last = {(job.queue, job.priority): job for job, _, _ in rows}
+    for level, job in last.items():
+        session.get_state(FastPathCache).floors[level] = JobPosition(job.due_at, job.job_id.int)
     if rows:
         session.record_database_time(rows[-1].clock)
     return [row.job for row in rows]

@@ -10,7 +10,9 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.contract import ClaimRequest
-from backwave_django.core.limits.subqueues import JobPosition, Subqueue
+from backwave_django.core.limits.subqueues import FIRST_POSITION, JobPosition, Subqueue
+from backwave_django.store.claim.floors import Floors, floor_parameters
+from backwave_django.store.claim.indexes import PLAIN_JOBS
 from backwave_django.store.claim.paused_types import PausedJobTypeCache
 from backwave_django.store.report.unroutable import SkippedJobTypes
 from backwave_django.store.sql.blocking import is_claimable_sql
@@ -77,11 +79,11 @@ def _build_skip_scan(*columns: str) -> Statement[JobPositionRow]:
     return Statement(
         f"""
 WITH RECURSIVE subqueue AS (
-  (SELECT {_COLUMNS} FROM {_KEYED_JOBS} {_FIRST_BY_SUBQUEUE})
+  (SELECT {_COLUMNS} FROM {_KEYED_JOBS} AND j.due_at >= %(since)s {_FIRST_BY_SUBQUEUE})
   UNION ALL
   SELECT following.* FROM subqueue s CROSS JOIN LATERAL (
     SELECT {_COLUMNS} FROM {_KEYED_JOBS}
-      AND ({row("j.")}) > ({row("s.")})
+      AND ({row("j.")}) > ({row("s.")}) AND j.due_at >= %(since)s
     {_FIRST_BY_SUBQUEUE}) following)
 SELECT * FROM subqueue LIMIT %(limit)s
 """,  # noqa: S608 - constants
@@ -112,16 +114,21 @@ ORDER BY j.priority, j.due_at, j.id LIMIT %(limit)s
 )
 
 
-def list_subqueues(session: Session, queue: str, *, limit: int) -> dict[Subqueue, JobPosition]:
-    """Return up to ``limit`` keyed subqueues of a queue, each with its first job."""
-    jobs = session.executor.fetch(LIST_SUBQUEUES, {"queue": queue, "limit": limit})
-    return {job.subqueue(queue): job.position for job in jobs}
-
-
-def list_shares(session: Session, queue: str, *, limit: int) -> dict[Subqueue, JobPosition]:
-    """Return the first keyed subqueue of up to ``limit`` shares, each with its first job."""
-    jobs = session.executor.fetch(LIST_SHARES, {"queue": queue, "limit": limit})
-    return {job.subqueue(queue): job.position for job in jobs}
+def list_first_jobs(
+    session: Session,
+    statement: Statement[JobPositionRow],
+    queue: str,
+    *,
+    limit: int,
+    with_shelved: bool,
+) -> dict[Subqueue, JobPosition]:
+    """Run ``LIST_SUBQUEUES`` or ``LIST_SHARES``, and return the subqueues with their first jobs."""
+    floors = session.get_state(Floors)
+    since = (FIRST_POSITION if with_shelved else floors.of_unshelved_jobs(queue)).due_at
+    jobs = session.executor.fetch(statement, {"queue": queue, "limit": limit, "since": since})
+    firsts = {job.subqueue(queue): job.position for job in jobs}
+    floors.lower_subqueues(firsts)
+    return firsts
 
 
 def find_subqueues(
@@ -187,21 +194,38 @@ _SUBQUEUE_JOB_IDS: Final = (
     .replace("%(share)s", "json_extract(s.value, '$[0]')")
     .replace("%(key)s", "json_extract(s.value, '$[1]')")
 )
-_IS_DUE_IN_SUBQUEUE: Final = (
-    "(j.share, j.limit_key, j.priority) = (s.share, s.key, %(priority)s) AND j.due_at <= %(now)s"
-)
+
+
+def keyed_subqueue_sql(columns: str, *, queue: str, priority: str) -> str:
+    """Return PostgreSQL's SELECT of the claimable jobs of the subqueue ``s``, from its floor on.
+
+    If the planner knew that the share is constant, it might choose the index without shares, and
+    read the jobs of all shares. It learns that only after it has picked the index for the order,
+    because the condition becomes a plain equality inside the union, whose other half is dropped.
+    """
+    return f"""
+      SELECT {columns} FROM (
+        SELECT t.ctid, t.*, true AS is_read FROM {{job}} t
+        UNION ALL SELECT t.ctid, t.*, false FROM {{job}} t) j {{in_index_order}}
+      WHERE CASE WHEN j.is_read THEN j.share = s.share END
+        AND j.state = 'scheduled' AND j.queue = {queue} AND j.limit_key = s.key
+        AND j.priority = {priority} AND j.due_at <= %(now)s
+        AND (j.due_at, j.id) >= (s.floor_due, s.floor_id) AND {_IS_CLAIMABLE}
+      ORDER BY j.share, j.due_at, j.id"""  # noqa: S608 - constants
+
+
 SELECT_CLAIMABLE_JOBS: Final = Statement(
-    # With only a lower bound, ORDER BY names the whole index, and the planner must choose it. With
-    # equalities, it might choose the index without shares, and read the jobs of all shares.
-    # Jobs past the subqueue count towards the limit, claimable or not, so that the read ends.
     f"""
-SELECT j.* FROM unnest(%(shares)s::text[], %(keys)s::text[]) AS s(share, key) CROSS JOIN LATERAL (
-  SELECT {_COLUMNS} FROM {_KEYED_JOBS}
-    AND (j.share, j.limit_key, j.priority) >= (s.share, s.key, %(priority)s)
-    AND ({_IS_CLAIMABLE} OR NOT ({_IS_DUE_IN_SUBQUEUE}))
-  ORDER BY {_COLUMNS} LIMIT %(limit)s) j
-WHERE {_IS_DUE_IN_SUBQUEUE}
-{_UNION_PLAIN_JOBS}""",  # noqa: S608 - constants
+SELECT j.* FROM unnest(%(shares)s::text[], %(keys)s::text[], %(floors)s::timestamptz[],
+  %(floor_ids)s::uuid[]) AS s(share, key, floor_due, floor_id)
+CROSS JOIN LATERAL (
+  ({keyed_subqueue_sql(_COLUMNS, queue="%(queue)s", priority="%(priority)s")} LIMIT %(limit)s)
+  UNION ALL
+  (SELECT {_COLUMNS} FROM {PLAIN_JOBS} AND s.key IS NULL AND j.queue = %(queue)s
+    AND j.priority = %(priority)s AND j.due_at <= %(now)s
+    AND (j.due_at, j.id) >= (s.floor_due, s.floor_id) AND {_IS_CLAIMABLE}
+  ORDER BY j.due_at, j.id LIMIT %(limit)s)) j
+""",  # noqa: S608 - constants
     JobPositionRow,
     without_lateral=f"""
 SELECT f.share, f.limit_key, f.priority, f.due_at, f.id
@@ -229,8 +253,9 @@ def read_jobs(
         "queue": queue,
         "priority": priority,
         "subqueues": keyed,
-        "shares": [share for share, _key in keyed],
-        "keys": [key for _share, key in keyed],
+        "shares": [each.share for each in subqueues],
+        "keys": [each.key for each in subqueues],
+        **floor_parameters(map(session.get_state(Floors).of_subqueue, subqueues)),
         "has_plain": len(keyed) < len(subqueues),
         "limit": limit,
         **claimable,

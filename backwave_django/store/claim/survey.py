@@ -1,7 +1,8 @@
 """The survey: the levels of the served queues, and whether their jobs are due.
 
 It reads each index from its end. Claims leave dead entries at the beginning, which are slow to skip
-until the database has cleaned them up.
+until the database has cleaned them up. If a level has no job, there is no way around them, except
+for a ``partial_survey``.
 """
 
 from collections.abc import Mapping, Sequence
@@ -10,19 +11,27 @@ from functools import cache
 from typing import Any, Final, NamedTuple
 
 from backwave_django.core.claim.tables import Level, Survey
+from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.limits.keys import DeclaredLimits, queue_key
 from backwave_django.core.limits.windows import UnreadableWindow, parse_stored_window
 from backwave_django.logs import SafeLogger
+from backwave_django.store.claim.floors import Floors, SurveyPace
 from backwave_django.store.claim.housekeeping import HousekeepingMeter
 from backwave_django.store.claim.indexes import (
-    JOBS_BY_SHELF,
     KEYED_JOBS_BY_DUE_TIME,
     PLAIN_JOBS,
     UNSHELVED_JOBS,
 )
+from backwave_django.store.claim.partial_survey import PartialSurveys
 from backwave_django.store.claim.paused_types import (
     load_job_type_pauses,
     restore_jobs_of_ended_pauses,
+)
+from backwave_django.store.claim.survey_rows import (
+    SurveyRow,
+    last_shelf_sql,
+    measure_cost,
+    served_queues_sql,
 )
 from backwave_django.store.sql.blocking import HAS_UNFINISHED_TYPE_PAUSE, MAY_QUEUE_START
 from backwave_django.store.sql.executor import Executor
@@ -34,34 +43,10 @@ from backwave_django.store.sql.steps import SkipScan, select_for_each_item
 logger = SafeLogger("backwave.store")
 
 
-class _SurveyRow(NamedTuple):
-    """A queue that is not paused, with one priority of its plain or its keyed jobs, if it has any.
-
-    ``limited`` means that an operator has set a limit or a window. ``hours`` is that window. No due
-    job is later than ``last_due``, which is ``None`` if none is due. ``any_type_pause`` means that
-    the pause of some job type is unfinished. Shelved jobs count only in ``last_shelf``.
-    """
-
-    name: str
-    limited: bool
-    hours: str | None
-    last_shelf: int | None
-    is_keyed: bool
-    priority: int | None
-    last_due: datetime | None
-    next_due: datetime | None
-    any_type_pause: bool
-    clock: datetime
-    began: datetime
-
-
 class _PriorityDueRow(NamedTuple):
     priority: int
     due_at: datetime
 
-
-_LAST_SHELF_SQL: Final = f"""(SELECT j.shelf FROM {JOBS_BY_SHELF}
-    AND j.queue = QUEUE AND j.shelf >= 0 ORDER BY j.shelf DESC LIMIT 1)"""  # noqa: S608 - constants
 
 #: On MySQL, one row for each queue. ``is_keyed`` says whether it has keyed jobs.
 SELECT_SERVED_QUEUES: Final = select_for_each_item(
@@ -81,8 +66,8 @@ FROM (SELECT %(value)s AS value) s LEFT JOIN {queue} q ON q.name = %(value)s
 WHERE MAY_START
 """.replace("MAY_START", MAY_QUEUE_START)
     .replace("ANY_TYPE_PAUSE", HAS_UNFINISHED_TYPE_PAUSE)
-    .replace("LAST_SHELF", _LAST_SHELF_SQL.replace("QUEUE", "%(value)s")),
-    _SurveyRow,
+    .replace("LAST_SHELF", last_shelf_sql("%(value)s")),
+    SurveyRow,
 )
 
 
@@ -98,7 +83,7 @@ class _StepwiseLevelReader:
         future = " AND j.priority = %(value)s AND j.due_at > %(now)s ORDER BY j.due_at LIMIT 1"
         self._next_jobs = select_for_each_item("priorities", select + future, _PriorityDueRow)
 
-    def __call__(self, executor: Executor, queue: _SurveyRow, *, now: datetime) -> list[_SurveyRow]:
+    def __call__(self, executor: Executor, queue: SurveyRow, *, now: datetime) -> list[SurveyRow]:
         first_due = dict(self._first_jobs(executor, {"name": queue.name}))
         due = [priority for priority, due_at in first_due.items() if due_at <= now]
         next_due = {priority: due_at for priority, due_at in first_due.items() if due_at > now}
@@ -120,7 +105,7 @@ _PLAIN_LEVEL_READER: Final = _StepwiseLevelReader(PLAIN_JOBS, is_keyed=False)
 _KEYED_LEVEL_READER: Final = _StepwiseLevelReader(UNSHELVED_JOBS, is_keyed=True)
 
 
-def _survey_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[_SurveyRow]:
+def _survey_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[SurveyRow]:
     rows = SELECT_SERVED_QUEUES(executor, parameters)
     for queue in list(rows):
         rows += _PLAIN_LEVEL_READER(executor, queue, now=parameters["now"])
@@ -157,22 +142,14 @@ _KEYED_CTES: Final = _build_level_ctes(
     "keyed", UNSHELVED_JOBS, is_keyed="{true}", null_column="j.shelf"
 )
 SELECT_QUEUE_LEVELS: Final = Statement(
-    """
-WITH RECURSIVE served(name, limited, hours, last_shelf) AS (
-  SELECT s.value, q."window" IS NOT NULL
-      OR EXISTS (SELECT 1 FROM {limit} c WHERE c.key = {key_of:s.value}),
-    q."window", LAST_SHELF
-  FROM {texts:queues} LEFT JOIN {queue} q ON q.name = s.value
-  WHERE MAY_START),LEVELS
+    f"""
+WITH RECURSIVE served AS ({served_queues_sql()}),{_PLAIN_CTES},{_KEYED_CTES}
 SELECT served.name, served.limited, served.hours, served.last_shelf, l.is_keyed, l.priority,
-  l.last_due, l.next_due, ANY_TYPE_PAUSE AS any_type_pause, {clock} AS clock,
-  COALESCE({now}, {clock}) AS began
+  l.last_due, l.next_due, {HAS_UNFINISHED_TYPE_PAUSE} AS any_type_pause, {{clock}} AS clock,
+  served.began
 FROM served LEFT JOIN (SELECT * FROM plain UNION ALL SELECT * FROM keyed) l ON l.queue = served.name
-""".replace("MAY_START", MAY_QUEUE_START)
-    .replace("ANY_TYPE_PAUSE", HAS_UNFINISHED_TYPE_PAUSE)
-    .replace("LAST_SHELF", _LAST_SHELF_SQL.replace("QUEUE", "s.value"))
-    .replace("LEVELS", f"{_PLAIN_CTES},{_KEYED_CTES}"),
-    _SurveyRow,
+""",  # noqa: S608 - constants
+    SurveyRow,
     stepwise=_survey_in_steps,
 )
 _FIRST_KEYED_JOB_OF_EACH_PRIORITY: Final = SkipScan(
@@ -192,24 +169,28 @@ def list_keyed_priorities(session: Session, queue: str, *, now: datetime) -> lis
 
 def survey(
     session: Session,
-    queues: Sequence[str],
+    request: ClaimRequest,
     *,
-    declared: DeclaredLimits,
+    expected: Sequence[tuple[str, int]],
     housekeeping: HousekeepingMeter,
     now: datetime,
 ) -> tuple[Survey, timedelta]:
-    """Find the levels of ``queues`` that are open and not paused.
+    """Find the levels of the requested queues that are open and not paused.
 
-    Return them with the time that the query took. This also reads which job types are paused, and
-    restores some jobs of those that were resumed.
+    Return them with the time that a complete survey took, if this was one. This also reads which
+    job types are paused, and restores some jobs of those that were resumed. ``expected`` has the
+    hinted queues and priorities whose jobs the claim has yet to find.
     """
-    parameters = {"queues": list(queues), "now": now, **environment_sql_parameters(session)}
-    rows = session.executor.fetch(SELECT_QUEUE_LEVELS, parameters)
+    queues, declared = request.queues, request.declared
+    partial = session.get_state(PartialSurveys).try_read(
+        session, request, expected=expected, now=now
+    )
+    rows = partial or _read_complete_survey(session, request, now=now)
     pauses = load_job_type_pauses(
-        session, any_unfinished=bool(rows and rows[0].any_type_pause), now=now
+        session, any_unfinished=bool(rows and rows[-1].any_type_pause), now=now
     )
     if restore_jobs_of_ended_pauses(session, pauses, housekeeping, now=now):
-        rows = session.executor.fetch(SELECT_QUEUE_LEVELS, parameters)
+        partial, rows = None, _read_complete_survey(session, request, now=now)
     if not rows:
         return Survey([], {}, frozenset(), clock=session.clock()), timedelta(0)
     limited = frozenset(
@@ -228,6 +209,8 @@ def survey(
     openings += [
         pause.paused_until for pause in pauses if pause.paused_until and pause.is_active(now=now)
     ]
+    if partial:
+        openings.append(session.get_state(SurveyPace).next_at)
     # The last row's clock was read when the whole survey was done.
     last = rows[-1]
     result = Survey(
@@ -236,11 +219,23 @@ def survey(
         limited,
         clock=session.record_database_time(last.clock),
         opens_at=min(openings, default=None),
+        has_floors=bool(session.get_state(Floors).queues),
     )
-    return result, last.clock - last.began
+    return result, timedelta(0) if partial else measure_cost(rows)
 
 
-def _merge_rows_into_levels(rows: Sequence[_SurveyRow]) -> list[Level]:
+def _read_complete_survey(
+    session: Session, request: ClaimRequest, *, now: datetime
+) -> list[SurveyRow]:
+    queues = list(dict.fromkeys(request.queues))
+    parameters = {"queues": queues, "now": now, **environment_sql_parameters(session)}
+    rows = session.executor.fetch(SELECT_QUEUE_LEVELS, parameters)
+    if session.database.uses_floors:
+        session.get_state(PartialSurveys).restart(session, request, rows, now=now)
+    return rows
+
+
+def _merge_rows_into_levels(rows: Sequence[SurveyRow]) -> list[Level]:
     """Join the rows about plain jobs and about keyed jobs into levels."""
     levels: dict[tuple[str, int], Level] = {}
     for row in rows:

@@ -20,13 +20,15 @@ from backwave_django.core.limits.capacity import Capacity, Reservation
 from backwave_django.core.limits.subqueues import JobPosition, QueueAndKey, Subqueue
 from backwave_django.store.claim import capacity, limit_changes, pages, reservations, shelves
 from backwave_django.store.claim.fast_path import FastPathCache
+from backwave_django.store.claim.floors import Floors
 from backwave_django.store.claim.housekeeping import HousekeepingMeter
 from backwave_django.store.claim.paused_types import PausedJobTypeCache, park_paused_jobs
 from backwave_django.store.claim.subqueues import (
+    LIST_SHARES,
+    LIST_SUBQUEUES,
     claimable_parameters,
     find_subqueues,
-    list_shares,
-    list_subqueues,
+    list_first_jobs,
     read_jobs,
 )
 from backwave_django.store.claim.survey import list_keyed_priorities, survey
@@ -73,8 +75,8 @@ class SqlClaimTables(ClaimTables):
         queues = tuple(dict.fromkeys(self._request.queues))
         result, cost = survey(
             session,
-            queues,
-            declared=self._request.declared,
+            self._request,
+            expected=() if self.committed else self._request.hinted,
             housekeeping=self.housekeeping,
             now=now,
         )
@@ -124,17 +126,25 @@ class SqlClaimTables(ClaimTables):
         """Return the priorities in which a queue has due keyed jobs."""
         return list_keyed_priorities(self._session, queue, now=self._now)
 
-    def list_subqueues(self, queue: str, *, limit: int) -> Mapping[Subqueue, JobPosition] | None:
+    def list_subqueues(
+        self, queue: str, *, limit: int, with_shelved: bool
+    ) -> Mapping[Subqueue, JobPosition] | None:
         """Return the first keyed subqueues of a queue."""
         if self.is_moving_paused_jobs:
             return None
-        return list_subqueues(self._session, queue, limit=limit)
+        return list_first_jobs(
+            self._session, LIST_SUBQUEUES, queue, limit=limit, with_shelved=with_shelved
+        )
 
-    def list_shares(self, queue: str, *, limit: int) -> Mapping[Subqueue, JobPosition] | None:
+    def list_shares(
+        self, queue: str, *, limit: int, with_shelved: bool
+    ) -> Mapping[Subqueue, JobPosition] | None:
         """Return the first subqueue of each of a queue's first shares."""
         if self.is_moving_paused_jobs:
             return None
-        return list_shares(self._session, queue, limit=limit)
+        return list_first_jobs(
+            self._session, LIST_SHARES, queue, limit=limit, with_shelved=with_shelved
+        )
 
     def find_subqueues(self, queue: str, key: str, *, limit: int) -> Mapping[Subqueue, JobPosition]:
         """Return the subqueues of the first jobs that have only this limit key."""
@@ -144,7 +154,16 @@ class SqlClaimTables(ClaimTables):
         self, subqueues: Sequence[Subqueue], *, limit: int
     ) -> Mapping[Subqueue, Sequence[JobPosition]]:
         """Return the first claimable jobs of each subqueue."""
-        return read_jobs(self._session, self._claimable, subqueues, limit=limit)
+        jobs = read_jobs(self._session, self._claimable, subqueues, limit=limit)
+        floors, tuning = self._session.get_state(Floors), self._session.tuning
+        if floors.queues:
+            recent = JobPosition(self._now - tuning.commit_margin)
+            keyed = (each for each in subqueues if each.key is not None)
+            floors.raise_subqueues(
+                {each: min((*jobs.get(each, ()), recent)) for each in keyed},
+                maximum=tuning.max_subqueues,
+            )
+        return jobs
 
     @property
     def _claimable(self) -> dict[str, object]:

@@ -9,13 +9,16 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct, field
 
+from backwave_django.store.claim.lease_floor import LeaseQuery, are_reads_slow
 from backwave_django.store.sql.blocking import may_any_job_start_sql
 from backwave_django.store.sql.own_environment import environment_sql_parameters
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Statement
 
 #: The sweeps of one round follow each other within milliseconds; a round comes every few seconds.
 _PENDING_SWEEPS_TTL: Final = timedelta(seconds=1)
+#: Only a manual edit leaves a leased job without a lease. No floor helps to find one, so while the
+#: tables have many dead rows, most checks leave that out.
+_MAX_CHECKS_WITHOUT_ORPHANS: Final = 11
 
 
 class Sweep(Enum):
@@ -50,25 +53,26 @@ class PendingSweeps(NamedTuple):
     clock: datetime
 
 
-_SELECT_PENDING_SWEEPS: Final = Statement(
-    """
-SELECT EXISTS (SELECT 1 FROM {lease} l WHERE l.expires_at <= COALESCE({instant:now}, {now}))
+_MAY_START: Final = may_any_job_start_sql("COALESCE({instant:now}, {now})")
+_SELECT_PENDING_SWEEPS: Final = LeaseQuery(
+    f"""
+SELECT EXISTS (SELECT 1 FROM {{leases}} l WHERE l.expires_at <= COALESCE({{instant:now}}, {{now}}))
     AS lapsed,
-  EXISTS (SELECT 1 FROM {job} j WHERE j.state = 'leased'
-    AND NOT EXISTS (SELECT 1 FROM {lease} l WHERE l.job_id = j.id)) AS orphaned,
-  EXISTS (SELECT 1 FROM {lease} l
-    WHERE (SELECT j.id FROM {job} j WHERE j.id = l.job_id) IS NULL) AS jobless,
-  (SELECT s.id FROM {settle} s ORDER BY s.id DESC LIMIT 1) AS last_queued,
-  EXISTS (SELECT 1 FROM {dependency} d WHERE {open:d}) AS linked,
-  EXISTS (SELECT 1 FROM {job} j{index:backwave_job_deadline}
+  %(finds_orphans)s AND EXISTS (SELECT 1 FROM {{job}} j WHERE j.state = 'leased'
+    AND NOT EXISTS (SELECT 1 FROM {{lease}} l WHERE l.job_id = j.id)) AS orphaned,
+  EXISTS (SELECT 1 FROM {{leases}} l
+    WHERE (SELECT j.id FROM {{job}} j WHERE j.id = l.job_id) IS NULL) AS jobless,
+  (SELECT s.id FROM {{settle}} s ORDER BY s.id DESC LIMIT 1) AS last_queued,
+  EXISTS (SELECT 1 FROM {{dependency}} d WHERE {{open:d}}) AS linked,
+  EXISTS (SELECT 1 FROM {{job}} j{{index:backwave_job_deadline}}
     WHERE j.state = 'scheduled' AND j.deadline IS NOT NULL
-    AND j.deadline <= COALESCE({instant:now}, {now})) AS late,
-  (SELECT s.name FROM {schedule} s WHERE s.shape = '' AND s.enabled AND s.retired_at IS NULL
-    AND MAY_START ORDER BY s.name LIMIT 1) IS NOT NULL AS scheduled,
-  (SELECT s.next_at FROM {schedule} s WHERE s.enabled = {true} AND s.retired_at IS NULL
-    AND s.next_at IS NOT NULL AND MAY_START ORDER BY s.next_at LIMIT 1) AS first_run,
-  {clock} AS clock
-""".replace("MAY_START", may_any_job_start_sql("COALESCE({instant:now}, {now})")),
+    AND j.deadline <= COALESCE({{instant:now}}, {{now}})) AS late,
+  (SELECT s.name FROM {{schedule}} s WHERE s.shape = '' AND s.enabled AND s.retired_at IS NULL
+    AND {_MAY_START} ORDER BY s.name LIMIT 1) IS NOT NULL AS scheduled,
+  (SELECT s.next_at FROM {{schedule}} s WHERE s.enabled = {{true}} AND s.retired_at IS NULL
+    AND s.next_at IS NOT NULL AND {_MAY_START} ORDER BY s.next_at LIMIT 1) AS first_run,
+  {{clock}} AS clock
+""",  # noqa: S608 - constants
     PendingSweeps,
 )
 
@@ -82,6 +86,7 @@ class PendingSweepsCache(Struct):
     pending: PendingSweeps | None = None
     at: datetime | None = None
     unused: set[Sweep] = field(default_factory=set)
+    checks_without_orphans: int = 0
 
     def take_if_fresh(self, sweep: Sweep, *, now: datetime) -> PendingSweeps | None:
         """Return the cached check for work.
@@ -98,13 +103,20 @@ def query_pending_sweeps(
     session: Session, *, used_by: Sweep | None = None, now: datetime | None
 ) -> PendingSweeps:
     """Query which sweeps have work at ``now``, which defaults to the database's time."""
+    cache = session.get_state(PendingSweepsCache)
+    is_overdue = cache.checks_without_orphans >= _MAX_CHECKS_WITHOUT_ORPHANS
+    finds_orphans = is_overdue or not are_reads_slow(session)
     parameters = {
+        "finds_orphans": finds_orphans,
         "now": session.now_parameter_if_needed() if now is None else now,
         **environment_sql_parameters(session),
     }
-    (pending,) = session.executor.fetch(_SELECT_PENDING_SWEEPS, parameters)
+    (pending,) = session.executor.fetch(*_SELECT_PENDING_SWEEPS.bind(session, parameters))
     pending = pending._replace(clock=session.record_database_time(pending.clock))
-    cache = session.get_state(PendingSweepsCache)
+    if not finds_orphans:
+        cache.checks_without_orphans += 1
+    elif not pending.orphaned:
+        cache.checks_without_orphans = 0
     cache.pending, cache.at, cache.unused = pending, now or pending.clock, set(Sweep) - {used_by}
     return pending
 

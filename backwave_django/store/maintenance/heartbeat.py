@@ -20,6 +20,7 @@ from backwave_django.core.lifecycle.leases import (
     RenewalStatus,
 )
 from backwave_django.core.strings import make_storable
+from backwave_django.store.claim.lease_floor import LeaseQuery
 from backwave_django.store.sql.own_environment import IS_FOREIGN, environment_sql_parameters
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
@@ -81,8 +82,9 @@ WHERE""",
     lock="\n  SELECT p.id FROM {pump} p WHERE p.id = %(pump)s {skip_locked:p}",
     suffix="\nRETURNING id",
 )
-SELECT_OWNED_LEASES: Final = Statement(
-    "SELECT l.id, l.cancel_requested FROM {lease} l WHERE l.pump_id = %(pump)s", _OwnedLeaseRow
+SELECT_OWNED_LEASES: Final = LeaseQuery(
+    "SELECT l.id, l.cancel_requested FROM {leases} l WHERE l.pump_id = %(pump)s",
+    _OwnedLeaseRow,
 )
 # A pump shuts down when the database gets another name, because it could claim no more jobs.
 SELECT_DRAIN_REQUEST_AND_PEERS: Final = Statement(
@@ -120,7 +122,7 @@ def heartbeat(session: Session, beat: HeartbeatRequest, *, now: datetime) -> Hea
     renewed, _updated, owned, (signals,) = session.executor.fetch_all(
         (RENEW_LEASES, parameters),
         (UPDATE_PUMP_STATUS, parameters),
-        (SELECT_OWNED_LEASES, parameters),
+        SELECT_OWNED_LEASES.bind(session, parameters),
         (SELECT_DRAIN_REQUEST_AND_PEERS, parameters),
     )
     renewed_ids = {lease.id for lease in renewed}
@@ -148,7 +150,7 @@ def _heartbeat_without_renewal(
     It only reads stop requests, and stores progress and logs.
     """
     executor, pump = session.executor, {"pump": beat.pump_id}
-    cancel_requests = dict(executor.fetch(SELECT_OWNED_LEASES, pump))
+    cancel_requests = dict(executor.fetch(*SELECT_OWNED_LEASES.bind(session, pump)))
     (signals,) = executor.fetch(
         SELECT_DRAIN_REQUEST_AND_PEERS,
         {**pump, "since": now, **environment_sql_parameters(session)},

@@ -129,6 +129,8 @@ class Dialect:
     deadlock_ends_transaction: ClassVar[bool] = False
     #: Whether ``{now}`` is its clock, in the form in which times are kept.
     has_sql_clock: ClassVar[bool] = False
+    #: Whether pumps skip its dead rows; see ``store.claim.floors``.
+    uses_floors: ClassVar[bool] = False
     #: Whether one transaction at a time can write.
     has_one_writer: ClassVar[bool] = False
     #: Takes the only write lock, because a transaction that began by reading cannot wait for it

@@ -1,5 +1,6 @@
 """What jobs cost on PostgreSQL beside a long transaction, and in a worker with many queues."""
 
+import logging
 import os
 import time
 from collections.abc import Callable
@@ -54,6 +55,7 @@ def buffers_with_queues(bench: Bench, count: int) -> float:
         NOOP.options(queue=queues[number % count]).enqueue(number)
 
     _empty_tables(bench)
+    logging.getLogger("backwave").setLevel(logging.ERROR)  # Only the worker knows these queues.
     queues = [f"bench-{number}" for number in range(count)]
     with _worker_settings(BENCH_QUEUES=",".join(queues)), bench.workers(bench.processes):
         for number in range(count):
@@ -105,7 +107,8 @@ def _measure_arrivals(
         time.sleep(max(began_at + index / per_second - time.monotonic(), 0))
         enqueue(first + index)
     _wait_for_jobs(bench, first + count)
-    assert bench.ledger.has_each_run_once(first + count)
+    if not bench.ledger.has_each_run_once(first + count):
+        raise RuntimeError("a job has not run exactly once")
     return _read_costs_per_job(count)
 
 

@@ -52,6 +52,7 @@ class Pump:
         self.busy = set()
         #: Whether another claim is shelving jobs.
         self.is_shelving_busy = False
+        self.has_floors = False
         self._numbers = iter(range(1, 10**6))
 
     def tune(self, **values):
@@ -105,6 +106,9 @@ class Watched(MemoryClaimTables):
     def __init__(self, pump, request, now):
         super().__init__(pump.store.tables, request, now=now)
         self._pump = pump
+
+    def survey(self):
+        return super().survey()._replace(has_floors=self._pump.has_floors)
 
     def _build_page(self, jobs):
         self._pump.read.update(["jobs"] * len(jobs))

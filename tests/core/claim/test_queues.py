@@ -224,3 +224,12 @@ def test_claim_says_if_only_an_operator_can_let_due_jobs_start(pump, key):
     pump.enqueue(*["customer:1"] * 2)
     pump.poll()
     assert not pump.claim().awaits_operator
+
+
+def test_single_blocked_job_is_shelved_once_it_holds_a_floor_down(pump):
+    pump.enqueue("stopped", due_at=NOW)
+    pump.has_floors = True
+    pump.poll(NOW)
+    assert pump.shelved() == 0
+    pump.poll(NOW + 2 * SECOND)
+    assert pump.shelved() == 1

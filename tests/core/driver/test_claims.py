@@ -1,6 +1,7 @@
 from collections import Counter
 
 import pytest
+from msgspec.structs import replace
 
 from backwave_django.core.contract import ClaimResult
 from backwave_django.core.driver.claims import MAX_HINTED_QUEUES, ClaimBuilder
@@ -43,15 +44,17 @@ def test_hinted_lanes_go_into_the_next_claims_only():
     claiming = ClaimBuilder(config())
     claiming.record_hints([JobsDueHinted(queue="default", priority=3)])
     claiming.record_hints([JobsDueHinted(queue="default", priority=3)])
-    assert claiming.build_claims(4, now=T0) == (claim(4, hinted=(("default", 3),)),)
-    assert claiming.build_claims(4, now=T0) == (claim(4),)
+    assert claiming.build_claims(4, is_idle=True, now=T0) == (
+        claim(4, hinted=(("default", 3),), announced=()),
+    )
+    assert claiming.build_claims(4, is_idle=True, now=T0) == (claim(4),)
 
 
 def test_hinted_lanes_are_bounded():
     claiming = ClaimBuilder(config())
     for priority in range(MAX_HINTED_QUEUES + 5):
         claiming.record_hints([JobsDueHinted(queue="default", priority=priority)])
-    (only,) = claiming.build_claims(1, now=T0)
+    (only,) = claiming.build_claims(1, is_idle=True, now=T0)
     assert len(only.request.hinted) == MAX_HINTED_QUEUES
 
 
@@ -72,16 +75,26 @@ def test_idle_means_a_short_empty_answer_with_nothing_due():
         assert claiming.open is still_open
 
 
+def test_claim_that_may_have_overlooked_jobs_does_not_end_a_drain():
+    claiming = ClaimBuilder(config(stop=PumpStopConditions(when_idle=True)))
+    claiming.record_result(replace(answer(), may_have_overlooked=True), idle=True, now=T0)
+    assert claiming.open
+
+
 def test_only_a_pump_that_ends_after_some_jobs_begins_its_turns_elsewhere():
     rules = (PumpStopConditions(), PumpStopConditions(max_jobs=5))
-    lasting, brief = (ClaimBuilder(config(stop=rule)).build_claims(1, now=T0)[0] for rule in rules)
+    lasting, brief = (
+        ClaimBuilder(config(stop=rule)).build_claims(1, is_idle=True, now=T0)[0] for rule in rules
+    )
     assert lasting.request.turn_offset == 0 < brief.request.turn_offset < 1
 
 
 def test_slots_of_an_empty_queue_go_to_the_others_by_weight():
     claiming = ClaimBuilder(config(queues={"critical": 10, "a": 1, "b": 3}))
     filled = Counter()
-    for command in (each for _ in range(200) for each in claiming.build_claims(7, now=T0)):
+    for command in (
+        each for _ in range(200) for each in claiming.build_claims(7, is_idle=True, now=T0)
+    ):
         first = next(queue for queue in command.request.queues if queue != "critical")
         filled[first] += command.request.limit
     assert filled == {"a": 350, "b": 1050}
@@ -89,7 +102,9 @@ def test_slots_of_an_empty_queue_go_to_the_others_by_weight():
 
 def test_queues_claim_first_by_weight_so_that_they_share_a_limit_key():
     claiming = ClaimBuilder(config(queues={"a": 1, "b": 3}))
-    first = Counter(claiming.build_claims(16, now=T0)[0].request.queues[0] for _ in range(40))
+    first = Counter(
+        claiming.build_claims(16, is_idle=True, now=T0)[0].request.queues[0] for _ in range(40)
+    )
     assert first == {"a": 10, "b": 30}
 
 
@@ -104,7 +119,7 @@ def test_queues_claim_first_by_weight_so_that_they_share_a_limit_key():
 def test_short_lived_pump_claims_at_least_its_second_half_in_order(stop, expected):
     claiming = ClaimBuilder(config(stop=PumpStopConditions(**stop)))
     for in_order in expected:
-        (claim,) = claiming.build_claims(3, now=T0)
+        (claim,) = claiming.build_claims(3, is_idle=True, now=T0)
         assert claim.request.in_order == in_order
         result = ClaimResult(jobs=jobs(1, 2, 3), exhausted=False, next_due=T0, clock=T0)
         claiming.record_result(result, idle=False, now=T0)
@@ -114,7 +129,7 @@ def test_draining_pump_goes_on_if_a_later_claim_of_the_same_poll_finds_a_job():
     claiming = ClaimBuilder(
         config(queues={"a": 1, "b": 1}, stop=PumpStopConditions(when_idle=True))
     )
-    assert len(claiming.build_claims(2, now=T0)) == 2
+    assert len(claiming.build_claims(2, is_idle=True, now=T0)) == 2
     claiming.record_result(answer(), idle=True, now=T0)
     claiming.record_result(answer(*jobs(1), exhausted=False), idle=False, now=T0)
     assert claiming.open
@@ -125,7 +140,7 @@ def test_once_continues_its_poll_until_the_slots_are_filled():
     sizes = []
     for found in ((), jobs(1), jobs(2, 3)):
         sizes.append(claiming.claimable_count(3))
-        claiming.build_claims(sizes[-1], now=T0)
+        claiming.build_claims(sizes[-1], is_idle=True, now=T0)
         result = ClaimResult(jobs=found, exhausted=False, next_due=T0, clock=T0)
         claiming.record_result(result, idle=False, now=T0)
     assert (sizes, claiming.open) == ([3, 3, 2], False)

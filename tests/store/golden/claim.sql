@@ -34,7 +34,8 @@ claimed AS (
       COALESCE(substring(j.own_retry FROM '^([0-9]{1,5}(;[0-9.e+-]+){4})'), %(own)s::jsonb ->> j.wire_name, %(retry)s), ';', 1)::int),
     at_most_once = (j.wire_name = ANY (%(once)s::text[])) IS TRUE
   WHERE j.id = ANY ((SELECT b.ids FROM batch b)::uuid[])
-  RETURNING gen_random_uuid() AS lease_id, j.id,
+  RETURNING ((SELECT lpad(to_hex(pg_current_xact_id()::text::bigint), 20, '0'))
+    || right(gen_random_uuid()::text, 12))::uuid AS lease_id, j.id,
     ((SELECT b.ords FROM batch b))[array_position((SELECT b.ids FROM batch b), j.id)] AS ord,
     j.wire_name, j.queue, j.run, j.spent, j.payload, j.payload_version, j.tags, j.due_at, j.deadline, j.limit_key, j.unroutable_since, j.schedule, j.scheduled_for, j.workflow, j.trace, j.created_at, j.own_timeout_seconds, j.priority, j.lost, j.crashed, j.at_most_once, j.interrupted, j.blamed, j.max_attempts || ltrim(
       COALESCE(substring(j.own_retry FROM '^([0-9]{1,5}(;[0-9.e+-]+){4})'), %(own)s::jsonb ->> j.wire_name, %(retry)s), '0123456789'

@@ -1,8 +1,8 @@
-WITH RECURSIVE served(name, limited, hours, last_shelf) AS (
-  SELECT s.value, q."window" IS NOT NULL
-      OR EXISTS (SELECT 1 FROM "backwave_limit" c WHERE c.key = ('queue:' || s.value)),
-    q."window", (SELECT j.shelf FROM "backwave_job" j CROSS JOIN generate_series(1, (SELECT 1)) AS one_row WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL AND j.spent >= 0 AND j.state = ANY (ARRAY[(SELECT 'scheduled'::text)])
-    AND j.queue = s.value AND j.shelf >= 0 ORDER BY j.shelf DESC LIMIT 1)
+WITH RECURSIVE served AS (
+  SELECT clock_timestamp() AS began, s.value AS name, q."window" IS NOT NULL
+      OR EXISTS (SELECT 1 FROM "backwave_limit" c WHERE c.key = ('queue:' || s.value)) AS limited,
+    q."window" AS hours, (SELECT j.shelf FROM "backwave_job" j CROSS JOIN generate_series(1, (SELECT 1)) AS one_row WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL AND j.spent >= 0 AND j.state = ANY (ARRAY[(SELECT 'scheduled'::text)])
+    AND j.queue = s.value AND j.shelf >= 0 ORDER BY j.shelf DESC LIMIT 1) AS last_shelf
   FROM unnest(%(queues)s::text[]) AS s(value) LEFT JOIN "backwave_queue" q ON q.name = s.value
   WHERE (q.name IS NULL OR NOT (q.paused AND (q.paused_until IS NULL OR q.paused_until > %(now)s)))
     AND NOT EXISTS (SELECT 1 FROM "backwave_queue" a WHERE a.name = '' AND a.paused AND (a.paused_until IS NULL OR a.paused_until > %(now)s))
@@ -33,5 +33,5 @@ keyed(queue, is_keyed, priority, last_due, next_due) AS (
   FROM keyed_priority p WHERE p.priority IS NOT NULL)
 SELECT served.name, served.limited, served.hours, served.last_shelf, l.is_keyed, l.priority,
   l.last_due, l.next_due, EXISTS (SELECT 1 FROM "backwave_jobtypepause" u WHERE u.is_finished = false) AS any_type_pause, clock_timestamp() AS clock,
-  COALESCE(statement_timestamp(), clock_timestamp()) AS began
+  served.began
 FROM served LEFT JOIN (SELECT * FROM plain UNION ALL SELECT * FROM keyed) l ON l.queue = served.name;

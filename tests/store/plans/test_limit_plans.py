@@ -131,7 +131,9 @@ def test_limits_are_read_by_keys_though_planned_over_empty_tables(store: PumpSto
     store.set_limit("a", number=5, actor=ACTOR, now=T0)
     store.enqueue([new_job(1, limit_key="a")])
     assert len(store.claim(claim_request(), now=T0).jobs) == 1
-    scans = [node for node in kept_plan(store, SELECT_LIMIT_USAGE) if "Relation Name" in node]
+    scans = [
+        node for node in kept_plan(store, SELECT_LIMIT_USAGE.of_table) if "Relation Name" in node
+    ]
     assert [node for node in scans if "Index Cond" in node]
     # Patterns have an index of their own, which holds nothing else.
     rest = {node["Index Name"] for node in scans if "Index Cond" not in node}
@@ -205,7 +207,7 @@ def test_each_read_of_keyed_jobs_has_its_own_index_whatever_the_statistics_say(
 
 @pytest.mark.vendor("sqlite")
 def test_sqlite_reads_limits_by_their_keys(store: PumpStore) -> None:
-    steps = sqlite_steps(store, SELECT_LIMIT_USAGE)
+    steps = sqlite_steps(store, SELECT_LIMIT_USAGE.of_table)
     scans = [step for step in steps if step.startswith(("SCAN c", "SCAN b", "SCAN l"))]
     assert [step for step in scans if "backwave_limit_pattern" not in step] == []
 
@@ -233,7 +235,7 @@ def test_unlimited_work_asks_for_no_limits(store: PumpStore) -> None:
     with Recorder(store) as recorder:
         assert len(store.claim(claim_request("default", "mail"), now=T0).jobs) == 2
     asked = {statement for statement, _parameters in recorder.kept}
-    assert asked.isdisjoint({SELECT_LIMIT_USAGE, _TRY_LOCK_LIMIT_KEYS})
+    assert asked.isdisjoint({SELECT_LIMIT_USAGE.of_table, _TRY_LOCK_LIMIT_KEYS})
 
 
 def test_claim_that_finds_all_limits_full_locks_nothing_and_begins_no_transaction(

@@ -266,7 +266,7 @@ def test_heartbeat_that_was_planned_over_empty_tables_reads_by_keys(store: PumpS
     for statement in (
         RENEW_LEASES,
         UPDATE_PUMP_STATUS,
-        SELECT_OWNED_LEASES,
+        SELECT_OWNED_LEASES.of_table,
         SELECT_DRAIN_REQUEST_AND_PEERS,
     ):
         assert unbounded(kept_plan(store, statement)) == []

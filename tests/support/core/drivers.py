@@ -178,6 +178,8 @@ def claim(limit: int, *queues: str, **fields: Any) -> c.Claim:
             queues=queues or ("default",),
             limit=limit,
             lease_duration=fields.pop("lease_duration", 60 * SECOND),
+            may_overlook_for=fields.pop("may_overlook_for", SECOND),
+            announced=fields.pop("announced", fields.get("hinted", ())),
             **fields,
         )
     )

@@ -148,14 +148,18 @@ class MemoryClaimTables:
     def list_keyed_priorities(self, queue):
         return sorted({-job.new.priority for job in self._keyed(queue) if job.due_at <= self._now})
 
-    def list_subqueues(self, queue, *, limit):
-        firsts = _first_positions(self._keyed(queue))
+    def list_subqueues(self, queue, *, limit, with_shelved):
+        firsts = _first_positions(
+            job for job in self._keyed(queue) if with_shelved or job.shelf is None
+        )
         in_index_order = sorted(firsts, key=lambda each: (each.share, each.key, each.priority))
         return {subqueue: firsts[subqueue] for subqueue in in_index_order[:limit]}
 
-    def list_shares(self, queue, *, limit):
+    def list_shares(self, queue, *, limit, with_shelved):
         by_share = {}
-        for subqueue, first in self.list_subqueues(queue, limit=None).items():
+        for subqueue, first in self.list_subqueues(
+            queue, limit=None, with_shelved=with_shelved
+        ).items():
             by_share.setdefault(subqueue.share, (subqueue, first))
         return dict(islice(by_share.values(), limit))
 

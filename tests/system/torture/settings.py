@@ -3,6 +3,7 @@
 from typing import Any
 
 from testproject.settings import *  # noqa: F403 - the shop's settings, but for what follows
+from testproject.settings import DATABASES
 from testproject.settings import INSTALLED_APPS as SHOP_APPS
 
 INSTALLED_APPS = [*SHOP_APPS, "tests.system.torture"]
@@ -31,6 +32,11 @@ _GROUPS: dict[str, Any] = {
         **_SHORT,
     },
 }
+
+if DATABASES["default"]["ENGINE"].endswith("postgresql"):
+    # With this many queues, surveys are as slow as beside a long transaction, so pumps use floors.
+    for _name in ("strict", "twin"):
+        _GROUPS[_name]["QUEUES"] += [f"empty-{number}" for number in range(200)]
 
 _TOP: dict[str, Any] = {"GROUPS": _GROUPS, "UNROUTABLE_GRACE": 1}
 BACKWAVE = _TOP

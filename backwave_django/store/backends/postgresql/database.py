@@ -99,6 +99,7 @@ class PostgreSQL(Database):
         "policy": SqlPlaceholder("substring(? FROM '^([0-9]{1,5}(;[0-9.e+-]+){4})')"),
     }
     has_lateral = True
+    uses_floors = True
     environment_is_loaded = (
         "EXISTS (SELECT FROM pg_index i"
         " WHERE i.indrelid = 'backwave_environment'::regclass AND i.indisprimary)"

@@ -160,7 +160,10 @@ def test_recovered_work_is_polled_for_at_once():
     driver.step(jobs_settled(), now=at(15))
     driver.step(TICK, now=at(20))
     driver.step(heartbeat_returned(unlisted=(8,)), now=at(20))
-    assert driver.step(unknown_leases_released(1), now=at(20)) == (claim(2), EXPIRE)
+    assert driver.step(unknown_leases_released(1), now=at(20)) == (
+        claim(2, may_overlook_for=at(15) - T0),
+        EXPIRE,
+    )
 
 
 def test_expired_leases_are_not_swept_before_one_heartbeat_interval_of_contact():
@@ -262,4 +265,7 @@ def test_swept_leases_are_polled_for_at_once():
     driver = started_driver(pool_size=1, poll_interval=at(1000) - T0)
     driver.step(TICK, now=at(20))
     driver.step(heartbeat_returned(), now=at(20))
-    assert driver.step(leases_expired(2), now=at(20)) == (claim(1), SETTLE)
+    assert driver.step(leases_expired(2), now=at(20)) == (
+        claim(1, may_overlook_for=at(1000) - T0),
+        SETTLE,
+    )

@@ -1,3 +1,5 @@
+from datetime import timedelta
+
 import pytest
 
 from backwave_django.core.driver import commands as c
@@ -30,6 +32,8 @@ from tests.support.core.drivers import (
 
 DONE = c.Exit(abandoned=0, unrecorded=0)
 
+COMPLETE_CLAIM = claim(3, may_overlook_for=timedelta(0))
+
 
 def polled(*found, stop, **answer):
     """What a driver under a stop rule does about the answer to its second claim."""
@@ -50,7 +54,7 @@ def test_until_idle_ends_when_nothing_is_due_and_nothing_runs():
     driver = worked_off()
     for _ in range(2):
         assert driver.step(claimed(next_due=at(9)), now=at(1)) == (SETTLE,)
-        assert driver.step(jobs_settled(), now=at(1)) == (claim(3),)
+        assert driver.step(jobs_settled(), now=at(1)) == (COMPLETE_CLAIM,)
     assert driver.step(claimed(next_due=at(9)), now=at(1)) == (DONE,)
     assert driver.has_stopped
 
@@ -59,9 +63,9 @@ def test_until_idle_sweeps_once_a_poll_while_sweeps_have_work_and_release_no_job
     driver = worked_off()
     for second in (1, 2):
         assert driver.step(claimed(), now=at(second)) == (SETTLE,)
-        assert driver.step(jobs_settled(1), now=at(second)) == (claim(3),)
+        assert driver.step(jobs_settled(1), now=at(second)) == (COMPLETE_CLAIM,)
         assert driver.step(claimed(), now=at(second)) == ()
-        assert driver.step(TICK, now=at(second + 1)) == (claim(3),)
+        assert driver.step(TICK, now=at(second + 1)) == (COMPLETE_CLAIM,)
     answer_with_empty_results(driver, [claim(3)], now=at(3))
     assert driver.has_stopped
 
@@ -73,7 +77,7 @@ def test_until_idle_waits_until_it_may_expire_the_leases_of_lost_jobs():
     advance_with_idle_store(driver, 10, 19)
     assert not driver.has_stopped
     assert driver.step(TICK, now=at(20)) == (heartbeat(),)
-    assert driver.step(heartbeat_returned(), now=at(20)) == (claim(3),)
+    assert driver.step(heartbeat_returned(), now=at(20)) == (COMPLETE_CLAIM,)
     assert driver.step(claimed(), now=at(20)) == (EXPIRE,)
     assert driver.step(leases_expired(1), now=at(20))[0] == claim(3)
     assert driver.step(claimed(job(1)), now=at(20))[0] == execute(1)
@@ -114,7 +118,7 @@ def test_until_idle_goes_on_while_due_work_is_withheld():
         assert driver.step(claimed(next_due=at(1)), now=at(1)) == (SETTLE,)
         driver.step(jobs_settled(), now=at(1))
     assert driver.step(claimed(next_due=at(1)), now=at(1)) == ()
-    assert driver.step(TICK, now=at(2)) == (claim(3),)
+    assert driver.step(TICK, now=at(2)) == (COMPLETE_CLAIM,)
 
 
 def test_once_ends_after_what_one_claim_brought():
@@ -176,5 +180,5 @@ def test_finishing_pump_claims_no_more_and_gives_its_job_no_deadline():
 
 def test_pump_that_is_to_finish_when_idle_looks_once_more():
     driver = started_driver(pool_size=3)
-    assert driver.step(e.FinishRequested(when_idle=True), now=at(1)) == (claim(3),)
+    assert driver.step(e.FinishRequested(when_idle=True), now=at(1)) == (COMPLETE_CLAIM,)
     assert driver.step(claimed(), now=at(1)) == (DONE,)

@@ -1,0 +1,140 @@
+"""Floors: where a pump's reads of scheduled jobs begin, while complete reads are slow.
+
+PostgreSQL keeps the index entries of claimed jobs for as long as any older transaction is open, and
+a read from the beginning of an index has to pass them all. A *floor* is a position below which a
+pump has seen no job. While a complete survey is slow, the pump makes one per poll, which sets the
+floors, and starts all other reads there. A pump with many queues does the same, and between polls
+also leaves out the queues in which it expects nothing.
+
+A job can appear below a floor, as that of a slow transaction does. To the claim, it looks as if it
+had been committed at the next complete survey. Floors have no part in enforcing limits.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+from datetime import datetime, timedelta
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from msgspec import Struct, field
+
+from backwave_django.core.limits.subqueues import FIRST_POSITION, JobPosition, Subqueue
+
+#: A pump spends at most 1/20 of its time on the surveys that it could do without.
+PAUSE_PER_SURVEY_COST: Final = 20
+#: A slow commit is found this soon, however slow surveys are.
+_MAX_PAUSE: Final = timedelta(seconds=30)
+#: While surveys are fast, one of this many is followed by a look at the indexes' other end.
+_SURVEYS_PER_MEASUREMENT: Final = 16
+#: A notification names only one of the priorities that a transaction has used.
+_MAX_EMPTY_PRIORITIES: Final = 16
+
+
+class Lane(NamedTuple):
+    """The plain jobs of a level, or its unshelved keyed jobs. Each is a range of one index."""
+
+    queue: str
+    priority: int
+    is_keyed: bool
+
+
+class QueueFloors(Struct):
+    """The floors of one queue. A lane without a floor had no job before ``default``."""
+
+    default: JobPosition
+    has_shelves: bool = False
+    lanes: dict[Lane, JobPosition] = field(default_factory=dict)
+    #: The priorities that surveys look at, the most recently used last.
+    priorities: dict[int, None] = field(default_factory=lambda: {0: None})
+
+    def restart(self, priorities: Collection[int], *, default: JobPosition) -> None:
+        """Note a complete survey, which has found jobs with these ``priorities``."""
+        empty = [each for each in self.priorities if each not in priorities]
+        self.priorities = dict.fromkeys((*empty[-_MAX_EMPTY_PRIORITIES:], *priorities))
+        self.default = default
+
+
+class Floors(Struct):
+    """A pump's floors. ``queues`` is empty while it does without them."""
+
+    queues: dict[str, QueueFloors] = field(default_factory=dict)
+    #: These cover shelved jobs too. They outlast surveys, because the search for subqueues lowers
+    #: them to any job that it comes across.
+    subqueues: dict[Subqueue, JobPosition] = field(default_factory=dict)
+
+    def clear(self) -> None:
+        """Make all reads complete again."""
+        self.queues, self.subqueues = {}, {}
+
+    def of_lane(self, lane: Lane) -> JobPosition:
+        """Return a position at or before the lane's first job."""
+        queue = self.queues.get(lane.queue)
+        return queue.lanes.get(lane, queue.default) if queue else FIRST_POSITION
+
+    def of_unshelved_jobs(self, name: str) -> JobPosition:
+        """Return a position at or before all of a queue's unshelved keyed jobs."""
+        if not (queue := self.queues.get(name)):
+            return FIRST_POSITION
+        return min(self.of_lane(Lane(name, each, is_keyed=True)) for each in queue.priorities)
+
+    def of_subqueue(self, subqueue: Subqueue) -> JobPosition:
+        """Return a position at or before the subqueue's first claimable job."""
+        if not (queue := self.queues.get(subqueue.queue)):
+            return FIRST_POSITION
+        is_keyed, own = subqueue.key is not None, self.subqueues.get(subqueue, FIRST_POSITION)
+        if is_keyed and queue.has_shelves:
+            return own
+        return max(own, self.of_lane(Lane(subqueue.queue, subqueue.priority, is_keyed)))
+
+    def raise_subqueues(self, floors: Mapping[Subqueue, JobPosition], *, maximum: int) -> None:
+        """Note where keyed subqueues begin, and keep about ``maximum`` of these floors."""
+        if len(self.subqueues) > maximum:
+            self.subqueues = {}
+        self.subqueues.update(floors)
+
+    def lower_subqueues(self, jobs: Mapping[Subqueue, JobPosition]) -> None:
+        """Keep the floors of subqueues from hiding jobs that another read has found."""
+        for subqueue in jobs.keys() & self.subqueues.keys():
+            self.subqueues[subqueue] = min(self.subqueues[subqueue], jobs[subqueue])
+
+
+class SurveyPace(Struct):
+    """What a pump's complete surveys cost the server, and when the next one is due."""
+
+    #: The lower of the last two measurements, because a single one may have been held up.
+    cost: timedelta = timedelta(0)
+    last_cost: timedelta = timedelta(0)
+    measured_at: datetime = FIRST_POSITION.due_at
+    next_at: datetime = FIRST_POSITION.due_at
+    unmeasured_surveys: int = 0
+
+    @property
+    def is_measurement_due(self) -> bool:
+        """Whether dead entries may have piled up unnoticed in front of a backlog."""
+        return self.unmeasured_surveys >= _SURVEYS_PER_MEASUREMENT
+
+    @property
+    def _earliest_at(self) -> datetime:
+        return self.measured_at + min(PAUSE_PER_SURVEY_COST * self.cost, _MAX_PAUSE)
+
+    def record(self, cost: timedelta, *, interval: timedelta, now: datetime) -> None:
+        """Note a complete survey. The next follows after ``interval``, if it can be afforded."""
+        self.cost, self.last_cost = min(cost, self.last_cost), cost
+        self.measured_at, self.unmeasured_surveys = now, 0
+        self.next_at = max(now + interval, self._earliest_at)
+
+    def hurry(self) -> None:
+        """Have the next complete survey as soon as it can be afforded."""
+        self.next_at = self._earliest_at
+
+    def is_due(self, *, now: datetime) -> bool:
+        """Return whether the next survey must be complete. It is if the clock was set back."""
+        return not self.measured_at <= now < self.next_at
+
+
+def floor_parameters(floors: Iterable[JobPosition]) -> dict[str, object]:
+    """Return the parameters of a statement that reads one range from each of these floors."""
+    positions = list(floors)
+    return {
+        "floors": [each.due_at for each in positions],
+        "floor_ids": [UUID(int=each.id) for each in positions],
+    }

@@ -1,0 +1,128 @@
+"""How a pump on PostgreSQL finds the leases among the many dead rows of a long transaction.
+
+Limits count leases, so unlike the ``floors`` of jobs, this one hides nothing. A lease's ID begins
+with the number of the transaction that has created it. A *census* notes the transactions that have
+leases, and those that have not ended. Any lease that exists later comes from one of these, or from
+a newer transaction, so a few ranges of the primary key contain them all. That holds whatever the
+clocks say, and however old the census is. The random IDs of earlier releases are in the last range.
+
+A server may reuse numbers after a crash or a failover. Either ends all sessions, so a session that
+has not taken a census reads the whole table.
+"""
+
+from collections.abc import Mapping
+from datetime import datetime, timedelta
+from typing import Final, Generic, NamedTuple
+from uuid import UUID
+
+from msgspec import Struct, field
+
+from backwave_django.store.claim.floors import SurveyPace
+from backwave_django.store.sql.executor import R
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
+
+#: The transaction's number has 20 hexadecimal digits, and the other 12 are random.
+NEW_LEASE_ID_SQL: Final = """((SELECT lpad(to_hex(pg_current_xact_id()::text::bigint), 20, '0'))
+    || right(gen_random_uuid()::text, 12))::uuid"""
+_RANDOM_BITS: Final = 48
+_LOWEST_ID: Final = UUID(int=0)
+_HIGHEST_ID: Final = UUID(int=2**128 - 1)
+
+_CENSUS_INTERVAL: Final = timedelta(milliseconds=250)
+#: The ranges have the leases of all keys and pumps. Too many of those cost more than the dead rows.
+_COST_PER_LEASE: Final = timedelta(microseconds=5)
+#: Behind a pooler, a pump's statements run in many sessions.
+_MAX_SESSIONS: Final = 100
+
+_SESSION_SQL: Final = "pg_backend_pid() || ' ' || date_part('epoch', pg_postmaster_start_time())"
+_LEASES_IN_RANGES_SQL: Final = f"""
+WITH known AS (SELECT {_SESSION_SQL} = ANY (%(sessions)s::text[]) AS is_session),
+leases AS MATERIALIZED (
+  SELECT l.* FROM (
+    SELECT r.* FROM unnest(%(first_ids)s::uuid[], %(last_ids)s::uuid[]) AS r(first_id, last_id)
+    WHERE (SELECT is_session FROM known)
+    UNION ALL
+    SELECT '{_LOWEST_ID}', '{_HIGHEST_ID}' WHERE NOT (SELECT is_session FROM known)) r
+  CROSS JOIN LATERAL (
+    SELECT l.id, l.job_id, l.queue, l.limit_key, l.pump_id, l.expires_at, l.cancel_requested
+    FROM {{lease}} l WHERE l.id BETWEEN r.first_id AND r.last_id OFFSET 0) l)
+"""  # noqa: S608 - constants
+
+
+class _CensusRow(NamedTuple):
+    """``transactions`` has hexadecimal numbers. None from ``first_unfinished`` on has ended."""
+
+    transactions: str | None
+    first_unfinished: int
+    leases: int
+    session: str
+
+
+TAKE_CENSUS: Final = Statement(
+    f"""{_LEASES_IN_RANGES_SQL}
+SELECT (
+    SELECT string_agg(t.number, ' ') FROM (
+      SELECT replace(left(l.id::text, 23), '-', '') FROM leases l
+      UNION SELECT to_hex(x::text::bigint) FROM pg_snapshot_xip(pg_current_snapshot()) x
+      -- A snapshot does not list its own transaction.
+      UNION SELECT to_hex(pg_current_xact_id_if_assigned()::text::bigint)) AS t(number)
+  ) AS transactions,
+  pg_snapshot_xmax(pg_current_snapshot())::text::bigint AS first_unfinished,
+  (SELECT count(*) FROM leases) AS leases, {_SESSION_SQL} AS session
+""",  # noqa: S608 - constants
+    _CensusRow,
+)
+
+
+class _Census(Struct):
+    """The ranges of IDs that contain all leases, and the sessions in which that is certain."""
+
+    first_ids: list[UUID] = field(default_factory=list)
+    last_ids: list[UUID] = field(default_factory=list)
+    sessions: list[str] = field(default_factory=list)
+    leases: int = 0
+    taken_at: datetime | None = None
+
+    @property
+    def parameters(self) -> dict[str, object]:
+        return {"first_ids": self.first_ids, "last_ids": self.last_ids, "sessions": self.sessions}
+
+    def renew_if_due(self, session: Session, *, now: datetime) -> None:
+        interval = max(_CENSUS_INTERVAL, 100 * self.leases * _COST_PER_LEASE)
+        if self.taken_at and abs(now - self.taken_at) < interval:
+            return
+        (row,) = session.executor.fetch(TAKE_CENSUS, self.parameters)
+        numbers = {int(each, 16) for each in (row.transactions or "").split()}
+        older = sorted(number for number in numbers if number < row.first_unfinished)
+        self.first_ids = [UUID(int=each << _RANDOM_BITS) for each in (*older, row.first_unfinished)]
+        self.last_ids = [UUID(int=((each + 1) << _RANDOM_BITS) - 1) for each in older]
+        self.last_ids.append(_HIGHEST_ID)
+        self.sessions = list(dict.fromkeys((row.session, *self.sessions)))[:_MAX_SESSIONS]
+        self.leases, self.taken_at = row.leases, now
+
+
+def are_reads_slow(session: Session) -> bool:
+    """Return whether a pump's surveys suggest that the tables have many dead rows."""
+    cost = session.get_state(SurveyPace).cost
+    return bool(cost) and cost >= session.tuning.slow_survey
+
+
+class LeaseQuery(Generic[R]):
+    """A SELECT in two forms with the same result. Its text calls the table ``{leases}``."""
+
+    def __init__(self, text: str, rows: type[R]) -> None:
+        self.of_table = Statement(text.replace("{leases}", "{lease}"), rows)
+        self.of_ranges = Statement(_LEASES_IN_RANGES_SQL + text.replace("{leases}", "leases"), rows)
+
+    def bind(
+        self, session: Session, parameters: Mapping[str, object]
+    ) -> tuple[Statement[R], Mapping[str, object]]:
+        """Return the cheaper form, with its parameters."""
+        if not are_reads_slow(session):
+            return self.of_table, parameters
+        census, pace = session.get_state(_Census), session.get_state(SurveyPace)
+        census.renew_if_due(session, now=session.last_clock or pace.measured_at)
+        if census.leases * _COST_PER_LEASE > pace.cost:
+            return self.of_table, parameters
+        return self.of_ranges, {**parameters, **census.parameters}

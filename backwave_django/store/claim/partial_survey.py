@@ -1,0 +1,217 @@
+"""The surveys between polls on PostgreSQL, which read only what is above the ``floors``."""
+
+from collections.abc import Iterable, Sequence
+from datetime import datetime, timedelta
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from msgspec import Struct, field
+
+from backwave_django.core.bounds import HINT_THROTTLE_WINDOW
+from backwave_django.core.claim.tables import PARKED_SHELF
+from backwave_django.core.contract import ClaimRequest
+from backwave_django.core.limits.subqueues import FIRST_POSITION, JobPosition
+from backwave_django.store.claim.floors import (
+    Floors,
+    Lane,
+    QueueFloors,
+    SurveyPace,
+    floor_parameters,
+)
+from backwave_django.store.claim.indexes import PLAIN_JOBS, UNSHELVED_JOBS
+from backwave_django.store.claim.survey_rows import SurveyRow, measure_cost, served_queues_sql
+from backwave_django.store.sql.blocking import HAS_UNFINISHED_TYPE_PAUSE
+from backwave_django.store.sql.own_environment import environment_sql_parameters
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
+
+
+class _LaneRow(NamedTuple):
+    """A lane, its first job if it has one, and the number of the newest shelf of any queue."""
+
+    lane: SurveyRow
+    first_due: datetime | None
+    first_id: UUID | None
+    newest_shelf: int | None
+
+
+def _select_lane_sql(jobs: str, *, shelf: str = "") -> str:
+    """Return the SELECT of the first, the last due and the next job among a lane's ``jobs``.
+
+    The last due job only matters if it is new. Older entries may all be dead, after shelving.
+    """
+    of_lane = f"{jobs} AND j.queue = l.queue AND j.priority = l.priority"
+    ascending, descending = (f"{shelf}, ", f"{shelf} DESC, ") if shelf else ("", "")
+    return f"""
+  SELECT f.due_at, f.id,
+    CASE WHEN f.due_at <= %(now)s THEN COALESCE((
+      SELECT j.due_at FROM {of_lane} AND j.due_at > %(recent)s AND j.due_at <= %(now)s
+      ORDER BY {descending}j.due_at DESC LIMIT 1), %(recent)s) END AS last_due,
+    CASE WHEN f.due_at > %(now)s THEN f.due_at ELSE (
+      SELECT j.due_at FROM {of_lane} AND j.due_at > %(now)s
+      ORDER BY {ascending}j.due_at LIMIT 1) END AS next_due
+  FROM (
+    SELECT j.due_at, j.id FROM {of_lane} AND (j.due_at, j.id) >= (l.floor_due, l.floor_id)
+    ORDER BY {ascending}j.due_at, j.id LIMIT 1) f"""  # noqa: S608 - constants
+
+
+SELECT_LANES: Final = Statement(
+    f"""
+WITH served AS MATERIALIZED ({served_queues_sql(first_shelf="%(first_shelf)s")})
+SELECT served.name, served.limited, served.hours, served.last_shelf, l.is_keyed, l.priority,
+  jobs.last_due, jobs.next_due, {HAS_UNFINISHED_TYPE_PAUSE} AS any_type_pause, {{clock}} AS clock,
+  served.began, jobs.due_at AS first_due, jobs.id AS first_id,
+  (SELECT c.value FROM {{counter}} c WHERE c.name = 'shelves') AS newest_shelf
+FROM served JOIN unnest(%(lane_queues)s::text[], %(priorities)s::smallint[],
+    %(are_keyed)s::boolean[], %(floors)s::timestamptz[], %(floor_ids)s::uuid[])
+  AS l(queue, priority, is_keyed, floor_due, floor_id) ON l.queue = served.name
+LEFT JOIN LATERAL ({_select_lane_sql(PLAIN_JOBS)}
+  WHERE NOT l.is_keyed
+  UNION ALL{_select_lane_sql(UNSHELVED_JOBS, shelf="j.shelf")}
+  WHERE l.is_keyed) jobs ON true
+""",  # noqa: S608 - constants
+    _LaneRow,
+)
+
+
+class PartialSurveys(Struct):
+    """Keeps the rows of a pump's last complete survey up to date, and its floors with them."""
+
+    #: The queues that the pump serves, and the rows of those that are not paused.
+    requested: frozenset[str] = frozenset()
+    rows: dict[str, list[SurveyRow]] = field(default_factory=dict)
+    #: The queues with notifications, and until when their senders suppress further ones.
+    announced_until: dict[str, datetime] = field(default_factory=dict)
+    #: The complete survey has covered the shelves before ``first_shelf``.
+    first_shelf: int = PARKED_SHELF
+    newest_shelf: int = PARKED_SHELF
+
+    def note_announcements(self, session: Session, request: ClaimRequest, *, now: datetime) -> None:
+        """Have the next surveys look at the levels in which the pump expects new jobs."""
+        floors = session.get_state(Floors).queues
+        for queue, priority in request.announced:
+            if queue in floors:
+                floors[queue].priorities[-priority] = None
+                self.announced_until[queue] = now + HINT_THROTTLE_WINDOW
+
+    def try_read(
+        self,
+        session: Session,
+        request: ClaimRequest,
+        *,
+        expected: Sequence[tuple[str, int]],
+        now: datetime,
+    ) -> list[SurveyRow] | None:
+        """Return a survey's rows, the newest last, or ``None`` if a complete survey is needed.
+
+        If a level lacks its ``expected`` job, that job may be below the floor.
+        """
+        pace = session.get_state(SurveyPace)
+        may_be_partial = self.rows and request.may_overlook_for and not pace.is_due(now=now)
+        if not (may_be_partial and self.requested == frozenset(request.queues)):
+            return None
+        queues = self._choose_queues(session, now=now)
+        self._read(session, queues, now=now)
+        if not all(self._has_due_job(queue, -priority) for queue, priority in expected):
+            pace.hurry()
+        if pace.is_due(now=now) or self.rows.keys().isdisjoint(queues):
+            return None
+        return [row for rows in self.rows.values() for row in rows]
+
+    def restart(
+        self, session: Session, request: ClaimRequest, rows: Sequence[SurveyRow], *, now: datetime
+    ) -> None:
+        """Set the floors from the ``rows`` of a complete survey, or drop them if that is cheap."""
+        tuning, pace, cost = session.tuning, session.get_state(SurveyPace), measure_cost(rows)
+        interval = min(request.may_overlook_for, tuning.survey_every)
+        has_many_queues = len(request.queues) > tuning.queues_always_surveyed
+        may_be_slow = max(cost, pace.last_cost) >= tuning.slow_survey or pace.is_measurement_due
+        pace.unmeasured_surveys += 1
+        if interval and (has_many_queues or may_be_slow):
+            self.requested = frozenset(request.queues)
+            pace.record(
+                cost + self._find_floors(session, rows, now=now), interval=interval, now=now
+            )
+            if has_many_queues or pace.cost >= tuning.slow_survey:
+                return
+        self.rows = {}
+        session.get_state(Floors).clear()
+
+    def _find_floors(
+        self, session: Session, rows: Sequence[SurveyRow], *, now: datetime
+    ) -> timedelta:
+        """Find the first job of each lane that has due jobs, and return how long that took."""
+        floors, recent = session.get_state(Floors), JobPosition(now - session.tuning.commit_margin)
+        self.rows, self.first_shelf = {}, self.newest_shelf + 1
+        for row in rows:
+            self.rows.setdefault(row.name, []).append(row)
+        floors.queues = {name: floors.queues.get(name) or QueueFloors(recent) for name in self.rows}
+        for name, of_queue in self.rows.items():
+            lanes = {
+                Lane(name, row.priority, row.is_keyed): FIRST_POSITION if row.last_due else recent
+                for row in of_queue
+                if row.priority is not None
+            }
+            queue = floors.queues[name]
+            queue.restart({lane.priority for lane in lanes}, default=recent)
+            queue.lanes, queue.has_shelves = lanes, of_queue[0].last_shelf is not None
+        due = list(dict.fromkeys(row.name for row in rows if row.last_due))
+        return measure_cost(self._read(session, due, now=now) if due else ())
+
+    def _choose_queues(self, session: Session, *, now: datetime) -> list[str]:
+        if len(self.rows) <= session.tuning.queues_always_surveyed or not session.hints:
+            return list(self.rows)
+        announced = self.announced_until
+        self.announced_until = {name: until for name, until in announced.items() if until > now}
+        chosen = [
+            name
+            for name, rows in self.rows.items()
+            if name in announced or _may_have_due_jobs(rows, now=now)
+        ]
+        # Any queue will do to read the clock and the pauses.
+        return chosen or [next(iter(self.rows))]
+
+    def _has_due_job(self, queue: str, priority: int) -> bool:
+        return any(row.last_due and row.priority == priority for row in self.rows.get(queue, ()))
+
+    def _read(self, session: Session, queues: list[str], *, now: datetime) -> list[SurveyRow]:
+        """Replace the rows of these queues, and raise their floors. Return what was read."""
+        floors, margin = session.get_state(Floors), session.tuning.commit_margin
+        lanes = [
+            Lane(name, priority, is_keyed)
+            for name in queues
+            for priority in floors.queues[name].priorities
+            for is_keyed in (False, True)
+        ]
+        parameters = {
+            "queues": queues,
+            "lane_queues": [lane.queue for lane in lanes],
+            "priorities": [lane.priority for lane in lanes],
+            "are_keyed": [lane.is_keyed for lane in lanes],
+            **floor_parameters(map(floors.of_lane, lanes)),
+            "first_shelf": self.first_shelf,
+            "recent": now - 2 * margin,
+            "now": now,
+            **environment_sql_parameters(session),
+        }
+        found = session.executor.fetch(SELECT_LANES, parameters)
+        last_shelves = {name: self.rows.pop(name)[0].last_shelf for name in queues}
+        recent = JobPosition(now - margin)
+        for row, first_due, first_id, newest_shelf in found:
+            assert row.priority is not None
+            first = JobPosition(first_due, first_id.int) if first_due and first_id else None
+            queue, last_shelf = floors.queues[row.name], row.last_shelf or last_shelves[row.name]
+            queue.lanes[Lane(row.name, row.priority, row.is_keyed)] = min(first or recent, recent)
+            queue.has_shelves = last_shelf is not None
+            self.rows.setdefault(row.name, []).append(
+                row._replace(last_shelf=last_shelf, priority=row.priority if first else None)
+            )
+            self.newest_shelf = newest_shelf or PARKED_SHELF
+        return [each.lane for each in found]
+
+
+def _may_have_due_jobs(rows: Iterable[SurveyRow], *, now: datetime) -> bool:
+    return any(
+        row.last_due or row.last_shelf is not None or (row.next_due and row.next_due <= now)
+        for row in rows
+    )
