@@ -30,10 +30,12 @@ Situations:
   search-text, search-tag
                      find_jobs() for one of many small jobs, by an argument or by a tag
   snapshot-KIND      the buffers per job at 20 jobs per second, once a snapshot has been open for
-                     90,000 jobs (this and the following need --postgres)
+                     15,000 jobs (this and the following need --postgres)
   last-limited-NEIGHBOUR
-                     the last 5,000 of 60,000 limited jobs, alone or beside a long atomic job
+                     the last 5,000 of 10,000 limited jobs, alone or beside a long atomic job
   many-queues        the buffers per job at 100 jobs per second, in a worker with 200 queues
+  full-snapshot-KIND, full-last-limited-NEIGHBOUR
+                     the same with 90,000 and 60,000 jobs; these run only if you name them
 
 Workloads:
   noop, sleep, orm   the rate of jobs that do nothing, wait, or read and update a row

@@ -13,6 +13,7 @@ from backwave_django.core.contract import SweepResult
 from backwave_django.core.lifecycle.checkpoints import HANDLE_PREFIX
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.models.choices import TERMINAL_STATES
+from backwave_django.store.claim.lease_floor import are_reads_slow
 from backwave_django.store.repeats import find_jobs_already_done
 from backwave_django.store.report.attempt_counts import delete_old_attempt_counts
 from backwave_django.store.sql.executor import Executor
@@ -357,13 +358,25 @@ def purge(session: Session, *, limit: int, now: datetime) -> SweepResult:
     if counted_until is not None:
         delete_old_attempt_counts(session, before=counted_until)
     _delete_old_failure_groups(session, now=now)
-    targets, clock = find_purge_targets(session.executor, session.settings.retention, now=now)
+    targets, clock = _find_or_reuse_targets(session, now=now)
     if not targets:
         return SweepResult(count=0, full=False, clock=session.record_database_time(clock))
     count, full = _purge_batch_halving_on_fk_error(session, targets, limit=limit, now=now)
     if full:
         yield_to_other_writers(session)
     return SweepResult(count=count, full=full, clock=session.clock())
+
+
+def _find_or_reuse_targets(
+    session: Session, *, now: datetime
+) -> tuple[list[_PurgeTarget], datetime]:
+    """Keep a backlog's targets while the search for them would read past all purged jobs."""
+    scan = session.get_state(_PurgeScanPosition)
+    is_continued = scan.targets and scan.starts and now < (scan.findings.until or now)
+    if is_continued and are_reads_slow(session):
+        return scan.targets, now
+    scan.targets, clock = find_purge_targets(session.executor, session.settings.retention, now=now)
+    return scan.targets, clock
 
 
 class _ReducedPurgeBatchSize(Struct):
@@ -472,6 +485,7 @@ class _PurgeScanPosition(Struct):
     """
 
     starts: dict[tuple[str, str], datetime | None] = field(default_factory=dict)
+    targets: list[_PurgeTarget] = field(default_factory=list)
     findings: _PurgeDependencyCache = field(default_factory=_PurgeDependencyCache)
 
 

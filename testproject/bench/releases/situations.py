@@ -45,19 +45,24 @@ def _list_situations() -> dict[str, Situation]:
     return found
 
 
+def _list_long_transactions(prefix: str, *, divisor: int) -> dict[str, Situation]:
+    found = {}
+    for kind, body in {"plain": "noop", "limited": "vendor", "shared": "shared"}.items():
+        found[f"{prefix}snapshot-{kind}"] = Situation(
+            "snapshots.buffers_beside_snapshot", "buffers", (body, 90_000 // divisor)
+        )
+    for neighbour in ("alone", "atomic"):
+        found[f"{prefix}last-limited-{neighbour}"] = Situation(
+            "snapshots.last_of_backlog", RATE, (neighbour, 60_000 // divisor)
+        )
+    return found
+
+
+#: These take up to ten minutes for each version, so they run only on request.
+FULL_SIZE_SITUATIONS: Final = _list_long_transactions("full-", divisor=1)
 POSTGRESQL_SITUATIONS: Final = {
-    **{
-        f"snapshot-{kind}": Situation(
-            "snapshots.buffers_beside_snapshot", "buffers", (body, 90_000)
-        )
-        for kind, body in {"plain": "noop", "limited": "vendor", "shared": "shared"}.items()
-    },
-    **{
-        f"last-limited-{neighbour}": Situation(
-            "snapshots.last_of_backlog", RATE, (neighbour, 60_000)
-        )
-        for neighbour in ("alone", "atomic")
-    },
+    **_list_long_transactions("", divisor=6),
     "many-queues": Situation("snapshots.buffers_with_queues", "buffers", (200,)),
+    **FULL_SIZE_SITUATIONS,
 }
 SITUATIONS: Final = _list_situations() | POSTGRESQL_SITUATIONS

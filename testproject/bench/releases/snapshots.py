@@ -17,8 +17,9 @@ from testproject.bench.transactions import open_snapshot
 from testproject.bench.workers import wait_until
 from testproject.bench.workloads import Bench
 
-#: This is long enough for a heartbeat and several rounds of maintenance.
-_WINDOW_SECONDS: Final = 15
+#: Arrivals are measured for whole rounds of maintenance: one, or four after a large backlog.
+_ROUND_SECONDS: Final = 5
+_LARGE_BACKLOG: Final = 50_000
 _MAX_DRAIN_SECONDS: Final = 3_600
 _LAST_JOBS: Final = 5_000
 _STATEMENTS_SQL: Final = """
@@ -100,7 +101,7 @@ def _wait_for_jobs(bench: Bench, count: int) -> None:
 def _measure_arrivals(
     bench: Bench, enqueue: Callable[[int], None], *, first: int, per_second: int
 ) -> dict[str, float]:
-    count = per_second * _WINDOW_SECONDS
+    count = per_second * _ROUND_SECONDS * (4 if first >= _LARGE_BACKLOG else 1)
     _reset_statements()
     began_at = time.monotonic()
     for index in range(count):

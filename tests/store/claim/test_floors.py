@@ -19,6 +19,7 @@ from backwave_django.store.claim.lease_floor import _Census
 from backwave_django.store.sql.statements import Statement
 from tests.support.builders import (
     ACTOR,
+    DAY,
     MINUTE,
     SECOND,
     T0,
@@ -132,6 +133,19 @@ def test_new_job_is_claimed_without_reading_the_dead_rows(store, kind, blocked):
     run_one()
     assert count_reads(store, run_one) < 100
     assert count_reads(store, lambda: run_one(may_overlook_for=timedelta(0))) >= 500
+
+
+@pytest.mark.usefixtures("snapshot")
+def test_purge_goes_on_without_reading_the_jobs_that_it_has_deleted(store):
+    pump = Pump(store)
+    enqueue(T0, 500)
+    jobs = pump.poll(T0, limit=500)
+    for first in range(0, 500, 10):
+        store.report(list(map(succeeded, jobs[first : first + 10])), now=T0 + first * MS)
+    now = T0 + 400 * DAY
+    assert [store.purge(limit=limit, now=now).count for limit in (450, 10)] == [450, 10]
+    assert count_reads(store, lambda: store.purge(limit=10, now=now)) < 450
+    assert store.purge(limit=500, now=now).count == 30
 
 
 def test_job_in_one_of_many_queues_is_claimed_without_a_look_at_the_others(store):

@@ -30,7 +30,11 @@ from testproject.bench.one import (
     WORKLOADS,
 )
 from testproject.bench.releases.rounds import WORKING_TREE, Row, format_header
-from testproject.bench.releases.situations import POSTGRESQL_SITUATIONS, SITUATIONS
+from testproject.bench.releases.situations import (
+    FULL_SIZE_SITUATIONS,
+    POSTGRESQL_SITUATIONS,
+    SITUATIONS,
+)
 from testproject.bench.releases.versions import export
 from testproject.bench.report import HEADLINE, medians, ratio, table
 from testproject.devmysql import add_options, chosen_mysql
@@ -144,7 +148,7 @@ class Command(BaseCommand):
         """Print a row for each situation, and fail if the working tree is slower in any."""
         if options["workload"] or options["peer"]:
             raise CommandError("--compare takes --situation instead of --workload or --peer.")
-        rows = _choose_rows(options["situation"] or ["*"], is_postgresql=options["postgres"])
+        rows = _choose_rows(options["situation"], is_postgresql=options["postgres"])
         with ExitStack() as stack:
             processes = _start_versions(stack, [WORKING_TREE, *commits], options)
 
@@ -197,14 +201,14 @@ def _add_comparison_options(parser: ArgumentParser) -> None:
         "--situation",
         action="append",
         metavar="PATTERN",
-        help="compare only these rows, such as 'limited-*' (default: all)",
+        help="compare only these rows, such as 'limited-*' (default: all but 'full-*')",
     )
 
 
-def _choose_rows(patterns: list[str], *, is_postgresql: bool) -> list[Row]:
+def _choose_rows(patterns: list[str] | None, *, is_postgresql: bool) -> list[Row]:
     known = [name for name in SITUATIONS if is_postgresql or name not in POSTGRESQL_SITUATIONS]
-    names: list[str] = []
-    for pattern in patterns:
+    names = [] if patterns else [name for name in known if name not in FULL_SIZE_SITUATIONS]
+    for pattern in patterns or ():
         if not (matches := [name for name in known if fnmatch(name, pattern)]):
             raise CommandError(f"{pattern!r} matches none of: {', '.join(known)}.")
         names += matches

@@ -79,7 +79,7 @@ def test_until_idle_waits_until_it_may_expire_the_leases_of_lost_jobs():
     assert driver.step(TICK, now=at(20)) == (heartbeat(),)
     assert driver.step(heartbeat_returned(), now=at(20)) == (COMPLETE_CLAIM,)
     assert driver.step(claimed(), now=at(20)) == (EXPIRE,)
-    assert driver.step(leases_expired(1), now=at(20))[0] == claim(3)
+    assert driver.step(leases_expired(1), now=at(20))[0] == COMPLETE_CLAIM
     assert driver.step(claimed(job(1)), now=at(20))[0] == execute(1)
 
 
