@@ -137,7 +137,7 @@ def test_new_job_is_claimed_without_reading_the_dead_rows(store, kind, blocked):
 
 @pytest.mark.usefixtures("snapshot")
 def test_purge_goes_on_without_reading_the_jobs_that_it_has_deleted(store):
-    pump = Pump(store)
+    pump = Pump(store).settle()
     enqueue(T0, 500)
     jobs = pump.poll(T0, limit=500)
     for first in range(0, 500, 10):
