@@ -8,6 +8,7 @@ from backwave_django.core.claim.ledger import CapacityLedger
 from backwave_django.core.claim.tables import ClaimTables
 from backwave_django.core.claim.tuning import ClaimTuning
 from backwave_django.core.contract import ClaimRequest
+from backwave_django.core.housekeeping import Housekeeping
 from backwave_django.core.limits.subqueues import JobPosition, Subqueue
 
 
@@ -33,8 +34,11 @@ class ClaimContext:
 
     @property
     def scan_page_size(self) -> int:
-        """How many jobs the next scan may read."""
-        return self.tuning.small_page if self.has_scanned_enough else self.tuning.page
+        """How many jobs the next scan may read. Scans yield to jobs, as housekeeping does."""
+        if self.has_scanned_enough:
+            return self.tuning.small_page
+        is_busy = self.request.housekeeping is not Housekeeping.FULL
+        return self.tuning.brief_page if is_busy else self.tuning.page
 
     def list_subqueues(
         self, queue: str, *, with_shelved: bool

@@ -120,6 +120,8 @@ class LevelReader:
         self.unshelved_count = 0
         #: How many jobs were read again although they are shelved.
         self.shelved_count = 0
+        #: All of the level's due keyed jobs, if they are known to be alone in their subqueues.
+        self.only_jobs: Mapping[Subqueue, JobPosition] = {}
 
     @property
     def has_more_to_read(self) -> bool:
@@ -200,6 +202,7 @@ class LevelReader:
         was_large, discovery.is_large = discovery.is_large, count == size
         if not discovery.is_large:
             self._record_complete_read(firsts)
+            self.only_jobs = firsts if count == len(firsts) and not self._has_shelves else {}
         elif not was_large:
             discovery.next_scan_at = claim.now
             discovery.arrivals_since = claim.now - claim.tuning.commit_margin

@@ -31,7 +31,6 @@ from backwave_django.core.limits.subqueues import JobPosition, Subqueue
 #: Each shelved job puts the next refresh off by this much, so refreshes read 1,000 jobs per second.
 _REFRESH_INTERVAL_PER_JOB: Final = timedelta(milliseconds=1)
 _MAX_REFRESH_INTERVAL: Final = timedelta(hours=1)
-_BRIEF_BATCHES_PER_PAGE: Final = 8
 
 
 class QueueSearch:
@@ -133,9 +132,7 @@ class QueueSearch:
         if allowance is Housekeeping.NONE:
             return True
         is_brief = has_leased or allowance is Housekeeping.BRIEF
-        count = max(
-            (tuning.page // _BRIEF_BATCHES_PER_PAGE if is_brief else tuning.page) // len(counts), 1
-        )
+        count = max((tuning.brief_page if is_brief else tuning.page) // len(counts), 1)
         shelved = self._claim.tables.shelve(dict.fromkeys(counts, count))
         has_more = shelved >= min(count, tuning.small_page)
         # Only another look shows what is left in a level that was large.

@@ -35,5 +35,10 @@ class ClaimTuning(Struct, frozen=True, kw_only=True):
     slow_survey: timedelta = timedelta(milliseconds=1)
     queues_always_surveyed: int = 16
 
+    @property
+    def brief_page(self) -> int:
+        """What takes the place of ``page`` while jobs are waiting for the claim to end."""
+        return max(self.page // 8, 1)
+
 
 DEFAULT_TUNING: Final = ClaimTuning()

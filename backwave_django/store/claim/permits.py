@@ -23,11 +23,12 @@ class _BucketRow(NamedTuple):
     taken_at: datetime | None
     queue: str | None
     starts: str | None
+    clock: datetime
 
 
 _SELECT_BUCKETS: Final = Statement(
-    "SELECT b.key, b.full_at, b.rate, b.taken_at, b.queue, b.starts FROM {bucket} b"
-    " WHERE b.key {any:keys}",
+    "SELECT b.key, b.full_at, b.rate, b.taken_at, b.queue, b.starts, {clock} AS clock"
+    " FROM {bucket} b WHERE b.key {any:keys}",
     _BucketRow,
 )
 
@@ -59,7 +60,9 @@ def _count_calls(session: Session, request: PermitRequest, *, now: datetime) -> 
     with executor.transaction():
         if len(session.database.try_lock_limit_keys(executor, keys)) < len(keys):
             return PermitResult(permits={}, retry_at={}, clock=session.clock())
-        stored, clock = _read_buckets(session, keys), session.clock()
+        rows = executor.fetch(_SELECT_BUCKETS, {"keys": keys})
+        stored = _decode_buckets(rows)
+        clock = session.record_database_time(rows[-1].clock) if rows else session.clock()
         result, changed = permits.grant_permits(request, stored, now=now, clock=clock)
         if late := permits.find_late_admissions(request, result):
             # If a claim has one of the keys, the next late call postpones an admission instead.
@@ -72,7 +75,10 @@ def _count_calls(session: Session, request: PermitRequest, *, now: datetime) -> 
 
 
 def _read_buckets(session: Session, keys: list[str]) -> dict[str, RateBucket]:
-    rows = session.executor.fetch(_SELECT_BUCKETS, {"keys": keys})
+    return _decode_buckets(session.executor.fetch(_SELECT_BUCKETS, {"keys": keys}))
+
+
+def _decode_buckets(rows: Sequence[_BucketRow]) -> dict[str, RateBucket]:
     return {
         row.key: RateBucket(
             row.full_at, row.rate, row.taken_at, row.queue, decode_starts(row.starts)
