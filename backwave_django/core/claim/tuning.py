@@ -34,6 +34,8 @@ class ClaimTuning(Struct, frozen=True, kw_only=True):
     #: If a survey takes the server this long, or has more queues, only polls make a complete one.
     slow_survey: timedelta = timedelta(milliseconds=1)
     queues_always_surveyed: int = 16
+    #: If reading all leases takes this long, it may cost more than passing one key's dead ones.
+    slow_census: timedelta = timedelta(microseconds=500)
 
     @property
     def brief_page(self) -> int:

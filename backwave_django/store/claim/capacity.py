@@ -22,6 +22,10 @@ from backwave_django.core.limits.keys import (
 from backwave_django.core.limits.rates import Rate, UnreadableRate, parse_stored_rate
 from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.logs import SafeLogger
+from backwave_django.store.claim.buckets import (
+    BUCKETS_SQL,
+    BUCKETS_WITHOUT_LATERAL_SQL,
+)
 from backwave_django.store.claim.floors import Floors
 from backwave_django.store.claim.lease_floor import LeaseQuery
 from backwave_django.store.claim.reservations import read_reservations
@@ -54,13 +58,12 @@ class _LimitUsageRow(NamedTuple):
 
 # One statement reads holds and leases, because a report writes a hold when it frees a slot.
 # Patterns are few, and read with the keys.
-SELECT_LIMIT_USAGE: Final = LeaseQuery(
-    """
+_LIMIT_USAGE_SQL: Final = """
 SELECT 'hold' AS kind, h.key, 0 AS number, h.until AS at, NULL AS queue, NULL AS rate,
   h.until AS taken_at, NULL AS starts, h.job_id FROM {hold} h WHERE h.key {any:keys}
 UNION ALL
 SELECT 'bucket', b.key, 0, b.full_at, b.queue, b.rate, b.taken_at, b.starts, NULL
-FROM {bucket} b WHERE b.key {any:all_keys}
+FROM {buckets}
 UNION ALL
 SELECT 'limit', c.key, c."limit", NULL, NULL, c.rate, NULL, NULL, NULL FROM {limit} c
 WHERE c.key {any:all_keys} AND c.source = 'operator'
@@ -80,8 +83,11 @@ UNION ALL
 SELECT 'joined', l.limit_key, count(*), NULL, l.queue, NULL, NULL, NULL, NULL FROM {leases} l
 WHERE l.limit_key > %(low)s AND l.limit_key < %(high)s AND l.limit_key IS NOT NULL
 GROUP BY l.limit_key, l.queue
-""",
+"""
+SELECT_LIMIT_USAGE: Final = LeaseQuery(
+    _LIMIT_USAGE_SQL.replace("{buckets}", BUCKETS_SQL),
     _LimitUsageRow,
+    without_lateral=_LIMIT_USAGE_SQL.replace("{buckets}", BUCKETS_WITHOUT_LATERAL_SQL),
 )
 SELECT_FIRST_JOB_TYPE: Final = Statement(
     """
@@ -90,14 +96,6 @@ WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL
   AND j.queue = %(queue)s AND j.share = %(share)s AND j.limit_key = %(key)s
   AND j.priority = %(priority)s AND j.due_at >= %(floor)s
 ORDER BY j.due_at LIMIT 1
-"""
-)
-_UPSERT_RATE_BUCKET: Final = Statement(
-    """
-INSERT INTO {bucket} ({name:key}, full_at, rate, taken_at, queue, starts)
-VALUES (%(key)s, %(full_at)s, %(rate)s, %(taken_at)s, %(queue)s, %(starts)s)
-{or_update:key} full_at = {new:full_at}, rate = {new:rate}, taken_at = {new:taken_at},
-  queue = {new:queue}, starts = {new:starts}
 """
 )
 
@@ -217,12 +215,3 @@ def _find_declaring_job_types(
         if rows and rows[0][0] in names:
             job_types[key] = rows[0][0]
     return job_types
-
-
-def save_buckets(session: Session, changed: Mapping[str, RateBucket]) -> None:
-    """Store the buckets of keys that this transaction has locked."""
-    rows = [
-        {**bucket._asdict(), "key": key, "starts": buckets.encode_starts(bucket.starts)}
-        for key, bucket in changed.items()
-    ]
-    session.executor.execute_many(_UPSERT_RATE_BUCKET, rows)

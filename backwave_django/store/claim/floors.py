@@ -10,7 +10,7 @@ A job can appear below a floor, as that of a slow transaction does. To the claim
 had been committed at the next complete survey. Floors have no part in enforcing limits.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 from uuid import UUID
@@ -25,8 +25,6 @@ PAUSE_PER_SURVEY_COST: Final = 20
 _MAX_PAUSE: Final = timedelta(seconds=30)
 #: While surveys are fast, one of this many is followed by a look at the indexes' other end.
 _SURVEYS_PER_MEASUREMENT: Final = 16
-#: A notification names only one of the priorities that a transaction has used.
-_MAX_EMPTY_PRIORITIES: Final = 16
 
 
 class Lane(NamedTuple):
@@ -43,14 +41,8 @@ class QueueFloors(Struct):
     default: JobPosition
     has_shelves: bool = False
     lanes: dict[Lane, JobPosition] = field(default_factory=dict)
-    #: The priorities that surveys look at, the most recently used last.
-    priorities: dict[int, None] = field(default_factory=lambda: {0: None})
-
-    def restart(self, priorities: Collection[int], *, default: JobPosition) -> None:
-        """Note a complete survey, which has found jobs with these ``priorities``."""
-        empty = [each for each in self.priorities if each not in priorities]
-        self.priorities = dict.fromkeys((*empty[-_MAX_EMPTY_PRIORITIES:], *priorities))
-        self.default = default
+    #: The priorities that the queue has had. Surveys expect no dead entries between them.
+    priorities: set[int] = field(default_factory=lambda: {0})
 
 
 class Floors(Struct):

@@ -29,9 +29,9 @@ _RANDOM_BITS: Final = 48
 _LOWEST_ID: Final = UUID(int=0)
 _HIGHEST_ID: Final = UUID(int=2**128 - 1)
 
-_CENSUS_INTERVAL: Final = timedelta(milliseconds=250)
-#: The ranges have the leases of all keys and pumps. Too many of those cost more than the dead rows.
-_COST_PER_LEASE: Final = timedelta(microseconds=5)
+_MIN_CENSUS_INTERVAL: Final = timedelta(milliseconds=250)
+_MAX_CENSUS_INTERVAL: Final = timedelta(seconds=30)
+_PAUSE_PER_CENSUS_COST: Final = 400
 #: Behind a pooler, a pump's statements run in many sessions.
 _MAX_SESSIONS: Final = 100
 
@@ -53,15 +53,16 @@ leases AS MATERIALIZED (
 class _CensusRow(NamedTuple):
     """``transactions`` has hexadecimal numbers. None from ``first_unfinished`` on has ended."""
 
+    began: datetime
     transactions: str | None
     first_unfinished: int
-    leases: int
     session: str
+    ended: datetime
 
 
 TAKE_CENSUS: Final = Statement(
     f"""{_LEASES_IN_RANGES_SQL}
-SELECT (
+SELECT {{clock}} AS began, (
     SELECT string_agg(t.number, ' ') FROM (
       SELECT replace(left(l.id::text, 23), '-', '') FROM leases l
       UNION SELECT to_hex(x::text::bigint) FROM pg_snapshot_xip(pg_current_snapshot()) x
@@ -69,7 +70,7 @@ SELECT (
       UNION SELECT to_hex(pg_current_xact_id_if_assigned()::text::bigint)) AS t(number)
   ) AS transactions,
   pg_snapshot_xmax(pg_current_snapshot())::text::bigint AS first_unfinished,
-  (SELECT count(*) FROM leases) AS leases, {_SESSION_SQL} AS session
+  {_SESSION_SQL} AS session, {{clock}} AS ended
 """,  # noqa: S608 - constants
     _CensusRow,
 )
@@ -81,7 +82,9 @@ class _Census(Struct):
     first_ids: list[UUID] = field(default_factory=list)
     last_ids: list[UUID] = field(default_factory=list)
     sessions: list[str] = field(default_factory=list)
-    leases: int = 0
+    #: The lower of the last two, because the first census reads the whole table.
+    cost: timedelta = timedelta(0)
+    last_cost: timedelta = timedelta(0)
     taken_at: datetime | None = None
 
     @property
@@ -89,8 +92,8 @@ class _Census(Struct):
         return {"first_ids": self.first_ids, "last_ids": self.last_ids, "sessions": self.sessions}
 
     def renew_if_due(self, session: Session, *, now: datetime) -> None:
-        interval = max(_CENSUS_INTERVAL, 100 * self.leases * _COST_PER_LEASE)
-        if self.taken_at and abs(now - self.taken_at) < interval:
+        interval = max(_PAUSE_PER_CENSUS_COST * self.cost, _MIN_CENSUS_INTERVAL)
+        if self.taken_at and abs(now - self.taken_at) < min(interval, _MAX_CENSUS_INTERVAL):
             return
         (row,) = session.executor.fetch(TAKE_CENSUS, self.parameters)
         numbers = {int(each, 16) for each in (row.transactions or "").split()}
@@ -99,7 +102,8 @@ class _Census(Struct):
         self.last_ids = [UUID(int=((each + 1) << _RANDOM_BITS) - 1) for each in older]
         self.last_ids.append(_HIGHEST_ID)
         self.sessions = list(dict.fromkeys((row.session, *self.sessions)))[:_MAX_SESSIONS]
-        self.leases, self.taken_at = row.leases, now
+        cost = row.ended - row.began
+        self.cost, self.last_cost, self.taken_at = min(cost, self.last_cost), cost, now
 
 
 def are_reads_slow(session: Session) -> bool:
@@ -111,8 +115,12 @@ def are_reads_slow(session: Session) -> bool:
 class LeaseQuery(Generic[R]):
     """A SELECT in two forms with the same result. Its text calls the table ``{leases}``."""
 
-    def __init__(self, text: str, rows: type[R]) -> None:
-        self.of_table = Statement(text.replace("{leases}", "{lease}"), rows)
+    def __init__(self, text: str, rows: type[R], *, without_lateral: str = "") -> None:
+        self.of_table = Statement(
+            text.replace("{leases}", "{lease}"),
+            rows,
+            without_lateral=without_lateral.replace("{leases}", "{lease}"),
+        )
         self.of_ranges = Statement(_LEASES_IN_RANGES_SQL + text.replace("{leases}", "leases"), rows)
 
     def bind(
@@ -123,6 +131,7 @@ class LeaseQuery(Generic[R]):
             return self.of_table, parameters
         census, pace = session.get_state(_Census), session.get_state(SurveyPace)
         census.renew_if_due(session, now=session.last_clock or pace.measured_at)
-        if census.leases * _COST_PER_LEASE > pace.cost:
+        # The ranges have the leases of all keys and pumps, and the dead ones of earlier releases.
+        if census.cost > max(session.tuning.slow_census, pace.cost / 4):
             return self.of_table, parameters
         return self.of_ranges, {**parameters, **census.parameters}

@@ -1,13 +1,13 @@
 """The surveys between polls on PostgreSQL, which read only what is above the ``floors``."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 from uuid import UUID
 
 from msgspec import Struct, field
 
-from backwave_django.core.bounds import HINT_THROTTLE_WINDOW
+from backwave_django.core.bounds import HINT_THROTTLE_WINDOW, MAX_PRIORITY, MIN_PRIORITY
 from backwave_django.core.claim.tables import PARKED_SHELF
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.limits.subqueues import FIRST_POSITION, JobPosition
@@ -25,14 +25,21 @@ from backwave_django.store.sql.own_environment import environment_sql_parameters
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
+#: Each priority costs a survey a few lookups, even once it has no jobs.
+_MAX_KEPT_PRIORITIES: Final = 16
+
 
 class _LaneRow(NamedTuple):
-    """A lane, its first job if it has one, and the number of the newest shelf of any queue."""
+    """A lane, its first job if it has one, and the number of the newest shelf of any queue.
+
+    ``new_priority`` is one between this lane and its neighbours that has a job.
+    """
 
     lane: SurveyRow
     first_due: datetime | None
     first_id: UUID | None
     newest_shelf: int | None
+    new_priority: int | None
 
 
 def _select_lane_sql(jobs: str, *, shelf: str = "") -> str:
@@ -55,16 +62,32 @@ def _select_lane_sql(jobs: str, *, shelf: str = "") -> str:
     ORDER BY {ascending}j.due_at, j.id LIMIT 1) f"""  # noqa: S608 - constants
 
 
+def _find_new_priority_sql(jobs: str, *, order: str) -> str:
+    """Return SQL that looks on both sides of a lane, and so avoids the lane's dead entries."""
+    below, above = (
+        f"""(SELECT j.priority FROM {jobs} AND j.queue = l.queue
+      AND {side} AND j.due_at >= %(since)s ORDER BY {order} LIMIT 1)"""  # noqa: S608 - constants
+        for side in (
+            "l.lowest < l.priority AND j.priority >= l.lowest AND j.priority < l.priority",
+            "l.highest > l.priority AND j.priority > l.priority AND j.priority <= l.highest",
+        )
+    )
+    return f"COALESCE({below}, {above})"
+
+
 SELECT_LANES: Final = Statement(
     f"""
 WITH served AS MATERIALIZED ({served_queues_sql(first_shelf="%(first_shelf)s")})
 SELECT served.name, served.limited, served.hours, served.last_shelf, l.is_keyed, l.priority,
   jobs.last_due, jobs.next_due, {HAS_UNFINISHED_TYPE_PAUSE} AS any_type_pause, {{clock}} AS clock,
   served.began, jobs.due_at AS first_due, jobs.id AS first_id,
-  (SELECT c.value FROM {{counter}} c WHERE c.name = 'shelves') AS newest_shelf
+  (SELECT c.value FROM {{counter}} c WHERE c.name = 'shelves') AS newest_shelf,
+  CASE WHEN l.is_keyed THEN {_find_new_priority_sql(UNSHELVED_JOBS, order="j.shelf, j.priority")}
+    ELSE {_find_new_priority_sql(PLAIN_JOBS, order="j.priority")} END AS new_priority
 FROM served JOIN unnest(%(lane_queues)s::text[], %(priorities)s::smallint[],
-    %(are_keyed)s::boolean[], %(floors)s::timestamptz[], %(floor_ids)s::uuid[])
-  AS l(queue, priority, is_keyed, floor_due, floor_id) ON l.queue = served.name
+    %(are_keyed)s::boolean[], %(floors)s::timestamptz[], %(floor_ids)s::uuid[],
+    %(lowest)s::smallint[], %(highest)s::smallint[])
+  AS l(queue, priority, is_keyed, floor_due, floor_id, lowest, highest) ON l.queue = served.name
 LEFT JOIN LATERAL ({_select_lane_sql(PLAIN_JOBS)}
   WHERE NOT l.is_keyed
   UNION ALL{_select_lane_sql(UNSHELVED_JOBS, shelf="j.shelf")}
@@ -91,7 +114,7 @@ class PartialSurveys(Struct):
         floors = session.get_state(Floors).queues
         for queue, priority in request.announced:
             if queue in floors:
-                floors[queue].priorities[-priority] = None
+                floors[queue].priorities.add(-priority)
                 self.announced_until[queue] = now + HINT_THROTTLE_WINDOW
 
     def try_read(
@@ -153,7 +176,10 @@ class PartialSurveys(Struct):
                 if row.priority is not None
             }
             queue = floors.queues[name]
-            queue.restart({lane.priority for lane in lanes}, default=recent)
+            if len(queue.priorities) > _MAX_KEPT_PRIORITIES:
+                queue.priorities = {0}
+            queue.priorities.update(lane.priority for lane in lanes)
+            queue.default = recent
             queue.lanes, queue.has_shelves = lanes, of_queue[0].last_shelf is not None
         due = list(dict.fromkeys(row.name for row in rows if row.last_due))
         return measure_cost(self._read(session, due, now=now) if due else ())
@@ -177,18 +203,21 @@ class PartialSurveys(Struct):
     def _read(self, session: Session, queues: list[str], *, now: datetime) -> list[SurveyRow]:
         """Replace the rows of these queues, and raise their floors. Return what was read."""
         floors, margin = session.get_state(Floors), session.tuning.commit_margin
-        lanes = [
-            Lane(name, priority, is_keyed)
+        lanes = {
+            Lane(name, priority, is_keyed): around
             for name in queues
-            for priority in floors.queues[name].priorities
+            for priority, around in _divide_priorities(floors.queues[name].priorities).items()
             for is_keyed in (False, True)
-        ]
+        }
         parameters = {
             "queues": queues,
             "lane_queues": [lane.queue for lane in lanes],
             "priorities": [lane.priority for lane in lanes],
             "are_keyed": [lane.is_keyed for lane in lanes],
             **floor_parameters(map(floors.of_lane, lanes)),
+            "lowest": [lowest for lowest, _highest in lanes.values()],
+            "highest": [highest for _lowest, highest in lanes.values()],
+            "since": min(floors.queues[name].default.due_at for name in queues),
             "first_shelf": self.first_shelf,
             "recent": now - 2 * margin,
             "now": now,
@@ -197,7 +226,7 @@ class PartialSurveys(Struct):
         found = session.executor.fetch(SELECT_LANES, parameters)
         last_shelves = {name: self.rows.pop(name)[0].last_shelf for name in queues}
         recent = JobPosition(now - margin)
-        for row, first_due, first_id, newest_shelf in found:
+        for row, first_due, first_id, newest_shelf, new_priority in found:
             assert row.priority is not None
             first = JobPosition(first_due, first_id.int) if first_due and first_id else None
             queue, last_shelf = floors.queues[row.name], row.last_shelf or last_shelves[row.name]
@@ -207,7 +236,19 @@ class PartialSurveys(Struct):
                 row._replace(last_shelf=last_shelf, priority=row.priority if first else None)
             )
             self.newest_shelf = newest_shelf or PARKED_SHELF
+            if new_priority is not None:
+                queue.priorities.add(new_priority)
+        if changed := {each.lane.name for each in found if each.new_priority is not None}:
+            self._read(session, sorted(changed), now=now)
         return [each.lane for each in found]
+
+
+def _divide_priorities(known: Collection[int]) -> dict[int, tuple[int, int]]:
+    """Divide all priorities into ranges, each of which has one of the ``known`` ones."""
+    ordered = sorted(known)
+    lowest = [-MAX_PRIORITY, *(each + 1 for each in ordered[:-1])]
+    highest = [*ordered[:-1], -MIN_PRIORITY]
+    return dict(zip(ordered, zip(lowest, highest, strict=True), strict=True))
 
 
 def _may_have_due_jobs(rows: Iterable[SurveyRow], *, now: datetime) -> bool:

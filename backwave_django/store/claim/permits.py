@@ -10,7 +10,11 @@ from backwave_django.core.limits import permits
 from backwave_django.core.limits.buckets import RateBucket, decode_starts
 from backwave_django.core.limits.permits import PermitRequest, PermitResult
 from backwave_django.core.limits.refunds import Charge, refund_charges
-from backwave_django.store.claim.capacity import save_buckets
+from backwave_django.store.claim.buckets import (
+    BUCKETS_SQL,
+    BUCKETS_WITHOUT_LATERAL_SQL,
+    save_buckets,
+)
 from backwave_django.store.claim.limit_changes import record_limit_change
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
@@ -26,10 +30,11 @@ class _BucketRow(NamedTuple):
     clock: datetime
 
 
+_SELECT_SQL: Final = (
+    "SELECT b.key, b.full_at, b.rate, b.taken_at, b.queue, b.starts, {clock} AS clock FROM "
+)
 _SELECT_BUCKETS: Final = Statement(
-    "SELECT b.key, b.full_at, b.rate, b.taken_at, b.queue, b.starts, {clock} AS clock"
-    " FROM {bucket} b WHERE b.key {any:keys}",
-    _BucketRow,
+    _SELECT_SQL + BUCKETS_SQL, _BucketRow, without_lateral=_SELECT_SQL + BUCKETS_WITHOUT_LATERAL_SQL
 )
 
 
@@ -60,7 +65,7 @@ def _count_calls(session: Session, request: PermitRequest, *, now: datetime) -> 
     with executor.transaction():
         if len(session.database.try_lock_limit_keys(executor, keys)) < len(keys):
             return PermitResult(permits={}, retry_at={}, clock=session.clock())
-        rows = executor.fetch(_SELECT_BUCKETS, {"keys": keys})
+        rows = executor.fetch(_SELECT_BUCKETS, {"all_keys": keys})
         stored = _decode_buckets(rows)
         clock = session.record_database_time(rows[-1].clock) if rows else session.clock()
         result, changed = permits.grant_permits(request, stored, now=now, clock=clock)
@@ -75,7 +80,7 @@ def _count_calls(session: Session, request: PermitRequest, *, now: datetime) -> 
 
 
 def _read_buckets(session: Session, keys: list[str]) -> dict[str, RateBucket]:
-    return _decode_buckets(session.executor.fetch(_SELECT_BUCKETS, {"keys": keys}))
+    return _decode_buckets(session.executor.fetch(_SELECT_BUCKETS, {"all_keys": keys}))
 
 
 def _decode_buckets(rows: Sequence[_BucketRow]) -> dict[str, RateBucket]:

@@ -19,6 +19,9 @@ from backwave_django.core.limits.buckets import RateBucket
 from backwave_django.core.limits.capacity import Capacity, Reservation
 from backwave_django.core.limits.subqueues import JobPosition, QueueAndKey, Subqueue
 from backwave_django.store.claim import capacity, limit_changes, pages, reservations, shelves
+from backwave_django.store.claim.buckets import (
+    save_buckets,
+)
 from backwave_django.store.claim.fast_path import FastPathCache
 from backwave_django.store.claim.floors import Floors
 from backwave_django.store.claim.housekeeping import HousekeepingMeter
@@ -253,7 +256,7 @@ class SqlClaimTables(ClaimTables):
 
     def save_buckets(self, buckets: Mapping[str, RateBucket]) -> None:
         """Store the buckets of locked keys."""
-        capacity.save_buckets(self._session, buckets)
+        save_buckets(self._session, buckets)
 
     def save_reservations(self, changes: Mapping[str, Reservation | None]) -> None:
         """Store or end the reservations of locked keys."""

@@ -10,11 +10,16 @@ import pytest
 from django.db import connection
 
 from backwave_django.core.claim.tuning import ClaimTuning
+from backwave_django.core.limits.buckets import RateBucket
 from backwave_django.core.limits.keys import LimitSpec, join_keys, queue_and_limit_keys
 from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.models import Job, Lease
 from backwave_django.store import default_store
-from backwave_django.store.claim.capacity import SELECT_LIMIT_USAGE
+from backwave_django.store.claim.buckets import (
+    save_buckets,
+)
+from backwave_django.store.claim.capacity import SELECT_LIMIT_USAGE, LimitUsage
+from backwave_django.store.claim.floors import SurveyPace
 from backwave_django.store.claim.lease_floor import _Census
 from backwave_django.store.sql.statements import Statement
 from tests.support.builders import (
@@ -49,7 +54,7 @@ class Pump:
 
     def __init__(self, store, queues=("default",), **tuning):
         self.store, self.queues, self.id = store, queues, uid(next(numbers))
-        store.tuning = ClaimTuning(slow_survey=timedelta(0), **tuning)
+        store.tuning = ClaimTuning(slow_survey=timedelta(0), slow_census=MINUTE, **tuning)
 
     def request(self, **options):
         defaults = {"pump_id": self.id, "declared": DECLARED, "may_overlook_for": SECOND}
@@ -288,3 +293,50 @@ def test_random_arrivals_all_start_within_their_limits(open_store, seed):
         if not (running := pump.poll(now) or pump.poll(now + SECOND)):
             break
     assert not Job.objects.exclude(state="succeeded").exclude(limit_key="stopped").exists()
+
+
+@pytest.mark.parametrize("priority", [-100, 3, 100])
+@pytest.mark.parametrize("kind", ["limited", "shared"])
+def test_priority_that_no_notification_has_named_keeps_its_place(store, kind, priority):
+    pump = Pump(store).settle()
+    for each in (0, 7, priority):
+        enqueue(T0, priority=each, **KINDS[kind])
+    jobs = pump.poll(T0, announced=(("default", 7),))
+    assert [-job.priority for job in jobs] == sorted((0, 7, priority), reverse=True)
+
+
+@pytest.mark.usefixtures("snapshot")
+def test_rate_is_charged_without_reading_the_dead_versions_of_its_bucket(store):
+    bucket = RateBucket(T0, "10/second", T0, "q" * 100, ())
+    with store.executor.transaction():
+        for _ in range(1_000):
+            save_buckets(store, {"wide": bucket})
+
+    def charge():
+        save_buckets(store, {"wide": bucket._replace(queue="last")})
+        capacities = LimitUsage(store, ["wide"]).build_capacities(DECLARED.limits, now=T0)
+        assert capacities["wide"].bucket.queue == "last"
+
+    pages = Statement("SELECT pg_stat_get_xact_blocks_fetched('{bucket}'::regclass)")
+    with store.executor.transaction():
+        ((before,),) = store.executor.fetch(pages, {})
+        for _ in range(10):
+            charge()
+        ((after,),) = store.executor.fetch(pages, {})
+    assert after - before < 150
+
+
+@pytest.mark.usefixtures("snapshot")
+def test_limit_is_counted_without_reading_the_dead_leases_of_an_earlier_release(store):
+    with connection.cursor() as cursor:
+        cursor.execute(
+            "INSERT INTO backwave_lease (id, job_id, pump_id, queue, run, acquired_at, expires_at,"
+            " cancel_requested, retry) SELECT gen_random_uuid(), gen_random_uuid(), %s, '', 1,"
+            " now(), now(), false, '' FROM generate_series(1, 10000); DELETE FROM backwave_lease",
+            [uid(1)],
+        )
+    store.get_state(SurveyPace).cost = MS
+    for _ in range(2):
+        store.get_state(_Census).taken_at = None
+        LimitUsage(store, ["one"])
+    assert count_reads(store, lambda: LimitUsage(store, ["one"])) < 100

@@ -18,6 +18,7 @@ from backwave_django.store.claim.pages import (
     SELECT_SHELVES_PAGE,
     SELECT_UNSHELVED_PAGE,
 )
+from backwave_django.store.claim.partial_survey import SELECT_LANES
 from backwave_django.store.claim.paused_types import SELECT_DUE_KEYED_PAGE, SELECT_SHELVED_PAGE
 from backwave_django.store.claim.postgresql import LEASE_JOBS_PER_SUBQUEUE, LEASE_UNLIMITED_JOBS
 from backwave_django.store.claim.shelves import SELECT_EARLY_IDS, SELECT_NEWEST_IDS
@@ -183,12 +184,16 @@ def test_each_read_of_keyed_jobs_has_its_own_index_whatever_the_statistics_say(
     default_store().enqueue([new_job(n, share=f"{n % 3}" * share_length) for n in range(2, 100)])
     assert len(store.claim(claim_request(), now=T0).jobs) == 10
     _use_each_read_of_blocked_jobs(store)
+    store.tuning = ClaimTuning(slow_survey=0 * DAY)
+    for _ in range(2):
+        store.claim(claim_request(may_overlook_for=MINUTE), now=T0 + DAY)
     by_shelf = (
         *(SELECT_NEWEST_PAGE, SELECT_UNSHELVED_PAGE, SELECT_SHELVES_PAGE),
         *(SELECT_NEWEST_IDS, SELECT_EARLY_IDS, SELECT_DUE_KEYED_PAGE, SELECT_SHELVED_PAGE),
     )
     expected = {statement: {"claim_shelf"} for statement in by_shelf} | {
         SELECT_QUEUE_LEVELS: {"claim", "claim_shelf"},
+        SELECT_LANES: {"claim", "claim_shelf"},
         SELECT_DUE_JOBS_PAGE: {"claim_due"},
         SELECT_FIRST_JOBS_OF_KEY: {"claim_keyed"},
         LIST_SUBQUEUES: {"claim_shares"},

@@ -337,9 +337,10 @@ def statements_of_the_store() -> dict[str, Statement[Any]]:
     return {
         f"{module.name}.{name}": value
         for module in modules
-        if not re.search("mysql|postgresql", module.name)
-        for name, value in vars(import_module(module.name)).items()
-        if isinstance(value, Statement) and not value.text.startswith("SET ")
+        if not re.search("mysql|postgresql|partial_survey|lease_floor", module.name)
+        for name, member in vars(import_module(module.name)).items()
+        if isinstance(value := getattr(member, "of_table", member), Statement)
+        and not value.text.startswith("SET ")
     }
 
 
