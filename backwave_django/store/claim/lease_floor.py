@@ -7,7 +7,7 @@ a newer transaction, so a few ranges of the primary key contain them all. That h
 clocks say, and however old the census is. The random IDs of earlier releases are in the last range.
 
 A server may reuse numbers after a crash or a failover. Either ends all sessions, so a session that
-has not taken a census reads the whole table.
+has not taken a census does without the ranges.
 """
 
 from collections.abc import Mapping
@@ -116,12 +116,18 @@ class LeaseQuery(Generic[R]):
     """A SELECT in two forms with the same result. Its text calls the table ``{leases}``."""
 
     def __init__(self, text: str, rows: type[R], *, without_lateral: str = "") -> None:
+        of_table, of_ranges = (text.replace("{leases}", name) for name in ("{lease}", "leases"))
         self.of_table = Statement(
-            text.replace("{leases}", "{lease}"),
-            rows,
-            without_lateral=without_lateral.replace("{leases}", "{lease}"),
+            of_table, rows, without_lateral=without_lateral.replace("{leases}", "{lease}")
         )
-        self.of_ranges = Statement(_LEASES_IN_RANGES_SQL + text.replace("{leases}", "leases"), rows)
+        self.of_ranges = Statement(
+            f"""{_LEASES_IN_RANGES_SQL}
+SELECT * FROM ({of_ranges}) r WHERE (SELECT is_session FROM known)
+UNION ALL
+SELECT * FROM ({of_table}) t WHERE NOT (SELECT is_session FROM known)
+""",  # noqa: S608 - constants
+            rows,
+        )
 
     def bind(
         self, session: Session, parameters: Mapping[str, object]

@@ -340,3 +340,13 @@ def test_limit_is_counted_without_reading_the_dead_leases_of_an_earlier_release(
         store.get_state(_Census).taken_at = None
         LimitUsage(store, ["one"])
     assert count_reads(store, lambda: LimitUsage(store, ["one"])) < 100
+
+
+@pytest.mark.usefixtures("snapshot")
+def test_session_without_a_census_reads_only_the_leases_of_its_key(store):
+    pump = Pump(store).settle()
+    enqueue(T0, 300)
+    store.report(list(map(succeeded, pump.poll(T0, limit=300))), now=T0)
+    take_census(pump)
+    store.drop()
+    assert count_reads(store, lambda: LimitUsage(store, ["one"])) < 100
