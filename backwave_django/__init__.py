@@ -7,7 +7,7 @@ this package imports no models.
 import sys
 from typing import TYPE_CHECKING
 
-from backwave_django.core import api_suggestions as _habits
+from backwave_django.core import api_suggestions as _suggestions
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor, WorkflowAnswer
 from backwave_django.core.errors import (
     BackwaveError,
@@ -141,7 +141,7 @@ if not TYPE_CHECKING:
     def __getattr__(name: str) -> object:
         """Raise for an unknown name, with advice if another task queue library has it."""
         message = f"module {__name__!r} has no attribute {name!r}"
-        if advice := _habits.find_suggestion(name, _habits.PACKAGE_ATTRIBUTE_SUGGESTIONS):
+        if advice := _suggestions.find_suggestion(name, _suggestions.PACKAGE_ATTRIBUTE_SUGGESTIONS):
             # ``from ... import`` would replace an ``AttributeError`` with its own message.
             is_import = sys._getframe(1).f_code.co_name == "_handle_fromlist"  # noqa: SLF001 - documented
             raise (ImportError if is_import else AttributeError)(f"{message}: {advice}")

@@ -33,6 +33,8 @@ jobs:
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0  # Tests run the code of earlier releases.
       - uses: actions/setup-python@v6
         with:
           python-version: "3.14"

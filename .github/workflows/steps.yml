@@ -30,6 +30,8 @@ jobs:
         step: ${{ fromJSON(needs.list.outputs.steps) }}
     steps:
       - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0  # Tests run the code of earlier releases.
       - uses: mamba-org/setup-micromamba@v2
       # As root, because steps install programs, and some tests cut networks in namespaces.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run "$STEP"

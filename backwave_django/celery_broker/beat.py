@@ -31,12 +31,17 @@ _DAYS_PER_WEEK: Final = 7
 _BACKEND_CLEANUP_TASK: Final = "celery.backend_cleanup"
 
 
+def has_own_scheduler(app: Any) -> bool:
+    """Return whether the project has set ``beat_scheduler``."""
+    return bool(app.conf.beat_scheduler != _DEFAULT_SCHEDULER)
+
+
 def get_beat_entries(app: Any) -> dict[str, Any]:
     """Return the ``beat_schedule`` entries that pumps run.
 
     There are none if the project sets ``beat_scheduler``.
     """
-    if app.conf.beat_scheduler != _DEFAULT_SCHEDULER:
+    if has_own_scheduler(app):
         return {}
     entries = dict(app.conf.beat_schedule)
     # Beat adds this entry itself. A project without entries has run no beat, and kept its results.

@@ -246,7 +246,9 @@ def _check_external_beat_scheduler(app: Any) -> Iterator[CheckMessage]:
     if has_custom_scheduler or apps.is_installed("django_celery_beat"):
         yield Info(
             "Pumps do not run the schedules of your own scheduler or of django-celery-beat.",
-            hint="Keep celery beat running, and name its scheduler in "
+            hint="Keep celery beat running."
+            if beat.has_own_scheduler(app)
+            else "Keep celery beat running, and name its scheduler in "
             f"{django_setting_name(app, 'beat_scheduler')}.",
             id="backwave.I040",
         )

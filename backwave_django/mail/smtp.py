@@ -12,7 +12,7 @@ from typing import Any, Final
 import django
 from django.conf import settings
 from django.core.mail import EmailMessage
-from django.core.mail import message as djangos
+from django.core.mail import message as django_message
 from django.core.mail.backends.smtp import EmailBackend
 
 from backwave_django.core.signals import GiveUp
@@ -50,7 +50,7 @@ def check_addresses(backend: Any, message: EmailMessage) -> None:
             backend.prep_address(address)
         else:
             encoding = message.encoding or settings.DEFAULT_CHARSET
-            djangos.sanitize_address(address, encoding)
+            django_message.sanitize_address(address, encoding)
 
 
 def is_permanent_refusal(error: Exception) -> bool:

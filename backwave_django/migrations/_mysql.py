@@ -23,7 +23,7 @@ INDEXES = {
     "backwave_limit": {"backwave_limit_pattern": "source"},
 }
 UNIQUE = {"backwave_job_one_tick"}
-#: The fixed rows of the table that ``store.mysql`` explains.
+#: The fixed rows of the table that ``store.backends.mysql.operations`` explains.
 LOCKS = range(0, 2**63, 2**53)
 
 

@@ -151,7 +151,7 @@ class Job(PartiallyIndexedModel):
                 fields=["queue", "limit_key", "priority", "due_at", "id"],
                 condition=Q(state="scheduled", limit_key__isnull=False),
             ),
-            # For pumps that know shares; the one before serves pumps that do not.
+            # The one before finds a key's jobs in any share, and this one those of one subqueue.
             models.Index(
                 name="backwave_job_claim_shares",
                 fields=["queue", "share", "limit_key", "priority", "due_at", "id"],

@@ -62,6 +62,8 @@ class Blocker(NamedTuple):
     ends_at: datetime | None
     describe: Callable[[], str]
     is_busy: bool = False
+    #: The row of a paused queue, or of ``backwave_pause --all``.
+    queue_pause: Queue | None = None
 
 
 class BlockerFinder:
@@ -134,7 +136,7 @@ class BlockerFinder:
         queue = self._queue_rows.get(name)
         for row in (self._queue_rows.get(ALL_QUEUES), queue):
             if row is not None and is_paused(row, now=self._clock):
-                yield self._build_pause_blocker(row)
+                yield self._build_pause_blocker(row)._replace(queue_pause=row)
         operator_window = None if queue is None else queue.window
         window = operator_window or declared_limits().windows.get(name)
         if window is not None and (opening := next_window_opening(window, now=self._clock)):

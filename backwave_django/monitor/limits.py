@@ -96,12 +96,10 @@ def read_limit_views(
     *,
     clock: datetime,
     job_types: Mapping[str, str] | None = None,
-    running: Mapping[str, int] | None = None,
 ) -> dict[str, LimitView]:
     """Return the limit of each of ``keys``. ``clock`` is the database's time.
 
-    To save queries, pass the type of a waiting job for each key as ``job_types``. ``running``
-    replaces the counts of the keys' leases.
+    To save queries, pass the type of a waiting job for each key as ``job_types``.
     """
     declared = declared_limits()
     type_by_key = _find_legacy_limit_job_types(keys) if job_types is None else job_types
@@ -111,15 +109,16 @@ def read_limit_views(
     usage = LimitUsage(default_store(), keys)
     reserved, holds = usage.list_reserved_keys(now=clock), usage.get_last_holds()
     views = {}
-    for key, capacity in usage.build_capacities(declared_for_keys, now=clock).items():
+    effective = usage.resolve_limits(declared_for_keys)
+    for key, capacity in usage.build_capacities(effective, now=clock).items():
         capacity.evaluate(clock=clock)
         next_start, hold = capacity.next_start_under_rate(), holds.get(key)
         rate = capacity.cap.rate
         views[key] = LimitView(
             key=key,
-            effective=resolve_limit(key, chosen=usage.operator_limits, declared=declared_for_keys),
+            effective=effective[key],
             declared=resolve_limit(key, chosen=LimitTable(), declared=declared_for_keys).cap,
-            running=capacity.running if running is None else running.get(key, 0),
+            running=capacity.running,
             next_start=next_start if next_start > clock else None,
             last_hold=Hold(key=key, until=hold[0], job_id=hold[1]) if hold else None,
             may_be_reserved=key in reserved,

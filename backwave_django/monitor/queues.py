@@ -12,13 +12,12 @@ from backwave_django.core.bounds import ALL_QUEUES
 from backwave_django.core.limits.keys import OPERATOR_SOURCE, LimitSpec, queue_key
 from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.models import Queue
-from backwave_django.monitor.blockers import Blocker, BlockerFinder, is_paused
+from backwave_django.monitor.blockers import Blocker, BlockerFinder, BlockerKind
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.limits import (
     SETTINGS,
     LimitView,
     find_queues_with_limits,
-    next_window_opening,
     read_limit_views,
 )
 from backwave_django.monitor.pumps import PumpView, read_pump_views
@@ -72,8 +71,7 @@ _SELECT_QUEUES_WITH_JOBS = Statement(
 class QueueView(NamedTuple):
     """One queue with its job counts, pumps and limit. ``queue_row`` is its ``Queue`` row, if any.
 
-    ``blockers`` has what keeps all of its jobs from starting. ``global_pause`` is the row of
-    ``backwave_pause --all``, while that pause lasts.
+    ``blockers`` has what keeps all of its jobs from starting.
     """
 
     name: str
@@ -85,17 +83,25 @@ class QueueView(NamedTuple):
     declared_window: str | None
     clock: datetime
     blockers: tuple[Blocker, ...]
-    global_pause: Queue | None = None
+
+    @property
+    def _pauses(self) -> dict[str, Queue]:
+        return {each.subject: each.queue_pause for each in self.blockers if each.queue_pause}
+
+    @property
+    def global_pause(self) -> Queue | None:
+        """The row of ``backwave_pause --all``, while that pause lasts."""
+        return self._pauses.get(ALL_QUEUES)
 
     @property
     def has_own_pause(self) -> bool:
         """Whether the queue is paused by its name now."""
-        return self.queue_row is not None and is_paused(self.queue_row, now=self.clock)
+        return self.name in self._pauses
 
     @property
     def paused(self) -> bool:
         """Whether the queue is paused now, by its name or together with all others."""
-        return self.has_own_pause or self.global_pause is not None
+        return bool(self._pauses)
 
     @property
     def cap(self) -> LimitSpec:
@@ -128,7 +134,8 @@ class QueueView(NamedTuple):
     @property
     def opens_at(self) -> datetime | None:
         """When the queue opens, if it is closed now."""
-        return next_window_opening(self.window, now=self.clock)
+        windows = (each for each in self.blockers if each.kind is BlockerKind.WINDOW)
+        return next((each.ends_at for each in windows), None)
 
     @property
     def next_start_at(self) -> datetime | None:
@@ -175,7 +182,6 @@ def read_queue_views(
     else:
         rows_by_name = rows.in_bulk([*names, ALL_QUEUES])
     paused = paused_types(clock=clock) if paused is None else paused
-    global_pause_row = rows_by_name.get(ALL_QUEUES)
     served = {name for view in pumps for name in view.pump.queues}
     counts = count_jobs_by_queue(names, paused_types=paused, served=served, now=clock)
     limits = read_limit_views([queue_key(name) for name in names], clock=clock, job_types={})
@@ -192,9 +198,6 @@ def read_queue_views(
             declared_window=windows.get(name),
             clock=clock,
             blockers=tuple(finder.find(queue=name, keys=[queue_key(name)])),
-            global_pause=global_pause_row
-            if global_pause_row and is_paused(global_pause_row, now=clock)
-            else None,
         )
         for name in names
     ]

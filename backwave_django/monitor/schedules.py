@@ -29,6 +29,7 @@ from backwave_django.core.schedules.transitions import find_changed_fields
 from backwave_django.jobs.ids import derive_celery_task_id
 from backwave_django.jobs.schedules import apply_current_job_type_options, schedules
 from backwave_django.models import Job, Queue, Schedule
+from backwave_django.monitor.blockers import is_paused
 from backwave_django.monitor.labels import state_label
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
@@ -357,8 +358,8 @@ def _build_schedule_views(
 
 
 def _is_global_pause_active(clock: datetime) -> bool:
-    pause = Queue.objects.using(get_config().database).filter(pk=ALL_QUEUES, paused=True)
-    return pause.exclude(paused_until__lte=clock).exists()
+    pause = Queue.objects.using(get_config().database).filter(pk=ALL_QUEUES).first()
+    return pause is not None and is_paused(pause, now=clock)
 
 
 def _build_schedule_view(

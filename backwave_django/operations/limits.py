@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime
-from typing import TYPE_CHECKING, Unpack
+from typing import Unpack
 
 from backwave_django.compat import limits as old_limits
 from backwave_django.conf import get_config
@@ -26,9 +26,6 @@ from backwave_django.models import Limit, Queue
 from backwave_django.operations.arguments import to_actor, to_time, validate_queue_name
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
-
-if TYPE_CHECKING:
-    pass
 
 
 @releases_pooled_connection

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 from django.db import transaction
@@ -17,9 +17,6 @@ from backwave_django.models import FailureGroup
 from backwave_django.operations.arguments import create_audit_log_entry, to_actor, to_time
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
-
-if TYPE_CHECKING:
-    pass
 
 
 @releases_pooled_connection

@@ -17,19 +17,20 @@ from backwave_django.core.lifecycle.checkpoints import (
     decode_waits,
 )
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.statements import Statement, fill_sql
 
 _JOB_HANDLE_PATTERN: Final = re.compile(r'"created":\w+\},"\$uuid":"(\w{8}(?:-\w{4}){3}-\w{12})"')
 _SELECT_CHECKPOINTS_SQL: Final = """
-SELECT c.id, c.name, VALUE AS value, length(c.value) AS size, c.version, c.saves, c.run, c.saved_at
+SELECT c.id, c.name, {value} AS value, length(c.value) AS size, c.version, c.saves, c.run, \
+c.saved_at
 FROM {checkpoint} c WHERE c.job_id = %(job)s
 """
 # Python sorts them, because an order by ID would tempt the planner to walk over the whole table.
 SELECT_CHECKPOINTS_WITHOUT_VALUES: Final = Statement(
-    _SELECT_CHECKPOINTS_SQL.replace("VALUE", "''"), StoredCheckpoint
+    fill_sql(_SELECT_CHECKPOINTS_SQL, value="''"), StoredCheckpoint
 )
 SELECT_NAMED_CHECKPOINTS: Final = Statement(
-    _SELECT_CHECKPOINTS_SQL.replace("VALUE", "c.value") + "AND c.name {any:names}", StoredCheckpoint
+    fill_sql(_SELECT_CHECKPOINTS_SQL, value="c.value") + "AND c.name {any:names}", StoredCheckpoint
 )
 
 

@@ -12,14 +12,12 @@ from backwave_django import monitor
 from backwave_django.admin.failures import traceback_excerpt
 from backwave_django.models import FailureGroup, Job, OperatorAction
 from tests.admin.conftest import checked_html, confirm_action, flash_messages
+from tests.support.admin.failures import PAGE, VIEW, act_on_all
 from tests.support.browser import launch_browser
 from tests.support.factories import FailureGroupFactory, JobFactory, OutcomeFactory, uuid7
 from tests.support.monitor.failures import worst_failures
 
 pytestmark = pytest.mark.django_db
-
-PAGE = reverse("admin:backwave_failuregroup_changelist")
-VIEW = ("view_failuregroup", "view_job")
 
 
 def fail(wire_name, fingerprint="ab12", error="smtplib.SMTPServerDisconnected", **known):
@@ -34,17 +32,6 @@ def fail(wire_name, fingerprint="ab12", error="smtplib.SMTPServerDisconnected", 
         job = JobFactory.create(wire_name=wire_name, state=state, **failed)
         OutcomeFactory.create(job=job, error_class=error, message="hunter2", state=state)
     return group
-
-
-def act_on_all(client, action, **values):
-    """Press the button of the first failure on the page, and confirm."""
-    shown = client.get(PAGE).context["errors"][0].failures[0]
-    sent = {"action": action, "everything": "1", "from_failures": "1"}
-    asked = client.post(shown.jobs_url, sent)
-    checked_html(asked)
-    hidden = dict(asked.context["about"].hidden)
-    confirmed = {"action": action, "seen": asked.context["seen"], **hidden, **values}
-    return client.post(shown.jobs_url, confirmed, follow=True)
 
 
 def test_page_names_what_fails_and_keeps_one_error_of_several_types_together(login_with):

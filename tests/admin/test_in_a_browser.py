@@ -16,8 +16,8 @@ from backwave_django.jobs.payload.codec import encode_call
 from backwave_django.models import Job, Lease, Queue
 from backwave_django.monitor.jobs import selection
 from backwave_django.testing import Harness
-from tests.admin.jobs.test_waits import order
-from tests.admin.test_overview import fail, pump
+from tests.support.admin.dashboard import fail, pump
+from tests.support.admin.waiting_jobs import order
 from tests.support.browser import launch_browser
 from tests.support.factories import (
     AttemptCountFactory,

@@ -11,7 +11,7 @@ from backwave_django import operations
 from backwave_django.core.actions import Actor
 from backwave_django.models import FailureGroup, Job, Outcome
 from tests.admin.conftest import checked_html, flash_messages
-from tests.admin.test_overview import EVERYTHING, PAGE, fail, pump
+from tests.support.admin.dashboard import EVERYTHING, PAGE, fail, pump
 from tests.support.factories import JobFactory
 from tests.tools.admin_tour.pages import url
 

@@ -10,40 +10,20 @@ from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 from django.utils import timezone
 
-from backwave_django.models import FailureGroup, Job
-from tests.admin.conftest import VIEW_PERMISSIONS, checked_html
+from backwave_django.models import Job
+from tests.admin.conftest import checked_html
+from tests.support.admin.dashboard import EVERYTHING, PAGE, fail, pump
 from tests.support.factories import (
     AttemptCountFactory,
-    FailureGroupFactory,
     JobFactory,
     LeaseFactory,
     OperatorActionFactory,
-    OutcomeFactory,
     PumpFactory,
     QueueFactory,
     ScheduleFactory,
 )
 
 pytestmark = pytest.mark.django_db
-
-PAGE = reverse("admin:app_list", args=["backwave"])
-EVERYTHING = (*VIEW_PERMISSIONS, "view_schedule", "view_failuregroup")
-
-
-def fail(wire_name, *, state="dead_lettered", **values):
-    """A job whose last attempt failed just now."""
-    now = timezone.now()
-    ended = {"terminal_at": now} if state == "dead_lettered" else {"due_at": now + timedelta(1)}
-    known = {"wire_name": wire_name, "fingerprint": "cause"}
-    job = JobFactory.create(**known, state=state, run=1, spent=1, failed_at=now, **ended, **values)
-    if not FailureGroup.objects.filter(**known).exists():
-        FailureGroupFactory.create(**known, error_class="TimeoutError", first_at=now, last_at=now)
-    OutcomeFactory.create(job=job, state=state, finished_at=now, message="hunter2")
-    return job
-
-
-def pump(**values):
-    return PumpFactory.create(seen_at=timezone.now() + timedelta(minutes=1), **values)
 
 
 def test_page_says_in_one_line_that_all_is_well(login_with):

@@ -12,7 +12,7 @@ import backwave_django as backwave
 from backwave_django.jobs.payload.codec import encode_call
 from backwave_django.models import Job, Outcome
 from tests.admin.conftest import checked_html
-from tests.admin.test_overview import PAGE, fail
+from tests.support.admin.dashboard import PAGE, fail
 from tests.support.factories import JobFactory, WorkflowFactory
 from tests.support.pumps.attempts import temporary_job_type
 from tests.tools.admin_tour.pages import url

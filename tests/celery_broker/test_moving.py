@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.celery_broker.test_site import Site
+from tests.support.celery.site import Site
 from tests.support.waiting import until
 from tests.system.docs.pages import Guide
 from tests.system.message_brokers.brokers import Redis

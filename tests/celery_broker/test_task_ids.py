@@ -9,8 +9,8 @@ from django.core.management import CommandError, call_command
 from backwave_django import find_jobs, operations
 from backwave_django.models import Job
 from backwave_django.testing import Harness
-from tests.management.test_any_id import run
 from tests.support.celery.mill.work import add
+from tests.support.management.commands import run
 
 pytestmark = pytest.mark.usefixtures("app", "db")
 

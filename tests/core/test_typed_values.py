@@ -5,7 +5,6 @@ from datetime import UTC, datetime, timedelta
 from itertools import islice
 
 import pytest
-from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
 from backwave_django.core.cron import (
@@ -20,26 +19,14 @@ from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.windows import Window
 from backwave_django.core.settings.validators import integer_validator
 from backwave_django.core.strings import escape_control_chars, match_ignoring_case, quote_for_shell
+from tests.support.core.spellings import seeded, typed
 
-BLANKS = st.sampled_from(["", " ", "\t", "\n", "\r\n", "\xa0", "\ufeff"])
-CASES = st.sampled_from([str, str.lower, str.upper, str.title])
 UNITS = {
     "second": ("s", "sec", "secs", "second", "seconds"),
     "minute": ("min", "mins", "minute", "minutes"),
     "hour": ("h", "hr", "hrs", "hour", "hours"),
     "day": ("d", "day", "days"),
 }
-
-
-def seeded(test):
-    """Run a property on the same examples every time."""
-    return seed(24)(settings(max_examples=60, database=None)(given(data=st.data())(test)))
-
-
-def typed(data, text, *, any_case=True):
-    """Return a text as somebody might type or paste it."""
-    case = data.draw(CASES) if any_case else str
-    return f"{data.draw(BLANKS)}{case(text)}{data.draw(BLANKS)}"
 
 
 @seeded

@@ -1,14 +1,13 @@
 """Commands take each ID that Backwave shows or returns, or say what it is."""
 
-from io import StringIO
-
 import pytest
-from django.core.management import CommandError, call_command
+from django.core.management import CommandError
 
 import backwave_django as backwave
 from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.support.factories import JobFactory, PumpFactory
+from tests.support.management.commands import run
 from tests.support.tasks.framework import task
 
 pytestmark = pytest.mark.django_db
@@ -23,12 +22,6 @@ def step():
 @task
 def django_task():
     pass
-
-
-def run(*arguments):
-    out = StringIO()
-    call_command(*arguments, stdout=out)
-    return out.getvalue()
 
 
 def test_why_explains_a_workflow_beginning_with_the_job_that_holds_it_up():

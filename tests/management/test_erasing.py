@@ -16,7 +16,7 @@ import backwave_django as backwave
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.models import Job, OperatorAction
 from backwave_django.testing import Harness
-from tests.management.test_operator_commands import run
+from tests.support.management.commands import run
 
 ANN = "ann@example.com"
 logger = logging.getLogger("shop")

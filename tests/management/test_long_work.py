@@ -9,24 +9,9 @@ from django.core.management import CommandError, call_command
 from backwave_django.core import bounds
 from backwave_django.models import Job
 from tests.support.factories import DependencyFactory, JobFactory
+from tests.support.management.terminal import Terminal
 
 pytestmark = pytest.mark.django_db
-
-
-class Terminal(StringIO):
-    """Somebody who interrupts the command when the first count appears."""
-
-    def __init__(self, number):
-        super().__init__()
-        self._number = number
-
-    def isatty(self):
-        return True
-
-    def write(self, text):
-        if "so far" in text and not self.getvalue():
-            signal.raise_signal(self._number)
-        return super().write(text)
 
 
 @pytest.mark.parametrize(

@@ -2,10 +2,8 @@
 
 import json
 from datetime import UTC, datetime, timedelta
-from io import StringIO
 
 import pytest
-from django.core.management import call_command
 from django.core.management.base import CommandError
 
 import backwave_django as backwave
@@ -14,16 +12,11 @@ from backwave_django.core.errors import UnknownJobType
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job, Limit, OperatorAction, Queue
 from tests.support.factories import JobFactory, LeaseFactory, uuid7
+from tests.support.management.commands import run
 
 pytestmark = pytest.mark.django_db
 
 MISSING = str(uuid7(1))
-
-
-def run(*arguments):
-    out = StringIO()
-    call_command(*map(str, arguments), stdout=out)
-    return out.getvalue()
 
 
 def test_cancel_reports_the_result_of_each_job():

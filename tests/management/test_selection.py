@@ -5,8 +5,8 @@ from django.core.management.base import CommandError
 
 from backwave_django import monitor
 from backwave_django.models import Job, OperatorAction, Outcome
-from tests.management.test_operator_commands import run
 from tests.support.factories import JobFactory, OutcomeFactory
+from tests.support.management.commands import run
 
 pytestmark = pytest.mark.django_db
 

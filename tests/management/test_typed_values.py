@@ -23,7 +23,7 @@ from backwave_django.jobs.payload.documents import read_json
 from backwave_django.logs import SafeLogger
 from backwave_django.models import Job, Limit, Queue
 from testproject.shop.models import Order
-from tests.core.test_typed_values import seeded, typed
+from tests.support.core.spellings import seeded, typed
 from tests.support.factories import T0, JobFactory, LimitFactory, QueueFactory
 
 FORGED = "a\x1b[2J\n* Forged"

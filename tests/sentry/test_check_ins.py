@@ -12,8 +12,8 @@ from backwave_django.models import Job
 from backwave_django.store import default_store
 from backwave_django.store.declared_schedules import sync_schedules
 from backwave_django.testing import Harness
-from tests.sentry.test_events import TWICE, charge, configure
 from tests.support.pumps.attempts import temporary_job_type
+from tests.support.sentry.jobs import TWICE, charge, configure
 
 pytestmark = [pytest.mark.django_db, pytest.mark.any_database]
 

@@ -11,7 +11,6 @@ from cryptography.fernet import Fernet
 from django.utils import timezone
 
 import backwave_django as backwave
-from backwave_django.core.groups import PumpStopConditions
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job, Lease
 from backwave_django.store import default_store
@@ -20,6 +19,7 @@ from tests.support.factories import JobFactory
 from tests.support.pumps.attempts import temporary_job_type
 from tests.support.pumps.running import RunningNode
 from tests.support.sentry.inbox import IS_VERSION_2, error_name
+from tests.support.sentry.jobs import ONCE, TOKEN, TWICE, acharge, charge, configure, run_jobs
 from tests.support.waiting import until
 from tests.system.processes.processes import enqueue_unknown
 
@@ -28,32 +28,6 @@ pytestmark = [
     pytest.mark.any_database,
     pytest.mark.filterwarnings("ignore:The send_default_pii option is deprecated"),
 ]
-
-TWICE = backwave.Retry(max_attempts=2, initial=timedelta(0))
-ONCE = backwave.Retry(max_attempts=1)
-#: Reversed, because events quote the source code around each frame.
-TOKEN = "2retnuh"[::-1]
-
-
-@backwave.job("sentry.charge", retry=TWICE)
-def charge(order: int) -> None:
-    sentry_sdk.set_tag(f"order-{order}", "seen")
-    sentry_sdk.add_breadcrumb(message=f"charging order {order}")
-    raise ConnectionError("the bank does not answer")
-
-
-@backwave.job("sentry.acharge", retry=TWICE)
-async def acharge(order: int) -> None:
-    charge(order)
-
-
-def configure(settings, **options):
-    settings.BACKWAVE = {**settings.BACKWAVE, "SENTRY": options}
-
-
-def run_jobs(**group):
-    with RunningNode(stop=PumpStopConditions(when_idle=True), **group) as running:
-        assert running.join() == 0
 
 
 def summary(inbox):

@@ -27,9 +27,9 @@ from backwave_django.monitor.failures import read_failure_groups, read_failure_m
 from backwave_django.pumps.joblog import install_job_log_capture
 from backwave_django.testing import Harness
 from tests.mail.conftest import send_through_jobs
-from tests.sentry.test_events import ONCE, TOKEN
 from tests.support.pumps.attempts import temporary_job_type
 from tests.support.sentry.inbox import IS_VERSION_2
+from tests.support.sentry.jobs import ONCE, TOKEN
 from tests.tools.admin_tour.pages import url
 
 pytestmark = [

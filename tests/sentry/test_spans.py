@@ -7,9 +7,9 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 from sentry_sdk.consts import DEFAULT_OPTIONS
 
 from backwave_django.models import Job
-from tests.pumps.reporting.test_tracing import spans  # noqa: F401 - a fixture
-from tests.sentry.test_events import acharge, charge, run_jobs
+from tests.support.pumps.tracing import spans  # noqa: F401 - a fixture
 from tests.support.sentry.inbox import request_span
+from tests.support.sentry.jobs import acharge, charge, run_jobs
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.any_database]
 

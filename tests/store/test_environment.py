@@ -13,9 +13,9 @@ from backwave_django.core.errors import ConfigurationError, StoreUnavailable
 from backwave_django.core.schedules.schedule import DueSchedulesQuery
 from backwave_django.models import Job, OperatorAction, Pump, Queue, Schedule
 from backwave_django.models.environment import Environment
-from tests.pumps.pump.test_pump import note
 from tests.support.builders import T0, claim_request
 from tests.support.factories import JobFactory, PumpFactory
+from tests.support.pumps.notes import note
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import until
 

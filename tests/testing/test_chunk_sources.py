@@ -19,7 +19,7 @@ from backwave_django.jobs.runtime.saved_codec import (
     encode_checkpoint_value,
 )
 from testproject.bench.models import Row
-from tests.testing.test_chunks import TEN, harness, run  # noqa: F401 - a fixture
+from tests.support.jobs.chunks import TEN, harness, run  # noqa: F401 - a fixture
 
 Slotted = make_dataclass("Slotted", ["pk", "n"], slots=True)
 

@@ -11,47 +11,27 @@ from django.db.models import Count, F, Value, Window
 from django.db.models.functions import RowNumber
 
 import backwave_django as backwave
-from backwave_django.models import Checkpoint, Outcome
+from backwave_django.models import Checkpoint
 from backwave_django.monitor.jobs.checkpoints import read_saved_steps
 from backwave_django.testing import Harness
 from testproject.bench.models import Row
+from tests.support.jobs.chunks import (
+    CONTEXT,
+    TEN,
+    harness,  # noqa: F401 - a fixture
+    run,
+)
 from tests.support.pumps.attempts import temporary_job_type
 
-CONTEXT = backwave.context()
 THRICE = backwave.Retry(max_attempts=3, initial=timedelta(minutes=1), multiplier=1.0, jitter=0.0)
-TEN = list(range(10))
-
-
-@pytest.fixture
-def harness(db):
-    Row.objects.bulk_create(Row(n=n) for n in TEN)
-    with Harness(raises=False) as harness:
-        yield harness
 
 
 def day(number):
     return date(2027, 1, number)
 
 
-def run(harness, loops, *, stop_after):
-    """Return the rows that a job gets from ``loops(ctx)``, and how its last attempt ended."""
-    seen = []
-
-    def body(ctx=CONTEXT):
-        for loop in loops(ctx):
-            for chunk in loop:
-                with chunk as rows:
-                    seen.extend(getattr(row, "n", row) for row in rows)
-
-    with temporary_job_type(body) as job:
-        handle = job.enqueue()
-        harness.stop_next(job, after=stop_after)
-        harness.run_until_idle()
-    return seen, Outcome.objects.filter(job_id=handle.id).latest("run")
-
-
 @pytest.mark.parametrize("stop_after", [1, 3, 4, 6, 8])
-def test_each_loop_gets_all_its_rows_wherever_the_job_stops(harness, stop_after):
+def test_each_loop_gets_all_its_rows_wherever_the_job_stops(harness, stop_after):  # noqa: F811 - a fixture
     def loops(ctx):
         return (ctx.chunks(rows, size=4) for rows in (TEN, TEN, Row.objects.all()))
 
@@ -70,17 +50,17 @@ def test_each_loop_gets_all_its_rows_wherever_the_job_stops(harness, stop_after)
         lambda: frozenset(TEN),
     ],
 )
-def test_each_row_is_given_once(harness, rows):
+def test_each_row_is_given_once(harness, rows):  # noqa: F811 - a fixture
     seen, last = run(harness, lambda ctx: [ctx.chunks(rows(), size=4)], stop_after=1)
     assert (seen, last.kind) == (TEN, "succeeded")
 
 
-def test_set_is_read_in_an_order_that_each_process_finds(harness):
+def test_set_is_read_in_an_order_that_each_process_finds(harness):  # noqa: F811 - a fixture
     names = [f"name {n}" for n in TEN]
     assert run(harness, lambda ctx: [ctx.chunks(set(names), size=4)], stop_after=1)[0] == names
 
 
-def test_rows_of_a_join_are_not_lost_between_chunks(harness):
+def test_rows_of_a_join_are_not_lost_between_chunks(harness):  # noqa: F811 - a fixture
     permissions = Permission.objects.order_by("pk")[:3]
     for name in "ab":
         Group.objects.create(name=name).permissions.set(permissions)
@@ -100,7 +80,7 @@ def test_rows_of_a_join_are_not_lost_between_chunks(harness):
         (lambda: {1, "a"}, "cannot sort this set"),
     ],
 )
-def test_rows_that_cannot_be_continued_are_refused_before_the_first(harness, rows, words):
+def test_rows_that_cannot_be_continued_are_refused_before_the_first(harness, rows, words):  # noqa: F811 - a fixture
     seen, last = run(harness, lambda ctx: [ctx.chunks(rows(), size=2)], stop_after=1)
     assert (seen, words in last.message) == ([], True)
 
@@ -118,27 +98,27 @@ def test_rows_that_cannot_be_continued_are_refused_before_the_first(harness, row
         lambda run: Row.objects.alias(day=Value(day(run))).filter(day=day(run)),
     ],
 )
-def test_position_of_other_rows_is_refused(harness, rows):
+def test_position_of_other_rows_is_refused(harness, rows):  # noqa: F811 - a fixture
     seen, last = run(harness, lambda ctx: [ctx.chunks(rows(ctx.lease_token), size=4)], stop_after=1)
     assert (seen, "got different rows" in last.message) == (TEN[:4], True)
 
 
 @pytest.mark.parametrize("kind", [float, Decimal, day, timedelta])
-def test_position_of_other_numbers_or_dates_is_refused(harness, kind):
+def test_position_of_other_numbers_or_dates_is_refused(harness, kind):  # noqa: F811 - a fixture
     seen, last = run(
         harness, lambda ctx: [ctx.chunks([kind(ctx.lease_token)] * 3, size=2)], stop_after=1
     )
     assert (seen, "got different rows" in last.message) == ([kind(1)] * 2, True)
 
 
-def test_filter_for_a_range_may_differ_between_attempts(harness):
+def test_filter_for_a_range_may_differ_between_attempts(harness):  # noqa: F811 - a fixture
     def loops(ctx):
         return [ctx.chunks(Row.objects.filter(n__lt=100 + ctx.lease_token), size=4)]
 
     assert run(harness, loops, stop_after=1)[0] == TEN
 
 
-def test_named_loops_may_come_in_another_order(harness):
+def test_named_loops_may_come_in_another_order(harness):  # noqa: F811 - a fixture
     def loops(ctx):
         names = "ab" if ctx.lease_token == 1 else "ba"
         return (ctx.chunks([f"{name}{n}" for n in range(2)], 1, name=name) for name in names)
@@ -151,7 +131,10 @@ def test_named_loops_may_come_in_another_order(harness):
     [(TEN, '{"rows":6}', TEN[6:]), (set(TEN), '{"rows":6}', [])],
 )
 def test_position_without_a_digest_continues_unless_its_order_is_unknown(
-    harness, rows, position, expected
+    harness,
+    rows,
+    position,
+    expected,  # noqa: F811 - a fixture
 ):
     def loops(ctx):
         saved = {"value": position, "version": 1, "run": 1, "saves": 1, "saved_at": harness.now}
@@ -182,7 +165,7 @@ def _without_with(ctx):
         (lambda ctx: ctx.chunks(TEN, name=""), "must be a string"),
     ],
 )
-def test_wrong_loop_is_refused(harness, use, words):
+def test_wrong_loop_is_refused(harness, use, words):  # noqa: F811 - a fixture
     assert words in run(harness, use, stop_after=9)[1].message
 
 
@@ -193,13 +176,13 @@ def test_chunk_whose_commit_always_fails_runs_out_of_attempts():
             with chunk:
                 Permission.objects.create(content_type_id=10**6, codename="none")
 
-    with temporary_job_type(body, retry=THRICE) as job, Harness(raises=False) as harness:
+    with temporary_job_type(body, retry=THRICE) as job, Harness(raises=False) as harness:  # noqa: F811 - a fixture
         handle = job.enqueue()
         assert harness.advance(hours=1) == 3
     assert handle.refresh().state == "dead_lettered"
 
 
-def test_call_that_raised_may_be_made_again(harness):
+def test_call_that_raised_may_be_made_again(harness):  # noqa: F811 - a fixture
     answers = [ConnectionError(), "paid"]
 
     def pay():
@@ -229,12 +212,12 @@ def test_call_that_raised_may_be_made_again(harness):
         (Row.objects.all, False),
     ],
 )
-def test_order_that_is_dropped_is_logged(harness, caplog, rows, warns):
+def test_order_that_is_dropped_is_logged(harness, caplog, rows, warns):  # noqa: F811 - a fixture
     assert run(harness, lambda ctx: [ctx.chunks(rows(), size=4)], stop_after=1)[0] == TEN
     assert ("ignores order_by()" in caplog.text) is warns
 
 
-def test_tracked_queryset_continues_although_finished_rows_leave_it(harness):
+def test_tracked_queryset_continues_although_finished_rows_leave_it(harness):  # noqa: F811 - a fixture
     def loops(ctx):
         left = Row.objects.filter(n__gte=4 if ctx.position else 0)
         return [ctx.chunks(ctx.track(left), size=4)]
@@ -250,7 +233,7 @@ def test_tracked_queryset_continues_although_finished_rows_leave_it(harness):
         lambda: Row.objects.order_by("-n").values_list("n", flat=True),
     ],
 )
-def test_tracked_queryset_keeps_an_order_of_its_own_with_a_warning(harness, caplog, rows):
+def test_tracked_queryset_keeps_an_order_of_its_own_with_a_warning(harness, caplog, rows):  # noqa: F811 - a fixture
     seen, last = run(harness, lambda ctx: [ctx.chunks(ctx.track(rows()), size=4)], stop_after=1)
     assert (seen, last.kind) == (TEN[::-1], "succeeded")
     assert "cannot read the queryset in track()" in caplog.text
@@ -273,7 +256,10 @@ TRACKED = {
 @pytest.mark.parametrize("leaving", [TEN, TEN[::2]], ids=["all", "some"])
 @pytest.mark.parametrize("shape", TRACKED)
 def test_any_tracked_queryset_gives_each_row_once_although_rows_leave(
-    harness, shape, leaving, stops
+    harness,
+    shape,
+    leaving,
+    stops,  # noqa: F811 - a fixture
 ):
     seen = []
 
@@ -292,7 +278,7 @@ def test_any_tracked_queryset_gives_each_row_once_although_rows_leave(
     assert (sorted(seen), handle.state, handle.record.run) == (TEN, "succeeded", len(stops) + 1)
 
 
-def test_tracked_queryset_is_refused_if_finished_and_unfinished_rows_have_changed(harness):
+def test_tracked_queryset_is_refused_if_finished_and_unfinished_rows_have_changed(harness):  # noqa: F811 - a fixture
     def loops(ctx):
         left = Row.objects.exclude(n__in=[9, 2] if ctx.position else []).order_by("-n")
         return [ctx.chunks(ctx.track(left), size=4)]
@@ -301,7 +287,7 @@ def test_tracked_queryset_is_refused_if_finished_and_unfinished_rows_have_change
     assert (seen, "got different rows" in last.message) == ([9, 8, 7, 6], True)
 
 
-def test_tracked_queryset_continues_from_a_position_that_counts_rows(harness):
+def test_tracked_queryset_continues_from_a_position_that_counts_rows(harness):  # noqa: F811 - a fixture
     def loops(ctx):
         rows = Row.objects.order_by("pk")
         return [ctx.chunks(ctx.track(rows if ctx.position else list(rows)), size=4)]
@@ -320,7 +306,7 @@ def test_tracked_queryset_continues_from_a_position_that_counts_rows(harness):
     ],
 )
 @pytest.mark.parametrize("have_moved", [False, True])
-def test_key_tells_changed_values_from_moved_rows(harness, caplog, shape, key, have_moved):
+def test_key_tells_changed_values_from_moved_rows(harness, caplog, shape, key, have_moved):  # noqa: F811 - a fixture
     def loops(ctx):
         is_resumed = bool(ctx.position)
         numbers = TEN[::-1] if is_resumed and have_moved else TEN
@@ -340,13 +326,13 @@ def test_key_tells_changed_values_from_moved_rows(harness, caplog, shape, key, h
         (lambda: [{"id": 1}], ["id"], "must be a function"),
     ],
 )
-def test_wrong_key_is_refused_before_the_first_chunk(harness, rows, key, words):
+def test_wrong_key_is_refused_before_the_first_chunk(harness, rows, key, words):  # noqa: F811 - a fixture
     seen, last = run(harness, lambda ctx: [ctx.chunks(rows(), key=key)], stop_after=1)
     assert seen == []
     assert words in last.message
 
 
-def test_doubt_about_changed_rows_names_key(harness, caplog):
+def test_doubt_about_changed_rows_names_key(harness, caplog):  # noqa: F811 - a fixture
     def loops(ctx):
         return [ctx.chunks([{"id": n * n, "done": bool(ctx.position)} for n in TEN], size=4)]
 

@@ -11,12 +11,12 @@ from django.db import transaction
 
 import backwave_django as backwave
 from backwave_django.core.errors import InsideTransaction
-from backwave_django.models import Checkpoint, Job, Outcome
+from backwave_django.models import Checkpoint, Job
 from backwave_django.testing import Harness
 from testproject.bench.models import Row
+from tests.support.jobs.resuming import SLOW, kinds
 from tests.support.pumps.attempts import temporary_job_type
 
-SLOW = backwave.Retry(max_attempts=3, initial=timedelta(minutes=1), multiplier=1.0, jitter=0.0)
 CONTEXT = backwave.context()
 
 
@@ -34,12 +34,6 @@ def write(names):
 
 def written():
     return get_user_model().objects.count()
-
-
-def kinds(handle):
-    return [
-        *Outcome.objects.filter(job_id=handle.id).order_by("run").values_list("kind", flat=True)
-    ]
 
 
 def test_job_that_a_deploy_stops_continues_after_its_last_chunk(harness):

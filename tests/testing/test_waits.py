@@ -15,8 +15,8 @@ from backwave_django.core.actions import Actor
 from backwave_django.core.errors import InsideTransaction, InvalidOption, JobGone, UsageError
 from backwave_django.models import Job, Lease, Outcome, Workflow
 from backwave_django.testing import Harness
+from tests.support.jobs.resuming import SLOW, kinds
 from tests.support.pumps.attempts import temporary_job_type
-from tests.testing.test_resuming import SLOW, kinds
 
 DAY = timedelta(days=1)
 ADA = Actor(name="ada")

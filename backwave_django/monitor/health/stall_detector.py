@@ -29,7 +29,7 @@ from backwave_django.core.limits.windows import Window, parse_stored_window
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import AttemptCount, Checkpoint, Job, Lease, OperatorAction
 from backwave_django.models.queue import JobTypePause
-from backwave_django.monitor.blockers import Blocker, BlockerFinder
+from backwave_django.monitor.blockers import Blocker, BlockerFinder, BlockerKind
 from backwave_django.monitor.limits import LimitView, read_limit_views
 from backwave_django.monitor.pumps import ENDED_PUMP_STATES, PumpView
 from backwave_django.monitor.queues import MAX_QUEUES, QueueView
@@ -249,11 +249,8 @@ class StallDetector:
         }
         limits: Mapping[str, LimitView] = {}
         if job_type_by_key:
-            running = Counter(
-                key for job in self.running_jobs for key in job_limit_keys(job.limit_key)
-            )
             limits = read_limit_views(
-                list(job_type_by_key), clock=self._clock, job_types=job_type_by_key, running=running
+                list(job_type_by_key), clock=self._clock, job_types=job_type_by_key
             )
         # The query has left out the jobs of paused types.
         finder = BlockerFinder(clock=self._clock, limits=limits, paused={})
@@ -543,12 +540,13 @@ def _count_jobs_within_limits(job_groups: Iterable[_DueJobs]) -> int:
     """Return how many of the due jobs could start together under the holds and limits."""
     taken: Counter[str] = Counter()
     total = 0
-    for group, limits, _blockers in job_groups:
-        concurrency_limits = ((limit, 0 if limit.hold else limit.cap.number) for limit in limits)
+    for group, limits, blockers in job_groups:
+        if any(each.kind is BlockerKind.HOLD for each in blockers):
+            continue
         free_slots = [
-            concurrency - limit.running - taken[limit.key]
-            for limit, concurrency in concurrency_limits
-            if concurrency is not None
+            limit.cap.number - limit.running - taken[limit.key]
+            for limit in limits
+            if limit.cap.number is not None
         ]
         starts = [
             limit.imminent_starts - taken[limit.key]

@@ -97,10 +97,10 @@ class AttemptRunner:
         observers: Sequence[AttemptObserver] = (),
         own_process: Callable[[Assignment], e.AttemptEnded | None] | None = None,
         new_sync_calls: Callable[[], SyncCallExecutor] | None = None,
-        error_tracker: ErrorTracker | None = None,
+        error_tracker: ErrorTracker,
         deferred_writes: DeferredWrites | None = None,
     ) -> None:
-        self._error_tracker = error_tracker or ErrorTracker()
+        self._error_tracker = error_tracker
         self._deferred_writes = deferred_writes
         self._clock = clock
         self._scopes = scopes

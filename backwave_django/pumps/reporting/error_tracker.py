@@ -1,7 +1,7 @@
 """The hook through which an error tracker reports attempts."""
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager
 from datetime import datetime
 from typing import Protocol
 
@@ -22,27 +22,25 @@ class AttemptReporter(Protocol):
         """Return what the reporter in the job's own process needs in order to continue this one."""
 
 
-class ErrorTracker:
-    """A service that wraps each attempt in a scope of its own. This base class does nothing.
+class ErrorTracker(Protocol):
+    """A service that wraps each attempt in a scope of its own.
 
     Attempts are wrapped only once the project has imported ``library``, and cost nothing before.
     """
 
-    library = ""
+    library: str
 
     def report_attempt(
         self,
-        job: LeasedJob,  # noqa: ARG002 - for subclasses
+        job: LeasedJob,
         *,
-        now: datetime,  # noqa: ARG002 - for subclasses
-        handed_over: str | None,  # noqa: ARG002 - for subclasses
+        now: datetime,
+        handed_over: str | None,
     ) -> AbstractContextManager[AttemptReporter | None]:
         """Return the scope of an attempt, which yields its reporter, if it is to have one.
 
         In a job's own process, ``handed_over`` comes from the reporter in the pump.
         """
-        return nullcontext()
 
     def capture_process_scope(self) -> Callable[[], object] | None:
         """Return a function that gives a new context what the project has set up on this thread."""
-        return None

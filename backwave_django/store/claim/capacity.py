@@ -11,6 +11,7 @@ from backwave_django.core.limits.capacity import Capacity
 from backwave_django.core.limits.keys import (
     JOINED_KEYS_RANGE,
     DeclaredLimits,
+    EffectiveLimit,
     LimitSpec,
     LimitTable,
     is_joined_key,
@@ -31,7 +32,7 @@ from backwave_django.store.claim.lease_floor import LeaseQuery
 from backwave_django.store.claim.reservations import read_reservations
 from backwave_django.store.claim.survey import log_invalid_value_once
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.statements import Statement, fill_sql
 
 logger = SafeLogger("backwave.store")
 
@@ -85,9 +86,9 @@ WHERE l.limit_key > %(low)s AND l.limit_key < %(high)s AND l.limit_key IS NOT NU
 GROUP BY l.limit_key, l.queue
 """
 SELECT_LIMIT_USAGE: Final = LeaseQuery(
-    _LIMIT_USAGE_SQL.replace("{buckets}", BUCKETS_SQL),
+    fill_sql(_LIMIT_USAGE_SQL, buckets=BUCKETS_SQL),
     _LimitUsageRow,
-    without_lateral=_LIMIT_USAGE_SQL.replace("{buckets}", BUCKETS_WITHOUT_LATERAL_SQL),
+    without_lateral=fill_sql(_LIMIT_USAGE_SQL, buckets=BUCKETS_WITHOUT_LATERAL_SQL),
 )
 SELECT_FIRST_JOB_TYPE: Final = Statement(
     """
@@ -122,12 +123,19 @@ class LimitUsage:
             }
         )
 
-    def build_capacities(self, declared: LimitTable, *, now: datetime) -> dict[str, Capacity]:
+    def resolve_limits(self, declared: LimitTable) -> dict[str, EffectiveLimit]:
+        """Return the limit that applies to each key."""
+        chosen = self.operator_limits
+        return {key: resolve_limit(key, chosen=chosen, declared=declared) for key in self._keys}
+
+    def build_capacities(
+        self, limits: Mapping[str, EffectiveLimit], *, now: datetime
+    ) -> dict[str, Capacity]:
         """Return each key's limit and use, without its reservation."""
-        capacities = {}
-        for key in self._keys:
-            limit = resolve_limit(key, chosen=self.operator_limits, declared=declared)
-            capacities[key] = Capacity(limit.cap, now, limit.overridden, limit.is_rate_by_operator)
+        capacities = {
+            key: Capacity(limit.cap, now, limit.overridden, limit.is_rate_by_operator)
+            for key, limit in limits.items()
+        }
         for row in self._rows:
             _add_usage_to_capacities(capacities, row, now=now)
         return capacities
@@ -148,9 +156,10 @@ def load_capacities(
 ) -> dict[str, Capacity]:
     """Return each key's limit and use; see ``ClaimTables.load_capacities``."""
     usage = LimitUsage(session, keys)
-    capacities = usage.build_capacities(
-        declared.with_job_type_limits(_find_declaring_job_types(session, declared, keys)), now=now
+    limits = usage.resolve_limits(
+        declared.with_job_type_limits(_find_declaring_job_types(session, declared, keys))
     )
+    capacities = usage.build_capacities(limits, now=now)
     for key, capacity in capacities.items():
         if isinstance(rate := capacity.cap.rate, UnreadableRate):
             log_invalid_value_once(

@@ -20,7 +20,7 @@ from msgspec import Struct, field
 from backwave_django.store.claim.floors import SurveyPace
 from backwave_django.store.sql.executor import R
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.statements import Statement, fill_sql
 
 #: The transaction's number has 20 hexadecimal digits, and the other 12 are random.
 NEW_LEASE_ID_SQL: Final = """((SELECT lpad(to_hex(pg_current_xact_id()::text::bigint), 20, '0'))
@@ -116,9 +116,11 @@ class LeaseQuery(Generic[R]):
     """A SELECT in two forms with the same result. Its text calls the table ``{leases}``."""
 
     def __init__(self, text: str, rows: type[R], *, without_lateral: str = "") -> None:
-        of_table, of_ranges = (text.replace("{leases}", name) for name in ("{lease}", "leases"))
+        of_table, of_ranges = (fill_sql(text, leases=name) for name in ("{lease}", "leases"))
         self.of_table = Statement(
-            of_table, rows, without_lateral=without_lateral.replace("{leases}", "{lease}")
+            of_table,
+            rows,
+            without_lateral=without_lateral and fill_sql(without_lateral, leases="{lease}"),
         )
         self.of_ranges = Statement(
             f"""{_LEASES_IN_RANGES_SQL}

@@ -19,7 +19,7 @@ from backwave_django.core.claim.tables import PARKED_SHELF
 from backwave_django.store.hints import announce_jobs_in_any_queue
 from backwave_django.store.sql.blocking import is_pause_active
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.statements import IdRow, Statement, fill_sql
 from backwave_django.store.sql.steps import lock_by_ids_sql
 
 #: The maximum number of jobs that one transaction parks or restores.
@@ -63,11 +63,14 @@ FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs}
 """
 )
 _POSTPONE_JOBS: Final = Statement(
-    """
+    fill_sql(
+        """
 UPDATE {job}{index:PRIMARY} SET due_at = %(until)s,
-  shelf = CASE WHEN limit_key IS NOT NULL THEN PARKED END
+  shelf = CASE WHEN limit_key IS NOT NULL THEN {parked} END
 WHERE id {any:jobs}
-""".replace("PARKED", str(PARKED_SHELF))
+""",
+        parked=str(PARKED_SHELF),
+    )
 )
 _SELECT_FIRST_PARKED_JOBS: Final = Statement(
     """

@@ -32,7 +32,7 @@ from backwave_django.store.sql.executor import Query
 from backwave_django.store.sql.own_environment import IS_OWN, environment_sql_parameters
 from backwave_django.store.sql.rows import ANY_LEASE, AppliedOutcome
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.statements import Statement, fill_sql
 
 
 class ClaimedRow(NamedTuple):
@@ -50,8 +50,8 @@ WITH asked AS MATERIALIZED (
 level AS MATERIALIZED (  -- those that no operator holds back by now
   SELECT l.queue, l.priority, l.floor_due, l.floor_id, l.ord
   FROM asked l LEFT JOIN {queue} q ON q.name = l.queue
-  WHERE q."window" IS NULL AND MAY_QUEUE_START
-    AND KNOWS_ALL_PAUSED_TYPES
+  WHERE q."window" IS NULL AND {may_queue_start}
+    AND {knows_all_paused_types}
     AND (SELECT c.key FROM {limit} c WHERE c.key = {key_of:l.queue}) IS NULL
     -- None at all if a keyed job has become due, which only a search can put in order.
     AND NOT EXISTS (SELECT FROM asked a CROSS JOIN LATERAL (
@@ -66,7 +66,7 @@ pick AS MATERIALIZED (
     WHERE b.state = 'scheduled' AND b.limit_key IS NULL AND b.queue = level.queue
       AND b.priority = level.priority AND b.due_at <= %(now)s
       AND (b.due_at, b.id) >= (level.floor_due, level.floor_id)
-      AND IS_CLAIMABLE
+      AND {is_claimable}
     ORDER BY b.due_at, b.id LIMIT %(size)s FOR UPDATE SKIP LOCKED) j LIMIT %(size)s),
 """
 # Keyed jobs are read as in ``SELECT_CLAIMABLE_JOBS``, and locked if they are unchanged. The lock
@@ -84,22 +84,22 @@ WITH pick AS MATERIALIZED (
       WHERE s.key IS NULL AND b.state = 'scheduled' AND b.limit_key IS NULL AND b.queue = s.queue
         AND b.priority = s.priority AND b.due_at <= %(now)s
         AND (b.due_at, b.id) >= (s.floor_due, s.floor_id)
-        AND IS_CLAIMABLE
+        AND {is_claimable}
       ORDER BY b.due_at, b.id LIMIT s.wanted FOR UPDATE SKIP LOCKED) plain
     UNION ALL
-    (SELECT keyed.id FROM (JOBS_OF_SUBQUEUE LIMIT s.wanted + 64) x
+    (SELECT keyed.id FROM ({jobs_of_subqueue} LIMIT s.wanted + 64) x
     CROSS JOIN LATERAL (
       SELECT t.id FROM {job} t
       WHERE t.ctid = x.ctid
         AND (t.state = 'scheduled' AND t.queue = s.queue AND t.limit_key = s.key
-          AND t.due_at <= %(now)s AND IS_BEFORE_DEADLINE) IS TRUE
+          AND t.due_at <= %(now)s AND {is_before_deadline}) IS TRUE
       FOR UPDATE SKIP LOCKED) keyed
     LIMIT s.wanted)) j
-  WHERE IS_OWN
+  WHERE {is_own}
   LIMIT %(size)s),
 """
 # The update is not joined with ``pick``, or a plan could look up the whole batch for each job.
-_LEASE_PICKED_JOBS_SQL: Final = (
+_LEASE_PICKED_JOBS_SQL: Final = fill_sql(
     """
 batch AS MATERIALIZED (SELECT array_agg(p.id) AS ids, array_agg(p.ord) AS ords FROM pick p),
 claimed AS (  -- the numbers that govern an attempt are the job's own, its type's, or the group's
@@ -108,9 +108,9 @@ claimed AS (  -- the numbers that govern an attempt are the job's own, its type'
       COALESCE({policy:j.own_retry}, %(own)s::jsonb ->> j.wire_name, %(retry)s), ';', 1)::int),
     at_most_once = (j.wire_name = ANY (%(once)s::text[])) IS TRUE
   WHERE j.id = ANY ((SELECT b.ids FROM batch b)::uuid[])
-  RETURNING NEW_LEASE_ID AS lease_id, j.id,
+  RETURNING {new_lease_id} AS lease_id, j.id,
     ((SELECT b.ords FROM batch b))[array_position((SELECT b.ids FROM batch b), j.id)] AS ord,
-    LEASED_COLUMNS, j.max_attempts || ltrim(
+    {leased_columns}, j.max_attempts || ltrim(
       COALESCE({policy:j.own_retry}, %(own)s::jsonb ->> j.wire_name, %(retry)s), '0123456789'
     ) AS retry),
 leased AS (
@@ -118,30 +118,34 @@ leased AS (
     cancel_requested, retry)
   SELECT c.lease_id, c.id, c.queue, c.limit_key, %(pump)s, c.run, %(now)s, %(expires)s, false,
     c.retry FROM claimed c)
-SELECT LEASED_JOB, j.ord, clock_timestamp() AS clock
+SELECT {leased_job}, j.ord, clock_timestamp() AS clock
 FROM claimed j ORDER BY j.ord, j.due_at, j.id
-""".replace("NEW_LEASE_ID", NEW_LEASE_ID_SQL)
-    .replace("LEASED_COLUMNS", LEASED_COLUMNS_SQL)
-    .replace("LEASED_JOB", leased_job_sql(expires_at="%(expires)s::timestamptz"))
+""",
+    new_lease_id=NEW_LEASE_ID_SQL,
+    leased_columns=LEASED_COLUMNS_SQL,
+    leased_job=leased_job_sql(expires_at="%(expires)s::timestamptz"),
 )
 
 
-def _build_lease_statement(pick_sql: str) -> Statement[ClaimedRow]:
-    conditions = {
-        "IS_OWN": IS_OWN,
-        "JOBS_OF_SUBQUEUE": keyed_subqueue_sql("j.ctid", queue="s.queue", priority="s.priority"),
-        "MAY_QUEUE_START": MAY_QUEUE_START,
-        "KNOWS_ALL_PAUSED_TYPES": KNOWS_ALL_PAUSED_TYPES,
-        "IS_CLAIMABLE": is_claimable_sql("b"),
-        "IS_BEFORE_DEADLINE": is_before_deadline_sql("t"),
-    }
-    for name, condition in conditions.items():
-        pick_sql = pick_sql.replace(name, condition)
-    return Statement(pick_sql + _LEASE_PICKED_JOBS_SQL, ClaimedRow)
-
-
-LEASE_UNLIMITED_JOBS: Final = _build_lease_statement(_PICK_UNLIMITED_JOBS_SQL)
-LEASE_JOBS_PER_SUBQUEUE: Final = _build_lease_statement(_PICK_JOBS_PER_SUBQUEUE_SQL)
+LEASE_UNLIMITED_JOBS: Final = Statement(
+    fill_sql(
+        _PICK_UNLIMITED_JOBS_SQL + _LEASE_PICKED_JOBS_SQL,
+        may_queue_start=MAY_QUEUE_START,
+        knows_all_paused_types=KNOWS_ALL_PAUSED_TYPES,
+        is_claimable=is_claimable_sql("b"),
+    ),
+    ClaimedRow,
+)
+LEASE_JOBS_PER_SUBQUEUE: Final = Statement(
+    fill_sql(
+        _PICK_JOBS_PER_SUBQUEUE_SQL + _LEASE_PICKED_JOBS_SQL,
+        is_own=IS_OWN,
+        jobs_of_subqueue=keyed_subqueue_sql("j.ctid", queue="s.queue", priority="s.priority"),
+        is_claimable=is_claimable_sql("b"),
+        is_before_deadline=is_before_deadline_sql("t"),
+    ),
+    ClaimedRow,
+)
 
 
 def claim_by_fast_path(

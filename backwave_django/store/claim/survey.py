@@ -37,7 +37,7 @@ from backwave_django.store.sql.blocking import HAS_UNFINISHED_TYPE_PAUSE, MAY_QU
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.own_environment import environment_sql_parameters
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.statements import Statement, fill_sql
 from backwave_django.store.sql.steps import SkipScan, select_for_each_item
 
 logger = SafeLogger("backwave.store")
@@ -51,22 +51,25 @@ class _PriorityDueRow(NamedTuple):
 #: On MySQL, one row for each queue. ``is_keyed`` says whether it has keyed jobs.
 SELECT_SERVED_QUEUES: Final = select_for_each_item(
     "queues",
-    """
+    fill_sql(
+        """
 SELECT s.value AS name,
   q."window" IS NOT NULL OR EXISTS (SELECT 1 FROM {limit} c WHERE c.key = {key_of:%(value)s})
     AS limited,
-  q."window" AS hours, LAST_SHELF AS last_shelf,
+  q."window" AS hours, {last_shelf} AS last_shelf,
   (SELECT j.share FROM {job} j{index:backwave_job_claim_shares}
     WHERE j.state = 'scheduled' AND j.queue = %(value)s
       AND (j.share > '' OR j.share = '' AND j.limit_key IS NOT NULL)
     ORDER BY j.share DESC, j.limit_key DESC LIMIT 1) IS NOT NULL AS is_keyed,
-  NULL AS priority, NULL AS last_due, NULL AS next_due, ANY_TYPE_PAUSE AS any_type_pause,
+  NULL AS priority, NULL AS last_due, NULL AS next_due, {any_type_pause} AS any_type_pause,
   {clock} AS clock, {clock} AS began
 FROM (SELECT %(value)s AS value) s LEFT JOIN {queue} q ON q.name = %(value)s
-WHERE MAY_START
-""".replace("MAY_START", MAY_QUEUE_START)
-    .replace("ANY_TYPE_PAUSE", HAS_UNFINISHED_TYPE_PAUSE)
-    .replace("LAST_SHELF", last_shelf_sql("%(value)s")),
+WHERE {may_start}
+""",
+        may_start=MAY_QUEUE_START,
+        any_type_pause=HAS_UNFINISHED_TYPE_PAUSE,
+        last_shelf=last_shelf_sql("%(value)s"),
+    ),
     SurveyRow,
 )
 

@@ -23,7 +23,7 @@ from backwave_django.core.strings import make_storable
 from backwave_django.store.claim.lease_floor import LeaseQuery
 from backwave_django.store.sql.own_environment import IS_FOREIGN, environment_sql_parameters
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.statements import IdRow, Statement, fill_sql
 from backwave_django.store.sql.steps import chain_statements
 
 
@@ -88,13 +88,16 @@ SELECT_OWNED_LEASES: Final = LeaseQuery(
 )
 # A pump shuts down when the database gets another name, because it could claim no more jobs.
 SELECT_DRAIN_REQUEST_AND_PEERS: Final = Statement(
-    """
-SELECT (SELECT p.drain_requested OR IS_FOREIGN
+    fill_sql(
+        """
+SELECT (SELECT p.drain_requested OR {is_foreign}
     FROM {pump} p WHERE p.id = %(pump)s) AS drain_requested,
   (SELECT count(*) FROM {pump} o JOIN {pump} p ON p.id = %(pump)s AND o.id <> p.id
     WHERE o.seen_at > %(since)s AND o.health = 'healthy' AND o.queues = p.queues) AS peers,
   {clock} AS clock
-""".replace("IS_FOREIGN", IS_FOREIGN),
+""",
+        is_foreign=IS_FOREIGN,
+    ),
     _PumpSignalsRow,
 )
 _UPDATE_LEASE_PROGRESS: Final = _build_update_skipping_locked(

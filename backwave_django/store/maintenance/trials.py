@@ -127,7 +127,8 @@ def _select_startable(
 
 def _find_blocked_keys(session: Session, keys: set[str], *, now: datetime) -> set[str]:
     """Return the keys that are on hold, or that have more leases than an operator now allows."""
-    capacities = LimitUsage(session, keys).build_capacities(LimitTable(), now=now)
+    usage = LimitUsage(session, keys)
+    capacities = usage.build_capacities(usage.resolve_limits(LimitTable()), now=now)
     return {
         key
         for key, capacity in capacities.items()

@@ -43,7 +43,7 @@ from backwave_django.store.repeats import find_jobs_already_done
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.faults import is_unique_violation
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.statements import IdRow, Statement, fill_sql
 from backwave_django.store.sql.steps import find_reachable_jobs
 
 _PARENT_EDGES_SQL: Final = """
@@ -60,7 +60,7 @@ _CANCELLED_DESCENDANTS_SQL: Final = """
 WITH RECURSIVE below (id) AS (
   SELECT j.id FROM {job} j WHERE j.id {any:jobs} AND j.cause <> 'succeeded'
   UNION
-  SELECT d.child_id FROM below b CROSS JOIN EDGES
+  SELECT d.child_id FROM below b CROSS JOIN {edges}
   WHERE d.mode = 'on_success' AND (
     SELECT c.state = 'cancelled' AND c.cause = 'parent' AND c.wire_name <> %(trial)s
     FROM {job} c WHERE c.id = d.child_id))
@@ -95,14 +95,14 @@ def _find_cancelled_descendants_in_steps(
 
 
 SELECT_CANCELLED_DESCENDANTS: Final = Statement(
-    _CANCELLED_DESCENDANTS_SQL.replace(
-        "EDGES",
-        "LATERAL (SELECT e.child_id, e.mode FROM {dependency} e"
+    fill_sql(
+        _CANCELLED_DESCENDANTS_SQL,
+        edges="LATERAL (SELECT e.child_id, e.mode FROM {dependency} e"
         " WHERE e.parent_id = b.id OFFSET 0) d",
     ),
     IdRow,
-    without_lateral=_CANCELLED_DESCENDANTS_SQL.replace(
-        "EDGES", "{dependency} d ON d.parent_id = b.id"
+    without_lateral=fill_sql(
+        _CANCELLED_DESCENDANTS_SQL, edges="{dependency} d ON d.parent_id = b.id"
     ),
     stepwise=_find_cancelled_descendants_in_steps,
 )

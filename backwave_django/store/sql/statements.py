@@ -259,6 +259,14 @@ class Statement(Generic[R_co]):
         return rendered
 
 
+def fill_sql(text: str, /, **parts: str) -> str:
+    """Fill in the placeholders that only this text has, and leave the others for its database."""
+    for name, part in parts.items():
+        assert f"{{{name}}}" in text, f"the SQL has no placeholder {name}"
+        text = text.replace(f"{{{name}}}", part)
+    return text
+
+
 def render_sql(text: str, database: Dialect) -> RenderedSql:
     """Fill in the placeholders of an SQL text for ``database``."""
     uncommented = _SQL_COMMENT_PATTERN.sub("", text)

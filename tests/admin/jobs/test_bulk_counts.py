@@ -12,7 +12,7 @@ from backwave_django.core import bounds
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job, OperatorAction
 from tests.admin.conftest import flash_messages
-from tests.admin.jobs.test_selection import LIST, many
+from tests.support.admin.job_list import LIST, many
 from tests.support.factories import PumpFactory
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db]

@@ -16,11 +16,11 @@ from backwave_django.models import Job
 from backwave_django.store.reads.job_order import pagination_segments_for_state
 from backwave_django.store.sql.time_limits import StatementTimeout
 from tests.admin.conftest import VIEW_PERMISSIONS, checked_html
+from tests.support.admin.job_list import LIST, shown, walk
 from tests.support.factories import T0, DependencyFactory, JobFactory, LeaseFactory, PumpFactory
 
 pytestmark = pytest.mark.django_db
 
-LIST = reverse("admin:backwave_job_changelist")
 OLD = UUID("01900000-0000-7000-8000-000000000001")
 STATES = [
     "scheduled",
@@ -34,24 +34,9 @@ STATES = [
 ]
 
 
-def shown(response):
-    return [job.pk for job in response.context["cl"].result_list]
-
-
 def many(count, **values):
     """Insert jobs in one statement."""
     return Job.objects.bulk_create(JobFactory.build_batch(count, **values))
-
-
-def walk(client, link, parameters):
-    """Follow ``link`` (newer or older) to the end; return the ids of each page."""
-    pages = []
-    while True:
-        response = client.get(LIST + parameters)
-        pages.append(shown(response))
-        parameters = getattr(response.context["cl"], f"{link}_link")
-        if not parameters:
-            return pages
 
 
 def test_newest_jobs_come_first(login_with):

@@ -13,13 +13,12 @@ from backwave_django.models import Job, OperatorAction, Outcome
 from backwave_django.monitor.jobs import selection
 from backwave_django.monitor.messages import merge_error_messages, normalize_error_message
 from tests.admin.conftest import checked_html, flash_messages
+from tests.support.admin.searches import FAILURES, LIST, found
 from tests.support.browser import launch_browser
 from tests.support.factories import FailureGroupFactory, JobFactory, OutcomeFactory
-from tests.tools.admin_tour.pages import url
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
-LIST, FAILURES = url("job_changelist"), url("failuregroup_changelist")
 KEY = UUID("6f1c2b9e-1d7a-4c55-9a3b-0e8d7c6b5a41")
 
 
@@ -33,10 +32,6 @@ def fail(message):
 def requeue(client, address, **values):
     sent = {"action": "requeue", "everything": "1", "seen": 0, **values}
     return flash_messages(client.post(address, sent, follow=True))
-
-
-def found(client, term):
-    return client.post(LIST, {"q": term}, follow=True).context["cl"].result_list
 
 
 @pytest.fixture

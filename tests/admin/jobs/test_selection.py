@@ -13,6 +13,7 @@ from backwave_django.core.errors import StoreUnavailable
 from backwave_django.models import Job, OperatorAction, Outcome
 from backwave_django.store.sql.time_limits import StatementTimeout
 from tests.admin.conftest import VIEW_PERMISSIONS, checked_html, flash_messages
+from tests.support.admin.job_list import LIST, many
 from tests.support.factories import (
     CheckpointFactory,
     DependencyFactory,
@@ -25,7 +26,6 @@ from tests.support.factories import (
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
-LIST = reverse("admin:backwave_job_changelist")
 LOG = reverse("admin:backwave_operatoraction_changelist")
 DEAD = f"{LIST}?state=dead_lettered&type=mail.*"
 
@@ -43,10 +43,6 @@ def confirm(client, url, action, **values):
     hidden = dict(asked.context["about"].hidden)
     sent = {"action": action, "seen": asked.context["seen"], **hidden, **values}
     return client.post(url, sent, follow=True)
-
-
-def many(count, **values):
-    return Job.objects.bulk_create(JobFactory.build_batch(count, **values))
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from backwave_django.jobs.payload.codec import encode, encode_call
 from backwave_django.models import Job
 from backwave_django.monitor.jobs.search import MAX_CHARS
 from tests.admin.conftest import VIEW_PERMISSIONS, checked_html
-from tests.admin.jobs.test_search import LIST, found
+from tests.support.admin.searches import LIST, found
 from tests.support.factories import JobFactory, OutcomeFactory
 from tests.support.scale import SCALE
 

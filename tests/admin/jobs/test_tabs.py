@@ -11,7 +11,7 @@ from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.labels import state_label
 from backwave_django.monitor.stats import counts
 from tests.admin.conftest import VIEW_PERMISSIONS, checked_html
-from tests.admin.jobs.test_changelist import LIST, shown, walk
+from tests.support.admin.job_list import LIST, shown, walk
 from tests.support.factories import T0, DependencyFactory, JobFactory
 
 pytestmark = pytest.mark.django_db

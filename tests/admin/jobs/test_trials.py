@@ -10,7 +10,7 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job, OperatorAction
 from backwave_django.testing import Harness
 from tests.admin.conftest import checked_html
-from tests.admin.test_failures_page import PAGE, VIEW, act_on_all
+from tests.support.admin.failures import PAGE, VIEW, act_on_all
 from tests.support.factories import MINUTE, T0, FailureGroupFactory, JobFactory
 
 pytestmark = pytest.mark.django_db

@@ -13,21 +13,9 @@ import backwave_django as backwave
 from backwave_django.models import Job, OperatorAction
 from backwave_django.testing import Harness
 from tests.admin.conftest import VIEW_PERMISSIONS, checked_html, confirm_action, flash_messages
+from tests.support.admin.waiting_jobs import order, part
 from tests.support.factories import JobFactory
 from tests.support.pumps.attempts import temporary_job_type
-
-
-@backwave.job("steps.part")
-def part():
-    return None
-
-
-def order():
-    ctx = backwave.current()
-    ctx.remember("reserve", lambda: "shelf 7")
-    ctx.snooze("pause", 0)
-    ctx.gather("checks", [part.s()])
-    return ctx.wait_for("<b>approval", timeout=timedelta(days=3))
 
 
 def sleeper():

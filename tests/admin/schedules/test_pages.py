@@ -17,13 +17,13 @@ from backwave_django.jobs.schedules import schedules
 from backwave_django.models import Job, OperatorAction, Schedule
 from tests.admin.conftest import VIEW_PERMISSIONS as LOOK
 from tests.admin.conftest import checked_html, confirm_action, flash_messages
+from tests.support.admin.schedules import ADD, FORM, url
 from tests.support.factories import JobFactory, ScheduleFactory
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 VIEW = (*LOOK, "view_schedule")
 LIST = reverse("admin:backwave_schedule_changelist")
-ADD = reverse("admin:backwave_schedule_add")
 ACTIONS = {
     "pause": "pause_schedule",
     "resume": "pause_schedule",
@@ -45,10 +45,6 @@ def secret() -> None:
 @pytest.fixture(autouse=True)
 def _fresh(monkeypatch):
     monkeypatch.setattr(schedules, "_declared", [])
-
-
-def url(page, name):
-    return reverse(f"admin:backwave_schedule_{page}", args=[name])
 
 
 def planned(name="nightly", **values):
@@ -291,20 +287,6 @@ def test_a_schedule_that_is_not_there_is_not_found(login_with):
 
 
 # Making
-
-
-FORM = {
-    "name": "mine",
-    "wire_name": "tests.admin.cleanup",
-    "arguments": '{"days": 30}',
-    "cron": "0 2 * * *",
-    "every": "",
-    "timezone": "Europe/Zurich",
-    "catch_up": "skip",
-    "queue": "",
-    "priority": "",
-    "reason": "asked for",
-}
 
 
 def test_users_make_schedules_of_job_types_that_are_open_to_them(login_with):

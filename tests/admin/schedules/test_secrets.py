@@ -11,7 +11,7 @@ from pydantic import AfterValidator, BaseModel, SecretStr
 import backwave_django as backwave
 from backwave_django.models import Schedule
 from tests.admin.conftest import checked_html, confirm_action
-from tests.admin.schedules.test_pages import ADD, FORM, url
+from tests.support.admin.schedules import ADD, FORM, url
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 

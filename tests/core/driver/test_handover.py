@@ -8,9 +8,9 @@ from backwave_django.core.driver.handover import (
     earlier_pump_lookback,
 )
 from backwave_django.core.driver.maintenance import MaintenanceBackoff, MaintenanceQueue
-from tests.core.driver.test_maintenance import PURGE, take_all
 from tests.support.core import drivers as d
 from tests.support.core.drivers import EXPIRE, SECOND, SETTLE, T0, at, config
+from tests.support.core.maintenance import PURGE, take_all
 
 INTERVAL = 20 * SECOND
 

@@ -4,8 +4,8 @@ from uuid import UUID
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver.maintenance import HeartbeatScheduler, MaintenanceQueue
 from tests.support.core.drivers import EXPIRE, SECOND, SETTLE, T0, at, config, require_time
+from tests.support.core.maintenance import PURGE, take_all
 
-PURGE = c.Purge(limit=1_000)
 DISPOSE = c.ExpireDeadPumpLeases(pumps=(UUID(int=9),))
 
 
@@ -15,13 +15,6 @@ def contact(**settings: Any) -> HeartbeatScheduler:
 
 def upkeep(**settings: Any) -> MaintenanceQueue:
     return MaintenanceQueue(config=config(**settings), now=T0)
-
-
-def take_all(chores: MaintenanceQueue, *, can_expire_leases: bool = True) -> list[c.StoreCommand]:
-    taken: list[c.StoreCommand] = []
-    while chores.has_due_commands():
-        taken += chores.take(can_expire_leases=can_expire_leases)
-    return taken
 
 
 def test_a_fresh_pump_may_not_sweep():

@@ -31,13 +31,6 @@ LOAD = c.LoadDueSchedules(query=DueSchedulesQuery(limit=DUE_SCHEDULES_BATCH, kno
 REVIEW = c.LoadSchedules(limit=SCHEDULE_EDIT_CHECK_BATCH)
 
 
-def load(store, command, *, now):
-    """Return a store's answer to either command that reads schedules."""
-    if isinstance(command, c.LoadDueSchedules):
-        return store.load_due_schedules(command.query, now=now)
-    return store.load_schedules(after=command.after, limit=command.limit)
-
-
 def schedule(name="s", *, every=10.0, cursor=T0, **values):
     given = {
         "name": name,

@@ -14,7 +14,7 @@ from backwave_django.core.driver.driver import Driver
 from backwave_django.core.lifecycle.leases import HeartbeatRequest, PumpInfo
 from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import ScheduleSpec
-from tests.core.driver.test_scheduled_runs import load
+from tests.support.core.maintenance import load
 from tests.support.memory_store import MemoryStore
 
 pytestmark = pytest.mark.ci

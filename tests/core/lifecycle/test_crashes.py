@@ -7,7 +7,6 @@ from backwave_django.core.lifecycle.crashes import LostAttempt, NextState, next_
 from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.lifecycle.states import Cause, JobState
-from tests.core.driver.steps.test_timeouts import HURRY
 from tests.support.core.drivers import (
     DRAIN,
     RETRY_WITHOUT_JITTER,
@@ -26,6 +25,7 @@ from tests.support.core.drivers import (
     reported_outcome,
     started_driver,
 )
+from tests.support.core.steps import HURRY
 
 SEGFAULT = Failure("backwave_django.JobCrashed", "killed by SIGSEGV")
 

@@ -13,16 +13,14 @@ from functools import partial
 from typing import Any
 
 import pytest
-from django.contrib import admin
 from django.db import transaction
 from hypothesis import HealthCheck, Phase, given, note, settings
 from hypothesis import strategies as st
 
 from backwave_django import operations
-from backwave_django.admin.base.pages import ReadOnlyAdmin
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job, Outcome
-from backwave_django.monitor import compute_alerts, read_overview, run_diagnostics
+from backwave_django.monitor import compute_alerts
 from backwave_django.monitor.jobs.explain import explain
 from backwave_django.testing import Harness
 from tests.support import factories as f
@@ -37,13 +35,13 @@ from tests.support.pumps.any_values import (
     row_insertions,
     target_calls,
 )
+from tests.support.pumps.inspection import look
 from tests.support.pumps.running import RunningNode
 from tests.support.scale import IS_SCALED, SCALE
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.ci
 
-ADMINS = [each for each in admin.site._registry.values() if isinstance(each, ReadOnlyAdmin)]
 SEARCH = settings(
     max_examples=8 * SCALE,
     derandomize=not IS_SCALED,
@@ -98,16 +96,6 @@ def ask(*, now: datetime) -> None:
     compute_alerts(clock=now)
     for job in Job.objects.only("pk"):
         assert explain(job.pk, clock=now)
-
-
-def look(client: Any, *, now: datetime) -> None:
-    """Open what people open: the first page, the doctor, all lists, and some rows of each."""
-    read_overview(clock=now)
-    run_diagnostics(node_clock=now)
-    for page in ADMINS:
-        assert client.get(page.url("changelist")).status_code == 200, page
-        for row in page.model._default_manager.all()[:3]:
-            assert client.get(page.url("change", row.pk)).status_code in {200, 302}, row
 
 
 @pytest.mark.django_db

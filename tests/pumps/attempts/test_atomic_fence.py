@@ -12,7 +12,7 @@ import backwave_django as backwave
 from backwave_django.models import Job, Lease, Outcome
 from backwave_django.monitor.database import database_clock
 from backwave_django.store import default_store
-from tests.pumps.attempts.test_atomic import ATOMIC, drained, kinds, names, wait
+from tests.support.pumps.atomic import ATOMIC, drained, kinds, names, wait
 from tests.support.pumps.running import RunningNode
 from tests.support.pumps.shared_state import BEGUN, GO
 from tests.support.waiting import until

@@ -11,7 +11,7 @@ import backwave_django as backwave
 from backwave_django.models import Checkpoint, Job, Lease, Outcome, Pump
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.jobs.explain import describe_how_job_ended
-from tests.pumps.attempts.test_atomic import ATOMIC, drained, kinds, names
+from tests.support.pumps.atomic import ATOMIC, drained, kinds, names
 from tests.support.pumps.running import RunningNode
 from tests.support.pumps.shared_state import BEGUN, GO, SEEN
 from tests.support.waiting import until

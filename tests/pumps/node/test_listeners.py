@@ -8,8 +8,8 @@ from django.db.backends.signals import connection_created
 
 from backwave_django.pumps.node import listeners
 from backwave_django.store.hints import CHANNEL, Hint, encode_hint
-from tests.pumps.pump.test_pump import note
 from tests.support.factories import JobFactory
+from tests.support.pumps.notes import note
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import until
 

@@ -9,9 +9,9 @@ import backwave_django as backwave
 from backwave_django.models import Job, Outcome
 from backwave_django.monitor import database_clock
 from backwave_django.testing import Harness
-from tests.pumps.attempts.test_any_value import look
 from tests.support import factories as f
 from tests.support.pumps.any_values import INSTANTS, RUNNABLE
+from tests.support.pumps.inspection import look
 
 pytestmark = pytest.mark.django_db
 

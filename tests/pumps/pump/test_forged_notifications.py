@@ -7,8 +7,8 @@ from django.db import connection
 
 from backwave_django.models import Pump
 from backwave_django.store.hints import CHANNEL
-from tests.pumps.pump.test_pump import note
 from tests.support.pumps.forged_notifications import FORGED_PAYLOADS
+from tests.support.pumps.notes import note
 from tests.support.pumps.running import RunningNode
 from tests.support.pumps.shared_state import SEEN
 from tests.support.waiting import until

@@ -12,6 +12,7 @@ from backwave_django.monitor import database_clock
 from backwave_django.pumps.node.shutdown import EXIT_DRAINED, EXIT_JOBS_ABANDONED
 from backwave_django.pumps.pump import load
 from tests.support.pumps.attempts import temporary_job_type
+from tests.support.pumps.notes import note
 from tests.support.pumps.running import RunningNode
 from tests.support.pumps.shared_state import BEGUN, GO
 from tests.support.pumps.shared_state import SEEN as RAN
@@ -23,12 +24,6 @@ pytestmark = [pytest.mark.each_database, pytest.mark.django_db(transaction=True)
 DRAIN = PumpStopConditions(when_idle=True)
 ONCE = backwave.Retry(max_attempts=1)
 AT_ONCE = backwave.Retry(max_attempts=3, initial=timedelta(0), maximum=timedelta(0), jitter=0)
-
-
-@backwave.job("pump.note")
-def note(value: object) -> object:
-    RAN.append(value)
-    return value
 
 
 @backwave.job("pump.query")

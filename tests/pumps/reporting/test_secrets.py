@@ -5,7 +5,7 @@ from django.db import transaction
 
 import backwave_django as backwave
 from backwave_django.models import Outcome
-from tests.pumps.attempts.test_atomic import drained
+from tests.support.pumps.atomic import drained
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

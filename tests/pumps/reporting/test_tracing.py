@@ -10,8 +10,6 @@ from opentelemetry import trace
 from opentelemetry.instrumentation.django import DjangoInstrumentor
 from opentelemetry.instrumentation.psycopg import PsycopgInstrumentor
 from opentelemetry.sdk.trace import TracerProvider
-from opentelemetry.sdk.trace.export import SimpleSpanProcessor
-from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.sdk.trace.sampling import Decision, StaticSampler
 
 import backwave_django as backwave
@@ -26,6 +24,7 @@ from backwave_django.store import default_store
 from tests.support.factories import ScheduleFactory
 from tests.support.pumps.attempts import AttemptHarness, build_leased_job, temporary_job_type
 from tests.support.pumps.running import RunningNode
+from tests.support.pumps.tracing import spans  # noqa: F401 - a fixture
 from tests.support.waiting import PATIENCE_SECONDS, until
 
 CARD = "4111-1111"
@@ -38,19 +37,8 @@ async def charge(card: str, ctx: backwave.JobContext = backwave.context()) -> No
             raise ConnectionError(f"no answer about {card}")
 
 
-@pytest.fixture
-def spans(monkeypatch):
-    """What was exported, as a function that returns the spans by when they began."""
-    exporter = InMemorySpanExporter()
-    provider = TracerProvider(shutdown_on_exit=False)
-    provider.add_span_processor(SimpleSpanProcessor(exporter))
-    # The official setter works once in a process, and other tests run without tracing.
-    monkeypatch.setattr("opentelemetry.trace._TRACER_PROVIDER", provider)
-    return lambda: sorted(exporter.get_finished_spans(), key=lambda span: span.start_time or 0)
-
-
 @pytest.mark.django_db(transaction=True)
-def test_one_trace_shows_the_request_the_enqueue_and_each_attempt(spans):
+def test_one_trace_shows_the_request_the_enqueue_and_each_attempt(spans):  # noqa: F811 - a fixture
     with trace.get_tracer("web").start_as_current_span("POST /orders"):
         handle = charge.enqueue(CARD)
     with RunningNode():
@@ -84,7 +72,7 @@ def test_one_trace_shows_the_request_the_enqueue_and_each_attempt(spans):
     assert not [span for span in (send, failed, succeeded) if CARD in span.to_json()]
 
 
-def test_attempts_that_lose_their_lease_or_time_out_end_their_spans_once(spans):
+def test_attempts_that_lose_their_lease_or_time_out_end_their_spans_once(spans):  # noqa: F811 - a fixture
     bench = AttemptHarness(observers=(TracingObserver(group="test"),))
 
     def lose() -> None:
@@ -115,7 +103,7 @@ def test_jobs_succeed_although_a_sampler_is_broken(monkeypatch, caplog):
 
 
 @pytest.mark.django_db(transaction=True)
-def test_workflows_are_one_trace_and_jobs_have_none_without_a_provider(spans, monkeypatch):
+def test_workflows_are_one_trace_and_jobs_have_none_without_a_provider(spans, monkeypatch):  # noqa: F811 - a fixture
     backwave.chain(charge.s("1"), charge.options(queue="bank").s("2")).enqueue()
     (send,) = spans()
     assert (send.name, send.attributes["messaging.batch.message_count"]) == ("send", 2)
@@ -127,7 +115,7 @@ def test_workflows_are_one_trace_and_jobs_have_none_without_a_provider(spans, mo
 
 
 @pytest.mark.django_db(transaction=True)
-def test_job_of_a_schedule_shares_a_trace_with_its_retry_and_its_observer(spans, monkeypatch):
+def test_job_of_a_schedule_shares_a_trace_with_its_retry_and_its_observer(spans, monkeypatch):  # noqa: F811 - a fixture
     for name, value in vars(ObserverRegistry()).items():
         monkeypatch.setattr(observers, name, value)
     thank = backwave.job("tracing.thank")(lambda event: event.attempt)
@@ -157,7 +145,7 @@ urlpatterns = [path("orders", lambda _request: HttpResponse(query.enqueue().id))
 @pytest.mark.vendor("postgresql")
 @pytest.mark.urls(__name__)
 @pytest.mark.django_db(transaction=True)
-def test_instrumentations_show_request_enqueue_attempt_and_query(spans, client, settings, request):
+def test_instrumentations_show_request_enqueue_attempt_and_query(spans, client, settings, request):  # noqa: F811 - a fixture
     settings.MIDDLEWARE = []
     for instrumentor in (DjangoInstrumentor(), PsycopgInstrumentor()):
         instrumentor.instrument()

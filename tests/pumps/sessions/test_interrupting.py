@@ -5,7 +5,7 @@ from django.contrib.auth.models import Group
 from django.db import connection, transaction
 
 import backwave_django as backwave
-from tests.pumps.pump.test_pump import note
+from tests.support.pumps.notes import note
 from tests.support.pumps.running import RunningNode
 from tests.support.pumps.shared_state import BEGUN
 from tests.support.waiting import until

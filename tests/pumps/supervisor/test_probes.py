@@ -4,10 +4,8 @@ import os
 import select
 import socket
 import threading
-import urllib.request
 from contextlib import ExitStack
 from datetime import timedelta
-from urllib.error import HTTPError
 
 import pytest
 from django.core.management import CommandError, call_command
@@ -16,20 +14,11 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families
 from backwave_django.models import Pump
 from backwave_django.pumps.node.systemd import SystemdNotifier
 from backwave_django.pumps.supervisor.probes import HealthProbes, serving_probes
+from tests.support.pumps.probes import answer
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.ci
-
-
-def answer(port, path):
-    """Return the status and the text of a path."""
-    try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=30) as found:
-            return found.status, found.read().decode()
-    except HTTPError as error:
-        with error:
-            return error.code, error.read().decode()
 
 
 @pytest.mark.django_db(transaction=True)

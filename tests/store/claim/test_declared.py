@@ -5,9 +5,9 @@ from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.core.limits.rates import Rate
 from backwave_django.models import Lease, Limit, Queue
 from backwave_django.store import PumpStore, default_store
-from tests.store.claim.test_races import in_threads
 from tests.store.conftest import OpenStore
 from tests.support.builders import ACTOR, T0, claim_request, make_declared_limits, new_job, uid
+from tests.support.store.races import in_threads
 
 SAYS = make_declared_limits(
     {"queue:default": LimitSpec(3, Rate.parse("9/minute"))}, {"default": "always"}

@@ -314,7 +314,8 @@ def test_rate_is_charged_without_reading_the_dead_versions_of_its_bucket(store):
 
     def charge():
         save_buckets(store, {"wide": bucket._replace(queue="last")})
-        capacities = LimitUsage(store, ["wide"]).build_capacities(DECLARED.limits, now=T0)
+        usage = LimitUsage(store, ["wide"])
+        capacities = usage.build_capacities(usage.resolve_limits(DECLARED.limits), now=T0)
         assert capacities["wide"].bucket.queue == "last"
 
     pages = Statement("SELECT pg_stat_get_xact_blocks_fetched('{bucket}'::regclass)")

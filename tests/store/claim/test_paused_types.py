@@ -11,8 +11,8 @@ from backwave_django.core.housekeeping import Housekeeping
 from backwave_django.models.queue import JobTypePause, ParkedJob
 from backwave_django.store import default_store
 from backwave_django.store.claim import parking, paused_types
-from tests.store.plans.test_limit_plans import Recorder, analyze_beside, visited
 from tests.support.builders import ACTOR, DAY, MINUTE, SECOND, T0, claim_request, new_job, succeeded
+from tests.support.store.reads import Recorder, analyze_beside, visited
 
 BROKEN = "shop.broken"
 NOW = T0 + MINUTE

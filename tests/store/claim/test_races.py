@@ -2,12 +2,10 @@
 
 import threading
 from collections import Counter
-from collections.abc import Callable
 
 import pytest
 from django.db import connection, transaction
 
-from backwave_django.core.contract import ReportResult
 from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, LeasedJob
 from backwave_django.core.lifecycle.leases import RenewalStatus
 from backwave_django.core.lifecycle.outcomes import Outcome, ReportStatus
@@ -25,6 +23,7 @@ from tests.support.builders import (
     succeeded,
     uid,
 )
+from tests.support.store.races import in_threads, still_busy
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.ci, pytest.mark.each_database]
@@ -33,26 +32,6 @@ pytestmark = [pytest.mark.ci, pytest.mark.each_database]
 CLAIMERS = 8
 ENQUEUERS = 50
 ROUNDS = 5
-
-
-def in_threads(count: int, work: Callable[[int], None]) -> None:
-    """Run ``work`` in threads at once; raise what one of them raised."""
-    faults: list[BaseException] = []
-
-    def run(number: int) -> None:
-        try:
-            work(number)
-        except BaseException as error:
-            faults.append(error)
-
-    threads = [threading.Thread(target=run, args=(n,), daemon=True) for n in range(count)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(120)
-    assert not any(thread.is_alive() for thread in threads)
-    if faults:
-        raise faults[0]
 
 
 def drain(store: PumpStore, pump: int, taken: list[LeasedJob], **options: object) -> None:
@@ -66,11 +45,6 @@ def drain(store: PumpStore, pump: int, taken: list[LeasedJob], **options: object
         reported, claimed = store.report_and_claim(buffered, request, now=T0)
         # Another pump may hold a row for a moment that it has just failed to claim.
         buffered = still_busy(buffered, reported)
-
-
-def still_busy(outcomes: list[Outcome], reported: ReportResult) -> list[Outcome]:
-    rows = zip(outcomes, reported.rows, strict=True)
-    return [outcome for outcome, row in rows if row.verdict is ReportStatus.BUSY]
 
 
 def test_two_thousand_jobs_go_to_eight_pumps_once_each(open_store: OpenStore) -> None:

@@ -9,9 +9,9 @@ import pytest
 from backwave_django.core.limits.rates import Rate
 from backwave_django.models import Limit
 from backwave_django.store import PumpStore, default_store
-from tests.store.claim.test_races import in_threads, still_busy
 from tests.store.conftest import OpenStore
 from tests.support.builders import ACTOR, MINUTE, SECOND, T0, claim_request, new_job, succeeded, uid
+from tests.support.store.races import in_threads, still_busy
 
 pytestmark = pytest.mark.ci
 

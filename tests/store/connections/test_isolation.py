@@ -9,9 +9,9 @@ from backwave_django.core.lifecycle.job import EnqueueResult
 from backwave_django.models import Job
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
-from tests.store.claim.test_races import in_threads
 from tests.store.conftest import OpenStore
 from tests.support.builders import new_job
+from tests.support.store.races import in_threads
 
 pytestmark = pytest.mark.vendor("postgresql")
 

@@ -12,9 +12,9 @@ from backwave_django.checks import databases
 from backwave_django.core.groups import PumpStopConditions
 from backwave_django.models import Job, Lease, Pump
 from backwave_django.monitor import run_diagnostics
-from tests.pumps.pump.test_pump import note
 from tests.support.builders import T0
 from tests.support.factories import JobFactory, LeaseFactory, PumpFactory
+from tests.support.pumps.notes import note
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import until
 

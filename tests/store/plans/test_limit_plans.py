@@ -1,7 +1,6 @@
 """Limited work is found by its keys, however many limits there are and whatever was planned."""
 
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import Any
 from unittest.mock import patch
 
@@ -31,52 +30,12 @@ from backwave_django.store.claim.subqueues import (
 from backwave_django.store.claim.survey import SELECT_QUEUE_LEVELS
 from backwave_django.store.sql.session import _TRY_LOCK_LIMIT_KEYS
 from backwave_django.store.sql.statements import Statement
-from tests.store.plans.test_plans import indexes, kept_plan, nodes, sqlite_steps, unbounded
 from tests.support.builders import ACTOR, DAY, MINUTE, T0, claim_request, new_job
+from tests.support.store.plans import indexes, kept_plan, sqlite_steps, unbounded
+from tests.support.store.reads import Recorder, analyze_beside, visited
 
 LIMITS = "backwave_limit"
 MANY = 10_000
-
-
-class Recorder:
-    """Passes statements on to a store's executor, and keeps them."""
-
-    def __init__(self, store: PumpStore) -> None:
-        self._executor = store.executor
-        self._fetch = store.executor.fetch
-        self.kept: list[tuple[Statement[Any], Any]] = []
-
-    def __enter__(self) -> "Recorder":
-        self._executor.fetch = self._record  # type: ignore[method-assign]  # it passes all on
-        return self
-
-    def __exit__(self, *_error: object) -> None:
-        self._executor.fetch = self._fetch  # type: ignore[method-assign]  # as it was
-
-    def _record(self, statement: Statement[Any], parameters: Any) -> list[Any]:
-        self.kept.append((statement, dict(parameters)))
-        return self._fetch(statement, parameters)
-
-
-class _Undone(Exception):
-    """Raised to roll back what an EXPLAIN has carried out."""
-
-
-def visited(store: PumpStore, statement: Statement[Any], parameters: Any) -> int:
-    """Return how many rows the statement reads when it is carried out once more."""
-    explain = Statement("EXPLAIN (ANALYZE, FORMAT JSON) " + statement.text)
-    plans: list[Any] = []
-    with suppress(_Undone), store.executor.transaction():
-        plans += store.executor.fetch(explain, parameters)
-        raise _Undone
-    return sum(_read(node) for node in nodes(plans[0][0][0]["Plan"]))
-
-
-def _read(node: dict[str, Any]) -> int:
-    if "Relation Name" not in node or "Scan" not in node["Node Type"]:
-        return 0
-    rows = node["Actual Rows"] + node.get("Rows Removed by Filter", 0)
-    return int(rows * node["Actual Loops"])
 
 
 def pages(store: PumpStore, statement: Statement[Any], parameters: Any) -> int:
@@ -139,14 +98,6 @@ def test_limits_are_read_by_keys_though_planned_over_empty_tables(store: PumpSto
     # Patterns have an index of their own, which holds nothing else.
     rest = {node["Index Name"] for node in scans if "Index Cond" not in node}
     assert rest <= {"backwave_limit_pattern"}
-
-
-def analyze_beside(jobs: list[Any]) -> None:
-    """Make PostgreSQL's statistics describe a table with these jobs, and then delete them."""
-    default_store().enqueue(jobs)
-    with connection.cursor() as cursor:
-        cursor.execute("VACUUM FULL ANALYZE backwave_job")
-        cursor.execute("DELETE FROM backwave_job")
 
 
 def _use_each_read_of_blocked_jobs(store: PumpStore) -> None:

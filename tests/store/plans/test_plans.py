@@ -2,7 +2,7 @@
 
 import pkgutil
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from importlib import import_module
 from typing import Any
 
@@ -51,14 +51,19 @@ from backwave_django.store.sql.rows import ANY_LEASE
 from backwave_django.store.sql.statements import Statement
 from tests.support.builders import SECOND, T0, claim_request, heartbeat_request, new_job, succeeded
 from tests.support.factories import JobFactory
+from tests.support.store.plans import (
+    JOBS,
+    indexes,
+    kept_plan,
+    sqlite_steps,
+    unbounded,
+)
 from tests.support.values import replace
 
 postgres = pytest.mark.vendor("postgresql")
 
 BACKLOG = 20_000
-JOBS = "backwave_job"
 CLAIM_INDEXES = {"backwave_job_claim", "backwave_job_claim_due", "backwave_job_pkey"}
-GROWING = {JOBS, "backwave_lease", "backwave_dependency", "backwave_outcome"}
 
 
 @pytest.fixture
@@ -91,32 +96,6 @@ def plan(
     return kept_plan(store, statement)
 
 
-def kept_plan(store: PumpStore, statement: Statement[Any]) -> list[dict[str, Any]]:
-    """Return the nodes of the plan that this session made when it first ran the statement."""
-    prepared = Statement("SELECT name, statement FROM pg_prepared_statements")
-    reading = statement.render(store.database)
-    text = reading.numbered.decode()
-    name = next((row[0] for row in store.executor.fetch(prepared, {}) if row[1] == text), None)
-    assert name, f"this session has not run {text}"
-    nothing = f"({', '.join(['NULL'] * len(reading.names))})" if reading.names else ""
-    explain = Statement(f"EXPLAIN (FORMAT JSON) EXECUTE {name}{nothing}")
-    ((found,),) = store.executor.fetch(explain, {})
-    return list(nodes(found[0]["Plan"]))
-
-
-def sqlite_steps(store: PumpStore, statement: Statement[Any]) -> list[str]:
-    """Return the steps of SQLite's plan for a statement."""
-    reading = statement.render(store.database)
-    explain = Statement(f"EXPLAIN QUERY PLAN {reading.named}")
-    return [row[3] for row in store.executor.fetch(explain, dict.fromkeys(reading.names, "[]"))]
-
-
-def nodes(node: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    yield node
-    for child in node.get("Plans", ()):
-        yield from nodes(child)
-
-
 def walks(found: list[dict[str, Any]]) -> list[str]:
     """Scans and sorts that touch the backlog: whole-table scans of jobs, and large sorts."""
     return [
@@ -125,34 +104,6 @@ def walks(found: list[dict[str, Any]]) -> list[str]:
         if (node["Node Type"] in {"Seq Scan", "Bitmap Heap Scan"} and node["Relation Name"] == JOBS)
         or (node["Node Type"] in {"Sort", "Incremental Sort"} and node["Plan Rows"] > 1_000)
     ]
-
-
-def unbounded(found: list[dict[str, Any]]) -> list[str]:
-    """Scans of a table that grows which no condition on an index or a row's address bounds."""
-    return [
-        f"{node['Node Type']} {node.get('Index Name', node['Relation Name'])}"
-        for node in found
-        if node.get("Relation Name") in GROWING
-        and "Scan" in node["Node Type"]
-        and not ("TID Cond" in node or _is_bounded_by_first_column(node))
-    ]
-
-
-def _is_bounded_by_first_column(scan: dict[str, Any]) -> bool:
-    """Before version 18, PostgreSQL reads the whole index if its first column has no condition."""
-    if "Index Cond" not in scan:
-        return False
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT pg_get_indexdef(%s::regclass, 1, false)", [scan["Index Name"]])
-        return re.search(rf"\b{cursor.fetchone()[0]}\b", scan["Index Cond"]) is not None
-
-
-def indexes(found: list[dict[str, Any]]) -> set[str]:
-    return {
-        node["Index Name"]
-        for node in found
-        if node.get("Relation Name") == JOBS and "Index Name" in node
-    }
 
 
 of_levels = pytest.mark.parametrize(

@@ -25,8 +25,8 @@ from backwave_django.store.report.failure_groups import (
 )
 from backwave_django.store.report.portable import TRY_LOCK_LEASES_AND_JOBS
 from backwave_django.store.sql.statements import Statement
-from tests.store.plans.test_plans import kept_plan, sqlite_steps, unbounded
 from tests.support.builders import T0, uid
+from tests.support.store.plans import kept_plan, sqlite_steps, unbounded
 
 JOBS = [uid(1), uid(2)]
 STATEMENTS: dict[str, tuple[Statement[Any], dict[str, object]]] = {

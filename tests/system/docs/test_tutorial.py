@@ -5,7 +5,7 @@ import re
 import sqlite3
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
@@ -13,6 +13,7 @@ import django
 import pytest
 
 from tests.support.paths import ROOT
+from tests.support.shell import run, write
 from tests.system.docs.pages import assert_shows
 
 PAGE = ROOT / "docs" / "tutorial" / "first-job.md"
@@ -31,30 +32,6 @@ def commands(block: str) -> Iterator[tuple[str, str]]:
         while part.count('"', 0, len("\n".join(lines[:count]))) % 2:
             count += 1  # a quoted argument goes on in the next line
         yield "\n".join(lines[:count]), "\n".join(lines[count:])
-
-
-def write(block: str, place: Path) -> None:
-    """Write a file, or add to it, as the first line of a python block says."""
-    first, _, text = block.partition("\n")
-    name, _, way = first.removeprefix("# ").partition(": ")
-    target = place / name
-    before = target.read_text() if way == "add" else ""
-    target.write_text(before + text)
-
-
-def run(command: str, *, place: Path, environ: Mapping[str, str]) -> str:
-    activated = f"[ -e .venv/bin/activate ] && . .venv/bin/activate; {command}"
-    done = subprocess.run(
-        ["/bin/bash", "-c", activated],
-        cwd=place,
-        env=dict(environ),
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=300,
-    )
-    assert done.returncode == 0, f"{command}\n{done.stdout}\n{done.stderr}"
-    return done.stdout + done.stderr
 
 
 def build(target, folder):

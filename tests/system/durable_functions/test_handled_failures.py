@@ -9,9 +9,9 @@ from asgiref.sync import sync_to_async
 from backwave_django.core.signals import CancelReason
 from backwave_django.models import Job
 from backwave_django.monitor.jobs.checkpoints import read_saved_steps
+from tests.support.jobs.replays import failing_once
 from tests.system.durable_functions.conftest import DAY, ctx, last_error
 from tests.system.durable_functions.jobs import part
-from tests.system.durable_functions.test_replays import failing_once
 
 
 def refund_in_the_handler(step):

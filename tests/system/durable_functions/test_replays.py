@@ -17,6 +17,7 @@ import backwave_django as backwave
 from backwave_django.core.signals import Released
 from backwave_django.jobs.runtime import saved
 from backwave_django.models import Job
+from tests.support.jobs.replays import failing_once
 from tests.support.pumps.attempts import temporary_job_type
 from tests.system.durable_functions.conftest import DAY, ctx, last_error
 from tests.system.durable_functions.jobs import part
@@ -200,15 +201,6 @@ def test_call_that_has_raised_raises_again_after_a_wait(start, error, read):
 
     assert start(body).wait(2 * DAY).state == "succeeded"
     assert (calls, seen) == ([1], [(str(error), read(error))] * 2)
-
-
-def failing_once(calls):
-    def call(name):
-        calls.append(name)
-        if calls.count(name) == 1 and name.startswith("flaky"):
-            raise ConnectionError(name)
-
-    return lambda name: ctx().remember(name, call, name)
 
 
 def test_retry_repeats_the_call_that_the_job_failed_of(start):

@@ -1,52 +1,49 @@
-"""The code of the last releases, so that their pumps can run beside those of this tree.
+"""The code of earlier releases, so that their pumps can run beside those of this tree.
 
-The archives are in the repository, because shallow clones and copies have no tags and no history.
-Keep the last release, the last one with older tables, and each one that a test names.
+It comes from the git history. Shallow clones and exports lack that, so the everyday tier must not
+use it.
 """
 
 import json
-import tarfile
+import shutil
+import subprocess
 from pathlib import Path
 
-ARCHIVES = Path(__file__).resolve().parent / "code"
+from tests.support.paths import ROOT
+
+#: A release's own commit cannot name itself. Until it is listed here, its title identifies it.
+COMMITS = {
+    "341cac7": "341cac7bf001ed71a4de5024a67a56a62dbcafdd",
+    "ab0cb6a": "ab0cb6a15662235804ff1cee681d9a10e8218225",
+    "1.0.0": "ea3bb72d9644b690bcdb9f4e2d42131a0c2c9df5",
+    "1.1.0": "96e25ed42439b98c970401c472b06bd5c5eb9ef7",
+    "1.2.0": "cd3f9502a99cfb1e36f524917a2f4bafa7af5ff7",
+}
 #: A release's pumps take part in the torture with the jobs and settings of their own time.
-CONTENTS = (
-    "backwave_django",
-    "testproject",
-    "tests/__init__.py",
-    "tests/system/__init__.py",
-    "tests/system/torture",
-)
-RELEASES = sorted(path.name.removesuffix(".tar.xz") for path in ARCHIVES.glob("*.tar.xz"))
+CONTENTS = ("backwave_django", "testproject", "tests", ":!tests/**/released/**")
 
 
 def last_release() -> str:
     """Return the release whose data was recorded last."""
-    recorded = (ARCHIVES.parent / "data").glob("*.json")
+    recorded = (Path(__file__).parent / "data").glob("*.json")
     return max(recorded, key=lambda path: json.loads(path.read_text())["at"]).stem
 
 
-def pack(release: str, code: Path) -> None:
-    """Store the parts of the checkout ``code`` that its pumps need."""
-    with tarfile.open(ARCHIVES / f"{release}.tar.xz", "w:xz") as archive:
-        for name in CONTENTS:
-            if (code / name).exists():
-                archive.add(code / name, name, filter=_anonymous)
-
-
-def _anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
-    if member.name.endswith(("/__pycache__", "/var")):
-        return None
-    member.uid = member.gid = member.mtime = 0
-    member.uname = member.gname = ""
-    return member
+RELEASES = sorted({*COMMITS, last_release()})
 
 
 def unpack(release: str, *, directory: Path) -> Path:
-    """Unpack a release below ``directory``. Return the path from which Python imports it."""
-    target = directory / "release"
-    with tarfile.open(ARCHIVES / f"{release}.tar.xz") as archive:
-        if hasattr(tarfile, "data_filter"):  # not in Python 3.11.0 to 3.11.3
-            archive.extraction_filter = tarfile.data_filter
-        archive.extractall(target)  # noqa: S202 - our own archive
+    """Export a release below ``directory``. Return the path from which Python imports it."""
+    commit = COMMITS.get(release, f"HEAD^{{/^Release {release}}}")
+    archive, target = directory / "release.zip", directory / "release"
+    directory.mkdir(parents=True, exist_ok=True)
+    command = ["git", "archive", "-0", "-o", archive, commit, *CONTENTS]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise RuntimeError(
+            f"this test needs release {release} from the git history; use a clone, and run "
+            f"`git fetch --unshallow` if it is shallow: {done.stderr.strip()}"
+        )
+    shutil.unpack_archive(archive, target)
+    archive.unlink()
     return target

@@ -19,7 +19,6 @@ from tempfile import TemporaryDirectory
 from testproject.devmysql import PROGRAMS, MySQLUnavailable, PrivateMySQL
 from testproject.devpostgres import PrivatePostgres
 from tests.support.paths import ROOT
-from tests.system.released.archives import pack
 
 HERE = Path(__file__).resolve().parent
 SURFACE = HERE / "surface.txt"
@@ -79,4 +78,3 @@ if __name__ == "__main__":
     record_surface(code)
     if sys.argv[1:]:
         record_data(sys.argv[1], code)
-        pack(sys.argv[1], code)

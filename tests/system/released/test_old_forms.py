@@ -29,8 +29,8 @@ from backwave_django.pumps.reporting.tracebacks import class_name
 from backwave_django.store.claim.capacity import SELECT_FIRST_JOB_TYPE
 from backwave_django.testing import Harness
 from tests.store.conftest import open_store, store  # noqa: F401 - fixtures
-from tests.store.plans.test_plans import sqlite_steps
 from tests.support.pumps.attempts import temporary_job_type
+from tests.support.store.plans import sqlite_steps
 
 pytestmark = pytest.mark.django_db
 

@@ -64,8 +64,10 @@ def runner(database_url, tmp_path):
     call_command("migrate", verbosity=0)
 
 
-def test_code_of_the_last_release_is_kept():
-    assert last_release() in RELEASES
+def test_missing_history_is_an_error(monkeypatch, tmp_path):
+    monkeypatch.setattr("tests.system.released.archives.ROOT", tmp_path)
+    with pytest.raises(RuntimeError, match="git fetch --unshallow"):
+        unpack(last_release(), directory=tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -84,7 +86,7 @@ def test_old_pump_works_during_and_after_the_migrations(runner, tmp_path, releas
     where = start(old, "-c", "import backwave_django; print(backwave_django.__file__)")
     assert start(old, "-m", "django", "migrate").wait() == 0
     assert (where.wait(), where.log.startswith(str(old))) == (0, True)
-    assert has_migrations_ahead() or release == last_release(), "this archive can be deleted"
+    assert has_migrations_ahead() or release == last_release(), "this release can leave COMMITS"
 
     pump = start(old, "-m", "django", "runpumps")
     senders = [start(old, "-c", ENQUEUE, str(runner.gate))]

@@ -7,21 +7,13 @@ from django.db import connection
 
 from testproject.devmysql import GivenMySQL
 from tests.support.paths import ROOT
+from tests.support.surface import CONTRADICTIONS
 from tests.system.released.archives import last_release
 from tests.system.released.record import HERE, SURFACE, run_keeper_module
 
 RELEASES = sorted(path.stem for path in (HERE / "data").glob("*.json"))
 BEFORE_MYSQL = ("956c0f3", "ffc2410")
 FIRST_RELEASE, FIRST_ON_MYSQL = "956c0f3", "341cac7"
-#: Where two releases contradict each other. The upgrade notes give each edit.
-CONTRADICTIONS = {
-    "backwave.Cancelled is a AttemptSignal",
-    "backwave.Cancelled is a BackwaveError",
-    "backwave.Cancelled is a Exception",
-    "backwave.models.Limit.rate_full_at",
-    *(f"backwave.models.Queue.{name}" for name in ("limit", "limit_default", "window_default")),
-    *(f"backwave.models.Queue.{name}" for name in ("rate", "rate_default", "rate_full_at")),
-}
 
 
 def is_kept(line, now):

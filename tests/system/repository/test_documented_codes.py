@@ -5,7 +5,7 @@ import re
 import pytest
 
 from backwave_django.monitor.health.alert_rules import ALERT_RULES
-from tests.management.test_exit_codes import PROVOCATIONS
+from tests.support.management.exit_codes import PROVOCATIONS
 from tests.support.paths import ROOT
 from tests.system.repository.assertions import assertions_by_test
 

@@ -94,7 +94,6 @@ def test_release_is_dated_built_committed_and_tagged(project):
     assert [each for each in shown if not each.endswith(("mariadb.txt", "mysql.txt"))] == [
         *("Release", "7.1.0"),
         *("docs/changelog.md", "hatch_version.py"),
-        "tests/system/released/code/7.1.0.tar.xz",
         *(
             f"tests/system/released/data/7.1.0.{end}"
             for end in ("json", "postgresql.txt", "sqlite.txt")

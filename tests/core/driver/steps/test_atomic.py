@@ -5,8 +5,6 @@ from typing import Any
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.driver import Driver
-from tests.core.driver.steps.test_drain import DRAINED, STOPPING
-from tests.core.driver.steps.test_timeouts import HURRY, timed_out
 from tests.support.core.drivers import (
     DRAIN,
     IDLE,
@@ -29,6 +27,7 @@ from tests.support.core.drivers import (
     report_busy,
     started_driver,
 )
+from tests.support.core.steps import DRAINED, HURRY, STOPPING, timed_out
 
 
 def test_committed_job_function_frees_its_slot_and_asks_for_a_poll():

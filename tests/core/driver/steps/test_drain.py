@@ -29,9 +29,7 @@ from tests.support.core.drivers import (
     reported_outcome,
     started_driver,
 )
-
-STOPPING = c.SignalStopping(max_wait=28 * SECOND)
-DRAINED = c.Exit(abandoned=0, unrecorded=0)
+from tests.support.core.steps import DRAINED, STOPPING
 
 
 def draining(*running, **settings):

@@ -26,7 +26,7 @@ from tests.support.builders import (
     succeeded,
     uid,
 )
-from tests.system.conformance.report.test_checkpoints import leased, save
+from tests.support.store.checkpoints import leased, save
 from tests.system.conformance.summaries import column, edges, states
 
 NOW, END = T0 + SECOND, T0 + 3 * DAY

@@ -4,7 +4,7 @@ from backwave_django.core.contract import Store
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import NewWorkflow
 from tests.support.builders import ACTOR, HOUR, T0, claim_request, edges_to, new_job, uid
-from tests.system.conformance.operators.test_operators import (
+from tests.support.store.operators import (
     DONE,
     GONE,
     NOW,

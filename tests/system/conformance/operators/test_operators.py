@@ -1,8 +1,6 @@
-from collections.abc import Callable
-
 import pytest
 
-from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
+from backwave_django.core.actions import ActionResult, Actor
 from backwave_django.core.contract import Store
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
@@ -13,21 +11,29 @@ from tests.support.builders import (
     ACTOR,
     HOUR,
     MINUTE,
-    ONCE,
     OTHER_PUMP,
     PUMP,
-    SECOND,
     T0,
     claim_request,
     crashed,
     edges_to,
-    failed,
     new_job,
     pump_info,
     succeeded,
     uid,
 )
-from tests.support.memory_store import Snapshot
+from tests.support.store.operators import (
+    CONFLICT,
+    DONE,
+    GONE,
+    NOW,
+    REFUSED,
+    REQUESTED,
+    Observe,
+    audited,
+    end,
+    told,
+)
 from tests.system.conformance.subjects import Subject
 from tests.system.conformance.summaries import (
     JobSummary,
@@ -39,26 +45,6 @@ from tests.system.conformance.summaries import (
     numbers,
     states,
 )
-
-Observe = Callable[[], Snapshot]
-DONE, REQUESTED, REFUSED = ActionResult.DONE, ActionResult.REQUESTED, ActionResult.REFUSED
-CONFLICT, GONE = ActionResult.CONFLICT, ActionResult.GONE
-NOW = T0 + SECOND
-
-
-def told(answers: tuple[ActionAnswer, ...]) -> list[tuple[int, ActionResult, object]]:
-    return [(answer.job_id.int, answer.result, answer.state) for answer in answers]
-
-
-def audited(snapshot: Snapshot) -> list[tuple[object, ...]]:
-    return [
-        (a.action, a.target_kind, a.target, a.before, a.after, a.result) for a in snapshot.actions
-    ]
-
-
-def end(store: Store, *, well: bool = False) -> None:
-    jobs = store.claim(claim_request(retry=ONCE), now=T0).jobs
-    store.report([succeeded(job) if well else failed(job) for job in jobs], now=T0)
 
 
 def test_cancel_ends_what_waits(store: Store, observe: Observe) -> None:

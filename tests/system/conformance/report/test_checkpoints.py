@@ -1,7 +1,6 @@
 """What a job saves: under the fence of its lease, in the transaction of its writes."""
 
 from contextlib import suppress
-from typing import Any
 
 import pytest
 
@@ -12,7 +11,6 @@ from backwave_django.core.lifecycle.checkpoints import (
     Checkpoint,
     FailureCounts,
 )
-from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import RenewalStatus
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.core.store_settings import StoreSettings
@@ -30,36 +28,10 @@ from tests.support.builders import (
     new_job,
     uid,
 )
+from tests.support.store.checkpoints import NOW, Undone, leased, save
 from tests.system.conformance.conftest import MakeSubject
 from tests.system.conformance.subjects import Subject
 from tests.system.conformance.summaries import column, states
-
-NOW = T0 + SECOND
-
-
-class Undone(Exception):
-    """The worker's reason to roll back."""
-
-
-def leased(store: Store, **options: Any) -> LeasedJob:
-    """Job 1, and the lease on it."""
-    store.enqueue([new_job(1, **options)])
-    (job,) = store.claim(claim_request(), now=T0).jobs
-    return job
-
-
-def save(
-    subject: Subject, job: LeasedJob, value: str, *, saves: int = 0, name: str = "", **how: Any
-) -> bool:
-    """Save a value and commit, if the store lets us."""
-    known = Checkpoint(name, value, 1, saves)
-    options = {"failure_counts": None, "max_wait": MINUTE, "now": NOW} | how
-    answer = False
-    with suppress(Undone), subject.transaction():
-        answer = subject.store.save_checkpoint(known, lease_id=job.lease_id, **options)
-        if not answer:
-            raise Undone
-    return answer
 
 
 def position(store: Store) -> Checkpoint | None:

@@ -18,9 +18,9 @@ from backwave_django import monitor
 from backwave_django.models import Job, Pump, Schedule
 from backwave_django.models.environment import Environment
 from backwave_django.testing import Harness
-from tests.pumps.pump.test_pump import note
 from tests.support.factories import JobFactory, LeaseFactory, PumpFactory
 from tests.support.paths import ROOT
+from tests.support.pumps.notes import note
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import until
 from tests.system.docs.pages import Guide, manage

@@ -7,8 +7,8 @@ from django.db import connection
 from django.db.utils import ConnectionHandler
 
 from backwave_django.checks.databases import check_database_settings
+from tests.support.store.poolers import pooler, start_pooler  # noqa: F401 - a fixture
 from tests.system.docs.pages import Guide, assert_shows
-from tests.system.processes.faults.database.test_poolers import pooler, start_pooler  # noqa: F401 - a fixture
 
 PGBOUNCER = Guide("operate/pgbouncer.md")
 MYSQL = Guide("operate/use-mysql.md")

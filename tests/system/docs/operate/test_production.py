@@ -10,8 +10,8 @@ import django
 import pytest
 
 from tests.mail.conftest import FakeSmtpServer, running_smtp_server
+from tests.support.shell import run, write
 from tests.system.docs.pages import Guide, assert_shows
-from tests.system.docs.test_tutorial import run, write
 from tests.system.processes.processes import ProcessRunner
 
 GUIDE = Guide("operate/production.md")

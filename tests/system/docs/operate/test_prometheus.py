@@ -19,7 +19,7 @@ from backwave_django.pumps.supervisor.probes import HealthProbes, serving_probes
 from tests.support.paths import ROOT
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import until
-from tests.system.processes.features.test_web import free_port
+from tests.support.web_servers import free_port
 
 FILES = ROOT / "docs" / "monitoring"
 

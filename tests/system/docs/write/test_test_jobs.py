@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
+from tests.support.shell import run, write
 from tests.system.docs.pages import Guide, assert_shows
-from tests.system.docs.test_tutorial import run, write
 
 GUIDE = Guide("write/test-jobs.md")
 SETTINGS = """# settings.py

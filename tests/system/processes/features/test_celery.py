@@ -16,9 +16,9 @@ from backwave_django.models import Job, Pump
 from backwave_django.monitor.database import database_clock
 from backwave_django.pumps.supervisor.supervisor import MAX_DEATHS
 from tests.celery_broker.conftest import app, conf  # noqa: F401 - fixtures
-from tests.pumps.supervisor.test_probes import answer
 from tests.support.celery.mill import work
 from tests.support.celery.mill.work import early, grind, late, total
+from tests.support.pumps.probes import answer
 
 pytestmark = pytest.mark.usefixtures("app")
 PATIENCE = 60

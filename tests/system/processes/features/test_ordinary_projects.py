@@ -13,7 +13,7 @@ from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import encode_call
 from backwave_django.models import Job, Outcome, Pump
 from backwave_django.store import default_store
-from tests.system.processes.features.test_web import answers, free_port
+from tests.support.web_servers import answers, free_port
 from tests.system.processes.processes import await_death
 
 APP = {"FIELD_APPS": "tests.system.processes.importer"}

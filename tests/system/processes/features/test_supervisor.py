@@ -15,8 +15,8 @@ from backwave_django.core.actions import Actor
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job, Lease, Notice, Pump
-from tests.pumps.supervisor.test_probes import answer
 from tests.support.paths import ROOT
+from tests.support.pumps.probes import answer
 from tests.support.waiting import until
 from tests.system.processes.app import jobs
 from tests.system.processes.processes import await_death, children_of, enqueue_unknown

@@ -1,37 +1,17 @@
 """Pumps in the processes that serve the site."""
 
-import socket
 import sys
-import urllib.error
-import urllib.request
 
 import pytest
 
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Pump
+from tests.support.web_servers import answers, free_port
 from tests.system.processes.app import jobs
 from tests.system.processes.app.ledger import Ledger
 from tests.system.processes.processes import Process, ProcessRunner
 
 pytestmark = pytest.mark.django_db(transaction=True)
-
-
-def free_port() -> int:
-    with socket.socket() as found:
-        found.bind(("127.0.0.1", 0))
-        port: int = found.getsockname()[1]
-        return port
-
-
-def answers(port: int) -> bool:
-    """Whether the site answers, be it that it has no such page."""
-    try:
-        urllib.request.urlopen(f"http://127.0.0.1:{port}/nothing", timeout=5).close()
-    except urllib.error.HTTPError as error:
-        error.close()
-    except OSError:
-        return False
-    return True
 
 
 def started(runner: ProcessRunner, *arguments: str) -> Process:

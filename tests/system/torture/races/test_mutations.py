@@ -4,10 +4,10 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 
 import pytest
-from django.db import connection
 
 from backwave_django.store.backends import backend_for_alias
 from backwave_django.store.sql.statements import Statement
+from tests.support.store.clearing import clear_tables
 from tests.system.torture.races import checks, observer_crashes
 from tests.system.torture.races.mutations import (
     MUTATIONS,
@@ -65,7 +65,7 @@ CODE = [
 @pytest.mark.parametrize("mutation", WORDS)
 def test_mutation_of_words_is_caught(mutation: Mutation) -> None:
     mutation.check()
-    _clear()
+    clear_tables()
     with mutated(mutation.swaps) as mutant:
         with pytest.raises(AssertionError):
             mutation.check()
@@ -77,17 +77,9 @@ def test_mutation_of_code_is_caught(
     bug: Callable[[], AbstractContextManager[None]], check: checks.Check
 ) -> None:
     check()
-    _clear()
+    clear_tables()
     with bug(), pytest.raises(AssertionError):
         check()
-
-
-def _clear() -> None:
-    with connection.cursor() as cursor:
-        for table in reversed(connection.introspection.table_names(cursor)):
-            # A migration has made the rows of MySQL's table of locks, and later tests need them.
-            if table.startswith("backwave_") and table != "backwave_lock":
-                cursor.execute(f"DELETE FROM {table}")  # noqa: S608 - a name of ours
 
 
 def test_mutations_are_gone_afterwards() -> None:

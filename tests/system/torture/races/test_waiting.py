@@ -32,6 +32,7 @@ from tests.support.builders import (
     succeeded,
     uid,
 )
+from tests.support.store.clearing import clear_tables
 from tests.support.waiting import until
 from tests.system.conformance.database_snapshots import observe_database
 from tests.system.conformance.differential.line_jobs import (
@@ -44,7 +45,6 @@ from tests.system.torture.races.checks import LEASING_STATEMENT, is_any_session_
 from tests.system.torture.races.concurrency import retry_while_busy, run_concurrently
 from tests.system.torture.races.interposing import InterceptingExecutor
 from tests.system.torture.races.mutations import Replacement, mutated
-from tests.system.torture.races.test_mutations import _clear
 
 pytestmark = pytest.mark.django_db(transaction=True)
 #: On SQLite, a transaction holds the only write lock from its first statement on.
@@ -168,7 +168,7 @@ BUGS = {
 @pytest.mark.parametrize("check", BUGS, ids=lambda check: check.__name__)
 def test_check_holds_and_notices_its_bug(check):
     check()
-    _clear()
+    clear_tables()
     with mutated((BUGS[check],)) as mutant:
         with pytest.raises(AssertionError):
             check()

@@ -1,22 +1,23 @@
 """PgBouncer, which gives another server session to each transaction."""
 
 import json
-import shutil
-import tempfile
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from pathlib import Path
 
 import psycopg
 import pytest
 
 from backwave_django.models import Job, Lease, Outcome, Pump
 from backwave_django.store.backends.postgresql.connection import has_dedicated_session
+from tests.support.store.poolers import (
+    pooler,  # noqa: F401 - a fixture
+    start_pooler,  # noqa: F401 - a fixture
+)
 from tests.support.waiting import until
 from tests.system.processes.app import jobs as field_jobs
 from tests.system.processes.faults import jobs
 from tests.system.processes.faults.final_checks import TimeBounds
-from tests.system.processes.faults.poolers import POOL_SIZE, PgBouncer, supports_prepared_statements
+from tests.system.processes.faults.poolers import POOL_SIZE
 from tests.system.processes.faults.seeding import count_scheduled_jobs, schedule_every_second
 from tests.system.processes.faults.servers import count_sessions, fetch
 
@@ -66,30 +67,8 @@ for line in {COMMANDS!r}:
 """
 
 
-@pytest.fixture
-def start_pooler(database_url, need_program):
-    program = need_program("pgbouncer")
-    # Not under pytest's directory: nobody but root may look into that.
-    directory = Path(tempfile.mkdtemp(prefix="pooler-"))
-    with ExitStack() as stack:
-        stack.callback(shutil.rmtree, directory)
-
-        def start(**options):
-            if options.get("prepares") and not supports_prepared_statements(program):
-                pytest.skip(f"prepared statements need PgBouncer 1.21, and {program} is older")
-            pooler = PgBouncer(program, url=database_url, directory=directory, **options)
-            return stack.enter_context(pooler)
-
-        yield start
-
-
-@pytest.fixture
-def pooler(start_pooler):
-    return start_pooler()
-
-
 @contextmanager
-def whole_pool(pooler):
+def whole_pool(pooler):  # noqa: F811 - a fixture
     """Hold each of the pooler's server sessions in a transaction."""
     with ExitStack() as stack:
         clients = [
@@ -101,7 +80,7 @@ def whole_pool(pooler):
         yield clients
 
 
-def session_states(pooler):
+def session_states(pooler):  # noqa: F811 - a fixture
     """Return all that the site could inherit from the pooler's sessions."""
     state = """
         SELECT name || '=' || setting FROM pg_settings WHERE source = 'session' AND setting <> ''
@@ -118,7 +97,11 @@ def session_states(pooler):
 
 @pytest.mark.long
 def test_all_works_through_a_pooler_with_hints_past_it(
-    runner, ledger, assert_healthy, pooler, database_url
+    runner,
+    ledger,
+    assert_healthy,
+    pooler,
+    database_url,  # noqa: F811 - a fixture
 ):
     schedule_every_second()
     process = runner.start_pump_and_wait(
@@ -148,7 +131,10 @@ def test_all_works_through_a_pooler_with_hints_past_it(
 
 
 def test_without_a_way_past_the_pooler_a_warning_says_what_is_off(
-    runner, ledger, assert_healthy, pooler
+    runner,
+    ledger,
+    assert_healthy,
+    pooler,  # noqa: F811 - a fixture
 ):
     process = runner.start_pump_and_wait(database=ADVISED, environ={"DATABASE_URL": pooler.url})
     handle = field_jobs.noop.enqueue()
@@ -169,9 +155,14 @@ def test_without_a_way_past_the_pooler_a_warning_says_what_is_off(
     ],
 )
 def test_the_site_inherits_nothing_from_pumps(
-    runner, start_pooler, database_url, *, setup, prepares
+    runner,
+    start_pooler,
+    database_url,
+    *,
+    setup,
+    prepares,  # noqa: F811 - a fixture
 ):
-    pooler = start_pooler(prepares=prepares)
+    pooler = start_pooler(prepares=prepares)  # noqa: F811 - a fixture
     environ = {"DATABASE_URL": pooler.url, "GROUND_DIRECT": database_url}
     process = runner.start_pump_and_wait(environ=environ, **SETUPS[setup], LEASE_DURATION=60)
     assert session_states(pooler) == set()
@@ -189,10 +180,15 @@ def test_the_site_inherits_nothing_from_pumps(
 @pytest.mark.parametrize("prepares", [False, True])
 @pytest.mark.parametrize("setup", ["unconfigured", "as advised"])
 def test_the_site_inherits_nothing_from_commands_and_the_public_api(
-    runner, start_pooler, database_url, *, setup, prepares
+    runner,
+    start_pooler,
+    database_url,
+    *,
+    setup,
+    prepares,  # noqa: F811 - a fixture
 ):
     # In turn, so that no two transactions in a row get the same session.
-    pooler = start_pooler(prepares=prepares, settings="server_round_robin = 1")
+    pooler = start_pooler(prepares=prepares, settings="server_round_robin = 1")  # noqa: F811 - a fixture
     assert session_states(pooler) == set()
     pump = runner.start_pump_and_wait(LEASE_DURATION=60)
     environ = {
@@ -210,9 +206,11 @@ def test_the_site_inherits_nothing_from_commands_and_the_public_api(
 @pytest.mark.long
 @pytest.mark.parametrize("is_stated", [True, False])
 def test_pumps_use_their_sessions_behind_session_mode_or_say_why_not(
-    runner, start_pooler, is_stated
+    runner,
+    start_pooler,
+    is_stated,  # noqa: F811 - a fixture
 ):
-    pooler = start_pooler(mode="session", settings="default_pool_size = 20")
+    pooler = start_pooler(mode="session", settings="default_pool_size = 20")  # noqa: F811 - a fixture
     top = {"DIRECT_DATABASE": "default"} if is_stated else {"HINTS": False}
     polling = HINTED if is_stated else {}
     process = runner.start_pump_and_wait(top=top, environ={"DATABASE_URL": pooler.url}, **polling)
@@ -227,8 +225,8 @@ def test_pumps_use_their_sessions_behind_session_mode_or_say_why_not(
 
 
 @pytest.mark.parametrize("in_turn", [0, 1])
-def test_two_clients_that_have_a_session_each_notice_transaction_mode(start_pooler, in_turn):
-    pooler = start_pooler(settings=f"server_round_robin = {in_turn}")
+def test_two_clients_that_have_a_session_each_notice_transaction_mode(start_pooler, in_turn):  # noqa: F811 - a fixture
+    pooler = start_pooler(settings=f"server_round_robin = {in_turn}")  # noqa: F811 - a fixture
     connect = partial(psycopg.connect, pooler.url, autocommit=True, prepare_threshold=None)
     with connect() as first, connect() as second:
         with second.transaction():
@@ -236,7 +234,7 @@ def test_two_clients_that_have_a_session_each_notice_transaction_mode(start_pool
         assert not has_dedicated_session(first, other=second)
 
 
-def fill_the_pool(runner, pooler):
+def fill_the_pool(runner, pooler):  # noqa: F811 - a fixture
     """Start a pump with more jobs than ``POOL_SIZE``, which each keep a transaction open."""
     jobs.hold_lock.enqueue_many([(f"job {n}", str(runner.gate)) for n in range(POOL_SIZE + 2)])
     environ = {"DATABASE_URL": pooler.url}
@@ -244,13 +242,13 @@ def fill_the_pool(runner, pooler):
 
 
 @pytest.mark.long
-def test_a_pump_whose_jobs_fill_the_pool_says_so(runner, pooler):
+def test_a_pump_whose_jobs_fill_the_pool_says_so(runner, pooler):  # noqa: F811 - a fixture
     process = fill_the_pool(runner, pooler)
     until(lambda: "the pooler may have no free connection" in process.log, seconds=30)
 
 
 @pytest.mark.long
-def test_with_a_pool_as_large_as_advised_each_job_starts_once(runner, ledger, start_pooler):
+def test_with_a_pool_as_large_as_advised_each_job_starts_once(runner, ledger, start_pooler):  # noqa: F811 - a fixture
     process = fill_the_pool(runner, start_pooler(settings=f"default_pool_size = {POOL_SIZE + 3}"))
     until(lambda: len(ledger.of("holds")) == POOL_SIZE + 2)
     first_end = max(Lease.objects.values_list("expires_at", flat=True))
@@ -270,8 +268,8 @@ def test_a_direct_database_that_is_another_one_is_noticed(runner, ledger, databa
     assert runner.stop(process) == [0]
 
 
-def test_djangos_pool_resets_no_session_behind_the_pooler(runner, start_pooler):
-    pooler = start_pooler(connect_query="SET statement_timeout = 12345")
+def test_djangos_pool_resets_no_session_behind_the_pooler(runner, start_pooler):  # noqa: F811 - a fixture
+    pooler = start_pooler(connect_query="SET statement_timeout = 12345")  # noqa: F811 - a fixture
     handles = [jobs.query.enqueue() for _ in range(3)]
     pump = runner.start_pump(
         "--drain",
