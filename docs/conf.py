@@ -9,8 +9,6 @@ from pathlib import Path
 from typing import Any
 
 HERE = Path(__file__).parent
-#: These only keep old links working.
-MOVED_PAGES = {"explanation/query-plans", "explanation/shortcuts"}
 
 project = "Backwave"
 author = "The Backwave authors"
@@ -18,7 +16,7 @@ copyright = f"2026, {author}"  # noqa: A001 - Sphinx's name
 release = metadata.version("backwave-django")
 
 sys.path.insert(0, str(HERE))
-extensions = ["myst_parser", "sphinx_copybutton", "objects", "sections"]
+extensions = ["myst_parser", "sphinx_copybutton", "objects", "redirects", "sections"]
 source_suffix = {".md": "markdown"}
 exclude_patterns = ["_build"]
 myst_heading_anchors = 3
@@ -47,8 +45,6 @@ def add_navigation(_app: Any, name: str, source: list[str]) -> None:
             source[0] += _contents(guides, caption=group.partition("\n")[0])
     elif name in {"reference/index", "explanation/index", "internals/index"}:
         source[0] += _contents(_linked(source[0]))
-    elif name in MOVED_PAGES:
-        source[0] = f"---\norphan: true\nnosearch: true\n---\n{source[0]}"
     elif name == "reference/api":
         source[0] += _contents([page for page in _linked(source[0]) if page.startswith("api/")])
 

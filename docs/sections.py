@@ -1,12 +1,11 @@
 """A Sphinx extension that gives the site's search the text of each section.
 
 Sphinx's own index knows only which pages contain a word. ``search.js`` needs more than that to rank
-sections against a whole question. A comment such as ``<!-- keywords: mutex, lock -->`` in a section
-adds the words that readers would search for, but that its text does not use.
+sections against a whole question. ``keywords.txt`` adds the words that readers would search for, but
+that a section's text does not use.
 """
 
 import json
-import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -14,7 +13,7 @@ from typing import Any
 from docutils import nodes
 
 SCRIPT = "sections.js"
-KEYWORDS = re.compile(r"<!-- keywords:(.*?)-->", re.DOTALL)
+KEYWORDS = Path(__file__).with_name("keywords.txt")
 
 
 def _read_sections(app: Any, page_name: str) -> Iterator[dict[str, str]]:
@@ -28,9 +27,17 @@ def _read_sections(app: Any, page_name: str) -> Iterator[dict[str, str]]:
             "pageTitle": page_title,
             "anchor": "" if is_top_level else f"#{section['ids'][0]}",
             "heading": section[0].astext(),
-            "keywords": " ".join(KEYWORDS.findall(text)),
-            "text": KEYWORDS.sub("", text),
+            "text": text,
         }
+
+
+def _add_keywords(sections: list[dict[str, str]]) -> None:
+    lines = (line for line in KEYWORDS.read_text().splitlines() if line and line[0] != "#")
+    keywords = dict(line.split(maxsplit=1) for line in lines)
+    for section in sections:
+        section["keywords"] = keywords.pop(section["page"] + section["anchor"], "")
+    if keywords:
+        raise ValueError(f"{KEYWORDS.name} names sections that do not exist: {', '.join(keywords)}")
 
 
 def write_sections(app: Any, error: Exception | None) -> None:
@@ -40,6 +47,7 @@ def write_sections(app: Any, error: Exception | None) -> None:
             page for page in app.env.found_docs if "nosearch" not in app.env.metadata[page]
         )
         sections = [section for page in pages for section in _read_sections(app, page)]
+        _add_keywords(sections)
         Path(app.outdir, "_static", SCRIPT).write_text(f"var SECTIONS = {json.dumps(sections)};")
 
 

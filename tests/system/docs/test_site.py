@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.browser import launch_browser
 from tests.support.paths import ROOT
-from tests.system.released.test_released import CONTRADICTIONS
+from tests.support.surface import CONTRADICTIONS
 from tests.tools.reference_api import UNLISTED
 
 pytestmark = pytest.mark.ci
@@ -17,6 +17,7 @@ pytestmark = pytest.mark.ci
 SURFACE = (
     set((ROOT / "tests/system/released/surface.txt").read_text().splitlines()) - CONTRADICTIONS
 )
+REDIRECTS = dict(re.findall(r"(?m)^(\w\S+) (\S+)$", (ROOT / "docs/redirects.txt").read_text()))
 FIRST_RESULTS = {
     "retry": "how-to/write/retries-and-timeouts.html",
     "worker": "how-to/operate/deploy.html",
@@ -61,8 +62,25 @@ def assert_lists_the_public_surface(site):
 
 def assert_keeps_released_links(site):
     links = (ROOT / "tests/system/released/links.txt").read_text().split()
-    for page, _, anchor in (link.partition("#") for link in links):
-        assert f'id="{anchor}"' in (site / f"{page}.html").read_text(), (page, anchor)
+    for link in {*links, *REDIRECTS}:
+        assert (site / f"{link.partition('#')[0]}.html").exists(), link
+        page, _, anchor = REDIRECTS.get(link, link).partition("#")
+        assert (ROOT / f"docs/{page}.md").exists(), link
+        assert not anchor or f'id="{anchor}"' in (site / f"{page}.html").read_text(), link
+
+
+def assert_follows_redirects(site, page):
+    def url_of(link):
+        name, mark, anchor = link.partition("#")
+        return f"{site.as_uri()}/{name}.html{mark}{anchor}"
+
+    for link in (
+        "explanation/shortcuts",
+        "explanation/throughput#large-tables",
+        "explanation/architecture#packages",
+    ):
+        page.open(url_of(link))
+        page.wait_for(f"location.href == {url_of(REDIRECTS[link])!r}")
 
 
 def test_site_lists_each_public_name_and_its_search_finds_guides_first(tmp_path, need_program):
@@ -73,6 +91,7 @@ def test_site_lists_each_public_name_and_its_search_finds_guides_first(tmp_path,
     assert_keeps_released_links(site)
     assert "until you run backwave_resume --all" in (site / "reference/commands.html").read_text()
     with launch_browser(need_program("chromium"), tmp_path) as page:
+        assert_follows_redirects(site, page)
         page.open(f"{site.as_uri()}/index.html")
         captions = "[...document.querySelectorAll('.sidebar-tree .caption')]"
         assert page.run(f"{captions}.map(each => each.textContent)") == [
