@@ -1,8 +1,8 @@
 """A Sphinx extension that gives the site's search the text of each section.
 
 Sphinx's own index knows only which pages contain a word. ``search.js`` needs more than that to rank
-sections against a whole question. ``keywords.txt`` adds the words that readers would search for, but
-that a section's text does not use.
+sections against a whole question. ``keywords.txt`` adds the words that readers would search for,
+but that a section's text does not use.
 """
 
 import json

@@ -131,10 +131,10 @@ def test_named_loops_may_come_in_another_order(harness):  # noqa: F811 - a fixtu
     [(TEN, '{"rows":6}', TEN[6:]), (set(TEN), '{"rows":6}', [])],
 )
 def test_position_without_a_digest_continues_unless_its_order_is_unknown(
-    harness,
+    harness,  # noqa: F811 - a fixture
     rows,
     position,
-    expected,  # noqa: F811 - a fixture
+    expected,
 ):
     def loops(ctx):
         saved = {"value": position, "version": 1, "run": 1, "saves": 1, "saved_at": harness.now}
@@ -256,10 +256,10 @@ TRACKED = {
 @pytest.mark.parametrize("leaving", [TEN, TEN[::2]], ids=["all", "some"])
 @pytest.mark.parametrize("shape", TRACKED)
 def test_any_tracked_queryset_gives_each_row_once_although_rows_leave(
-    harness,
+    harness,  # noqa: F811 - a fixture
     shape,
     leaving,
-    stops,  # noqa: F811 - a fixture
+    stops,
 ):
     seen = []
 

@@ -249,9 +249,14 @@ class StallDetector:
         }
         limits: Mapping[str, LimitView] = {}
         if job_type_by_key:
-            limits = read_limit_views(
+            # The leases of dead pumps fill a limit too, but are no excuse for a stall.
+            running = Counter(
+                key for job in self.running_jobs for key in job_limit_keys(job.limit_key)
+            )
+            stored = read_limit_views(
                 list(job_type_by_key), clock=self._clock, job_types=job_type_by_key
             )
+            limits = {key: view._replace(running=running[key]) for key, view in stored.items()}
         # The query has left out the jobs of paused types.
         finder = BlockerFinder(clock=self._clock, limits=limits, paused={})
         for view in views:

@@ -100,8 +100,8 @@ def test_all_works_through_a_pooler_with_hints_past_it(
     runner,
     ledger,
     assert_healthy,
-    pooler,
-    database_url,  # noqa: F811 - a fixture
+    pooler,  # noqa: F811 - a fixture
+    database_url,
 ):
     schedule_every_second()
     process = runner.start_pump_and_wait(
@@ -156,11 +156,11 @@ def test_without_a_way_past_the_pooler_a_warning_says_what_is_off(
 )
 def test_the_site_inherits_nothing_from_pumps(
     runner,
-    start_pooler,
+    start_pooler,  # noqa: F811 - a fixture
     database_url,
     *,
     setup,
-    prepares,  # noqa: F811 - a fixture
+    prepares,
 ):
     pooler = start_pooler(prepares=prepares)  # noqa: F811 - a fixture
     environ = {"DATABASE_URL": pooler.url, "GROUND_DIRECT": database_url}
@@ -181,11 +181,11 @@ def test_the_site_inherits_nothing_from_pumps(
 @pytest.mark.parametrize("setup", ["unconfigured", "as advised"])
 def test_the_site_inherits_nothing_from_commands_and_the_public_api(
     runner,
-    start_pooler,
+    start_pooler,  # noqa: F811 - a fixture
     database_url,
     *,
     setup,
-    prepares,  # noqa: F811 - a fixture
+    prepares,
 ):
     # In turn, so that no two transactions in a row get the same session.
     pooler = start_pooler(prepares=prepares, settings="server_round_robin = 1")  # noqa: F811 - a fixture
@@ -207,8 +207,8 @@ def test_the_site_inherits_nothing_from_commands_and_the_public_api(
 @pytest.mark.parametrize("is_stated", [True, False])
 def test_pumps_use_their_sessions_behind_session_mode_or_say_why_not(
     runner,
-    start_pooler,
-    is_stated,  # noqa: F811 - a fixture
+    start_pooler,  # noqa: F811 - a fixture
+    is_stated,
 ):
     pooler = start_pooler(mode="session", settings="default_pool_size = 20")  # noqa: F811 - a fixture
     top = {"DIRECT_DATABASE": "default"} if is_stated else {"HINTS": False}
