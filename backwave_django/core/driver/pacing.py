@@ -168,6 +168,8 @@ class PollScheduler:
         if self._is_poll_requested or not result.exhausted:
             returned_early = has_jobs and len(result.jobs) < limit
             self.poll_at = now + CLAIM_COOLDOWN if returned_early else now
+            if returned_early and result.strict_rates:
+                self._yield_to_permits(now=now)
             return
         self.poll_at = now + (self._interval if busy else self._delay_at_last_poll)
         # Jobs that wait for a free slot must not delay those that wait for a known time.
@@ -185,6 +187,13 @@ class PollScheduler:
             self._schedule_poll_for_hint(now=now)
         elif self._has_deferred_hint:
             self.defer_hint_to_peers(now=now)
+
+    def _yield_to_permits(self, *, now: datetime) -> None:
+        """Keep the connection free for a moment, because jobs are about to ask for permits."""
+        self.poll_at = now + HINT_THROTTLE_WINDOW
+        self.follow_up_poll_at = self.follow_up_poll_at and max(
+            self.follow_up_poll_at, self.poll_at
+        )
 
     def _throttle_hints(self, *, now: datetime) -> None:
         """Delay polls for notifications if they keep finding nothing.
