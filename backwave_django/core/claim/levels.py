@@ -15,6 +15,7 @@ from backwave_django.core.claim.memory import LevelCache
 from backwave_django.core.claim.planning import CapacityBudget, PlannedStart, plan_starts
 from backwave_django.core.claim.tables import Level
 from backwave_django.core.claim.turns import NO_OWED_TURNS, SubqueueHead
+from backwave_django.core.housekeeping import Housekeeping
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.subqueues import FIRST_POSITION, JobPosition, Subqueue
 
@@ -168,7 +169,10 @@ class LevelSearch:
         return True
 
     def _try_find_more_candidates(self) -> bool:
-        return self.reader.try_read_more() or (
+        # The claim that does the housekeeping reads a large level again anyway.
+        is_resting = self.claim.request.housekeeping is Housekeeping.NONE
+        is_in_hurry = is_resting and self.leased and self.memory.discovery.is_large
+        return (not is_in_hurry and self.reader.try_read_more()) or (
             not self._has_reserved and self._try_reserve_for_starving()
         )
 

@@ -135,8 +135,9 @@ class QueueSearch:
         count = max((tuning.brief_page if is_brief else tuning.page) // len(counts), 1)
         shelved = self._claim.tables.shelve(dict.fromkeys(counts, count))
         has_more = shelved >= min(count, tuning.small_page)
-        # Only another look shows what is left in a level that was large.
-        self.has_more_to_read |= has_more and allowance is Housekeeping.FULL
+        # Only another look shows what is left in a level that was large. It also reads the new
+        # shelf, for which the next job would otherwise have to wait.
+        self.has_more_to_read |= has_more and (allowance is Housekeeping.FULL or not has_leased)
         return has_more
 
     def _is_floor_held_down(self) -> bool:

@@ -71,9 +71,9 @@ class ClaimSearch:
         has_more_to_read = any(each.has_more_to_read for each in self._queue_searches.values())
         if not self._jobs_still_needed or is_urgent or has_more_to_read:
             return self.build_partial_result(self._jobs, clock=survey.clock)
-        return self._build_no_more_jobs_result(
-            self._tables.survey() if self._is_survey_outdated else survey
-        )
+        # If blocked jobs are left to shelve, another survey would only confirm that some are due.
+        needs_survey = self._is_survey_outdated and not (self._jobs and self._needs_housekeeping)
+        return self._build_no_more_jobs_result(self._tables.survey() if needs_survey else survey)
 
     def build_partial_result(self, jobs: Sequence[LeasedJob], *, clock: datetime) -> ClaimResult:
         """Return a result that has this claim's ``jobs``, and asks for another claim."""

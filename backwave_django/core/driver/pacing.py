@@ -166,10 +166,7 @@ class PollScheduler:
         elif next_due is None:
             self._delay = min(self._delay_at_last_poll * 2, self._max_delay)
         if self._is_poll_requested or not result.exhausted:
-            returned_early = has_jobs and len(result.jobs) < limit
-            self.poll_at = now + CLAIM_COOLDOWN if returned_early else now
-            if returned_early and result.strict_rates:
-                self._yield_to_permits(now=now)
+            self._poll_again_soon(result, limit=limit, now=now)
             return
         self.poll_at = now + (self._interval if busy else self._delay_at_last_poll)
         # Jobs that wait for a free slot must not delay those that wait for a known time.
@@ -188,12 +185,14 @@ class PollScheduler:
         elif self._has_deferred_hint:
             self.defer_hint_to_peers(now=now)
 
-    def _yield_to_permits(self, *, now: datetime) -> None:
-        """Keep the connection free for a moment, because jobs are about to ask for permits."""
-        self.poll_at = now + HINT_THROTTLE_WINDOW
-        self.follow_up_poll_at = self.follow_up_poll_at and max(
-            self.follow_up_poll_at, self.poll_at
-        )
+    def _poll_again_soon(self, result: ClaimResult, *, limit: int, now: datetime) -> None:
+        if not 0 < len(result.jobs) < limit:
+            self.poll_at = now
+        elif not result.strict_rates:
+            self.poll_at = now + CLAIM_COOLDOWN
+        else:  # These jobs are about to need the connection for their permits.
+            self.poll_at, follow_up_at = now + HINT_THROTTLE_WINDOW, self.follow_up_poll_at
+            self.follow_up_poll_at = follow_up_at and max(follow_up_at, self.poll_at)
 
     def _throttle_hints(self, *, now: datetime) -> None:
         """Delay polls for notifications if they keep finding nothing.

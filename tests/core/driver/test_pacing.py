@@ -1,5 +1,7 @@
 from datetime import datetime, timedelta
 
+from msgspec.structs import replace
+
 from backwave_django.core.contract import ClaimResult
 from backwave_django.core.driver.pacing import PollScheduler
 from tests.support.core.drivers import SECOND, T0, at, jobs
@@ -37,6 +39,16 @@ def poll(
 
 def test_the_first_poll_is_due_at_once():
     assert pacing().poll_at == T0
+
+
+def test_strict_job_gets_its_permit_before_the_next_poll():
+    pace = pacing()
+    pace.record_hint(now=T0)
+    pace.record_poll(now=T0)
+    result = answer(1, exhausted=False)
+    strict = replace(result, strict_rates={result.jobs[0].lease_id: ()})
+    pace.record_claim_result(strict, limit=2, now=T0 + 8 * MILLISECOND)
+    assert pace.poll_at == pace.follow_up_poll_at == T0 + 18 * MILLISECOND
 
 
 def test_a_ceiling_below_the_interval_is_the_interval():
