@@ -82,6 +82,10 @@ class RetryAfter(DelaySignal):
     job's key under that limit then starts on any pump until ``delay`` has passed, even if this was
     the last attempt.
 
+    Running jobs continue during a hold, and a shorter hold never cuts a longer one short. If
+    ``hold`` is not a limit of the job, the job is retried without a hold, and the attempt records
+    an ``InvalidOption``.
+
     >>> @backwave.job("call")
     ... def call():
     ...     raise backwave.RetryAfter(60, "too many requests")

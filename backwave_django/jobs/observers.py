@@ -182,6 +182,10 @@ def on_outcome(
     observe others are not observed themselves, and no observer observes a job that it has enqueued,
     even indirectly. Put this decorator above ``@backwave.job`` or ``@task``.
 
+    The observer's job inherits the observed job's tags, and has that job's ID in its
+    ``backwave.observes`` tag. A requeued job is observed again when it finishes. If a job's process
+    died, the event's ``error_class`` is ``backwave_django.JobLost``.
+
     Raises ``InvalidOption`` or ``InvalidDeclaration``.
 
     >>> @backwave.on_outcome("dead_lettered", jobs="divide")

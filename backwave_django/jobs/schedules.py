@@ -173,6 +173,9 @@ def schedule(
       default, drops them, and ``"coalesce"`` enqueues one job for all of them.
     * ``no_overlap=True`` skips a run if an earlier job of the schedule is unfinished.
 
+    A ``date`` as the start or end includes its whole day. With ``DEBUG`` on, a worker also updates
+    and retires schedules when it starts. Otherwise it only creates missing ones.
+
     Raises ``InvalidOption``.
 
     >>> @backwave.schedule("0 2 * * *", timezone="Europe/Zurich")
@@ -254,6 +257,10 @@ def save_schedule(
     each tenant has its own names. Only a new rule, time zone, start or end moves the next run. A
     paused schedule stays paused. Later runs follow the job type's queue, priority, limits and
     share.
+
+    To apply new ``tags`` or a new ``about``, save the schedule again. Workers call your ``by`` and
+    ``share`` functions for every run, so keep them fast. To run an interval right away, pass
+    ``start_at=timezone.now()``.
 
     Raises the same errors as ``enqueue``, and ``InvalidOption`` if the rule is invalid or the name
     belongs to a schedule that was declared in code or created by an operator. In either case,

@@ -99,6 +99,9 @@ class Workflow:
     All steps are enqueued together at the end of the block, inside the current transaction. If the
     block raises an exception, nothing is enqueued. ``async with`` works too.
 
+    If unique keys make every step a duplicate, no workflow is stored, and its handle raises
+    ``WorkflowGone``.
+
     >>> with backwave.workflow("sums") as flow:
     ...     first = flow.add(add, 1, 2)
     ...     second = flow.add(add, 3, 4, after=first)

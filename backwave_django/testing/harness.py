@@ -90,6 +90,9 @@ class Harness:
     They count from the start of the test's first harness, whenever they were stored.
     With ``virtual_now=True``, Django's ``timezone.now()`` returns the virtual time.
 
+    To simulate downtime, open a second harness with a later ``now`` in the same test. It treats the
+    scheduled runs in between as missed.
+
     >>> import backwave_django as backwave
     >>> from backwave_django.testing import Harness
     >>> remind = backwave.job("remind")(lambda: None)

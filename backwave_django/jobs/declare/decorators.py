@@ -75,6 +75,15 @@ def job(name_or_body: Any = None, /, **options: Any) -> Any:
     A function for ``unique``, ``about``, ``tags``, ``share`` or a limit's ``by`` gets the job's
     arguments by name. If its parameter names differ from the job's, it gets them by position.
 
+    A share is a string, an integer or a UUID. Shares span job types and have no weights. The jobs
+    without a share together form one more.
+
+    An ``ExceptionGroup`` is retried only if all its exceptions allow it, unless ``retry_on`` or
+    ``give_up_on`` names the group's class. ``GiveUp`` in a group always applies, whereas
+    ``Snooze``, ``RetryAfter`` and ``Cancelled`` apply only if no other task has failed.
+
+    mypy ignores class decorators, so for a class, write ``build = job("reports.build")(Report)``.
+
     Raises ``InvalidDeclaration``, ``InvalidOption`` or ``DuplicateWireName``.
 
     >>> @backwave.job("orders.greet", priority=10)

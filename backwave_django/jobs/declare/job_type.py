@@ -309,6 +309,14 @@ class JobType(Generic[P, R]):
           jobs with the same key run in order, and with ``"supersede"``, only the newest runs.
         * ``about``: the row that the job is about, such as an order, or a string
         * ``after``: jobs that must finish first. With ``after_mode="on_any"`` they may also fail.
+
+        ``unique=None`` does not remove the job type's key. A requeued job keeps its options, except
+        for ``delay``, ``due_at`` and ``deadline``.
+
+        With ``"wait"``, ``"supersede"`` or ``debounce``, an enqueue locks the key's last job, which
+        cannot start, finish or save progress until your transaction ends. Above ``READ COMMITTED``
+        on PostgreSQL, concurrent enqueues of any unique key can raise a serialization failure, and
+        you must then retry your transaction.
         """
         return self._without_options.options(**options)
 
@@ -362,6 +370,9 @@ class JobType(Generic[P, R]):
 
         The decorated function gets the position and returns the new one. Without such a function,
         the job gets the positions of older versions unchanged.
+
+        If the old code saved a row count, and the new code uses ``ctx.chunks`` over a file or a
+        list, return ``{"rows": position}``.
         """
         return self._build_upcaster_decorator(self._position_upcasters, from_version)
 

@@ -47,6 +47,12 @@ class Limit:
     limit overrides it. A job type can have a list of up to 8 limits: its jobs start when all of
     them have capacity. Raises ``InvalidOption``.
 
+    A waiting job uses none of its limits. Jobs in different queues can share a key, and each start
+    also counts against its queue's rate.
+
+    Under a backlog, a normal rate spaces its starts evenly. A strict rate reaches about 95% of its
+    number, may start all those jobs at once, and holds even through crashes.
+
     >>> @backwave.job("ping", limit=backwave.Limit("api", rate="2/minute"))
     ... def ping(): ...
     >>> handles = ping.enqueue_many([()] * 5)

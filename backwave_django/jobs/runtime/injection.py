@@ -75,6 +75,12 @@ def service(kind: object = None, /) -> Any:
 
     The parameter's annotation, or ``kind``, names the service.
 
+    If the factory is a generator, the code after its ``yield`` runs when the attempt ends.
+
+    A job type that is a class gets a new instance for each attempt, unless you register a factory
+    or a value for it. Calling the class creates an instance only in your ``SERVICES`` function and
+    in factories. Anywhere else, it runs the job.
+
     >>> from decimal import Context
     >>> @backwave.job("digits")
     ... def digits(arithmetic: Context = backwave.service()):

@@ -9,8 +9,9 @@ import django
 import pytest
 from django.db import models
 
-from backwave_django import job
+from backwave_django import JobType, job
 from backwave_django.jobs.declare.options import OPTIONS
+from backwave_django.jobs.enqueue.options import OptionValues
 from backwave_django.testing import Harness
 from tests.support.paths import ROOT
 from tests.system.docs.pages import FENCE
@@ -74,3 +75,8 @@ def test_example(request, project, db, name):
 
 def test_job_explains_each_option():
     assert [name for name in OPTIONS if f"``{name}" not in job.__doc__] == []
+
+
+def test_options_explains_each_option():
+    text = JobType.options.__doc__
+    assert [name for name in OptionValues.__annotations__ if f"``{name}" not in text] == []

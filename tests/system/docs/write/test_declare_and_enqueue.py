@@ -1,12 +1,9 @@
-import re
 from datetime import timedelta
 
 import pytest
 from asgiref.sync import async_to_sync
 from django.db import transaction
 
-from backwave_django.jobs.declare.options import JobOptions
-from backwave_django.jobs.enqueue.options import OptionValues
 from tests.system.docs.pages import Guide, assert_shows, manage
 
 GUIDE = Guide("write/declare-and-enqueue.md")
@@ -54,16 +51,6 @@ def test_async_view_saves_the_order_with_its_job(project, harness, customer, rf,
     assert async_to_sync(view)(rf.post("/", {"number": "A-3"}), customer.pk).status_code == 200
     harness.run_until_idle()
     assert [mail.subject for mail in mailoutbox] == ["Receipt for order A-3"]
-
-
-@pytest.mark.parametrize(
-    ("header", "column", "options"),
-    [("| To | Pass |", 2, JobOptions), ("| Option | Effect |", 1, OptionValues)],
-)
-def test_table_lists_every_option(header, column, options):
-    rows = GUIDE.text.partition(f"{header}\n")[2].partition("\n\n")[0].splitlines()
-    listed = [name for row in rows for name in re.findall(r"`(\w+)`", row.split("|")[column])]
-    assert sorted(listed) == sorted(options.__annotations__)
 
 
 def test_job_takes_a_model(project, harness):

@@ -5,7 +5,7 @@ import pytest
 import backwave_django as backwave
 from tests.system.docs.pages import Guide
 
-GUIDE = Guide("write/react-to-outcomes.md")
+GUIDE = Guide("write/workflows.md")
 
 
 @pytest.fixture
