@@ -67,7 +67,8 @@ def metrics(*, token: str | None) -> Callable[[HttpRequest], HttpResponse]:
     """Return a view of the metrics for requests with ``Authorization: Bearer TOKEN``.
 
     Pass ``None`` to require no token, on a site that only your monitoring can reach. Raises
-    ``ConfigurationError`` for an empty token.
+    ``ConfigurationError`` for an empty token. With a token, the view is exempt from
+    ``LoginRequiredMiddleware``.
 
     >>> from django.urls import path
     >>> from backwave_django import views

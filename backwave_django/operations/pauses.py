@@ -120,6 +120,9 @@ def pause_job_type(
     Warns if neither this process nor a stored job has that name. The pause then still applies, so
     you can pause a type before you deploy it.
 
+    Paused jobs are listed as delayed until the end of the pause, or until the year 9000 if it has
+    no end. They get their own due times back afterwards.
+
     >>> backwave.operations.pause_job_type(add, actor="maria", reason="bad deploy")
     True
     """

@@ -3,7 +3,7 @@
 While a job function runs, every record made in its context is kept with the attempt, up to a limit.
 To have the job's fields on records, name ``JobFilter`` in a handler's filters::
 
-    "filters": {"job": {"()": "backwave_django.pumps.joblog.JobFilter"}}
+    "filters": {"job": {"()": "backwave_django.pumps.joblog.JobFilter", "default": "-"}}
 
 Nothing here adds handlers, changes levels or touches records. Where a project has set no level,
 its ``INFO`` lines are made for the attempt alone, and no handler sees them.
@@ -164,7 +164,7 @@ class JobFilter(logging.Filter):
     >>> import logging
     >>> from backwave_django.pumps.joblog import JobFilter
     >>> handler = logging.StreamHandler()
-    >>> handler.addFilter(JobFilter())
+    >>> handler.addFilter(JobFilter(default="-"))
     >>> handler.setFormatter(logging.Formatter("%(job_id)s %(message)s"))
     """
 

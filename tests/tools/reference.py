@@ -31,6 +31,45 @@ DOCUMENTED_TYPES = {
     "timedelta": "duration",
     "tuple": "list",
 }
+#: The checks whose messages say too little without the values from a project.
+CHECK_MEANINGS = {
+    "E031": "The database for jobs is not PostgreSQL, MySQL, MariaDB or SQLite.",
+    "E032": "SQLite is older than version 3.35.",
+    "E041": "`TASKS` uses Backwave's backend, but `backwave_django` is not in `INSTALLED_APPS`.",
+    "E042": "Backwave's backend in `TASKS` has `OPTIONS`, but takes none.",
+    "E062": "The MySQL or MariaDB connection does not use READ COMMITTED, `utf8mb4` and UTC.",
+    "E063": "The server is older than MySQL 8.4 or MariaDB 10.11.5.",
+    "E064": (
+        "A setting of the MySQL or MariaDB server is not compatible with Backwave, such as "
+        "`binlog_format = STATEMENT`, `sql_safe_updates` or a small `max_allowed_packet`."
+    ),
+    "E071": "Workers cannot run one of your Celery tasks or schedules.",
+    "I001": "A setting has a [deprecated form](../how-to/operate/upgrade.md#deprecated-forms).",
+    "W002": 'SQLite is not set up for multiple threads, and can fail with "database is locked".',
+    "W005": "Django's connection pool allows fewer connections than a group's jobs may need.",
+    "W011": "A backend in `TASKS` lists a queue that no group serves.",
+    "W040": "Backwave is not tested with your version of Celery.",
+    "W045": "`CELERY_BROKER_URL` is `backwave://`, but Celery sends its tasks to another broker.",
+    "W047": "The old bridge, `backwave_django.celery`, ignores part of your Celery setup.",
+    "W060": "A setting such as `LIMITS` names a queue that no group serves.",
+    "W070": "Settings such as `BACKWAVE_TIMEOUT` are ignored. Put them in the `BACKWAVE` dict.",
+    "W076": "A router puts Backwave's tables in a database other than the one that stores jobs.",
+    "W077": "A job type's declaration may not do what you mean.",
+    "W090": (
+        "A database setting lets a crash or power failure lose the latest commits. Jobs then "
+        "disappear or run again, even with `at_most_once`."
+    ),
+    "W091": (
+        "A database setting lets a crash or a storage error corrupt the data. Any job may then "
+        "disappear or run again, even with `at_most_once`."
+    ),
+    "W092": (
+        "The database's isolation level does not suit jobs. Above READ COMMITTED on PostgreSQL, "
+        "atomic jobs that outlast a heartbeat cannot commit. With SQLite's `read_uncommitted`, "
+        "jobs are visible before they are committed."
+    ),
+    "W095": "A group's `QUEUES` has a name with `*`, which is not a wildcard.",
+}
 TABLE = re.compile(r"(<!-- table: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
 
 
@@ -199,14 +238,7 @@ def check_list() -> str:
                 )
                 if check_id.startswith("backwave.") and "…" not in check_id and node.args:
                     messages[check_id] = _string_literal(node.args[0])
-    # These texts are not literals in the call.
-    messages["backwave.I001"] = (
-        "A setting has a [deprecated form](../how-to/operate/upgrade.md#deprecated-forms)."
-    )
-    messages["backwave.E062"] = (
-        "The connection [is not suitable for jobs](../how-to/operate/use-mysql.md)."
-    )
-    messages["backwave.W077"] = "A job type's declaration may not do what you mean."
+    messages |= {f"backwave.{key}": meaning for key, meaning in CHECK_MEANINGS.items()}
     for check_id, user in (("backwave.W001", "…"), ("backwave.W044", "Celery")):
         messages[check_id] = _format_unserved_queues_warning(["…"], [user]).replace("'…'", "…")
     return "\n".join(f"- `{key}`: {messages[key]}" for key in sorted(messages))

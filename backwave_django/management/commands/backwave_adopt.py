@@ -18,7 +18,8 @@ class Command(DatabaseCommand):
 
     help = (
         "Let the pumps of this ENVIRONMENT use a copy of another environment's database. All "
-        "queues and schedules are paused until you run backwave_resume --all."
+        "queues and schedules are paused until you run backwave_resume --all. Running the "
+        "command again changes nothing, so a release script can run it every time."
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:

@@ -75,7 +75,8 @@ class Command(DatabaseCommand):
             metavar="LIMIT",
             help=(
                 "The concurrency limit, or how many jobs may run at the same time: an integer, or "
-                "none."
+                "none. 0 stops the queue or key. To lift a limit that your code declares, pass a "
+                "very large number."
             ),
         )
         parser.add_argument(
@@ -100,7 +101,9 @@ class Command(DatabaseCommand):
             help="Make the rate non-strict. Without this, a strict rate stays strict.",
         )
         parser.add_argument(
-            "--lift-hold", action="store_true", help="Lift the hold that a job has put on this key."
+            "--lift-hold",
+            action="store_true",
+            help="Lift the hold that a job has put on this key. That job keeps its own due time.",
         )
         add_allow_new_queue_argument(parser)
         add_actor_arguments(parser)

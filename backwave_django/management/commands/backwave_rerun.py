@@ -14,8 +14,9 @@ class Command(DatabaseCommand):
     """Rerun succeeded jobs."""
 
     help = (
-        "Run succeeded jobs again, as new jobs with the same arguments. Exits with 1 if any job "
-        "was not rerun."
+        "Run succeeded jobs again, as new jobs with the same arguments. A bulk rerun skips jobs "
+        "that have been rerun before, and the parts of other selected jobs. Exits with 1 if any "
+        "job was not rerun."
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:

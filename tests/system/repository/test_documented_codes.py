@@ -41,7 +41,7 @@ def documented_exit_codes():
             r"(?i)(?:exits?|otherwise) with (?:code )?(\d+)|^  (\d+)  ", section, re.MULTILINE
         )
         codes |= {(section.split()[0], int("".join(number))) for number in numbers}
-    table = read("how-to/operate/deploy.md").partition("| Exit code |")[2].partition("\n\n")[0]
+    table = read("reference/commands.md").partition("| Exit code |")[2].partition("\n\n")[0]
     for cell in re.findall(r"(?m)^\| ([\d, ]+) \|", table):
         codes |= {("runpumps", int(number)) for number in cell.split(",")}
     return codes

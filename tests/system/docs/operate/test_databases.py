@@ -1,4 +1,4 @@
-"""The guides to PgBouncer, MySQL and SQLite."""
+"""The guide to PgBouncer, MySQL and SQLite."""
 
 from urllib.parse import urlsplit
 
@@ -10,9 +10,7 @@ from backwave_django.checks.databases import check_database_settings
 from tests.support.store.poolers import pooler, start_pooler  # noqa: F401 - a fixture
 from tests.system.docs.pages import Guide, assert_shows
 
-PGBOUNCER = Guide("operate/pgbouncer.md")
-MYSQL = Guide("operate/use-mysql.md")
-SQLITE = Guide("operate/use-sqlite.md")
+GUIDE = Guide("operate/databases.md")
 
 
 def test_options_of_sqlite_end_the_warning(project, settings, monkeypatch, tmp_path):
@@ -23,26 +21,27 @@ def test_options_of_sqlite_end_the_warning(project, settings, monkeypatch, tmp_p
 
     databases = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": tmp_path / "db"}}
     assert warnings(databases) == ["backwave.W002"]
-    project.run(SQLITE.block("IMMEDIATE"), DATABASES=databases)
+    project.run(GUIDE.block("IMMEDIATE"), DATABASES=databases)
     assert warnings(databases) == []
 
 
 @pytest.mark.vendor("mysql")
 def test_mysql_needs_no_options(site, transactional_db):
     ours = {key: connection.settings_dict[key] for key in ("HOST", "PORT", "NAME", "USER")}
-    settings = MYSQL.block("DATABASES") + f'DATABASES["default"] |= {ours!r}\n'
+    settings = GUIDE.block("backends.mysql") + f'DATABASES["default"] |= {ours!r}\n'
     # Unlike a server with the default settings, that of the tests trades durability for speed.
     settings += 'SILENCED_SYSTEM_CHECKS = ["backwave.W090"]\n'
     given = {"settings": settings, "DATABASE_PASSWORD": connection.settings_dict["PASSWORD"]}
-    check = MYSQL.command("check")
+    check = GUIDE.command("check")
     assert_shows(check.shown, site(check.line, **given).replace("1 silenced", "0 silenced"))
-    assert "No migrations to apply" in site(MYSQL.command("migrate").line, **given)
+    migrate = GUIDE.command("creates the tables").line.partition("#")[0]
+    assert "No migrations to apply" in site(migrate, **given)
 
 
 @pytest.mark.long
 @pytest.mark.vendor("postgresql")
 def test_pumps_run_through_pgbouncer_and_listen_past_it(site, pooler, database_url):  # noqa: F811
-    recipe = PGBOUNCER.block("DIRECT_DATABASE")
+    recipe = GUIDE.block("DIRECT_DATABASE")
     recipe = recipe.replace("pooler.internal", "127.0.0.1")
     recipe = recipe.replace("6432", str(urlsplit(pooler.url).port))
     start = (

@@ -12,6 +12,7 @@ from backwave_django.models import Job
 from tests.system.docs.pages import Guide, assert_shows, manage
 
 GUIDE = Guide("operate/deploy.md")
+DATABASES_GUIDE = Guide("operate/databases.md")
 
 
 @pytest.fixture(autouse=True)
@@ -73,9 +74,9 @@ def test_preflight_names_the_jobs_that_a_new_argument_strands(db, monkeypatch):
 def test_router_keeps_the_tables_of_jobs_apart(site, tmp_path):
     settings = (
         'DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop"}}\n'
-    ) + GUIDE.block("class JobsRouter")
-    site(GUIDE.command("--database jobs").line, settings=settings)
-    site(GUIDE.command("--database default").line, settings=settings)
+    ) + DATABASES_GUIDE.block("class JobsRouter")
+    site(DATABASES_GUIDE.command("--database jobs").line, settings=settings)
+    site(DATABASES_GUIDE.command("migrate --database default").line, settings=settings)
 
     def tables(name):
         with closing(sqlite3.connect(tmp_path / name)) as database:

@@ -8,6 +8,7 @@ from django.core import mail
 import backwave_django as backwave
 from backwave_django.models import Notice
 from backwave_django.monitor.health.stall_detector import get_queue_max_wait
+from tests.support.paths import ROOT
 from tests.system.docs.pages import Guide, assert_shows, manage
 
 GUIDE = Guide("operate/monitor.md")
@@ -79,5 +80,6 @@ def test_function_gets_the_alerts(project, settings, charge, harness):
 def test_metrics_need_the_token_and_are_those_of_the_table(urls, client, db):
     assert client.get("/backwave/metrics").status_code == 401
     text = client.get("/backwave/metrics", headers={"Authorization": "Bearer open sesame"}).text
-    listed = re.findall(r"(?m)^\| `(backwave_\w+?)(?:_total)?[{`]", GUIDE.text)
+    reference = (ROOT / "docs/reference/health.md").read_text()
+    listed = re.findall(r"(?m)^\| `(backwave_\w+?)(?:_total)?[{`]", reference)
     assert sorted(re.findall(r"# TYPE (\w+)", text)) == sorted(listed)

@@ -133,11 +133,11 @@ def test_failures_name_the_exception(charge):
     with Harness() as harness:
         for _ in range(2):
             charge.options(max_attempts=1).enqueue()
-            harness.fail_next(charge, DoesNotExist)
+            harness.fail_next(charge, DoesNotExist("Order matching query does not exist."))
         harness.run_until_idle()
     failures = GUIDE.command("backwave_failures")
     shown, output = (
-        re.sub(r"\b[0-9a-f]{16}\b| +", " ", text) for text in (failures.shown, manage(failures))
+        re.sub(r"\b[0-9a-f]{12,16}\b| +", " ", text) for text in (failures.shown, manage(failures))
     )
     assert_shows(shown, output)
 

@@ -10,7 +10,7 @@ import backwave_django as backwave
 from tests.support.waiting import until
 from tests.system.docs.pages import Guide
 
-GUIDE = Guide("operate/web-servers.md")
+GUIDE = Guide("operate/deploy.md")
 
 
 @pytest.mark.vendor("postgresql")

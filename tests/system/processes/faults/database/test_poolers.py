@@ -23,7 +23,7 @@ from tests.system.processes.faults.servers import count_sessions, fetch
 
 pytestmark = pytest.mark.vendor("postgresql")
 
-#: What Django needs behind such a pooler, and what ``docs/how-to/operate/pgbouncer.md`` says.
+#: What Django needs behind such a pooler, and what ``docs/how-to/operate/databases.md`` says.
 ADVISED = {"DISABLE_SERVER_SIDE_CURSORS": True}
 #: So that only a hint can be what woke a pump.
 HINTED = {"POLL_INTERVAL": 600, "LEASE_DURATION": 60, "HEARTBEAT_INTERVAL": 19}
