@@ -45,7 +45,12 @@ _commit_callback_tenants: Final[ContextVar[tuple[Any, Any] | None]] = ContextVar
 
 
 def current_schema() -> str | None:
-    """Return the schema name of the current tenant, or ``None`` if there is no tenant."""
+    """Return the schema name of the current tenant, or ``None`` if there is no tenant.
+
+    A job that an ``on_commit`` callback enqueues gets the tenant in which the callback was
+    registered, unless the callback enters one itself. In a tenant, an enqueue with a unique key
+    behaves as if inside ``atomic()`` if it replaces, debounces or enqueues several jobs.
+    """
     connection = _get_tenant_connection()
     has_tenant_row = isinstance(
         connection.tenant, Model
@@ -57,7 +62,9 @@ def current_schema() -> str | None:
 def in_schema(schema_name: str) -> Iterator[None]:
     """Run a block with the tenant of this schema as ``connection.tenant``, as in a request.
 
-    Raises ``GiveUp`` if there is no such tenant.
+    Raises ``GiveUp`` if there is no such tenant. If a tenant is deleted while its job runs, the
+    job is dead-lettered before its next step starts, and before its next chunk, checkpoint or
+    ``atomic=True`` transaction commits. Nothing checks the writes that it commits by itself.
     """
     tenant = _query_tenants_by_schema(schema_name).first()
     if tenant is None and schema_name != utils.get_public_schema_name():

@@ -38,11 +38,13 @@ subprocess.run([sys.executable, HERE / "diagram.py"], check=True)
 def add_navigation(_app: Any, name: str, source: list[str]) -> None:
     """Build the sidebar from the links of the indexes, so that the pages stay plain Markdown."""
     if name == "index":
-        parts = ["tutorial/first-job", "how-to/index", "reference/index", "explanation/index"]
-        source[0] += _contents([*parts, "glossary", "changelog", "internals/index"])
+        source[0] += _contents(["tutorial/first-job", "how-to/index"])
         for group in (HERE / "how-to/index.md").read_text().split("\n## ")[1:]:
             guides = [posixpath.normpath(f"how-to/{page}") for page in _linked(group)]
             source[0] += _contents(guides, caption=group.partition("\n")[0])
+        parts = ["reference/index", "explanation/index", "glossary", "changelog"]
+        source[0] += _contents(parts, caption="Look up")
+        source[0] += _contents(["internals/index"], caption="Contribute")
     elif name in {"reference/index", "explanation/index", "internals/index"}:
         source[0] += _contents(_linked(source[0]))
     elif name == "reference/api":

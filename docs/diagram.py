@@ -49,7 +49,7 @@ Imports = Mapping[str, frozenset[str]]
 
 def main(arguments: Sequence[str]) -> None:
     """Write the pictures into the given directory, or to where the docs show them."""
-    directory = Path(arguments[0] if arguments else Path(__file__).parent / "explanation")
+    directory = Path(arguments[0] if arguments else Path(__file__).parent / "internals")
     graph = grimp.build_graph("backwave_django", cache_dir=None)
     for name, package in PICTURES.items():
         (directory / name).write_text(picture(package, imports_within(graph, package)))

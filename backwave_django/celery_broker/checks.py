@@ -164,7 +164,7 @@ def _check_risky_settings(app: Any, jobs: list[CeleryTaskJobType]) -> Iterator[C
     ):
         yield Warning(
             f"Pumps ignore these parts of your Celery setup: {ignored}.",
-            hint="Remove them. The Migrating from Celery guide lists what replaces them.",
+            hint="Remove them. The Celery compatibility page lists what replaces them.",
             id="backwave.W041",
         )
     if "pool" not in app.conf.broker_transport_options:

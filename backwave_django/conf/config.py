@@ -262,7 +262,7 @@ class Config(StoreSettings, JobDefaults):
         ),
         {},
         check="E050",
-        meaning="[Options for job types and tasks](../how-to/integrate/jobs-of-packages.md) by "
+        meaning="[Options for job types and tasks](#job_options) by "
         'name or pattern: `{"wagtail.*": {"timeout": 60}}`. They take precedence over the '
         "decorator.",
     )

@@ -58,6 +58,17 @@ class EmailBackend(BaseEmailBackend):
     sends the messages, and ``queue`` is the queue for the jobs. Otherwise, ``BACKWAVE["MAIL"]``
     sets them. Mail from logging handlers is sent directly.
 
+    Translations use the language that is active at ``send()``, and all attempts have the same
+    ``Date`` and ``Message-ID``. A subclass's own methods, ``request`` and other attributes that
+    cannot be stored are dropped. If the sending backend needs one, the job is dead-lettered.
+
+    SMTP's 5xx responses are permanent, except for 530, and 552 for a recipient. So are Anymail's
+    HTTP 400, 413 and 422, except for a pause or quota of Amazon SES. A requeue tries the rejected
+    recipients again.
+
+    The default timeout is 30 s per response, plus 20 s per MB. This timeout and the tracking of
+    single SMTP recipients need Django's SMTP backend or a subclass, not a wrapper around it.
+
     >>> from django.core.mail import EmailMessage
     >>> from backwave_django.mail import EmailBackend
     >>> EmailBackend().send_messages([EmailMessage("Hello", to=["ada@example.com"])])

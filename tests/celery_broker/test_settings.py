@@ -93,7 +93,7 @@ def test_the_check_names_exactly_the_ignored_settings(conf, pool):
 
 
 def test_the_guide_has_a_replacement_for_all_that_the_check_names():
-    section = Guide("integrate/come-from-celery.md").text.partition("## Replace the Celery")[2]
+    section = Guide("../reference/celery-bridge.md").text.partition("## Replace the Celery")[2]
     cells = re.findall(r"(?m)^\| (.*?) \|", section.partition("\n## ")[0])
     listed = re.findall(r"`(.*?)`", " ".join(cells))
     named = {*IGNORED, *WORK_WITH_PREFORK, *ours._UNSENT_SIGNALS, *ours._PREFORK_ONLY_SIGNALS}

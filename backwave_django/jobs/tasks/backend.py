@@ -100,7 +100,22 @@ class BackwaveBackend(BaseTaskBackend):
     """A backend for Django's ``TASKS`` that stores tasks as jobs, in the caller's transaction.
 
     Without ``QUEUES``, tasks may use every queue that a worker group serves. The backend has no
-    ``OPTIONS``. Use the ``BACKWAVE`` setting instead.
+    ``OPTIONS``. Use the ``BACKWAVE`` setting instead. ``run_after`` may also be a ``timedelta``.
+    On Django 6, the backend also serves packages that still use ``django_tasks``.
+
+    Arguments are stored as plain JSON, so tuples become lists and dict keys become strings.
+    Return values may also be dates and the other types that jobs support.
+
+    A result's ``attempts`` includes the running attempt, but not snoozes or releases, and a requeue
+    doesn't reset it. ``errors`` has an entry for each failed attempt, or names another reason:
+    ``Cancelled``, ``JobExpired``, ``JobLost`` or ``UnknownJobType``. Enqueuing a duplicate returns
+    the existing job's ID, with the status ``READY`` until you call ``refresh()``.
+
+    ``task_finished`` is sent just before the outcome is recorded. A receiver's exception is only
+    logged. A task's failure is logged to both ``django.tasks`` and ``backwave.job``.
+
+    Workers import each app's ``tasks`` and ``jobs`` modules. They import any other task by its
+    dotted path when its first job arrives, which doesn't work if it has a custom job name.
 
     >>> double.get_backend().__class__.__name__  # TASKS names the backend.
     'BackwaveBackend'

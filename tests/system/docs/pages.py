@@ -46,7 +46,7 @@ class Command:
 
 
 class Guide:
-    """A page under docs/how-to/."""
+    """A page, named by its path relative to docs/how-to/."""
 
     def __init__(self, name):
         self.name = name

@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
-import django
 import pytest
 
 from tests.support.paths import ROOT
@@ -74,30 +73,23 @@ def test_every_command_and_file_of_the_tutorial_works(tmp_path: Path, target: st
 
 
 def test_steps_of_the_readme_give_no_warning_and_keep_info_lines(tmp_path: Path) -> None:
-    use, settings, tasks = re.findall(
-        r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.S
-    )
-    tasks += use.partition("with transaction")[0]
+    readme = (ROOT / "README.md").read_text()
+    use, settings = re.findall(r"```python\n(.*?)```", readme, re.S)
+    jobs = use.partition("with transaction")[0]
     assert use in (ROOT / "docs" / "index.md").read_text()
     apps = '*INSTALLED_APPS, "orders"'
-    if django.VERSION < (6, 0):
-        apps, tasks = f'{apps}, "django_tasks"', tasks.replace("django.tasks", "django_tasks")
     environ = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     start = "python -m django startproject shop . && python manage.py startapp orders"
     run(start, place=tmp_path, environ=environ)
     with (tmp_path / "shop" / "settings.py").open("a") as file:
         file.write(settings.replace("...", apps))
     body = 'logging.getLogger(__name__).info("sent %s", order_id)'
-    (tmp_path / "orders" / "tasks.py").write_text("import logging\n" + tasks.replace("...", body))
-    steps = (
-        "migrate",
-        "shell -c 'from orders.tasks import send_receipt; send_receipt.enqueue(7)'",
-        "runpumps --drain",
-        "check --deploy --tag backwave",
-    )
+    (tmp_path / "orders" / "jobs.py").write_text("import logging\n" + jobs.replace("...", body))
+    *setup, worker = re.findall(r"(?m)^python manage.py (.*)", readme)
+    steps = (*setup, f"{worker} --drain", "check --deploy --tag backwave")
     said = run(" && ".join(f"python manage.py {e}" for e in steps), place=tmp_path, environ=environ)
     assert "warning" not in said.lower()
     assert "sent 7" not in said
     with closing(sqlite3.connect(tmp_path / "db.sqlite3")) as database:
         ((log,),) = database.execute("SELECT log FROM backwave_outcome")
-    assert log.endswith("INFO orders.tasks: sent 7")
+    assert log.endswith("INFO orders.jobs: sent 7")

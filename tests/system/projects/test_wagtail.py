@@ -20,7 +20,7 @@ DATABASES["default"]["OPTIONS"] = {
     "init_command": "PRAGMA journal_mode=WAL;",
 }
 """
-GUIDE = Guide("integrate/jobs-of-packages.md")
+GUIDE = Guide("../reference/settings.md")
 DELETE_AN_IMAGE = """
 from wagtail.images.models import Image
 Image.objects.create(title="Heron", file="heron.png", width=1, height=1).delete()

@@ -9,7 +9,7 @@ import pytest
 from tests.support.paths import ROOT
 
 PACKAGE = ROOT / "backwave_django"
-PAGES = ROOT / "docs" / "explanation"
+PAGES = ROOT / "docs" / "internals"
 
 
 @pytest.mark.ci

@@ -43,13 +43,13 @@ def collected(path, tier="all"):
 
 def documented_risks():
     """Return the title of each promise and of each fault."""
-    pages = (ROOT / "docs/explanation" / name for name in ("promises.md", "faults.md"))
+    pages = (ROOT / "docs/explanation/promises.md", ROOT / "docs/internals/recovery.md")
     titles = set()
     for section in "\n".join(page.read_text() for page in pages).split("\n#"):
         entries = re.findall(r"(?m)^(?:- )?\*\*(.+?)\.\*\*", section)
         if entries or section.startswith("# "):  # A section without entries counts as one.
             titles.update(entries or [section.partition("\n")[0].removeprefix("# ")])
-    return titles
+    return titles - {"Failure modes"}  # This section sums up the entries of recovery.md.
 
 
 def assert_ci_covers_each_risk(tests):

@@ -6,7 +6,7 @@ import pytest
 from tests.system.celery.comparison import sides
 from tests.system.celery.comparison.differences import DIFFERENCES, find_unexplained_differences
 
-GUIDE = sides.ROOT / "docs/how-to/integrate/come-from-celery.md"
+GUIDE = sides.ROOT / "docs/reference/celery-bridge.md"
 #: The long tier also runs the others, which each need a new process.
 CASES = (
     *("*", "!end:*killed*", "!end:*_limit:*", "!end:terminated:*", "!end:*:own_process"),

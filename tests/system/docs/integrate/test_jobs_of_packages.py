@@ -8,7 +8,7 @@ from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.system.docs.pages import Guide
 
-GUIDE = Guide("integrate/jobs-of-packages.md")
+GUIDE = Guide("../reference/settings.md")
 
 
 @pytest.mark.parametrize("name", ["modelsearch.tasks.insert", "wagtail.tasks.update_index_task"])

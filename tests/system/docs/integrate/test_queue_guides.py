@@ -46,7 +46,7 @@ def names(transactional_db):
     [("reference/celery-bridge", 7), ("how-to/integrate/come-from-other-queues", 11)],
 )
 def test_the_code_of_the_guide_works(guide, lines, names):
-    page = (GUIDES / f"{guide}.md").read_text()
+    page = (GUIDES / f"{guide}.md").read_text().rpartition("## The old Celery bridge")[2]
     for block in re.findall(r"```python\n(.*?)```", page, flags=re.DOTALL):
         exec(block, names)  # noqa: S102 - our own documentation
     send = names.setdefault("send", backwave.job("guides.send")(send_receipt))

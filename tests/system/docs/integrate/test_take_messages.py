@@ -12,11 +12,11 @@ from backwave_django.models import Job
 from tests.support.paths import ROOT
 from tests.system.docs.pages import Guide, manage
 
-GUIDE = Guide("integrate/take-messages.md")
+GUIDE = Guide("../../testproject/broker/README.md")
 
 
 def example(name):
-    assert f"(../../../testproject/broker/{name})" in GUIDE.text
+    assert f"({name})" in GUIDE.text
     return (ROOT / "testproject/broker" / name).read_text()
 
 
