@@ -199,7 +199,7 @@ class Config(StoreSettings, JobDefaults):
         check="E026",
         meaning=(
             "The alias in `DATABASES` that reaches the same database without going through a "
-            "[transaction pooler](../how-to/operate/pgbouncer.md). Pumps listen there for new "
+            "[transaction pooler](../how-to/operate/databases.md#pgbouncer-and-connection-poolers). Pumps listen there for new "
             "jobs."
         ),
     )
