@@ -22,9 +22,9 @@ var Scorer = { objNameMatch: 11, objPartialMatch: 6, objPrio: {}, objPrioDefault
   const MAX_RESULTS_PER_PAGE = 2;
   // The first pattern that matches a page gives its weight.
   const PAGE_WEIGHTS = [
-    [/index$|changelog|upgrade-from-before|celery-bridge|proof|shortcuts|architecture/, 0.45],
+    [/index$|changelog|^internals/, 0.45],
     [/^reference\/api/, 0.6],
-    [/^(reference|glossary)|come-from|take-messages|throughput/, 0.75],
+    [/^(reference|glossary)|come-from|throughput/, 0.75],
     [/./, 1],
   ];
   // Other spellings, each with the one that is indexed.

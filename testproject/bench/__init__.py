@@ -12,7 +12,7 @@ To compare the working tree with earlier commits, from version 1.1 on, run this 
 
     python testproject/manage.py bench --postgres --compare 96e25ed4 --compare cd3f9502
 
-Allow 20 minutes per commit. The time ratio is above 1 where the working tree is slower. Such a row
+This takes about 30 minutes. The time ratio is above 1 where the working tree is slower. Such a row
 gets up to five paired rounds, and is marked if three of them are over 20 % slower.
 
 Situations:
@@ -102,6 +102,8 @@ Environment variables:
   BENCH_SEARCH_JOBS  how many jobs search-text and search-tag read (50000)
   BENCH_STATEMENTS   a file for the main statements of fleet, and of the rows that need --postgres
   BENCH_CHART        where endurance saves its chart (build/endurance.svg), beside its samples
+  BENCH_SNAPSHOT_SECONDS
+                     how long endurance keeps its snapshot open (600 at the full size)
   BENCH_MAX_TASKS    Celery's worker_max_tasks_per_child
 
 To compare the CPU time of an idle pump with 100,000 saved schedules and with none, run

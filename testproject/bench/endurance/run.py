@@ -35,6 +35,7 @@ def endurance(bench: Bench) -> dict[str, Any]:
     from testproject.bench.endurance.chart import draw_chart
 
     scale = min(bench.jobs / FULL_SIZE, 1)
+    snapshot_seconds = float(os.environ.get("BENCH_SNAPSHOT_SECONDS", SNAPSHOT_SECONDS * scale))
     os.environ["BENCH_RETENTION"] = str(round(RETENTION_SECONDS * scale))
     os.environ["BACKWAVE_LOG"] = "ERROR"  # Each retry would log a traceback.
     chart = Path(os.environ.get("BENCH_CHART", "build/endurance.svg"))
@@ -45,7 +46,7 @@ def endurance(bench: Bench) -> dict[str, Any]:
         run = _Run(bench, workers, file)
         run.work_until(jobs_done=bench.jobs * _SNAPSHOT_BEGINS)
         with open_snapshot():
-            run.work_until(seconds=SNAPSHOT_SECONDS * scale, has_snapshot=True)
+            run.work_until(seconds=snapshot_seconds, has_snapshot=True)
         run.work_until(jobs_done=bench.jobs, seconds=2 * RECOVERY_SECONDS * scale)
         wait_until(bench.drained(run.enqueued), seconds=bench.seconds, what="last end", every=1)
     draw_chart(run.samples, chart)

@@ -95,7 +95,7 @@ def test_site_lists_each_public_name_and_its_search_finds_guides_first(tmp_path,
         page.open(f"{site.as_uri()}/index.html")
         captions = "[...document.querySelectorAll('.sidebar-tree .caption')]"
         assert page.run(f"{captions}.map(each => each.textContent)") == [
-            *("Write jobs", "Integrate", "Deploy and operate", "Upgrading")
+            *("Write jobs", "Integrate", "Deploy and operate", "Look up", "Contribute")
         ]
         page.wait_for("document.querySelector('.copybtn')")
         for query, address in FIRST_RESULTS.items():
