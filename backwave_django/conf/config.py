@@ -199,8 +199,9 @@ class Config(StoreSettings, JobDefaults):
         check="E026",
         meaning=(
             "The alias in `DATABASES` that reaches the same database without going through a "
-            "[transaction pooler](../how-to/operate/databases.md#pgbouncer-and-connection-poolers). Pumps listen there for new "
-            "jobs."
+            "[transaction pooler]"
+            "(../how-to/operate/databases.md#pgbouncer-and-connection-poolers). "
+            "Pumps listen there for new jobs."
         ),
     )
     groups: Mapping[str, GroupSettings] = setting(

@@ -191,7 +191,8 @@ class GroupSettings(JobDefaults):
         check="E019",
         meaning=(
             '`"fresh"`: each attempt gets a fresh Django connection, on a server session that is '
-            "new or has been reset ([Connections](../how-to/operate/databases.md#database-connections)). "
+            "new or has been reset "
+            "([Database connections](../how-to/operate/databases.md#database-connections)). "
             '`"new_session"`: each attempt opens a new session.'
         ),
     )

@@ -289,6 +289,10 @@ class JobHandle(Generic[R_co]):
         names. With ``drop_events``, the job waits for a new one. ``with_parts`` also requeues its
         failed and cancelled parts.
 
+        Jobs that were cancelled because of this one are restored too, without their deadlines. A
+        job stays cancelled if an operator cancelled it, if another of its parents has failed, or if
+        an unfinished job has its unique key.
+
         If another job with the same unique key has succeeded since, this logs a warning. With
         ``repeat_succeeded=False``, the result is ``conflict`` instead. A dependent job whose key
         has succeeded is requeued only with ``repeat_succeeded=True``.

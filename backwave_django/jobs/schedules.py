@@ -173,6 +173,9 @@ def schedule(
       default, drops them, and ``"coalesce"`` enqueues one job for all of them.
     * ``no_overlap=True`` skips a run if an earlier job of the schedule is unfinished.
 
+    A schedule that has ended continues if you give it a later end. If you declare a retired
+    schedule again, it starts from that moment.
+
     A ``date`` as the start or end includes its whole day. With ``DEBUG`` on, a worker also updates
     and retires schedules when it starts. Otherwise it only creates missing ones.
 

@@ -177,6 +177,8 @@ class BoundOptions(Generic[P, R]):
         see it after the commit. An atomic block on another database does not hold the job back:
         use ``on_commit`` there.
 
+        A queue has no maximum length, so this never blocks or fails because a queue is full.
+
         Raises ``WrongArguments``, ``UnserializableValue``, ``PayloadTooLarge``, ``UnknownParent``
         or ``StoreError``, in which case nothing has been written.
         """

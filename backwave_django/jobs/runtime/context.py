@@ -301,6 +301,8 @@ class JobContext:
         each row, so that its other values may change: pass a function, or the name or index of a
         field.
 
+        You don't need to wrap the rows in ``track``.
+
         Local variables are not saved: a list that you fill in the loop lacks the chunks of earlier
         attempts. Write each chunk's result to the database inside its ``with`` block.
 

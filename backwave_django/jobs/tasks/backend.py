@@ -111,8 +111,13 @@ class BackwaveBackend(BaseTaskBackend):
     ``Cancelled``, ``JobExpired``, ``JobLost`` or ``UnknownJobType``. Enqueuing a duplicate returns
     the existing job's ID, with the status ``READY`` until you call ``refresh()``.
 
+    ``worker_ids`` names the pump of each attempt. ``task.run_after`` remains set until the first
+    attempt begins.
+
     ``task_finished`` is sent just before the outcome is recorded. A receiver's exception is only
     logged. A task's failure is logged to both ``django.tasks`` and ``backwave.job``.
+
+    A ``tasks`` module that imports Celery is skipped if Celery isn't installed.
 
     Workers import each app's ``tasks`` and ``jobs`` modules. They import any other task by its
     dotted path when its first job arrives, which doesn't work if it has a custom job name.
