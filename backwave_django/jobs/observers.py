@@ -139,6 +139,7 @@ class ObserverRegistry:
         """Return the observers of jobs of this type that end in ``state``."""
         job_type = registry.find(wire_name)
         names = {wire_name} if job_type is None else {wire_name, job_type.wire_name}
+        aliases = () if job_type is None else job_type.aliases
         declared = self._declared
         if wire_name == REQUEUE_REST_JOB_TYPE or any(
             observer.job_type is job_type for observer in declared
@@ -148,7 +149,11 @@ class ObserverRegistry:
             observer
             for observer in declared
             if state in observer.states
-            and any(fnmatchcase(name, pattern) for name in names for pattern in observer.patterns)
+            and any(
+                pattern in aliases or fnmatchcase(name, pattern)
+                for name in names
+                for pattern in observer.patterns
+            )
         )
 
 

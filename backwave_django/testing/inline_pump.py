@@ -85,7 +85,7 @@ class InlinePump:
         # The driver does not run beside a job function here, so it cannot interrupt one.
         self._driver = Driver(
             replace(
-                config, timeout=None, timeouts={}, progress_interval=None, paces_housekeeping=False
+                config, timeout=None, timeouts={}, progress_interval=None, runs_in_real_time=False
             ),
             now=clock.now(),
         )

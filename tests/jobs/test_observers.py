@@ -338,3 +338,15 @@ def test_observer_that_keeps_requeueing_its_job_is_logged(harness, caplog):
     assert [line for line in caplog.messages if "an observer requeued" in line] == [
         f"an observer requeued job {handle.id} after 25 attempts: make sure that this loop ends"
     ]
+
+
+@pytest.mark.parametrize(("name", "observations"), [("observed.pay", 1), ("observed.p*", 0)])
+def test_observer_that_names_a_former_name_follows_the_rename(harness, name, observations):
+    @backwave.on_outcome("succeeded", jobs=[name])
+    @backwave.job("alerts.of_former_name")
+    def observe(event: backwave.OutcomeEvent) -> None:
+        pass
+
+    charge.enqueue(2)
+    harness.run_until_idle()
+    assert jobs_of("alerts.of_former_name").count() == observations

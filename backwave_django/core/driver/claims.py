@@ -136,7 +136,8 @@ class ClaimBuilder:
     def build_claims(self, size: int, *, is_idle: bool, now: datetime) -> tuple[Claim, ...]:
         """Return the claims that fill ``size`` slots. A pump ``is_idle`` if it holds no jobs."""
         may_be_last = self._config.stop.once or (self._stops_when_idle and is_idle)
-        overlook_for = timedelta(0) if may_be_last else self._config.poll_interval
+        must_see_all = may_be_last or not self._config.runs_in_real_time
+        overlook_for = timedelta(0) if must_see_all else self._config.poll_interval
         announced, self._announced = tuple(self._announced), {}
         hinted, self._hinted = tuple(self._hinted), {}
         if self._config.stop.once:
@@ -175,7 +176,7 @@ class ClaimBuilder:
     def record_housekeeping(self, answer: ClaimResult, *, now: datetime) -> datetime | None:
         """Charge a claim's housekeeping. Return when to claim again for its sake, if at all."""
         budget = self._housekeeping
-        if answer.jobs and self._config.paces_housekeeping and not self._config.stop.once:
+        if answer.jobs and self._config.runs_in_real_time and not self._config.stop.once:
             budget.record_start(now=now)
         is_first_need = answer.needs_housekeeping and budget.rests_until is None
         if is_first_need or answer.housekeeping_took is not None:

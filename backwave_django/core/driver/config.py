@@ -24,7 +24,7 @@ class DriverConfig(GroupSettings):
     - ``job_versions``: the newest payload version of each job type whose scheduled runs this pump
       enqueues. With ``None``, it enqueues none.
     - ``purges``: false if everything is kept forever.
-    - ``paces_housekeeping``: false in virtual time, where a rest would never end.
+    - ``runs_in_real_time``: false in the test harness, where nothing can be left for a later poll.
     - ``progress_interval``: how often the pump stores progress and asks for cancellations, once a
       job has run that long. With ``None``, it does so only when it renews leases.
     """
@@ -38,7 +38,7 @@ class DriverConfig(GroupSettings):
     on_loop: frozenset[str] = frozenset()
     job_versions: Mapping[str, int] | None = None
     purges: bool = True
-    paces_housekeeping: bool = True
+    runs_in_real_time: bool = True
     progress_interval: timedelta | None = None
     stop: PumpStopConditions = field(default_factory=PumpStopConditions)
 

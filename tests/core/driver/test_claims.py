@@ -81,6 +81,11 @@ def test_claim_that_may_have_overlooked_jobs_does_not_end_a_drain():
     assert claiming.open
 
 
+def test_claim_in_virtual_time_may_overlook_nothing():
+    (only,) = ClaimBuilder(config(runs_in_real_time=False)).build_claims(1, is_idle=False, now=T0)
+    assert not only.request.may_overlook_for
+
+
 def test_only_a_pump_that_ends_after_some_jobs_begins_its_turns_elsewhere():
     rules = (PumpStopConditions(), PumpStopConditions(max_jobs=5))
     lasting, brief = (

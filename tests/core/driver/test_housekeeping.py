@@ -46,7 +46,7 @@ def next_request(driver, event, seconds):
     [
         ({}, "brief"),
         ({"stop": PumpStopConditions(when_idle=True)}, "brief"),
-        ({"paces_housekeeping": False}, "full"),
+        ({"runs_in_real_time": False}, "full"),
     ],
 )
 def test_pump_claims_again_when_its_rest_is_over(settings, allowance):
