@@ -26,6 +26,7 @@ from pytest_django import DjangoDbBlocker
 from backwave_django.checks.tasks import check_ignored_celery_settings
 from backwave_django.core.limits.keys import OLD_PUMPS_PATTERN
 from backwave_django.models import Limit
+from backwave_django.monitor import error_texts
 from testproject.devpostgres import PrivatePostgres
 from tests.support.declarations import Declarations
 from tests.support.flushing import empty_databases
@@ -112,6 +113,12 @@ def _flushed_quickly() -> Iterator[None]:
 def _fresh_content_types() -> None:
     """Forget the content types of earlier tests, whose rows may have been rolled back."""
     ContentType.objects.clear_cache()
+
+
+@pytest.fixture(autouse=True)
+def _fresh_error_texts() -> None:
+    """Forget the masked errors of earlier tests, whose attempts' IDs are used again."""
+    error_texts._cache.clear()
 
 
 @pytest.fixture(scope="session")

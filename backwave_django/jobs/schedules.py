@@ -291,20 +291,25 @@ def save_schedule(
     context = copy_context()
     context.run(causing_observers.set, "")
     spec = context.run(declared.spec, include_carried_values=True)
+    spec = _mark_inherited_options(spec)
+    store = get_ports().enqueue_store
+    saved = store.save_runtime_schedule(spec, owner=owner, now=store.clock())
+    _raise_if_name_is_taken(name, saved)
+    if saved.detail == NO_RUN_LEFT:
+        logger.warning("schedule %r was saved, but %s", name, NO_RUN_LEFT)
+
+
+def _mark_inherited_options(spec: ScheduleSpec) -> ScheduleSpec:
+    """Note in a tag which options are the job type's, so that later runs can follow it."""
     job_type = registry.declared(spec.wire_name)
     inherited = [
         option
         for option in _INHERITED_OPTIONS
         if getattr(spec, option) == getattr(job_type, option, None)
     ]
-    spec = replace(
+    return replace(
         spec, tags=json.dumps(json.loads(spec.tags) | {INHERITED_OPTIONS_TAG: " ".join(inherited)})
     )
-    store = get_ports().enqueue_store
-    saved = store.save_runtime_schedule(spec, owner=owner, now=store.clock())
-    _raise_if_name_is_taken(name, saved)
-    if saved.detail == NO_RUN_LEFT:
-        logger.warning("schedule %r was saved, but %s", name, NO_RUN_LEFT)
 
 
 def delete_schedule(name: str, /) -> bool:

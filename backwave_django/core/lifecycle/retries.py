@@ -47,7 +47,12 @@ class Retry(SettingsSection):
     * ``jitter`` lengthens or shortens each delay by up to this fraction, from 0 to 1, so that jobs
       that failed together do not all retry together.
 
-    Delays are a ``timedelta`` or a number of seconds.
+    Delays are a ``timedelta`` or a number of seconds. They also apply after a timeout, and if the
+    job's ``retry_delay`` function raises.
+
+    An ``ExceptionGroup`` is retried only if all its exceptions allow it, unless ``retry_on`` or
+    ``give_up_on`` names the group's class. ``GiveUp`` in a group always applies, whereas
+    ``Snooze``, ``RetryAfter`` and ``Cancelled`` apply only if no other task has failed.
 
     >>> policy = backwave.Retry(max_attempts=3, initial=60)
     >>> len(divide.options(retry=policy).enqueue(1, 0).wait(3600).history().attempts)

@@ -78,18 +78,6 @@ def job(name_or_body: Any = None, /, **options: Any) -> Any:
     A share is a string, an integer or a UUID. Shares span job types and have no weights. The jobs
     without a share together form one more.
 
-    An ``ExceptionGroup`` is retried only if all its exceptions allow it, unless ``retry_on`` or
-    ``give_up_on`` names the group's class. ``GiveUp`` in a group always applies, whereas
-    ``Snooze``, ``RetryAfter`` and ``Cancelled`` apply only if no other task has failed.
-
-    The backoff from ``retry`` also applies after a timeout, and if ``retry_delay`` raises.
-
-    An atomic attempt fails if it outlasts PostgreSQL's ``idle_in_transaction_session_timeout`` or
-    ``transaction_timeout``. If another transaction locks the job's row for a sixth of
-    ``LEASE_DURATION``, the attempt is rolled back, and runs again as after an interruption.
-
-    mypy ignores class decorators, so for a class, write ``build = job("reports.build")(Report)``.
-
     Raises ``InvalidDeclaration``, ``InvalidOption`` or ``DuplicateWireName``.
 
     >>> @backwave.job("orders.greet", priority=10)

@@ -138,6 +138,8 @@ class JobType(Generic[P, R]):
     Call it to run the function immediately, as plain Python. Use ``enqueue`` to run it in the
     background.
 
+    mypy ignores class decorators, so for a class, write ``build = job("reports.build")(Report)``.
+
     >>> add(1, 2)
     3
     >>> add.enqueue(1, 2).state
