@@ -15,13 +15,12 @@ from tests.system.docs.pages import Guide, assert_shows
 from tests.system.processes.processes import ProcessRunner
 
 GUIDE = Guide("operate/production.md")
-TRY_OUT = """
+CHECK_HEALTH = """
 from django.test import Client
-from orders.jobs import send_invoices
 
 print(Client(SERVER_NAME="shop.example.com").get("/backwave/health").status_code)
-send_invoices.enqueue()
 """
+ENQUEUE_JOB = "from orders.jobs import send_invoices; send_invoices.enqueue()"
 TASKS = f"""# orders/tasks.py
 from {"django.tasks" if django.VERSION >= (6, 0) else "django_tasks"} import task
 import backwave_django as backwave
@@ -68,7 +67,8 @@ def test_new_project_deploys(postgres_server, tmp_path, mail):
     assert "can run" in shell(GUIDE.command("backwave_preflight").line)
     shell(GUIDE.command("migrate").line)
     shell(GUIDE.command("sendtestemail").line)
-    assert shell(f"python manage.py shell -v0 -c '{TRY_OUT}'").strip() == "200"
+    assert shell(f"python manage.py shell -v0 -c '{CHECK_HEALTH}'").splitlines()[0] == "503"
+    shell(f"python manage.py shell -v0 -c '{ENQUEUE_JOB}'")
     assert mail.recipients == [["ada@example.com", "grace@example.com"]]
     # Unlike a server with the default settings, that of the tests trades durability for speed.
     silence = 'SILENCED_SYSTEM_CHECKS = ["backwave.W090", "backwave.W091"]'
@@ -77,6 +77,7 @@ def test_new_project_deploys(postgres_server, tmp_path, mail):
     with closing(ProcessRunner(environ=environ, directory=tmp_path)) as runner:
         worker = runner.start(sys.executable, str(tmp_path / "manage.py"), "runpumps")
         runner.until(lambda: "(orders.send_invoices) succeeded" in worker.log)
+        assert shell(f"python manage.py shell -v0 -c '{CHECK_HEALTH}'").strip() == "200"
         assert_shows(doctor.shown, shell(doctor.line))
         shell(f"python manage.py shell -v0 -c '{ENQUEUE_TASKS}'")
         runner.until(lambda: worker.log.count("state=FAILED") == 20)
