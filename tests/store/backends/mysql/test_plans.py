@@ -140,7 +140,9 @@ def counts_of_pages():
                 page = {"rows": jobs, "segments": [segment], "after": cursor, "size": 20}
                 name = (state, *texts, number, bool(cursor))
                 counts["read", *name] = count_of(partial(pagination.read_page, **page))
-                search = partial(pagination.read_page_by_scanning, among=jobs, reach=50, **page)
+                search = partial(
+                    pagination.read_page_by_scanning, among=jobs, seconds=0, reach=50, **page
+                )
                 counts["search", *name] = count_of(search)
     return counts
 
