@@ -194,11 +194,11 @@ def survey(
     )
     if restore_jobs_of_ended_pauses(session, pauses, housekeeping, now=now):
         partial, rows = None, _read_complete_survey(session, request, now=now)
+    # Paused queues count too, because the fast path may serve them once they are resumed.
+    limited = frozenset(queue for queue in queues if _has_declared_limit(queue, declared))
     if not rows:
-        return Survey([], {}, frozenset(), clock=session.clock()), timedelta(0)
-    limited = frozenset(
-        row.name for row in rows if row.limited or _has_declared_limit(row.name, declared)
-    )
+        return Survey([], {}, limited, clock=session.clock()), timedelta(0)
+    limited |= {row.name for row in rows if row.limited}
     windows = {row.name: row.hours or declared.windows.get(row.name) for row in rows}
     closed = find_closed_queues(windows, now=now)
     levels = sorted(

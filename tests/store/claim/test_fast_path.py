@@ -4,10 +4,20 @@ from collections.abc import Sequence
 from datetime import timedelta
 
 from backwave_django.core.claim.tables import Level, Survey
+from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.core.limits.subqueues import Subqueue
+from backwave_django.models import Lease
 from backwave_django.store import PumpStore, default_store
 from backwave_django.store.claim.fast_path import FastPathCache
-from tests.support.builders import SECOND, T0, claim_request, new_job, uid
+from tests.support.builders import (
+    ACTOR,
+    SECOND,
+    T0,
+    claim_request,
+    make_declared_limits,
+    new_job,
+    uid,
+)
 
 MS = timedelta(milliseconds=1)
 
@@ -107,3 +117,14 @@ def test_keyed_job_ends_the_fast_path_as_soon_as_a_plain_one_would_be_found(stor
     default_store().enqueue([new_job(1, priority=50, limit_key="gateway", due_at=T0 + MS)])
     answer = store.claim(claim_request(limit=5, hinted=(("default", 50),)), now=T0 + MS)
     assert answer.jobs[0].job_id == uid(1)
+
+
+def test_declared_limit_holds_for_a_job_that_is_hinted_just_after_a_resume(store: PumpStore):
+    declared = make_declared_limits({"queue:a": LimitSpec(1)})
+    for queues in (("a", "b"), ("a",)):
+        store.pause("a", until=None, actor=ACTOR, now=T0)
+        store.enqueue([new_job(10 * len(queues) + number, queue="a") for number in range(3)])
+        store.claim(claim_request(*queues, declared=declared), now=T0)
+        store.resume("a", actor=ACTOR, now=T0)
+        store.claim(claim_request(*queues, declared=declared, hinted=(("a", 0),)), now=T0)
+        assert Lease.objects.count() == 1
