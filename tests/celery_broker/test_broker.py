@@ -14,7 +14,6 @@ import pytest
 from celery import chord, exceptions, group, signals
 from celery.schedules import crontab, schedule
 from django.core import checks
-from django.core.checks import run_checks
 from django.db import connection, connections, transaction
 from django.urls import reverse
 from kombu import Exchange, Queue
@@ -416,7 +415,8 @@ def test_a_second_beat_is_refused_unless_the_project_names_a_scheduler(app, conf
     conf.beat_scheduler = "celery.beat.PersistentScheduler"
     exit_if_pumps_run_beat(add)
     assert "I040" in problems()
-    hints = [each.hint for each in run_checks() if each.id == "backwave.I040"]
+    found = checks.run_checks(tags=["backwave"])
+    hints = [each.hint for each in found if each.id == "backwave.I040"]
     assert hints == ["Keep celery beat running."]
     assert "friday the 13th" not in {each.name for each in schedules.specs()}
 
