@@ -18,6 +18,7 @@ from uuid import UUID
 from msgspec import Struct, field
 
 from backwave_django.core.limits.subqueues import FIRST_POSITION, JobPosition, Subqueue
+from backwave_django.store.sql.session import Session
 
 #: A pump spends at most 1/20 of its time on the surveys that it could do without.
 PAUSE_PER_SURVEY_COST: Final = 20
@@ -121,6 +122,12 @@ class SurveyPace(Struct):
     def is_due(self, *, now: datetime) -> bool:
         """Return whether the next survey must be complete. It is if the clock was set back."""
         return not self.measured_at <= now < self.next_at
+
+
+def are_reads_slow(session: Session) -> bool:
+    """Return whether a pump's surveys suggest that the tables have many dead rows."""
+    cost = session.get_state(SurveyPace).cost
+    return bool(cost) and cost >= session.tuning.slow_survey
 
 
 def floor_parameters(floors: Iterable[JobPosition]) -> dict[str, object]:

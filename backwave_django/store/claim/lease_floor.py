@@ -17,7 +17,7 @@ from uuid import UUID
 
 from msgspec import Struct, field
 
-from backwave_django.store.claim.floors import SurveyPace
+from backwave_django.store.claim.floors import SurveyPace, are_reads_slow
 from backwave_django.store.sql.executor import R
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement, fill_sql
@@ -104,12 +104,6 @@ class _Census(Struct):
         self.sessions = list(dict.fromkeys((row.session, *self.sessions)))[:_MAX_SESSIONS]
         cost = row.ended - row.began
         self.cost, self.last_cost, self.taken_at = min(cost, self.last_cost), cost, now
-
-
-def are_reads_slow(session: Session) -> bool:
-    """Return whether a pump's surveys suggest that the tables have many dead rows."""
-    cost = session.get_state(SurveyPace).cost
-    return bool(cost) and cost >= session.tuning.slow_survey
 
 
 class LeaseQuery(Generic[R]):

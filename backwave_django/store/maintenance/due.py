@@ -9,7 +9,8 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct, field
 
-from backwave_django.store.claim.lease_floor import LeaseQuery, are_reads_slow
+from backwave_django.store.claim.floors import are_reads_slow
+from backwave_django.store.claim.lease_floor import LeaseQuery
 from backwave_django.store.sql.blocking import may_any_job_start_sql
 from backwave_django.store.sql.own_environment import environment_sql_parameters
 from backwave_django.store.sql.session import Session
@@ -86,7 +87,8 @@ class PendingSweepsCache(Struct):
     pending: PendingSweeps | None = None
     at: datetime | None = None
     unused: set[Sweep] = field(default_factory=set)
-    checks_without_orphans: int = 0
+    #: The first check is complete, because a short-lived pump may make no other.
+    checks_without_orphans: int = _MAX_CHECKS_WITHOUT_ORPHANS
 
     def take_if_fresh(self, sweep: Sweep, *, now: datetime) -> PendingSweeps | None:
         """Return the cached check for work.

@@ -13,7 +13,7 @@ from backwave_django.core.contract import SweepResult
 from backwave_django.core.lifecycle.checkpoints import HANDLE_PREFIX
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.models.choices import TERMINAL_STATES
-from backwave_django.store.claim.lease_floor import are_reads_slow
+from backwave_django.store.claim.floors import are_reads_slow
 from backwave_django.store.repeats import find_jobs_already_done
 from backwave_django.store.report.attempt_counts import delete_old_attempt_counts
 from backwave_django.store.sql.executor import Executor

@@ -15,9 +15,7 @@ from backwave_django.core.limits.keys import LimitSpec, join_keys, queue_and_lim
 from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.models import Job, Lease
 from backwave_django.store import default_store
-from backwave_django.store.claim.buckets import (
-    save_buckets,
-)
+from backwave_django.store.claim.buckets import save_buckets
 from backwave_django.store.claim.capacity import SELECT_LIMIT_USAGE, LimitUsage
 from backwave_django.store.claim.floors import SurveyPace
 from backwave_django.store.claim.lease_floor import _Census
@@ -248,12 +246,21 @@ def test_heartbeat_and_sweeps_see_all_leases(store):
     enqueue(T0, 3)
     kept, expired, orphaned = pump.poll(T0, announced=(("default", 0),))
     take_census(pump)
+    assert store.expire_leases(limit=9, now=T0).count == 0
     Lease.objects.filter(pk=orphaned.lease_id).delete()
     beat = store.heartbeat(heartbeat_request(kept.lease_id, pump_id=pump.id), now=T0 + 50 * SECOND)
     assert beat.unlisted == (expired.lease_id,)
     counts = [store.expire_leases(limit=9, now=T0 + MINUTE + n * SECOND).count for n in range(12)]
     assert (counts[0], sum(counts)) == (1, 2)
     assert Job.objects.get(state="leased").pk == kept.job_id
+
+
+def test_a_short_lived_pump_finds_a_job_without_a_lease_at_its_first_sweep(store):
+    pump = Pump(store).settle()
+    enqueue(T0)
+    pump.poll(T0)
+    Lease.objects.all().delete()
+    assert store.expire_leases(limit=9, now=T0 + MINUTE).count == 1
 
 
 @pytest.mark.usefixtures("snapshot")
