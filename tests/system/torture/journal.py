@@ -1,10 +1,12 @@
 """The journal, to which clients and job functions write what they see before they may be killed.
 
 All processes append to one file. Each line is a single write, so it survives anything but a crash
-of the machine.
+of the machine. But SIGKILL can end a write at a page boundary. Its process never got past that
+write, so the line counts as not written.
 """
 
 import json
+import mmap
 import os
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -50,5 +52,18 @@ class Journal:
         """All complete lines, in the order in which they were written."""
         if not self.path.exists():
             return []
-        with self.path.open() as lines:
-            return [Entry(*json.loads(line)) for line in lines if line.endswith("\n")]
+        entries, offset = [], 0
+        for line in self.path.read_bytes().split(b"\n")[:-1]:
+            entries.append(_parse_line(line, offset=offset))
+            offset += len(line) + 1
+        return entries
+
+
+def _parse_line(line: bytes, *, offset: int) -> Entry:
+    """Parse the line at this offset, skipping what a killed process has left at its start."""
+    try:
+        return Entry(*json.loads(line))
+    except json.JSONDecodeError:
+        if rest := line[mmap.PAGESIZE - offset % mmap.PAGESIZE :]:
+            return _parse_line(rest, offset=0)
+        raise
