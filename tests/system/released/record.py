@@ -1,7 +1,7 @@
 """Record a release: ``python -m tests.system.released.record [NAME [FOLDER]]``.
 
 The code in FOLDER, or that of this checkout, stores jobs in every state. Its rows go to
-``data/NAME.json``, its code goes to ``code/``, and its public surface is added to ``surface.txt``.
+``data/NAME.json``, and its public surface is added to ``surface.txt``.
 Without a name, only the surface is added.
 The tables of MariaDB and MySQL are recorded if their servers are installed.
 """

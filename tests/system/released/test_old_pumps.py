@@ -147,7 +147,7 @@ def test_old_pump_runs_a_saved_schedule_and_old_migrate_leaves_it_alone(runner, 
     assert Job.objects.filter(schedule="echo:7", output="7").exists()
 
 
-def test_pump_of_the_last_release_starts_nothing_under_an_operators_strict_rate(runner, tmp_path):
+def test_pump_of_1_0_starts_nothing_under_an_operators_strict_rate(runner, tmp_path):
     def start(code, *arguments):
         path = os.pathsep.join(map(str, (code, HERE / "project")))
         return runner.start(sys.executable, "-P", *arguments, environ={"PYTHONPATH": path})

@@ -32,6 +32,8 @@ BACKWAVE = {"UNROUTABLE_GRACE": 0, "GROUPS": {"default": {"QUEUES": ["default", 
 HAS_FEATURES = os.environ.get("RELEASE") not in {None, "956c0f3", "ffc2410"}
 #: Whether the project is that of ab0cb6a or a later release.
 HAS_STEPS = HAS_FEATURES and os.environ["RELEASE"] != "341cac7"
+#: Whether the project is that of 1.3 or a later release.
+HAS_TYPED_VALUES = HAS_STEPS and os.environ["RELEASE"] not in {"ab0cb6a", "1.0.0", "1.1.0", "1.2.0"}
 if HAS_FEATURES:
     EMAIL_BACKEND = "backwave_django.mail.EmailBackend"
     _LANGUAGE = ("django.utils.translation.get_language", "django.utils.translation.override")

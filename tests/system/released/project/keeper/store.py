@@ -61,10 +61,12 @@ def main():
     if settings.HAS_FEATURES:
         handles |= import_module("keeper.features").begin()
         handles |= import_module("keeper.steps").begin() if settings.HAS_STEPS else {}
+        handles |= import_module("keeper.typed").begin() if settings.HAS_TYPED_VALUES else {}
         run_pumps()
     run_pumps()
     handles["leased"] = jobs.killed.enqueue()
     run_pumps()
+    handles |= import_module("keeper.typed").rerun(handles) if settings.HAS_TYPED_VALUES else {}
     models = [each for each in apps.get_app_config("backwave").get_models() if not each._meta.proxy]
     applied = MigrationRecorder.Migration.objects.filter(app="backwave")
     found = {

@@ -8,3 +8,5 @@ if settings.HAS_FEATURES:
     import_module("keeper.features")
 if settings.HAS_STEPS:
     import_module("keeper.steps")
+if settings.HAS_TYPED_VALUES:
+    import_module("keeper.typed")
