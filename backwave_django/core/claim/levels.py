@@ -156,8 +156,8 @@ class LevelSearch:
                 if memory.lookahead
                 else []
             )
-            # While nothing is blocked, the count under the lock is enough.
-            expects_capacity = not (memory.lookahead or self._backlog.blocked)
+            # Unless blocked subqueues may crowd out others, the count under the lock is enough.
+            expects_capacity = not (memory.lookahead or (self._backlog.blocked and len(heads) > 1))
             self._read_first_jobs(
                 dict.fromkeys((*heads, *lookahead_heads)), load_capacities=not expects_capacity
             )

@@ -23,8 +23,9 @@ class HousekeepingMeter(Struct):
         return is_turn_unused or self.allowance is Housekeeping.FULL
 
     @contextmanager
-    def measure(self) -> Iterator[None]:
-        """Add the duration of a block."""
+    def measure(self, *, weight: int = 1) -> Iterator[None]:
+        """Add the duration of a block, ``weight`` times."""
         began = time.perf_counter()
         yield
-        self.took = timedelta(seconds=time.perf_counter() - began) + (self.took or timedelta(0))
+        took = timedelta(seconds=time.perf_counter() - began)
+        self.took = weight * took + (self.took or timedelta(0))

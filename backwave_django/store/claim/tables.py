@@ -19,9 +19,7 @@ from backwave_django.core.limits.buckets import RateBucket
 from backwave_django.core.limits.capacity import Capacity, Reservation
 from backwave_django.core.limits.subqueues import JobPosition, QueueAndKey, Subqueue
 from backwave_django.store.claim import capacity, limit_changes, pages, reservations, shelves
-from backwave_django.store.claim.buckets import (
-    save_buckets,
-)
+from backwave_django.store.claim.buckets import save_buckets
 from backwave_django.store.claim.fast_path import FastPathCache
 from backwave_django.store.claim.floors import Floors
 from backwave_django.store.claim.housekeeping import HousekeepingMeter
@@ -112,7 +110,8 @@ class SqlClaimTables(ClaimTables):
         """Shelve the newest due keyed jobs of these levels, unless they may be parked instead."""
         if self.is_moving_paused_jobs:
             return 0
-        with self.housekeeping.measure():
+        # Finding the jobs, and reading their shelf afterwards, take about as many statements again.
+        with self.housekeeping.measure(weight=2):
             return shelves.shelve(self._session, counts, now=self._now)
 
     def unshelve_early_jobs(self, queue: str, *, from_shelf: int) -> None:
