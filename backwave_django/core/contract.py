@@ -617,6 +617,7 @@ class Store(Protocol):
         ``aliases`` has the earlier names of schedules. If the owner has a schedule under an earlier
         name only, the renamed schedule continues from there, and takes over the unfinished jobs.
         With ``only_missing``, the store keeps the old one and does not create the new one.
+        A retired schedule under the new name counts as missing.
         """
 
     def save_schedule(

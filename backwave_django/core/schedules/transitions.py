@@ -136,7 +136,8 @@ def find_renamed_schedules(
     """Map the old name of each schedule that ``sync_declared_schedules`` renames to its new one."""
     return {
         old: name
-        for name in changed.keys() - rows.keys()
+        for name in changed
+        if name not in rows or rows[name].retired_at is not None
         for old in (aliases or {}).get(name, ())
         if old in changed and changed[old].retired_at is not None
     }
@@ -154,9 +155,9 @@ def sync_declared_schedules(
     """Compare an owner's schedules with ``specs``. Return the rows to write, and the results.
 
     ``rows`` has the stored schedules that ``specs`` name or ``owner`` owns. With ``only_missing``,
-    these stay unchanged, and a row that differs is ``DRIFTED``. A schedule without a row takes over
-    the row of an earlier name in ``aliases``. So a renamed schedule stays paused, and no run is
-    lost or repeated.
+    these stay unchanged, and a row that differs is ``DRIFTED``. A schedule without a row, or whose
+    row a rollback has retired, takes over the row of an earlier name in ``aliases``. So a renamed
+    schedule stays paused, and no run is lost or repeated.
     """
     changed: dict[str, ScheduleRow] = {}
     results: list[ScheduleSyncResult] = []
@@ -170,7 +171,9 @@ def sync_declared_schedules(
         aliased_rows = (
             undeclared[name] for name in (aliases or {}).get(spec.name, ()) if name in undeclared
         )
-        stored = rows.get(spec.name) or next(aliased_rows, None)
+        stored = rows.get(spec.name)
+        if stored is None or (stored.owner == owner and stored.retired_at is not None):
+            stored = next(aliased_rows, stored)
         updated, result = apply_declaration(stored, spec, owner=owner, now=now)
         if only_missing and result.result is ScheduleSyncStatus.UPDATED:
             updated, result = None, replace(result, result=ScheduleSyncStatus.DRIFTED)

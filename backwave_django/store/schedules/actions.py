@@ -200,7 +200,8 @@ def _save_changes_and_log_skips(
     """
     update_schedules(session, [updated for _row, updated in changes])
     for row, updated in changes:
-        if updated.skipped > row.skipped:
+        # A retired row has no due run, but may take over the count of an earlier name.
+        if row.retired_at is None and updated.skipped > row.skipped:
             message = "schedule %r skipped its run at %s, because its rule was changed"
             logger.warning(message, row.name, row.next_at)
 

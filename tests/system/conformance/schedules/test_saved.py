@@ -164,3 +164,18 @@ def test_renamed_schedule_does_not_overlap_a_job_of_its_old_name(store):
     store.trigger_schedule("old", actor=ACTOR, now=T0)
     declare("new")
     assert turn(store, now=T0 + HOUR) == [ScheduledRunStatus.OVERLAPPED]
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_rename_after_a_rollback_continues_from_the_old_name(store, is_paused):
+    def declare(name):
+        specs, aliases = [schedule_spec(name, no_overlap=True)], {"new": ["old"]}
+        store.declare_schedules(specs, owner="shop", only_missing=False, now=T0, aliases=aliases)
+
+    for name in ("old", "new", "old"):
+        declare(name)
+    store.trigger_schedule("old", actor=ACTOR, now=T0)
+    if is_paused:
+        store.pause_schedule("old", actor=ACTOR, now=T0)
+    declare("new")
+    assert turn(store, now=T0 + HOUR) == ([] if is_paused else [ScheduledRunStatus.OVERLAPPED])
