@@ -183,6 +183,8 @@ def _select_jobs_by_conditions(
         )
     if selection.tenant_note:
         command.stderr.write(selection.tenant_note)
+    if note := selection.describe_unselected_names():
+        command.stderr.write(note)
     return conditions, selection
 
 

@@ -147,8 +147,9 @@ class JobSelection(Struct, frozen=True, dict=True):
             yield format_html(
                 "{} <code>{}</code>", _("Search:"), self.filter_values[SEARCH_FILTER_KEY]
             )
-        if self.selection is not None and self.selection.tenant_note:
-            yield self.selection.tenant_note
+        if self.selection is not None:
+            notes = (self.selection.tenant_note, self.selection.describe_unselected_names())
+            yield from filter(None, notes)
         if self.selection is not None and self.selection.skipped_masked_arguments:
             yield monitor.describe_skipped_masked_arguments(self.selection.skipped_masked_arguments)
         if self.total == 1:

@@ -28,6 +28,7 @@ from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.ids import min_id_for_time
 from backwave_django.jobs.runtime.carried import import_tenants_module, tenant_tags
 from backwave_django.jobs.tags import CARRY_TAG_PREFIX
@@ -266,6 +267,25 @@ def describe_selected_tenants(tenants: Sequence[str]) -> str:
     return text % {"tenants": _format_tenant_list(tenants)} if any(tenants) else ""
 
 
+def _describe_unselected_names(job_type_filter: str) -> str:
+    """Return a note if jobs of the selected types are also stored under other names, or ``""``."""
+    prefix, other_names = job_type_filter.removesuffix("*"), set[str]()
+    is_prefix = prefix != job_type_filter
+    for job_type in registry.all():
+        names = {job_type.wire_name, *job_type.aliases}
+        selected = {name for name in names if name.startswith(prefix)} if is_prefix else {prefix}
+        if names & selected:
+            other_names |= names - selected
+    jobs = Job.objects.using(get_config().database).order_by("wire_name").values("wire_name")
+    # Given an equality, the planner may scan the table instead of the index of types.
+    stored = [name for name in other_names if jobs.filter(wire_name__range=(name, name)).first()]
+    text = _(
+        "A job type was renamed, and this leaves out the jobs that are stored under its other "
+        "names. Select those separately: %(names)s."
+    )
+    return text % {"names": ", ".join(sorted(stored))} if stored else ""
+
+
 def filter_jobs_ended_by(job_ids: Sequence[UUID], at: datetime) -> Iterator[UUID]:
     """Yield the jobs among ``job_ids`` that had ended by ``at``, and were not requeued since."""
     jobs = Job.objects.using(get_config().database).filter(terminal_at__lte=at)
@@ -350,6 +370,11 @@ class MatchingJobs:
     def skipped_masked_arguments(self) -> set[str]:
         """The names of the masked arguments that the search has skipped so far."""
         return self._search_filter.skipped if self._search_filter else set()
+
+    def describe_unselected_names(self) -> str:
+        """Return a note if the ``type`` condition misses jobs of a renamed type, or ``""``."""
+        text = self.wanted.texts.get("type")
+        return _describe_unselected_names(text) if text else ""
 
     def count_and_sample(
         self, *, count: int, samples: int, is_timed: bool = False, messages: bool = False
@@ -504,4 +529,6 @@ def find_jobs(conditions: Mapping[str, str], *, now: datetime) -> list[UUID]:
     )
     if selection.tenant_note:
         warn_once("find_jobs(about=...) was called in the public schema. %s", selection.tenant_note)
+    if note := selection.describe_unselected_names():
+        warn_once("find_jobs(type=%r) may miss jobs. %s", conditions["type"], note)
     return list(selection.ids())
