@@ -28,7 +28,7 @@ class Command(DatabaseCommand):
     """Check before a deploy that this code can run the jobs that are waiting."""
 
     help = (
-        "Check before a deploy that this code can run all jobs and schedules in the database. Run "
+        "Check before a deploy that this code can run all unfinished jobs and all schedules. Run "
         "it with the new code, before `migrate`. It changes nothing, and exits with 1 if the "
         "release would strand jobs. With --manifest it needs no database and compares the code "
         "with the committed manifest."
