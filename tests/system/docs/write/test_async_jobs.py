@@ -8,8 +8,8 @@ GUIDE = Guide("write/async-jobs.md")
 
 
 @pytest.mark.django_db(transaction=True)
-def test_group_runs_the_async_job(project, settings, products):
-    project.module("openai", AsyncOpenAI=AsyncMock)
+def test_group_runs_the_async_job(project, settings, products, monkeypatch):
+    monkeypatch.setattr("openai.AsyncOpenAI", AsyncMock)
     jobs = project.run(GUIDE.block("def describe"))
     jobs.client.responses.create.return_value.output_text = "A fine tea."
     settings.LLM_MODEL = "small"
