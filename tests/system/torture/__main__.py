@@ -77,6 +77,7 @@ def _run_in_fork(options: argparse.Namespace, *, seed: int, seconds: float) -> i
 
 
 def _run_and_audit(options: argparse.Namespace, *, seed: int, seconds: float) -> int:
+    os.environ["TORTURE_OTHER_RELEASE"] = options.other_release
     # The settings name the database and are read on import. So the modules of a run can be imported
     # only after the database is known.
     databases = importlib.import_module("tests.system.torture.databases")
@@ -122,7 +123,6 @@ def _set_up_django(url: str, directory: Path) -> None:
 def _prepare_other_release(release: str, directory: Path) -> Any:
     if release == "none":
         return None
-    os.environ["TORTURE_OTHER_RELEASE"] = release
     _print_line(f"half of the pumps are of {release}")
     children = importlib.import_module("tests.system.torture.actors.children")
     code, environ = unpack(release, directory=directory), dict(os.environ)

@@ -32,11 +32,13 @@ def check_edges_settled(evidence: Evidence) -> Violations:
 def check_children_ran_after_parents(evidence: Evidence) -> Violations:
     """A job that needs its parent's success never ran without it."""
     for child, edges in evidence.parents.items():
-        job, ran = evidence.jobs.get(child), _first_run_outcome_id(evidence, child)
-        for edge in edges if job is not None else ():
+        for edge in edges if child in evidence.jobs else ():
             if edge.get("kind") == "gather":  # The child has run to make this edge.
                 continue
-            parent = edge["parent_id"]
+            parent, history = edge["parent_id"], evidence.history(child)
+            if edge.get("kind") == "line":  # A requeued job joins the end of its line.
+                history = _since_last_requeue(history)
+            ran = min((row["id"] for row in history if row["run"] is not None), default=None)
             # A success is never requeued, so the parent's state now shows whether it succeeded.
             failed = parent not in evidence.jobs or evidence.jobs[parent]["state"] != "succeeded"
             if ran is not None and edge["mode"] == "on_success" and failed:
@@ -48,9 +50,9 @@ def check_children_ran_after_parents(evidence: Evidence) -> Violations:
                 yield "edge-settled-once", f"{child} ran before its parent {parent} had ended"
 
 
-def _first_run_outcome_id(evidence: Evidence, job_id: str) -> int | None:
-    ids = [row["id"] for row in evidence.history(job_id) if row["run"] is not None]
-    return min(ids, default=None)
+def _since_last_requeue(history: list[Row]) -> list[Row]:
+    earlier_ends = [place for place, row in enumerate(history[:-1]) if is_terminal(row)]
+    return history[max(earlier_ends, default=-1) + 1 :]
 
 
 def _terminal_outcomes(evidence: Evidence, job_id: str) -> list[Row]:

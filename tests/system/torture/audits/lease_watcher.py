@@ -1,6 +1,5 @@
 """Polls the leases during a run. Each poll is one statement, so it sees a consistent snapshot."""
 
-import os
 from typing import Any
 
 from django.db import connection
@@ -16,7 +15,6 @@ from tests.system.torture.actors.loops import (
 )
 from tests.system.torture.journal import Journal
 
-BEFORE_SEVERAL_LIMITS = ("341cac7", "ab0cb6a")
 # Some jobs are deleted in SQL. Their leases have no job until the next sweep.
 _SELECT_LEASES_AND_LEASED_JOBS = """
 SELECT l.id, l.job_id, l.run, l.queue, l.limit_key, {instant}, j.id, j.run, j.queue
@@ -81,7 +79,7 @@ def find_snapshot_violations(rows: list[tuple[Any, ...]]) -> list[tuple[str, str
     if capped > jobs.CAPPED_LIMIT:
         violations.append(("limit-never-exceeded", f"{capped} leases of the queue"))
     keyed = sum(jobs.GATEWAY in job_limit_keys(row[4]) for row in rows)
-    if os.environ.get("TORTURE_OTHER_RELEASE") in BEFORE_SEVERAL_LIMITS:
+    if jobs.HAS_PUMPS_WITHOUT_SEVERAL_LIMITS:
         # As the guide to upgrades says, such a pump counts only the leases with this one key.
         alone = sum(row[4] == jobs.GATEWAY for row in rows)
         keyed = max(alone, keyed - alone)

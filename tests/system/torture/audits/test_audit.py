@@ -43,6 +43,17 @@ def test_what_was_spoilt_is_found_under_its_invariant(invariant, spoil):
     assert invariant in broken(scene)
 
 
+@pytest.mark.parametrize("has_waited", [True, False])
+def test_a_requeued_job_must_wait_for_a_newer_job_in_its_line(has_waited):
+    scene, success = EvidenceBuilder(), ("succeeded", 2, "succeeded", "succeeded")
+    scene.add_job("requeued", ("failed", 1, "dead_lettered", "failed"))
+    scene.add_job("newer")
+    for name in ("newer", "requeued") if has_waited else ("requeued", "newer"):
+        scene.add_outcome(name, *success)
+    scene.add_edge("newer", "requeued", "on_any_terminal")["kind"] = "line"
+    assert ("edge-settled-once" not in broken(scene)) == has_waited
+
+
 def test_no_check_is_left_out_by_the_spoilt_scenes():
     silent = set(CHECKS)
     for ways in corruptions.CORRUPTIONS.values():
