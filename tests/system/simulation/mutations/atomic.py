@@ -36,7 +36,7 @@ ATOMIC = (
         "driver.atomic:resolve_unconfirmed_commit",
         "if recorded:",
         "if False:",
-        first=15,
+        first=120,
     ),
     Mutation(
         "who looks for a commit finds any",
