@@ -10,6 +10,7 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Any, Self
 
+from tests.support.network_changes import stable_network
 from tests.support.waiting import until
 
 _FLAGS = (
@@ -84,12 +85,14 @@ class Browser:
         features = [{"name": "prefers-color-scheme", "value": scheme}]
         self.call("Emulation.setEmulatedMedia", features=features)
 
+    @stable_network()
     def open(self, url: str) -> None:
         """Open a URL, and wait until the page has loaded."""
         self.call("Page.navigate", url=url)
         while self._read_message().get("method") != "Page.loadEventFired":
             pass
 
+    @stable_network()
     def click_and_wait(self, selector: str) -> None:
         """Click a link or a button, and wait until the next page has loaded."""
         self._loaded = False

@@ -4,10 +4,11 @@ import ctypes
 import os
 import subprocess
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from ipaddress import IPv4Address
 
 from testproject.devpostgres import PrivatePostgres
+from tests.support.network_changes import changing_network
 
 #: The range that is reserved for tests of networks has room for this many links.
 _FIRST_ADDRESS, _LINKS = IPv4Address("198.18.0.0"), 2**15
@@ -17,6 +18,7 @@ _UNUSED_MAC_ADDRESS = "02:00:00:00:00:01"
 class RemoteHost:
     """The other host. Commands that begin with ``prefix`` run there."""
 
+    @changing_network()
     def __init__(self) -> None:
         """Create it. Raises ``OSError`` or ``CalledProcessError`` where that is not permitted."""
         pid = os.getpid()
@@ -34,8 +36,12 @@ class RemoteHost:
             _run_ip(f"netns delete {link}")
         for prefix, address in (((), self.local_address), (self.prefix, self.remote_address)):
             _run_ip(f"address add {address}/30 dev {link}", prefix)
+            # An IPv6 address would appear a second later. Not every kernel has IPv6.
+            with suppress(subprocess.CalledProcessError):
+                _run_ip(f"link set {link} addrgenmode none", prefix)
             _run_ip(f"link set {link} up", prefix)
 
+    @changing_network()
     def close(self) -> None:
         _run_ip(f"link delete {self._link}")
         os.close(self._namespace)
