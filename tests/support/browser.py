@@ -111,11 +111,7 @@ class Browser:
         """Return the accessibility violations that axe-core finds in the selector ``within``."""
         if self.run("typeof axe") == "undefined":
             self.run(f"{(files('axe_core_python') / 'axe.min.js').read_text()}; null")
-        # A live update would replace the elements whose colours axe is measuring.
-        self.run("window.liveSwitch = document.querySelector('.bw-live :checked') ?? {}; null")
-        self.run("liveSwitch.checked = false")
         violations: list[str] = self.run(_AXE_SCRIPT % json.dumps(within))
-        self.run("liveSwitch.checked = true")
         return violations
 
     def small_targets(self) -> list[str]:
