@@ -230,6 +230,8 @@ def test_every_page_fits_and_keeps_nobody_out_with_extreme_values(page, live_ser
         for width, scheme in looks[: 1 if name.startswith("ask") else 2]:  # They share a template.
             page.set_viewport(width, scheme=scheme)
             page.open(live_server.url + address)
+            # Otherwise axe compares the folded alerts' colours with whatever is in their place.
+            page.run("document.querySelector('details.bw-more')?.setAttribute('open', '')")
             if page.run("document.documentElement.scrollWidth") > width or page.run(TOO_WIDE):
                 found.append((name, width, "too wide"))
             # The rest of the order's page is Django's own.
