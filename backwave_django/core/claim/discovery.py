@@ -20,7 +20,7 @@ from typing import Final
 from backwave_django.core.claim.backlog import LevelBacklog
 from backwave_django.core.claim.context import ClaimContext
 from backwave_django.core.claim.ledger import CapacityLedger
-from backwave_django.core.claim.tables import Level
+from backwave_django.core.claim.tables import Level, Survey
 from backwave_django.core.claim.turns import SubqueueHead
 from backwave_django.core.housekeeping import Housekeeping
 from backwave_django.core.limits.subqueues import FIRST_POSITION, JobPosition, Subqueue
@@ -106,13 +106,14 @@ class LevelReader:
     """One claim's reads of a level's keyed jobs."""
 
     def __init__(
-        self, claim: ClaimContext, level: Level, discovery: SubqueueDiscovery, *, has_shelves: bool
+        self, claim: ClaimContext, level: Level, discovery: SubqueueDiscovery, survey: Survey
     ) -> None:
         self._claim = claim
         self._level = level
         self._discovery = discovery
         self._backlog = discovery.backlog
-        self._has_shelves = has_shelves
+        self._has_shelves = survey.last_shelves[level.queue] is not None
+        self._has_floors = survey.has_floors
         self._found: dict[Subqueue, JobPosition] = {}
         self._has_read_newest = self._has_scanned = False
         #: The subqueues of the unshelved jobs that were read, and the number of those jobs.
@@ -120,7 +121,7 @@ class LevelReader:
         self.unshelved_count = 0
         #: How many jobs were read again although they are shelved.
         self.shelved_count = 0
-        #: All of the level's due keyed jobs, if they are known to be alone in their subqueues.
+        #: Due jobs that are alone in their subqueues, which spares the claim a look at those.
         self.only_jobs: Mapping[Subqueue, JobPosition] = {}
 
     @property
@@ -202,7 +203,7 @@ class LevelReader:
         was_large, discovery.is_large = discovery.is_large, count == size
         if not discovery.is_large:
             self._record_complete_read(firsts)
-            self.only_jobs = firsts if count == len(firsts) and not self._has_shelves else {}
+            self._note_only_jobs(firsts, count=count)
         elif not was_large:
             discovery.next_scan_at = claim.now
             discovery.arrivals_since = claim.now - claim.tuning.commit_margin
@@ -226,7 +227,19 @@ class LevelReader:
             self._note(page.firsts, unshelved_count=page.size)
             if page.size == size:  # Some were left out.
                 discovery.next_scan_at = claim.now
+            else:
+                self._note_only_jobs(page.firsts, count=page.size)
         discovery.arrivals_since = claim.now - claim.tuning.commit_margin
+
+    def _note_only_jobs(self, firsts: Mapping[Subqueue, JobPosition], *, count: int) -> None:
+        """Work out which of the ``count`` newest jobs are alone in their subqueues."""
+        discovery, backlog = self._discovery, self._backlog
+        self.only_jobs = firsts if count == len(firsts) else {}
+        if self._has_shelves or discovery.is_large:
+            # Memory must vouch for the older jobs. And only a look raises a subqueue's floor.
+            needs_look = discovery.scan or backlog.forgotten or self._has_floors
+            if needs_look or any(each in backlog.heads for each in firsts):
+                self.only_jobs = {}
 
     def _continue_or_postpone_scan(self, scan: Scan) -> None:
         """Keep a claim short even if it visits many levels with large blocked backlogs."""
@@ -245,6 +258,7 @@ class LevelReader:
 
     def _continue_scan(self, scan: Scan) -> None:
         self._has_scanned, is_beginning = True, not scan.jobs
+        self.only_jobs = {}  # The scan may find older ones.
         if (is_beginning and self._try_list_all(scan)) or self._try_finish_with_page(scan):
             self._end_scan(scan)
         elif is_beginning:  # No share waits for its turn until the scan has reached it.

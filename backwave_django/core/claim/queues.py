@@ -72,9 +72,7 @@ class QueueSearch:
         is_unchanged = level.keyed_until is None and not claim.request.outdated
         if is_unchanged and self._is_still_blocked(memory):
             return None
-        reader = LevelReader(
-            claim, level, memory.discovery, has_shelves=self._last_shelf is not None
-        )
+        reader = LevelReader(claim, level, memory.discovery, self._survey)
         reader.read()
         if memory.is_empty and not memory.discovery.is_large:
             del self._memory.levels[level.priority]
