@@ -194,7 +194,7 @@ PATCHES: Final = (
         "each attempt opens new connections", "django.db:connections.create_connection"
     ),
     # While an attempt waits for a permit, this is called rather than replaced
-    *_apis_from_paths("jobs under strict rates fail", "sys.setswitchinterval"),
+    *_apis_from_paths("jobs under limits do not start", "sys.setswitchinterval"),
     # While the test harness is open
     *_apis_from_paths("the test harness cannot set the time", "django.utils.timezone.datetime"),
     # While ``migrate`` runs

@@ -1,9 +1,9 @@
-"""Shortens Python's switch interval while attempts wait for permits.
+"""Shortens Python's switch interval while a claim holds limit keys, or a job waits for a permit.
 
 Beside a job that computes, a thread waits a whole interval for the GIL after each system call. At
-the default of 5 ms, a statement then takes about 35 ms, and a permit often expires before its job
-sees it. Fewer statements would not be enough, because a request also waits for the pump's current
-claim. The interval is not shortened for good, because more switches slow down the computing jobs.
+the default of 5 ms, a statement then takes about 35 ms. A claim would keep its keys from all other
+pumps for several times as long, and a permit would often expire before its job sees it. The
+interval is not shortened for good, because more switches slow down the computing jobs.
 """
 
 import sys
