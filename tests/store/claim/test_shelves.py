@@ -7,9 +7,11 @@ from datetime import timedelta
 from random import Random  # noqa: TID251 - seeded
 
 import pytest
+from msgspec.structs import replace
 
 from backwave_django import models
 from backwave_django.core.claim.tuning import ClaimTuning
+from backwave_django.core.housekeeping import Housekeeping
 from backwave_django.core.lifecycle.job import Debounce, IfDuplicate
 from backwave_django.core.limits.keys import join_keys, split_keys
 from backwave_django.store import default_store
@@ -239,3 +241,16 @@ def test_limit_change_applies_although_later_ones_were_committed_first(blocked, 
         blocked.set_limit("b", number=1, actor=ACTOR, now=T0)
         assert [job.limit_key for job in poll(blocked)] == ["b"]
     assert [job.limit_key for job in poll(blocked)] == ["a"]
+
+
+@pytest.mark.parametrize("housekeeping", list(Housekeeping))
+def test_a_lone_arrival_beside_a_backlog_does_not_hide_older_jobs_with_its_key(store, housekeeping):
+    store.tuning = replace(TINY, page=32, rescan_every=DAY)
+    default_store().set_limit("a", number=0, actor=ACTOR, now=T0)
+    default_store().enqueue([new_job(n, limit_key="a", due_at=T0 - MINUTE) for n in range(1, 99)])
+    request = claim_request(lease_duration=DAY, housekeeping=housekeeping)
+    assert not store.claim(request, now=T0).jobs
+    slow_commits = [new_job(n, limit_key="b", due_at=T0 - HOUR) for n in (101, 102)]
+    default_store().enqueue([*slow_commits, new_job(103, limit_key="b", due_at=T0)])
+    jobs = [*store.claim(request, now=T0).jobs, *poll(store)]
+    assert [job.job_id for job in jobs] == [uid(101), uid(102), uid(103)]
