@@ -191,8 +191,6 @@ class QueueSearch:
         last_look = max(memory.older_pumps_checked_at, memory.refreshed_at)
         if self._last_shelf is None or claim.now < last_look + claim.tuning.survey_every:
             return False
-        if claim.request.housekeeping is Housekeeping.NONE and claim.request.may_overlook_for:
-            return False
         memory.older_pumps_checked_at = claim.now
         return claim.tables.has_older_pump_ended(since=memory.refreshed_at)
 
