@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.lifecycle.states import CANCELLABLE_STATES, Cause, JobState
-from backwave_django.store.enqueue.lines import cancel_and_relink_successors
+from backwave_django.store.enqueue.lines import cancel_and_relink_successors, try_lock_predecessors
 from backwave_django.store.hints import announce_cancel_request
 from backwave_django.store.job_locks import LockedJob, lock_jobs
 from backwave_django.store.report.dependents import cancel_locked_jobs, settle_dependents
@@ -43,8 +43,8 @@ _SET_CANCEL_REQUESTED: Final = Statement(
 )
 
 
-class _ClaimedMeanwhile(Exception):
-    """A pump claimed a job during its cancellation and has locked the new lease: try again."""
+class _LockOutOfOrder(Exception):
+    """Another transaction has a row that should have been locked earlier: try again."""
 
 
 def is_cancel_requested(session: Session, lease_id: UUID) -> bool:
@@ -65,12 +65,15 @@ def cancel_and_settle(
 
     Return the rows that were locked, as they were before, and the IDs of the running jobs.
     """
-    ids = list(job_ids)
+    ids, ahead = list(job_ids), set[UUID]()
     # This is rolled back when a job was claimed meanwhile and its lease is locked. Waiting for that
     # lease while we hold jobs would deadlock, because all other transactions lock leases first.
+    # The same goes for an older job ahead in a line, which the next try locks in the order of IDs.
     before, requested = session.run_transaction_with_retries(
-        lambda last_try: _try_cancel_jobs(session, ids, cause=cause, now=now, last_try=last_try),
-        retry_on=_ClaimedMeanwhile,
+        lambda last_try: _try_cancel_jobs(
+            session, ids, ahead, cause=cause, now=now, last_try=last_try
+        ),
+        retry_on=_LockOutOfOrder,
     )
     cancelled = [job.id for job in before.values() if job.state in CANCELLABLE_STATES]
     settle_dependents(session, cancelled, now=now)
@@ -80,16 +83,27 @@ def cancel_and_settle(
 
 
 def _try_cancel_jobs(
-    session: Session, job_ids: Sequence[UUID], *, cause: Cause, now: datetime, last_try: bool
+    session: Session,
+    job_ids: Sequence[UUID],
+    ahead: set[UUID],
+    *,
+    cause: Cause,
+    now: datetime,
+    last_try: bool,
 ) -> tuple[dict[UUID, LockedJob], set[UUID]]:
     requested = _request_cancel_of_running_jobs(session, job_ids, _LOCK_LEASES)
-    locked = lock_jobs(session, [job_id for job_id in job_ids if job_id not in requested])
+    wanted = set(job_ids) - requested
+    rows = lock_jobs(session, wanted | ahead)
+    locked = {job_id: job for job_id, job in rows.items() if job_id in wanted}
     claimed = {job.id for job in locked.values() if job.state is JobState.LEASED}
     requested |= _request_cancel_of_running_jobs(session, sorted(claimed), _TRY_LOCK_LEASES)
     if claimed - requested and not last_try:
-        raise _ClaimedMeanwhile
+        raise _LockOutOfOrder
     waiting = [job.id for job in locked.values() if job.state in CANCELLABLE_STATES]
     if any(job.state is JobState.AWAITING and job.unique_key for job in locked.values()):
+        if not last_try and (busy := try_lock_predecessors(session, waiting)):
+            ahead.update(busy)
+            raise _LockOutOfOrder
         cancel_and_relink_successors(session, waiting, cause=cause, now=now)
     else:
         cancel_locked_jobs(session, waiting, cause=cause, now=now)

@@ -287,6 +287,13 @@ def move_to_end_of_line(session: Session, job_id: UUID, *, last: UUID) -> bool:
     return True
 
 
+def try_lock_predecessors(session: Session, jobs: Sequence[UUID]) -> set[UUID]:
+    """Lock the job ahead of each of ``jobs`` without waiting. Return those that are busy."""
+    rows = session.executor.fetch(SELECT_LINE_POSITIONS, {"jobs": list(jobs)})
+    ahead = {row.before for row in rows}.difference(jobs)
+    return ahead - _lock_job_ids(session, _TRY_LOCK_JOBS, ahead) if ahead else ahead
+
+
 def cancel_and_relink_successors(
     session: Session, jobs: Sequence[UUID], *, cause: Cause, now: datetime
 ) -> None:

@@ -41,8 +41,13 @@ from tests.system.conformance.differential.line_jobs import (
     job_in_line,
     run_all_jobs,
 )
+from tests.system.conformance.subjects import locked_row
 from tests.system.torture.races.checks import LEASING_STATEMENT, is_any_session_blocked, open_stores
-from tests.system.torture.races.concurrency import retry_while_busy, run_concurrently
+from tests.system.torture.races.concurrency import (
+    open_own_store,
+    retry_while_busy,
+    run_concurrently,
+)
 from tests.system.torture.races.interposing import InterceptingExecutor
 from tests.system.torture.races.mutations import Replacement, mutated
 
@@ -147,7 +152,9 @@ def jobs_that_gather_each_other_at_the_same_time_are_refused():
 
 
 NO_LOCK = Replacement(
-    r"^(SELECT j\.id FROM \S+ j WHERE j\.id = ANY\S+ ORDER BY j\.id) FOR UPDATE OF j$", r"\1"
+    r"^(SELECT j\.id FROM \S+ j WHERE j\.id = ANY\S+ ORDER BY j\.id)"
+    r" FOR UPDATE OF j( SKIP LOCKED)?$",
+    r"\1",
 )
 BUGS = {
     jobs_that_gather_each_other_at_the_same_time_are_refused: Replacement(
@@ -291,3 +298,17 @@ def test_a_claim_waits_only_a_moment_for_another_claim_under_its_limit(is_frozen
         second.join(30)
         assert len(answers[0].jobs) == (0 if is_frozen else 3)
         assert len(other.claim(request, now=T0).jobs) == (3 if is_frozen else 0)
+
+
+@ROW_LOCKS
+def test_a_cancel_holds_no_job_while_it_waits_for_an_older_one_in_the_line():
+    default_store().enqueue([job_in_line(1), job_in_line(2)])
+    jobs = Job.objects.select_for_update(skip_locked=True)
+    with open_own_store() as store:
+        cancel = partial(store.cancel, [uid(2)], actor=ACTOR, now=T0)
+        with beside(cancel) as (start, _results), locked_row(Job, id=uid(1)):
+            start()
+            with transaction.atomic():
+                is_free = jobs.filter(pk=uid(2)).first() is not None
+    assert is_free
+    assert [job.state for job in Job.objects.order_by("pk")] == ["scheduled", "cancelled"]
