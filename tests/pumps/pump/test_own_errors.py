@@ -130,7 +130,17 @@ def attempt(job_type, injector, processes, *, seconds=60):
         return until(result, seconds=seconds, what=f"the attempt ends: {injector.target}")
 
 
+@pytest.fixture
+def _leftovers_collected(caplog):
+    """Free the objects that injected errors have left open, or they would fail a later test."""
+    yield
+    for record in caplog.get_records("call"):
+        record.exc_info, record.args = None, ()  # An exception keeps the variables of its frames.
+    gc.collect()
+
+
 # An object whose constructor has failed may not be closed.
+@pytest.mark.usefixtures("_leftovers_collected")
 @pytest.mark.filterwarnings(
     "ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning"
 )
@@ -153,7 +163,6 @@ def test_attempt_ends_or_pump_halts_whichever_call_fails(kind, processes, caplog
         assert result == "ended" or "halted" in caplog.text, call
         results += [result] * injector.has_struck
     print(kind, len(calls), {each: results.count(each) for each in set(results)})  # noqa: T201
-    gc.collect()
     assert results
 
 
