@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.lifecycle.states import CANCELLABLE_STATES, Cause, JobState
-from backwave_django.store.enqueue.lines import cancel_and_relink_successors, try_lock_predecessors
+from backwave_django.store.enqueue.lines import PredecessorsBusy, cancel_and_relink_successors
 from backwave_django.store.hints import announce_cancel_request
 from backwave_django.store.job_locks import LockedJob, lock_jobs
 from backwave_django.store.report.dependents import cancel_locked_jobs, settle_dependents
@@ -101,10 +101,11 @@ def _try_cancel_jobs(
         raise _LockOutOfOrder
     waiting = [job.id for job in locked.values() if job.state in CANCELLABLE_STATES]
     if any(job.state is JobState.AWAITING and job.unique_key for job in locked.values()):
-        if not last_try and (busy := try_lock_predecessors(session, waiting)):
-            ahead.update(busy)
-            raise _LockOutOfOrder
-        cancel_and_relink_successors(session, waiting, cause=cause, now=now)
+        try:
+            cancel_and_relink_successors(session, waiting, cause=cause, now=now, may_wait=last_try)
+        except PredecessorsBusy as busy:
+            ahead.update(busy.job_ids)
+            raise _LockOutOfOrder from None
     else:
         cancel_locked_jobs(session, waiting, cause=cause, now=now)
     return locked, requested

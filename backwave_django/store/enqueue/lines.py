@@ -287,18 +287,22 @@ def move_to_end_of_line(session: Session, job_id: UUID, *, last: UUID) -> bool:
     return True
 
 
-def try_lock_predecessors(session: Session, jobs: Sequence[UUID]) -> set[UUID]:
-    """Lock the job ahead of each of ``jobs`` without waiting. Return those that are busy."""
-    rows = session.executor.fetch(SELECT_LINE_POSITIONS, {"jobs": list(jobs)})
-    ahead = {row.before for row in rows}.difference(jobs)
-    return ahead - _lock_job_ids(session, _TRY_LOCK_JOBS, ahead) if ahead else ahead
+class PredecessorsBusy(Exception):
+    """Another transaction has locked these jobs, which are ahead of ours in their lines."""
+
+    def __init__(self, job_ids: Collection[UUID]) -> None:
+        super().__init__()
+        self.job_ids = job_ids
 
 
 def cancel_and_relink_successors(
-    session: Session, jobs: Sequence[UUID], *, cause: Cause, now: datetime
+    session: Session, jobs: Sequence[UUID], *, cause: Cause, now: datetime, may_wait: bool
 ) -> None:
-    """Cancel locked jobs, and relink their lines, so that no later job starts early."""
-    positions = _lock_same_key_predecessors(session, jobs)
+    """Cancel locked jobs, and relink their lines, so that no later job starts early.
+
+    Unless it ``may_wait`` for a lock, this raises ``PredecessorsBusy`` before it changes anything.
+    """
+    positions = _lock_same_key_predecessors(session, jobs, may_wait=may_wait)
     cancel_locked_jobs(session, jobs, cause=cause, now=now)
     if not positions:
         return
@@ -316,7 +320,7 @@ def cancel_and_relink_successors(
 
 
 def _lock_same_key_predecessors(
-    session: Session, jobs: Sequence[UUID]
+    session: Session, jobs: Sequence[UUID], *, may_wait: bool
 ) -> dict[UUID, _SameKeyPredecessorRow]:
     """Lock the job ahead of each of ``jobs`` in its line.
 
@@ -331,7 +335,10 @@ def _lock_same_key_predecessors(
         unlocked = {position.before for position in positions.values()} - locked
         if not unlocked:
             return positions
-        _lock_job_ids(session, _LOCK_JOBS, unlocked)
+        if may_wait:
+            _lock_job_ids(session, _LOCK_JOBS, unlocked)
+        elif busy := unlocked - _lock_job_ids(session, _TRY_LOCK_JOBS, unlocked):
+            raise PredecessorsBusy(busy)
         locked |= unlocked
 
 

@@ -15,7 +15,7 @@ from backwave_django.store.enqueue.cancellation import cancel_and_settle
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.job_locks import LockedJob, lock_jobs
 from backwave_django.store.operators.audit import audited_transaction
-from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.session import Session, retry_after_deadlock
 from backwave_django.store.sql.statements import Statement
 
 UPDATE_DUE_TIME: Final = Statement(
@@ -60,6 +60,7 @@ def job_gone_result(job_id: UUID) -> ActionAnswer:
     return ActionAnswer(job_id=job_id, result=ActionResult.GONE, state=None)
 
 
+@retry_after_deadlock
 def cancel(
     session: Session, job_ids: Sequence[UUID], *, actor: Actor, now: datetime
 ) -> tuple[ActionAnswer, ...]:
@@ -89,6 +90,7 @@ def _build_cancel_result(job_id: UUID, job: LockedJob | None, requested: set[UUI
     return replace(result, state=JobState.CANCELLED) if result.result.changed else result
 
 
+@retry_after_deadlock
 def run_now(
     session: Session, job_ids: Sequence[UUID], *, actor: Actor, now: datetime
 ) -> tuple[ActionAnswer, ...]:
@@ -121,6 +123,7 @@ def _due_time_audit_values(job: LockedJob | None) -> dict[str, object]:
     return {} if job is None else {"state": str(job.state), "due_at": job.due_at.isoformat()}
 
 
+@retry_after_deadlock
 def move(
     session: Session,
     job_ids: Sequence[UUID],

@@ -42,7 +42,7 @@ from backwave_django.store.operators.steps import (
 from backwave_django.store.repeats import find_jobs_already_done
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.faults import is_unique_violation
-from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.session import Session, retry_after_deadlock
 from backwave_django.store.sql.statements import IdRow, Statement, fill_sql
 from backwave_django.store.sql.steps import find_reachable_jobs
 
@@ -256,6 +256,7 @@ class Requeuer(Struct):
         self._pending_job_rows, self._pending_edge_rows, self._requeued = [], [], []
 
 
+@retry_after_deadlock
 def requeue(
     session: Session,
     job_ids: Sequence[UUID],

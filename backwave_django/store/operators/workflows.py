@@ -43,7 +43,7 @@ from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.operators.requeue import Requeuer, read_parent_edges, sort_by_unique_key
 from backwave_django.store.operators.steps import delete_all_checkpoints
 from backwave_django.store.repeats import find_jobs_already_done
-from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.session import Session, retry_after_deadlock
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import chunked_statement
 
@@ -125,6 +125,7 @@ def _insert_workflow_row(
     session.executor.execute(_INSERT_WORKFLOW, row)
 
 
+@retry_after_deadlock
 def cancel_workflow(
     session: Session, workflow_id: UUID, *, actor: Actor, now: datetime
 ) -> WorkflowAnswer:
@@ -132,8 +133,9 @@ def cancel_workflow(
     return _WorkflowAction(session, workflow_id, actor, now).run("cancel", _cancel_unfinished_jobs)
 
 
+@retry_after_deadlock
 def retry_workflow(
-    session: Session, workflow_id: UUID, *, scope: RetryScope, **options: Any
+    session: Session, /, workflow_id: UUID, *, scope: RetryScope, **options: Any
 ) -> WorkflowAnswer:
     """Requeue the failed jobs of a workflow; see ``Store.retry_workflow``."""
     action = _WorkflowAction(session, workflow_id, **options)
@@ -144,8 +146,9 @@ def retry_workflow(
     )
 
 
+@retry_after_deadlock
 def restart_workflow(
-    session: Session, workflow_id: UUID, *, new_id: Callable[[], UUID], **options: Any
+    session: Session, /, workflow_id: UUID, *, new_id: Callable[[], UUID], **options: Any
 ) -> WorkflowAnswer:
     """Insert a copy of an ended workflow; see ``Store.restart_workflow``."""
     return _WorkflowAction(session, workflow_id, **options).run(

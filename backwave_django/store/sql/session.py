@@ -6,7 +6,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime, timedelta
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from functools import wraps
+from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar, cast
 from uuid import UUID
 
 from backwave_django.core.claim.tuning import DEFAULT_TUNING, ClaimTuning
@@ -22,6 +23,7 @@ from backwave_django.store.sql.rows import AppliedOutcome, LeaseConditions
 from backwave_django.store.sql.statements import Dialect, Statement
 
 T = TypeVar("T")
+P = ParamSpec("P")
 
 #: A conflict may have changed at each try. When many transactions compete for a few keys, a plain
 #: enqueue can see that three times in a row.
@@ -203,8 +205,7 @@ class Session:
         Inside the caller's transaction, a retry cannot end a deadlock on the caller's own locks. On
         MySQL, a deadlock ends that whole transaction, so it is not retried.
         """
-        is_deadlock_fatal = self.database.deadlock_ends_transaction and self.executor.in_transaction
-        deadlocks_left = 1 if is_deadlock_fatal else _MAX_DEADLOCKS
+        deadlocks_left = _max_deadlocks(self)
         for tries_left in reversed(range(tries)):
             try:
                 with self.executor.transaction():
@@ -280,3 +281,30 @@ class Session:
         """Return the database's time, or ``None`` if statements can read it themselves."""
         has_sql_clock = self.fixed_clock is None and self.database.has_sql_clock
         return None if has_sql_clock else self.clock()
+
+
+def retry_after_deadlock(
+    operation: Callable[Concatenate[Session, P], T],
+) -> Callable[Concatenate[Session, P], T]:
+    """Decorate an operation that is one transaction, so that it runs again after a deadlock.
+
+    A lock order alone is not enough, because a project's transactions lock jobs in any order.
+    """
+
+    @wraps(operation)
+    def call(session: Session, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        for _ in range(_max_deadlocks(session) - 1):
+            try:
+                return operation(session, *args, **kwargs)
+            except database_errors() as error:
+                if not is_deadlock(error):
+                    raise
+        return operation(session, *args, **kwargs)
+
+    return call
+
+
+def _max_deadlocks(session: Session) -> int:
+    """Return the number of deadlocks at which an operation that begins now must give up."""
+    is_fatal = session.database.deadlock_ends_transaction and session.executor.in_transaction
+    return 1 if is_fatal else _MAX_DEADLOCKS

@@ -136,11 +136,15 @@ def _enqueue_under_limit(store: PumpStore) -> None:
 
 def is_any_session_blocked() -> bool:
     """Whether a session of this database, and not of another test's, waits for a lock."""
+    waiters = {
+        "postgresql": "pg_stat_activity"
+        " WHERE datname = current_database() AND wait_event_type = 'Lock'",
+        # InnoDB's own list is not refreshed while it is being polled.
+        "mysql": "information_schema.processlist"
+        " WHERE db = DATABASE() AND command = 'Query' AND time > 1 AND id <> CONNECTION_ID()",
+    }[connection.vendor]
     with connection.cursor() as cursor:
-        cursor.execute(
-            "SELECT EXISTS (SELECT 1 FROM pg_stat_activity "
-            "WHERE datname = current_database() AND wait_event_type = 'Lock')"
-        )
+        cursor.execute(f"SELECT EXISTS (SELECT 1 FROM {waiters})")  # noqa: S608 - constants
         return bool(cursor.fetchone()[0])
 
 
