@@ -178,6 +178,8 @@ def _render_encoded_value(
         return note if is_whole else _truncate_with_notice(note)
     if is_whole:
         return json.dumps(transform(value), ensure_ascii=False, default=_mask_or_format)
+    if len(encoded) <= MAX_CHARS:  # Most of it is shown, and encoding it in pieces is slower.
+        return _truncate_with_notice(_ENCODER.encode(transform(value)))
     return _truncate_with_notice(_encode_start(_ENCODER, transform(value), MAX_CHARS))
 
 

@@ -293,12 +293,13 @@ def prefetch_open_waits(jobs: Sequence[Job], *, using: str | None = None) -> Non
         and job.fingerprint is None
         and getattr(job, "has_saved", True)  # The job's page has read that.
     }
-    rows = _checkpoint_queryset(using).filter(
-        job_id__in=runs, name__in=[WAITING_CHECKPOINT, ALL_WAITS_CHECKPOINT]
-    )
-    for job_id, run, name, value in rows.values_list("job_id", "run", "name", "value"):
-        if run == runs[job_id]:
-            values.setdefault(job_id, {})[name] = value
+    if runs:
+        rows = _checkpoint_queryset(using).filter(
+            job_id__in=runs, name__in=[WAITING_CHECKPOINT, ALL_WAITS_CHECKPOINT]
+        )
+        for job_id, run, name, value in rows.values_list("job_id", "run", "name", "value"):
+            if run == runs[job_id]:
+                values.setdefault(job_id, {})[name] = value
     for job in jobs:
         vars(job)["waits"] = decode_waits(values.get(job.pk, {}))
 
@@ -317,6 +318,8 @@ def read_wait_labels(jobs: Sequence[Job], *, clock: datetime) -> dict[UUID, str]
                 str(text) for kind, text in _WAITING_STATE_LABELS.items() if kind in kinds
             )
     unique_job_ids = [job.pk for job in jobs if job.state == JobState.AWAITING and job.unique_key]
+    if not unique_job_ids:
+        return labels
     edges = Dependency.objects.using(get_config().database).filter(kind="line", settled=False)
     in_line = edges.filter(child_id__in=unique_job_ids).values_list("child_id", flat=True)
     return dict.fromkeys(in_line, _("in line")) | labels
@@ -324,8 +327,10 @@ def read_wait_labels(jobs: Sequence[Job], *, clock: datetime) -> dict[UUID, str]
 
 def read_gather_workflow_ids(steps: Iterable[DurableStepView]) -> dict[UUID, UUID | None]:
     """Map the first job of each ``ctx.gather`` in ``steps`` to the ID of its workflow."""
-    jobs = Job.objects.using(get_config().database)
     first_job_ids = [step.part for step in steps if step.part is not None]
+    if not first_job_ids:
+        return {}
+    jobs = Job.objects.using(get_config().database)
     return dict(jobs.filter(pk__in=first_job_ids).values_list("pk", "workflow"))
 
 

@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
-from django.db.models import Case, Exists, When
+from django.db.models import Exists
 from django.db.models.functions import Left
 
 from backwave_django.conf import get_config
@@ -26,6 +26,7 @@ from backwave_django.models import (
     Outcome,
     Pump,
 )
+from backwave_django.monitor.error_texts import ErrorText, mask_error_texts
 from backwave_django.monitor.jobs.checkpoints import SavedSteps, read_saved_steps
 from backwave_django.monitor.jobs.explain import (
     JobStartConditions,
@@ -38,7 +39,6 @@ from backwave_django.monitor.jobs.parts import PartsProgress, read_parts_progres
 from backwave_django.monitor.jobs.selection import filter_by_current_tenant
 from backwave_django.monitor.messages import (
     last_error_expression,
-    mask_quoted_secrets,
 )
 from backwave_django.monitor.pumps import PumpView, build_pump_view
 from backwave_django.store.reads.querysets import order_by_index
@@ -186,19 +186,16 @@ def read_payload_and_error_previews(
     rows = jobs.values_list(
         "pk",
         Left("payload", MAX_PAYLOAD_PREVIEW_CHARS + 1),
+        last_error_expression("id"),
         last_error_expression("message"),
-        "wire_name",
-        Case(When(fingerprint__isnull=False, then="payload")),
     )
+    masked = mask_error_texts(
+        ErrorText(pk, outcome_id, message) for pk, _payload, outcome_id, message in rows if message
+    )
+    errors = {error.job_id: mask_text(text)[:200] for error, text in masked.items()}
     return {
-        pk: (
-            payload if len(payload) <= MAX_PAYLOAD_PREVIEW_CHARS else None,
-            message
-            and mask_text(mask_quoted_secrets(message, wire_name=name, payload=whole_payload))[
-                :200
-            ],
-        )
-        for pk, payload, message, name, whole_payload in rows
+        pk: (payload if len(payload) <= MAX_PAYLOAD_PREVIEW_CHARS else None, errors.get(pk))
+        for pk, payload, *_error in rows
     }
 
 
@@ -220,7 +217,8 @@ def _read_pumps_by_id(ids: Iterable[UUID | None]) -> dict[UUID | None, Pump | Fo
     pumps: list[Pump | FormerPump] = [
         *Pump.objects.using(alias).filter(pk__in=pump_ids).defer("wire_names")
     ]
-    pumps += FormerPump.objects.using(alias).filter(pk__in=pump_ids - {pump.pk for pump in pumps})
+    if former_ids := pump_ids - {pump.pk for pump in pumps}:
+        pumps += FormerPump.objects.using(alias).filter(pk__in=former_ids)
     return {pump.pk: pump for pump in pumps}
 
 

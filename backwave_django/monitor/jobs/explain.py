@@ -201,7 +201,8 @@ def _explain_ended(job: Job) -> Iterator[Reason]:
     if successor := _find_superseding_job(job):
         text = _("Job %(job)s superseded this one while it was running.") % {"job": successor}
     else:
-        text = describe_how_job_ended(job, _read_last_outcome(job))
+        may_have_error = job.state != JobState.SUCCEEDED
+        text = describe_how_job_ended(job, _read_last_outcome(job) if may_have_error else None)
     yield Reason("ended", text, blocks=False)
     if job.cause == Cause.PARENT:
         yield from _explain_cancelled_by_parent(job)
