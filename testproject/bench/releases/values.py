@@ -17,7 +17,8 @@ from testproject.bench.workers import wait_until
 from testproject.bench.workloads import Bench
 
 _JOBS: Final = 40
-_SECONDS_PER_PAGE: Final = 1.0
+_LOGGING_JOBS: Final = 15
+_SECONDS_PER_FIGURE: Final = 1.0
 
 
 def page(bench: Bench, name: str, token_count: int) -> float:
@@ -27,7 +28,8 @@ def page(bench: Bench, name: str, token_count: int) -> float:
         empty_tables(bench)
         calls = [(number, _make_tokens(number, token_count)) for number in range(_JOBS)]
         jobs.notify.options(tags={"tokens": f"n{token_count}"}).enqueue_many(calls)
-        _run_all_jobs(bench)
+        with bench.workers(1):
+            _wait_for_jobs(bench)
     url = {
         "list": reverse("admin:backwave_job_changelist"),
         "job": reverse("admin:backwave_job_change", args=[stored.filter(state="succeeded")[0].pk]),
@@ -36,7 +38,7 @@ def page(bench: Bench, name: str, token_count: int) -> float:
     client = Client()
     client.force_login(User.objects.get_or_create(is_staff=True, is_superuser=True)[0])
     took: list[float] = []
-    while sum(took) < _SECONDS_PER_PAGE:
+    while sum(took) < _SECONDS_PER_FIGURE:
         began = time.perf_counter()
         if (status := client.get(url).status_code) != HTTPStatus.OK:
             raise SystemExit(f"{url} has answered with {status}")
@@ -45,18 +47,21 @@ def page(bench: Bench, name: str, token_count: int) -> float:
 
 
 def log_lines(bench: Bench, token_count: int) -> float:
-    """Return the milliseconds of a job that logs a line for each item of a secret list."""
+    """Return the median time, in milliseconds, of jobs that log a line for each of many secrets."""
     empty_tables(bench)
-    jobs.log_each.enqueue(_make_tokens(0, token_count))
-    _run_all_jobs(bench)
-    start, end = bench.ledger.entries()
-    return 1000 * (end.at - start.at)
+    took: list[float] = []
+    with bench.workers(1):
+        while len(took) < _LOGGING_JOBS and sum(took) < _SECONDS_PER_FIGURE:
+            jobs.log_each.enqueue(_make_tokens(len(took), token_count))
+            _wait_for_jobs(bench)
+            *_earlier, start, end = bench.ledger.entries()
+            took.append(end.at - start.at)
+    return 1000 * statistics.median(took)
 
 
 def _make_tokens(job: int, count: int) -> list[str]:
     return [sha256(f"{job} {number}".encode()).hexdigest()[:24] for number in range(count)]
 
 
-def _run_all_jobs(bench: Bench) -> None:
-    with bench.workers(1):
-        wait_until(lambda: not bench.contestant.unfinished(), seconds=bench.seconds, what="jobs")
+def _wait_for_jobs(bench: Bench) -> None:
+    wait_until(lambda: not bench.contestant.unfinished(), seconds=bench.seconds, what="jobs")
