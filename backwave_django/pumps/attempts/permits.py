@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, wait
+from functools import cache
 from typing import Final, TypeAlias, TypeVar
 
 from django.db import connections
@@ -100,7 +101,12 @@ class CallPermit:
 
 def has_one_writer() -> bool:
     """Return whether a job's open transaction would keep its pump from granting a permit."""
-    return connections[get_config().database].vendor == "sqlite"
+    return _is_sqlite(get_config().database)
+
+
+@cache  # Each attempt would otherwise build a connection object, even if its job needs none.
+def _is_sqlite(alias: str) -> bool:
+    return connections[alias].vendor == "sqlite"
 
 
 class PermitGuard:

@@ -233,13 +233,11 @@ class PostgresPumpConnection(PumpConnection):
                 self.execute_many(statement, parameters)
         elif parameters:
             rendered = statement.render(self.database)
-            *rows, last = ([row[name] for name in rendered.names] for row in parameters)
-            cursor = self._ensure_cursor()
-            if rows:
-                cursor.executemany(rendered.numbered, rows)
+            if rows := [[row[name] for name in rendered.names] for row in parameters[:-1]]:
+                self._ensure_cursor().executemany(rendered.numbered, rows)
             # The last row goes outside the pipeline. After a pipeline, the server forgets its idle
             # timeout, and a pump that freezes then would hold its locks forever.
-            cursor.execute(rendered.numbered, last)
+            self._run_statement(statement, parameters[-1])
 
     def drop(self) -> None:
         """Close the connection; the next statement opens a new one."""
