@@ -127,7 +127,7 @@ class PermitResult(Struct, frozen=True, kw_only=True):
 def grant_permits(
     request: PermitRequest, stored: Mapping[str, RateBucket], *, now: datetime, clock: datetime
 ) -> tuple[PermitResult, dict[str, RateBucket]]:
-    """Decide a request by the ``stored`` buckets, which are locked. Also return the changed ones.
+    """Decide a request by the ``stored`` buckets. Also return the changed ones.
 
     The present is the later of the caller's ``now`` and the database's ``clock``.
     """

@@ -37,9 +37,7 @@ from backwave_django.monitor.jobs.explain import (
 )
 from backwave_django.monitor.jobs.parts import PartsProgress, read_parts_progress
 from backwave_django.monitor.jobs.selection import filter_by_current_tenant
-from backwave_django.monitor.messages import (
-    last_error_expression,
-)
+from backwave_django.monitor.messages import last_error_expression
 from backwave_django.monitor.pumps import PumpView, build_pump_view
 from backwave_django.store.reads.querysets import order_by_index
 from backwave_django.store.tenant_jobs import other_tenants_job_ids

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Final, NamedTuple
 
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from backwave_django.core.limits import permits
@@ -14,6 +15,7 @@ from backwave_django.store.claim.buckets import (
     BUCKETS_SQL,
     BUCKETS_WITHOUT_LATERAL_SQL,
     save_buckets,
+    try_replace_bucket,
 )
 from backwave_django.store.claim.limit_changes import record_limit_change
 from backwave_django.store.sql.session import Session
@@ -38,6 +40,14 @@ _SELECT_BUCKETS: Final = Statement(
 )
 
 
+class _LastCounts(Struct):
+    """The buckets as this pump's last request has left them."""
+
+    buckets: dict[str, RateBucket] = field(default_factory=dict)
+    #: Whether that request found them as the one before it had left them.
+    were_untouched: bool = False
+
+
 def grant_permits(session: Session, request: PermitRequest, *, now: datetime) -> PermitResult:
     """Count the calls that their strict rates allow; see ``Store.grant_permits``."""
     busy_refunds = _refund(session, request.refunds, now=now) if request.refunds else ()
@@ -45,7 +55,8 @@ def grant_permits(session: Session, request: PermitRequest, *, now: datetime) ->
         return PermitResult(
             permits={}, retry_at={}, clock=session.clock(), busy_refunds=busy_refunds
         )
-    return replace(_count_calls(session, request, now=now), busy_refunds=busy_refunds)
+    result = _try_count_calls_without_reading(session, request, now=now)
+    return replace(result or _count_calls(session, request, now=now), busy_refunds=busy_refunds)
 
 
 def _refund(session: Session, charges: Sequence[Charge], *, now: datetime) -> tuple[Charge, ...]:
@@ -60,6 +71,26 @@ def _refund(session: Session, charges: Sequence[Charge], *, now: datetime) -> tu
     return ()
 
 
+def _try_count_calls_without_reading(
+    session: Session, request: PermitRequest, *, now: datetime
+) -> PermitResult | None:
+    """Take one round trip instead of five, if no other pump has used the key since this one."""
+    last, (key, *other_keys) = session.get_state(_LastCounts), request.bucket_keys
+    is_known = last.were_untouched and key in last.buckets and not other_keys
+    if not (is_known and session.database.has_lateral):
+        return None
+    result, changed = permits.grant_permits(request, last.buckets, now=now, clock=now)
+    if not changed or permits.find_late_admissions(request, result):
+        return None
+    clock = try_replace_bucket(
+        session, key, old=last.buckets[key], new=changed[key], until=now + request.delivery_time
+    )
+    if clock is None:
+        return None
+    last.buckets = changed
+    return replace(result, clock=clock)
+
+
 def _count_calls(session: Session, request: PermitRequest, *, now: datetime) -> PermitResult:
     executor, keys = session.executor, request.bucket_keys
     with executor.transaction():
@@ -69,6 +100,8 @@ def _count_calls(session: Session, request: PermitRequest, *, now: datetime) -> 
         stored = _decode_buckets(rows)
         clock = session.record_database_time(rows[-1].clock) if rows else session.clock()
         result, changed = permits.grant_permits(request, stored, now=now, clock=clock)
+        last = session.get_state(_LastCounts)
+        last.were_untouched, last.buckets = stored == last.buckets, stored | changed
         if late := permits.find_late_admissions(request, result):
             # If a claim has one of the keys, the next late call postpones an admission instead.
             limit_keys = sorted({each.rate.limit_key for each in late})

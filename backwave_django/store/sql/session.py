@@ -33,11 +33,13 @@ _DEFAULT_MAX_TRIES: Final = 10
 _MAX_DEADLOCKS: Final = 3
 
 
-class _ClockRow(NamedTuple):
+class ClockRow(NamedTuple):
+    """The database's time."""
+
     clock: datetime
 
 
-_SELECT_CLOCK: Final = Statement("SELECT {clock} AS clock", _ClockRow)
+_SELECT_CLOCK: Final = Statement("SELECT {clock} AS clock", ClockRow)
 _TRY_LOCK_LIMIT_KEYS: Final = Statement("SELECT k.key FROM {locked:keys}")
 
 
