@@ -1,9 +1,9 @@
-"""Shortens Python's switch interval while a claim holds limit keys, or a job waits for a permit.
+"""Shortens Python's switch interval while a claim searches, or a job waits for a permit.
 
 Beside a job that computes, a thread waits a whole interval for the GIL after each system call. At
-the default of 5 ms, a statement then takes about 35 ms. A claim would keep its keys from all other
-pumps for several times as long, and a permit would often expire before its job sees it. The
-interval is not shortened for good, because more switches slow down the computing jobs.
+the default of 5 ms, a statement then takes about 35 ms. A search would take several times as long,
+while slots are idle and its keys are locked. A permit would often expire before its job sees it.
+The interval is not shortened for good, because more switches slow down the computing jobs.
 """
 
 import sys

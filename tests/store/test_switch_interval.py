@@ -1,15 +1,22 @@
-"""A claim shortens Python's switch interval only while it holds limit keys."""
+"""A claim shortens Python's switch interval only while it searches."""
 
 import sys
 
-from backwave_django.store.claim.tables import SqlClaimTables
-from tests.support.builders import T0, claim_request
+from django.db import connection
+
+from backwave_django.store import default_store
+from tests.support.builders import T0, claim_request, new_job
 
 
-def test_interval_is_short_from_the_first_lock_until_the_commit(open_store):
-    usual, tables = sys.getswitchinterval(), SqlClaimTables(open_store(), claim_request(), now=T0)
-    with tables.lock_scope():
-        assert sys.getswitchinterval() == usual
-        assert tables.lock(["a"], wait_for="a") | tables.lock(["b"]) == {"a", "b"}
-        assert sys.getswitchinterval() < usual
+def test_interval_is_short_during_a_search_and_usual_afterwards(transactional_db):
+    store, usual, intervals = default_store(), sys.getswitchinterval(), []
+    store.enqueue([new_job(1, share="acme")])
+
+    def note_interval(execute, *arguments):
+        intervals.append(sys.getswitchinterval())
+        return execute(*arguments)
+
+    with connection.execute_wrapper(note_interval):
+        assert len(store.claim(claim_request(), now=T0).jobs) == 1
+    assert intervals[-1] < usual
     assert sys.getswitchinterval() == usual

@@ -19,6 +19,7 @@ from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.sql.faults import database_errors
 from backwave_django.store.sql.manual_edits import repair_edited_jobs_and_retry
 from backwave_django.store.sql.session import Session
+from backwave_django.store.switch_interval import short_switch_interval
 
 logger = SafeLogger("backwave.store")
 
@@ -55,7 +56,8 @@ def finish_claim(
     tables, memory = SqlClaimTables(session, request, now=now), session.get_state(ClaimCache)
     search = ClaimSearch(tables, memory, request, tuning=session.tuning, now=now)
     try:
-        result = search.run(jobs)
+        with short_switch_interval:
+            result = search.run(jobs)
     except database_errors() as error:
         memory.queues.clear()  # It may count on starts that were rolled back.
         if not (jobs or tables.committed):

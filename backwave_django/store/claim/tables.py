@@ -36,7 +36,6 @@ from backwave_django.store.claim.survey import list_keyed_priorities, survey
 from backwave_django.store.report.unroutable import SkippedJobTypes
 from backwave_django.store.sql.faults import database_errors, is_lock_timeout
 from backwave_django.store.sql.session import Session
-from backwave_django.store.switch_interval import short_switch_interval
 
 _LOCK_WAIT_COOLDOWN: Final = timedelta(seconds=10)
 
@@ -202,7 +201,6 @@ class SqlClaimTables(ClaimTables):
         """Lock the keys that no other claim holds, until the end of the scope."""
         session, acquired = self._session, set()
         if not self._has_begun:
-            self._transaction.enter_context(short_switch_interval)
             # A claim that waits only for its first lock cannot deadlock.
             if wait_for is not None and self._begin_with_blocking_lock(wait_for):
                 acquired.add(wait_for)
