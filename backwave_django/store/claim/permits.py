@@ -15,9 +15,9 @@ from backwave_django.store.claim.buckets import (
     BUCKETS_SQL,
     BUCKETS_WITHOUT_LATERAL_SQL,
     save_buckets,
-    try_replace_bucket,
 )
 from backwave_django.store.claim.limit_changes import record_limit_change
+from backwave_django.store.claim.postgresql import try_replace_bucket
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 

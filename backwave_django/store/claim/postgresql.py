@@ -1,7 +1,8 @@
-"""Leases on PostgreSQL: one statement picks due jobs, in one index range for each subqueue.
+"""Leases and permits that take only one statement on PostgreSQL.
 
-The same statement leases the jobs. ``LIMIT`` is a parameter, so that claims of all sizes share one
-plan, which is made once: see ``report/postgresql.py``.
+A claim picks due jobs in one index range for each subqueue, and leases them. ``LIMIT`` is a
+parameter, so that claims of all sizes share one plan, which is made once: see
+``report/postgresql.py``.
 """
 
 import json
@@ -13,7 +14,9 @@ from typing import Any, Final, NamedTuple
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
+from backwave_django.core.limits.buckets import RateBucket, encode_starts
 from backwave_django.core.limits.subqueues import JobPosition, Subqueue
+from backwave_django.store.claim.buckets import BUCKET_VALUES_SQL, build_bucket_row, find_bucket_sql
 from backwave_django.store.claim.fast_path import FastPathCache, get_fast_path_subqueues
 from backwave_django.store.claim.floors import Floors, floor_parameters
 from backwave_django.store.claim.lease_floor import NEW_LEASE_ID_SQL
@@ -31,7 +34,7 @@ from backwave_django.store.sql.blocking import (
 from backwave_django.store.sql.executor import Query
 from backwave_django.store.sql.own_environment import IS_OWN, environment_sql_parameters
 from backwave_django.store.sql.rows import ANY_LEASE, AppliedOutcome
-from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.session import ClockRow, Session
 from backwave_django.store.sql.statements import Statement, fill_sql
 
 
@@ -288,3 +291,31 @@ def _lease_parameters(
 @lru_cache(maxsize=64)
 def _retry_policies_to_json(policies: tuple[tuple[str, str], ...]) -> str:
     return json.dumps(dict(policies))
+
+
+# If another writer commits between this statement's start and its lock, PostgreSQL checks the
+# conditions again on that writer's version of the row.
+_REPLACE_BUCKET: Final = Statement(
+    f"""
+UPDATE {{bucket}} SET (full_at, rate, taken_at, queue, starts) = ({BUCKET_VALUES_SQL})
+WHERE ctid = {find_bucket_sql("n.ctid", "%(key)s::text")}
+  AND rate = %(old_rate)s::text AND starts = %(old_starts)s::text
+  AND {{clock}} <= {{instant:until}} AND EXISTS (SELECT FROM {{locked:keys}})
+RETURNING {{clock}} AS clock
+""",  # noqa: S608 - constants
+    ClockRow,
+)
+
+
+def try_replace_bucket(
+    session: Session, key: str, *, old: RateBucket, new: RateBucket, until: datetime
+) -> datetime | None:
+    """Lock a strict rate's key and replace its bucket in one statement.
+
+    Return the database's time. Return ``None`` and change nothing if the key is busy, if its bucket
+    is no longer ``old``, or if ``until`` has passed.
+    """
+    expected = {"old_rate": old.rate, "old_starts": encode_starts(old.starts), "until": until}
+    parameters = {**build_bucket_row(key, new), **expected, "keys": [key]}
+    rows = session.executor.fetch(_REPLACE_BUCKET, parameters)
+    return session.record_database_time(rows[0].clock) if rows else None

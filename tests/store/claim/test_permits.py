@@ -11,7 +11,9 @@ from backwave_django.core.limits.buckets import call_bucket_key
 from backwave_django.core.limits.permits import PermitApplication, PermitRequest, StrictRate
 from backwave_django.core.limits.rates import Rate
 from backwave_django.store import default_store
+from backwave_django.store.claim.postgresql import _REPLACE_BUCKET
 from tests.support.builders import uid
+from tests.support.store.plans import kept_plan
 from tests.support.store.races import in_threads
 
 pytestmark = [pytest.mark.vendor("postgresql"), pytest.mark.django_db(transaction=True)]
@@ -37,6 +39,13 @@ def test_further_permits_take_one_statement_each():
         assert count_permits(store, store, store) == 3
     assert len(queries) == 3
     assert count_permits(store) == 0
+
+
+def test_that_statement_finds_the_bucket_by_its_key(store):
+    assert count_permits(store, store, store) == 3
+    plan = kept_plan(store, _REPLACE_BUCKET)
+    scans = [node for node in plan if "Relation Name" in node and "Scan" in node["Node Type"]]
+    assert ["Index Cond" in scan or "TID Cond" in scan for scan in scans] == [True, True]
 
 
 def test_permits_of_another_pump_count(store, open_store):
