@@ -18,6 +18,7 @@ COMMITS = {
     "1.0.0": "ea3bb72d9644b690bcdb9f4e2d42131a0c2c9df5",
     "1.1.0": "96e25ed42439b98c970401c472b06bd5c5eb9ef7",
     "1.2.0": "cd3f9502a99cfb1e36f524917a2f4bafa7af5ff7",
+    "1.3.0": "ea971a36fec90a80401aba719bde1607bf4550a4",
 }
 #: A release's pumps take part in the torture with the jobs and settings of their own time.
 CONTENTS = ("backwave_django", "testproject", "tests", ":!tests/**/released/**")
