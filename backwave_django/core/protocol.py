@@ -18,7 +18,8 @@ class PumpProtocol(IntEnum):
     V1_1 = 1
     #: It obeys the start and end of schedules, and keeps shelves up to date.
     V1_2 = 2
-    #: It writes its protocol number.
+    #: It writes its protocol number, and does not run a cancelled job's successor if that job
+    #: succeeds after all.
     V1_3 = 3
 
 

@@ -26,8 +26,10 @@ from msgspec import Struct, field
 from backwave_django.core.lifecycle.job import IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
+from backwave_django.core.protocol import PumpProtocol
 from backwave_django.logs import SafeLogger
 from backwave_django.store.insert import insert_with_keys_and_parents
+from backwave_django.store.pumps import list_running_pumps
 from backwave_django.store.report.dependents import cancel_locked_jobs, record_cancelled_outcomes
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow
@@ -271,6 +273,7 @@ def _deduplicate_and_insert(
         live = _read_unfinished_holders(session, jobs, keys)
         _raise_if_holders_not_locked(jobs, live, locked, last_try=last_try)
     stopping = _lock_stopping_holders(session, live, keys, last_try=last_try)
+    stopping = _leave_out_unsafe_successions(session, jobs, stopping, clock=clock)
     plan = _DeduplicationPlan(
         live, _read_ended_jobs_blocking_keys(session, jobs, keys), awaited, stopping
     )
@@ -311,6 +314,29 @@ def _lock_stopping_holders(
     if stopping and len(fetch(_LOCK_RUNNING_HOLDERS, {"jobs": stopping})) < len(stopping):
         raise UniqueKeyHoldersChanged(running[job] for job in stopping)
     return {running[job]: job for job in stopping if job in leases}
+
+
+def _leave_out_unsafe_successions(
+    session: Session, jobs: Sequence[NewJob], stopping: dict[str, UUID], *, clock: datetime
+) -> dict[str, UUID]:
+    """Return the ``stopping`` holders that a new job may follow. The others keep their keys.
+
+    The default policy forbids a run after a success. A pump before 1.3 would start the successor
+    even if the cancelled job succeeds after all.
+    """
+    once_per_key = stopping.keys() & {
+        job.unique_key for job in jobs if job.if_duplicate is IfDuplicate.ALLOW_AFTER_FAILURE
+    }
+    pumps = list_running_pumps(session, now=clock) if once_per_key else ()
+    if all(pump.protocol >= PumpProtocol.V1_3 for pump in pumps):
+        return stopping
+    for key in once_per_key:
+        logger.warning(
+            "a job was not enqueued, because cancelled job %s still has its unique key, and a "
+            "worker older than 1.3 could run both; enqueue it again once that job has stopped",
+            stopping[key],
+        )
+    return {key: holder for key, holder in stopping.items() if key not in once_per_key}
 
 
 def _line_up_behind_stopping_jobs(

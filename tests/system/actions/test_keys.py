@@ -9,9 +9,11 @@ from django.db import connections, transaction
 import backwave_django as backwave
 from backwave_django import operations
 from backwave_django.core import bounds
+from backwave_django.core.protocol import CURRENT_PROTOCOL
 from backwave_django.models import Job
 from backwave_django.store import default_store
-from tests.support.builders import claim_request, failed
+from tests.support.builders import T0, claim_request, failed
+from tests.support.factories import PumpFactory
 from tests.system.actions.world import WAYS, give_up, manage
 
 
@@ -133,6 +135,36 @@ def test_key_still_counts_a_cancelled_job_that_succeeds(world, policy, payments)
     assert world.done == ["pay"] * payments + ["ship"]
     assert successors[0].refresh().output == payments
     assert ("did not run" in world.page(successors[0])) == (payments == 1)
+
+
+@pytest.mark.each_database
+@pytest.mark.parametrize(
+    ("policy", "pump", "is_enqueued"),
+    [
+        ("allow_after_failure", {"protocol": None}, False),
+        ("allow_after_failure", {"protocol": None, "stopped_at": T0}, True),
+        ("allow_after_failure", {"protocol": CURRENT_PROTOCOL}, True),
+        ("allow", {"protocol": None}, True),
+    ],
+)
+def test_cancelled_job_keeps_its_key_while_an_old_pump_could_double_it(
+    world, caplog, policy, pump, is_enqueued
+):
+    @backwave.job("actions.pay", unique="key", if_duplicate=policy)
+    def pay():
+        world.work("pay")
+
+    job, successors = pay.enqueue(), []
+
+    def cancel_and_enqueue():
+        PumpFactory(seen_at=default_store().clock(), **pump)
+        job.cancel(actor="ada")
+        successors.append(pay.enqueue())
+
+    world.hooks["pay"] = cancel_and_enqueue
+    world.finish()
+    assert (successors[0].id != job.id) == is_enqueued
+    assert ("a worker older than 1.3" in caplog.text) != is_enqueued
 
 
 def test_superseded_running_job_names_its_successor(world):

@@ -28,6 +28,7 @@ class Options:
     size: int
 """
 JOBS = """
+import os, time
 import backwave_django as backwave
 
 @backwave.job(own_process=True)
@@ -56,6 +57,11 @@ def invoice(hangs, ctx=backwave.context()):
     while hangs:
         ctx.sleep(0.1)
     return [ctx.remember(step, lambda: ctx.job_id) for step in ("bill", "render")]
+
+@backwave.job(unique="order 7")
+def pay(gate):
+    while not os.path.exists(gate):
+        time.sleep(0.05)
 """
 START = """
 import sys, django
@@ -78,6 +84,15 @@ second = latest.enqueue(False).wait(60)
 assert first.refresh().state == "cancelled"
 third = backwave.JobHandle(second.rerun(from_step="render", actor="ada").rerun_as)
 assert third.wait(60).output == [second.id, third.id]
+"""
+CANCEL_AND_PAY_AGAIN = """
+first = pay.enqueue(sys.argv[1])
+while first.refresh().state != "leased":
+    pass
+first.cancel(actor="ada")
+second = pay.enqueue(sys.argv[1])
+open(sys.argv[1], "w").close()
+second.wait(60)
 """
 CHECK = """
 assert [job.output for job in backwave.find_jobs(state="succeeded")] == [make()] * 4
@@ -128,3 +143,9 @@ def test_pump_of_1_2_leaves_typed_arguments_steps_and_events(runner, start, tmp_
 def test_pump_of_1_2_obeys_a_superseding_job_and_a_rerun_from_a_step(start, tmp_path):
     start(unpack("1.2.0", directory=tmp_path), "-m", "django", "runpumps")
     assert start(ROOT, "-c", START + SUPERSEDE_AND_RERUN).wait() == 0
+
+
+def test_pump_of_1_2_does_not_repeat_a_cancelled_unique_job_that_succeeds(runner, start, tmp_path):
+    start(unpack("1.2.0", directory=tmp_path), "-m", "django", "runpumps")
+    assert start(ROOT, "-c", START + CANCEL_AND_PAY_AGAIN, str(runner.gate)).wait() == 0
+    assert Job.objects.filter(state="succeeded", run__gt=0).count() == 1
