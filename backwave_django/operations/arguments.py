@@ -28,10 +28,13 @@ from backwave_django.jobs.validators import build_actor
 from backwave_django.logs import SafeLogger
 from backwave_django.models import Job, OperatorAction
 from backwave_django.store import default_store
+from backwave_django.store.sql.deadlocks import retry_after_deadlock
 
 if TYPE_CHECKING:
     from django.contrib.auth.base_user import AbstractBaseUser
     from django.contrib.auth.models import AnonymousUser
+
+    from backwave_django.store.sql.session import Session
 
 
 T = TypeVar("T")
@@ -143,10 +146,18 @@ def put_lines_in_order(job_ids: Iterable[UUID]) -> Iterator[UUID]:
 
 
 def run_in_write_transaction(function: Callable[..., T], *args: Any, **kwargs: Any) -> T:
-    """Call ``function`` in a transaction that may write after it has read, also on SQLite."""
-    with transaction.atomic(using=get_config().database):
-        default_store().take_write_lock()
-        return function(*args, **kwargs)
+    """Call ``function`` in a transaction that may write after it has read, also on SQLite.
+
+    After a deadlock, the transaction is rolled back and ``function`` is called again.
+    """
+
+    @retry_after_deadlock
+    def run(_session: Session) -> T:
+        with transaction.atomic(using=get_config().database):
+            default_store().take_write_lock()
+            return function(*args, **kwargs)
+
+    return run(default_store())
 
 
 def warn_code_of_leftovers(

@@ -8,10 +8,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 from uuid import UUID
 
-from django.db import transaction
 from django.db.models import F
 
 from backwave_django import monitor
@@ -39,7 +38,7 @@ from backwave_django.jobs.ids import new_id, parse_id
 from backwave_django.jobs.payload.values import encode_value
 from backwave_django.jobs.validators import check_key, check_wait_name
 from backwave_django.logs import SafeLogger
-from backwave_django.models import Checkpoint, Job, OperatorAction, Schedule
+from backwave_django.models import Checkpoint, Job, Schedule
 from backwave_django.operations.arguments import (
     OTHER_TENANT_WARNING,
     STATES,
@@ -53,12 +52,9 @@ from backwave_django.operations.arguments import (
     validate_queue_name,
     warn_code_of_leftovers,
 )
+from backwave_django.operations.batches import BatchAction, BulkAction, SideEffects
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
-from backwave_django.store.sql.write_lock import yield_to_other_writers
-
-if TYPE_CHECKING:
-    from backwave_django.operations.parts import BatchAction
 
 #: One job or several, each as a handle or an ID.
 Jobs: TypeAlias = "JobHandle | UUID | str | Iterable[JobHandle | UUID | str]"
@@ -336,28 +332,33 @@ def on_jobs(
         part_options["repeat_succeeded"] = bool(options.get("repeat_succeeded"))
 
     def act_on_parts(name: str, ids: Sequence[UUID]) -> Iterator[ActionAnswer]:
+        of_parts = SideEffects()
+        apply_action = _build_batch_action(name, of_parts)
         return _run_in_batches(
-            name, _build_batch_action(name), ids, actor=actor, now=now, **part_options
+            name, apply_action, of_parts, ids, actor=actor, now=now, **part_options
         )
 
-    apply_action = _build_batch_action(action)
+    side_effects = SideEffects()
+    apply_action = _build_batch_action(action, side_effects)
     if action != "rerun":  # A rerun gathers its own parts.
-        apply_action = ActionWithParts(action, apply_action, act_on_parts, with_parts)
+        apply_action = ActionWithParts(
+            action, apply_action, act_on_parts, with_parts, side_effects.parts
+        )
     if action == "requeue" and (with_parts or _repeats_steps(options)):
         # The job must not start before its parts and events are as the caller wants them.
         apply_action = partial(run_in_write_transaction, apply_action)
     for answer in _run_in_batches(
-        action, apply_action, job_ids, actor=actor, now=now, chosen=chosen, **options
+        action, apply_action, side_effects, job_ids, actor=actor, now=now, chosen=chosen, **options
     ):
         warn_code_of_leftovers(answer, subject=f"job {answer.job_id}", actor=actor)
         yield answer
 
 
-def _build_batch_action(action: str) -> BatchAction:
+def _build_batch_action(action: str, side_effects: SideEffects) -> BatchAction:
     apply_action = partial(_apply_to_current_tenant_jobs, getattr(default_store(), action))
     if action == "requeue":
         apply_action = partial(_requeue_and_check_steps, partial(_requeue_and_warn, apply_action))
-        return partial(_requeue_without_duplicates, apply_action, {})
+        return partial(_requeue_without_duplicates, apply_action, side_effects.dependents)
     if action == "cancel":
         return partial(_cancel_and_log_skipped_steps, apply_action)
     return partial(_rerun_and_warn, apply_action) if action == "rerun" else apply_action
@@ -377,6 +378,7 @@ def _rerun_and_warn(
 def _run_in_batches(
     action: str,
     apply_action: BatchAction,
+    side_effects: SideEffects,
     job_ids: Iterable[UUID],
     *,
     actor: Actor,
@@ -387,31 +389,23 @@ def _run_in_batches(
     repeat_succeeded = options.pop("repeat_succeeded", None) if action == "requeue" else True
     if action == "requeue":
         options["may_repeat"] = None if repeat_succeeded else ()
-    conditions = redact_conditions(chosen or {}, action=action)
-    summary_entry: OperatorAction | None = None
-    counts: Counter[ActionResult] = Counter()
+    bulk = BulkAction(
+        name=action,
+        apply_action=apply_action,
+        side_effects=side_effects,
+        conditions=redact_conditions(chosen or {}, action=action),
+        actor=actor,
+        now=now,
+    )
     for batch in iter_batches(job_ids):
-        if summary_entry is None and chosen is None and len(batch) == 1:
+        if bulk.summary is None and chosen is None and len(batch) == 1:
             options |= {"may_repeat": batch} if repeat_succeeded is None else {}
             options |= (
                 {"allows_outdated": repeat_succeeded is not False} if action == "requeue" else {}
             )
             yield from apply_action(batch, actor=actor, now=now, **options)
-            continue
-        if summary_entry is not None:
-            yield_to_other_writers(default_store())
-        with transaction.atomic(using=get_config().database):
-            summary_entry = summary_entry or create_audit_log_entry(
-                action, "jobs", actor, at=now, before=conditions
-            )
-            answers = apply_action(
-                batch, actor=replace(actor, part_of=summary_entry.pk), now=now, **options
-            )
-            counts.update(answer.result for answer in answers)
-            summary_entry.after = counts
-            summary_entry.result = max(counts, key=lambda result: (result.changed, counts[result]))
-            summary_entry.save(update_fields=["after", "result"])
-        yield from answers
+        else:
+            yield from bulk.run_batch(batch, **options)
 
 
 def _cancel_and_log_skipped_steps(
@@ -556,12 +550,15 @@ def run_job_type(
     """
     actor, now = to_actor(actor, reason), to_time(now)
     job_type = registry.get_schedulable(wire_name)
-    with transaction.atomic(using=get_config().database):
+
+    def enqueue_and_log() -> UUID:
         job_id = job_type.enqueue(*args, **kwargs).id
         create_audit_log_entry(
             "run", "job_type", actor, at=now, target=wire_name, after={"job": str(job_id)}
         )
-    return job_id
+        return job_id
+
+    return run_in_write_transaction(enqueue_and_log)
 
 
 def redact_conditions(chosen: Mapping[str, str], *, action: str) -> dict[str, str]:

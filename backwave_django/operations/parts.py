@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 from django.db import transaction
@@ -21,13 +21,13 @@ from backwave_django.operations.arguments import (
     create_audit_log_entry,
     filter_current_tenant_jobs,
     iter_batches,
+    run_in_write_transaction,
 )
+from backwave_django.operations.batches import BatchAction
 from backwave_django.store import default_store
 
 if TYPE_CHECKING:
     from backwave_django.store.parts import Part
-
-BatchAction: TypeAlias = Callable[..., tuple[ActionAnswer, ...]]
 
 _PARTS_REMAIN: Final = "some of its parts are still running, or unfinished jobs depend on them"
 _SUPERSEDED: Final = "it is a part of a superseded job"
@@ -85,18 +85,18 @@ class ActionWithParts(Struct):
     act_on_parts: Callable[[str, Sequence[UUID]], Iterable[ActionAnswer]]
     with_parts: bool
     #: The results for the jobs that were changed as parts, because they may be selected too.
-    _changed: dict[UUID, ActionAnswer] = field(default_factory=dict)
+    changed: dict[UUID, ActionAnswer]
 
     def __call__(self, batch: Sequence[UUID], **options: Any) -> tuple[ActionAnswer, ...]:
         """Act on a batch, and return a result for each of its jobs."""
-        pending = [job_id for job_id in batch if job_id not in self._changed]
+        pending = [job_id for job_id in batch if job_id not in self.changed]
         act = self._delete if self.action == "delete" else self._change
         is_bulk_requeue = self.action == "requeue" and options["actor"].part_of
         refused = _refuse_superseded_parts(pending) if is_bulk_requeue else {}
         pending = [job_id for job_id in pending if job_id not in refused]
         answers = {answer.job_id: answer for answer in act(pending, **options)}
         return tuple(
-            answers.get(job_id) or self._changed.get(job_id) or refused[job_id] for job_id in batch
+            answers.get(job_id) or self.changed.get(job_id) or refused[job_id] for job_id in batch
         )
 
     def _change(self, batch: Sequence[UUID], **options: Any) -> list[ActionAnswer]:
@@ -112,7 +112,7 @@ class ActionWithParts(Struct):
             return [replace(answer, parts_left=parts.get(answer.job_id, ())) for answer in answers]
         all_ids = [part for ids in parts.values() for part in ids]
         results = {answer.job_id: answer for answer in self.act_on_parts(self.action, all_ids)}
-        self._changed |= {part: answer for part, answer in results.items() if answer.result.changed}
+        self.changed |= {part: answer for part, answer in results.items() if answer.result.changed}
         return [
             replace(answer, parts=tuple(results[part] for part in parts.get(answer.job_id, ())))
             for answer in answers
@@ -132,35 +132,42 @@ class ActionWithParts(Struct):
         )
         results = {}
         for job_id in sorted(ended.values_list("pk", flat=True)):
-            if job_id not in self._changed:
+            if job_id not in self.changed:
                 results[job_id] = self._delete_with_all_parts(job_id, **options)
         others = [
-            job_id for job_id in batch if job_id not in results and job_id not in self._changed
+            job_id for job_id in batch if job_id not in results and job_id not in self.changed
         ]
         return [*results.values(), *self.apply_action(others, **options)]
 
     def _delete_with_all_parts(self, job_id: UUID, **options: Any) -> ActionAnswer:
         """Delete a job and its parts, or none of them, so that a later try still finds them all."""
-        alias, parts = get_config().database, default_store().find_parts([job_id])
+        parts = default_store().find_parts([job_id])
         unfinished = [part.id for part in parts if part.state not in TERMINAL_JOB_STATES]
         tuple(self.act_on_parts("cancel", unfinished))
-        with transaction.atomic(using=alias):
-            default_store().take_write_lock()
+
+        def delete_all_or_none() -> ActionAnswer:
             (answer,) = self.apply_action([job_id], **options)
-            if not answer.result.changed:
-                return answer
-            results = tuple(self.act_on_parts("delete", [part.id for part in parts]))
-            if all(result.state is None for result in results):
-                self._changed |= {result.job_id: result for result in results}
-                return replace(answer, parts=results)
-            transaction.set_rollback(True, using=alias)
+            if answer.result.changed:
+                results = tuple(self.act_on_parts("delete", [part.id for part in parts]))
+                answer = replace(answer, parts=results)
+                if not _are_all_gone(results):
+                    transaction.set_rollback(True, using=get_config().database)
+            return answer
+
+        answer = run_in_write_transaction(delete_all_or_none)
+        if _are_all_gone(answer.parts):
+            self.changed |= {result.job_id: result for result in answer.parts}
+            return answer
         actor, refused = options["actor"], ActionResult.REFUSED
         entry = {"target": str(job_id), "result": refused.value, "part_of_id": actor.part_of}
         create_audit_log_entry("delete", "job", actor, at=options["now"], **entry)
         record = monitor.read_record(job_id)
-        return replace(
-            answer, result=refused, state=record.state if record else None, detail=_PARTS_REMAIN
-        )
+        state = record.state if record else None
+        return replace(answer, result=refused, state=state, parts=(), detail=_PARTS_REMAIN)
+
+
+def _are_all_gone(results: Iterable[ActionAnswer]) -> bool:
+    return all(result.state is None for result in results)
 
 
 def _refuse_superseded_parts(job_ids: Sequence[UUID]) -> dict[UUID, ActionAnswer]:

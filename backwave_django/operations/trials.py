@@ -13,8 +13,6 @@ from datetime import datetime
 from typing import Any, Final
 from uuid import UUID
 
-from django.db import transaction
-
 from backwave_django import monitor
 from backwave_django.conf import get_config
 from backwave_django.core.actions import ActionAnswer, Actor
@@ -22,7 +20,7 @@ from backwave_django.core.lifecycle.workflows import REQUEUE_REST_JOB_TYPE
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.declare.options import build_declaration
 from backwave_django.jobs.runtime.context import current
-from backwave_django.operations.arguments import put_lines_in_order
+from backwave_django.operations.arguments import put_lines_in_order, run_in_write_transaction
 from backwave_django.operations.jobs import (
     find_outdated,
     find_repeats,
@@ -90,15 +88,15 @@ def start_trial(
         # Pumps of earlier releases refuse the options that they do not know.
         **{name: True for name, is_set in flags.items() if is_set},
     }
-    alias = get_config().database
-    with transaction.atomic(using=alias):
+
+    def requeue_first_jobs() -> tuple[tuple[ActionAnswer, ...], int]:
         trial_options = options | {"repeat_succeeded": repeat_succeeded}
         answers = tuple(on_jobs("requeue", trial_ids, actor=actor, now=now, **trial_options))
         requeued_ids = [answer.job_id for answer in answers if answer.result.changed]
         if not (requeued_ids and remaining_ids):
             return answers, 0
         # If the first jobs succeed, a pump serves their queue.
-        parent = monitor.read_record(requeued_ids[0], using=alias)
+        parent = monitor.read_record(requeued_ids[0], using=get_config().database)
         assert parent is not None, "this transaction has locked the job"
         tags = {_REPEAT_SUCCEEDED_TAG: True} if repeat_succeeded else {}
         REQUEUE_REMAINING_JOB_TYPE.options(
@@ -109,4 +107,6 @@ def start_trial(
             actor=asdict(replace(actor, source="trial")),
             options=options,
         )
-    return answers, len(remaining_ids)
+        return answers, len(remaining_ids)
+
+    return run_in_write_transaction(requeue_first_jobs)

@@ -36,6 +36,7 @@ from backwave_django.core.actions import ActionResult, Actor
 from backwave_django.core.errors import InvalidOption, UsageError
 from backwave_django.core.strings import quote_for_shell
 from backwave_django.models import OperatorAction
+from backwave_django.operations.arguments import run_in_write_transaction
 
 if TYPE_CHECKING:
     from django_stubs_ext import StrPromise
@@ -348,9 +349,8 @@ class RowActionsAdmin(ReadOnlyAdmin):
                 if target is not None and description.row is None:
                     message = run()  # many rows: the operation skips those that have changed
                 else:
-                    message = self._run_unless_row_changed(
-                        request, run, description.row, actor=actor, now=now
-                    )
+                    run_on_row = partial(self._run_unless_row_changed, actor=actor, now=now)
+                    message = run_in_write_transaction(run_on_row, request, run, description.row)
             except UsageError as error:
                 form.add_usage_error(error)
             else:
@@ -385,27 +385,24 @@ class RowActionsAdmin(ReadOnlyAdmin):
         actor: Actor,
         now: datetime,
     ) -> ActionMessage:
-        """Run an action on a row.
+        """Run an action on a row, in the open transaction.
 
-        Roll it back if someone else acted since the form was shown.
+        Roll that back if someone else acted since the form was shown.
         """
-        alias = get_config().database
-        with transaction.atomic(using=alias):
-            message = run()
-            key = message.key if row is None else str(row.pk)
-            # The row is locked by now, so an earlier action has committed and is in the log.
-            later_entries = _filter_audit_log(
-                target_kind=self.audit_target_kind,
-                target=key,
-                pk__gt=int(request.POST[NEWEST_LOG_ID_FIELD]),
-            )
-            changes = later_entries.filter(result__in=_RESULTS_THAT_CHANGED).exclude(
-                at=now, actor_name=actor.name
-            )
-            earlier_action = changes.first() if message.changed else None
-            if earlier_action is None:
-                return message
-            transaction.set_rollback(True, using=alias)
+        message = run()
+        key = message.key if row is None else str(row.pk)
+        # The row is locked by now, so an earlier action has committed and is in the log.
+        later_entries = _filter_audit_log(
+            target_kind=self.audit_target_kind,
+            target=key,
+            pk__gt=int(request.POST[NEWEST_LOG_ID_FIELD]),
+        )
+        changes = later_entries.filter(result__in=_RESULTS_THAT_CHANGED).exclude(
+            at=now, actor_name=actor.name
+        )
+        earlier_action = changes.first() if message.changed else None
+        if earlier_action is None:
+            return message
         params = {
             "who": earlier_action.actor_name
             if has_perm(request, "view_operatoraction")
@@ -413,6 +410,7 @@ class RowActionsAdmin(ReadOnlyAdmin):
             "action": earlier_action.action,
             "span": monitor.format_duration(abs(now - earlier_action.at)),
         }
+        transaction.set_rollback(True, using=get_config().database)
         text = _("%(who)s got there first (%(action)s, %(span)s ago). You changed nothing.")
         return ActionMessage(text % params, changed=False)
 

@@ -17,7 +17,6 @@ from backwave_django.store.claim.buckets import (
     save_buckets,
 )
 from backwave_django.store.claim.limit_changes import record_limit_change
-from backwave_django.store.claim.postgresql import try_replace_bucket
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -76,13 +75,12 @@ def _try_count_calls_without_reading(
 ) -> PermitResult | None:
     """Take one round trip instead of five, if no other pump has used the key since this one."""
     last, (key, *other_keys) = session.get_state(_LastCounts), request.bucket_keys
-    is_known = last.were_untouched and key in last.buckets and not other_keys
-    if not (is_known and session.database.has_lateral):
+    if other_keys or not (last.were_untouched and key in last.buckets):
         return None
     result, changed = permits.grant_permits(request, last.buckets, now=now, clock=now)
     if not changed or permits.find_late_admissions(request, result):
         return None
-    clock = try_replace_bucket(
+    clock = session.database.try_replace_bucket(
         session, key, old=last.buckets[key], new=changed[key], until=now + request.delivery_time
     )
     if clock is None:

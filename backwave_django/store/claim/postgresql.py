@@ -310,11 +310,7 @@ RETURNING {{clock}} AS clock
 def try_replace_bucket(
     session: Session, key: str, *, old: RateBucket, new: RateBucket, until: datetime
 ) -> datetime | None:
-    """Lock a strict rate's key and replace its bucket in one statement.
-
-    Return the database's time. Return ``None`` and change nothing if the key is busy, if its bucket
-    is no longer ``old``, or if ``until`` has passed.
-    """
+    """Count a strict rate's calls in one statement; see ``Database.try_replace_bucket``."""
     expected = {"old_rate": old.rate, "old_starts": encode_starts(old.starts), "until": until}
     parameters = {**build_bucket_row(key, new), **expected, "keys": [key]}
     rows = session.executor.fetch(_REPLACE_BUCKET, parameters)

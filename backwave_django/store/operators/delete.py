@@ -17,7 +17,8 @@ from backwave_django.store.maintenance.purge import (
 )
 from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.operators.jobs import action_result_for_state, order_results_by_job
-from backwave_django.store.sql.session import Session, retry_after_deadlock
+from backwave_django.store.sql.deadlocks import retry_after_deadlock
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
 _STILL_NEEDED_MESSAGE: Final = "unfinished jobs depend on it, or belong to its workflow"

@@ -15,7 +15,8 @@ from backwave_django.store.enqueue.cancellation import cancel_and_settle
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.job_locks import LockedJob, lock_jobs
 from backwave_django.store.operators.audit import audited_transaction
-from backwave_django.store.sql.session import Session, retry_after_deadlock
+from backwave_django.store.sql.deadlocks import retry_after_deadlock
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
 UPDATE_DUE_TIME: Final = Statement(

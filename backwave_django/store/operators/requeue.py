@@ -40,9 +40,10 @@ from backwave_django.store.operators.steps import (
     find_requeue_from_step_error,
 )
 from backwave_django.store.repeats import find_jobs_already_done
+from backwave_django.store.sql.deadlocks import retry_after_deadlock
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.faults import is_unique_violation
-from backwave_django.store.sql.session import Session, retry_after_deadlock
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement, fill_sql
 from backwave_django.store.sql.steps import find_reachable_jobs
 

@@ -33,7 +33,8 @@ from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.operators.jobs import job_gone_result, order_results_by_job
 from backwave_django.store.operators.steps import find_requeue_from_step_error, name_events_ahead
 from backwave_django.store.operators.workflows import build_job_copies, copy_workflow_row
-from backwave_django.store.sql.session import Session, retry_after_deadlock
+from backwave_django.store.sql.deadlocks import retry_after_deadlock
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
 
 

@@ -43,7 +43,8 @@ from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.operators.requeue import Requeuer, read_parent_edges, sort_by_unique_key
 from backwave_django.store.operators.steps import delete_all_checkpoints
 from backwave_django.store.repeats import find_jobs_already_done
-from backwave_django.store.sql.session import Session, retry_after_deadlock
+from backwave_django.store.sql.deadlocks import retry_after_deadlock
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import chunked_statement
 

@@ -6,31 +6,27 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime, timedelta
-from functools import wraps
-from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar, cast
+from typing import Any, Final, NamedTuple, TypeVar, cast
 from uuid import UUID
 
 from backwave_django.core.claim.tuning import DEFAULT_TUNING, ClaimTuning
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
+from backwave_django.core.limits.buckets import RateBucket
 from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.jobs.ids import new_id
+from backwave_django.store.sql.deadlocks import retry_after_deadlock
 from backwave_django.store.sql.executor import Executor, R
-from backwave_django.store.sql.faults import database_errors, is_deadlock
 from backwave_django.store.sql.rows import AppliedOutcome, LeaseConditions
 from backwave_django.store.sql.statements import Dialect, Statement
 
 T = TypeVar("T")
-P = ParamSpec("P")
 
 #: A conflict may have changed at each try. When many transactions compete for a few keys, a plain
 #: enqueue can see that three times in a row.
 _DEFAULT_MAX_TRIES: Final = 10
-
-#: Few deadlocks are retried, because a server takes a second to notice each.
-_MAX_DEADLOCKS: Final = 3
 
 
 class ClockRow(NamedTuple):
@@ -155,6 +151,15 @@ class BackendOperations(Dialect, ABC):
     ) -> tuple[list[AppliedOutcome], list[LeasedJob]] | None:
         """Record outcomes and lease jobs in one transaction, or return ``None`` if impossible."""
 
+    def try_replace_bucket(
+        self, session: Session, key: str, *, old: RateBucket, new: RateBucket, until: datetime
+    ) -> datetime | None:
+        """Lock a strict rate's key and replace its bucket in one statement, if that is possible.
+
+        Return the database's time. Return ``None`` and change nothing if the key is busy, if its
+        bucket is no longer ``old``, or if ``until`` has passed.
+        """
+
 
 @dataclass(slots=True)
 class Session:
@@ -191,6 +196,7 @@ class Session:
         """Forget all that earlier calls have learnt, as if this were a new connection."""
         self._state_by_class.clear()
 
+    @retry_after_deadlock
     def run_transaction_with_retries(
         self,
         act: Callable[[bool], T],
@@ -200,24 +206,15 @@ class Session:
     ) -> T:
         """Call ``act`` in a transaction and return its result. Retry up to ``tries`` times in all.
 
-        If ``act`` raises ``retry_on``, or meets a deadlock, the transaction is rolled back and
-        ``act`` runs again. Its argument is true on the last try, whose exception reaches the
-        caller.
-
-        Inside the caller's transaction, a retry cannot end a deadlock on the caller's own locks. On
-        MySQL, a deadlock ends that whole transaction, so it is not retried.
+        If ``act`` raises ``retry_on``, the transaction is rolled back and ``act`` runs again. Its
+        argument is true on the last try, whose exception reaches the caller.
         """
-        deadlocks_left = _max_deadlocks(self)
         for tries_left in reversed(range(tries)):
             try:
                 with self.executor.transaction():
                     return act(tries_left == 0)
             except retry_on:
                 if not tries_left:
-                    raise
-            except database_errors() as error:
-                deadlocks_left -= 1
-                if not (tries_left and deadlocks_left and is_deadlock(error)):
                     raise
         raise AssertionError("the last try returns or raises")
 
@@ -283,30 +280,3 @@ class Session:
         """Return the database's time, or ``None`` if statements can read it themselves."""
         has_sql_clock = self.fixed_clock is None and self.database.has_sql_clock
         return None if has_sql_clock else self.clock()
-
-
-def retry_after_deadlock(
-    operation: Callable[Concatenate[Session, P], T],
-) -> Callable[Concatenate[Session, P], T]:
-    """Decorate an operation that is one transaction, so that it runs again after a deadlock.
-
-    A lock order alone is not enough, because a project's transactions lock jobs in any order.
-    """
-
-    @wraps(operation)
-    def call(session: Session, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        for _ in range(_max_deadlocks(session) - 1):
-            try:
-                return operation(session, *args, **kwargs)
-            except database_errors() as error:
-                if not is_deadlock(error):
-                    raise
-        return operation(session, *args, **kwargs)
-
-    return call
-
-
-def _max_deadlocks(session: Session) -> int:
-    """Return the number of deadlocks at which an operation that begins now must give up."""
-    is_fatal = session.database.deadlock_ends_transaction and session.executor.in_transaction
-    return 1 if is_fatal else _MAX_DEADLOCKS

@@ -121,6 +121,7 @@ class PostgreSQL(Database):
     lock_lease = staticmethod(report_postgresql.lock_lease)
     time_limit = staticmethod(time_limits.postgresql_time_limit)
     report_and_claim = staticmethod(claim_postgresql.report_and_claim)
+    try_replace_bucket = staticmethod(claim_postgresql.try_replace_bucket)
     # Nothing here limits how long a statement takes: a server that works on it answers.
     timeouts = {
         "connect_timeout": 10,

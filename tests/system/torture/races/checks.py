@@ -134,6 +134,21 @@ def _enqueue_under_limit(store: PumpStore) -> None:
     store.set_limit("queue:default", number=2, actor=ACTOR, now=T0)
 
 
+@contextmanager
+def beside(act):
+    """Yield a function that starts ``act``, and returns when that has ended or waits for a lock."""
+    results = []
+    thread = threading.Thread(target=lambda: results.append(act()), daemon=True)
+
+    def start():
+        thread.start()
+        until(lambda: not thread.is_alive() or is_any_session_blocked(), what="the other acts")
+
+    yield start, results
+    thread.join(30)
+    assert len(results) == 1
+
+
 def is_any_session_blocked() -> bool:
     """Whether a session of this database, and not of another test's, waits for a lock."""
     waiters = {

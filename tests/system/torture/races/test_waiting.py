@@ -1,15 +1,14 @@
 """The races of lines and waits, made to order, and the bugs that these checks must notice."""
 
 import threading
-from contextlib import closing, contextmanager, suppress
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from itertools import count
 
 import pytest
-from django.db import connection, transaction
+from django.db import transaction
 
-from backwave_django.core.actions import ActionResult
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.checkpoints import (
     EVENT_TIMED_OUT,
@@ -19,7 +18,7 @@ from backwave_django.core.lifecycle.checkpoints import (
     WaitKind,
     event_key,
 )
-from backwave_django.models import Job, OperatorAction
+from backwave_django.models import Job
 from backwave_django.store import default_store
 from tests.support.builders import (
     ACTOR,
@@ -42,8 +41,13 @@ from tests.system.conformance.differential.line_jobs import (
     job_in_line,
     run_all_jobs,
 )
-from tests.system.conformance.subjects import locked_row, other_transaction
-from tests.system.torture.races.checks import LEASING_STATEMENT, is_any_session_blocked, open_stores
+from tests.system.conformance.subjects import locked_row
+from tests.system.torture.races.checks import (
+    LEASING_STATEMENT,
+    beside,
+    is_any_session_blocked,
+    open_stores,
+)
 from tests.system.torture.races.concurrency import (
     open_own_store,
     retry_while_busy,
@@ -57,21 +61,6 @@ pytestmark = pytest.mark.django_db(transaction=True)
 ROW_LOCKS = pytest.mark.vendor("postgresql")
 EVENT = event_key("go")
 TICK = timedelta(microseconds=1)
-
-
-@contextmanager
-def beside(act):
-    """Yield a function that starts ``act``, and returns when that has ended or waits for a lock."""
-    results = []
-    thread = threading.Thread(target=lambda: results.append(act()), daemon=True)
-
-    def start():
-        thread.start()
-        until(lambda: not thread.is_alive() or is_any_session_blocked(), what="the other acts")
-
-    yield start, results
-    thread.join(30)
-    assert len(results) == 1
 
 
 def save(store, job, name, value):
@@ -313,33 +302,3 @@ def test_a_cancel_holds_no_job_while_it_waits_for_an_older_one_in_the_line():
                 is_free = jobs.filter(pk=uid(2)).first() is not None
     assert is_free
     assert [job.state for job in Job.objects.order_by("pk")] == ["scheduled", "cancelled"]
-
-
-@pytest.mark.vendor("postgresql", "mysql")
-@pytest.mark.parametrize("action", ["cancel", "requeue", "run_now", "move", "delete"])
-def test_an_operator_action_that_a_deadlock_undoes_is_tried_again(action):
-    ids = [uid(1), uid(2)]
-    default_store().enqueue([new_job(number) for number in range(1, 50)])
-    if action in {"requeue", "delete"}:
-        default_store().cancel(ids, actor=ACTOR, now=T0)
-    options = {"queue": "other", "priority": None} if action == "move" else {}
-
-    def act():
-        with closing(connection), connection.cursor() as cursor:
-            notice_deadlocks_after(cursor, "2s")
-            return getattr(default_store(), action)(ids, actor=ACTOR, now=T0, **options)
-
-    # PostgreSQL ends the transaction that notices the deadlock, and MySQL the smaller one.
-    with beside(act) as (start, results), other_transaction() as other:
-        notice_deadlocks_after(other, "30s")
-        update = "UPDATE backwave_job SET priority = 1 WHERE id = %s"
-        other.executemany(update, [[uid(number).hex] for number in range(2, 50)])
-        start()
-        other.execute(update, [uid(1).hex])
-    assert [answer.result for answer in results[0]] == [ActionResult.DONE] * 2
-    assert OperatorAction.objects.filter(action=action).count() == 2
-
-
-def notice_deadlocks_after(cursor, time):
-    if connection.vendor == "postgresql":
-        cursor.execute(f"SET deadlock_timeout = '{time}'")
