@@ -47,10 +47,11 @@ def single_jobs(bench: Bench, body: str, neighbour: str) -> float:
 def backlog(bench: Bench, body: str, neighbour: str, count: int) -> float:
     """Return the starts per second, from the moment at which the worker has registered."""
     empty_tables(bench)
+    if neighbour == "unkeyed" and not _has_copy(body, count):
+        _add_jobs(body, count)  # Only the rows of a copy can lack their keys.
+        empty_tables(bench)
     _add_neighbour(neighbour)
-    _add_jobs(body, count)
-    if neighbour == "unkeyed":
-        Job.objects.update(limit_key=None)
+    _add_jobs(body, count, has_keys=neighbour != "unkeyed")
     is_drained = bench.drained(count)
     with _new_worker(bench) as ready_at:
         # Beside jobs that compute, one claim takes about a second.
@@ -84,31 +85,45 @@ def _add_neighbour(neighbour: str) -> None:
         Job.objects.update(limit_key="bench.former")
 
 
-def _add_jobs(body: str, count: int, *, age: timedelta = timedelta(0)) -> None:
+def _add_jobs(
+    body: str, count: int, *, age: timedelta = timedelta(0), has_keys: bool = True
+) -> None:
     """Enqueue jobs. Later calls restore a copy of their rows, which is several times as fast."""
-    job_type, copy = jobs.TYPES[body], f"bench_copy_{body}_{count}"
-    fields = Job._meta.concrete_fields
+    job_type, copy = jobs.TYPES[body], _name_copy(body, count)
+    fields = (field for field in Job._meta.concrete_fields if has_keys or field.name != "limit_key")
     columns = ", ".join(connection.ops.quote_name(str(field.column)) for field in fields)
     with connection.cursor() as cursor:
-        if copy in connection.introspection.table_names():
+        if _has_copy(body, count):
             cursor.execute(f"INSERT INTO backwave_job ({columns}) SELECT {columns} FROM {copy}")
             return
         for first in range(0, count, 10_000):
             calls = [(number,) for number in range(first, min(first + 10_000, count))]
             job_type.options(due_at=timezone.now() - age).enqueue_many(calls)
         cursor.execute(
-            f"CREATE TABLE {copy} AS SELECT {columns} FROM backwave_job"
+            f"CREATE TABLE {copy} AS SELECT * FROM backwave_job"
             f" WHERE wire_name = '{job_type.wire_name}'"
         )
 
 
+def _name_copy(body: str, count: int) -> str:
+    return f"bench_copy_{body}_{count}"
+
+
+def _has_copy(body: str, count: int) -> bool:
+    return _name_copy(body, count) in connection.introspection.table_names()
+
+
 @contextmanager
 def _new_worker(bench: Bench) -> Iterator[float]:
-    """Run a worker, and yield the time at which it has registered."""
+    """Run a worker, and yield the time at which it has registered.
+
+    Its jobs are removed afterwards, or the server would vacuum them during another version's turn.
+    """
     with bench.workers(1) as workers:
         yield wait_until(Pump.objects.exists, seconds=60, what="the worker's start", every=0.01)
         workers.check()
         workers.kill()  # Its neighbours never end.
+    bench.contestant.clear()
 
 
 def _read_starts(bench: Bench) -> dict[int, float]:

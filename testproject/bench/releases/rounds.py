@@ -40,7 +40,9 @@ class Row:
         """Return whether another round could change the verdict."""
         slowdowns = self.slowdowns(commit)
         is_cleared = sum(each <= MAX_SLOWDOWN for each in slowdowns) >= _DECISIVE_ROUNDS
-        is_suspicious = not slowdowns or statistics.median(slowdowns) > _SUSPICIOUS_SLOWDOWN
+        # A single round may have been lucky, so it clears a row only if that was no slower at all.
+        tolerated = _SUSPICIOUS_SLOWDOWN if len(slowdowns) > 1 else 1
+        is_suspicious = not slowdowns or statistics.median(slowdowns) > tolerated
         return is_suspicious and not (is_cleared or self.is_worse_than(commit))
 
     def measure(self, commits: Sequence[str], run: Callable[[str], float]) -> None:
