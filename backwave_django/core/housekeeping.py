@@ -44,8 +44,10 @@ class HousekeepingBudget:
 
     def allowance(self, *, now: datetime, is_urgent: bool = False) -> Housekeeping:
         """Return what may be done now. If a job ``is_urgent``, only overdue work delays it."""
-        if self.rests_until is None or self._busy_until is None or now >= self._busy_until:
+        if self._busy_until is None or now >= self._busy_until:
             return Housekeeping.FULL
+        if self.rests_until is None:
+            return Housekeeping.BRIEF
         rest_left = self.rests_until - now
         # A longer rest means that the clock was set back.
         is_resting = (-BUSY_PERIOD if is_urgent else timedelta(0)) < rest_left <= MAX_REST

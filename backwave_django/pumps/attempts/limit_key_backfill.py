@@ -58,6 +58,7 @@ _BACKFILL_BATCH_SIZE: Final = 250
 #: How many jobs at each end of the queue show whether other types are waiting in it.
 _SAMPLE_SIZE: Final = 100
 _MAX_BACKFILL_SECONDS: Final = 2.0
+_FIRST_RETRY_SECONDS: Final = 0.02
 #: The job's timeout is already running, so the other jobs get only this part of it.
 _MAX_FRACTION_OF_TIMEOUT: Final = 0.1
 
@@ -96,11 +97,10 @@ def backfill_limit_keys(assignment: Assignment, clock: Clock) -> AttemptReleased
             for pump in list_running_pumps(store, now=clock.now())
             if job.queue in pump.queues and pump.id != assignment.pump_id
         ]
-        if set_limit_keys(store, {job.job_id: _keep_former_keys(key, job.wire_name, job, pumps)}):
+        key = _keep_former_keys(key, job.wire_name, job, pumps)
+        if _try_store_own_key(store, assignment, key, clock, deadline=deadline):
             can_wait = not _holds_up_other_jobs(store, job, clock)
             _take_turn_at_backfill(store, job, pumps, clock, can_wait=can_wait, deadline=deadline)
-        else:
-            assignment.signals.wait(seconds)  # Another transaction holds the job.
     except database_errors() as error:
         logger.warning("job %s: could not store its limit key, retrying: %s", job.job_id, error)
         assignment.signals.wait(seconds)
@@ -108,6 +108,19 @@ def backfill_limit_keys(assignment: Assignment, clock: Clock) -> AttemptReleased
     return AttemptReleased(
         lease_id=job.lease_id, started_at=clock.now(), config=config, rekeying_took=took
     )
+
+
+def _try_store_own_key(
+    store: Session, assignment: Assignment, key: str, clock: Clock, *, deadline: float
+) -> bool:
+    """Store the claimed job's key. If its row is locked, mostly by another batch, wait for that."""
+    delay = _FIRST_RETRY_SECONDS
+    while not set_limit_keys(store, {assignment.job.job_id: key}):
+        seconds_left = deadline - clock.monotonic()
+        if seconds_left <= 0 or assignment.signals.wait(min(delay, seconds_left)):
+            return False
+        delay *= 2
+    return True
 
 
 def _holds_up_other_jobs(store: Session, job: LeasedJob, clock: Clock) -> bool:
