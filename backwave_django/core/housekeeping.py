@@ -2,7 +2,8 @@
 
 Shelving, parking and rewriting limit keys change many rows, so that later claims are cheap. While a
 worker is starting jobs, it does such work in small batches, and rests for nine times as long after
-each. A worker that has started nothing for a while delays nobody, and works at full speed.
+each. It also scans a large backlog in small pages. A worker that has started nothing for a while
+delays nobody, and works at full speed.
 """
 
 from datetime import datetime, timedelta

@@ -28,6 +28,13 @@ def test_busy_worker_rests_nine_times_as_long_as_it_has_worked(seconds, is_urgen
     assert budget.allowance(now=d.at(seconds), is_urgent=is_urgent) == allowance
 
 
+def test_busy_worker_yields_before_its_first_batch_too():
+    budget = HousekeepingBudget()
+    assert budget.allowance(now=d.T0) is Housekeeping.FULL
+    budget.record_start(now=d.T0)
+    assert budget.allowance(now=d.at(1)) is Housekeeping.BRIEF
+
+
 def test_urgent_jobs_do_not_put_housekeeping_off_forever():
     budget = HousekeepingBudget()
     budget.record_work(TOOK, now=d.T0)
@@ -51,7 +58,7 @@ def next_request(driver, event, seconds):
 )
 def test_pump_claims_again_when_its_rest_is_over(settings, allowance):
     driver = d.started_driver(d.job(1), **settings)
-    assert next_request(driver, d.TICK, 1).housekeeping is Housekeeping.FULL
+    assert next_request(driver, d.TICK, 1).housekeeping == allowance
     driver.step(d.claimed(housekeeping_took=TOOK, needs_housekeeping=True), now=d.at(1))
     assert driver.wake_at == d.at(1.45)
     assert next_request(driver, d.TICK, 1.45).housekeeping == allowance

@@ -6,6 +6,7 @@ from contextvars import ContextVar
 from datetime import timedelta
 
 import pytest
+from django.db import connection
 
 import backwave_django as backwave
 from backwave_django import operations
@@ -16,6 +17,7 @@ from backwave_django.testing import Harness
 from tests.support.builders import ACTOR, DAY, pump_info
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import PATIENCE_SECONDS, until
+from tests.system.conformance.subjects import locked_row
 
 VENDOR = backwave.Limit("refiled", 1)
 HOURLY = backwave.Limit("refiled", rate="1/hour")
@@ -74,6 +76,35 @@ def test_stored_jobs_run_one_at_a_time(function):
         gate.set()
         until(lambda: Job.objects.filter(state="succeeded", spent=0).count() == 12)
     assert sorted(started) == list(range(12))
+
+
+@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.django_db(transaction=True)
+def test_job_whose_row_is_locked_for_a_moment_gets_its_key_before_it_is_released():
+    is_claimed, has_met_the_lock = threading.Event(), threading.Event()
+
+    def notice_lock(execute, sql, *arguments):
+        result = execute(sql, *arguments)
+        if "SKIP LOCKED" in sql:
+            has_met_the_lock.set()
+        return result
+
+    def by(customer):
+        connection.execute_wrappers.append(notice_lock)
+        is_claimed.set()
+        assert gate.wait(PATIENCE_SECONDS)
+        return customer
+
+    job = deploy().enqueue(1)
+    deploy(limit=backwave.Limit("refiled:*", 1, by=by))
+    gate.clear()
+    with RunningNode():
+        assert is_claimed.wait(PATIENCE_SECONDS)
+        with locked_row(Job, id=job.id):
+            gate.set()
+            assert has_met_the_lock.wait(PATIENCE_SECONDS)
+        until(lambda: started)
+    assert Outcome.objects.filter(kind="released").count() == 1
 
 
 @pytest.mark.django_db(transaction=True)

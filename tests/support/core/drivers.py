@@ -11,6 +11,7 @@ from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
+from backwave_django.core.housekeeping import Housekeeping
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import HeartbeatResult, LeaseRenewal, RenewalStatus
 from backwave_django.core.lifecycle.outcomes import (
@@ -183,6 +184,11 @@ def claim(limit: int, *queues: str, **fields: Any) -> c.Claim:
             **fields,
         )
     )
+
+
+def busy_claim(limit: int, *queues: str, **fields: Any) -> c.Claim:
+    """The claim of a pump that has just started jobs."""
+    return claim(limit, *queues, housekeeping=Housekeeping.BRIEF, **fields)
 
 
 def heartbeat(*numbers: int) -> c.Heartbeat:

@@ -9,7 +9,9 @@ from testproject.bench.releases.situations import RATE
 @pytest.mark.parametrize(
     ("unit", "figures", "is_marked"),
     [
-        ("ms", [105], False),
+        ("ms", [100], False),
+        ("ms", [105, 105], False),
+        ("ms", [105, 150, 150, 150], True),
         ("ms", [130, 130, 130], True),
         ("ms", [300, 100, 100], False),
         ("ms", [115, 115, 115], False),

@@ -15,6 +15,7 @@ from tests.support.core.drivers import (
     at,
     attempt_committed,
     attempt_succeeded,
+    busy_claim,
     cancel,
     claim,
     claimed,
@@ -32,7 +33,7 @@ from tests.support.core.steps import DRAINED, HURRY, STOPPING, timed_out
 
 def test_committed_job_function_frees_its_slot_and_asks_for_a_poll():
     driver = started_driver(*jobs(1, 2), pool_size=2)
-    assert driver.step(attempt_committed(1), now=T0) == (claim(1),)
+    assert driver.step(attempt_committed(1), now=T0) == (busy_claim(1),)
 
 
 def test_nothing_is_reported_of_a_committed_job_function():

@@ -7,6 +7,7 @@ from tests.support.core.drivers import (
     TICK,
     at,
     attempt_succeeded,
+    busy_claim,
     claim,
     claimed,
     driver_with_locked_outcome,
@@ -40,7 +41,7 @@ def test_a_claim_asks_for_no_more_than_its_batch():
 
 
 def test_running_job_functions_hold_their_slots():
-    assert started_driver(*jobs(1, 2), pool_size=3).step(TICK, now=at(1)) == (claim(1),)
+    assert started_driver(*jobs(1, 2), pool_size=3).step(TICK, now=at(1)) == (busy_claim(1),)
 
 
 def test_a_full_pool_claims_nothing():
@@ -59,7 +60,7 @@ def test_slots_of_outcomes_in_the_report_ahead_count_as_free():
     driver = started_driver(*jobs(1, 2, 3), pool_size=3)
     assert driver.step(attempt_succeeded(1), now=T0) == ()
     assert driver.step(attempt_succeeded(2), now=T0) == ()
-    assert driver.step(IDLE, now=T0) == (report(1, 2), claim(2))
+    assert driver.step(IDLE, now=T0) == (report(1, 2), busy_claim(2))
 
 
 def test_buffered_outcomes_that_do_not_leave_yet_hold_their_slots():
@@ -67,27 +68,27 @@ def test_buffered_outcomes_that_do_not_leave_yet_hold_their_slots():
     driver.step(TICK, now=at(1))
     for number in (1, 2, 3):  # a claim is in flight: nothing can leave
         driver.step(attempt_succeeded(number), now=at(1))
-    assert driver.step(claimed(), now=at(1)) == (report(1, 2), claim(3))
+    assert driver.step(claimed(), now=at(1)) == (report(1, 2), busy_claim(3))
 
 
 def test_outcomes_of_a_faulted_report_hold_their_slots():
     driver = started_driver(*jobs(1, 2), pool_size=3)
     driver.step(attempt_succeeded(1), now=T0)
     asked = driver.step(IDLE, now=T0)
-    assert asked == (report(1), claim(2))
+    assert asked == (report(1), busy_claim(2))
     assert driver.step(fault(*asked), now=T0) == ()
     assert driver.step(TICK, now=at(1)) == (heartbeat(2, 1),)
     driver.step(heartbeat_returned(), now=at(1))
-    assert driver.step(unknown_leases_released(), now=at(1)) == (report(1), claim(2))
+    assert driver.step(unknown_leases_released(), now=at(1)) == (report(1), busy_claim(2))
 
 
 def test_busy_outcomes_hold_no_slots():
     driver = started_driver(*jobs(1, 2), pool_size=2)
     driver.step(attempt_succeeded(1), now=T0)
-    assert driver.step(IDLE, now=T0) == (report(1), claim(1))
+    assert driver.step(IDLE, now=T0) == (report(1), busy_claim(1))
     driver.step(report_busy(1), now=T0)
     driver.step(claimed(), now=T0)
-    assert driver.step(TICK, now=at(1)) == (report(1), claim(1))
+    assert driver.step(TICK, now=at(1)) == (report(1), busy_claim(1))
 
 
 def test_a_report_of_busy_outcomes_alone_asks_for_no_claim():
@@ -113,7 +114,7 @@ def test_a_full_answer_is_followed_by_a_claim_at_once():
     assert driver.step(TICK, now=at(1)) == (claim(2),)
     assert driver.step(claimed(*jobs(1, 2), exhausted=False), now=at(1)) == (
         execute(1, 2),
-        claim(2),
+        busy_claim(2),
     )
 
 

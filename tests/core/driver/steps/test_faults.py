@@ -13,6 +13,7 @@ from tests.support.core.drivers import (
     advance_with_idle_store,
     at,
     attempt_succeeded,
+    busy_claim,
     cancel,
     claim,
     claimed,
@@ -84,7 +85,7 @@ def test_report_and_claim_fault_together():
     driver = started_driver(*jobs(1, 2), pool_size=2)
     driver.step(attempt_succeeded(1), now=T0)
     asked = driver.step(IDLE, now=T0)
-    assert asked == (report(1), claim(1))
+    assert asked == (report(1), busy_claim(1))
     assert driver.step(fault(*asked), now=T0) == ()
     assert driver.wake_at == at(1)
 

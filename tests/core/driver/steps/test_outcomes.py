@@ -12,6 +12,7 @@ from tests.support.core.drivers import (
     at,
     attempt_failed,
     attempt_succeeded,
+    busy_claim,
     claim,
     claimed,
     driver_with_locked_outcome,
@@ -38,7 +39,7 @@ def test_an_outcome_waits_for_company_while_others_run():
 def test_outcomes_flush_when_the_inbox_is_empty():
     driver = started_driver(*jobs(1, 2), pool_size=2)
     driver.step(attempt_succeeded(1), now=T0)
-    assert driver.step(IDLE, now=T0) == (report(1), claim(1))
+    assert driver.step(IDLE, now=T0) == (report(1), busy_claim(1))
 
 
 def test_an_empty_inbox_with_nothing_to_report_asks_for_nothing():
@@ -47,26 +48,26 @@ def test_an_empty_inbox_with_nothing_to_report_asks_for_nothing():
 
 def test_outcomes_flush_when_nothing_executes():
     driver = started_driver(job(1), pool_size=2)
-    assert driver.step(attempt_succeeded(1), now=T0) == (report(1), claim(2))
+    assert driver.step(attempt_succeeded(1), now=T0) == (report(1), busy_claim(2))
 
 
 def test_job_functions_that_end_together_leave_together():
     ends = attempt_succeeded(2), attempt_succeeded(3)
     one_by_one, at_once = (started_driver(*jobs(1, 2, 3), pool_size=4) for _ in range(2))
-    assert one_by_one.step(ends[0], now=at(1)) == (report(2), claim(2))
-    assert at_once.step(e.AttemptsEnded(ends), now=at(1)) == (report(2, 3), claim(3))
+    assert one_by_one.step(ends[0], now=at(1)) == (report(2), busy_claim(2))
+    assert at_once.step(e.AttemptsEnded(ends), now=at(1)) == (report(2, 3), busy_claim(3))
 
 
 def test_outcomes_flush_when_the_batch_is_full():
     driver = started_driver(*jobs(1, 2, 3), pool_size=3, max_outcome_batch=2)
     assert driver.step(attempt_succeeded(1), now=T0) == ()
-    assert driver.step(attempt_succeeded(2), now=T0) == (report(1, 2), claim(2))
+    assert driver.step(attempt_succeeded(2), now=T0) == (report(1, 2), busy_claim(2))
 
 
 def test_outcomes_flush_at_the_poll_tick():
     driver = started_driver(*jobs(1, 2), pool_size=4)
     driver.step(attempt_succeeded(1), now=T0)
-    assert driver.step(TICK, now=at(1)) == (report(1), claim(3))
+    assert driver.step(TICK, now=at(1)) == (report(1), busy_claim(3))
 
 
 def test_a_poll_that_a_full_pool_holds_back_flushes_nothing():
@@ -74,7 +75,7 @@ def test_a_poll_that_a_full_pool_holds_back_flushes_nothing():
     # The claim is overdue, and yet outcomes wait for what else is in the inbox.
     assert driver.step(attempt_succeeded(1), now=at(1)) == ()
     assert driver.step(attempt_succeeded(2), now=at(1)) == ()
-    assert driver.step(IDLE, now=at(1)) == (report(1, 2), claim(2))
+    assert driver.step(IDLE, now=at(1)) == (report(1, 2), busy_claim(2))
 
 
 def test_outcomes_flush_at_the_heartbeat():
@@ -96,7 +97,7 @@ def test_what_ends_during_a_round_trip_rides_in_the_next():
     driver.step(attempt_succeeded(2), now=at(1))
     driver.step(claimed(), now=at(1))
     driver.step(attempt_succeeded(3), now=at(1))
-    assert driver.step(IDLE, now=at(1)) == (report(1, 2, 3), claim(4))
+    assert driver.step(IDLE, now=at(1)) == (report(1, 2, 3), busy_claim(4))
 
 
 def test_no_store_command_is_issued_while_one_is_in_flight():
@@ -109,11 +110,11 @@ def test_no_store_command_is_issued_while_one_is_in_flight():
 def test_one_long_job_function_does_not_hold_up_short_ones():
     driver = started_driver(*jobs(1, 2), pool_size=2)
     driver.step(attempt_succeeded(1), now=T0)
-    assert driver.step(IDLE, now=T0) == (report(1), claim(1))
+    assert driver.step(IDLE, now=T0) == (report(1), busy_claim(1))
     driver.step(report_applied(1), now=T0)
     driver.step(claimed(job(3)), now=T0)
     driver.step(attempt_succeeded(3), now=T0)
-    assert driver.step(IDLE, now=T0) == (report(3), claim(1))
+    assert driver.step(IDLE, now=T0) == (report(3), busy_claim(1))
 
 
 def test_a_stale_outcome_is_forgotten():
@@ -164,7 +165,7 @@ def test_busy_outcomes_ride_with_those_that_flush():
     driver = driver_with_locked_outcome(*jobs(1, 2, 3), pool_size=3)
     driver.step(claimed(), now=T0)
     both = c.Report(outcomes=(success(2, now=at(1)), success(1)))
-    assert driver.step(attempt_succeeded(2, now=at(1)), now=at(1)) == (both, claim(2))
+    assert driver.step(attempt_succeeded(2, now=at(1)), now=at(1)) == (both, busy_claim(2))
 
 
 def test_a_busy_outcome_that_is_applied_later_is_gone():
@@ -185,7 +186,7 @@ def test_an_outcome_is_reported_until_the_store_answers():
     driver = started_driver(job(1), pool_size=2)
     driver.step(attempt_succeeded(1), now=T0)
     driver.step(report_applied(), now=T0)  # an answer that does not speak of it
-    assert driver.step(claimed(), now=T0) == (report(1), claim(2))
+    assert driver.step(claimed(), now=T0) == (report(1), busy_claim(2))
 
 
 def test_maintenance_rides_behind_the_claim():

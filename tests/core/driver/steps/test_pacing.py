@@ -10,6 +10,7 @@ from tests.support.core.drivers import (
     answer_with_empty_results,
     at,
     attempt_succeeded,
+    busy_claim,
     claim,
     claimed,
     execute,
@@ -169,5 +170,5 @@ def test_a_report_brings_a_claim_along_between_polls():
     driver.step(claimed(*jobs(1)), now=at(1))
     assert driver.step(attempt_succeeded(1), now=at(1.5)) == (
         report(1),
-        claim(2, lease_duration=7200 * SECOND),
+        busy_claim(2, lease_duration=7200 * SECOND),
     )

@@ -14,6 +14,7 @@ from tests.support.core.drivers import (
     answer_with_empty_results,
     at,
     attempt_succeeded,
+    busy_claim,
     claim,
     claimed,
     empty_result_for,
@@ -33,6 +34,7 @@ from tests.support.core.drivers import (
 DONE = c.Exit(abandoned=0, unrecorded=0)
 
 COMPLETE_CLAIM = claim(3, may_overlook_for=timedelta(0))
+BUSY_COMPLETE_CLAIM = busy_claim(3, may_overlook_for=timedelta(0))
 
 
 def polled(*found, stop, **answer):
@@ -54,16 +56,16 @@ def test_until_idle_ends_when_nothing_is_due_and_nothing_runs():
     driver = worked_off()
     for _ in range(2):
         assert driver.step(claimed(next_due=at(9)), now=at(1)) == (SETTLE,)
-        assert driver.step(jobs_settled(), now=at(1)) == (COMPLETE_CLAIM,)
+        assert driver.step(jobs_settled(), now=at(1)) == (BUSY_COMPLETE_CLAIM,)
     assert driver.step(claimed(next_due=at(9)), now=at(1)) == (DONE,)
     assert driver.has_stopped
 
 
 def test_until_idle_sweeps_once_a_poll_while_sweeps_have_work_and_release_no_job():
     driver = worked_off()
-    for second in (1, 2):
+    for second, poll in ((1, BUSY_COMPLETE_CLAIM), (2, COMPLETE_CLAIM)):
         assert driver.step(claimed(), now=at(second)) == (SETTLE,)
-        assert driver.step(jobs_settled(1), now=at(second)) == (COMPLETE_CLAIM,)
+        assert driver.step(jobs_settled(1), now=at(second)) == (poll,)
         assert driver.step(claimed(), now=at(second)) == ()
         assert driver.step(TICK, now=at(second + 1)) == (COMPLETE_CLAIM,)
     answer_with_empty_results(driver, [claim(3)], now=at(3))
@@ -144,7 +146,7 @@ def test_a_pump_that_finds_nothing_once_exits():
 def test_claims_are_cut_to_the_jobs_that_are_left():
     driver = started_driver(*jobs(1), pool_size=5, stop=PumpStopConditions(max_jobs=3))
     (command,) = driver.step(TICK, now=at(1))
-    assert command == claim(2, turn_offset=command.request.turn_offset, in_order=True)
+    assert command == busy_claim(2, turn_offset=command.request.turn_offset, in_order=True)
     assert driver.step(claimed(*jobs(2, 3), exhausted=False), now=at(1)) == (execute(2, 3),)
     assert driver.step(TICK, now=at(2)) == ()
     for number in (1, 2):

@@ -19,6 +19,7 @@ from tests.support.core.drivers import (
     at,
     attempt_cancelled,
     attempt_succeeded,
+    busy_claim,
     cancel,
     claim,
     claimed,
@@ -61,13 +62,13 @@ def test_an_abandoned_job_function_holds_its_slot_until_it_ends():
     driver = started_driver(*jobs(1, 2), pool_size=2)
     beat(driver, now=at(0.5), lost=(1,))
     assert driver.step(TICK, now=at(1)) == ()
-    assert driver.step(attempt_succeeded(1), now=at(1)) == (claim(1),)
+    assert driver.step(attempt_succeeded(1), now=at(1)) == (busy_claim(1),)
 
 
 def test_the_late_outcome_of_a_lost_lease_is_dropped():
     driver = started_driver(*jobs(1, 2), pool_size=3)
     beat(driver, now=at(0.5), lost=(1,))
-    assert driver.step(attempt_cancelled(1), now=at(0.7)) == (claim(2),)
+    assert driver.step(attempt_cancelled(1), now=at(0.7)) == (busy_claim(2),)
     driver.step(claimed(), now=at(0.7))
     assert driver.step(e.CancelHinted(), now=at(0.8)) == (heartbeat(2),)
 
@@ -124,7 +125,10 @@ def test_a_cancellation_of_what_has_ended_signals_nothing():
     driver = started_driver(job(1), pool_size=1)
     driver.step(e.CancelHinted(), now=at(0.5))
     driver.step(attempt_succeeded(1), now=at(0.5))
-    assert driver.step(heartbeat_returned(cancelled=(1,)), now=at(0.5)) == (report(1), claim(1))
+    assert driver.step(heartbeat_returned(cancelled=(1,)), now=at(0.5)) == (
+        report(1),
+        busy_claim(1),
+    )
 
 
 def test_cancelled_after_an_operator_asked_is_the_operators():
