@@ -10,10 +10,11 @@ a mysql:// URL in DATABASE_URL, the benchmark uses temporary databases on that s
 
 To compare the working tree with earlier commits, from version 1.1 on, run this on an idle machine:
 
-    python testproject/manage.py bench --postgres --compare 96e25ed4 --compare cd3f9502
+    python testproject/manage.py bench --postgres --compare cd3f9502
 
-This takes about 30 minutes. The time ratio is above 1 where the working tree is slower. Such a row
-gets up to five paired rounds, and is marked if three of them are over 20 % slower.
+This takes about 20 minutes, and 10 more for each further commit. The time ratio is above 1 where
+the working tree is slower. Such a row gets two to five paired rounds, and is marked if three of
+them are over 20 % slower.
 
 Situations:
   KIND-ARRIVAL-NEIGHBOUR

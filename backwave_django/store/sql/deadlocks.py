@@ -6,19 +6,21 @@ deadlock has ended the whole transaction anyway. For the same reason, nothing is
 project's own transaction there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import wraps
-from typing import TYPE_CHECKING, Concatenate, Final, ParamSpec, TypeVar
+from typing import Concatenate, Final, ParamSpec, Protocol, TypeVar
 
 from backwave_django.core.errors import StoreError
+from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.faults import database_errors, is_deadlock
 
-if TYPE_CHECKING:
-    from backwave_django.store.sql.session import Session
 
+class _Session(Protocol):
+    executor: Executor
+
+
+S = TypeVar("S", bound=_Session)
 T = TypeVar("T")
 P = ParamSpec("P")
 
@@ -29,13 +31,14 @@ _is_retried_by_caller: Final = ContextVar("is_retried_by_caller", default=False)
 
 
 def retry_after_deadlock(
-    operation: Callable[Concatenate[Session, P], T],
-) -> Callable[Concatenate[Session, P], T]:
+    operation: Callable[Concatenate[S, P], T],
+) -> Callable[Concatenate[S, P], T]:
     """Decorate an operation that is one transaction, so that it runs again after a deadlock."""
 
     @wraps(operation)
-    def call(session: Session, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        is_fatal = session.database.deadlock_ends_transaction and session.executor.in_transaction
+    def call(session: S, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        executor = session.executor
+        is_fatal = executor.database.deadlock_ends_transaction and executor.in_transaction
         if is_fatal or _is_retried_by_caller.get():
             return operation(session, *args, **kwargs)
         token = _is_retried_by_caller.set(True)
@@ -43,7 +46,7 @@ def retry_after_deadlock(
             for _ in range(_MAX_RETRIES):
                 try:
                     return operation(session, *args, **kwargs)
-                except (*database_errors(), StoreError) as error:
+                except _store_and_database_errors() as error:
                     if not is_deadlock(error):
                         raise
             return operation(session, *args, **kwargs)
@@ -51,3 +54,7 @@ def retry_after_deadlock(
             _is_retried_by_caller.reset(token)
 
     return call
+
+
+def _store_and_database_errors() -> tuple[type[Exception], ...]:
+    return (StoreError, *database_errors())
