@@ -28,13 +28,10 @@ from backwave_django.jobs.validators import build_actor
 from backwave_django.logs import SafeLogger
 from backwave_django.models import Job, OperatorAction
 from backwave_django.store import default_store
-from backwave_django.store.sql.deadlocks import retry_after_deadlock
 
 if TYPE_CHECKING:
     from django.contrib.auth.base_user import AbstractBaseUser
     from django.contrib.auth.models import AnonymousUser
-
-    from backwave_django.store.sql.session import Session
 
 
 T = TypeVar("T")
@@ -150,14 +147,14 @@ def run_in_write_transaction(function: Callable[..., T], *args: Any, **kwargs: A
 
     After a deadlock, the transaction is rolled back and ``function`` is called again.
     """
+    store = default_store()
 
-    @retry_after_deadlock
-    def run(_session: Session) -> T:
+    def run() -> T:
         with transaction.atomic(using=get_config().database):
-            default_store().take_write_lock()
+            store.take_write_lock()
             return function(*args, **kwargs)
 
-    return run(default_store())
+    return store.call_with_deadlock_retries(run)
 
 
 def warn_code_of_leftovers(

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 from uuid import UUID
 
 from django.db.models import F
@@ -52,9 +52,11 @@ from backwave_django.operations.arguments import (
     validate_queue_name,
     warn_code_of_leftovers,
 )
-from backwave_django.operations.batches import BatchAction, BulkAction, SideEffects
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
+
+if TYPE_CHECKING:
+    from backwave_django.operations.batches import BatchAction, SideEffects
 
 #: One job or several, each as a handle or an ID.
 Jobs: TypeAlias = "JobHandle | UUID | str | Iterable[JobHandle | UUID | str]"
@@ -320,6 +322,7 @@ def on_jobs(
     has a summary entry in the audit log, which counts the results and keeps the conditions
     ``chosen``.
     """
+    from backwave_django.operations.batches import SideEffects  # noqa: PLC0415
     from backwave_django.operations.parts import ActionWithParts  # noqa: PLC0415
 
     actor, now = to_actor(actor, reason), to_time(now)
@@ -386,6 +389,8 @@ def _run_in_batches(
     chosen: Mapping[str, str] | None = None,
     **options: Any,
 ) -> Iterator[ActionAnswer]:
+    from backwave_django.operations.batches import BulkAction  # noqa: PLC0415
+
     repeat_succeeded = options.pop("repeat_succeeded", None) if action == "requeue" else True
     if action == "requeue":
         options["may_repeat"] = None if repeat_succeeded else ()

@@ -197,6 +197,11 @@ class Session:
         self._state_by_class.clear()
 
     @retry_after_deadlock
+    def call_with_deadlock_retries(self, run_transaction: Callable[[], T]) -> T:
+        """Return the result of a function that is one transaction, and retry after a deadlock."""
+        return run_transaction()
+
+    @retry_after_deadlock
     def run_transaction_with_retries(
         self,
         act: Callable[[bool], T],
