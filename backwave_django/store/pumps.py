@@ -68,16 +68,14 @@ class _PumpHeartbeatRow(NamedTuple):
     queues: str
     wire_names: str
     limit_keys: str | None
-    protocol: int
 
 
 _SELECT_UNSTOPPED_PUMPS: Final = Statement(
-    f"""
-SELECT p.id, p.seen_at, p.lease_seconds, {{text:p.queues}} AS queues,
-  {{text:p.wire_names}} AS wire_names, {{text:p.limit_keys}} AS limit_keys,
-  {PUMP_PROTOCOL_SQL} AS protocol
-FROM {{pump}} p WHERE p.stopped_at IS NULL
-""",  # noqa: S608 - constants
+    """
+SELECT p.id, p.seen_at, p.lease_seconds, {text:p.queues} AS queues,
+  {text:p.wire_names} AS wire_names, {text:p.limit_keys} AS limit_keys
+FROM {pump} p WHERE p.stopped_at IS NULL
+""",
     _PumpHeartbeatRow,
 )
 _SELECT_RECENT_OTHER_PUMPS: Final = Statement(
@@ -107,7 +105,6 @@ class RunningPump(NamedTuple):
     queues: tuple[str, ...]
     wire_names: Mapping[str, int]
     limit_keys: Mapping[str, object] | None
-    protocol: int
 
     def may_need_key(self, wire_name: str, key: str) -> bool:
         """Return whether the pump's code may have this limit key for a job type."""
@@ -189,5 +186,5 @@ def list_running_pumps(session: Session, *, now: datetime) -> list[RunningPump]:
             queues = tuple(strings_in_list(json.loads(row.queues)))
             wire_names = dict_or_empty(json.loads(row.wire_names))
             keys = dict_or_empty(json.loads(row.limit_keys)) if row.limit_keys else None
-            pumps.append(RunningPump(row.id, duration, queues, wire_names, keys, row.protocol))
+            pumps.append(RunningPump(row.id, duration, queues, wire_names, keys))
     return pumps

@@ -29,7 +29,7 @@ from backwave_django.core.lifecycle.workflows import FAILED_STATES
 from backwave_django.core.protocol import PumpProtocol
 from backwave_django.logs import SafeLogger
 from backwave_django.store.insert import insert_with_keys_and_parents
-from backwave_django.store.pumps import list_running_pumps
+from backwave_django.store.pumps import PUMP_PROTOCOL_SQL
 from backwave_django.store.report.dependents import cancel_locked_jobs, record_cancelled_outcomes
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow
@@ -111,6 +111,13 @@ class _CancelRequestRow(NamedTuple):
 _SELECT_CANCEL_REQUESTS: Final = chunked_statement(
     "SELECT l.job_id, l.cancel_requested FROM {lease} l WHERE l.job_id {any:jobs}",
     _CancelRequestRow,
+)
+_SELECT_JOBS_ON_OLD_PUMPS: Final = chunked_statement(
+    f"""
+SELECT l.job_id AS id FROM {{lease}} l WHERE l.job_id {{any:jobs}}
+  AND (SELECT {PUMP_PROTOCOL_SQL} FROM {{pump}} p WHERE p.id = l.pump_id) < {PumpProtocol.V1_3}
+""",  # noqa: S608 - constants
+    IdRow,
 )
 _LOCK_RUNNING_HOLDERS: Final = chunked_statement(
     """
@@ -273,7 +280,7 @@ def _deduplicate_and_insert(
         live = _read_unfinished_holders(session, jobs, keys)
         _raise_if_holders_not_locked(jobs, live, locked, last_try=last_try)
     stopping = _lock_stopping_holders(session, live, keys, last_try=last_try)
-    stopping = _leave_out_unsafe_successions(session, jobs, stopping, clock=clock)
+    stopping = _leave_out_unsafe_successions(session, jobs, stopping)
     plan = _DeduplicationPlan(
         live, _read_ended_jobs_blocking_keys(session, jobs, keys), awaited, stopping
     )
@@ -317,26 +324,29 @@ def _lock_stopping_holders(
 
 
 def _leave_out_unsafe_successions(
-    session: Session, jobs: Sequence[NewJob], stopping: dict[str, UUID], *, clock: datetime
+    session: Session, jobs: Sequence[NewJob], stopping: dict[str, UUID]
 ) -> dict[str, UUID]:
     """Return the ``stopping`` holders that a new job may follow. The others keep their keys.
 
-    The default policy forbids a run after a success. A pump before 1.3 would start the successor
-    even if the cancelled job succeeds after all.
+    The default policy forbids a run after a success. But if a cancelled job succeeds after all on a
+    pump before 1.3, that pump schedules its successor.
     """
-    once_per_key = stopping.keys() & {
-        job.unique_key for job in jobs if job.if_duplicate is IfDuplicate.ALLOW_AFTER_FAILURE
+    holders = {
+        stopping[job.unique_key]
+        for job in jobs
+        if job.unique_key in stopping and job.if_duplicate is IfDuplicate.ALLOW_AFTER_FAILURE
     }
-    pumps = list_running_pumps(session, now=clock) if once_per_key else ()
-    if all(pump.protocol >= PumpProtocol.V1_3 for pump in pumps):
+    if not holders:
         return stopping
-    for key in once_per_key:
+    rows = session.executor.fetch(_SELECT_JOBS_ON_OLD_PUMPS, {"jobs": sorted(holders)})
+    unsafe = {row.id for row in rows}
+    for holder in unsafe:
         logger.warning(
-            "a job was not enqueued, because cancelled job %s still has its unique key, and a "
-            "worker older than 1.3 could run both; enqueue it again once that job has stopped",
-            stopping[key],
+            "a job was not enqueued, because cancelled job %s has its unique key and runs on a "
+            "worker older than 1.3, which could run both; enqueue it again once that has stopped",
+            holder,
         )
-    return {key: holder for key, holder in stopping.items() if key not in once_per_key}
+    return {key: holder for key, holder in stopping.items() if holder not in unsafe}
 
 
 def _line_up_behind_stopping_jobs(

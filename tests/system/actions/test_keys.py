@@ -10,9 +10,9 @@ import backwave_django as backwave
 from backwave_django import operations
 from backwave_django.core import bounds
 from backwave_django.core.protocol import CURRENT_PROTOCOL
-from backwave_django.models import Job
+from backwave_django.models import Job, Lease, Pump
 from backwave_django.store import default_store
-from tests.support.builders import T0, claim_request, failed
+from tests.support.builders import claim_request, failed
 from tests.support.factories import PumpFactory
 from tests.system.actions.world import WAYS, give_up, manage
 
@@ -139,16 +139,15 @@ def test_key_still_counts_a_cancelled_job_that_succeeds(world, policy, payments)
 
 @pytest.mark.each_database
 @pytest.mark.parametrize(
-    ("policy", "pump", "is_enqueued"),
+    ("policy", "protocol", "is_enqueued"),
     [
-        ("allow_after_failure", {"protocol": None}, False),
-        ("allow_after_failure", {"protocol": None, "stopped_at": T0}, True),
-        ("allow_after_failure", {"protocol": CURRENT_PROTOCOL}, True),
-        ("allow", {"protocol": None}, True),
+        ("allow_after_failure", None, False),
+        ("allow_after_failure", CURRENT_PROTOCOL, True),
+        ("allow", None, True),
     ],
 )
-def test_cancelled_job_keeps_its_key_while_an_old_pump_could_double_it(
-    world, caplog, policy, pump, is_enqueued
+def test_cancelled_job_keeps_its_key_while_it_runs_on_a_pump_that_could_double_it(
+    world, caplog, policy, protocol, is_enqueued
 ):
     @backwave.job("actions.pay", unique="key", if_duplicate=policy)
     def pay():
@@ -157,7 +156,9 @@ def test_cancelled_job_keeps_its_key_while_an_old_pump_could_double_it(
     job, successors = pay.enqueue(), []
 
     def cancel_and_enqueue():
-        PumpFactory(seen_at=default_store().clock(), **pump)
+        PumpFactory(seen_at=default_store().clock(), protocol=None)
+        Pump.objects.filter(pk=Lease.objects.get().pump_id).delete()
+        PumpFactory(id=Lease.objects.get().pump_id, protocol=protocol)
         job.cancel(actor="ada")
         successors.append(pay.enqueue())
 
