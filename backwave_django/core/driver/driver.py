@@ -233,7 +233,9 @@ class Driver:
         self._contact.record_result(now=self._now)
         self._pacing.record_claim_result(result, limit=request.limit, now=self._now)
         self._permits.record_charges(result.charges)
-        self._pacing.poll_by(self._claiming.record_housekeeping(result, now=self._now))
+        self._pacing.poll_by(
+            self._claiming.record_housekeeping(result, limit=request.limit, now=self._now)
+        )
         if self.draining:
             # The drain began while the claim was in flight, so its jobs are released without
             # starting.
