@@ -12,7 +12,7 @@ To compare the working tree with earlier commits, from version 1.1 on, run this 
 
     python testproject/manage.py bench --postgres --compare cd3f9502
 
-This takes about 20 minutes, and 10 more for each further commit. The time ratio is above 1 where
+This takes 20 to 25 minutes, and 10 more for each further commit. The time ratio is above 1 where
 the working tree is slower. Such a row gets two to five paired rounds, and is marked if three of
 them are over 20 % slower.
 

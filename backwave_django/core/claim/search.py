@@ -67,9 +67,9 @@ class ClaimSearch:
             self._request.pump_id, maximum=self._claim.tuning.max_subqueues, now=self._now
         )
         # Jobs that a notification announced run while the next claim checks the rest.
-        is_urgent = self._jobs and self._request.hinted
+        has_notified_jobs = self._jobs and self._request.hinted
         has_more_to_read = any(each.has_more_to_read for each in self._queue_searches.values())
-        if not self._jobs_still_needed or is_urgent or has_more_to_read:
+        if not self._jobs_still_needed or has_notified_jobs or has_more_to_read:
             return self.build_partial_result(self._jobs, clock=survey.clock)
         # If blocked jobs are left to shelve, another survey would only confirm that some are due.
         needs_survey = self._is_survey_outdated and not (self._jobs and self._needs_housekeeping)
