@@ -78,7 +78,7 @@ class RekeyingRest:
 
     def record_batch(self, outdated: tuple[str, int, str | None], *, now: datetime) -> None:
         """Begin a rest, or extend it."""
-        self.outdated |= {outdated}
+        self.outdated = frozenset((*self.outdated, outdated))
         self._quiet_at, self._has_idle_slots = now + _QUIET_TIME_PER_START, False
 
     def record_claim(self, *, started: int, limit: int) -> None:
