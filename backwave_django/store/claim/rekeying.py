@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
-from functools import cache
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -31,7 +30,6 @@ class StoredCall(NamedTuple):
     tags: str
 
 
-@cache
 def _build_following_jobs_query(*, keyed: bool, direction: str) -> Statement[NextQueuedJobRow]:
     jobs = (
         "{job} j{index:backwave_job_claim_keyed}"
@@ -48,6 +46,10 @@ ORDER BY j.due_at {direction}, j.id {direction} LIMIT %(limit)s
     )
 
 
+SELECT_FOLLOWING_PLAIN_JOBS: Final = _build_following_jobs_query(keyed=False, direction="ASC")
+SELECT_FOLLOWING_KEYED_JOBS: Final = _build_following_jobs_query(keyed=True, direction="ASC")
+SELECT_LAST_PLAIN_JOBS: Final = _build_following_jobs_query(keyed=False, direction="DESC")
+SELECT_LAST_KEYED_JOBS: Final = _build_following_jobs_query(keyed=True, direction="DESC")
 _SELECT_STORED_CALLS: Final = Statement(
     "SELECT j.id, j.wire_name, j.payload, j.payload_version, {text:j.tags} AS tags"
     " FROM {job} j WHERE j.id {any:jobs}",
@@ -63,7 +65,9 @@ def read_next_queued_jobs(
     session: Session, job: LeasedJob, *, limit: int
 ) -> list[NextQueuedJobRow]:
     """Return the next scheduled jobs with the queue, priority and limit key of a claimed one."""
-    statement = _build_following_jobs_query(keyed=job.limit_key is not None, direction="ASC")
+    statement = (
+        SELECT_FOLLOWING_PLAIN_JOBS if job.limit_key is None else SELECT_FOLLOWING_KEYED_JOBS
+    )
     return session.executor.fetch(statement, _parameters(job, until=UNTIL_RESUMED, limit=limit))
 
 
@@ -71,7 +75,7 @@ def read_last_due_jobs(
     session: Session, job: LeasedJob, *, limit: int, now: datetime
 ) -> list[NextQueuedJobRow]:
     """Return the newest due jobs with the queue, priority and limit key of a claimed one."""
-    statement = _build_following_jobs_query(keyed=job.limit_key is not None, direction="DESC")
+    statement = SELECT_LAST_PLAIN_JOBS if job.limit_key is None else SELECT_LAST_KEYED_JOBS
     return session.executor.fetch(statement, _parameters(job, until=now, limit=limit))
 
 
