@@ -218,6 +218,7 @@ class Driver:
 
     def _record_attempt_end(self, event: e.ReportableAttemptEnd, attempt: RunningAttempt) -> None:
         if attempt.discarded:
+            self._held.buffer_withheld(event.lease_id)
             self._pacing.request_poll(now=self._now)
             return
         if isinstance(event, e.AttemptReleased) and event.rekeying_took is not None:

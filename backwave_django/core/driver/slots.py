@@ -42,6 +42,7 @@ class RunningAttempt(Struct):
     unstarted_timeout: timedelta | None = None
     #: Whether the job function is certain never to begin.
     is_withdrawn: bool = False
+    has_own_process: bool = False
 
 
 class WaitingSuspect(Struct):
@@ -63,6 +64,9 @@ class HeldLeases:
     store finds its row locked. After a timeout or a release, the job function may still be running.
     Only then does a lease stay in ``running`` while its outcome waits to be recorded. The lease of
     a suspect begins in ``waiting``.
+
+    If a job has its own process, its timeout is ``withheld`` until that process has ended. The job
+    keeps its lease meanwhile, so neither its retry nor the next job under its limit can start.
     """
 
     def __init__(self, *, pool_size: int) -> None:
@@ -71,6 +75,7 @@ class HeldLeases:
         #: Leases that have just left ``waiting`` without a start, and whose rates need a refund.
         self.never_started: list[UUID] = []
         self.running: dict[UUID, RunningAttempt] = {}
+        self.withheld: dict[UUID, Outcome] = {}
         self.buffered: dict[UUID, Outcome] = {}
         self.busy: dict[UUID, Outcome] = {}
         #: Leases of job functions that run on although their slots were given to others.
@@ -82,6 +87,12 @@ class HeldLeases:
         if attempt is None:
             self.replaced.discard(lease_id)
         return attempt
+
+    def buffer_withheld(self, *lease_ids: UUID) -> None:
+        """Let the next report record the withheld outcomes of these leases, if they have any."""
+        for lease_id in lease_ids:
+            if outcome := self.withheld.pop(lease_id, None):
+                self.buffered[lease_id] = outcome
 
     def release_waiting(
         self, lease_ids: Iterable[UUID], *, due_at: datetime | None = None, now: datetime
@@ -110,7 +121,7 @@ class HeldLeases:
     def leases_to_renew(self) -> tuple[UUID, ...]:
         """Return the leases to renew: those of the jobs in slots, and of unconfirmed outcomes."""
         active = [lease_id for lease_id, attempt in self.running.items() if not attempt.discarded]
-        return (*active, *self.waiting, *self.buffered, *self.busy)
+        return (*active, *self.waiting, *self.withheld, *self.buffered, *self.busy)
 
     def all_known_leases(self) -> tuple[UUID, ...]:
         """Return every lease that this pump knows of.
@@ -129,11 +140,12 @@ class HeldLeases:
 
     def outcomes(self) -> tuple[Outcome, ...]:
         """Return every outcome that the store has not confirmed yet."""
-        return (*self.buffered.values(), *self.busy.values())
+        return (*self.buffered.values(), *self.busy.values(), *self.withheld.values())
 
     def is_empty(self) -> bool:
         """Return whether the pump has no outcome to report, now or from a running attempt."""
-        return not (self.buffered or self.busy or self.waiting or any(self.iter_active_attempts()))
+        has_outcomes = self.buffered or self.busy or self.withheld
+        return not (has_outcomes or self.waiting or any(self.iter_active_attempts()))
 
 
 class Slots:
@@ -181,9 +193,10 @@ class Slots:
         own_process: list[UUID] = []
         in_process: list[LeasedJob] = []
         for job in jobs:
-            self._held.running[job.lease_id] = RunningAttempt(job, now)
+            attempt = self._held.running[job.lease_id] = RunningAttempt(job, now)
             may_share = job.lost > 0 and job.lease_id in without_process
             if self._suspect_tracker.needs_own_process(job, may_share=may_share, now=now):
+                attempt.has_own_process = True
                 own_process.append(job.lease_id)
             else:
                 in_process.append(job)
@@ -284,6 +297,7 @@ class Slots:
         """Drop any outcome of a lost lease, and return the commands that stop its job."""
         if self._held.waiting.pop(lease_id, None):
             self._held.never_started.append(lease_id)
+        self._held.withheld.pop(lease_id, None)
         self._held.buffered.pop(lease_id, None)
         self._held.busy.pop(lease_id, None)
         commands = self.request_cancel(lease_id, c.CancelReason.LEASE_LOST)
@@ -295,7 +309,7 @@ class Slots:
     def forget_committed(self, lease_id: UUID) -> None:
         """Forget an atomic job that has committed its success, and any other outcome for it."""
         holdings = self._held
-        for by_lease in (holdings.running, holdings.buffered, holdings.busy):
+        for by_lease in (holdings.running, holdings.withheld, holdings.buffered, holdings.busy):
             by_lease.pop(lease_id, None)
         holdings.replaced.discard(lease_id)
 
@@ -307,6 +321,7 @@ class Slots:
 
     def release_running_attempts(self, *, now: datetime) -> None:
         """Release the leases of all running attempts, and discard their later results."""
+        self._held.buffer_withheld(*self._held.withheld)
         for attempt in tuple(self._held.iter_active_attempts()):
             attempt.discarded = True
             self._held.buffered[attempt.job.lease_id] = verdicts.outcome_for_release(
@@ -326,6 +341,7 @@ class Slots:
             if attempt.replace_at is not None and attempt.replace_at <= now:
                 del self._held.running[lease_id]
                 self._held.replaced.add(lease_id)
+                self._held.buffer_withheld(lease_id)
                 # The next job of this type gets its own process, which can be killed.
                 self._suspect_tracker.mark_type_as_suspect(attempt.job.wire_name, now=now)
                 commands.append(c.ReplaceSlot(lease_id=lease_id))
@@ -385,7 +401,8 @@ class Slots:
                 job, started_at=attempt.started_at, ran=False, failure=NOT_BEGUN_FAILURE, now=now
             )
         else:
-            self._held.buffered[job.lease_id] = verdicts.outcome_for_timeout(
+            outcomes = self._held.withheld if attempt.has_own_process else self._held.buffered
+            outcomes[job.lease_id] = verdicts.outcome_for_timeout(
                 job,
                 after=timeout,
                 final=job.at_most_once or job.wire_name in self._config.no_retry_on_timeout,

@@ -59,7 +59,7 @@ ABORT_REQUEST, KILL_REQUEST = b"a", b"k"
 START_TIMEOUT_SECONDS: Final = 120.0
 _POLL_INTERVAL_SECONDS: Final = 0.2
 #: How long a child may continue after a stop request. A shutdown ends 2 s after its request, and a
-#: timeout reassigns the slot after 5 s.
+#: timeout frees the slot and the lease after 5 s at the latest.
 _GRACE_SECONDS_BY_REASON: Final = {
     CancelReason.OPERATOR: 5.0,
     CancelReason.TIMEOUT: 3.5,
@@ -72,11 +72,6 @@ _TRACEBACK_WAIT_SECONDS: Final = 0.5
 #: A finished job's outcome goes to the pump at least this long before its timeout.
 _TIMEOUT_MARGIN_SECONDS: Final = 0.75
 _MAX_LOGGED_TRACEBACK_CHARS: Final = 8_000
-_OVERLAP_WARNING: Final = (
-    "; since its timeout, it may have overlapped its retry or its key's next job"
-)
-
-
 _NO_PROCESS_FAILURE: Final = Failure(
     "backwave_django.core.errors.ConfigurationError",
     "the job needs its own process, and none could be started: see the pump's log",
@@ -367,10 +362,9 @@ class _AttemptProcess:
             fields = failure_log_fields(job, pump=None, is_final=is_final)
         if self._aborted_at is not None:
             logger.warning(
-                "job %s (%s) did not stop, and its process was killed%s; its stack follows\n%s",
+                "job %s (%s) did not stop, and its process was killed; its stack follows\n%s",
                 job.job_id,
                 job.wire_name,
-                _OVERLAP_WARNING if self._assignment.signals.timed_out else "",
                 truncate_middle(traceback_text, maximum=_MAX_LOGGED_TRACEBACK_CHARS),
                 extra=fields,
             )

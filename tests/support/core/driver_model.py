@@ -59,6 +59,7 @@ class DriverModel:
     replaced: set[UUID] = field(default_factory=set)
     unreported: dict[UUID, OutcomeKind] = field(default_factory=dict)
     busy: set[UUID] = field(default_factory=set)
+    own_process: set[UUID] = field(default_factory=set)
     lost: set[UUID] = field(default_factory=set)
     to_execute: tuple[LeasedJob, ...] = ()
     #: The commands that must come first after a fault: a heartbeat, then the release of leases.
@@ -198,6 +199,7 @@ class DriverModel:
             case c.Execute(jobs=jobs, own_process=own_process_leases):
                 assert jobs == self.to_execute
                 self.to_execute = ()
+                self.own_process |= own_process_leases
                 for job in jobs:
                     began = None if job.lease_id in own_process_leases else self.elapsed
                     self.attempts[job.lease_id] = ModelAttempt(job, began)
@@ -231,11 +233,13 @@ class DriverModel:
     def _check_store_command(self, command: c.StoreCommand) -> None:
         match command:
             case c.Report(outcomes=outcomes):
+                assert self._withheld().isdisjoint(outcome.lease_id for outcome in outcomes)
                 self._check_outcomes(
                     {outcome.lease_id: outcome.kind for outcome in outcomes}, len(outcomes)
                 )
             case c.Release(outcomes=outcomes):
                 self.has_sent_release = True
+                self.own_process.clear()
                 for attempt in self.attempts.values():
                     if not attempt.discarded:
                         attempt.discarded = True
@@ -255,6 +259,10 @@ class DriverModel:
             case _:
                 pass  # maintenance may come at any time
         self.in_flight.append(command)
+
+    def _withheld(self) -> set[UUID]:
+        """Return the leases whose outcomes must wait, because their processes still run."""
+        return self.own_process & self.attempts.keys()
 
     def _check_leases(self, command: c.Heartbeat | c.ReleaseUnknownLeases) -> None:
         """Check a command's leases. Those of discarded attempts are held, but not renewed."""
@@ -295,9 +303,8 @@ class DriverModel:
         if isinstance(event, e.Ticked) and not self.in_flight and not commands:
             assert wait > ZERO, "a tick changed nothing and is wanted again at once"
         if isinstance(event, e.InboxEmpty) and not self.in_flight and not self.has_sent_release:
-            assert not (set(self.unreported) - self.busy) or self.required_commands, (
-                "an outcome stayed behind"
-            )
+            ready = set(self.unreported) - self.busy - self._withheld()
+            assert not ready or self.required_commands, "an outcome stayed behind"
         assert wait <= self._max_wait(), "woken too late"
 
     def _expected_claim_size(self) -> int:
@@ -307,7 +314,7 @@ class DriverModel:
             if isinstance(command, c.Report)
             for outcome in command.outcomes
         }
-        waiting = len(set(self.unreported) - self.busy - leaving)
+        waiting = len(set(self.unreported) - self.busy - self._withheld() - leaving)
         waiting += max(0, len(self.busy) - self.config.pool_size)
         free = self.config.pool_size - len(self.attempts) - waiting
         return min(free, self.config.max_claim_batch)

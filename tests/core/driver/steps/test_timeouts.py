@@ -1,4 +1,4 @@
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
 
 import pytest
@@ -336,3 +336,55 @@ def test_attempt_that_never_began_is_released_at_its_timeout():
 
 def timed_out_by(commands):
     return [command.lease_id for command in commands if isinstance(command, c.SignalCancel)]
+
+
+# Timeouts of jobs with their own process
+
+
+def driver_with_timed_out_process(**options: Any) -> Driver:
+    """Return a driver whose only job has timed out at 1 s, in a process that still runs."""
+    name = job(1).wire_name
+    timeouts = {name: timedelta(seconds=1)}
+    driver = started_driver(
+        job(1), pool_size=1, own_process=frozenset({name}), timeouts=timeouts, **options
+    )
+    driver.step(e.AttemptBegan(lease_id=lease(1)), now=T0)
+    assert driver.step(e.InboxEmpty(), now=at(1)) == (cancel(1, c.CancelReason.TIMEOUT),)
+    return driver
+
+
+def recorded_kinds(commands: tuple[c.Command, ...]) -> list[OutcomeKind]:
+    reports = [each for each in commands if isinstance(each, c.Report | c.Release)]
+    return [outcome.kind for each in reports for outcome in each.outcomes]
+
+
+def test_a_timed_out_process_keeps_its_lease():
+    assert driver_with_timed_out_process().step(e.CancelHinted(), now=at(2)) == (heartbeat(1),)
+
+
+@pytest.mark.parametrize(
+    ("event", "seconds"), [(attempt_succeeded(1), 2), (attempt_cancelled(1), 4.5), (TICK, 6)]
+)
+def test_the_timeout_is_reported_when_the_process_ends_or_loses_its_slot(event, seconds):
+    commands = driver_with_timed_out_process().step(event, now=at(seconds))
+    assert recorded_kinds(commands) == [OutcomeKind.TIMED_OUT]
+
+
+def test_a_shutdown_waits_for_a_timed_out_process_and_then_reports_the_timeout():
+    driver = driver_with_timed_out_process(shutdown_timeout=timedelta(seconds=3))
+    answer_with_empty_results(driver, driver.step(e.DrainRequested(), now=at(1)), now=at(1))
+    assert not driver.has_stopped
+    assert recorded_kinds(driver.step(TICK, now=at(4))) == [OutcomeKind.TIMED_OUT]
+
+
+def test_the_withheld_timeout_of_a_lost_lease_is_dropped():
+    driver = driver_with_timed_out_process()
+    assert driver.unrecorded_job_ids == (job(1).job_id,)
+    beat(driver, now=at(2), lost=(1,))
+    assert driver.unrecorded_job_ids == ()
+
+
+def test_the_withheld_timeout_of_a_committed_job_is_dropped():
+    driver = driver_with_timed_out_process()
+    assert not recorded_kinds(driver.step(e.AttemptCommitted(lease_id=lease(1)), now=at(1.1)))
+    assert driver.unrecorded_job_ids == ()

@@ -2,6 +2,7 @@
 
 import asyncio
 import ctypes
+import fcntl
 import logging
 import os
 import re
@@ -266,6 +267,20 @@ def careful(ctx: backwave.JobContext = backwave.context()) -> None:
 def stuck() -> None:
     """Hold the GIL practically forever."""
     re.match(r"(a+)+$", "a" * 60 + "b")
+
+
+@backwave.job(
+    "field.lock_file",
+    own_process=True,
+    timeout=1,
+    limit=backwave.Limit("file", 1),
+    retry=backwave.Retry(max_attempts=2, initial=0.01),
+)
+def lock_file(path: str, seconds: float, ctx: backwave.JobContext = backwave.context()) -> None:
+    """Lock a file, or fail if it is locked. The first attempt keeps the lock for ``seconds``."""
+    with Path(path).open("w") as file:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        _NEVER.wait(seconds if ctx.attempt == 1 else 0)
 
 
 @backwave.job("field.overdue", retry=ONCE)

@@ -32,9 +32,25 @@ def test_attempts_in_their_own_process_return_run_out_of_time_and_out_of_memory(
     # The process that held the interpreter is gone, and has said where it was.
     runner.until(lambda: "did not stop, and its process was killed" in process.log)
     assert "in stuck" in process.log
-    assert "it may have overlapped its retry" in process.log
     process.terminate()
     assert process.wait() == 0
+
+
+@pytest.mark.parametrize(
+    "seconds",
+    [pytest.param(3, id="returns", marks=pytest.mark.long), pytest.param(600, id="hangs")],
+)
+def test_timed_out_process_overlaps_neither_its_retry_nor_its_limits_next_job(
+    runner, tmp_path, seconds
+):
+    path = str(tmp_path / "lock")
+    late = jobs.lock_file.enqueue(path, seconds)
+    jobs.lock_file.options(timeout=60).enqueue(path, 0)
+    runner.runpumps()
+    runner.until(lambda: not Job.objects.filter(terminal_at=None).exists())
+    assert not Outcome.objects.filter(error_class="BlockingIOError").exists()
+    assert Outcome.objects.filter(job_id=late.id).earliest("started_at").kind == "timed_out"
+    assert Outcome.objects.count() == 3
 
 
 @pytest.mark.long

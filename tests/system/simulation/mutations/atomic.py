@@ -48,13 +48,13 @@ ATOMIC = (
     Mutation(
         "a committed body keeps its slot",
         "driver.slots:Slots.forget_committed",
-        "(holdings.running, holdings.buffered, holdings.busy)",
-        "(holdings.buffered, holdings.busy)",
+        "(holdings.running, holdings.withheld, holdings.buffered, holdings.busy)",
+        "(holdings.withheld, holdings.buffered, holdings.busy)",
     ),
     Mutation(
         "what was decided without a committed body is reported",
         "driver.slots:Slots.forget_committed",
-        "(holdings.running, holdings.buffered, holdings.busy)",
+        "(holdings.running, holdings.withheld, holdings.buffered, holdings.busy)",
         "(holdings.running,)",
         first=1371,
     ),
