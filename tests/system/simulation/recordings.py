@@ -54,12 +54,23 @@ def read(path: Path) -> Any:
 
 
 def is_readable(recording: Any) -> bool:
-    """Return whether this version still has the classes and fields that a recording names."""
+    """Return whether this version has the same classes and fields as a recording."""
     try:
-        restored([recording["driver"], *(step["event"] for step in recording["steps"])])
-    except (KeyError, TypeError, ValueError):
+        restored([step["event"] for step in recording["steps"]])
+        driver = restored(recording["driver"])
+        return _has_fields_of(driver, Driver(driver.config, now=driver._now))
+    except (AttributeError, KeyError, TypeError, ValueError):
         return False
-    return True
+
+
+def _has_fields_of(recorded: object, new: object) -> bool:
+    """Return whether ``recorded`` and its parts have each attribute that ``new`` has."""
+    if isinstance(new, Enum) or type(recorded) is not type(new):
+        return True
+    return all(
+        hasattr(recorded, name) and _has_fields_of(getattr(recorded, name), part)
+        for name, part in getattr(new, "__dict__", {}).items()
+    )
 
 
 def replay(recording: Any) -> Iterator[Step]:

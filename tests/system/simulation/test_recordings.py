@@ -7,10 +7,11 @@ import pytest
 
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.driver.recorder import FlightRecorder
+from tests.support.core.drivers import new_driver
 from tests.system.simulation.__main__ import main
 from tests.system.simulation.cluster.world import run_plan
 from tests.system.simulation.recording_versions import find_commit
-from tests.system.simulation.recordings import replay
+from tests.system.simulation.recordings import is_readable, replay
 from tests.system.simulation.scenarios import generate_plan
 
 
@@ -32,6 +33,13 @@ def test_recordings_of_simulated_pumps_are_replayed(seeds, monkeypatch):
     steps = [s for each in recorders for s in replay(json.loads(json.dumps(each.recording())))]
     assert len(steps) > 100
     assert [step for step in steps if not step.is_same][:1] == []
+
+
+def test_recording_that_lacks_a_newer_field_needs_its_own_version():
+    driver = new_driver()
+    assert is_readable(FlightRecorder(driver).recording())
+    del driver._held.withheld
+    assert not is_readable(FlightRecorder(driver).recording())
 
 
 def test_recording_of_an_earlier_release_is_replayed(capfd, need_program):
