@@ -5,6 +5,7 @@ from unittest.mock import Mock, call
 
 import pytest
 from cryptography.fernet import Fernet
+from django.db import connection
 
 import backwave_django as backwave
 from backwave_django.conf import get_config
@@ -141,11 +142,21 @@ def test_lock_lets_a_pump_take_one_job(run, harness):
     assert harness.crash_pump() == 1
 
 
+@pytest.mark.django_db(transaction=True)
 def test_atomic_job_raises_prices_once(run, harness):
     Product.objects.create(sku="TEA", unit_price=1)
-    run(SHEET.block("def raise_prices")).raise_prices.enqueue()
-    harness.crash_pump()
+    handle = run(SHEET.block("def raise_prices")).raise_prices.enqueue()
+
+    def fail_after_the_write(execute, sql, *arguments):
+        result = execute(sql, *arguments)
+        if "unit_price" in sql:
+            raise OSError
+        return result
+
+    with connection.execute_wrapper(fail_after_the_write):
+        harness.run_until_idle()
     harness.advance(hours=1)
+    assert len(handle.history().attempts) == 2
     assert Product.objects.get().unit_price == 2
 
 
