@@ -14,7 +14,7 @@ def private_redis() -> Iterator[str]:
     """Run a server that saves nothing to disk, and yield its URL."""
     program = shutil.which("redis-server")
     if program is None:
-        raise CommandError("Celery and dramatiq need the program redis-server.")
+        raise CommandError("Celery and dramatiq need redis-server on the PATH.")
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
     command = [program, "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
