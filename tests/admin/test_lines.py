@@ -10,6 +10,7 @@ from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django.models import Job
+from backwave_django.monitor import read_overview
 from backwave_django.monitor.health.alerts import compute_alerts
 from backwave_django.monitor.jobs.lines import stopped_by_condition
 from backwave_django.testing import Harness
@@ -100,6 +101,7 @@ def test_alert_and_its_command_cover_the_jobs_that_expired_in_line(
     harness.advance(seconds=1)
     (alert,) = (each for each in compute_alerts(clock=harness.now) if each.code == "failing")
     assert "11 more jobs have missed their deadlines" in alert.text
+    assert alert in read_overview(clock=harness.now).alerts
     listed = admin_client.get(f"{reverse('admin:backwave_job_changelist')}?{alert.about[1]}")
     assert {job.pk for job in listed.context["cl"].result_list} == {job.id for job in line}
     call_command(*shlex.split(alert.remedy.partition("manage.py ")[2]))

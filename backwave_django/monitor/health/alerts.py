@@ -57,6 +57,7 @@ from backwave_django.monitor.pumps import (
 )
 from backwave_django.monitor.queues import QueueView, read_queue_views
 from backwave_django.monitor.schedules import ScheduleStatus, ScheduleView, read_schedule_views
+from backwave_django.monitor.stats.counts import CappedCount
 from backwave_django.monitor.type_pauses import pause_ignored_by_old_pump_warnings, paused_types
 from backwave_django.store.notices import read_alert_state
 from backwave_django.store.reads.server import is_read_only
@@ -82,6 +83,8 @@ class AlertInputs(NamedTuple):
     paused_types: Mapping[str, JobTypePause]
     #: Whether the reader may see job types. If not, alerts that are about queues leave them out.
     show_job_types: bool = True
+    #: A reader that has counted the jobs can save a query if none of them has expired.
+    may_have_expired_jobs: bool = True
 
 
 def read_alert_inputs(*, clock: datetime) -> AlertInputs:
@@ -111,10 +114,11 @@ def compute_alerts(*, clock: datetime, inputs: AlertInputs | None = None) -> tup
     failing = [row for row in inputs.failing if not row.is_acknowledged]
     # The alert about a pause replaces the promise that the type's jobs are being retried.
     failing = [row for row in failing if row.dead or row.wire_name not in inputs.paused_types]
+    expired_counts = count_expired_in_line(failing) if inputs.may_have_expired_jobs else {}
     all_alerts = [
         *_collect_health_alerts(inputs, clock),
         *no_success_alerts(inputs.failure_streaks, paused=inputs.paused_types, clock=clock),
-        *_failure_alerts(failing, clock),
+        *_failure_alerts(failing, expired_counts, clock),
     ]
     return tuple(sorted(all_alerts, key=alert_sort_key))
 
@@ -357,8 +361,11 @@ def _paused_type_alerts(inputs: AlertInputs, clock: datetime) -> Iterator[Alert]
         yield new_alert("paused_type", text, remedy, ("job_type", name))
 
 
-def _failure_alerts(failures: Sequence[FailureGroupSummary], clock: datetime) -> Iterator[Alert]:
-    expired_counts = count_expired_in_line(failures)
+def _failure_alerts(
+    failures: Sequence[FailureGroupSummary],
+    expired_counts: Mapping[str, CappedCount],
+    clock: datetime,
+) -> Iterator[Alert]:
     for failure in failures:
         dead = failure.dead._replace(number=failure.dead.number - failure.quarantined.number)
         params = {

@@ -78,7 +78,10 @@ def read_overview(
     alerts about queues name no job types.
     """
     alias = get_config().database
-    inputs = read_alert_inputs(clock=clock)._replace(show_job_types=show_job_types)
+    counts = count_jobs_by_state()
+    inputs = read_alert_inputs(clock=clock)._replace(
+        show_job_types=show_job_types, may_have_expired_jobs=bool(counts[JobState.EXPIRED])
+    )
     if not sensitive:
         redact_pump_errors(inputs.pumps)
     active_schedules = [view for view in inputs.schedules if view.next_at is not None]
@@ -90,7 +93,7 @@ def read_overview(
     return SystemOverview(
         clock=clock,
         alerts=problems,
-        counts=count_jobs_by_state(),
+        counts=counts,
         activity=activity,
         marks=sorted(_iter_chart_markers(actions, inputs.pumps, since=activity.total.at))[
             -MAX_ROWS_PER_LIST:
