@@ -20,6 +20,11 @@ def _default_settings(project, settings):
     settings.BACKWAVE = {}
 
 
+@pytest.fixture
+def database_settings(database_url):
+    return f"import environ\nDATABASES = {{'default': environ.Env.db_url_config({database_url!r})}}"
+
+
 def test_deploy_checks_migrates_and_plans_two_processes(transactional_db, settings):
     settings.SILENCED_SYSTEM_CHECKS = ["mail.E001"]  # Tests keep their mail in memory.
     checks = re.findall(r"backwave\.(\w+)", manage(GUIDE.command("check --deploy")))
@@ -33,18 +38,19 @@ def test_deploy_checks_migrates_and_plans_two_processes(transactional_db, settin
     )
 
 
-def test_memory_limit_is_accepted(transactional_db):
-    assert "2 pumps" in manage(GUIDE.command("--max-memory"), "--dry-run")
+@pytest.mark.vendor("postgresql")
+def test_memory_limit_is_accepted(site, database_settings):
+    # This needs a new process, because that of the tests may have outgrown the limit.
+    line = GUIDE.command("--max-memory").line
+    assert "2 pumps" in site(line, "--dry-run", settings=database_settings)
 
 
 @pytest.mark.vendor("postgresql")
-def test_migrate_works_with_a_lock_timeout(site, database_url):
+def test_migrate_works_with_a_lock_timeout(site, database_settings):
     line = GUIDE.command("PGOPTIONS").line
     _, options, rest = line.split("'")
-    settings = (
-        f"import environ\nDATABASES = {{'default': environ.Env.db_url_config({database_url!r})}}"
-    )
-    assert "No migrations to apply" in site(rest.strip(), settings=settings, PGOPTIONS=options)
+    output = site(rest.strip(), settings=database_settings, PGOPTIONS=options)
+    assert "No migrations to apply" in output
 
 
 def test_cron_runs_due_jobs_and_purges_old_ones(transactional_db):

@@ -12,6 +12,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 from django.db import connection
+from django.db.models import F
 
 from backwave_django.models import FailureGroup, Job, Outcome, Pump
 from tests.support.web_servers import answers, free_port
@@ -89,7 +90,12 @@ def test_six_jobs_all_run_after_three_deploys_and_the_doctor_says_so_once(
         worker = runner.start_pump(prefix=container, **SETTINGS)
         runner.until(lambda run=run: len(ledger.of("start")) == 6 * run)
         if run < 4:
-            deploy(runner, worker)
+            stop_container(worker)
+            await_locks(runner)
+            # Only a further heartbeat shows the doctor how long the platform has waited.
+            seen_again = Pump.objects.filter(seen_at__gt=F("stopping_since"))
+            runner.until(seen_again.filter(pk__in=Job.objects.values("lease__pump_id")).exists)
+            kill_container(worker)
     assert_only_interrupted(times=3)
     doctor = runner.manage("backwave_doctor")
     assert (doctor.wait(), doctor.log.count("keep being killed")) == (0, 1)
