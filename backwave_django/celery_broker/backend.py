@@ -149,10 +149,12 @@ class Backend(KeyValueStoreBackend):
                     yield task_id, meta
 
     def apply_chord(self, header_result_args: Any, *_args: Any, **_options: Any) -> None:
-        """Save a chord's header if it has nested groups.
+        """Prepare for a chord whose members are about to be sent.
 
-        The body of such a chord gets nested lists.
+        This saves a header with nested groups, because the body of such a chord gets nested lists.
         """
+        name = shorten_with_hash(header_result_args[0])
+        call_outside_event_loop(partial(tables.restart_ended_chord, name))
         if type(header_result_args[1]) in {list, tuple}:  # Celery's lazy list must stay unread.
             header = self.app.GroupResult(*header_result_args)
             if any(isinstance(member, GroupResult) for member in header.results):

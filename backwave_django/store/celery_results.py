@@ -90,16 +90,22 @@ class ChordPartResult(Struct, frozen=True, kw_only=True):
     has_failed: bool
 
 
-def set_chord_size(name: str, size: int) -> None:
-    """Set how many tasks a Celery chord waits for.
+def restart_ended_chord(name: str) -> None:
+    """Forget the last run of a Celery chord that is sent again. Call this before sending it."""
+    using = get_config().database
+    ended = CeleryChord.objects.using(using).filter(name=name, expires_at__isnull=False)
+    if not ended.exists():
+        return
+    with transaction():
+        if _lock_chord(name).expires_at is not None:
+            _query_chord_parts(name).delete()
+            CeleryChord(name=name).save(using=using)
 
-    A chord that has ended begins again.
-    """
+
+def set_chord_size(name: str, size: int) -> None:
+    """Set how many tasks a Celery chord waits for. Some of them may have ended already."""
     with transaction():
         chord = _lock_chord(name)
-        if chord.expires_at is not None:
-            _query_chord_parts(name).delete()
-            chord = CeleryChord(name=name)
         chord.size = size
         chord.save(using=get_config().database)
 

@@ -220,6 +220,22 @@ def test_a_chord_gives_its_body_the_results_in_order(harness):
     assert not CeleryPart.objects.exists()
 
 
+@pytest.mark.each_database
+def test_a_frozen_chord_runs_again_although_a_member_ends_while_it_is_sent(harness):
+    def run_at_once(**_message):
+        signals.after_task_publish.disconnect(run_at_once)
+        harness.run_until_idle()
+
+    frozen = chord([add.s(1, 1), add.s(2, 2)], total.s())
+    frozen.freeze()  # Both runs have the same IDs.
+    for run in (1, 2):
+        signals.after_task_publish.connect(run_at_once)
+        frozen.delay()
+        harness.run_until_idle()
+        bodies = Job.objects.filter(wire_name=task_wire_name(total.name), state="succeeded")
+        assert bodies.count() == run
+
+
 def test_a_requeued_member_completes_the_chord_that_it_had_failed(app, harness):
     result = chord([add.s(1, 1), jam.s(5)], total.s().on_error(work.broken_errback.s())).delay()
     with pytest.raises(Jam):
