@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections import deque
 from copy import copy
 from typing import TYPE_CHECKING, Any, Final
@@ -35,6 +36,12 @@ _RESET_TIMEOUT_SECONDS: Final = 0.25
 _DISCARD_ALL_EXCEPT_PREPARED: Final = (
     b"CLOSE ALL; SET SESSION AUTHORIZATION DEFAULT; RESET ROLE; RESET ALL; UNLISTEN *; "
     b"SELECT pg_advisory_unlock_all(); DISCARD TEMP; DISCARD SEQUENCES"
+)
+#: Applies the settings $1 if $2 is the server's process, as it is without a pooler. The project's
+#: own startup options win.
+_SET_UNLESS_POOLED: Final = (
+    b"SELECT set_config(name, $1::json ->> name, false) FROM pg_settings "
+    b"WHERE pg_backend_pid() = $2::bigint AND source <> 'client' AND $1::json ->> name IS NOT NULL"
 )
 #: The attributes of psycopg's connection that change with any use.
 _VOLATILE_ATTRIBUTES: Final = frozenset({"_autocommit", "_begin_statement"})
@@ -131,6 +138,14 @@ class _PoolerDetectingSession(PostgresSession):
         super().__init__(raw, wrapper, parameters)
         self._timezone_name = wrapper.timezone_name
         self._server = server
+        self._set_server_keepalives()
+
+    def _set_server_keepalives(self) -> None:
+        """Set the keepalives that later connections get as startup options."""
+        pgconn = self.raw.pgconn
+        values = [json.dumps(SERVER_KEEPALIVE_SETTINGS).encode(), str(pgconn.backend_pid).encode()]
+        # This opens no transaction. If the connection has broken, its next use raises the error.
+        pgconn.exec_params(_SET_UNLESS_POOLED, values)
 
     def reset_for_reuse(self) -> bool:
         """Detect a pooler, which decides how later connections are opened.

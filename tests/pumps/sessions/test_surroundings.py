@@ -131,10 +131,11 @@ def test_session_keeps_the_options_of_the_project(slot, set_up, monkeypatch):
     assert found == ["information_schema"] * 3 + ["pg_catalog"] * 3
 
 
-def test_server_ends_a_kept_session_whose_client_is_cut_off(slot):
-    slot.output(pid)
-    slot.output(pid)
-    assert slot.output(partial(setting, "tcp_keepalives_idle")) == "30"
+@pytest.mark.parametrize(("options", "seconds"), [("", "30"), ("-c tcp_keepalives_idle=77", "77")])
+def test_server_has_keepalives_from_the_first_attempt_on(slot, set_up, options, seconds):
+    set_up(OPTIONS={"options": options})
+    found = [slot.output(partial(setting, "tcp_keepalives_idle")) for _ in range(3)]
+    assert found == [seconds] * 3
 
 
 @pytest.fixture(params=["transaction", "session"])
@@ -146,6 +147,10 @@ def pooler(request, set_up, database_url, need_program):
         set_up(HOST="127.0.0.1", PORT=urlsplit(pooler.url).port)
         yield pooler
     shutil.rmtree(directory)
+
+
+def test_keepalives_are_not_set_on_a_poolers_sessions(pooler, slot):
+    assert slot.output(partial(setting, "tcp_keepalives_idle")) != "30"
 
 
 def test_pooler_is_noticed_and_other_clients_keep_their_locks(pooler, slot):

@@ -17,7 +17,7 @@ def check_and_dirty_session(number: int) -> None:
     state = vendor_module.snapshot_session()
     if connection.vendor == "postgresql":
         del state["locks"]  # those of all sessions
-        # Only sessions that are kept have keepalives.
+        # The first sessions get their keepalives in another way than those that are kept.
         state["settings"] = [row for row in state["settings"] if not row[0].startswith("tcp_")]
     if state != _baseline.setdefault("session", state):
         Journal.current().write("watch.broke", id="session-is-clean", detail=str(state))
