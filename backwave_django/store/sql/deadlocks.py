@@ -8,6 +8,7 @@ project's own transaction there.
 Nothing is retried after its commit. A deadlock can then only come from an ``on_commit`` callback.
 """
 
+import threading
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import wraps
@@ -26,8 +27,10 @@ S = TypeVar("S", bound=_Session)
 T = TypeVar("T")
 P = ParamSpec("P")
 
-#: Few deadlocks are retried, because a server takes a second to notice each.
-_MAX_RETRIES: Final = 2
+#: The pause before each retry lets the other transaction take the row that it was waiting for.
+#: PostgreSQL gives that row to whoever comes first, so an immediate retry can repeat the deadlock.
+#: There are few retries, because a server takes a second to notice each deadlock.
+_RETRY_PAUSE_SECONDS: Final = (0.05, 0.25)
 
 _is_retried_by_caller: Final = ContextVar("is_retried_by_caller", default=False)
 
@@ -45,13 +48,14 @@ def retry_after_deadlock(
             return operation(session, *args, **kwargs)
         token = _is_retried_by_caller.set(True)
         try:
-            for _ in range(_MAX_RETRIES):
+            for pause in _RETRY_PAUSE_SECONDS:
                 try:
                     return operation(session, *args, **kwargs)
                 except _store_and_database_errors() as error:
                     has_committed = not _is_retried_by_caller.get()
                     if has_committed or not is_deadlock(error):
                         raise
+                threading.Event().wait(pause)
             return operation(session, *args, **kwargs)
         finally:
             _is_retried_by_caller.reset(token)
