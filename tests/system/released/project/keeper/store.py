@@ -62,6 +62,7 @@ def main():
         handles |= import_module("keeper.features").begin()
         handles |= import_module("keeper.steps").begin() if settings.HAS_STEPS else {}
         handles |= import_module("keeper.typed").begin() if settings.HAS_TYPED_VALUES else {}
+        handles |= import_module("keeper.outage").begin() if settings.HAS_MAX_AGE else {}
         run_pumps()
     run_pumps()
     handles["leased"] = jobs.killed.enqueue()

@@ -10,3 +10,5 @@ if settings.HAS_STEPS:
     import_module("keeper.steps")
 if settings.HAS_TYPED_VALUES:
     import_module("keeper.typed")
+if settings.HAS_MAX_AGE:
+    import_module("keeper.outage")

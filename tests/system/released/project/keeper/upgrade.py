@@ -112,6 +112,7 @@ def check_unfinished_jobs_end(handles, data):
     features, mail.outbox = settings.HAS_FEATURES and import_module("keeper.features"), []
     steps = settings.HAS_STEPS and import_module("keeper.steps")
     typed = settings.HAS_TYPED_VALUES and import_module("keeper.typed")
+    outage = settings.HAS_MAX_AGE and import_module("keeper.outage")
     with Harness(now=datetime.fromisoformat(data["at"])) as harness:
         if features:
             features.send_events(handles)
@@ -120,7 +121,7 @@ def check_unfinished_jobs_end(handles, data):
         call_command("backwave_resume", "mail")
         harness.run_until_idle()
         outputs = {name: handle.refresh().output for name, handle in handles.items()}
-        for program in filter(None, (features, steps, typed)):
+        for program in filter(None, (features, steps, typed, outage)):
             program.check_results(outputs)
     assert [outputs[name] for name in ("delayed", "awaiting", "paused")] == [VALUE] * 3
     assert outputs["retrying"] == 2
