@@ -5,6 +5,7 @@ The calls are found by tracing a job of each kind. The test takes a sample, whic
 """
 
 import gc
+import sys
 import threading
 from contextlib import contextmanager
 from pathlib import Path
@@ -16,6 +17,7 @@ import backwave_django as backwave
 from backwave_django.models import Job, Lease
 from backwave_django.pumps.own_process.client import OwnProcessRunner
 from backwave_django.pumps.pump.workers import Workers
+from backwave_django.store.switch_interval import short_switch_interval
 from tests.support.pumps.running import RunningNode
 from tests.support.scale import SCALE
 from tests.support.waiting import until
@@ -139,8 +141,17 @@ def _leftovers_collected(caplog):
     gc.collect()
 
 
+@pytest.fixture
+def _switch_interval_restored(monkeypatch):
+    """Undo an injected error that has left the whole process inside ``short_switch_interval``."""
+    monkeypatch.setattr(short_switch_interval, "_users", 0)
+    usual = sys.getswitchinterval()
+    yield
+    sys.setswitchinterval(usual)
+
+
 # An object whose constructor has failed may not be closed.
-@pytest.mark.usefixtures("_leftovers_collected")
+@pytest.mark.usefixtures("_leftovers_collected", "_switch_interval_restored")
 @pytest.mark.filterwarnings(
     "ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning"
 )
