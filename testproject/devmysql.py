@@ -12,10 +12,10 @@ import signal
 import subprocess
 import sys
 import tempfile
-import threading
 from argparse import ArgumentParser
 from collections.abc import Mapping
 from pathlib import Path
+from queue import SimpleQueue
 from typing import Any, Self
 from urllib.parse import urlsplit
 
@@ -235,14 +235,14 @@ def main() -> None:
     """Run a server in the foreground until SIGINT or SIGTERM; print its URL first."""
     if len(sys.argv) != 2 or sys.argv[1] not in PROGRAMS:  # noqa: PLR2004
         sys.exit("Usage: python -m testproject.devmysql mariadb|mysql")
-    ended = threading.Event()
+    signals: SimpleQueue[int] = SimpleQueue()
     for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda *_: ended.set())
+        signal.signal(number, lambda signum, _frame: signals.put(signum))
     try:
         with PrivateMySQL(sys.argv[1]) as server:
             sys.stdout.write(f"{server.create_database('shop')}\n")
             sys.stdout.flush()
-            ended.wait()
+            signals.get()
     except MySQLUnavailable as error:
         sys.exit(str(error))
 

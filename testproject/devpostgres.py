@@ -20,10 +20,10 @@ import socket
 import subprocess
 import sys
 import tempfile
-import threading
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
+from queue import SimpleQueue
 from types import TracebackType
 from typing import IO, Any, Self
 
@@ -331,14 +331,14 @@ def _children(pid: int) -> list[int]:
 
 def main() -> None:
     """Run a server in the foreground until SIGINT or SIGTERM; print its URL first."""
-    ended = threading.Event()
+    signals: SimpleQueue[int] = SimpleQueue()
     for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda *_: ended.set())
+        signal.signal(number, lambda signum, _frame: signals.put(signum))
     try:
         with PrivatePostgres() as server:
             sys.stdout.write(f"{server.url()}\n")
             sys.stdout.flush()
-            ended.wait()
+            signals.get()
     except PostgresUnavailable as error:
         sys.exit(str(error))
 

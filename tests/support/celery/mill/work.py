@@ -9,6 +9,7 @@ import signal
 import subprocess
 import threading
 from pathlib import Path
+from queue import SimpleQueue
 
 from celery import Task, bootsteps, signals
 from celery.exceptions import Reject, SoftTimeLimitExceeded
@@ -149,13 +150,13 @@ def build(self, project, gate):
 @task("sleeper")
 def sleeper(name, *, handles=None, stubborn=False):
     """Wait in one call into C."""
-    woken = threading.Event()
+    received = SimpleQueue()
     if handles:
-        signal.signal(getattr(signal, handles), lambda *_: woken.set())
+        signal.signal(getattr(signal, handles), lambda signum, _frame: received.put(signum))
     record_event(f"sleeping {name} {os.getpid()}")
     while True:
         try:
-            woken.wait(600)
+            received.get(timeout=600)
         except SoftTimeLimitExceeded:
             return "soft"
         except BaseException:

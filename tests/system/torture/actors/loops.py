@@ -1,8 +1,9 @@
 """What the processes of a run share: a random stream each, and loops with pauses."""
 
 import signal
-import threading
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from queue import Empty, SimpleQueue
 from random import Random  # noqa: TID251 - seeded in ``random_stream``, and nowhere else
 from typing import TypeVar
 
@@ -36,15 +37,19 @@ class StopCondition:
     """Tells a process of a run when to end: on SIGTERM, or when its time is up."""
 
     def __init__(self, *, seconds: float = float("inf")) -> None:
-        self._asked = threading.Event()
+        # Not an Event: a signal handler that sets one can deadlock if it interrupts ``wait``.
+        self._signals: SimpleQueue[int] = SimpleQueue()
         self._clock = SystemClock()
         self._until = self._clock.monotonic() + seconds
-        signal.signal(signal.SIGTERM, lambda *_: self._asked.set())
+        signal.signal(signal.SIGTERM, lambda signum, _frame: self._signals.put(signum))
 
     def pause(self, seconds: float) -> bool:
         """Wait, and return whether to continue."""
         remaining = max(0.0, min(seconds, self._until - self._clock.monotonic()))
-        return not self._asked.wait(remaining) and self._clock.monotonic() < self._until
+        with suppress(Empty):
+            self._signals.get(timeout=remaining)
+            self._until = self._clock.monotonic()
+        return self._clock.monotonic() < self._until
 
 
 def paced_rounds(stop: StopCondition, rng: Random, *, max_pause: float) -> Iterator[int]:
