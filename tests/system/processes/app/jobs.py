@@ -65,10 +65,12 @@ async def await_file(path: str, ctx: backwave.JobContext = backwave.context()) -
     ledger.write(ctx, "finish")
 
 
-@backwave.job("field.await_seconds", retry=QUICK)
-async def await_seconds(seconds: float, ctx: backwave.JobContext = backwave.context()) -> None:
-    """Wait on the event loop."""
+@backwave.job("field.await_two_kills", retry=QUICK)
+async def await_two_kills(seconds: float, ctx: backwave.JobContext = backwave.context()) -> None:
+    """Wait on the event loop: forever in the first two runs, and for ``seconds`` in later ones."""
     ledger.write(ctx, "start")
+    if ctx.lease_token <= 2:
+        await asyncio.Event().wait()
     await asyncio.sleep(seconds)
 
 

@@ -95,7 +95,7 @@ def test_recovery_fits_into_the_container(runner, ledger, *, count, room, max_st
 
 @pytest.mark.long
 def test_thousands_of_async_jobs_recover_in_large_groups(runner, ledger):
-    jobs.await_seconds.enqueue_many([(6,)] * 2000)
+    jobs.await_two_kills.enqueue_many([(6,)] * 2000)
     container = Container(runner, POOL_SIZE=2000)
     for starts in (2000, 4000):
         runner.until(lambda: len(ledger.of("start")) >= starts)  # noqa: B023
